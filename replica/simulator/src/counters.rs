@@ -203,10 +203,9 @@ impl Counters {
         self.0.iter_mut().zip(other.0).for_each(|(mine, theirs)| *mine += theirs);
     }
 
-    /// The faults, each with how often it happened, on one line.
-    pub fn faults(&self) -> String {
-        let faults: Vec<String> = FAULTS.iter().map(|kind| format!("{kind} {}", self.get(*kind))).collect();
-        faults.join(", ")
+    /// The faults, each with how often it happened.
+    pub fn faults(&self) -> impl Iterator<Item = (Kind, u64)> {
+        FAULTS.into_iter().map(|kind| (kind, self.get(kind)))
     }
 
     /// Kinds that never happened.

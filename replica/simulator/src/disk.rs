@@ -23,7 +23,7 @@ use lockstep_wal::Disk;
 use crate::random::Random;
 pub use crash::Lost;
 pub use failing::Failing;
-use file::File;
+use file::{Data, File};
 
 /// What Linux says of a sector that cannot be read.
 const EIO: i32 = 5;
@@ -92,7 +92,7 @@ enum Op {
     Write {
         name: Arc<str>,
         offset: usize,
-        data: Vec<u8>,
+        data: Data,
     },
     Sync {
         name: Arc<str>,
@@ -128,7 +128,7 @@ impl Op {
         let files = Arc::make_mut(files);
         match self {
             Op::Write { name, offset, data } => {
-                files.get_mut(name).expect("a write goes to a file that exists").write(*offset, data);
+                files.get_mut(name).expect("a write goes to a file that exists").put(*offset, data);
             }
             Op::Sync { .. } => {}
             Op::Put { name, file } => {
@@ -289,13 +289,13 @@ impl SimDisk {
 }
 
 /// A write in pieces, none of which reaches over the edge of a sector: each with its offset.
-fn sectors(mut offset: usize, mut data: &[u8]) -> impl Iterator<Item = (usize, &[u8])> {
+fn sectors(offset: usize, data: &Data) -> impl Iterator<Item = (usize, Data)> {
+    let mut done = 0;
     std::iter::from_fn(move || {
-        let room = SECTOR as usize - offset % SECTOR as usize;
-        let (piece, rest) = data.split_at(room.min(data.len()));
-        let at = offset;
-        (offset, data) = (offset + piece.len(), rest);
-        (!piece.is_empty()).then_some((at, piece))
+        let at = offset + done;
+        let piece = done..data.len().min(done + SECTOR as usize - at % SECTOR as usize);
+        done = piece.end;
+        (!piece.is_empty()).then(|| (at, data.slice(piece)))
     })
 }
 
@@ -347,7 +347,7 @@ impl Disk for SimDisk {
         let mut layers = self.layers();
         let name = Arc::clone(layers.cache.get_key_value(name).ok_or_else(|| missing(name))?.0);
         for (offset, slices) in parts {
-            layers.attempt(Op::Write { name: Arc::clone(&name), offset: *offset as usize, data: slices.concat() })?;
+            layers.attempt(Op::Write { name: Arc::clone(&name), offset: *offset as usize, data: Data::of(slices) })?;
         }
         Ok(())
     }

@@ -2,17 +2,16 @@
 
 #[cfg(planted)]
 mod hunt;
-mod tally;
 
 use std::ops::Range;
 use std::process::ExitCode;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use lockstep_simulator::shrink::shrink;
 use lockstep_simulator::{Counters, Report, Scenario, run_without, try_without};
-use tally::{DOCUMENT, Row, Source};
+use lockstep_tally::{Ledger, Origin, Run, machine};
 
 /// A sixth faster than the system's, whose work is a good part of a run.
 #[global_allocator]
@@ -27,11 +26,11 @@ const USAGE: &str =
   --trace                print every event
   --shrink               look for a smaller run that fails in the same way, and print the end of that one
   --without NAME,…       leave that out of what the seed draws, as --shrink says
-  --seeds A..B           run the seeds from A up to, not including, B (default 0..200)
+  --seeds A..B           run the seeds from A up to, not including, B (default 0..200); B alone: from 0
   --life                 a long life each: thousands of commits, every replica replaced
   --short                as few events as the faults need: milliseconds each
   --check-determinism K  run every Kth seed twice and compare the digests of their events
-  --campaign N           so many short seeds, from where the last campaign stopped, and a row in docs/reliability.md
+  --campaign N           so many short seeds, from where the last campaign stopped, added up in docs/reliability.md
   --jobs J               seeds at once (default: one for each core)
   --planted NAME         with this planted bug
   --hunt PART            with each planted bug whose name contains this, until a checker sees it: make planted";
@@ -68,16 +67,15 @@ fn main() -> ExitCode {
     if arguments.shrink {
         return print_smallest(&arguments);
     }
-    let source = match arguments.campaign.map(|count| go_on(&mut arguments, count)).transpose() {
-        Ok(source) => source,
+    let origin = match arguments.campaign.map(|count| go_on(&mut arguments, count)).transpose() {
+        Ok(origin) => origin,
         Err(why) => {
             eprintln!("{why}");
             return ExitCode::from(2);
         }
     };
     let began = Instant::now();
-    let (counters, failed, stats) = campaign(&arguments);
-    let count = arguments.seeds.end - arguments.seeds.start;
+    let (counters, stats) = campaign(&arguments);
     println!("{counters}");
     let seconds = began.elapsed().as_secs_f64();
     println!(
@@ -89,38 +87,46 @@ fn main() -> ExitCode {
     if arguments.one {
         println!("seed {} digest {}", arguments.seeds.start, stats.digest);
     }
-    if let Some(source) = source {
-        let per_core = stats.seeds as f64 / seconds / arguments.jobs as f64;
-        println!("{per_core:.0} seeds per second and core");
-        let row = Row {
+    if stats.core_time >= Duration::from_secs(1) {
+        println!("{:.1} seeds per second and core", stats.seeds as f64 / stats.core_time.as_secs_f64());
+    }
+    let failure = failure(arguments.scenario, &counters, &stats);
+    if let Some(origin) = origin {
+        let run = Run {
+            origin,
+            // They are taken in order, and each that was begun is ended.
             seeds: arguments.seeds.start..arguments.seeds.start + stats.seeds,
-            events: stats.lines,
-            violations: stats.violations,
             seconds: seconds as u64,
-            faults: counters.faults(),
+            figures: stats.figures().into_iter().map(|(name, count)| (name.to_owned(), count)).collect(),
+            faults: counters.faults().map(|(kind, count)| (kind.to_string(), count)).collect(),
+            recoveries: Default::default(),
+            failure: failure.clone(),
         };
-        if let Err(why) = note(&source, &row) {
+        if let Err(why) = Ledger::CAMPAIGN.append(&run) {
             eprintln!("{why}");
             return ExitCode::FAILURE;
         }
     }
-    if failed {
-        return ExitCode::FAILURE;
-    }
-    let missing = counters.missing();
-    let enough = match arguments.scenario {
-        Scenario::Chaos | Scenario::Life => CAMPAIGN,
-        Scenario::Short => SHORT_CAMPAIGN,
-    };
-    if count >= enough && !missing.is_empty() {
-        for kind in missing {
-            eprintln!("never happened: {kind}");
-        }
-        eprintln!("a campaign that never causes a kind of event proves nothing about it");
+    if let Some(why) = failure {
+        eprintln!("{why}");
         return ExitCode::FAILURE;
     }
     println!("no violation");
     ExitCode::SUCCESS
+}
+
+/// Why a campaign failed, if it did.
+fn failure(scenario: Scenario, counters: &Counters, stats: &Stats) -> Option<String> {
+    if !stats.violations.is_empty() {
+        return Some(stats.violations.join("; "));
+    }
+    let enough = match scenario {
+        Scenario::Chaos | Scenario::Life => CAMPAIGN,
+        Scenario::Short => SHORT_CAMPAIGN,
+    };
+    let missing: Vec<String> = counters.missing().iter().map(ToString::to_string).collect();
+    (stats.seeds >= enough && !missing.is_empty())
+        .then(|| format!("nothing is proved of what never happened: {}", missing.join("; ")))
 }
 
 fn parse(mut arguments: impl Iterator<Item = String>) -> Result<Arguments, String> {
@@ -148,8 +154,11 @@ fn parse(mut arguments: impl Iterator<Item = String>) -> Result<Arguments, Strin
             }
             "--seeds" => {
                 let text = number()?;
-                let (from, to) = text.split_once("..").ok_or_else(|| format!("{text:?} is no range A..B"))?;
+                let (from, to) = text.split_once("..").unwrap_or(("0", &text));
                 parsed.seeds = parse(from)?..parse(to)?;
+                if parsed.seeds.is_empty() {
+                    return Err(format!("there is no seed in {text}"));
+                }
             }
             "--trace" => parsed.trace = true,
             "--shrink" => parsed.shrink = true,
@@ -193,36 +202,44 @@ fn hunt_planted(part: &str, _: &Arguments) -> ExitCode {
 }
 
 /// Turns to so many short seeds that no campaign has run yet.
-fn go_on(arguments: &mut Arguments, count: u64) -> Result<Source, String> {
-    let source = Source::here()?;
-    let from = source.next_seed(&read_document()?)?;
+fn go_on(arguments: &mut Arguments, count: u64) -> Result<Origin, String> {
+    let origin = Ledger::CAMPAIGN.origin(machine::describe(".".as_ref()))?;
+    let from = Ledger::CAMPAIGN.next_seed(&origin.source)?;
     arguments.seeds = from..from.saturating_add(count);
     arguments.scenario = Scenario::Short;
     arguments.twice_every = 100;
-    Ok(source)
-}
-
-/// Writes down what a campaign did. Seeds are taken in order, and each that was begun is ended.
-fn note(source: &Source, row: &Row) -> Result<(), String> {
-    let document = source.appended(&read_document()?, row)?;
-    std::fs::write(DOCUMENT, document).map_err(|error| format!("{DOCUMENT}: {error}"))
-}
-
-fn read_document() -> Result<String, String> {
-    std::fs::read_to_string(DOCUMENT).map_err(|error| format!("{DOCUMENT}: {error}"))
+    Ok(origin)
 }
 
 #[derive(Default)]
 struct Stats {
     seeds: u64,
-    violations: u64,
+    /// Of these, run twice.
+    twice: u64,
+    /// Seeds that failed, and how.
+    violations: Vec<String>,
+    /// That all seeds had a core.
+    core_time: Duration,
     lines: u64,
     simulated: u64,
     /// Of the one seed that was asked for.
     digest: String,
 }
 
-fn campaign(arguments: &Arguments) -> (Counters, bool, Stats) {
+impl Stats {
+    fn figures(&self) -> [(&'static str, u64); 6] {
+        [
+            ("seeds", self.seeds),
+            ("violations", self.violations.len() as u64),
+            ("seeds run twice and compared", self.twice),
+            ("events", self.lines),
+            ("simulated seconds", self.simulated / 1_000_000),
+            ("seconds of a core", self.core_time.as_secs()),
+        ]
+    }
+}
+
+fn campaign(arguments: &Arguments) -> (Counters, Stats) {
     let next = AtomicU64::new(arguments.seeds.start);
     let failed = AtomicBool::new(false);
     let total = Mutex::new((Counters::default(), Stats::default()));
@@ -245,17 +262,18 @@ fn campaign(arguments: &Arguments) -> (Counters, bool, Stats) {
                     let mut total = total.lock().expect("nobody panics here");
                     total.0.merge(&report.counters);
                     total.1.seeds += 1;
+                    total.1.twice += u64::from(twice);
                     total.1.lines += report.lines;
                     total.1.simulated += report.simulated;
                     if let Some(again) = again
                         && again.digest != report.digest
                     {
-                        total.1.violations += 1;
+                        total.1.violations.push(format!("seed {seed} is not deterministic"));
                         failed.store(true, Ordering::Relaxed);
                         eprintln!("seed {seed} gave two runs: digests {} and {}", report.digest, again.digest);
                     }
-                    if report.failure.is_some() {
-                        total.1.violations += 1;
+                    if let Some(failure) = &report.failure {
+                        total.1.violations.push(format!("seed {seed} violates: {}", failure.violation.property));
                         failed.store(true, Ordering::Relaxed);
                         print_failure(&report, arguments.scenario);
                     }
@@ -263,11 +281,11 @@ fn campaign(arguments: &Arguments) -> (Counters, bool, Stats) {
                         total.1.digest = report.digest;
                     }
                 }
+                total.lock().expect("nobody panics here").1.core_time += machine::core_time().unwrap_or_default();
             });
         }
     });
-    let (counters, stats) = total.into_inner().expect("nobody panics here");
-    (counters, failed.into_inner(), stats)
+    total.into_inner().expect("nobody panics here")
 }
 
 /// Prints the smallest run that fails like that of the seed, and how to have all of it.

@@ -43,7 +43,9 @@ pub(crate) type Digest = [u8; 32];
 
 /// Name of a segment's file.
 pub(crate) fn segment_name(segment: u64) -> String {
-    format!("wal-{segment:012}.log")
+    // Asked for with every read and write, and `{segment:012}` pads one character at a time.
+    let digits = segment.to_string();
+    ["wal-", "000000000000".get(digits.len()..).unwrap_or_default(), &digits, ".log"].concat()
 }
 
 /// The segment with this file name, if it is one.

@@ -4,7 +4,6 @@ use std::fs;
 use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
-use std::process::Command;
 use std::time::Duration;
 
 /// As of processes.
@@ -59,32 +58,6 @@ fn busy_of(stat: &str) -> Option<Duration> {
     Some(TICK * (user + nice + system + hard + soft + stolen))
 }
 
-/// The machine in a few words: processors, memory, kernel, file system.
-pub fn describe(folder: &Path) -> String {
-    let read = |path: &str| fs::read_to_string(path).unwrap_or_default();
-    let cpus = read("/proc/cpuinfo");
-    let model = cpus.lines().find_map(|line| line.strip_prefix("model name")?.split_once(": "));
-    let count = cpus.lines().filter(|line| line.starts_with("processor")).count();
-    let memory = read("/proc/meminfo");
-    let memory =
-        memory.lines().find_map(|line| line.strip_prefix("MemTotal:")?.trim().strip_suffix(" kB")?.parse().ok());
-    let file_system =
-        said_by("findmnt", &["--noheadings", "--output=FSTYPE", "--target", &folder.display().to_string()]);
-    format!(
-        "{count} × {}, {:.0} GiB, Linux {}, {file_system}",
-        model.map_or("unknown processor", |(_, name)| name.trim()),
-        memory.unwrap_or(0.0_f64) / f64::from(1 << 20),
-        read("/proc/sys/kernel/osrelease").trim(),
-    )
-}
-
-/// The first line of what a program says, or that it says nothing.
-pub fn said_by(program: impl AsRef<std::ffi::OsStr>, arguments: &[&str]) -> String {
-    let output = Command::new(program).args(arguments).output();
-    let text = output.map(|output| String::from_utf8_lossy(&output.stdout).into_owned()).unwrap_or_default();
-    text.lines().next().map_or_else(|| "unknown".to_owned(), |line| line.trim().to_owned())
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -104,11 +77,5 @@ mod tests {
     fn busy_time_leaves_idle_time_out() {
         assert_eq!(busy_of("cpu  1 2 3 1000 1000 4 5 6 7 8\ncpu0 1"), Some(Duration::from_millis(210)));
         assert_eq!(busy_of("intr 1"), None);
-    }
-
-    #[test]
-    fn program_that_is_not_there_says_unknown() {
-        assert_eq!(said_by("no-such-program-here", &[]), "unknown");
-        assert_eq!(said_by("echo", &["one"]), "one");
     }
 }

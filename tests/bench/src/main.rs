@@ -38,10 +38,10 @@ use std::time::Duration;
 
 use clap::Parser;
 use lockstep_bench::{BenchError, birth, machine, process};
+use lockstep_tally::machine::{describe, said_by};
 
 use crate::floor::Floor;
 use crate::grpc_floor::GrpcFloor;
-use crate::machine::said_by;
 use crate::report::Part;
 use crate::rounds::{Bench, Plan};
 
@@ -174,7 +174,7 @@ fn conditions(plan: &Plan, folder: &Path) -> Vec<String> {
 }
 
 fn machine_of(folder: &Path) -> String {
-    format!("Machine: {}.", machine::describe(folder))
+    format!("Machine: {}.", describe(folder))
 }
 
 /// What was measured, and when.

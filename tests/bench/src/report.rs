@@ -282,11 +282,7 @@ fn table(out: &mut String, head: &[&str], rows: Vec<Vec<String>>) {
 /// # Errors
 /// The marks are not there, or not in order.
 pub(crate) fn placed(document: &str, part: Part, text: &str) -> Result<String, String> {
-    let (begin, end) = part.marks();
-    let missing = || format!("it has no line {begin:?} and below it {end:?}");
-    let (before, rest) = document.split_once(begin).ok_or_else(missing)?;
-    let (_, after) = rest.split_once(end).ok_or_else(missing)?;
-    Ok(format!("{before}{begin}\n\n{}\n\n{end}{after}", text.trim_end()))
+    lockstep_tally::placed(document, part.marks(), text)
 }
 
 #[cfg(test)]

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use lockstep_tidy::{files, read, root};
 
 /// What each of our crates may depend on among our own. Dev-dependencies are free.
-const ARROWS: [(&str, &[&str]); 20] = [
+const ARROWS: [(&str, &[&str]); 21] = [
     ("lockstep-types", &[]),
     ("lockstep-wal", &[]),
     ("lockstep-api", &[]),
@@ -34,6 +34,7 @@ const ARROWS: [(&str, &[&str]); 20] = [
             "lockstep-engine",
             "lockstep-machine",
             "lockstep-session",
+            "lockstep-tally",
             "lockstep-types",
             "lockstep-wal",
         ],
@@ -42,7 +43,7 @@ const ARROWS: [(&str, &[&str]); 20] = [
     ("lockstep-operator", &["lockstep-api", "lockstep-client", "lockstep-telemetry", "lockstep-types"]),
     ("lockstep", &["lockstep-api", "lockstep-client", "lockstep-replica", "lockstep-types"]),
     ("lockstep-e2e", &["lockstep-api", "lockstep-client", "lockstep-tidy", "lockstep-types", "lockstep-wire"]),
-    ("lockstep-bench", &["lockstep-client", "lockstep-types", "lockstep-wire"]),
+    ("lockstep-bench", &["lockstep-client", "lockstep-tally", "lockstep-types", "lockstep-wire"]),
     ("lockstep-fixtures", &[]),
     (
         "lockstep-instructions",
@@ -55,8 +56,12 @@ const ARROWS: [(&str, &[&str]); 20] = [
             "lockstep-wire",
         ],
     ),
+    ("lockstep-tally", &[]),
     ("lockstep-tidy", &[]),
-    ("lockstep-torture", &["lockstep-bench", "lockstep-client", "lockstep-types", "lockstep-wal", "lockstep-wire"]),
+    (
+        "lockstep-torture",
+        &["lockstep-bench", "lockstep-client", "lockstep-tally", "lockstep-types", "lockstep-wal", "lockstep-wire"],
+    ),
 ];
 
 /// What the pure crates may depend on outside: nothing with a clock, a socket, a thread or a hash order.

@@ -35,28 +35,15 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use clap::Parser;
-use lockstep_bench::machine::{describe, said_by};
 use lockstep_bench::{BenchError, process};
+use lockstep_tally::machine::describe;
+use lockstep_tally::{Ledger, Origin};
 
 use crate::campaign::Campaign;
-use crate::tally::{Circumstances, Tally};
+use crate::tally::Tally;
 
 /// Groups that have addresses.
 const GROUPS_MAX: i64 = 30;
-
-/// Says in eight digits what the replicas and their clients are made of, whatever the commit.
-const SOURCE: &str = "{ git ls-tree HEAD -- $0 $@; git diff HEAD -- $0 $@; } | git hash-object --stdin | cut -c 1-8";
-const SOURCES: [&str; 9] = [
-    "client/session",
-    "client/src",
-    "replica/consensus/src",
-    "replica/engine/src",
-    "replica/machine/src",
-    "replica/src",
-    "replica/types/src",
-    "replica/wal/src",
-    "replica/wire",
-];
 
 /// Starts replicas, harms them under load, and judges what their clients saw. `make torture` builds all and runs this.
 #[derive(Parser)]
@@ -94,9 +81,9 @@ struct Cli {
     #[arg(long, value_name = "FILE")]
     porcupine: Option<PathBuf>,
 
-    /// Document whose table gets a row
-    #[arg(long, value_name = "FILE")]
-    report: Option<PathBuf>,
+    /// Add this run to docs/tallies and docs/reliability.md
+    #[arg(long)]
+    report: bool,
 }
 
 fn main() -> ExitCode {
@@ -136,8 +123,10 @@ fn run(cli: &Cli) -> Result<(), BenchError> {
         switch::start()?;
     }
     println!("seed {seed}, {} groups, {} s", cli.groups, cli.seconds);
-    let at = circumstances(cli, seed, folder.path());
+    let origin = cli.report.then(|| origin(cli, folder.path())).transpose()?;
+    let began = Instant::now();
     let (tally, ended) = all_groups(cli, seed, folder.path(), &interrupted);
+    let took = began.elapsed();
     print!("{}", tally.text());
     if ended == Err(BenchError::Interrupted) {
         return ended;
@@ -145,10 +134,9 @@ fn run(cli: &Cli) -> Result<(), BenchError> {
     // Also what was seen before something went wrong.
     let ended = ended.and(cross_check(cli, folder.path()));
     // What went wrong counts as well.
-    if let Some(file) = &cli.report {
-        report(file, &tally, &at, ended.as_ref().err().map(ToString::to_string).as_deref())
-            .map_err(|error| BenchError::Failed(format!("{}: {error}", file.display())))?;
-    }
+    let failure = ended.as_ref().err().map(|error| error.to_string().replace(&*folder.path().to_string_lossy(), "."));
+    let noted = origin.map_or(Ok(()), |origin| Ledger::TORTURE.append(&tally.row(origin, seed, took, failure)));
+    let ended = ended.and(noted.map_err(BenchError::Failed));
     if let Err(error) = ended {
         let kept = folder.keep();
         return Err(BenchError::Failed(format!(
@@ -219,18 +207,7 @@ fn cross_check(cli: &Cli, folder: &Path) -> Result<(), BenchError> {
     if status.success() { Ok(()) } else { Err(BenchError::Failed(format!("Porcupine ended with {status}"))) }
 }
 
-fn circumstances(cli: &Cli, seed: u64, folder: &Path) -> Circumstances {
-    let disks = if cli.own_namespaces { ", disks in memory" } else { "" };
-    Circumstances {
-        commit: said_by("git", &["describe", "--always", "--dirty"]),
-        source: said_by("sh", &[&["-c", SOURCE][..], &SOURCES].concat()),
-        date: said_by("date", &["--utc", "+%Y-%m-%d"]),
-        machine: format!("{}{disks}, {} groups, {} min", describe(folder), cli.groups, cli.seconds / 60),
-        seed,
-    }
-}
-
-fn report(file: &Path, tally: &Tally, at: &Circumstances, failed: Option<&str>) -> Result<(), String> {
-    let document = fs::read_to_string(file).map_err(|error| error.to_string())?;
-    fs::write(file, tally.appended(&document, at, failed)?).map_err(|error| error.to_string())
+fn origin(cli: &Cli, folder: &Path) -> Result<Origin, BenchError> {
+    let disks = if cli.own_namespaces { "disks in memory" } else { "no disk harmed" };
+    Ledger::TORTURE.origin(format!("{}, {disks}, {} groups", describe(folder), cli.groups)).map_err(BenchError::Failed)
 }

@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use lockstep_consensus::{Input, Moment};
-use lockstep_types::{Configuration, ReplicaId, Slot};
+use lockstep_consensus::{Input, Moment, Replica};
+use lockstep_types::{ReplicaId, Slot};
 use lockstep_wal::Disk;
 
 use super::{Amnesia, Claim, Mark, Remembered, Witness};
@@ -104,7 +104,7 @@ impl<D: Disk> Engine<D> {
             if replica == self.me {
                 let ours = Remembered { claim: self.claim, heard: self.log.mark(), found_out: None };
                 self.witnessing.retired = self.witnessing.retired.or(ours.contradicts(&known));
-            } else if self.counted().any(|config| config.slot_of(replica).is_some()) {
+            } else if counted(&self.core).any(|(_, member)| member == replica) {
                 self.witnessing.witness.learn(replica, known);
             }
         }
@@ -122,15 +122,14 @@ impl<D: Disk> Engine<D> {
             return;
         }
         self.witnessing.tell_at = now.plus(TELL);
-        let counted: BTreeSet<ReplicaId> =
-            self.counted().flat_map(|config| config.members().map(|(_, replica)| replica)).collect();
+        let counted: BTreeSet<ReplicaId> = counted(&self.core).map(|(_, replica)| replica).collect();
         self.witnessing.witness.retain(|replica| counted.contains(&replica));
         let own = Remembered { claim: self.claim, heard: self.log.durable_mark(), found_out: None };
         let all: Vec<_> = [(self.me, own)].into_iter().chain(self.witnessing.witness.all()).collect();
         if all == self.witnessing.told && now < self.witnessing.told_at.plus(TELL_AGAIN) {
             return;
         }
-        for to in self.others() {
+        for to in others(&self.core).map(|(slot, _)| slot).collect::<BTreeSet<_>>() {
             self.send(to, PeerMessage::Remembered(all.clone()));
         }
         self.witnessing.told = all;
@@ -144,8 +143,7 @@ impl<D: Disk> Engine<D> {
 
     /// What the others acknowledged and promised to this replica, in the starts of them that it met.
     fn hear_all(&mut self, now: Moment) {
-        for slot in self.others() {
-            let Some(replica) = self.counted().find_map(|config| config.member(slot)) else { continue };
+        for (slot, replica) in others(&self.core) {
             let Some(claim) = self.witnessing.met.get(&replica).copied() else { continue };
             if self.is_deaf_to(slot) {
                 continue;
@@ -163,7 +161,7 @@ impl<D: Disk> Engine<D> {
     fn mind_deaf(&mut self, now: Moment) {
         let Witnessing { witness, met, .. } = &self.witnessing;
         let counts = |replica: ReplicaId| met.get(&replica).is_none_or(|claim| witness.believes(replica, claim.id()));
-        let members = self.counted().flat_map(Configuration::members);
+        let members = counted(&self.core);
         let deaf: BTreeSet<Slot> = members.filter(|(_, replica)| !counts(*replica)).map(|(slot, _)| slot).collect();
         let newly: Vec<Slot> = deaf.difference(&self.witnessing.deaf_to).copied().collect();
         self.witnessing.deaf_to = deaf;
@@ -173,14 +171,15 @@ impl<D: Disk> Engine<D> {
             self.tell_soon(now);
         }
     }
+}
 
-    /// The configurations whose members may still count.
-    fn counted(&self) -> impl Iterator<Item = &Configuration> {
-        [self.core.config(), self.core.membership().configuration].into_iter()
-    }
+/// The members that may still count, each once: those of the newest configuration, and of the last one that is committed.
+fn counted(core: &Replica) -> impl Iterator<Item = (Slot, ReplicaId)> {
+    let (newest, committed) = (core.config(), core.membership().configuration);
+    newest.members().chain(committed.members().filter(|(slot, _)| newest.member(*slot).is_none()))
+}
 
-    fn others(&self) -> BTreeSet<Slot> {
-        let me = self.core.me();
-        self.counted().flat_map(|config| config.members().map(|(slot, _)| slot)).filter(|slot| *slot != me).collect()
-    }
+/// The same without this replica.
+fn others(core: &Replica) -> impl Iterator<Item = (Slot, ReplicaId)> {
+    counted(core).filter(|(slot, _)| *slot != core.me())
 }

@@ -60,8 +60,8 @@ impl SimDisk {
                 let torn = (random.below(sectors) * SECTOR).min(data.len() as u64) as usize;
                 if torn > 0 {
                     lost.torn = true;
-                    kept.push(Op::Write { name: name.clone(), offset: *offset, data: data[..torn].to_vec() });
-                    data.drain(..torn);
+                    kept.push(Op::Write { name: name.clone(), offset: *offset, data: data.slice(0..torn) });
+                    *data = data.slice(torn..data.len());
                 }
             }
         }
@@ -79,8 +79,7 @@ impl SimDisk {
                     for (offset, data) in sectors(offset, &data) {
                         if random.percent(50) {
                             lost.scattered |= gap;
-                            Op::Write { name: Arc::clone(&name), offset, data: data.to_vec() }
-                                .apply(&mut layers.synced);
+                            Op::Write { name: Arc::clone(&name), offset, data }.apply(&mut layers.synced);
                         } else {
                             gap = true;
                             lost.bytes += data.len() as u64;

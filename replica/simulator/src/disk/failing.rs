@@ -55,7 +55,7 @@ impl Op {
     fn some_sectors(self, random: &mut Random) -> Vec<Op> {
         let Op::Write { name, offset, data } = self else { unreachable!("nothing else has sectors") };
         let some = sectors(offset, &data).filter(|_| random.percent(50));
-        some.map(|(offset, data)| Op::Write { name: Arc::clone(&name), offset, data: data.to_vec() }).collect()
+        some.map(|(offset, data)| Op::Write { name: Arc::clone(&name), offset, data }).collect()
     }
 }
 

@@ -1,17 +1,49 @@
 //! A file's contents in pages, which copies share until one of them is written to. Zeros take no memory.
 
 use std::collections::BTreeSet;
+use std::ops::Range;
 use std::sync::Arc;
+
+use bytes::Bytes;
 
 /// Bytes of a page.
 const PAGE: usize = 4096;
+
+static ZEROS: [u8; PAGE] = [0; PAGE];
+
+/// What is written. Journal, cache and device share it, and the zeros that pad it are not kept: they are most of what a log writes.
+#[derive(Clone, Debug)]
+pub(super) struct Data {
+    /// Its beginning; zeros follow.
+    head: Bytes,
+    len: usize,
+}
+
+impl Data {
+    /// These bytes, one after the other.
+    pub fn of(slices: &[&[u8]]) -> Self {
+        let padding = slices.iter().rev().take_while(|slice| ZEROS.starts_with(slice)).count();
+        let head = slices[..slices.len() - padding].concat().into();
+        Data { head, len: slices.iter().map(|slice| slice.len()).sum() }
+    }
+
+    pub fn len(&self) -> usize {
+        self.len
+    }
+
+    /// Some of it.
+    pub fn slice(&self, bytes: Range<usize>) -> Data {
+        let kept = self.head.len();
+        Data { head: self.head.slice(bytes.start.min(kept)..bytes.end.min(kept)), len: bytes.len() }
+    }
+}
 
 /// What a file holds.
 #[derive(Clone, Debug)]
 pub(super) struct File {
     len: usize,
-    /// None: zeros.
-    pages: Arc<Vec<Option<Arc<[u8; PAGE]>>>>,
+    /// The beginning of each; zeros follow.
+    pages: Arc<[Option<Bytes>]>,
     /// Pages that cannot be read until they are written to.
     unreadable: BTreeSet<usize>,
 }
@@ -19,7 +51,7 @@ pub(super) struct File {
 impl File {
     /// So many zeros.
     pub fn zeros(len: usize) -> Self {
-        File { len, pages: Arc::new(vec![None; len.div_ceil(PAGE)]), unreadable: BTreeSet::new() }
+        File { len, pages: std::iter::repeat_n(None, len.div_ceil(PAGE)).collect(), unreadable: BTreeSet::new() }
     }
 
     /// These bytes.
@@ -37,10 +69,7 @@ impl File {
     pub fn read(&self, offset: usize, buf: &mut [u8]) {
         assert!(offset + buf.len() <= self.len, "a read beyond the end of a file");
         for (page, start, bytes) in pieces(offset, buf.len()) {
-            match &self.pages[page] {
-                Some(page) => buf[bytes.clone()].copy_from_slice(&page[start..start + bytes.len()]),
-                None => buf[bytes].fill(0),
-            }
+            fill(&mut buf[bytes], self.pages[page].as_ref().and_then(|page| page.get(start..)).unwrap_or_default());
         }
     }
 
@@ -55,24 +84,38 @@ impl File {
     }
 
     /// Panics beyond the end.
-    pub fn write(&mut self, offset: usize, data: &[u8]) {
-        assert!(offset + data.len() <= self.len, "a write beyond the end of a file");
+    pub fn write(&mut self, offset: usize, bytes: &[u8]) {
+        self.put(offset, &Data::of(&[bytes]));
+    }
+
+    /// The same without a copy, for each page that is written whole.
+    pub fn put(&mut self, offset: usize, data: &Data) {
+        assert!(offset + data.len <= self.len, "a write beyond the end of a file");
         let pages = Arc::make_mut(&mut self.pages);
-        for (page, start, bytes) in pieces(offset, data.len()) {
+        for (page, start, bytes) in pieces(offset, data.len) {
             self.unreadable.remove(&page);
-            let page = &mut pages[page];
-            if let Ok(whole) = <[u8; PAGE]>::try_from(&data[bytes.clone()]) {
-                *page = Some(Arc::new(whole));
-                continue;
-            }
-            let page = page.get_or_insert_with(|| Arc::new([0; PAGE]));
-            Arc::make_mut(page)[start..start + bytes.len()].copy_from_slice(&data[bytes]);
+            let (old, new) = (pages[page].take().unwrap_or_default(), data.slice(bytes));
+            pages[page] = Some(if start == 0 && new.len >= old.len() {
+                new.head
+            } else {
+                let mut both = old.to_vec();
+                both.resize(old.len().max(start + new.len), 0);
+                fill(&mut both[start..start + new.len], &new.head);
+                both.into()
+            });
         }
     }
 }
 
+/// Fills `buf` with `head`, and with zeros where that ends.
+fn fill(buf: &mut [u8], head: &[u8]) {
+    let (kept, zeros) = buf.split_at_mut(head.len().min(buf.len()));
+    kept.copy_from_slice(&head[..kept.len()]);
+    zeros.fill(0);
+}
+
 /// The pages that so many bytes from an offset on lie in: which, from where on, and which of the bytes.
-fn pieces(offset: usize, len: usize) -> impl Iterator<Item = (usize, usize, std::ops::Range<usize>)> {
+fn pieces(offset: usize, len: usize) -> impl Iterator<Item = (usize, usize, Range<usize>)> {
     let mut done = 0;
     std::iter::from_fn(move || {
         let (page, start) = ((offset + done) / PAGE, (offset + done) % PAGE);
@@ -101,6 +144,18 @@ mod tests {
         let all = read(&file, 0, file.len());
         assert_eq!(all.iter().filter(|byte| **byte == 0).count(), file.len() - data.len());
         assert_eq!(read(&File::of(&all), 0, all.len()), all);
+    }
+
+    #[test]
+    fn file_padding_takes_the_place_of_what_was_there() {
+        for offset in [0, 7] {
+            let mut file = File::of(&[1; 3 * PAGE]);
+            file.put(offset, &Data::of(&[&[0; 2], &[2; 3], &ZEROS, &[0; 100]]));
+            let mut expected = [1; 3 * PAGE];
+            expected[offset..offset + PAGE + 105].fill(0);
+            expected[offset + 2..offset + 5].fill(2);
+            assert_eq!(read(&file, 0, 3 * PAGE), expected);
+        }
     }
 
     #[test]

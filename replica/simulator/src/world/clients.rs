@@ -176,7 +176,7 @@ impl World {
         let number = self.random.below(self.plan.clients.keys);
         let operation = if self.random.percent(10) {
             // Nobody else writes to this key: executed a second time, it finds the first.
-            let key = format!("single {}", self.order).into();
+            let key = format!("single {}", self.agenda.added()).into();
             let body = KvRequest::CompareAndSet { key, expected: Expected::Version(0), value: "once".into() }.encode();
             ClientOperation::Command(Command::Plain { body })
         } else {

@@ -2,7 +2,7 @@
 //!
 //! | module | what it holds |
 //! |---|---|
-//! | `event` | what can happen |
+//! | `event`, `agenda` | what can happen, and when it will |
 //! | `host`, `replicas` | machines, and the processes on them |
 //! | `sending` | messages between them |
 //! | `requests`, `clients` | what clients ask, and what they are told |
@@ -17,6 +17,7 @@
 //! | `minority` | who stays away meanwhile |
 //! | `queues` | what may wait in a replica |
 
+mod agenda;
 mod amnesia;
 mod clients;
 mod divergence;
@@ -66,6 +67,7 @@ use crate::plan::{Link, Plan, Scenario};
 use crate::random::Random;
 use crate::trace::{Lines, Trace};
 use crate::{Micros, SECOND};
+use agenda::Agenda;
 use event::{Event, Fault};
 use failing::CALLS;
 use host::{Asker, Host, State};
@@ -109,8 +111,7 @@ pub(crate) struct World {
     pub counters: Counters,
     pub trace: Trace,
     random: Random,
-    queue: BTreeMap<(Micros, u64), Event>,
-    order: u64,
+    agenda: Agenda<Event>,
     hosts: Vec<Host>,
     clients: Vec<Client>,
     checkers: Checkers,
@@ -199,8 +200,7 @@ impl World {
             now: SECOND,
             counters: Counters::default(),
             trace: Trace::new(lines),
-            queue: BTreeMap::new(),
-            order: 0,
+            agenda: Agenda::new(),
             hosts,
             checkers: Checkers::new(log_ids),
             cut: vec![vec![false; count]; count],
@@ -266,7 +266,7 @@ impl World {
         self.after(self.plan.chaos, Event::Heal);
         let (mut moment, mut at_once) = (0, 0);
         while self.phase != Phase::Done {
-            let ((at, _), event) = self.queue.pop_first().expect("there is always something to come");
+            let (at, event) = self.agenda.pop().expect("there is always something to come");
             assert!(at >= self.now, "time runs back");
             self.now = at;
             at_once = if moment == at { at_once + 1 } else { 0 };
@@ -286,8 +286,7 @@ impl World {
     }
 
     fn at(&mut self, at: Micros, event: Event) {
-        self.order += 1;
-        self.queue.insert((at.max(self.now), self.order), event);
+        self.agenda.push(at.max(self.now), event);
     }
 
     fn take(&mut self, event: Event) -> Result<(), Violation> {

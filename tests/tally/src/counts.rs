@@ -1,0 +1,60 @@
+//! How often each of some things happened, as one cell of a table: `power cuts=3; partitions=7`.
+
+use std::fmt;
+use std::str::FromStr;
+
+/// Counts, in the order in which their keys first came. A key prints without `;` and tabs.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Counts<K = String>(pub(crate) Vec<(K, u64)>);
+
+impl<K: PartialEq> Counts<K> {
+    /// So often more.
+    fn add(&mut self, key: K, count: u64) {
+        match self.0.iter_mut().find(|(known, _)| *known == key) {
+            Some((_, sum)) => *sum += count,
+            None => self.0.push((key, count)),
+        }
+    }
+
+    pub(crate) fn total(&self) -> u64 {
+        self.0.iter().map(|(_, count)| count).sum()
+    }
+}
+
+impl<K: PartialEq + FromStr> Counts<K> {
+    pub(crate) fn parse(cell: &str) -> Option<Self> {
+        let pair = |pair: &str| {
+            let (key, count) = pair.rsplit_once('=')?;
+            Some((key.parse().ok()?, count.parse().ok()?))
+        };
+        cell.split_terminator("; ").map(pair).collect()
+    }
+}
+
+impl Counts<u64> {
+    /// Of a histogram: the value that so many of a hundred do not exceed (nearest rank). None if it is empty.
+    pub fn percentile(&self, percent: u64) -> Option<u64> {
+        let mut sorted = self.0.clone();
+        sorted.sort_unstable();
+        let (rank, mut seen) = ((self.total() * percent).div_ceil(100), 0);
+        sorted.into_iter().find_map(|(value, count)| {
+            seen += count;
+            (seen >= rank).then_some(value)
+        })
+    }
+}
+
+impl<K: PartialEq> FromIterator<(K, u64)> for Counts<K> {
+    fn from_iter<I: IntoIterator<Item = (K, u64)>>(pairs: I) -> Self {
+        let mut counts = Counts(Vec::new());
+        pairs.into_iter().for_each(|(key, count)| counts.add(key, count));
+        counts
+    }
+}
+
+impl<K: fmt::Display> fmt::Display for Counts<K> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let pairs: Vec<String> = self.0.iter().map(|(key, count)| format!("{key}={count}")).collect();
+        f.write_str(&pairs.join("; "))
+    }
+}

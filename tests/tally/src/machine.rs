@@ -1,0 +1,51 @@
+//! Where figures were measured.
+
+use std::fs;
+use std::path::Path;
+use std::process::Command;
+use std::time::Duration;
+
+/// The machine in a few words: processors, memory, kernel, file system.
+pub fn describe(folder: &Path) -> String {
+    let read = |path: &str| fs::read_to_string(path).unwrap_or_default();
+    let cpus = read("/proc/cpuinfo");
+    let model = cpus.lines().find_map(|line| line.strip_prefix("model name")?.split_once(": "));
+    let count = cpus.lines().filter(|line| line.starts_with("processor")).count();
+    let memory = read("/proc/meminfo");
+    let memory =
+        memory.lines().find_map(|line| line.strip_prefix("MemTotal:")?.trim().strip_suffix(" kB")?.parse().ok());
+    let file_system =
+        said_by("findmnt", &["--noheadings", "--output=FSTYPE", "--target", &folder.display().to_string()]);
+    format!(
+        "{count} × {}, {:.0} GiB, Linux {}, {file_system}",
+        model.map_or("unknown processor", |(_, name)| name.trim()),
+        memory.unwrap_or(0.0_f64) / f64::from(1 << 20),
+        read("/proc/sys/kernel/osrelease").trim(),
+    )
+}
+
+/// The first line of what a program says, or that it says nothing.
+pub fn said_by(program: impl AsRef<std::ffi::OsStr>, arguments: &[&str]) -> String {
+    let output = Command::new(program).args(arguments).output();
+    let text = output.map(|output| String::from_utf8_lossy(&output.stdout).into_owned()).unwrap_or_default();
+    text.lines().next().map_or_else(|| "unknown".to_owned(), |line| line.trim().to_owned())
+}
+
+/// How long the calling thread has had a core, whatever else the machine did meanwhile. None where the kernel does not say.
+pub fn core_time() -> Option<Duration> {
+    let stat = fs::read_to_string("/proc/thread-self/stat").ok()?;
+    // proc_pid_stat(5): utime and stime, in hundredths of a second.
+    let ticks = stat.rsplit_once(')')?.1.split_whitespace().skip(11).take(2);
+    ticks.map(|ticks| Some(Duration::from_millis(10) * ticks.parse::<u32>().ok()?)).sum()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn program_that_is_not_there_says_unknown() {
+        assert_eq!(said_by("no-such-program-here", &[]), "unknown");
+        assert_eq!(said_by("echo", &["one"]), "one");
+    }
+}

@@ -1,0 +1,81 @@
+//! What the runs of one source come to, in Markdown.
+
+use std::collections::BTreeSet;
+
+use crate::{Counts, Origin, Run};
+
+/// Of the runs that have the source of the last one.
+pub(crate) fn of(all: &[Run]) -> String {
+    let Some(Run { origin: Origin { source, date, commit, .. }, .. }) = all.last() else {
+        return "Nothing is counted yet.".to_owned();
+    };
+    let runs: Vec<&Run> = all.iter().filter(|run| run.origin.source == *source).collect();
+    let machines: BTreeSet<&str> = runs.iter().map(|run| run.origin.machine.as_str()).collect();
+    let machines = Vec::from_iter(machines).join("; ");
+    let failed = runs.iter().filter(|run| run.failure.is_some()).count();
+    let minutes = runs.iter().map(|run| run.seconds).sum::<u64>() / 60;
+    let mut lines = vec![
+        format!("Source `{source}`, last run on {date} at commit {commit}. Machine: {machines}.\n"),
+        "| all runs of this source | |\n|---|--:|".to_owned(),
+        format!("| runs; of which failed | {}; {failed} |", runs.len()),
+        format!("| minutes | {} |", grouped(minutes)),
+    ];
+    lines.extend(sum(&runs, |run| &run.figures).0.iter().map(|figure| format!("{}|", cells(figure))));
+    let recoveries = sum(&runs, |run| &run.recoveries);
+    if let [Some(p50), Some(p99), Some(longest)] = [50, 99, 100].map(|percent| recoveries.percentile(percent)) {
+        let what = format!("leader killed → next acknowledged write, {} times", grouped(recoveries.total()));
+        lines.push(format!("| {what}: p50; p99; longest | {p50} ms; {p99} ms; {longest} ms |"));
+    }
+    lines.push("\n| fault | times | fault | times |\n|---|--:|---|--:|".to_owned());
+    let faults = sum(&runs, |run| &run.faults).0;
+    let (left, right) = faults.split_at(faults.len().div_ceil(2));
+    for (row, fault) in left.iter().enumerate() {
+        lines.push(format!("{}{}|", cells(fault), right.get(row).map_or_else(|| "| | ".to_owned(), cells)));
+    }
+    lines.join("\n")
+}
+
+fn sum<K: Clone + PartialEq>(runs: &[&Run], part: impl Fn(&Run) -> &Counts<K>) -> Counts<K> {
+    runs.iter().flat_map(|run| part(run).0.iter().cloned()).collect()
+}
+
+fn cells((name, count): &(String, u64)) -> String {
+    format!("| {name} | {} ", grouped(*count))
+}
+
+/// `1,002,003`.
+fn grouped(number: u64) -> String {
+    match number / 1000 {
+        0 => number.to_string(),
+        thousands => format!("{},{:03}", grouped(thousands), number % 1000),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn summary_adds_up_the_newest_source_and_takes_percentiles_over_all_of_its_runs() {
+        let runs = [
+            "d1\tc1\told\tm\t0..1\t600\tkills=9\tcut=9\t999=500\tpassed",
+            "d2\tc2\tnew\tm\t0..1\t90\tkills=1000; lost=0\tcut=1; full=2\t30=38; 20=60\tpassed",
+            "d3\tc3\tnew\tm\t1..2\t30\tkills=2; lost=1\tslow=5; cut=3\t500=1; 40=1\t1 lost",
+        ];
+        let expected = "Source `new`, last run on d3 at commit c3. Machine: m.
+
+| all runs of this source | |
+|---|--:|
+| runs; of which failed | 2; 1 |
+| minutes | 2 |
+| kills | 1,002 |
+| lost | 1 |
+| leader killed → next acknowledged write, 100 times: p50; p99; longest | 20 ms; 40 ms; 500 ms |
+
+| fault | times | fault | times |
+|---|--:|---|--:|
+| cut | 4 | slow | 5 |
+| full | 2 | | |";
+        assert_eq!(of(&runs.map(|row| Run::parse(row).unwrap())), expected);
+    }
+}
