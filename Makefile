@@ -36,8 +36,8 @@ else
 	cargo run --quiet --release -p lockstep-simulator -- --seed $(SEED) $(if $(LIFE),--life) $(if $(SHORT),--short)
 endif
 
-campaign: ## runs short seeds on all cores, from where the last campaign stopped, and adds a row to docs/reliability.md: make campaign SEEDS=1000000
-	cargo run --quiet --profile campaign -p lockstep-simulator -- --campaign $(if $(filter command%,$(origin SEEDS)),$(SEEDS),100000)
+campaign: ## runs short seeds on all cores, from where the last campaign stopped, and adds them up in docs/reliability.md: make campaign SEEDS=1000000
+	@replica/simulator/campaign --campaign $(if $(filter command%,$(origin SEEDS)),$(SEEDS),100000)
 
 torture: ## harms real replicas under load and judges what clients saw; MINUTES=10, GROUPS=3, SEED=…: the same faults again; PLANTED=no-fsync: a bug
 	@MINUTES=$(MINUTES) PLANTED=$(PLANTED) tests/torture/run $(if $(GROUPS),--groups $(GROUPS)) \

@@ -435,11 +435,13 @@ impl Replica {
     }
 
     /// Microseconds that the disk has taken so far for the oldest block that it was given, once that is longer than a healthy one takes and
-    /// others have committed it without this one: where all disks are slow, none is worse than another.
+    /// others have committed it without this one. Where all wait, none is worse than another, until that is slowness no more.
     pub fn disk_hangs_for(&self, now: Moment) -> Option<u64> {
-        let oldest = self.undurable.front().filter(|(_, block, _)| block.height <= self.committed.height);
-        let waits = oldest.map(|(_, _, since)| now.since(*since));
-        waits.filter(|waits| *waits > self.options.slow_disk)
+        /// So many times `slow_disk` no disk takes that works.
+        const HUNG: u64 = 8;
+        let (_, block, since) = self.undurable.front()?;
+        let times = if block.height <= self.committed.height { 1 } else { HUNG };
+        Some(now.since(*since)).filter(|waits| *waits > times * self.options.slow_disk)
     }
 
     fn on_durable(&mut self, now: Moment, seq: RecordSeq, out: &mut Effects) {

@@ -9,11 +9,13 @@
 //! | `disks` | what their disks hold |
 //! | `clients`, `model` | outcomes and reads |
 //! | `flips` | states with a flipped bit |
+//! | `members` | who belongs to the service |
 //! | `quorums` | who had said what before a view began, or a block was committed |
 
 mod clients;
 mod disks;
 mod flips;
+mod members;
 mod model;
 mod quorums;
 
@@ -24,12 +26,13 @@ use bytes::Bytes;
 use lockstep_consensus::{Message, RoleName};
 use lockstep_engine::engine::AppliedBlock;
 use lockstep_engine::{PeerMessage, Progress};
-use lockstep_types::{Block, BlockRef, Digest, Height, LogTime, SessionId, Slot, View};
+use lockstep_types::{Block, BlockRef, Change, Digest, Height, LogTime, SessionId, Slot, View};
 use lockstep_wal::WalId;
 
 use crate::counters::{Counters, Kind};
 use crate::disk::{Contents, SimDisk};
 use clients::{Execution, Sequence};
+use disks::Decoded;
 pub use disks::{Durable, Promised};
 use model::Model;
 use quorums::Said;
@@ -69,10 +72,13 @@ pub struct Checkers {
     blocks: BTreeMap<Digest, (BlockRef, Digest, LogTime)>,
     proposed: BTreeMap<(View, Height), Digest>,
     leaders: BTreeMap<View, (usize, u64)>,
+    /// Changes of members that were proposed, by their blocks.
+    changes: BTreeMap<(Height, View), Change>,
     replicas: Vec<Memory>,
     said: Said,
     /// What each one's disk held when its log was last read, and what was read.
     replayed: Vec<Option<(Contents, Durable)>>,
+    decoded: Decoded,
 
     sent: BTreeMap<Sequence, Bytes>,
     by_body: BTreeMap<Bytes, Sequence>,
@@ -136,9 +142,11 @@ impl Checkers {
             blocks: BTreeMap::new(),
             proposed: BTreeMap::new(),
             leaders: BTreeMap::new(),
+            changes: BTreeMap::new(),
             replicas: vec![Memory::default(); count],
             said: Said::default(),
             replayed: vec![None; count],
+            decoded: Decoded::new(),
             sent: BTreeMap::new(),
             by_body: BTreeMap::new(),
             rejected: BTreeSet::new(),

@@ -216,6 +216,6 @@ impl Counters {
 
 impl fmt::Display for Counters {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        Kind::ALL.iter().try_for_each(|kind| writeln!(f, "{kind:>40} {:>10}", self.get(*kind)))
+        Kind::ALL.iter().try_for_each(|kind| writeln!(f, "{kind:>52} {:>10}", self.get(*kind)))
     }
 }

@@ -20,7 +20,7 @@
 //! - one leader process per view, one chain per view; views never decrease; no acknowledgement after leaving a view, and
 //!   every Timeout covers all acknowledgements before it;
 //! - a view begins once a quorum left for it; a block is committed once a quorum acknowledged it in its own view, or one above it
-//!   in that one's; there is one membership per epoch;
+//!   in that one's; there is one membership per epoch, and each replica has the one that the committed changes give;
 //! - acknowledged is durable: the synced layer is replayed for one in some hundred acknowledgements, for a third of the first
 //!   Timeouts and proposals of each view, and at each start, where all promises ever made count; at the end, and at each power
 //!   cut that takes it from a disk, the last committed block is on the disks of a quorum;
@@ -34,7 +34,7 @@
 //!   replicas become equal, in bounded time.
 //!
 //! Processes are killed, lose power, stand still; clocks drift; clients die; links fail in one direction or both; disks give errors,
-//! are full or lost, logs rot, volumes are restored; members come and go. Not simulated: files other than logs that rot.
+//! are full or lost, logs and chunks rot, volumes are restored; members come and go. What is not simulated: `docs/reliability.md`.
 //!
 //! Whether all this would find a bug is tried on planted ones: `hunt`, in builds with `--cfg planted`.
 

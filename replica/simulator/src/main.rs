@@ -99,7 +99,8 @@ fn main() -> ExitCode {
             seconds: seconds as u64,
             figures: stats.figures().into_iter().map(|(name, count)| (name.to_owned(), count)).collect(),
             faults: counters.faults().map(|(kind, count)| (kind.to_string(), count)).collect(),
-            recoveries: Default::default(),
+            killed: Default::default(),
+            silent: Default::default(),
             failure: failure.clone(),
         };
         if let Err(why) = Ledger::CAMPAIGN.append(&run) {

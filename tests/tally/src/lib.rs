@@ -37,7 +37,7 @@ find "$@" -type f -print0 | LC_ALL=C sort -z | xargs -0 sha256sum | sha256sum | 
 pub struct Ledger {
     /// Its target in the Makefile.
     target: &'static str,
-    /// What it runs beside [`SHARED`].
+    /// What it runs and judges with, beside [`SHARED`].
     sources: &'static [&'static str],
 }
 
@@ -45,7 +45,8 @@ impl Ledger {
     /// Short seeds of the simulator.
     pub const CAMPAIGN: Ledger = Ledger { target: "campaign", sources: &["replica/simulator/src"] };
     /// Real processes.
-    pub const TORTURE: Ledger = Ledger { target: "torture", sources: &["client/src", "replica/src", "replica/wire"] };
+    pub const TORTURE: Ledger =
+        Ledger { target: "torture", sources: &["client/src", "replica/src", "replica/wire", "tests/torture/src"] };
 
     /// Of a run that begins now.
     ///

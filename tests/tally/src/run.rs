@@ -35,15 +35,17 @@ pub struct Run {
     /// What was done to the services.
     pub faults: Counts,
     /// How often it took so many milliseconds from a leader's death to the next acknowledged write.
-    pub recoveries: Counts<u64>,
+    pub killed: Counts<u64>,
+    /// The same of a leader that fell silent, with its connections open.
+    pub silent: Counts<u64>,
     /// What went wrong. Its first line is kept.
     pub failure: Option<String>,
 }
 
 impl Run {
     pub(crate) fn parse(row: &str) -> Option<Run> {
-        let cells: Vec<String> = row.splitn(10, '\t').map(str::to_owned).collect();
-        let [date, commit, source, machine, seeds, seconds, figures, faults, recoveries, ended] =
+        let cells: Vec<String> = row.splitn(11, '\t').map(str::to_owned).collect();
+        let [date, commit, source, machine, seeds, seconds, figures, faults, killed, silent, ended] =
             cells.try_into().ok()?;
         let (from, to) = seeds.split_once("..")?;
         Some(Run {
@@ -52,7 +54,8 @@ impl Run {
             seconds: seconds.parse().ok()?,
             figures: Counts::parse(&figures)?,
             faults: Counts::parse(&faults)?,
-            recoveries: Counts::parse(&recoveries)?,
+            killed: Counts::parse(&killed)?,
+            silent: Counts::parse(&silent)?,
             failure: (ended != PASSED).then_some(ended),
         })
     }
@@ -60,11 +63,11 @@ impl Run {
 
 impl fmt::Display for Run {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Run { origin, seeds, seconds, figures, faults, recoveries, failure } = self;
+        let Run { origin, seeds, seconds, figures, faults, killed, silent, failure } = self;
         let Origin { date, commit, source, machine } = origin;
         let ended = failure.as_deref().map_or(PASSED, |why| why.lines().next().unwrap_or_default());
         write!(f, "{date}\t{commit}\t{source}\t{machine}\t{seeds:?}\t{seconds}\t")?;
-        write!(f, "{figures}\t{faults}\t{recoveries}\t{ended}")
+        write!(f, "{figures}\t{faults}\t{killed}\t{silent}\t{ended}")
     }
 }
 
@@ -76,7 +79,7 @@ pub(crate) fn next_seed(runs: &[Run], source: &str) -> u64 {
 mod tests {
     use super::*;
 
-    const ROW: &str = "d\tc\ts\tm\t10..20\t7\tlost=0\tkilled, twice=3; cut=1\t\tpassed";
+    const ROW: &str = "d\tc\ts\tm\t10..20\t7\tlost=0\tkilled, twice=3; cut=1\t\t500=2\tpassed";
 
     #[test]
     fn run_is_read_as_it_was_written_and_a_damaged_one_refused() {

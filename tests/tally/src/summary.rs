@@ -21,11 +21,8 @@ pub(crate) fn of(all: &[Run]) -> String {
         format!("| minutes | {} |", grouped(minutes)),
     ];
     lines.extend(sum(&runs, |run| &run.figures).0.iter().map(|figure| format!("{}|", cells(figure))));
-    let recoveries = sum(&runs, |run| &run.recoveries);
-    if let [Some(p50), Some(p99), Some(longest)] = [50, 99, 100].map(|percent| recoveries.percentile(percent)) {
-        let what = format!("leader killed → next acknowledged write, {} times", grouped(recoveries.total()));
-        lines.push(format!("| {what}: p50; p99; longest | {p50} ms; {p99} ms; {longest} ms |"));
-    }
+    lines.extend(recovery("killed, which its peers see at once", &sum(&runs, |run| &run.killed)));
+    lines.extend(recovery("paused or cut off, and nobody told", &sum(&runs, |run| &run.silent)));
     lines.push("\n| fault | times | fault | times |\n|---|--:|---|--:|".to_owned());
     let faults = sum(&runs, |run| &run.faults).0;
     let (left, right) = faults.split_at(faults.len().div_ceil(2));
@@ -33,6 +30,12 @@ pub(crate) fn of(all: &[Run]) -> String {
         lines.push(format!("{}{}|", cells(fault), right.get(row).map_or_else(|| "| | ".to_owned(), cells)));
     }
     lines.join("\n")
+}
+
+fn recovery(how: &str, histogram: &Counts<u64>) -> Option<String> {
+    let [p50, p99, longest] = [50, 99, 100].map(|percent| histogram.percentile(percent).map(grouped));
+    let what = format!("leader {how} ({} times) → next acknowledged write", grouped(histogram.total()));
+    Some(format!("| {what}: p50; p99; longest | {}; {}; {} ms |", p50?, p99?, longest?))
 }
 
 fn sum<K: Clone + PartialEq>(runs: &[&Run], part: impl Fn(&Run) -> &Counts<K>) -> Counts<K> {
@@ -58,9 +61,9 @@ mod tests {
     #[test]
     fn summary_adds_up_the_newest_source_and_takes_percentiles_over_all_of_its_runs() {
         let runs = [
-            "d1\tc1\told\tm\t0..1\t600\tkills=9\tcut=9\t999=500\tpassed",
-            "d2\tc2\tnew\tm\t0..1\t90\tkills=1000; lost=0\tcut=1; full=2\t30=38; 20=60\tpassed",
-            "d3\tc3\tnew\tm\t1..2\t30\tkills=2; lost=1\tslow=5; cut=3\t500=1; 40=1\t1 lost",
+            "d1\tc1\told\tm\t0..1\t600\tkills=9\tcut=9\t999=500\t\tpassed",
+            "d2\tc2\tnew\tm\t0..1\t90\tkills=1000; lost=0\tcut=1; full=2\t30=38; 20=60\t\tpassed",
+            "d3\tc3\tnew\tm\t1..2\t30\tkills=2; lost=1\tslow=5; cut=3\t500=1; 40=1\t\t1 lost",
         ];
         let expected = "Source `new`, last run on d3 at commit c3. Machine: m.
 
@@ -70,7 +73,7 @@ mod tests {
 | minutes | 2 |
 | kills | 1,002 |
 | lost | 1 |
-| leader killed → next acknowledged write, 100 times: p50; p99; longest | 20 ms; 40 ms; 500 ms |
+| leader killed, which its peers see at once (100 times) → next acknowledged write: p50; p99; longest | 20; 40; 500 ms |
 
 | fault | times | fault | times |
 |---|--:|---|--:|

@@ -20,6 +20,8 @@ use crate::tally::Tally;
 
 /// Faults of a round: its history ends with it.
 const FAULTS: u32 = 20;
+/// An outage of one replica that is to last so long does not end before the others serve. Shorter ones end at any point of an election.
+const LASTING: Duration = Duration::from_millis(800);
 
 /// One group and its orders.
 pub(crate) struct Campaign {
@@ -47,14 +49,16 @@ impl Campaign {
         let (began, mut past) = (Instant::now(), Past::default());
         for round in 1.. {
             let mut clients = Clients::start(group.clients(), round)?;
+            let mut caused = Vec::new();
             let done = async {
                 for fault in plan.by_ref().take(FAULTS as usize) {
                     let (leader, after) = (group.settled().await?, began.elapsed().as_secs_f64());
                     writeln!(said, "{after:>9.3} s  round {round}  r{} leads  {fault}", leader + 1)
                         .map_err(unwritable)?;
                     clients.written_after(Instant::now()).await?;
+                    group.check()?;
                     inflict(fault, leader, group, &mut clients, tally).await?;
-                    tally.caused(fault);
+                    caused.push(fault);
                     if is_over() {
                         break;
                     }
@@ -73,6 +77,7 @@ impl Campaign {
                 });
             }
             let (history, last) = clients.end(&mut past).await?;
+            caused.into_iter().for_each(|fault| tally.caused(fault));
             self.judge(&history, &last, round, tally)?;
             if is_over() {
                 break;
@@ -141,13 +146,22 @@ async fn inflict(
         Whom::Leader => leader,
         Whom::Follower(which) => (leader + 1 + which) % REPLICAS,
     };
+    let mut outage = async |lasts: Duration, silences_leader: bool| {
+        let began = Instant::now();
+        if lasts >= LASTING {
+            let again = clients.written_after(began).await?;
+            tally.silent.extend(silences_leader.then(|| again - began));
+        }
+        sleep(lasts.saturating_sub(began.elapsed())).await;
+        Ok(())
+    };
     match fault {
         Fault::Kill(whom) => {
             let began = Instant::now();
             group.signal(number(whom), Signal::KILL)?;
             if whom == Whom::Leader {
                 let again = clients.written_after(began).await?;
-                tally.recoveries.push(again - began);
+                tally.killed.push(again - began);
             }
             group.start_again(number(whom)).await?;
         }
@@ -155,6 +169,8 @@ async fn inflict(
             group.signal(number(whom), Signal::KILL)?;
             group.start_again(number(whom)).await?;
             sleep(after).await;
+            // One that refused to start would take the signal all the same.
+            group.check()?;
             group.signal(number(whom), Signal::KILL)?;
             group.start_again(number(whom)).await?;
         }
@@ -166,15 +182,21 @@ async fn inflict(
         }
         Fault::Pause(whom, lasts) => {
             group.signal(number(whom), Signal::STOP)?;
-            sleep(lasts).await;
+            outage(lasts, whom == Whom::Leader).await?;
             group.signal(number(whom), Signal::CONT)?;
         }
-        Fault::Isolate(whom, lasts) => cut(group, |from, to| [from, to].contains(&number(whom)), lasts).await,
-        Fault::Deafen(whom, lasts) => cut(group, |_, to| to == number(whom), lasts).await,
-        Fault::Mute(whom, lasts) => cut(group, |from, _| from == number(whom), lasts).await,
+        Fault::Isolate(whom, lasts) => {
+            cut(group, |from, to| [from, to].contains(&number(whom)), outage(lasts, whom == Whom::Leader)).await?
+        }
+        Fault::Deafen(whom, lasts) => {
+            cut(group, |_, to| to == number(whom), outage(lasts, whom == Whom::Leader)).await?
+        }
+        Fault::Mute(whom, lasts) => {
+            cut(group, |from, _| from == number(whom), outage(lasts, whom == Whom::Leader)).await?
+        }
         Fault::Part(which, lasts) => {
             let parted = [leader, number(Whom::Follower(which))];
-            cut(group, |from, to| parted.contains(&from) && parted.contains(&to), lasts).await;
+            cut(group, |from, to| parted.contains(&from) && parted.contains(&to), outage(lasts, false)).await?;
         }
         Fault::Delay { by, lasts } => {
             group.network.change(|_| true, |weather| weather.delay = by);
@@ -194,7 +216,7 @@ async fn inflict(
             let all: [usize; REPLICAS] = std::array::from_fn(|replica| replica);
             group.cut_power(&all, async { Ok(()) }).await?;
         }
-        Fault::Unplug(whom, lasts) => group.unplug(number(whom), sleep(lasts)).await?,
+        Fault::Unplug(whom, lasts) => group.unplug(number(whom), outage(lasts, whom == Whom::Leader)).await?,
         Fault::Rot(whom) => {
             group.signal(number(whom), Signal::KILL)?;
             group.damage_a_file(number(whom)).await?;
@@ -205,9 +227,10 @@ async fn inflict(
     Ok(())
 }
 
-/// Cuts these directions for a while.
-async fn cut(group: &Group, which: impl Fn(usize, usize) -> bool, lasts: Duration) {
+/// Cuts these directions for as long as `meanwhile` takes.
+async fn cut<T>(group: &Group, which: impl Fn(usize, usize) -> bool, meanwhile: impl Future<Output = T>) -> T {
     group.network.change(|(from, to)| which(from, to), |weather| weather.cut = true);
-    sleep(lasts).await;
+    let seen = meanwhile.await;
     group.network.heal();
+    seen
 }

@@ -222,10 +222,14 @@ impl Group {
     }
 
     /// Pulls the cable of a replica for as long as `meanwhile` takes.
-    pub(crate) async fn unplug(&self, replica: usize, meanwhile: impl Future<Output = ()>) -> Result<(), BenchError> {
+    pub(crate) async fn unplug(
+        &self,
+        replica: usize,
+        meanwhile: impl Future<Output = Result<(), BenchError>>,
+    ) -> Result<(), BenchError> {
         let Some(cable) = &self.replicas[replica].cable else { return Ok(()) };
         cable.pull()?;
-        meanwhile.await;
+        meanwhile.await?;
         cable.plug()
     }
 

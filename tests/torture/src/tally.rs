@@ -22,11 +22,13 @@ pub(crate) struct Tally {
     pub(crate) illegal: u64,
     pub(crate) undecided: u64,
     /// From the leader's death to the next acknowledged write that began after it.
-    pub(crate) recoveries: Vec<Duration>,
+    pub(crate) killed: Vec<Duration>,
+    /// The same of a leader that was paused or cut off.
+    pub(crate) silent: Vec<Duration>,
 }
 
 impl Tally {
-    /// Counts a fault.
+    /// Counts a fault, once what came of it is judged.
     pub(crate) fn caused(&mut self, fault: Fault) {
         self.kills += u64::from(fault.kills());
         *self.faults.entry(fault.kind()).or_default() += 1;
@@ -45,7 +47,8 @@ impl Tally {
         self.duplicated += other.duplicated;
         self.illegal += other.illegal;
         self.undecided += other.undecided;
-        self.recoveries.extend(other.recoveries);
+        self.killed.extend(other.killed);
+        self.silent.extend(other.silent);
     }
 
     fn figures(&self) -> [(&'static str, u64); 8] {
@@ -61,18 +64,6 @@ impl Tally {
         ]
     }
 
-    /// How often each number of milliseconds was seen, rounded up.
-    fn histogram(&self) -> Counts<u64> {
-        let mut sorted = self.recoveries.clone();
-        sorted.sort_unstable();
-        sorted.iter().map(|time| (time.as_micros().div_ceil(1000) as u64, 1)).collect()
-    }
-
-    /// The time that so many of a hundred recoveries do not exceed.
-    fn recovery(&self, percent: u64) -> String {
-        self.histogram().percentile(percent).map_or_else(|| "none".to_owned(), |time| format!("{time} ms"))
-    }
-
     fn faults(&self) -> Counts {
         self.faults.iter().map(|(kind, count)| (kind.to_string(), *count)).collect()
     }
@@ -83,8 +74,8 @@ impl Tally {
         let mut line = |what: &str, value: String| writeln!(text, "{what:<48} {value}").expect("a string takes all");
         line("faults", self.faults().to_string());
         self.figures().into_iter().for_each(|(what, count)| line(what, count.to_string()));
-        let recovery = [50, 99, 100].map(|percent| self.recovery(percent)).join("; ");
-        line("leader killed to next write: p50; p99; longest", recovery);
+        line("leader killed to next write: p50; p99; longest", percentiles(&self.killed));
+        line("leader silent to next write: p50; p99; longest", percentiles(&self.silent));
         text
     }
 
@@ -96,10 +87,24 @@ impl Tally {
             seconds: took.as_secs(),
             figures: self.figures().into_iter().map(|(what, count)| (what.to_owned(), count)).collect(),
             faults: self.faults(),
-            recoveries: self.histogram(),
+            killed: histogram(&self.killed),
+            silent: histogram(&self.silent),
             failure,
         }
     }
+}
+
+/// How often each number of milliseconds was seen, rounded up.
+fn histogram(times: &[Duration]) -> Counts<u64> {
+    let mut sorted = times.to_vec();
+    sorted.sort_unstable();
+    sorted.iter().map(|time| (time.as_micros().div_ceil(1000) as u64, 1)).collect()
+}
+
+fn percentiles(times: &[Duration]) -> String {
+    let histogram = histogram(times);
+    let said = |percent| histogram.percentile(percent).map_or_else(|| "none".to_owned(), |time| format!("{time} ms"));
+    [50, 99, 100].map(said).join("; ")
 }
 
 #[cfg(test)]
@@ -112,7 +117,7 @@ mod tests {
         let mut all = Tally::default();
         for milliseconds in [30, 10, 20] {
             let mut one =
-                Tally { operations: 5, recoveries: vec![Duration::from_millis(milliseconds)], ..Tally::default() };
+                Tally { operations: 5, killed: vec![Duration::from_millis(milliseconds)], ..Tally::default() };
             one.caused(Fault::Kill(Whom::Leader));
             one.caused(Fault::Reset);
             all.add(one);
@@ -121,7 +126,7 @@ mod tests {
             (all.kills, all.operations, all.faults().to_string()),
             (3, 15, "leader killed=3; links reset=3".to_owned())
         );
-        assert_eq!([0, 50, 99, 100].map(|percent| all.recovery(percent)), ["10 ms", "20 ms", "30 ms", "30 ms"]);
-        assert_eq!(Tally::default().recovery(50), "none");
+        assert_eq!(percentiles(&all.killed), "20 ms; 30 ms; 30 ms");
+        assert_eq!(percentiles(&all.silent), "none; none; none");
     }
 }

@@ -1,6 +1,7 @@
 //! What a replica's disk holds, read by code of our own, and what it must hold.
 
-use std::collections::BTreeSet;
+use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use lockstep_engine::log::owed;
@@ -45,6 +46,10 @@ impl Durable {
     }
 }
 
+/// Records of blocks that were read before, each with its block and that one's parent. Logs are read again and again, and comparing
+/// takes less than hashing.
+pub(super) type Decoded = BTreeMap<Bytes, (BlockRef, Digest)>;
+
 /// What is to be looked up on the sender's disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Promised {
@@ -72,7 +77,7 @@ impl Checkers {
         Ok(durable)
     }
 
-    fn read_log(&self, replica: usize, copy: SimDisk) -> Result<Durable, Violation> {
+    fn read_log(&mut self, replica: usize, copy: SimDisk) -> Result<Durable, Violation> {
         let mut durable = Durable { blocks: self.snapshot(replica, &copy)?, ..Durable::default() };
         let base = durable.head();
         let mut wrong = None;
@@ -80,7 +85,7 @@ impl Checkers {
             wrong = take_owed(&mut durable, file.into()).err();
         }
         let read = lockstep_wal::read(&copy, &self.ids[replica], &mut |record| {
-            if let Err(why) = take_record(&mut durable, base, record.kind, record.payload) {
+            if let Err(why) = take_record(&mut durable, &mut self.decoded, base, record.kind, record.payload) {
                 wrong.get_or_insert(why);
             }
         });
@@ -338,20 +343,32 @@ fn holds_chunk(disk: &SimDisk, file: &str) -> bool {
 }
 
 /// The engine's records, read by code of our own: 1 block, 2 Timeout, 3 Lead, 4 base.
-fn take_record(durable: &mut Durable, base: BlockRef, kind: u8, payload: Bytes) -> Result<(), String> {
+fn take_record(
+    durable: &mut Durable,
+    decoded: &mut Decoded,
+    base: BlockRef,
+    kind: u8,
+    payload: Bytes,
+) -> Result<(), String> {
     let view = |payload| codec::Reader::new(payload).view("promise").map_err(|error| error.to_string());
     match kind {
         1 => {
-            let block = Block::decode(payload).map_err(|error| error.to_string())?;
-            let below = index(block.height()).ok_or("a block at height 0")?;
+            let (block, names) = match decoded.entry(payload) {
+                Entry::Occupied(known) => *known.get(),
+                Entry::Vacant(new) => {
+                    let block = Block::decode(new.key().clone()).map_err(|error| error.to_string())?;
+                    *new.insert((block.reference(), block.header().parent))
+                }
+            };
+            let below = index(block.height).ok_or("a block at height 0")?;
             let parent = match below.checked_sub(1) {
                 None => Some(Digest::ZERO),
                 Some(index) => durable.blocks.get(index).map(|block| block.hash),
             };
-            if block.height() <= base.height {
+            if block.height <= base.height {
                 return Ok(());
             }
-            if parent != Some(block.header().parent) {
+            if parent != Some(names) {
                 // Above a snapshot, what hangs in the air was replaced, or never committed.
                 if base != BlockRef::GENESIS {
                     return Ok(());
@@ -359,7 +376,7 @@ fn take_record(durable: &mut Durable, base: BlockRef, kind: u8, payload: Bytes) 
                 return Err(format!("block {block} does not chain from what is below"));
             }
             durable.blocks.truncate(below);
-            durable.blocks.push(block.reference());
+            durable.blocks.push(block);
         }
         2 => durable.timeout = durable.timeout.max(view(payload)?),
         3 => durable.lead = durable.lead.max(view(payload)?),

@@ -279,8 +279,10 @@ impl World {
         };
         let now = self.local(leader);
         let State::Up { engine, .. } = &mut self.hosts[leader].state else { return Ok(()) };
+        let view = engine.progress().view;
         match engine.change(now, change, expected) {
             Ok(height) => {
+                self.checkers.proposes_change(height, view, change);
                 if change == (Change::Remove { slot: slot(leader) }) {
                     self.counters.add(Kind::LeaderRemoved);
                 }

@@ -86,6 +86,7 @@ impl World {
         self.count_snapshots(replica, &progress.snapshots);
         self.check_scrubbing(replica, progress.scrubbing)?;
         if let Some(membership) = membership {
+            self.checkers.check_members(replica, progress.applied, &self.genesis.voters, &membership)?;
             self.note_membership(replica, &membership)?;
         }
         if decided && self.random.below(CHECK_COMMIT_ONE_IN) == 0 {
