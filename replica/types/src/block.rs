@@ -3,6 +3,7 @@
 //! The hash of a block is the BLAKE3 digest of its header's canonical bytes; the header holds the digest of the body and
 //! the hash of the parent, so a hash names a whole history.
 
+use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::fmt;
 
@@ -102,53 +103,65 @@ impl fmt::Display for BlockRef {
 
 /// A header, its hash and the canonical bytes of its commands. Invariant: `header.body` is the digest of `body`, and
 /// `hash` that of the header; every constructor computes or checks both.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct Block {
+///
+/// Clones share all of it: else each message and record, with a block or without, would be as large as one.
+#[derive(Clone, PartialEq, Eq, Hash)]
+pub struct Block(Arc<Parts>);
+
+#[derive(PartialEq, Eq, Hash)]
+struct Parts {
     header: BlockHeader,
     hash: Digest,
     body: Bytes,
+}
+
+impl fmt::Debug for Block {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Parts { header, hash, body } = &*self.0;
+        f.debug_struct("Block").field("header", header).field("hash", hash).field("body", body).finish()
+    }
 }
 
 impl Block {
     /// A block of `body` (see [`encode_body`]) with the digests filled in; `header.body` is overwritten.
     pub fn new(mut header: BlockHeader, body: Bytes) -> Self {
         header.body = Digest::of(&body);
-        Block { header, hash: Digest::of(&header.encode()), body }
+        Block(Arc::new(Parts { header, hash: Digest::of(&header.encode()), body }))
     }
 
     /// The header.
     pub fn header(&self) -> &BlockHeader {
-        &self.header
+        &self.0.header
     }
 
     /// The hash.
     pub fn hash(&self) -> Digest {
-        self.hash
+        self.0.hash
     }
 
     /// The height.
     pub fn height(&self) -> Height {
-        self.header.height
+        self.0.header.height
     }
 
     /// The view of the header.
     pub fn view(&self) -> View {
-        self.header.view
+        self.0.header.view
     }
 
     /// View, height and hash.
     pub fn reference(&self) -> BlockRef {
-        BlockRef { view: self.header.view, height: self.header.height, hash: self.hash }
+        BlockRef { view: self.0.header.view, height: self.0.header.height, hash: self.0.hash }
     }
 
     /// The canonical body.
     pub fn body(&self) -> &Bytes {
-        &self.body
+        &self.0.body
     }
 
     /// Header and body as two parts that follow each other on disk.
     pub fn encode_parts(&self) -> [Bytes; 2] {
-        [Bytes::from(self.header.encode()), self.body.clone()]
+        [Bytes::from(self.0.header.encode()), self.0.body.clone()]
     }
 
     /// Reads a block of exactly these bytes and checks the body against the header.
@@ -167,7 +180,7 @@ impl Block {
         if header.change.is_some() && !commands.is_empty() {
             return Err(DecodeError::OutOfRange { what: "body of a block with a change" });
         }
-        Ok(Block { header, hash: Digest::of(&header.encode()), body })
+        Ok(Block(Arc::new(Parts { header, hash: Digest::of(&header.encode()), body })))
     }
 }
 

@@ -245,7 +245,7 @@ impl Configuration {
         for (value, slot) in values.iter_mut().zip(self.voters.keys().chain(standbys)) {
             *value = reached(*slot).unwrap_or_default();
         }
-        values.sort_unstable_by(|a, b| b.cmp(a));
+        values[..VOTERS_MAX.min(self.voters.len() + self.standbys.len())].sort_unstable_by(|a, b| b.cmp(a));
         values[self.quorum() - 1]
     }
 
