@@ -52,6 +52,8 @@ pub struct Service {
     genesis: Genesis,
     /// Address told as the leader's; empty: none.
     pub leader: Mutex<String>,
+    /// Addresses told as those of the voters.
+    pub voters: Mutex<Vec<String>>,
     /// Whether there is a leader at all.
     pub has_leader: AtomicBool,
     /// Executed, then not answered: so many of the next sequenced requests.
@@ -64,6 +66,7 @@ impl Service {
             executor: Mutex::new(Executor::new(&genesis).unwrap()),
             genesis,
             leader: Mutex::default(),
+            voters: Mutex::default(),
             has_leader: AtomicBool::new(true),
             swallow: AtomicU64::new(0),
         })
@@ -120,6 +123,8 @@ pub struct Faults {
     pub requests: AtomicU64,
     /// Frames seen.
     pub frames: AtomicU64,
+    /// Streams seen.
+    pub streams: AtomicU64,
 }
 
 /// A server behind a proxy.
@@ -265,6 +270,7 @@ impl v1::client_server::Client for Door {
         &self,
         request: Request<Streaming<v1::ClientFrame>>,
     ) -> Result<Response<Self::ExchangeStream>, Status> {
+        self.faults.streams.fetch_add(1, Ordering::Relaxed);
         let mut inbound = request.into_inner();
         let (answers, outbound) = mpsc::unbounded_channel();
         let door = Door { service: self.service.clone(), faults: self.faults.clone(), index: self.index };
@@ -287,10 +293,15 @@ impl v1::client_server::Client for Door {
     }
 
     async fn locate(&self, _: Request<v1::LocateRequest>) -> Result<Response<v1::LocateResponse>, Status> {
+        let voters = self.service.voters.lock().unwrap().clone();
         Ok(Response::new(v1::LocateResponse {
             service_id: convert::id_bytes(self.service.genesis.service.as_bytes()),
             leader: self.leader().map(v1::LeaderHint::from),
-            voters: Vec::new(),
+            voters: (0..)
+                .map(replica_id)
+                .zip(voters)
+                .map(|(replica, address)| Leader { replica, address }.into())
+                .collect(),
             standbys: Vec::new(),
         }))
     }

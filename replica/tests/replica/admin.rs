@@ -14,7 +14,7 @@ use tonic_health::pb::health_client::HealthClient;
 
 use crate::service::{Replica, Service, TOKEN, eventually, genesis, offer, with_token};
 
-async fn health(replica: &Replica, service: &str) -> ServingStatus {
+pub async fn health(replica: &Replica, service: &str) -> ServingStatus {
     let mut client = HealthClient::new(replica.channel());
     let request = HealthCheckRequest { service: service.to_owned() };
     client.check(request).await.expect("it is up").into_inner().status()

@@ -13,6 +13,7 @@
 //! | [`divergence`] | a state that is not that of the others |
 //! | [`starting`] | why a replica does not start, and what it says then |
 //! | [`stopping`] | a leader that is told to stop hands over |
+//! | [`threads`] | a thread that panics or stands still |
 //! | [`losing`] | data that is damaged or gone while a replica runs, or before it starts |
 //! | [`unreadable`] | snapshots that rot where the log was cut |
 
@@ -29,4 +30,5 @@ mod serving;
 mod snapshots;
 mod starting;
 mod stopping;
+mod threads;
 mod unreadable;

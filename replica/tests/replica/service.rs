@@ -24,6 +24,8 @@ use tonic::{Code, Request, Status};
 pub const PATIENCE: Duration = Duration::from_secs(30);
 /// The admin token of all services here.
 pub const TOKEN: &str = "a token for tests";
+/// Environment variable with the options, one a line, of a replica that a test plays.
+pub const PLAYED_OPTIONS: &str = "PLAYED_REPLICA_OPTIONS";
 
 /// Waits until `probe` gives something.
 pub async fn eventually<T, F: Future<Output = Option<T>>>(what: &str, mut probe: impl FnMut() -> F) -> T {
@@ -103,11 +105,19 @@ impl Replica {
     }
 
     pub fn start(&mut self) {
+        self.spawn(self.command().args(&self.options).env_clear());
+    }
+
+    /// Starts the test of this name in place of the binary.
+    pub fn start_played_by(&mut self, test: &str) {
+        let mut command = Command::new(std::env::current_exe().expect("Linux tells"));
+        command.args(["--exact", test, "--nocapture"]).env_clear().env(PLAYED_OPTIONS, self.options.join("\n"));
+        self.spawn(&mut command);
+    }
+
+    fn spawn(&mut self, command: &mut Command) {
         let log = File::options().create(true).append(true).open(&self.log).expect("a file in a new directory");
-        let child = self
-            .command()
-            .args(&self.options)
-            .env_clear()
+        let child = command
             .env("PATH", std::env::var_os("PATH").unwrap_or_default())
             .stdin(Stdio::null())
             .stdout(Stdio::null())
