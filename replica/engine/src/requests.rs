@@ -468,3 +468,6 @@ impl<D: Disk> Engine<D> {
         }
     }
 }
+
+#[cfg(test)]
+mod tests;
