@@ -8,6 +8,7 @@ use std::fs;
 
 use bytes::Bytes;
 use group::doubt::{found, go_wrong, is, key, parts, put, state};
+use group::volume::Condition;
 use group::{Group, slot};
 use lockstep_consensus::{ChangeRefusal, Reject, RoleName};
 use lockstep_engine::snapshots::manifest::{Manifest, is_manifest};
@@ -231,11 +232,13 @@ fn log_bytes(group: &Group, replica: u32) -> u64 {
     files.map(|file| fs::metadata(group.folder(replica).join(file)).unwrap().len()).sum()
 }
 
-#[test]
-fn log_of_a_replica_that_stays_fenced_is_cut_and_a_restart_fetches_the_state() {
-    let segment_bytes = 4 << 20;
-    let mut options = EngineOptions { wal: lockstep_wal::Options { segment_bytes }, ..EngineOptions::default() };
-    options.snapshots.retain_bytes = 2 * segment_bytes;
+const SEGMENT_BYTES: u64 = 4 << 20;
+
+/// Three of which one stays fenced until its log is cut. Gives that one, and the block that went wrong.
+fn fenced_for_long() -> (Group, u32, Height) {
+    let mut options =
+        EngineOptions { wal: lockstep_wal::Options { segment_bytes: SEGMENT_BYTES }, ..EngineOptions::default() };
+    options.snapshots.retain_bytes = 2 * SEGMENT_BYTES;
     let mut group = Group::start_with(3, options);
     group.write(3);
     let wrong = group.follower();
@@ -243,8 +246,29 @@ fn log_of_a_replica_that_stays_fenced_is_cut_and_a_restart_fetches_the_state() {
     group.until("it differs again", |group| is(group, wrong, StateDoubt::FencedAgain));
     group.write_values(100, 1 << 19);
     group.until("its log is cut", |group| group.status(wrong).snapshots.log_begins_above > block);
+    (group, wrong, block)
+}
+
+#[test]
+fn log_of_a_fenced_replica_without_room_for_a_state_is_cut() {
+    let (mut group, wrong, _) = fenced_for_long();
+    group.down(wrong);
+    group.set_disk(wrong, Condition::Tight);
+    group.up(wrong);
+    group.until("it fetches in vain", |group| group.status(wrong).snapshots.counters.not_installed > 0);
+    let base = group.status(wrong).snapshots.log_begins_above;
+    group.write_values(60, 1 << 19);
+    group.until("its log is cut again", |group| group.status(wrong).snapshots.log_begins_above > base);
+    assert!(is(&group, wrong, StateDoubt::Fenced));
+    group.set_disk(wrong, Condition::Well);
+    group.until("it has the state of the others", |group| is(group, wrong, StateDoubt::Over));
+}
+
+#[test]
+fn log_of_a_replica_that_stays_fenced_is_cut_and_a_restart_fetches_the_state() {
+    let (mut group, wrong, block) = fenced_for_long();
     // What is retained, the segment that is written, and those that are ready to be.
-    assert!(log_bytes(&group, wrong) <= 6 * segment_bytes, "{} bytes", log_bytes(&group, wrong));
+    assert!(log_bytes(&group, wrong) <= 6 * SEGMENT_BYTES, "{} bytes", log_bytes(&group, wrong));
     assert_eq!(group.status(wrong).applied, block, "its state is as it was");
     assert!(is(&group, wrong, StateDoubt::FencedAgain));
     // Its vote and its disk count all the same.

@@ -6,9 +6,10 @@ mod group;
 use std::fs;
 use std::sync::Arc;
 
-use group::{Group, slot};
+use group::volume::{Condition, is_set_aside};
+use group::{Group, slot, with_laggard};
 use lockstep_engine::snapshots::manifest::is_manifest;
-use lockstep_engine::{Engine, Identity};
+use lockstep_engine::{Engine, Identity, Status, sealed};
 use lockstep_types::Change;
 use lockstep_types::kv::KvReply;
 use lockstep_wal::{FileDisk, is_segment};
@@ -27,8 +28,8 @@ fn owes(group: &Group, number: u32) -> bool {
     group.folder(number).join("owed").exists()
 }
 
-#[test]
-fn damaged_log_is_made_whole_by_the_others() {
+/// Three of which one has just started with a damaged log. Gives that one, and what it was before.
+fn under_repair() -> (Group, u32, Status) {
     let mut group = Group::start(3);
     group.write(3);
     group.quiet();
@@ -37,19 +38,61 @@ fn damaged_log_is_made_whole_by_the_others() {
     group.down(victim);
     damage_last_batch(&group, victim);
     group.up(victim);
+    (group, victim, before)
+}
+
+fn until_settled(group: &mut Group, victim: u32) {
+    group.until("nothing is kept of the damaged log", |group| {
+        !owes(group, victim) && group.files(victim, is_set_aside).is_empty()
+    });
+}
+
+#[test]
+fn damaged_log_is_made_whole_by_the_others() {
+    let (mut group, victim, before) = under_repair();
     assert!(group.status(victim).head < before.head, "the last batch is gone");
-    assert_eq!(
-        group.files(victim, |file| file.starts_with("damaged-")).len(),
-        1,
-        "the log is kept as it was until then"
-    );
+    assert_eq!(group.files(victim, is_set_aside).len(), 1, "the log is kept as it was until then");
     group.quiet();
     let after = group.status(victim);
     assert!(after.head >= before.head && group.hosts[&slot(victim)].retired.is_none());
     group.write(1);
-    group.until("nothing is kept of the damaged log", |group| {
-        !owes(group, victim) && group.files(victim, |file| file.starts_with("damaged-")).is_empty()
-    });
+    until_settled(&mut group, victim);
+}
+
+#[test]
+fn damaged_log_that_could_not_be_removed_once_is_removed_later() {
+    let (mut group, victim, _) = under_repair();
+    group.set_disk(victim, Condition::Refuses(is_set_aside));
+    group.until("removing it fails", |group| group.status(victim).snapshots.trouble.is_some());
+    assert!(owes(&group, victim));
+    group.set_disk(victim, Condition::Well);
+    until_settled(&mut group, victim);
+}
+
+#[test]
+fn damaged_log_that_fills_the_disk_gives_way_to_a_fetched_snapshot() {
+    let (mut group, away) = with_laggard();
+    damage_last_batch(&group, away);
+    group.up(away);
+    assert_eq!(group.files(away, is_set_aside).len(), 1);
+    group.set_disk(away, Condition::Crowded);
+    group.until("it installs", |group| group.status(away).snapshots.counters.installed == 1);
+    group.until_equal();
+}
+
+#[test]
+fn damaged_log_that_fills_the_disk_keeps_no_start_from_its_note() {
+    let (mut group, victim, _) = under_repair();
+    group.down(victim);
+    group.set_disk(victim, Condition::Crowded);
+    group.up(victim);
+    assert_eq!(group.files(victim, is_set_aside).len(), 1, "a note that is there is written in place");
+    group.down(victim);
+    // Now it takes a new file.
+    fs::remove_file(group.folder(victim).join(sealed::copy_of("owed"))).unwrap();
+    group.up(victim);
+    assert!(owes(&group, victim) && group.files(victim, is_set_aside).is_empty());
+    until_settled(&mut group, victim);
 }
 
 /// Takes the last segment of a replica that is down, and the newest note with it, or the half of it where both places of that are.

@@ -8,24 +8,11 @@ use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::sync::Arc;
 
-use group::{Group, slot};
-use lockstep_engine::snapshots::manifest::{Manifest, chunk_digest, chunk_file, is_manifest, is_snapshot_file};
+use group::{Group, slot, with_laggard};
+use lockstep_engine::snapshots::manifest::{chunk_digest, is_manifest, is_snapshot_file};
 use lockstep_engine::{Engine, EngineOptions, Event, Identity, Job, PeerMessage, SnapshotOptions};
 use lockstep_types::{Epoch, Height, LogTime};
 use lockstep_wal::FileDisk;
-
-/// Three of which one, a follower, is down while the log goes on so far that the others forget where it was.
-fn with_laggard() -> (Group, u32) {
-    let mut group = Group::start(3);
-    group.write(3);
-    group.quiet();
-    let away = (1..=3).find(|number| Some(*number) != group.leader()).unwrap();
-    group.down(away);
-    // The leader waits for it no more.
-    (0..1_000).for_each(|_| group.turn());
-    group.write(80);
-    (group, away)
-}
 
 #[test]
 fn snapshot_points_of_all_replicas_give_equal_snapshots_and_the_log_is_cut() {
@@ -244,47 +231,6 @@ fn restart_beside_a_lost_replica_still_serves_the_laggard() {
     group.down(leader);
     group.up(leader);
     group.up(away);
-    group.until("the two of them lead", |group| group.leader().is_some());
-    group.write(1);
-}
-
-#[test]
-fn offered_snapshot_that_cannot_be_read_gives_way_to_the_older_one() {
-    // Of two that are left one needs a snapshot, and only the newest of the other's is damaged: nobody can take another before.
-    let (mut group, away) = with_laggard();
-    let (leader, other) = group.beside(away);
-    group.quiet_but(away);
-    group.down(other);
-    let read = |file: &String| Manifest::from_file(fs::read(group.folder(leader).join(file)).unwrap()).unwrap();
-    let kept: Vec<Manifest> = group.files(leader, is_manifest).iter().map(read).collect();
-    let [older, newest] = &kept[..] else { panic!("two are kept") };
-    let own = newest.chunks.iter().find(|chunk| !older.chunks.contains(chunk)).expect("something was written since");
-    fs::write(group.folder(leader).join(chunk_file(own.digest)), b"rot").unwrap();
-    group.up(away);
-    group.until("it installs", |group| group.status(away).snapshots.counters.installed == 1);
-    assert_eq!(group.status(away).snapshots.newest, Some(older.block.height));
-    group.until("the two of them lead", |group| group.leader().is_some());
-    group.write(1);
-}
-
-#[test]
-fn chunk_that_all_snapshots_share_is_written_anew_from_the_state_though_nobody_writes() {
-    // Of two that are left one needs a snapshot, and neither of the other's can be read: nobody can take another before.
-    let (mut group, away) = with_laggard();
-    let (leader, other) = group.beside(away);
-    (0..4).for_each(|number| group.put(leader, format!("large {number}"), 1 << 19));
-    group.write(80);
-    group.quiet_but(away);
-    group.down(other);
-    let read = |file: &String| Manifest::from_file(fs::read(group.folder(leader).join(file)).unwrap()).unwrap();
-    let kept: Vec<Manifest> = group.files(leader, is_manifest).iter().map(read).collect();
-    let shared = kept[0].chunks.iter().find(|chunk| kept[1].chunks.contains(chunk)).expect("not all was written since");
-    let file = group.folder(leader).join(chunk_file(shared.digest));
-    let before = fs::read(&file).unwrap();
-    fs::write(&file, b"rot").unwrap();
-    group.up(away);
-    group.until("it installs", |group| group.status(away).snapshots.counters.installed == 1);
-    assert_eq!(fs::read(&file).unwrap(), before);
     group.until("the two of them lead", |group| group.leader().is_some());
     group.write(1);
 }

@@ -10,8 +10,9 @@ use group::{Group, slot};
 use lockstep_consensus::RoleName;
 use lockstep_engine::snapshots::manifest::{Manifest, is_manifest};
 use lockstep_engine::{Answer, Cause, EngineOptions, Event, Operation, PeerMessage, Refusal, StateDoubt};
+use lockstep_machine::ChunkSizes;
 use lockstep_types::kv::KvRequest;
-use lockstep_types::{Digest, Epoch, Height, Slot, SnapshotRef};
+use lockstep_types::{Command, Digest, Epoch, Height, Slot, SnapshotRef};
 
 /// Three with segments so small that what is cut from the log is gone, and several chunks of state.
 fn group() -> Group {
@@ -30,14 +31,19 @@ fn group_of(count: u32, full: &[u32]) -> Group {
     group
 }
 
-fn manifests(group: &Group, number: u32) -> Vec<Manifest> {
-    let read = |file: String| Manifest::from_file(fs::read(group.folder(number).join(file)).unwrap()).unwrap();
-    group.files(number, is_manifest).into_iter().map(read).collect()
+/// Has one more taken, until this replica knows that it is agreed on, and has swept what that makes superfluous.
+fn take_snapshot(group: &mut Group, number: u32) {
+    // A point that comes while one is written is left out.
+    (0..200).for_each(|_| group.turn());
+    let before = group.status(number).snapshots.newest;
+    group.ask(number, Operation::Command(Command::Snapshot.encode()));
+    group.until("it is agreed on", |group| group.status(number).snapshots.agreed > before);
+    group.until("two are kept", |group| group.files(number, is_manifest).len() == 2);
 }
 
 /// Flips a bit of a chunk that all snapshots of this replica share. Gives the file.
 fn rot(group: &Group, number: u32) -> String {
-    let all = manifests(group, number);
+    let all = group.manifests(number);
     let shared = all[0].chunks.iter().find(|chunk| all.iter().all(|manifest| manifest.chunks.contains(chunk)));
     let file = lockstep_engine::snapshots::manifest::chunk_file(shared.expect("a key that stays as it was").digest);
     let path = group.folder(number).join(&file);
@@ -214,7 +220,7 @@ fn replica_that_restarts_before_it_is_healed_starts_fenced_again() {
 fn replica_without_a_state_asks_for_no_snapshot_below_its_log_or_of_a_minority() {
     let mut group = group();
     let wrong = group.follower();
-    let newest = manifests(&group, wrong).pop().unwrap();
+    let newest = group.manifests(wrong).pop().unwrap();
     stop_and_rot(&mut group, wrong);
     let others: Vec<u32> = (1..=3).filter(|number| *number != wrong).collect();
     others.iter().for_each(|number| group.down(*number));
@@ -264,4 +270,64 @@ fn replica_whose_log_is_whole_needs_none_of_its_snapshots() {
     group.until("it executed all again", |group| group.status(wrong).applied >= applied);
     assert_eq!(doubt(&group, wrong), None);
     assert_eq!(group.status(wrong).snapshots.counters.installed, 0);
+}
+
+#[test]
+fn snapshots_that_a_release_cannot_load_stay_with_the_log_for_the_release_before() {
+    let mut group = group();
+    group.put(group.leader().unwrap(), "last".to_owned(), 7);
+    let value = group.get(1, "last");
+    let restart_all = |group: &mut Group, chunks: ChunkSizes| {
+        group.options.chunks = chunks;
+        (1..=3).for_each(|number| group.down(number));
+        (1..=3).for_each(|number| group.up(number));
+        (0..2_000).for_each(|_| group.turn());
+    };
+    // To a release that cuts elsewhere each chunk is sound, and together they make no state.
+    restart_all(&mut group, ChunkSizes { cut: usize::MAX, max: usize::MAX });
+    assert!((1..=3).all(|number| group.status(number).applied == Height::ZERO));
+    restart_all(&mut group, ChunkSizes::default());
+    group.until("someone leads", |group| group.leader().is_some());
+    assert_eq!(group.get(1, "last"), value);
+}
+
+#[test]
+fn replica_whose_disk_failed_at_its_start_offers_a_snapshot_to_the_laggard() {
+    let mut group = group();
+    let away = group.follower();
+    let (source, other) = group.beside(away);
+    group.down(away);
+    // The leader waits for it no more.
+    (0..1_000).for_each(|_| group.turn());
+    (0..20).for_each(|_| group.put(source, "large".to_owned(), 1 << 19));
+    (0..2).for_each(|_| take_snapshot(&mut group, source));
+    // Nobody is left to agree on the newest one again: only the one that the log was cut at can be offered.
+    group.down(other);
+    stop_and_rot(&mut group, source);
+    group.up(source);
+    // The same bit again.
+    rot(&group, source);
+    group.until("its state is back", |group| is_healed(group, source));
+    group.up(away);
+    group.until("it installs", |group| group.status(away).snapshots.counters.installed == 1);
+    group.until("the two of them lead", |group| group.leader().is_some());
+    group.write(1);
+}
+
+#[test]
+fn replica_without_a_state_whose_source_is_gone_fetches_an_older_snapshot_of_another() {
+    let mut group = group();
+    let wrong = group.follower();
+    let (gone, living) = group.beside(wrong);
+    group.hosts.get_mut(&slot(living)).unwrap().full = true;
+    take_snapshot(&mut group, wrong);
+    let kept = group.manifests(gone).iter().map(Manifest::reference).collect();
+    stop_and_rot(&mut group, wrong);
+    group.down(gone);
+    group.up(wrong);
+    // Its last word.
+    let message = PeerMessage::Snapshots { kept, asks: false, lacks: false };
+    group.take(wrong, Event::Peer { from: slot(gone), epoch: Epoch::FIRST, message });
+    group.until("it is healed", |group| is_healed(group, wrong));
+    assert_eq!(group.status(wrong).snapshots.counters.not_installed, 1, "it asked for the newest one, once");
 }

@@ -202,6 +202,8 @@ impl<D: Disk> Engine<D> {
                 let rests = !error.is_of_contents() && error.damaged().is_none();
                 self.give_up_fetching(now, Some(error));
                 if rests {
+                    // All chunks are here, and a sweep that waited for the loading would take them.
+                    self.snapshots.resumes = true;
                     self.rest(now);
                 }
             }

@@ -128,8 +128,8 @@ pub(crate) struct Snapshots {
     loading: bool,
     /// A manifest was found that cannot be read.
     lost: bool,
-    /// Since the start none was fetched, and none agreed on, which would say that none needs to be: chunks that are left of an attempt
-    /// stay for the next one.
+    /// Since the start, or since the disk failed an installation, none was fetched, and none agreed on, which would say that none needs to
+    /// be: chunks that are left of an attempt stay for the next one.
     resumes: bool,
     /// Files may be left that belong to no snapshot.
     sweep: bool,

@@ -2,13 +2,15 @@
 #![allow(dead_code, reason = "each test binary uses its part")]
 
 pub mod doubt;
+pub mod volume;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::{fs, io};
 
 use lockstep_consensus::{Moment, Reject, RoleName};
+use lockstep_engine::snapshots::manifest::{Manifest, is_manifest};
 use lockstep_engine::{
     Amnesia, Answer, Engine, EngineOptions, Event, Identity, Job, JobDone, Operation, PeerMessage, SnapshotError,
     StartError, Status, Token,
@@ -20,6 +22,7 @@ use lockstep_types::{
 };
 use lockstep_wal::{FileDisk, Prepared, Writer};
 use tempfile::TempDir;
+use volume::{Condition, Volume};
 
 /// A block of one put is about 400 bytes: some ten of them between two snapshots.
 const SNAPSHOT_BYTES: u64 = 4096;
@@ -32,6 +35,8 @@ pub struct Host {
     pub up: Option<Up>,
     /// Jobs are refused as on a full disk.
     pub full: bool,
+    /// Of its disk. Survives restarts.
+    pub condition: Arc<Mutex<Condition>>,
     /// Jobs wait.
     pub busy: bool,
     /// One job in so many turns.
@@ -43,9 +48,9 @@ pub struct Host {
 }
 
 pub struct Up {
-    pub disk: Arc<FileDisk>,
-    pub engine: Engine<FileDisk>,
-    pub writer: Writer<FileDisk>,
+    pub disk: Arc<Volume>,
+    pub engine: Engine<Volume>,
+    pub writer: Writer<Volume>,
     pub writes: VecDeque<Prepared>,
     pub jobs: VecDeque<Job>,
 }
@@ -81,6 +86,19 @@ pub fn genesis(count: u32) -> Genesis {
     }
 }
 
+/// Three of which one, a follower, is down while the log goes on so far that the others forget where it was.
+pub fn with_laggard() -> (Group, u32) {
+    let mut group = Group::start(3);
+    group.write(3);
+    group.quiet();
+    let away = (1..=3).find(|number| Some(*number) != group.leader()).unwrap();
+    group.down(away);
+    // The leader waits for it no more.
+    (0..1_000).for_each(|_| group.turn());
+    group.write(80);
+    (group, away)
+}
+
 impl Group {
     pub fn start(count: u32) -> Group {
         Group::start_with(count, EngineOptions::default())
@@ -101,7 +119,17 @@ impl Group {
                 (slot(number), {
                     let machine = Arc::new(KeyValueWithFaults::named(format!("r{number}")));
                     let folder = root.path().join(number.to_string());
-                    Host { folder, machine, up: None, full: false, busy: false, pace: 1, stalled: false, retired: None }
+                    Host {
+                        folder,
+                        machine,
+                        up: None,
+                        full: false,
+                        condition: Arc::default(),
+                        busy: false,
+                        pace: 1,
+                        stalled: false,
+                        retired: None,
+                    }
                 })
             })
             .collect();
@@ -117,7 +145,8 @@ impl Group {
     /// Starts one, or says why it refuses.
     pub fn try_up(&mut self, number: u32) -> Result<(), StartError> {
         let host = self.hosts.get_mut(&slot(number)).unwrap();
-        let disk = Arc::new(FileDisk::open(&host.folder).unwrap());
+        let disk =
+            Arc::new(Volume { inner: FileDisk::open(&host.folder).unwrap(), condition: Arc::clone(&host.condition) });
         let mut identity = Identity::start(&*disk, [number as u8; 16])?;
         identity.adopt(self.genesis.clone(), &*disk)?;
         let options = EngineOptions { machine: Some(Arc::clone(&host.machine) as _), ..self.options.clone() };
@@ -137,6 +166,10 @@ impl Group {
 
     pub fn down(&mut self, number: u32) {
         self.hosts.get_mut(&slot(number)).unwrap().up = None;
+    }
+
+    pub fn set_disk(&mut self, number: u32, condition: Condition) {
+        *self.hosts[&slot(number)].condition.lock().unwrap() = condition;
     }
 
     pub fn folder(&self, number: u32) -> &Path {
@@ -299,6 +332,12 @@ impl Group {
             let all: Vec<_> = up.map(|status| (status.applied, status.digest, status.head)).collect();
             all.windows(2).all(|two| two[0] == two[1]) && all.iter().all(|(applied, _, head)| applied == head)
         });
+    }
+
+    /// Oldest first.
+    pub fn manifests(&self, number: u32) -> Vec<Manifest> {
+        let read = |file: String| Manifest::from_file(fs::read(self.folder(number).join(file)).unwrap()).unwrap();
+        self.files(number, is_manifest).into_iter().map(read).collect()
     }
 
     pub fn files(&self, number: u32, which: impl Fn(&str) -> bool) -> Vec<String> {

@@ -1,0 +1,95 @@
+//! A real directory that a test can make run out of room, or refuse some of its files.
+
+use std::io;
+use std::sync::{Arc, Mutex};
+
+use lockstep_wal::{Disk, FileDisk};
+
+#[derive(Clone, Copy, Default)]
+pub enum Condition {
+    #[default]
+    Well,
+    /// What room is left is kept for the log: small files fit, chunks may not take it.
+    Tight,
+    /// No new file fits as long as something is set aside of a damaged log.
+    Crowded,
+    /// These files can be neither made nor removed.
+    Refuses(fn(&str) -> bool),
+}
+
+pub struct Volume {
+    pub inner: FileDisk,
+    pub condition: Arc<Mutex<Condition>>,
+}
+
+pub fn is_set_aside(file: &str) -> bool {
+    file.starts_with("damaged-")
+}
+
+impl Volume {
+    fn condition(&self) -> Condition {
+        *self.condition.lock().unwrap()
+    }
+
+    fn is_full(&self) -> io::Result<bool> {
+        Ok(matches!(self.condition(), Condition::Crowded) && self.list()?.iter().any(|file| is_set_aside(file)))
+    }
+
+    fn may_change(&self, name: &str) -> io::Result<()> {
+        let refused = matches!(self.condition(), Condition::Refuses(which) if which(name));
+        if refused { Err(io::Error::other("the device failed")) } else { Ok(()) }
+    }
+
+    fn may_make(&self, name: &str) -> io::Result<()> {
+        if self.is_full()? { Err(io::ErrorKind::StorageFull.into()) } else { self.may_change(name) }
+    }
+}
+
+impl Disk for Volume {
+    fn free(&self) -> io::Result<u64> {
+        if matches!(self.condition(), Condition::Tight) || self.is_full()? { Ok(0) } else { self.inner.free() }
+    }
+    fn allocate(&self, name: &str, len: u64) -> io::Result<()> {
+        self.may_make(name)?;
+        self.inner.allocate(name, len)
+    }
+    fn replace(&self, name: &str, contents: &[u8]) -> io::Result<()> {
+        self.may_make(name)?;
+        self.inner.replace(name, contents)
+    }
+    fn remove(&self, name: &str) -> io::Result<()> {
+        self.may_change(name)?;
+        self.inner.remove(name)
+    }
+    fn remove_all(&self, names: &[String]) -> io::Result<()> {
+        names.iter().try_for_each(|name| self.may_change(name))?;
+        self.inner.remove_all(names)
+    }
+    fn list(&self) -> io::Result<Vec<String>> {
+        self.inner.list()
+    }
+    fn len(&self, name: &str) -> io::Result<u64> {
+        self.inner.len(name)
+    }
+    fn read(&self, name: &str) -> io::Result<Vec<u8>> {
+        self.inner.read(name)
+    }
+    fn read_at(&self, name: &str, offset: u64, buf: &mut [u8]) -> io::Result<()> {
+        self.inner.read_at(name, offset, buf)
+    }
+    fn is_worn(&self, name: &str, offset: u64, len: usize) -> io::Result<bool> {
+        self.inner.is_worn(name, offset, len)
+    }
+    fn write_at(&self, name: &str, parts: &[(u64, &[&[u8]])]) -> io::Result<()> {
+        self.inner.write_at(name, parts)
+    }
+    fn sync(&self, name: &str) -> io::Result<()> {
+        self.inner.sync(name)
+    }
+    fn rename(&self, from: &str, to: &str) -> io::Result<()> {
+        self.inner.rename(from, to)
+    }
+    fn drop_cache(&self, name: &str) -> io::Result<()> {
+        self.inner.drop_cache(name)
+    }
+}
