@@ -55,7 +55,7 @@ fn serving(yes: bool) -> ServingStatus {
     if yes { ServingStatus::Serving } else { ServingStatus::NotServing }
 }
 
-fn is_ready(process: &Process) -> bool {
+pub(crate) fn is_ready(process: &Process) -> bool {
     let turns = process.running().is_some_and(|running| turned_within(process, &running.core, STALLS));
     process.stage() == Stage::Up && turns && process.last_status().is_some_and(|status| status.not_ready.is_none())
 }

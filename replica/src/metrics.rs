@@ -253,7 +253,6 @@ impl Metrics {
         for role in [RoleName::Follower, RoleName::Candidate, RoleName::Leader] {
             self.role.get_or_create(&RoleLabel { role: RoleValue(role) }).set(i64::from(status.role == role));
         }
-        self.ready.set(i64::from(status.not_ready.is_none()));
         self.head.set(signed(status.head.get()));
         self.committed.set(signed(status.committed.get()));
         self.applied.set(signed(status.applied.get()));
@@ -316,7 +315,9 @@ impl Metrics {
     }
 
     /// What is looked at when somebody asks for the page.
-    pub fn observe_surroundings(&self, queued: QueuedBytes, volume: Option<Volume>) {
+    pub fn observe_surroundings(&self, ready: bool, queued: QueuedBytes, volume: Option<Volume>) {
+        // Not with the status: a core thread that stands still would leave it as it was.
+        self.ready.set(i64::from(ready));
         for (from, bytes) in [("clients", queued.clients), ("peers", queued.peers)] {
             self.core_queued.get_or_create(&FromLabel { from }).set(signed(bytes as u64));
         }
@@ -379,6 +380,7 @@ mod tests {
         metrics.observe_answer(Kind::Command, &Answer::Refused(Refusal::Overloaded), Duration::ZERO);
         metrics.requests_per_sync.observe(3.0);
         metrics.observe_surroundings(
+            false,
             QueuedBytes { clients: 5, peers: 0 },
             Some(Volume { size: 1 << 30, available: 1 << 20 }),
         );
@@ -403,7 +405,7 @@ mod tests {
         for role in [RoleName::Follower, RoleName::Candidate, RoleName::Leader] {
             metrics.role.get_or_create(&RoleLabel { role: RoleValue(role) }).set(0);
         }
-        metrics.observe_surroundings(QueuedBytes::default(), None);
+        metrics.observe_surroundings(false, QueuedBytes::default(), None);
         lockstep_telemetry::assert_alike(&metrics.page(), "replica");
     }
 }

@@ -68,7 +68,6 @@ pub struct ReadId(pub u64);
 
 /// What happens to a replica.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-#[allow(clippy::large_enum_variant, reason = "most inputs are messages")]
 pub enum Input {
     /// Time passed. The host calls at [`crate::Replica::deadline`] at the latest.
     Tick,

@@ -34,7 +34,6 @@ const SETTLE_AGAIN: u64 = 1_000_000;
 
 /// What happened.
 #[derive(Debug)]
-#[allow(clippy::large_enum_variant, reason = "most events are messages")]
 pub enum Event {
     /// Time passed.
     Tick,

@@ -10,7 +10,6 @@ use crate::witness::Remembered;
 
 /// A message between two replicas.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[allow(clippy::large_enum_variant, reason = "most are messages of the rules")]
 pub enum PeerMessage {
     /// A message of the rules.
     Consensus(Message),

@@ -154,7 +154,8 @@ impl Scrubbing {
             doubted: None,
             doubted_blocks: BTreeMap::new(),
             damaged: BTreeMap::new(),
-            asks_until: now,
+            // For what the start has found.
+            asks_until: now.plus(ASKS),
             counters: ScrubbingCounters::default(),
         }
     }

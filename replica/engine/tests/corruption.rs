@@ -3,15 +3,17 @@
 
 mod group;
 
-use std::collections::BTreeMap;
+use std::cell::Cell;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::Path;
 
 use group::{Group, slot};
-use lockstep_engine::snapshots::manifest::{chunk_digest, is_manifest};
-use lockstep_engine::{EngineOptions, sealed};
+use lockstep_engine::log::rounds;
+use lockstep_engine::snapshots::manifest::{Manifest, chunk_digest, chunk_file, is_manifest};
+use lockstep_engine::{Answer, EngineOptions, Operation, StateDoubt, Token, sealed};
 use lockstep_types::Digest;
-use lockstep_types::kv::{KvReply, Versioned};
+use lockstep_types::kv::{KvReply, KvRequest, Versioned};
 use lockstep_wal::{Disk as _, WalId};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
@@ -71,7 +73,7 @@ fn scrubbing() -> EngineOptions {
     EngineOptions { scrub_pause: 100_000, ..EngineOptions::default() }
 }
 
-/// Files of a replica that runs, each read by itself, that are not what they should be.
+/// Files of a replica that runs, each read by itself, that are not what they should be, or not there.
 fn damaged(group: &Group, number: u32) -> Vec<String> {
     let disk = &group.hosts[&slot(number)].up.as_ref().expect("it is up").disk;
     let id = WalId { service: *group.genesis.service.as_bytes(), replica: [number as u8; 16] };
@@ -84,18 +86,63 @@ fn damaged(group: &Group, number: u32) -> Vec<String> {
         }
     };
     let others = group.files(number, |file| file != "LOCK" && !lockstep_wal::is_segment(file));
-    log.into_iter().chain(others.into_iter().filter(is_damaged)).collect()
+    let manifests = others.iter().filter(|file| is_manifest(file));
+    let manifests = manifests.filter_map(|file| Manifest::from_file(disk.read(file).unwrap()).ok());
+    let chunks = manifests.flat_map(|manifest| manifest.chunks).map(|chunk| chunk_file(chunk.digest));
+    let twice = ["identity", rounds::FILE].into_iter().flat_map(|file| [file.to_owned(), sealed::copy_of(file)]);
+    // A chunk that no manifest names is left over, and is checked before anybody uses it again.
+    let rest = others.iter().filter(|file| chunk_digest(file).is_none()).cloned();
+    let needed: BTreeSet<String> = chunks.chain(twice).chain(rest).collect();
+    log.into_iter().chain(needed.into_iter().filter(|file| !others.contains(file) || is_damaged(file))).collect()
 }
 
-/// Waits until nothing is damaged on a replica's disk, or the replica says what is.
-fn await_notice(group: &mut Group, number: u32) {
+/// How damage ended. No client writes meanwhile, which would have files replaced by the way.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum End {
+    /// The replica said what was wrong, and made it good with the others.
+    Reported,
+    /// It wrote the file anew, or removed it, without having to wait for anybody.
+    Replaced,
+    /// The file is as the damage left it, and all that is needed checks out: padding, or a file that was spare. These come on top of the count.
+    Unused,
+}
+
+/// Whether a replica says that something is wrong with its files.
+fn complains(group: &Group, number: u32) -> bool {
+    let status = group.status(number);
+    let owes = group.hosts[&slot(number)].up.as_ref().expect("it is up").engine.owes();
+    owes || status.snapshots.trouble.is_some() || status.divergence.is_some_and(|found| found.state != StateDoubt::Over)
+}
+
+/// Starts a replica whose file was damaged and waits until all is well, with each key asked for all the while.
+fn recover(group: &mut Group, victim: u32, path: &Path, written: &BTreeMap<String, usize>) -> Result<End, String> {
+    let left = fs::read(path).ok();
+    group.try_up(victim).map_err(|why| format!("it does not start: {why}"))?;
+    let reported = Cell::new(false);
     for _ in 0..100 {
-        if group.status(number).snapshots.trouble.is_some() || damaged(group, number).is_empty() {
-            return;
+        let get = |key: &String| Operation::Read(KvRequest::Get { key: key.clone().into() }.encode());
+        let asked: Vec<Token> = written.keys().map(|key| group.send(victim, get(key))).collect();
+        let until = group.now.plus(500_000);
+        group.until("the reads are answered", |group| {
+            reported.set(reported.get() || complains(group, victim));
+            group.now >= until && asked.iter().all(|token| group.answers.contains_key(token))
+        });
+        let mut serves = true;
+        for (token, (key, bytes)) in asked.iter().zip(written) {
+            match group.answers.remove(token).expect("it was answered") {
+                Answer::Read(reply) => match KvReply::decode(reply) {
+                    Ok(KvReply::Found(Versioned { value, .. })) if value == vec![b'x'; *bytes] => {}
+                    other => return Err(format!("{key} is served as {other:?}")),
+                },
+                Answer::Refused(_) | Answer::Outcome(_) => serves = false,
+            }
         }
-        (0..500).for_each(|_| group.turn());
+        if serves && !complains(group, victim) && damaged(group, victim).is_empty() {
+            let silent = if fs::read(path).ok() == left { End::Unused } else { End::Replaced };
+            return Ok(if reported.get() { End::Reported } else { silent });
+        }
     }
-    panic!("nobody notices: {:?}", damaged(group, number));
+    Err(format!("{:?} stay damaged: {:#?}", damaged(group, victim), group.status(victim)))
 }
 
 /// `wal-000000000001.log` is one of the files called `wal`.
@@ -111,7 +158,7 @@ fn damage_of_any_file_of_one_replica_is_noticed_and_made_good() {
     let mut group = Group::start_with(3, EngineOptions { wal, ..scrubbing() });
     let mut written = BTreeMap::new();
     // Of each kind of file.
-    let mut tally: BTreeMap<String, u32> = BTreeMap::new();
+    let mut tally: BTreeMap<(String, End), u32> = BTreeMap::new();
     let mut done = 0;
     while done < count {
         let leader = group.leader().expect("someone leads");
@@ -128,30 +175,19 @@ fn damage_of_any_file_of_one_replica_is_noticed_and_made_good() {
         let how = DAMAGES[random.random_range(0..DAMAGES.len())];
         let path = group.folder(victim).join(file);
         if damage(&path, how, &mut random) {
-            done += 1;
-            *tally.entry(kind(file)).or_default() += 1;
+            let end = recover(&mut group, victim, &path, &written);
+            let end = end.unwrap_or_else(|why| panic!("number {done}, {how:?} of {file} on r{victim}: {why}"));
+            done += u32::from(end != End::Unused);
+            *tally.entry((kind(file), end)).or_default() += 1;
+        } else {
+            group.up(victim);
         }
-        group.try_up(victim).unwrap_or_else(|why| panic!("r{victim} refuses, {how:?} of {file}: {why}"));
         group.until("someone leads", |group| group.leader().is_some());
         group.until_equal();
         assert!(group.hosts[&slot(victim)].retired.is_none(), "{how:?} of {file}: taken for a restored volume");
-        await_notice(&mut group, victim);
-        let (key, bytes) = written.iter().nth(random.random_range(0..written.len())).unwrap();
-        match group.get(victim, key) {
-            KvReply::Found(Versioned { value, .. }) => assert_eq!(value.len(), *bytes, "{how:?} of {file}: {key}"),
-            other => panic!("{how:?} of {file}: {key}: {other:?}"),
-        }
     }
-    // What nobody reads is written anew with the next snapshots, or goes with what they make superfluous.
-    for _ in 0..4 {
-        group.write_values(40, 1_000);
-        group.quiet();
-    }
-    for number in 1..=3 {
-        group.until("nothing is left of an older snapshot", |group| damaged(group, number).is_empty());
-    }
-    for (kind, good) in &tally {
-        println!("{kind}: {good} made good");
+    for ((kind, end), count) in &tally {
+        println!("{kind}: {count} {end:?}");
     }
 }
 
@@ -186,6 +222,21 @@ fn manifest_that_rots_under_a_running_replica_is_written_anew() {
     flip(&group, 2, &manifest, 20);
     assert_eq!(damaged(&group, 2), [manifest]);
     group.until("it is as it was", |group| damaged(group, 2).is_empty());
+}
+
+#[test]
+fn manifest_that_a_start_finds_damaged_gives_way_though_nobody_writes() {
+    let mut group = Group::start(3);
+    group.write(40);
+    group.quiet();
+    (0..100).for_each(|_| group.turn());
+    let older = group.files(2, is_manifest).remove(0);
+    flip(&group, 2, &older, 20);
+    group.down(2);
+    group.up(2);
+    assert!(complains(&group, 2));
+    group.until("nothing is wrong any more", |group| !complains(group, 2));
+    group.until("it is gone", |group| damaged(group, 2).is_empty());
 }
 
 #[test]

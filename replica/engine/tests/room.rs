@@ -14,7 +14,7 @@ fn fetches_rarely_until_its_disk_is_well(condition: Condition) -> (Group, u32) {
     group.up(away);
     (0..10_000).for_each(|_| group.turn());
     let attempts = group.status(away).snapshots.counters.not_installed;
-    assert!((2..=4).contains(&attempts), "{attempts} attempts, with pauses of 1, 2 and 4 seconds at least");
+    assert_eq!(attempts, 4, "with pauses of 1, 2 and 4 seconds");
     group.set_disk(away, Condition::Well);
     group.until_equal();
     (group, away)

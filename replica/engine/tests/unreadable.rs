@@ -185,8 +185,12 @@ fn replicas_without_a_state_are_healed_though_nobody_writes() {
     group.until("both are healed", |group| [1, 2].iter().all(|wrong| is_healed(group, *wrong)));
     group.until_equal();
     let head = group.status(3).head;
-    (0..15_000).for_each(|_| group.turn());
-    assert_eq!(group.status(3).head, head, "it is asked for once");
+    (0..60_000).for_each(|_| group.turn());
+    assert_eq!(
+        group.status(3).head,
+        head.next(),
+        "one more takes the place of the damaged one, and no other is asked for"
+    );
 }
 
 #[test]

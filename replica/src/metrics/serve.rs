@@ -8,6 +8,7 @@ use axum::http::{StatusCode, header};
 use axum::response::IntoResponse;
 use tokio::time::timeout;
 
+use crate::health::is_ready;
 use crate::process::{Process, blocking};
 
 /// How long the file system may take to say how full it is. A disk that hangs must not hide the other metrics.
@@ -52,7 +53,7 @@ async fn page(process: &Process) -> String {
     let dir = process.args.data_dir.clone();
     let volume = timeout(VOLUME, blocking(move || Volume::of(&dir))).await.ok().flatten();
     let queued = process.running().map(|running| running.core.queued()).unwrap_or_default();
-    process.metrics.observe_surroundings(queued, volume);
+    process.metrics.observe_surroundings(is_ready(process), queued, volume);
     process.metrics.page()
 }
 

@@ -15,7 +15,7 @@ use tracing_subscriber::filter::LevelFilter;
 use tracing_subscriber::layer::{Context, Layer, SubscriberExt};
 use tracing_subscriber::util::SubscriberInitExt;
 
-use crate::admin::health;
+use crate::admin::{health, metrics};
 use crate::service::{PLAYED_OPTIONS, Replica, Service, eventually};
 
 /// Extension of a file beside the data: the core thread stands still while it is there.
@@ -53,6 +53,8 @@ async fn play_replica_if_asked(harm: fn(&Path, &str)) {
 async fn readiness_becomes(replica: &Replica, wanted: ServingStatus) {
     let probe = || async { (health(replica, "lockstep.ready").await == wanted).then_some(()) };
     eventually(&format!("the probe of readiness says {wanted:?}"), probe).await;
+    let gauge = format!("\nlockstep_ready {}\n", u8::from(wanted == ServingStatus::Serving));
+    eventually("its metrics say the same", || async { metrics(replica).await.contains(&gauge).then_some(()) }).await;
 }
 
 #[tokio::test]

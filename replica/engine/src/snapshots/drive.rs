@@ -187,6 +187,8 @@ impl<D: Disk> Engine<D> {
                     transfer.on_stored(digest);
                 }
             }
+            // Several chunks are under way at once, and the first one has ended the attempt.
+            JobDone::Stored(_, Err(_)) if self.snapshots.transfer.is_none() => {}
             JobDone::Stored(_, Err(error)) => {
                 self.give_up_fetching(now, Some(error));
                 self.rest(now);

@@ -402,9 +402,10 @@ impl Snapshots {
         self.trouble = Some(error.to_string());
     }
 
-    /// Whether a damaged chunk belongs to a snapshot that is kept.
+    /// Whether a damaged chunk belongs to a snapshot that is kept, or no snapshot has yet taken the place of a damaged manifest.
     pub(crate) fn has_damaged(&self) -> bool {
-        self.damaged.iter().any(|chunk| self.with_chunks().any(|snapshot| snapshot.has(*chunk)))
+        let lacks_one = self.lost && self.counters.taken + self.counters.installed == 0;
+        lacks_one || self.damaged.iter().any(|chunk| self.with_chunks().any(|snapshot| snapshot.has(*chunk)))
     }
 
     /// Whether a chunk is on the disk.
