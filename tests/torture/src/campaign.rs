@@ -204,7 +204,9 @@ async fn inflict(
             group.network.heal();
         }
         Fault::Reset => group.network.change(|_| true, |weather| weather.resets += 1),
-        Fault::Flip => group.network.change(|_| true, |weather| weather.flips += 1),
+        Fault::Garble(how) => {
+            group.network.change(|_| true, |weather| (weather.garble, weather.garbled) = (how, weather.garbled + 1))
+        }
         Fault::FillDisk(whom, lasts) => group.fill_disk(number(whom), sleep(lasts)).await?,
         Fault::BreakDisk(whom) => group.break_disk(number(whom)).await?,
         Fault::CutPower(whom) => {

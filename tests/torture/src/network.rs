@@ -28,8 +28,33 @@ pub(crate) struct Weather {
     pub(crate) delay: Duration,
     /// Connections that carry such bytes are reset whenever this changes.
     pub(crate) resets: u64,
-    /// One bit of the next chunk is flipped whenever this changes.
-    pub(crate) flips: u64,
+    /// The next chunk is garbled whenever this changes.
+    pub(crate) garbled: u64,
+    /// How.
+    pub(crate) garble: Garble,
+}
+
+/// What TCP promises not to do, and a box in between does all the same.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Garble {
+    /// One bit is another one.
+    #[default]
+    Flip,
+    /// From some byte on the chunk never comes; every other time all of it, and so most often whole frames.
+    Lose,
+    /// It comes twice.
+    Repeat,
+}
+
+impl Garble {
+    fn apply(self, chunk: &mut Vec<u8>) {
+        let at = rand::random_range(0..chunk.len());
+        match self {
+            Garble::Flip => chunk[at] ^= 1 << rand::random_range(0..8),
+            Garble::Lose => chunk.truncate(if rand::random() { at } else { 0 }),
+            Garble::Repeat => chunk.extend_from_within(..),
+        }
+    }
 }
 
 /// All links of a group. Dropped, they are gone.
@@ -102,8 +127,8 @@ async fn connect(near: TcpStream, exit: SocketAddr, there: watch::Receiver<Weath
     let ((near_reads, near_writes), (far_reads, far_writes)) = (near.into_split(), far.into_split());
     // Dropped, both connections are closed.
     let _ = tokio::select! {
-        ended = pass(near_reads, far_writes, there.clone(), since.0.flips) => ended,
-        ended = pass(far_reads, near_writes, back.clone(), since.1.flips) => ended,
+        ended = pass(near_reads, far_writes, there.clone(), since.0.garbled) => ended,
+        ended = pass(far_reads, near_writes, back.clone(), since.1.garbled) => ended,
         () = reset(there, since.0.resets) => Ok(()),
         () = reset(back, since.1.resets) => Ok(()),
     };
@@ -114,11 +139,12 @@ async fn pass(
     mut from: OwnedReadHalf,
     mut to: OwnedWriteHalf,
     mut weather: watch::Receiver<Weather>,
-    mut flips: u64,
+    mut garbled: u64,
 ) -> io::Result<()> {
-    let mut chunk = vec![0; CHUNK];
+    let mut chunk = Vec::with_capacity(CHUNK);
     loop {
-        let length = from.read(&mut chunk).await?;
+        chunk.clear();
+        let length = from.read_buf(&mut chunk).await?;
         let Ok(now) = weather.wait_for(|weather| !weather.cut).await.map(|now| *now) else { return Ok(()) };
         if length == 0 {
             return Ok(());
@@ -126,12 +152,11 @@ async fn pass(
         if !now.delay.is_zero() {
             sleep(now.delay).await;
         }
-        if flips != now.flips {
-            flips = now.flips;
-            let bit = rand::random_range(0..length * 8);
-            chunk[bit / 8] ^= 1 << (bit % 8);
+        if garbled != now.garbled {
+            garbled = now.garbled;
+            now.garble.apply(&mut chunk);
         }
-        to.write_all(&chunk[..length]).await?;
+        to.write_all(&chunk).await?;
     }
 }
 
@@ -188,12 +213,21 @@ mod tests {
         let (network, mut near, mut far) = link().await;
         near.write_all(&[0; 4]).await.expect("it is taken");
         assert_eq!(received(&mut far).await, [0; 4]);
-        network.change(|direction| direction == (0, 1), |weather| weather.flips += 1);
+        network.change(|direction| direction == (0, 1), |weather| weather.garbled += 1);
         near.write_all(&[0; 4]).await.expect("it is taken");
         let bits: u32 = received(&mut far).await.iter().map(|byte| byte.count_ones()).sum();
         assert_eq!(bits, 1);
         near.write_all(&[0; 4]).await.expect("it is taken");
         assert_eq!(received(&mut far).await, [0; 4]);
+    }
+
+    #[test]
+    fn chunk_is_cut_short_or_comes_twice() {
+        let mut chunk = b"abc".to_vec();
+        Garble::Repeat.apply(&mut chunk);
+        assert_eq!(chunk, b"abcabc");
+        Garble::Lose.apply(&mut chunk);
+        assert!(b"abcab".starts_with(&chunk), "{chunk:?}");
     }
 
     #[tokio::test]

@@ -6,6 +6,8 @@ use std::time::Duration;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
+use crate::network::Garble;
+
 /// Whom a fault is aimed at: what a replica is when it comes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Whom {
@@ -37,8 +39,8 @@ pub(crate) enum Fault {
     Delay { by: Duration, lasts: Duration },
     /// All connections between replicas are reset.
     Reset,
-    /// In each direction between two replicas, one bit of what is sent next is flipped.
-    Flip,
+    /// In each direction between two replicas, what is sent next is garbled.
+    Garble(Garble),
     /// Its disk has no room left.
     FillDisk(Whom, Duration),
     /// Its disk fails; it ends by itself, and starts again on what was written.
@@ -68,7 +70,9 @@ impl Fault {
             Fault::Part(..) => "one link cut",
             Fault::Delay { .. } => "links slow",
             Fault::Reset => "links reset",
-            Fault::Flip => "bits flipped on all links",
+            Fault::Garble(Garble::Flip) => "bits flipped on all links",
+            Fault::Garble(Garble::Lose) => "bytes lost on all links",
+            Fault::Garble(Garble::Repeat) => "bytes repeated on all links",
             Fault::FillDisk(..) => "disk full",
             Fault::BreakDisk(_) => "disk broken",
             Fault::CutPower(_) => "power cut",
@@ -94,7 +98,7 @@ impl Fault {
             | Fault::Part(..)
             | Fault::Delay { .. }
             | Fault::Reset
-            | Fault::Flip
+            | Fault::Garble(_)
             | Fault::FillDisk(..)
             | Fault::BreakDisk(_)
             | Fault::Unplug(..) => false,
@@ -157,9 +161,9 @@ impl Iterator for Plan {
             82..84 => Fault::Deafen(whom, long),
             84..86 => Fault::Mute(whom, long),
             86..89 => Fault::Part(kind % 2, long),
-            89..93 => Fault::Delay { by: short / 10, lasts: long },
-            93..95 => Fault::Reset,
-            95..97 => Fault::Flip,
+            89..92 => Fault::Delay { by: short / 10, lasts: long },
+            92..94 => Fault::Reset,
+            94..97 => Fault::Garble([Garble::Flip, Garble::Lose, Garble::Repeat][kind % 3]),
             97 if self.own_namespaces => Fault::BreakDisk(whom),
             _ if self.own_namespaces => Fault::FillDisk(whom, long),
             _ => Fault::KillAll,
@@ -187,6 +191,6 @@ mod tests {
     #[test]
     fn all_kinds_of_faults_are_drawn() {
         let kinds: BTreeSet<&str> = drawn(1, 1).into_iter().map(Fault::kind).collect();
-        assert_eq!(kinds.len(), 18, "{kinds:?}");
+        assert_eq!(kinds.len(), 20, "{kinds:?}");
     }
 }
