@@ -8,7 +8,7 @@
 //!
 //! `LOCKSTEP_SEEDS=FROM..TO` runs other seeds. A failure names its seed.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 
 use lockstep_consensus::{
     Effects, Envelope, Input, Message, Moment, Options, ReadId, ReadOutcome, Record, RecordSeq, Recovered, Replica,
@@ -20,39 +20,12 @@ use lockstep_types::{
     SnapshotRef,
 };
 
+#[path = "changing_members/dice.rs"]
+mod dice;
+pub use dice::Dice;
+
 const SERVICE: ServiceId = ServiceId::from_bytes([7; 16]);
 const STEPS: u32 = 4_000;
-
-/// What bytes choose, as long as there are any; then splitmix64.
-#[derive(Default)]
-pub struct Dice {
-    seed: u64,
-    chosen: VecDeque<u8>,
-}
-
-impl Dice {
-    /// A number below this one, which is above 0.
-    pub fn below(&mut self, bound: u64) -> u64 {
-        if !self.chosen.is_empty() {
-            let bytes = (u64::BITS - (bound - 1).leading_zeros()).div_ceil(8);
-            let number = (0..bytes).fold(0, |number, _| number << 8 | u64::from(self.chosen.pop_front().unwrap_or(0)));
-            return number % bound;
-        }
-        self.seed = self.seed.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut word = self.seed;
-        word = (word ^ (word >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        word = (word ^ (word >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        (word ^ (word >> 31)) % bound
-    }
-
-    fn chance(&mut self, percent: u64) -> bool {
-        self.below(100) < percent
-    }
-
-    fn pick<T: Copy>(&mut self, of: &[T]) -> Option<T> {
-        if of.is_empty() { None } else { Some(of[self.below(of.len() as u64) as usize]) }
-    }
-}
 
 #[derive(Default)]
 struct Host {

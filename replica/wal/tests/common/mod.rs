@@ -371,3 +371,27 @@ pub fn changed(image: &Image, name: &str, change: impl FnOnce(&mut Vec<u8>)) -> 
     change(Arc::make_mut(image.get_mut(name).unwrap()));
     MemDisk::of(image)
 }
+
+/// Two segments in use, four batches in the first and two in the second, and a spare one.
+pub fn small_log() -> (Vec<Batch>, Image) {
+    let batches: Vec<Batch> = (1..=6).map(batch).collect();
+    let disk = log_of(&batches[..5]);
+    let mut opened = open(&disk).unwrap();
+    opened.append(&batches[5]).unwrap();
+    opened.writer.vouch().unwrap();
+    opened.writer.allocate_ahead().unwrap();
+    let image = disk.killed();
+    assert_eq!(image.len(), 3);
+    (batches, image)
+}
+
+/// Runs of 32 bytes that are not zero, and one before and after each.
+pub fn near_content(file: &[u8]) -> Vec<usize> {
+    let mut runs = BTreeSet::new();
+    for (index, run) in file.chunks(32).enumerate() {
+        if run.iter().any(|byte| *byte != 0) {
+            runs.extend([index.saturating_sub(1), index, index + 1]);
+        }
+    }
+    runs.into_iter().flat_map(|run| run * 32..run * 32 + 32).filter(|at| *at < file.len()).collect()
+}

@@ -1,0 +1,100 @@
+//! What is left of a damaged log: its last note, and all that lies below the damage.
+#![allow(missing_docs)]
+
+mod common;
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use common::{
+    BLOCK, Batch, DATA_AT, ID, MemDisk, SEAL_AT, batch, changed, log_of, near_content, open, open_err, small_log,
+};
+use lockstep_wal::{OpenError, last_note, let_go};
+
+/// Lets go of what lies behind each damage until the log opens; gives how many batches are left of it.
+fn opened_without_damage(disk: &Arc<MemDisk>, batches: &[Batch], what: &dyn Fn() -> String) -> usize {
+    for _ in 0..4 {
+        match open(disk) {
+            Ok(opened) => return opened.assert_prefix(batches),
+            Err(OpenError::Faulty { segment, offset, .. }) => let_go(&**disk, &ID, segment, offset).unwrap(),
+            Err(error) => panic!("{}: {error}", what()),
+        }
+    }
+    panic!("{}: it never opens", what())
+}
+
+#[test]
+fn one_damaged_place_takes_neither_the_last_note_nor_what_is_below_it() {
+    let (batches, image) = small_log();
+    let mut left = BTreeSet::new();
+    for (name, file) in &image {
+        for at in near_content(file).into_iter().step_by(7) {
+            let what = || format!("byte {at} of {name}");
+            let disk = changed(&image, name, |file| file[at] ^= 0x10);
+            let Err(error) = open(&disk) else { continue };
+            if matches!(error, OpenError::Faulty { .. }) {
+                let note = last_note(&*disk, &ID).unwrap();
+                assert_eq!(note.as_deref(), Some(&b"note 6"[..]), "{}: {error}", what());
+                left.insert(opened_without_damage(&disk, &batches, &what));
+            }
+        }
+    }
+    assert_eq!(left, BTreeSet::from([0, 1, 2, 3, 4, 5]), "damage of each batch, and of each header");
+}
+
+#[test]
+fn log_that_died_anywhere_in_its_last_batch_has_two_places_for_its_note_once_it_was_opened() {
+    let batches: Vec<Batch> = (1..=5).map(batch).collect();
+    let mut kept = BTreeSet::new();
+    for budget in 0.. {
+        let disk = log_of(&batches[..3]);
+        let mut opened = open(&disk).unwrap();
+        opened.append(&batches[3]).unwrap();
+        // It begins a segment, and brings the identifier of the one before after the first of three syncs.
+        disk.die_after(budget);
+        let done = opened.append(&batches[4]).is_ok();
+        let disk = MemDisk::of(disk.killed());
+        let count = open(&disk).unwrap().assert_prefix(&batches);
+        let (name, at) = if count == 4 { ("wal-000000000001.log", 3) } else { ("wal-000000000002.log", 0) };
+        let disk = changed(&disk.killed(), name, |file| file[DATA_AT + at * BLOCK + 200] ^= 1);
+        assert!(matches!(open_err(&disk), OpenError::Faulty { .. }), "killed after {budget}");
+        let note = last_note(&*disk, &ID).unwrap();
+        assert_eq!(note.as_deref(), Some(&batches[count - 1].note[..]), "killed after {budget}");
+        kept.insert(count);
+        if done {
+            break;
+        }
+    }
+    assert_eq!(kept, BTreeSet::from([4, 5]));
+}
+
+#[test]
+fn last_note_is_not_guessed_where_both_of_its_places_or_its_segment_are_gone() {
+    let (_, image) = small_log();
+    let both = changed(&image, "wal-000000000002.log", |file| {
+        file[DATA_AT + BLOCK + 200] ^= 1;
+        file[SEAL_AT + BLOCK + 6 % 4 * BLOCK + 80] ^= 1;
+    });
+    assert_eq!(last_note(&*both, &ID).unwrap(), None);
+    let mut missing = image.clone();
+    missing.remove("wal-000000000002.log");
+    missing.remove("wal-000000000003.log");
+    assert_eq!(last_note(&*MemDisk::of(missing), &ID).unwrap(), None);
+}
+
+#[test]
+fn letting_go_that_is_killed_anywhere_goes_on() {
+    let (batches, image) = small_log();
+    let damaged = || changed(&image, "wal-000000000001.log", |file| file[DATA_AT + 2 * BLOCK + 150] ^= 1);
+    for budget in 0.. {
+        let disk = damaged();
+        disk.die_after(budget);
+        let done = let_go(&*disk, &ID, 1, (DATA_AT + 2 * BLOCK) as u64).is_ok();
+        let disk = MemDisk::of(disk.power_cut(|sector| sector % 2 == 0));
+        assert_eq!(opened_without_damage(&disk, &batches, &|| format!("killed after {budget}")), 2);
+        if done {
+            assert!(budget > 3, "it was killed in between");
+            return;
+        }
+    }
+}
