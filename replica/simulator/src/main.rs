@@ -19,7 +19,7 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 const USAGE: &str =
     "usage: simulate [--seed N [--trace | --shrink]] [--seeds A..B] [--life | --short] [--check-determinism K] [--jobs J]
-       simulate --campaign N [--jobs J]
+       simulate --campaign N [--seeds A..B] [--jobs J]
        simulate --hunt PART [--seeds 0..B] [--short] | --planted NAME …      (built with --cfg planted)
 
   --seed N               run one seed; on a failure print the end of its trace
@@ -30,7 +30,7 @@ const USAGE: &str =
   --life                 a long life each: thousands of commits, every replica replaced
   --short                as few events as the faults need: milliseconds each
   --check-determinism K  run every Kth seed twice and compare the digests of their events
-  --campaign N           so many short seeds, from where the last campaign stopped, added up in docs/reliability.md
+  --campaign N           up to so many short seeds in a row that have not passed yet, from A on; added up in docs/reliability.md
   --jobs J               seeds at once (default: one for each core)
   --planted NAME         with this planted bug
   --hunt PART            with each planted bug whose name contains this, until a checker sees it: make planted";
@@ -202,11 +202,10 @@ fn hunt_planted(part: &str, _: &Arguments) -> ExitCode {
     ExitCode::from(2)
 }
 
-/// Turns to so many short seeds that no campaign has run yet.
+/// Turns to so many short seeds that have not passed yet.
 fn go_on(arguments: &mut Arguments, count: u64) -> Result<Origin, String> {
     let origin = Ledger::CAMPAIGN.origin(machine::describe(".".as_ref()))?;
-    let from = Ledger::CAMPAIGN.next_seed(&origin.source)?;
-    arguments.seeds = from..from.saturating_add(count);
+    arguments.seeds = Ledger::CAMPAIGN.next_seeds(&origin.source, arguments.seeds.start, count)?;
     arguments.scenario = Scenario::Short;
     arguments.twice_every = 100;
     Ok(origin)

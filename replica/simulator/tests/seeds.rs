@@ -48,9 +48,9 @@ const EXPECTED: &[Kind] = &[
     Kind::LogChecked,
 ];
 
-fn run_all(seeds: u64, scenario: Scenario) -> Counters {
+fn run_all(seeds: impl IntoIterator<Item = u64>, scenario: Scenario) -> Counters {
     let mut counters = Counters::default();
-    for seed in 0..seeds {
+    for seed in seeds {
         let report = try_without(seed, scenario, &[]);
         counters.merge(&report.counters);
         if let Some(failure) = report.failure {
@@ -68,15 +68,21 @@ fn run_all(seeds: u64, scenario: Scenario) -> Counters {
 
 #[test]
 fn seeds_short_ones_hold_every_property() {
-    let counters = run_all(SHORT_SEEDS, Scenario::Short);
+    let counters = run_all(0..SHORT_SEEDS, Scenario::Short);
     let missing: Vec<String> =
         counters.missing().iter().filter(|kind| EXPECTED.contains(kind)).map(ToString::to_string).collect();
     assert!(missing.is_empty(), "{SHORT_SEEDS} short seeds never caused: {}", missing.join(", "));
 }
 
+/// While the source gives them the same events; `docs/found.md` says what each was.
+#[test]
+fn seeds_that_were_misjudged_hold_every_property() {
+    run_all([72_098, 97_968, 114_076, 129_251], Scenario::Short);
+}
+
 #[test]
 fn seeds_first_ones_hold_every_property() {
-    let counters = run_all(SEEDS, Scenario::Chaos);
+    let counters = run_all(0..SEEDS, Scenario::Chaos);
     let missing: Vec<String> =
         EXPECTED.iter().filter(|kind| counters.get(**kind) == 0).map(ToString::to_string).collect();
     assert!(missing.is_empty(), "{SEEDS} seeds never caused: {}", missing.join(", "));

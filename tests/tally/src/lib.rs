@@ -10,6 +10,7 @@ mod summary;
 
 use std::fs;
 use std::io::Write as _;
+use std::ops::Range;
 use std::process::Command;
 
 pub use counts::Counts;
@@ -37,16 +38,21 @@ find "$@" -type f -print0 | LC_ALL=C sort -z | xargs -0 sha256sum | sha256sum | 
 pub struct Ledger {
     /// Its target in the Makefile.
     target: &'static str,
-    /// What it runs and judges with, beside [`SHARED`].
+    /// What it runs beside [`SHARED`].
     sources: &'static [&'static str],
+    /// A seed decides all that happens. So one that failed and passes now, with the same source, was misjudged.
+    replays: bool,
 }
 
 impl Ledger {
     /// Short seeds of the simulator.
-    pub const CAMPAIGN: Ledger = Ledger { target: "campaign", sources: &["replica/simulator/src"] };
+    pub const CAMPAIGN: Ledger = Ledger { target: "campaign", sources: &[], replays: true };
     /// Real processes.
-    pub const TORTURE: Ledger =
-        Ledger { target: "torture", sources: &["client/src", "replica/src", "replica/wire", "tests/torture/src"] };
+    pub const TORTURE: Ledger = Ledger {
+        target: "torture",
+        sources: &["client/src", "replica/src", "replica/wire", "tests/torture/src"],
+        replays: false,
+    };
 
     /// Of a run that begins now.
     ///
@@ -65,12 +71,12 @@ impl Ledger {
         })
     }
 
-    /// The first seed above all that were run with this source.
+    /// Up to `count` seeds in a row, the first ones from `from` on that have not passed with this source.
     ///
     /// # Errors
     /// The table cannot be read.
-    pub fn next_seed(&self, source: &str) -> Result<u64, String> {
-        Ok(run::next_seed(&self.runs()?, source))
+    pub fn next_seeds(&self, source: &str, from: u64, count: u64) -> Result<Range<u64>, String> {
+        Ok(run::next_seeds(&self.runs()?, source, from, count))
     }
 
     /// Adds a run to the table, and brings the document up to date.
@@ -98,7 +104,7 @@ impl Ledger {
     /// The document as it should be.
     fn document(&self) -> Result<String, String> {
         let [begin, end] = ["begin", "end"].map(|edge| format!("<!-- make {}: {edge} -->", self.target));
-        placed(&read(DOCUMENT)?, (&begin, &end), &summary::of(&self.runs()?))
+        placed(&read(DOCUMENT)?, (&begin, &end), &summary::of(&self.runs()?, self.replays))
             .map_err(|why| format!("failed to write {DOCUMENT}: {why}"))
     }
 }
@@ -127,7 +133,7 @@ mod tests {
         std::env::set_current_dir("../..").expect("cargo runs tests in their crate");
         for ledger in [Ledger::CAMPAIGN, Ledger::TORTURE] {
             assert_eq!(ledger.origin(String::new()).map(|origin| origin.source.len()), Ok(8));
-            let sum = summary::of(&ledger.runs().unwrap());
+            let sum = summary::of(&ledger.runs().unwrap(), ledger.replays);
             assert!(ledger.document() == read(DOCUMENT), "{DOCUMENT} should say of make {}:\n{sum}", ledger.target);
         }
     }

@@ -71,8 +71,15 @@ impl fmt::Display for Run {
     }
 }
 
-pub(crate) fn next_seed(runs: &[Run], source: &str) -> u64 {
-    runs.iter().filter(|run| run.origin.source == source).map(|run| run.seeds.end).max().unwrap_or(0)
+/// See [`Ledger::next_seeds`](crate::Ledger::next_seeds). No seed of a run that failed has passed.
+pub(crate) fn next_seeds(runs: &[Run], source: &str, mut from: u64, count: u64) -> Range<u64> {
+    let passed =
+        || runs.iter().filter(|run| run.origin.source == source && run.failure.is_none()).map(|run| &run.seeds);
+    while let Some(seeds) = passed().find(|seeds| seeds.contains(&from)) {
+        from = seeds.end;
+    }
+    let later = passed().map(|seeds| seeds.start).filter(|start| *start > from);
+    from..later.fold(from.saturating_add(count), u64::min)
 }
 
 #[cfg(test)]
@@ -92,8 +99,11 @@ mod tests {
     }
 
     #[test]
-    fn campaign_goes_on_where_the_last_one_stopped_until_the_source_changes() {
-        let runs = [Run::parse(ROW).unwrap()];
-        assert_eq!([next_seed(&runs, "s"), next_seed(&runs, "another")], [20, 0]);
+    fn campaign_takes_the_seeds_that_have_not_passed_with_its_source() {
+        let passed = Run::parse(ROW).unwrap();
+        let runs = [Run { seeds: 20..25, failure: Some("seed 24".to_owned()), ..passed.clone() }, passed];
+        assert_eq!(next_seeds(&runs, "s", 0, 100), 0..10);
+        assert_eq!(next_seeds(&runs, "s", 10, 100), 20..120);
+        assert_eq!(next_seeds(&runs, "another", 0, 100), 0..100);
     }
 }

@@ -2,14 +2,19 @@
 
 use std::collections::BTreeSet;
 
+use crate::run::next_seeds;
 use crate::{Counts, Origin, Run};
 
-/// Of the runs that have the source of the last one.
-pub(crate) fn of(all: &[Run]) -> String {
+/// Of the runs that have the source of the last one. `replays`: as in [`Ledger`](crate::Ledger).
+pub(crate) fn of(all: &[Run], replays: bool) -> String {
     let Some(Run { origin: Origin { source, date, commit, .. }, .. }) = all.last() else {
         return "Nothing is counted yet.".to_owned();
     };
-    let runs: Vec<&Run> = all.iter().filter(|run| run.origin.source == *source).collect();
+    let is_replayed = |run: &&Run| {
+        replays && run.failure.is_some() && next_seeds(all, source, run.seeds.start, 1).start >= run.seeds.end
+    };
+    let (replayed, runs): (Vec<&Run>, Vec<&Run>) =
+        all.iter().filter(|run| run.origin.source == *source).partition(is_replayed);
     let machines: BTreeSet<&str> = runs.iter().map(|run| run.origin.machine.as_str()).collect();
     let machines = Vec::from_iter(machines).join("; ");
     let failed = runs.iter().filter(|run| run.failure.is_some()).count();
@@ -21,6 +26,12 @@ pub(crate) fn of(all: &[Run]) -> String {
         format!("| minutes | {} |", grouped(minutes)),
     ];
     lines.extend(sum(&runs, |run| &run.figures).0.iter().map(|figure| format!("{}|", cells(figure))));
+    if !replayed.is_empty() {
+        lines.push(format!(
+            "| not counted: runs that failed, and passed once the simulator was corrected | {} |",
+            replayed.len()
+        ));
+    }
     lines.extend(recovery("killed, which its peers see at once", &sum(&runs, |run| &run.killed)));
     lines.extend(recovery("paused or cut off, and nobody told", &sum(&runs, |run| &run.silent)));
     lines.push("\n| fault | times | fault | times |\n|---|--:|---|--:|".to_owned());
@@ -79,6 +90,15 @@ mod tests {
 |---|--:|---|--:|
 | cut | 4 | slow | 5 |
 | full | 2 | | |";
-        assert_eq!(of(&runs.map(|row| Run::parse(row).unwrap())), expected);
+        assert_eq!(of(&runs.map(|row| Run::parse(row).unwrap()), false), expected);
+    }
+
+    #[test]
+    fn failed_run_counts_until_all_of_its_seeds_have_passed() {
+        let run = |(seeds, ended)| Run::parse(&format!("d\tc\ts\tm\t{seeds}\t1\t\t\t\t\t{ended}")).unwrap();
+        let runs = [("0..10", "seed 9"), ("0..9", "passed"), ("9..20", "passed")].map(run);
+        assert!(of(&runs[..2], true).contains("failed | 2; 1 |"));
+        assert!(of(&runs, true).contains("failed | 2; 0 |") && of(&runs, true).contains("corrected | 1 |"));
+        assert!(of(&runs, false).contains("failed | 3; 1 |"), "real processes never do the same twice");
     }
 }

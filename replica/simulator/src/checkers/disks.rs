@@ -178,10 +178,12 @@ impl Checkers {
         Ok(())
     }
 
-    /// Whether a log that ends with `head` may lack this block: a later view's chain took its place. Nothing takes that of a committed one.
+    /// Whether a log that ends with `head` may lack this block: a later view's chain took its place. That of a committed one only
+    /// if a view later still committed it (Raft, figure 8).
     fn is_replaced(&self, block: &BlockRef, head: BlockRef) -> bool {
         let committed = index(block.height).and_then(|index| self.log.get(index));
-        head.view > block.view && committed.is_none_or(|committed| committed.block != *block)
+        let came_back = self.decided_in(block.height).is_some_and(|view| view > head.view);
+        head.view > block.view && (came_back || committed.is_none_or(|committed| committed.block != *block))
     }
 
     /// What a replica finds after a crash holds all that it ever promised, unless a higher view replaced it.

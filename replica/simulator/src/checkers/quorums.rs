@@ -16,6 +16,8 @@ pub(super) struct Said {
     acknowledged: BTreeMap<View, BTreeMap<Slot, Height>>,
     /// The highest block that is known to be committed.
     decided: Option<BlockRef>,
+    /// Each height that was the highest, and the view that committed it at the latest.
+    decided_in: BTreeMap<Height, View>,
 }
 
 impl Said {
@@ -33,6 +35,16 @@ impl Checkers {
     /// The highest block that is known to be committed.
     pub fn decided(&self) -> BlockRef {
         self.said.decided.unwrap_or(BlockRef::GENESIS)
+    }
+
+    /// The view by which this height was committed, if it is.
+    pub(super) fn decided_in(&self, height: Height) -> Option<View> {
+        self.said.decided_in.range(height..).next().map(|(_, view)| *view)
+    }
+
+    /// How many later views had a leader.
+    pub fn views_led_above(&self, view: View) -> usize {
+        self.leaders.keys().filter(|led| **led > view).count()
     }
 
     /// A view begins: its leader and those who left for it are a majority of one of these configurations.
@@ -59,15 +71,16 @@ impl Checkers {
         }
         self.said.decided = Some(block);
         let alone = is_majority(config, &BTreeSet::from([block.view.leader]));
-        let counted = self.said.acknowledged.range(block.view..).any(|(view, heights)| {
+        let counted = self.said.acknowledged.range(block.view..).rfind(|(view, heights)| {
             let reached = heights.iter().filter(|(_, height)| **height >= block.height).map(|(slot, _)| *slot);
             is_majority(config, &reached.chain([view.leader]).collect())
         });
         require!(
-            alone || counted,
+            alone || counted.is_some(),
             "a quorum commits",
             "{block} is committed, and no quorum of {config} acknowledged it in its own view or a block above it in that one's"
         );
+        self.said.decided_in.insert(block.height, counted.map_or(block.view, |(view, _)| *view));
         Ok(true)
     }
 }

@@ -175,7 +175,7 @@ impl World {
                 && (status.not_ready.is_none() || !self.is_voter(replica))
         });
         let waiting = self.clients.iter().any(|client| !client.open.is_empty() || client.session.resolving() > 0);
-        let whole = !members.iter().any(|replica| self.is_damaged(*replica));
+        let whole = members.iter().all(|replica| self.is_whole(*replica));
         if !equal || !whole || waiting || self.operation.is_some() {
             self.after(self.plan.second / 10, Event::Compare);
             return Ok(());

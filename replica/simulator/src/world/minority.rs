@@ -10,7 +10,7 @@ use crate::disk::Failing;
 const ABSENCE: Micros = 8;
 
 /// Leaders that may follow each other meanwhile: somebody who left before is let back in, or the leader is on its way out.
-const CHANGES_MAX: u64 = 2;
+const CHANGES_MAX: usize = 2;
 
 /// How a replica is away.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -86,7 +86,8 @@ impl World {
         }
         if let (Some(calm), Some(view)) = (self.calm, view) {
             require!(
-                view.round <= calm.round + CHANGES_MAX,
+                // Not by their rounds: who is let back in may have left for one far ahead.
+                self.checkers.views_led_above(calm) <= CHANGES_MAX,
                 "who is away disturbs nobody",
                 "view {calm} was led, and soon after {view}, with {:?}",
                 self.away

@@ -68,9 +68,15 @@ impl World {
         Ok(())
     }
 
-    /// Whether the log or a snapshot of a replica rotted, and is not whole again.
+    /// Whether the log or a snapshot of a replica rotted, and is not whole again. Also a chunk that no manifest names: one may be about to, or
+    /// have gone with the replica's only state.
     pub(super) fn is_damaged(&self, replica: usize) -> bool {
-        self.checkers.is_rotten(replica) || self.checkers.lacks_chunk(replica, &self.hosts[replica].disk)
+        self.checkers.is_rotten(replica) || self.checkers.rotten_chunk(replica).is_some()
+    }
+
+    /// Whether nothing is damaged but what is left over: nobody reads that.
+    pub(super) fn is_whole(&self, replica: usize) -> bool {
+        !self.checkers.is_rotten(replica) && !self.checkers.lacks_chunk(replica, &self.hosts[replica].disk)
     }
 
     /// Whether there was a batch to wear out.
