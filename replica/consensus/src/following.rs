@@ -133,11 +133,15 @@ impl Replica {
         from: Slot,
         view: View,
         head: BlockRef,
+        committed: BlockRef,
         out: &mut Effects,
     ) -> Result<(), Reject> {
         if view < self.view && self.is_mute() {
             let (_, timeout) = self.timeout().expect("who is mute has left");
             self.send(out, from, timeout);
+        } else if view < self.view && self.owed.is_some() && !self.asks() {
+            // It lost its own promotion, so no answer tells it of the blocks without which it must not say that it left (schedule S9).
+            self.learn_committed(now, from, false, view, committed, out);
         } else {
             self.tell_stranger_that_it_left(from, view, out);
         }

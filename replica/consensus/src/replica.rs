@@ -350,7 +350,7 @@ impl Replica {
         match message {
             Message::Propose { view, block, committed } => self.on_propose(now, from, view, block, committed, out),
             Message::Heartbeat { view, round, head, committed, acknowledged } => {
-                self.on_heartbeat(now, from, view, head, out)?;
+                self.on_heartbeat(now, from, view, head, committed, out)?;
                 self.send(out, from, Message::HeartbeatReply { view, round });
                 self.acknowledge_again(acknowledged, out);
                 self.commit_to(committed, out);
