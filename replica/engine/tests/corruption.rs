@@ -103,8 +103,10 @@ enum End {
     Reported,
     /// It wrote the file anew, or removed it, without having to wait for anybody.
     Replaced,
-    /// The file is as the damage left it, and all that is needed checks out: padding, or a file that was spare. These come on top of the count.
+    /// The file is as the damage left it, and all that is needed checks out: padding, or a chunk that was left over.
     Unused,
+    /// The manifest of a snapshot that is needed no more was deleted. Nothing says that there was one.
+    NotMissed,
 }
 
 /// Whether a replica says that something is wrong with its files.
@@ -117,7 +119,13 @@ fn complains(group: &Group, number: u32) -> bool {
 /// Starts a replica whose file was damaged and waits until all is well, with each key asked for all the while.
 fn recover(group: &mut Group, victim: u32, path: &Path, written: &BTreeMap<String, usize>) -> Result<End, String> {
     let left = fs::read(path).ok();
+    // All were equal.
+    let head = group.status(victim % 3 + 1).head;
     group.try_up(victim).map_err(|why| format!("it does not start: {why}"))?;
+    if group.status(victim).head < head && !complains(group, victim) {
+        return Err("it lost blocks and does not know".to_owned());
+    }
+    let (started, file) = (fs::read(path).ok(), path.file_name().unwrap().to_str().unwrap());
     let reported = Cell::new(false);
     for _ in 0..100 {
         let get = |key: &String| Operation::Read(KvRequest::Get { key: key.clone().into() }.encode());
@@ -138,7 +146,13 @@ fn recover(group: &mut Group, victim: u32, path: &Path, written: &BTreeMap<Strin
             }
         }
         if serves && !complains(group, victim) && damaged(group, victim).is_empty() {
-            let silent = if fs::read(path).ok() == left { End::Unused } else { End::Replaced };
+            // A segment changes with each election as well.
+            let now = if lockstep_wal::is_segment(file) { started } else { fs::read(path).ok() };
+            let silent = match now == left {
+                false => End::Replaced,
+                true if is_manifest(file) => End::NotMissed,
+                true => End::Unused,
+            };
             return Ok(if reported.get() { End::Reported } else { silent });
         }
     }
@@ -177,7 +191,8 @@ fn damage_of_any_file_of_one_replica_is_noticed_and_made_good() {
         if damage(&path, how, &mut random) {
             let end = recover(&mut group, victim, &path, &written);
             let end = end.unwrap_or_else(|why| panic!("number {done}, {how:?} of {file} on r{victim}: {why}"));
-            done += u32::from(end != End::Unused);
+            // What hit nothing that is in use comes on top of the count.
+            done += u32::from(matches!(end, End::Reported | End::Replaced));
             *tally.entry((kind(file), end)).or_default() += 1;
         } else {
             group.up(victim);

@@ -204,6 +204,10 @@ fn hunt_planted(part: &str, _: &Arguments) -> ExitCode {
 
 /// Turns to so many short seeds that have not passed yet.
 fn go_on(arguments: &mut Arguments, count: u64) -> Result<Origin, String> {
+    if cfg!(planted) || !arguments.without.is_empty() {
+        return Err("a campaign counts whole seeds of the ordinary build; use --seeds with --without or planted bugs"
+            .to_owned());
+    }
     let origin = Ledger::CAMPAIGN.origin(machine::describe(".".as_ref()))?;
     arguments.seeds = Ledger::CAMPAIGN.next_seeds(&origin.source, arguments.seeds.start, count)?;
     arguments.scenario = Scenario::Short;

@@ -82,9 +82,16 @@ impl Ledger {
     /// Adds a run to the table, and brings the document up to date.
     ///
     /// # Errors
-    /// One of the two cannot be read or written.
+    /// One of the two cannot be read or written; seeds would be counted twice.
     pub fn append(&self, run: &Run) -> Result<(), String> {
         let file = self.file();
+        let Range { start, end } = run.seeds;
+        if self.replays
+            && run.failure.is_none()
+            && self.next_seeds(&run.origin.source, start, end - start)? != run.seeds
+        {
+            return Err(format!("{file} has some of the seeds {start}..{end} by now; run one campaign at a time"));
+        }
         let table = fs::OpenOptions::new().append(true).open(&file);
         let appended = table.and_then(|mut table| table.write_all(format!("{run}\n").as_bytes()));
         appended.map_err(|error| format!("failed to append to {file}: {error}"))?;

@@ -10,9 +10,7 @@ pub(crate) fn of(all: &[Run], replays: bool) -> String {
     let Some(Run { origin: Origin { source, date, commit, .. }, .. }) = all.last() else {
         return "Nothing is counted yet.".to_owned();
     };
-    let is_replayed = |run: &&Run| {
-        replays && run.failure.is_some() && next_seeds(all, source, run.seeds.start, 1).start >= run.seeds.end
-    };
+    let is_replayed = |run: &&Run| replays && was_misjudged(run, all);
     let (replayed, runs): (Vec<&Run>, Vec<&Run>) =
         all.iter().filter(|run| run.origin.source == *source).partition(is_replayed);
     let machines: BTreeSet<&str> = runs.iter().map(|run| run.origin.machine.as_str()).collect();
@@ -41,6 +39,12 @@ pub(crate) fn of(all: &[Run], replays: bool) -> String {
         lines.push(format!("{}{}|", cells(fault), right.get(row).map_or_else(|| "| | ".to_owned(), cells)));
     }
     lines.join("\n")
+}
+
+/// Whether all seeds of a run that failed have passed with another commit. Luck with the same one proves nothing.
+fn was_misjudged(run: &Run, all: &[Run]) -> bool {
+    let others: Vec<Run> = all.iter().filter(|other| other.origin.commit != run.origin.commit).cloned().collect();
+    run.failure.is_some() && next_seeds(&others, &run.origin.source, run.seeds.start, 1).start >= run.seeds.end
 }
 
 fn recovery(how: &str, histogram: &Counts<u64>) -> Option<String> {
@@ -95,8 +99,13 @@ mod tests {
 
     #[test]
     fn failed_run_counts_until_all_of_its_seeds_have_passed() {
-        let run = |(seeds, ended)| Run::parse(&format!("d\tc\ts\tm\t{seeds}\t1\t\t\t\t\t{ended}")).unwrap();
-        let runs = [("0..10", "seed 9"), ("0..9", "passed"), ("9..20", "passed")].map(run);
+        let run =
+            |(commit, seeds, ended)| Run::parse(&format!("d\t{commit}\ts\tm\t{seeds}\t1\t\t\t\t\t{ended}")).unwrap();
+        let runs = [("a", "0..10", "seed 9"), ("b", "0..9", "passed"), ("b", "9..20", "passed")].map(run);
+        assert!(
+            of(&[runs[0].clone(), run(("a", "0..10", "passed"))], true).contains("failed | 2; 1 |"),
+            "nothing was corrected"
+        );
         assert!(of(&runs[..2], true).contains("failed | 2; 1 |"));
         assert!(of(&runs, true).contains("failed | 2; 0 |") && of(&runs, true).contains("corrected | 1 |"));
         assert!(of(&runs, false).contains("failed | 3; 1 |"), "real processes never do the same twice");

@@ -184,9 +184,14 @@ fn all_groups(cli: &Cli, seed: u64, folder: &Path, interrupted: &AtomicBool) -> 
         let groups: Vec<_> = (0..cli.groups).map(|group| scope.spawn(move || one(group))).collect();
         let mut all = (Tally::default(), Ok(()));
         for group in groups {
-            let (tally, ended) = group.join().expect("a group does not panic");
+            let (tally, ended) = group
+                .join()
+                .unwrap_or_else(|_| (Tally::default(), Err(BenchError::Failed("a group panicked".to_owned()))));
             all.0.add(tally);
-            all.1 = all.1.and(ended);
+            // What one group found is kept though another one was interrupted.
+            if ended.is_err() && !matches!(all.1, Err(BenchError::Failed(_))) {
+                all.1 = ended;
+            }
         }
         all
     })
