@@ -168,6 +168,18 @@ fn documented_errors_have_their_tests() {
 }
 
 #[test]
+fn found_bugs_name_tests_that_exist() {
+    let code: String = files(&[".rs", "RULES.md"]).iter().map(|file| read(file)).collect();
+    let document = read(&root().join("docs/found.md"));
+    let exists = |name: &str| code.contains(&format!("fn {name}(")) || code.contains(&format!("| {name} |"));
+    for row in document.lines().filter(|line| line.starts_with("| ")).skip(1) {
+        let shown_by = row.rsplit('|').nth(1).expect("a row ends with a bar");
+        let mut names = shown_by.split('`').skip(1).step_by(2);
+        assert!(names.any(exists), "docs/found.md names no test or script that exists: {row}");
+    }
+}
+
+#[test]
 fn every_script_has_its_rule_and_every_rule_its_script() {
     let folder = root().join("replica/consensus/testscripts");
     let table = read(&folder.join("RULES.md"));

@@ -66,8 +66,11 @@ impl World {
         // What was asked for a second ago.
         let waits = |request: &Request| request.deadline < self.now + DEADLINE - SECOND;
         let waiting = self.clients.iter().any(|client| client.open.values().any(waits));
+        // After timeouts a client gives an attempt four times as long: the one that the faults took, and then one with who is away.
+        let detour = 2 * 4 * self.plan.clients.attempt_timeout;
+        let too_early = half && !self.away.is_empty() && self.load_until - self.now < detour;
         require!(
-            self.at_rest > before || !waiting,
+            self.at_rest > before || !waiting || too_early,
             "progress",
             "{before} is still the last block\n{}",
             self.describe()
