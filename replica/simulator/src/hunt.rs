@@ -18,7 +18,9 @@ pub fn hunt(part: &str, scenario: Scenario, most: u64, jobs: usize) -> bool {
     let began = Instant::now();
     let mut alive: Vec<&Bug> = BUGS.iter().filter(|bug| bug.name.contains(part)).collect();
     let count = alive.len();
-    println!("| planted bug | what is wrong | where it comes from | seeds | seen by |\n|---|---|---|---|---|");
+    println!(
+        "| planted bug | what is wrong | where it comes from | seeds until found | what was violated |\n|---|---|---|---|---|"
+    );
     let mut from = 0;
     for round in ROUNDS.into_iter().filter(|round| *round < most).chain([most]) {
         alive.retain(|bug| {

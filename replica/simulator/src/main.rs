@@ -9,7 +9,7 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use lockstep_simulator::shrink::shrink;
+use lockstep_simulator::shrink::{SIMPLER, shrink};
 use lockstep_simulator::{Counters, Report, Scenario, run_without, try_without};
 use lockstep_tally::{Ledger, Origin, Run, machine};
 
@@ -54,6 +54,10 @@ struct Arguments {
 }
 
 fn main() -> ExitCode {
+    if std::env::args().any(|argument| argument == "--help") {
+        println!("{USAGE}");
+        return ExitCode::SUCCESS;
+    }
     let mut arguments = match parse(std::env::args().skip(1)) {
         Ok(arguments) => arguments,
         Err(why) => {
@@ -163,7 +167,7 @@ fn parse(mut arguments: impl Iterator<Item = String>) -> Result<Arguments, Strin
             }
             "--trace" => parsed.trace = true,
             "--shrink" => parsed.shrink = true,
-            "--without" => parsed.without = number()?.split(',').map(str::to_owned).collect(),
+            "--without" => parsed.without = number()?.split(',').map(dispensable).collect::<Result<_, _>>()?,
             "--life" => parsed.scenario = Scenario::Life,
             "--short" => parsed.scenario = Scenario::Short,
             "--check-determinism" => parsed.twice_every = parse(&number()?)?.max(1),
@@ -175,6 +179,12 @@ fn parse(mut arguments: impl Iterator<Item = String>) -> Result<Arguments, Strin
         }
     }
     Ok(parsed)
+}
+
+/// The name of something that a run can do without.
+fn dispensable(name: &str) -> Result<String, String> {
+    let names: Vec<&str> = SIMPLER.iter().map(|(name, _)| *name).collect();
+    names.contains(&name).then(|| name.to_owned()).ok_or_else(|| format!("{name:?} is none of {}", names.join(", ")))
 }
 
 #[cfg(planted)]

@@ -15,7 +15,7 @@ const TRIES: u64 = 30;
 type Simpler = (&'static str, fn(&mut Plan));
 
 /// In the order in which it is tried.
-pub(crate) const SIMPLER: [Simpler; 33] = [
+pub const SIMPLER: [Simpler; 33] = [
     ("partitions", |plan| plan.faults.partition = None),
     ("crashes", |plan| plan.faults.crash = None),
     ("blackouts", |plan| plan.faults.blackout = None),

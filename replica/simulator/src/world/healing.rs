@@ -15,6 +15,8 @@ const CHECK_END_ONE_IN: u64 = 4;
 const PROBED_KEYS: u64 = 4;
 /// Bytes a second of snapshots below which they are slow.
 const SLOW: u64 = 1 << 20;
+/// The longest pause of a replica whose disk took no snapshot, again and again.
+const REST: Micros = 64 * SECOND;
 /// By then it is over.
 const LIFE_MAX: Micros = 3_600 * SECOND;
 
@@ -98,8 +100,11 @@ impl World {
 
     /// Until when everything must be well again.
     fn patience(&self) -> Micros {
+        // Only a life is long enough for pauses to grow so far.
+        let rests = self.plan.scenario == Scenario::Life && self.plan.faults.failing.is_some();
+        let rest = if rests { REST } else { 0 };
         // What a peer was fetching half a minute ago stays as it is.
-        self.now + 60 * SECOND + 30 * self.plan.rules.election
+        self.now + rest + 60 * SECOND + 30 * self.plan.rules.election
     }
 
     /// Whether a life was long enough. Who is left of those that began is replaced next.
