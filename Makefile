@@ -36,7 +36,7 @@ else
 	cargo run --quiet --release -p lockstep-simulator -- --seed $(SEED) $(if $(LIFE),--life) $(if $(SHORT),--short)
 endif
 
-campaign: ## runs short seeds on all cores, from where the last campaign stopped, and adds them up in docs/reliability.md: make campaign SEEDS=1000000
+campaign: ## runs short seeds on all cores, the first that have not passed yet, and adds them up in docs/reliability.md: make campaign SEEDS=1000000
 	@replica/simulator/campaign --campaign $(if $(filter command%,$(origin SEEDS)),$(SEEDS),100000)
 
 torture: ## harms real replicas under load and judges what clients saw; MINUTES=10, GROUPS=3, SEED=…: the same faults again; PLANTED=no-fsync: a bug

@@ -23,6 +23,7 @@ async fn found(replicas: &[Replica]) {
     let started = Instant::now();
     while let Some(index) = replicas.iter().position(|replica| replica.faults.streams.load(Ordering::Relaxed) == 0) {
         assert!(started.elapsed() < PATIENCE, "the client does not find replica {index}");
+        // Between two looks: a counter wakes nobody.
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
 }

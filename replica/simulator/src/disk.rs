@@ -23,7 +23,7 @@ use lockstep_wal::Disk;
 use crate::random::Random;
 pub use crash::Lost;
 pub use failing::Failing;
-use file::{Data, File};
+use file::{Data, File, pieces};
 
 /// What Linux says of a sector that cannot be read.
 const EIO: i32 = 5;
@@ -290,13 +290,8 @@ impl SimDisk {
 
 /// A write in pieces, none of which reaches over the edge of a sector: each with its offset.
 fn sectors(offset: usize, data: &Data) -> impl Iterator<Item = (usize, Data)> {
-    let mut done = 0;
-    std::iter::from_fn(move || {
-        let at = offset + done;
-        let piece = done..data.len().min(done + SECTOR as usize - at % SECTOR as usize);
-        done = piece.end;
-        (!piece.is_empty()).then(|| (at, data.slice(piece)))
-    })
+    pieces::<{ SECTOR as usize }>(offset, data.len())
+        .map(move |(_, _, bytes)| (offset + bytes.start, data.slice(bytes)))
 }
 
 fn missing(name: &str) -> io::Error {

@@ -76,8 +76,10 @@ async fn replica_whose_core_thread_stands_still_is_not_ready() {
             let still = data.with_extension(STILL);
             tokio::spawn(async move {
                 loop {
+                    // Between two looks for the file, which another process makes.
                     tokio::time::sleep(Duration::from_millis(20)).await;
                     while still.exists() {
+                        // Blocks the core thread: that is the fault.
                         thread::sleep(Duration::from_millis(20));
                     }
                 }

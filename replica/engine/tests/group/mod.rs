@@ -91,7 +91,7 @@ pub fn with_laggard() -> (Group, u32) {
     let mut group = Group::start(3);
     group.write(3);
     group.quiet();
-    let away = (1..=3).find(|number| Some(*number) != group.leader()).unwrap();
+    let away = group.follower();
     group.down(away);
     // The leader waits for it no more.
     (0..1_000).for_each(|_| group.turn());

@@ -68,7 +68,7 @@ impl File {
     /// Fills `buf` from `offset`. Panics beyond the end.
     pub fn read(&self, offset: usize, buf: &mut [u8]) {
         assert!(offset + buf.len() <= self.len, "a read beyond the end of a file");
-        for (page, start, bytes) in pieces(offset, buf.len()) {
+        for (page, start, bytes) in pieces::<PAGE>(offset, buf.len()) {
             fill(&mut buf[bytes], self.pages[page].as_ref().and_then(|page| page.get(start..)).unwrap_or_default());
         }
     }
@@ -80,7 +80,7 @@ impl File {
 
     /// Whether these bytes can be read.
     pub fn is_readable(&self, offset: usize, len: usize) -> bool {
-        self.unreadable.is_empty() || pieces(offset, len).all(|(page, _, _)| !self.unreadable.contains(&page))
+        self.unreadable.is_empty() || pieces::<PAGE>(offset, len).all(|(page, _, _)| !self.unreadable.contains(&page))
     }
 
     /// Panics beyond the end.
@@ -92,7 +92,7 @@ impl File {
     pub fn put(&mut self, offset: usize, data: &Data) {
         assert!(offset + data.len <= self.len, "a write beyond the end of a file");
         let pages = Arc::make_mut(&mut self.pages);
-        for (page, start, bytes) in pieces(offset, data.len) {
+        for (page, start, bytes) in pieces::<PAGE>(offset, data.len) {
             self.unreadable.remove(&page);
             let (old, new) = (pages[page].take().unwrap_or_default(), data.slice(bytes));
             pages[page] = Some(if start == 0 && new.len >= old.len() {
@@ -114,12 +114,15 @@ fn fill(buf: &mut [u8], head: &[u8]) {
     zeros.fill(0);
 }
 
-/// The pages that so many bytes from an offset on lie in: which, from where on, and which of the bytes.
-fn pieces(offset: usize, len: usize) -> impl Iterator<Item = (usize, usize, Range<usize>)> {
+/// The pages, or sectors, of this size that so many bytes from an offset on lie in: which, from where on, and which of the bytes.
+pub(super) fn pieces<const SIZE: usize>(
+    offset: usize,
+    len: usize,
+) -> impl Iterator<Item = (usize, usize, Range<usize>)> {
     let mut done = 0;
     std::iter::from_fn(move || {
-        let (page, start) = ((offset + done) / PAGE, (offset + done) % PAGE);
-        let bytes = done..len.min(done + PAGE - start);
+        let (page, start) = ((offset + done) / SIZE, (offset + done) % SIZE);
+        let bytes = done..len.min(done + SIZE - start);
         done = bytes.end;
         (!bytes.is_empty()).then_some((page, start, bytes))
     })
