@@ -40,7 +40,7 @@ impl SegmentCheck {
     /// What comes is damaged, or cannot be read.
     pub fn go_on<D: Disk>(&mut self, disk: &D, id: &WalId, bytes: u64) -> Result<bool, OpenError> {
         let kept = std::mem::take(&mut self.kept);
-        let mut scan = Scan { disk, id, segments: &self.segments, kept, found: Vec::new() };
+        let mut scan = Scan { disk, id, segments: &self.segments, kept, found: Vec::new(), suspects: Vec::new() };
         let until = self.step.offset + bytes;
         while self.step.offset < until {
             if !scan.advance(&self.header, &mut self.step, &mut |_| {})? {

@@ -158,6 +158,11 @@ impl Identifier {
         out
     }
 
+    /// Whether these bytes begin like the identifier of this batch, whatever became of the rest.
+    pub fn begins(bytes: &[u8], seq: BatchSeq) -> bool {
+        bytes.strip_prefix(IDENTIFIER_MAGIC).is_some_and(|rest| rest.starts_with(&seq.0.to_le_bytes()))
+    }
+
     /// The identifier in a slot of this log's `segment`, if there is one.
     pub fn decode(bytes: &[u8], id: &WalId, segment: u64, slot: u64) -> Option<Identifier> {
         Identifier::read(bytes, id).filter(|found| found.segment == segment && found.seq.0 % SLOTS == slot)

@@ -97,6 +97,8 @@
 //! A page cache is not a disk (S8). [`Wal::open`] drops the cache of every segment before it reads it, rewrites the last two
 //! batches and the identifiers that it keeps, zeroes what it cuts, and syncs, before it returns. After a failed write or
 //! sync the [`Writer`] refuses everything: the kernel may have marked the lost pages clean, so trying again proves nothing.
+//!
+//! Padding, identifiers and seals that are damaged take no record: they are written anew, and told as a [`Blemish`].
 
 // This crate knows no other of ours, but in builds with planted bugs.
 #[cfg(planted)]
@@ -109,6 +111,7 @@ macro_rules! planted {
     };
 }
 
+mod blemish;
 mod check;
 mod damage;
 mod disk;
@@ -126,6 +129,7 @@ use std::fmt;
 
 use bytes::Bytes;
 
+pub use blemish::Blemish;
 pub use check::SegmentCheck;
 pub use damage::{forget_damaged, is_begun, last_note, let_go};
 pub use disk::{Disk, is_unreadable};
@@ -272,6 +276,8 @@ pub struct Recovery {
     pub note: Option<Bytes>,
     /// What was cut behind the last batch: one whose sync never returned, or a recycled segment's past.
     pub cut: Option<TornTail>,
+    /// What was damaged beside the records. What a crash explains is written anew without a word.
+    pub blemishes: Vec<Blemish>,
     /// There was no log, and an empty one was made. A replica that has run before has then lost its log.
     pub created: bool,
     /// Number of the segment that the log begins with. Above 1 the log was cut, or lost its beginning: only the caller, who

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::{Bytes, BytesMut};
 
+use crate::blemish::Suspect;
 use crate::error::{Fault, IoFailure, OpenError};
 use crate::format::{
     self, AROUND, BATCH, BLOCK, BatchHeader, DATA_AT, Digest, Found, Head, Identifier, SEGMENT_HEADER, SLOTS, Seal,
@@ -44,6 +45,15 @@ pub(crate) struct Trailer {
     pub seal: Option<Seal>,
     /// A part of it cannot be read.
     worn: bool,
+    /// All of it; nothing if the file is too short.
+    bytes: Vec<u8>,
+}
+
+impl Trailer {
+    /// The block so many bytes behind the batches, of a segment that is in use.
+    pub fn block(&self, at: u64) -> &[u8] {
+        &self.bytes[at as usize..][..BLOCK as usize]
+    }
 }
 
 impl Segment {
@@ -69,6 +79,8 @@ struct Sound {
     tail: Tail,
     first_segment: u64,
     segments: u64,
+    /// What is damaged beside its records.
+    damaged: Vec<Suspect>,
 }
 
 /// See [`crate::Wal::open`].
@@ -79,16 +91,18 @@ pub(crate) fn recover<D: Disk>(
     visit: &mut dyn FnMut(RecoveredRecord),
 ) -> Result<Recovered, OpenError> {
     let (sound, spares) = find(disk, id, visit)?;
-    let Some(Sound { tail, first_segment, segments }) = sound else {
+    let Some(Sound { tail, first_segment, segments, damaged }) = sound else {
         return Ok(repair::create(disk, id, options, spares)?);
     };
     let cut = repair::settle(disk, id, &tail)?;
+    let blemishes = damaged.into_iter().map(|block| block.mend(disk, tail.cursor.segment)).collect::<Result<_, _>>()?;
     let spares = repair::spares(disk, options, spares)?;
     let last = tail.kept.back().map(|kept| &kept.identifier);
     let recovery = Recovery {
         last: last.map(|last| last.seq),
         note: last.map(|last| last.note.clone()),
         cut,
+        blemishes,
         created: false,
         first_segment,
         segments,
@@ -118,7 +132,8 @@ fn find<D: Disk>(
     let spares = segments.split_off(&(last_in_use + 1)).into_values().map(|spare| (spare.number, spare.len)).collect();
     let Some(first) = segments.values().next().and_then(|segment| segment.header) else { return Ok((None, spares)) };
 
-    let mut scan = Scan { disk, id, segments: &segments, kept: VecDeque::new(), found: Vec::new() };
+    let mut scan =
+        Scan { disk, id, segments: &segments, kept: VecDeque::new(), found: Vec::new(), suspects: Vec::new() };
     // Below a cut there is nothing to compare with: its own header says how the log went on there.
     let mut at = if first.segment == 1 { (BatchSeq(1), Digest::default()) } else { (first.first, first.previous) };
     let mut offset = DATA_AT;
@@ -131,12 +146,14 @@ fn find<D: Disk>(
         let sequence = BatchSeq(first.first.0.saturating_sub(1).max(1));
         return Err(scan.faulty(first.segment - 1, 0, sequence, Fault::SegmentMissing));
     }
+    let synced = scan.synced();
+    let damaged = scan.suspects.into_iter().filter(|suspect| suspect.is_damage(synced)).collect();
     let kept = scan.kept;
     let active = segments.last_key_value().and_then(|(_, segment)| segment.header).expect("judged to be in use");
     let cursor = Cursor { segment: active.segment, offset, end: seal_at(active.segment_bytes), next, previous };
     let before = segments.get(&(active.segment - 1)).and_then(|segment| segment.header);
     let tail = Tail { cursor, header: active, before, kept };
-    Ok((Some(Sound { tail, first_segment: first.segment, segments: segments.len() as u64 }), spares))
+    Ok((Some(Sound { tail, first_segment: first.segment, segments: segments.len() as u64, damaged }), spares))
 }
 
 /// Reads what stands around the batches of each segment, from the device.
@@ -207,14 +224,14 @@ pub(crate) fn survey_trailer<D: Disk>(
 ) -> Result<Trailer, IoFailure> {
     let size = header.map_or(len, |header| header.segment_bytes);
     if !(AROUND..=len).contains(&size) {
-        return Ok(Trailer { identifiers: Vec::new(), seal: None, worn: false });
+        return Ok(Trailer { identifiers: Vec::new(), seal: None, worn: false, bytes: Vec::new() });
     }
     let file = segment_name(number);
     let mut bytes = vec![0; TRAILER as usize];
     let worn = disk.read_damaged(&file, seal_at(size), &mut bytes).map_err(IoFailure::of("read", &file))?;
     let slot = |slot| Identifier::decode(&bytes[slot_at(0, BatchSeq(slot)) as usize..], id, number, slot);
     let identifiers = (0..SLOTS).filter_map(slot).collect();
-    Ok(Trailer { identifiers, seal: Seal::decode(&bytes, id, number), worn })
+    Ok(Trailer { identifiers, seal: Seal::decode(&bytes, id, number), worn, bytes })
 }
 
 /// The last segment in use, or 0: all up to it are in use, from the lowest that is there, without gaps, or the log is faulty.
@@ -252,6 +269,8 @@ pub(crate) struct Scan<'a, D> {
     pub kept: VecDeque<Kept>,
     /// Records of the batch at hand.
     pub found: Vec<Found>,
+    /// Blocks so far that are wrong beside their records.
+    pub suspects: Vec<Suspect>,
 }
 
 /// How far the walk has come in a segment.
@@ -288,7 +307,20 @@ impl<D: Disk> Scan<'_, D> {
         let mut step = Step { next: at.0, previous: at.1, offset: DATA_AT };
         while self.advance(&header, &mut step, visit)? {}
         self.judge_break(segment, step.next, &step.previous, step.offset)?;
+        let last = self.kept.iter().map(|kept| &kept.identifier).filter(|identifier| identifier.segment == number);
+        self.suspects.extend(last.filter_map(|identifier| Suspect::identifier(&header, &segment.trailer, identifier)));
+        if self.segments.contains_key(&(number + 1)) {
+            let seal = Seal { segment: number, next: step.next, last: step.previous };
+            self.suspects.extend(Suspect::seal(&header, &segment.trailer, seal));
+        }
         Ok(((step.next, step.previous), step.offset))
+    }
+
+    /// The last batch whose sync is known to have returned: its identifier says so, or the batch behind it.
+    fn synced(&self) -> BatchSeq {
+        let Some(Kept { identifier: last, .. }) = self.kept.back() else { return BatchSeq(0) };
+        let is_vouched = self.segments[&last.segment].trailer.identifiers.contains(last);
+        if is_vouched { last.seq } else { BatchSeq(last.seq.0.saturating_sub(1)) }
     }
 
     /// Goes on by a batch. Returns whether there was one.
@@ -303,6 +335,7 @@ impl<D: Disk> Scan<'_, D> {
         let read = read_batch(self.disk, self.id, header.segment, offset, end, expected, &mut self.found)?;
         let Some(read) = read else { return Ok(false) };
         self.visit(&read, visit);
+        self.suspects.extend(Suspect::padding(&read));
         let offset = offset + format::padded(read.bytes.len() as u64);
         *step = Step { next: BatchSeq(next.0.saturating_add(1)), previous: read.digest, offset };
         self.keep(read);
@@ -370,7 +403,7 @@ impl<D: Disk> Scan<'_, D> {
     }
 
     fn keep(&mut self, read: ReadBatch) {
-        let ReadBatch { header, bytes, digest } = read;
+        let ReadBatch { header, bytes, padding: _, digest } = read;
         // A copy, or the note would hold on to the whole batch.
         let note = Bytes::copy_from_slice(&bytes[BATCH..BATCH + header.note_len as usize]);
         let BatchHeader { seq, segment, offset, len, .. } = header;
@@ -393,6 +426,8 @@ pub(crate) struct ReadBatch {
     pub header: BatchHeader,
     /// Without padding.
     pub bytes: Bytes,
+    /// The rest of its last block.
+    pub padding: BytesMut,
     pub digest: Digest,
 }
 
@@ -419,11 +454,12 @@ pub(crate) fn read_batch<D: Disk>(
         return Ok(None);
     }
     let len = header.len as usize;
-    let there = bytes.len().min(len);
-    bytes.resize(len, 0);
+    let there = bytes.len();
+    bytes.resize(format::padded(len as u64) as usize, 0);
     if there < len {
         disk.read_damaged(&name, offset + there as u64, &mut bytes[there..]).map_err(IoFailure::of("read", &name))?;
     }
+    let padding = bytes.split_off(len);
     let digest = format::check_batch(&header, &bytes, found);
-    Ok(digest.map(|digest| ReadBatch { header, bytes: bytes.freeze(), digest }))
+    Ok(digest.map(|digest| ReadBatch { header, bytes: bytes.freeze(), padding, digest }))
 }

@@ -44,7 +44,15 @@ pub(crate) fn create<D: Disk>(
     let header = SegmentHeader { id: *id, segment: 1, first, segment_bytes, previous };
     let cursor = Cursor { segment: 1, offset: DATA_AT, end: seal_at(segment_bytes), next: first, previous };
     settle(disk, id, &Tail { cursor, header, before: None, kept: VecDeque::new() })?;
-    let recovery = Recovery { last: None, note: None, cut: None, created: true, first_segment: 1, segments: 1 };
+    let recovery = Recovery {
+        last: None,
+        note: None,
+        cut: None,
+        blemishes: Vec::new(),
+        created: true,
+        first_segment: 1,
+        segments: 1,
+    };
     Ok(Recovered { cursor, last_segment: None, spares, recovery })
 }
 
@@ -95,15 +103,16 @@ pub(crate) fn settle<D: Disk>(disk: &D, id: &WalId, tail: &Tail) -> Result<Optio
     for kept in tail.kept.iter().filter(|kept| kept.identifier.segment == active && !kept.bytes.is_empty()) {
         write_batch(disk, &name, kept)?;
     }
+    let sync =
+        || if planted!("cache-believed") { Ok(()) } else { disk.sync(&name).map_err(IoFailure::of("sync", &name)) };
+    // An identifier says that all of its batch is durable, the padding too.
+    sync()?;
     for slot in 0..SLOTS {
         write_slot(disk, id, &name, tail, slot)?;
     }
     disk.write_at(&name, &[(tail.cursor.end, &[&ZEROS])]).map_err(IoFailure::of("write", &name))?;
     let cut = zero_rest(disk, &name, &tail.cursor)?;
-    if planted!("cache-believed") {
-        return Ok(cut);
-    }
-    disk.sync(&name).map_err(IoFailure::of("sync", &name))?;
+    sync()?;
     Ok(cut)
 }
 

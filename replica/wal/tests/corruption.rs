@@ -63,6 +63,27 @@ fn small_log_with_any_bit_flipped_opens_to_all_of_it_or_not_at_all() {
 }
 
 #[test]
+fn byte_changed_in_any_sector_that_is_in_use_is_refused_or_told_and_mended() {
+    let (_, image) = small_log();
+    let mut told = 0;
+    for (name, file) in &image {
+        let is_used = |at: &usize| file[at - at % SECTOR..][..SECTOR].iter().any(|byte| *byte != 0);
+        for at in (0..file.len()).filter(is_used) {
+            let disk = changed(&image, name, |file| file[at] ^= 1);
+            let Ok(opened) = open(&disk) else { continue };
+            let [blemish] = opened.recovery.blemishes[..] else { panic!("byte {at} of {name}: {:?}", opened.recovery) };
+            assert_eq!(
+                (&lockstep_wal::segment_file(blemish.segment), blemish.offset as usize),
+                (name, at - at % BLOCK)
+            );
+            assert!(disk.power_cut(|_| false) == image, "byte {at} of {name} stays damaged");
+            told += 1;
+        }
+    }
+    assert!(told > 1_000, "{told}");
+}
+
+#[test]
 fn small_log_cut_at_any_length_opens_to_all_of_it_or_not_at_all() {
     let (batches, image) = small_log();
     for (name, file) in &image {

@@ -31,6 +31,7 @@ fn assert_goes_on(image: Image, batches: &[Batch], committed: usize) {
     let mut opened = open(&disk).unwrap_or_else(|error| panic!("{committed} committed: {error}"));
     let count = opened.assert_prefix(batches);
     assert!(count == committed || count == committed + 1, "{count} batches of {committed} committed");
+    assert_eq!(opened.recovery.blemishes, [], "a death is no damage");
     let mut written = batches[..count].to_vec();
     for number in 100..106 {
         written.push(batch(number));
@@ -324,5 +325,22 @@ proptest! {
         let committed = append_until_death(&disk, &batches);
         let image = disk.power_cut(|sector| survives[sector % 64]);
         assert_goes_on(image, &batches, committed);
+    }
+}
+
+#[test]
+fn identifier_of_several_sectors_that_a_death_tears_is_no_damage() {
+    let noted = |number: u8| Batch { note: vec![number; 300 + usize::from(number) % 3 * 500], ..batch(number) };
+    let batches: Vec<Batch> = (1..=7).map(noted).collect();
+    for sectors in 0.. {
+        let disk = MemDisk::empty();
+        disk.die_after(sectors);
+        let committed = append_until_death(&disk, &batches);
+        for half in 0..2 {
+            assert_goes_on(disk.power_cut(|sector| sector % 2 == half), &batches, committed);
+        }
+        if committed == batches.len() {
+            break;
+        }
     }
 }
