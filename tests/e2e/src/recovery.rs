@@ -13,7 +13,7 @@ pub enum Fault {
     /// Its process gets SIGKILL, and its container starts again.
     Killed,
     /// The power of its node is cut, and comes back.
-    PowerCut,
+    NodeOff,
     /// Its claim and its pod are deleted: a new replica comes in its place.
     VolumeDestroyed,
 }
@@ -24,7 +24,7 @@ impl Fault {
         match self {
             Fault::Deleted => "deleted",
             Fault::Killed => "killed",
-            Fault::PowerCut => "power cut",
+            Fault::NodeOff => "node off",
             Fault::VolumeDestroyed => "disk lost",
         }
     }

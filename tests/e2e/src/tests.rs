@@ -164,9 +164,9 @@ pub const TESTS: &[Test] = &[
     },
     Test {
         name: "power-cut",
-        shows: "the same by a power cut of the pod's node, and its return",
+        shows: "the same with the pod's node off, and on again",
         shares: false,
-        run: |scope, recoveries| Box::pin(faults::run(scope, Fault::PowerCut, recoveries)),
+        run: |scope, recoveries| Box::pin(faults::run(scope, Fault::NodeOff, recoveries)),
     },
     Test {
         name: "volume-destroyed",

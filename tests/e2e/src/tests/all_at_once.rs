@@ -149,7 +149,7 @@ async fn power_cut(service: &Service) -> Result<Recovery> {
     let report = Report::of_ledger(again - unknown, unknown, longest_gap_ms);
     let delayed = before.iter().any(|(pod, _)| pod.restarts > 0);
     let place = "all nodes".to_owned();
-    let recovery = Recovery { fault: "power cut", whom: Whom::All, place, delayed, recovered, report };
+    let recovery = Recovery { fault: "node off", whom: Whom::All, place, delayed, recovered, report };
     println!("        {recovery}");
     Ok(recovery)
 }

@@ -22,7 +22,7 @@ const WRITES: u64 = 100;
 pub async fn run(scope: &Scope, fault: Fault, recoveries: &mut Recoveries) -> Result {
     let service = Service::start(scope, "kv", 3).await?;
     let targets = match fault {
-        Fault::Deleted | Fault::Killed | Fault::PowerCut => &[Some("kv-0"), Some("kv-1"), Some("kv-2"), None][..],
+        Fault::Deleted | Fault::Killed | Fault::NodeOff => &[Some("kv-0"), Some("kv-1"), Some("kv-2"), None][..],
         Fault::VolumeDestroyed => &[Some("kv-2"), None],
     };
     for target in targets {
@@ -40,7 +40,7 @@ async fn one(service: &Service, fault: Fault, target: Option<&str>) -> Result<Re
     let before = service.status(name).await?;
     let (its_node, other_node) = nodes(service, &pod).await?;
     let client_name = format!("load-{}", target.unwrap_or("leader"));
-    // Elsewhere, or a power cut would hit it as well.
+    // Elsewhere, or it would go off with the node.
     let client = ClientPod::start(service, &client_name, &other_node).await?;
     client.until_more(WRITES, NOTICED_WITHIN).await?;
 
@@ -56,7 +56,7 @@ async fn one(service: &Service, fault: Fault, target: Option<&str>) -> Result<Re
     let status = service.status(name).await?;
     ensure!(status.is_ready(), "{name} is not ready: {status:?}");
     match fault {
-        Fault::Deleted | Fault::Killed | Fault::PowerCut => {
+        Fault::Deleted | Fault::Killed | Fault::NodeOff => {
             let same = status.replica == before.replica && status.boot > before.boot;
             ensure!(same, "{name} is not what it was, started again: {status:?}");
         }
@@ -100,7 +100,7 @@ async fn strike(service: &Service, fault: Fault, pod: &Pod, node: &Node, client:
             let name = format!("{}/{}", scope.namespace, pod.name);
             scope.cluster.switch(&["signal", &name, "KILL"]).await?;
         }
-        Fault::PowerCut => {
+        Fault::NodeOff => {
             scope.cluster.switch(&["node", "kill", &number]).await?;
             let noticed = async || scope.cluster.node_is_ready(node, false).await;
             wait::until(&format!("{} noticed to be off", node.name), NOTICED_WITHIN, noticed).await?;
