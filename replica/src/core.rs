@@ -286,12 +286,17 @@ impl<D: Disk> Core<D> {
             installed,
             rebuilt,
             applied: _,
+            damage,
             retired,
             wake_at,
         } = output;
         if let Some(amnesia) = retired {
             // The process is about to end.
             let _ = self.retire.send(amnesia.to_string());
+        }
+        for damage in damage {
+            self.metrics.damaged_files.inc();
+            tracing::warn!("{damage}; look for errors of the disk, and for whatever else changes the data directory");
         }
         if let Some(snapshot) = installed {
             tracing::info!("{snapshot} of the other replicas took the place of the state");

@@ -211,6 +211,29 @@ tests:
           - { labels: '{pod="once"}', value: 1 }
       - { expr: 'ALERTS{alertname="LockstepLogDamaged"}', eval_time: 100m, exp_samples: [] }
 
+  - name: a damaged file is told for an hour, whether a start finds it or a scrub, and a damaged log not twice
+    interval: 30s
+    input_series:
+      - { series: 'process_start_time_seconds{namespace="apps",service="kv",pod="start"}', values: "0x400" }
+      - { series: 'lockstep_damaged_files_total{namespace="apps",service="kv",pod="start"}', values: "1x400" }
+      - { series: 'process_start_time_seconds{namespace="apps",service="kv",pod="later"}', values: "0x400" }
+      - { series: 'lockstep_damaged_files_total{namespace="apps",service="kv",pod="later"}', values: "0x180 1x220" }
+      - { series: 'process_start_time_seconds{namespace="apps",service="kv",pod="log"}', values: "0x400" }
+      - { series: 'lockstep_damaged_files_total{namespace="apps",service="kv",pod="log"}', values: "1x400" }
+      - { series: 'process_start_time_seconds{namespace="apps",service="kv",pod="well"}', values: "0x400" }
+      - { series: 'lockstep_damaged_files_total{namespace="apps",service="kv",pod="well"}', values: "0x400" }
+      - { series: 'lockstep_log_repairs_total{namespace="apps",service="kv",pod="log"}', values: "1x400" }
+    promql_expr_test:
+      - expr: 'count by (pod) (ALERTS{alertstate="firing",alertname="LockstepFileDamaged"})'
+        eval_time: 40m
+        exp_samples:
+          - { labels: '{pod="start"}', value: 1 }
+      - expr: 'count by (pod) (ALERTS{alertstate="firing",alertname="LockstepFileDamaged"})'
+        eval_time: 100m
+        exp_samples:
+          - { labels: '{pod="later"}', value: 1 }
+      - { expr: 'ALERTS{alertname="LockstepFileDamaged"}', eval_time: 180m, exp_samples: [] }
+
   - name: a pod that is another replica than before, and others that are not
     interval: 30s
     input_series:

@@ -175,6 +175,22 @@ groups:
             Pod {{ $labels.pod }} started within the last hour and found what it had written damaged. The other replicas of
             {{ $labels.namespace }}/{{ $labels.service }} bring what is missing; the disk that damaged it is still there.
           runbook_url: docs/runbooks.md#locksteplogdamaged
+      - alert: LockstepFileDamaged
+        # What a start finds is counted before the first scrape, so that no increase is seen. A damaged log has an alert of its own.
+        expr: >-
+          (increase(lockstep_damaged_files_total{namespace=~".*"}[1h]) > 0
+          or max_over_time(lockstep_damaged_files_total{namespace=~".*"}[1h]) > 0
+          and time() - process_start_time_seconds{namespace=~".*"} < 3600)
+          unless (max_over_time(lockstep_log_repairs_total{namespace=~".*"}[1h]) > 0
+          and time() - process_start_time_seconds{namespace=~".*"} < 3600)
+        labels:
+          severity: warning
+        annotations:
+          summary: "Replica {{ $labels.namespace }}/{{ $labels.pod }} found a damaged file"
+          description: >-
+            Within the last hour pod {{ $labels.pod }} found a file of its data damaged, missing or unreadable; its log names it.
+            It repairs that by itself; whatever damaged it is still there.
+          runbook_url: docs/runbooks.md#lockstepfiledamaged
       - alert: LockstepReplicaReplaced
         # An identity comes with an empty data directory. A pod with two had one, lost what it stored, and is a new replica.
         expr: >-

@@ -17,6 +17,7 @@ use lockstep_machine::Executor;
 use lockstep_types::{BlockRef, Change, Digest, Epoch, Height, LogTime, ReplicaId, Slot, SnapshotRef};
 use lockstep_wal::{BatchSeq, Cut, Disk, Prepared, TornTail, Writer};
 
+use crate::damage::Damage;
 use crate::divergence::Divergence;
 use crate::log::{Log, ReadError};
 use crate::message::PeerMessage;
@@ -88,6 +89,8 @@ pub struct Output {
     pub rebuilt: Option<Height>,
     /// What was executed, for those who check: block and commands that ran, in order.
     pub applied: Vec<AppliedBlock>,
+    /// Files that were found damaged, by the start or since: for whoever looks after the disk. The engine repairs them.
+    pub damage: Vec<Damage>,
     /// This replica forgot what it had promised: its identity must be retired, and this engine dropped. It does nothing more.
     pub retired: Option<Amnesia>,
     /// When to come back at the latest.

@@ -11,6 +11,7 @@ use lockstep_types::{DecodeError, Digest, Genesis, ReplicaId, ServiceId, Slot};
 use lockstep_wal::Disk;
 use thiserror::Error;
 
+use crate::damage::Damage;
 use crate::sealed::{self, Sealed};
 use crate::snapshots::manifest::is_snapshot_file;
 
@@ -28,12 +29,14 @@ pub struct Identity {
     pub genesis: Option<Genesis>,
     /// Its slot in that service: by the genesis, or given to it when it joined. Known together with the genesis.
     pub slot: Option<Slot>,
-    /// A log was begun in this directory, and must be there.
+    /// A log was begun in this directory, and must be there, like the files `rounds` and `inventory`.
     pub logged: bool,
     /// Why it makes no promise any more: it was found to have forgotten one.
     pub retired: Option<String>,
     /// Random, of this start alone; not kept.
     pub start: u64,
+    /// What this start found of the file or its copy, and wrote anew; not kept.
+    pub damage: Vec<Damage>,
 }
 
 /// Why a data directory cannot be used.
@@ -146,8 +149,13 @@ impl Identity {
                 logged: false,
                 retired: None,
                 start: 0,
+                damage: Vec::new(),
             }
         };
+        // Before it has a genesis, a crash may have left only one of the two files.
+        if identity.genesis.is_some() {
+            identity.damage.extend(sealed::damage(disk, FILE));
+        }
         identity.boot += 1;
         let mut start = Reader::new(Bytes::copy_from_slice(Digest::of(&random).as_bytes()));
         identity.start = start.u64("start").expect("a digest is longer");
@@ -284,6 +292,6 @@ impl Identity {
         let retired = reader.bytes("retirement")?;
         let retired = (!retired.is_empty()).then(|| String::from_utf8_lossy(&retired).into_owned());
         reader.finish("identity")?;
-        Ok(Identity { replica, boot, genesis, slot, logged, retired, start: 0 })
+        Ok(Identity { replica, boot, genesis, slot, logged, retired, start: 0, damage: Vec::new() })
     }
 }

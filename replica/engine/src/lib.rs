@@ -18,6 +18,8 @@
 //! | [`requests`] | client requests from arrival to answer: proposed here, or forwarded to the leader |
 //! | [`snapshots`] | taking, agreeing on, serving and fetching snapshots; cutting the log below them |
 //! | [`divergence`] | comparing what was executed; fencing and rebuilding a state that a quorum is against |
+//! | [`scrubbing`] | reading again what nobody reads, to find what has rotted |
+//! | [`damage`] | what the host is told of a file that does not hold what was written |
 //! | [`status`] | what a replica says of itself |
 //! | [`witness`] | what replicas remember of each other, so that one that forgot is found out |
 //! | [`message`] | what replicas say to each other beyond the rules: forwarded requests, reads |
@@ -25,6 +27,7 @@
 //! Group commit needs no timer: while one batch is being synced, records and commands gather, and the next batch takes all
 //! of them.
 
+pub mod damage;
 pub mod divergence;
 pub mod engine;
 pub mod identity;
@@ -37,6 +40,7 @@ pub mod snapshots;
 pub mod status;
 pub mod witness;
 
+pub use damage::Damage;
 pub use divergence::{Cause, DivergenceCounters, DivergenceStatus, StateDoubt};
 pub use engine::{Engine, EngineOptions, Event, Outgoing, Output, Portions, StartError};
 pub use identity::{Identity, IdentityError};

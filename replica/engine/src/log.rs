@@ -13,8 +13,11 @@ use std::sync::Arc;
 
 use lockstep_consensus::{Moment, Promise, Record, RecordSeq, Recovered};
 use lockstep_types::{Block, BlockRef, DecodeError, Genesis, Height, ReplicaId};
-use lockstep_wal::{BatchSeq, Cut, Disk, Location, Options, Prepared, Reader, RecoveredRecord, TornTail, Wal, WalId};
+use lockstep_wal::{
+    BatchSeq, Blemish, Cut, Disk, Location, Options, Prepared, Reader, RecoveredRecord, TornTail, Wal, WalId,
+};
 
+use crate::damage::Damage;
 use crate::witness::{Mark, Witness};
 pub use beginning::Beginning;
 use beginning::{Candidate, take_record};
@@ -44,6 +47,8 @@ pub struct Log<D: Disk> {
     beginning: Beginning,
     /// What was cut behind its last batch then.
     torn: Option<TornTail>,
+    /// What was damaged beside the records when it was opened.
+    blemishes: Vec<Blemish>,
     /// Where the block of height base + 1 + i lies: at index i. Blocks still queued have none yet.
     locations: VecDeque<Option<Location>>,
     /// Blocks that are queued, being synced, or not applied yet though they may be, with their records.
@@ -165,6 +170,7 @@ impl<D: Disk> Log<D> {
             base: base.height,
             beginning,
             torn: recovery.cut,
+            blemishes: recovery.blemishes,
             locations,
             bodies: BTreeMap::new(),
             queue: Vec::new(),
@@ -186,6 +192,17 @@ impl<D: Disk> Log<D> {
     /// What was cut behind the last batch when it was opened: one whose sync never returned.
     pub fn torn_tail(&self) -> Option<TornTail> {
         self.torn
+    }
+
+    /// The segments that were damaged beside their records when it was opened, and are mended.
+    pub(crate) fn blemished(&self) -> impl Iterator<Item = Damage> {
+        self.blemishes.chunk_by(|one, next| one.segment == next.segment).map(|of_segment| {
+            let Blemish { segment, offset } = of_segment[0];
+            Damage::new(
+                lockstep_wal::segment_file(segment),
+                format_args!("in the block at byte {offset}, beside the records"),
+            )
+        })
     }
 
     /// How the log came to begin where it began when it was opened.

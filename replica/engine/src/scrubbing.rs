@@ -4,8 +4,8 @@
 //!
 //! A manifest is written anew at once. What else has rotted goes with the next snapshots: they hold its chunks anew, and let the log below
 //! them go. So the leader is asked for some, which it needs where nobody writes. A restart would mend the log as well, but who lacks
-//! something votes for nobody, and two that restarted at once could take the quorum. Not here: the segment that is being written, and
-//! small files that have a copy.
+//! something votes for nobody, and two that restarted at once could take the quorum. Not here: the segment that is being written, what
+//! stands beside the records of the log, and the other small files: each start checks those.
 
 use std::collections::BTreeMap;
 
@@ -13,6 +13,7 @@ use lockstep_consensus::Moment;
 use lockstep_types::{Digest, Height};
 use lockstep_wal::{Disk, OpenError, SegmentCheck, WalId, segment_file};
 
+use crate::damage::Damage;
 use crate::engine::Engine;
 use crate::log::ReadError;
 use crate::snapshots::job::{Job, SnapshotError, read_from_device, store};
@@ -51,12 +52,14 @@ pub enum Check {
     Chunk(Digest),
 }
 
-/// What was read, and is sound.
+/// What was read, and is sound now.
 #[derive(Debug)]
 pub struct Checked {
     bytes: u64,
     /// There is more of the segment.
     rest: Option<Box<SegmentCheck>>,
+    /// What was wrong with a file that is written anew.
+    mended: Option<Damage>,
 }
 
 /// What turned out to be damaged.
@@ -84,7 +87,7 @@ impl Check {
             }
             Check::Chunk(digest) => {
                 let checked = read_from_device(disk, &chunk_file(digest), digest);
-                let checked = checked.map(|bytes| Checked { bytes: bytes.len() as u64, rest: None });
+                let checked = checked.map(|bytes| Checked { bytes: bytes.len() as u64, rest: None, mended: None });
                 (Place::Chunk(digest), checked.map_err(Rotten::Snapshot))
             }
         }
@@ -100,16 +103,19 @@ fn check_segment(
     let mut check = begun.map_or_else(|| SegmentCheck::begin(disk, id, segment).map(Box::new), Ok)?;
     let before = check.bytes();
     let ended = check.go_on(disk, id, BYTES_AT_ONCE)?;
-    Ok(Checked { bytes: check.bytes() - before, rest: (!ended).then_some(check) })
+    Ok(Checked { bytes: check.bytes() - before, rest: (!ended).then_some(check), mended: None })
 }
 
 /// Reads a small file without which the log has no beginning, and writes it anew if it holds anything else.
 fn keep_as_written(disk: &impl Disk, file: &str, bytes: &[u8]) -> Result<Checked, SnapshotError> {
-    let is_as_written = disk.drop_cache(file).is_ok() && disk.read(file).is_ok_and(|read| read == bytes);
-    if !is_as_written {
+    let mended = match disk.drop_cache(file).and_then(|()| disk.read(file)) {
+        Ok(read) => (read != bytes).then(|| Damage::new(file, "it does not hold what was written")),
+        Err(error) => Some(Damage::unread(file, &error)),
+    };
+    if mended.is_some() {
         store(disk, file, bytes)?;
     }
-    Ok(Checked { bytes: bytes.len() as u64, rest: None })
+    Ok(Checked { bytes: bytes.len() as u64, rest: None, mended })
 }
 
 /// Counters since the start.
@@ -236,7 +242,8 @@ impl<D: Disk> Engine<D> {
                 scrubbing.begun = Some(rest);
                 return;
             }
-            Ok(Checked { rest: None, .. }) => {
+            Ok(Checked { rest: None, mended, .. }) => {
+                self.out.damage.extend(mended);
                 scrubbing.last = Some(place);
                 scrubbing.doubted = None;
                 scrubbing.counters.checked += 1;
@@ -260,9 +267,17 @@ impl<D: Disk> Engine<D> {
         scrubbing.counters.damaged += 1;
         scrubbing.ask(now);
         match rotten {
-            Rotten::Segment(segment, why) => drop(self.scrubbing.damaged.insert(segment, why)),
+            Rotten::Segment(segment, why) => _ = self.note_rotten_segment(segment, why),
             Rotten::Snapshot(error) => self.snapshots.note_damage(&error),
         }
+    }
+
+    /// Returns whether that is news.
+    fn note_rotten_segment(&mut self, segment: u64, why: String) -> bool {
+        let damage = Damage::new(segment_file(segment), &why);
+        let is_new = self.scrubbing.damaged.insert(segment, why).is_none();
+        self.out.damage.extend(is_new.then_some(damage));
+        is_new
     }
 
     /// A block that a peer asked for cannot be read. If that is so a while later as well, and there is a snapshot to offer in its place, the
@@ -279,7 +294,7 @@ impl<D: Disk> Engine<D> {
             return;
         }
         let segment = self.log.segment_of(height).expect("a block that is not written is in memory");
-        if self.scrubbing.damaged.insert(segment, error.to_string()).is_none() {
+        if self.note_rotten_segment(segment, error.to_string()) {
             self.scrubbing.counters.damaged += 1;
         }
         self.scrubbing.ask(now);

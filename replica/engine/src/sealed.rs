@@ -1,10 +1,12 @@
-//! Small files without which a replica cannot start: each ends with its digest, and there are two of it, so that one that is
+//! Small files that end with their digest. Of those without which a replica cannot start there are two, so that one that is
 //! damaged or lost is made good by the other.
 
 use std::io;
 
 use lockstep_types::Digest;
 use lockstep_wal::Disk;
+
+use crate::damage::Damage;
 
 /// Bytes of the digest at the end.
 const DIGEST: usize = 32;
@@ -40,15 +42,33 @@ pub fn overwrite(disk: &impl Disk, name: &str, bytes: Vec<u8>) -> io::Result<()>
     if !disk.read(&files[1]).is_ok_and(|copy| open(copy).is_ok()) {
         files.reverse();
     }
-    for file in files {
-        if disk.len(&file).is_ok_and(|len| len == bytes.len() as u64) {
-            disk.write_at(&file, &[(0, &[&bytes])])?;
-            disk.sync(&file)?;
-        } else {
-            disk.replace(&file, &bytes)?;
-        }
+    files.iter().try_for_each(|file| write_in_place(disk, file, &bytes))
+}
+
+/// Writes one file, durably; in place if it is as long as before.
+pub(crate) fn write_in_place(disk: &impl Disk, file: &str, bytes: &[u8]) -> io::Result<()> {
+    if disk.len(file).is_ok_and(|len| len == bytes.len() as u64) {
+        disk.write_at(file, &[(0, &[bytes])])?;
+        disk.sync(file)
+    } else {
+        disk.replace(file, bytes)
     }
-    Ok(())
+}
+
+/// What was written to one file.
+pub(crate) fn read(disk: &impl Disk, file: &str) -> Result<Vec<u8>, Damage> {
+    let bytes = disk.read(file).map_err(|error| Damage::unread(file, &error))?;
+    open(bytes).map_err(|why| Damage::new(file, why))
+}
+
+/// What is wrong with a file and its copy, which must both be there.
+pub(crate) fn damage(disk: &impl Disk, name: &str) -> impl Iterator<Item = Damage> {
+    [name.to_owned(), copy_of(name)].into_iter().filter_map(|file| read(disk, &file).err())
+}
+
+/// The same of a file that comes and goes, so that a crash may leave one of the two.
+pub(crate) fn damage_of_transient(disk: &impl Disk, name: &str) -> impl Iterator<Item = Damage> {
+    damage(disk, name).filter(|damage| *damage != Damage::missing(&damage.file))
 }
 
 /// Reads the file, or its copy where that does not hold what was written.

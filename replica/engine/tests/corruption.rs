@@ -1,17 +1,18 @@
-//! One damaged file after the other, of any kind, on one replica of three at a time: noticed, never served, and made good by the
+//! One damaged file after the other, of any kind, on one replica of three at a time: reported by its name, never served, and made good by the
 //! others. `CORRUPTIONS=1000 cargo test --release -p lockstep-engine --test corruption -- --nocapture` prints the tally of a campaign.
 
 mod group;
 
-use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
+use std::os::unix::fs::FileExt;
 use std::path::Path;
 
-use group::{Group, slot};
+use group::{Group, doubt, slot};
 use lockstep_engine::log::rounds;
+use lockstep_engine::snapshots::inventory;
 use lockstep_engine::snapshots::manifest::{Manifest, chunk_digest, chunk_file, is_manifest};
-use lockstep_engine::{Answer, EngineOptions, Operation, StateDoubt, Token, sealed};
+use lockstep_engine::{Answer, EngineOptions, Operation, StateDoubt, Token, damage, sealed};
 use lockstep_types::Digest;
 use lockstep_types::kv::{KvReply, KvRequest, Versioned};
 use lockstep_wal::{Disk as _, WalId};
@@ -92,21 +93,27 @@ fn damaged(group: &Group, number: u32) -> Vec<String> {
     let twice = ["identity", rounds::FILE].into_iter().flat_map(|file| [file.to_owned(), sealed::copy_of(file)]);
     // A chunk that no manifest names is left over, and is checked before anybody uses it again.
     let rest = others.iter().filter(|file| chunk_digest(file).is_none()).cloned();
-    let needed: BTreeSet<String> = chunks.chain(twice).chain(rest).collect();
+    let needed: BTreeSet<String> = chunks.chain(twice).chain([inventory::FILE.to_owned()]).chain(rest).collect();
     log.into_iter().chain(needed.into_iter().filter(|file| !others.contains(file) || is_damaged(file))).collect()
 }
 
-/// How damage ended. No client writes meanwhile, which would have files replaced by the way.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum End {
-    /// The replica said what was wrong, and made it good with the others.
-    Reported,
-    /// It wrote the file anew, or removed it, without having to wait for anybody.
-    Replaced,
-    /// The file is as the damage left it, and all that is needed checks out: padding, or a chunk that was left over.
-    Unused,
-    /// The manifest of a snapshot that is needed no more was deleted. Nothing says that there was one.
-    NotMissed,
+/// Whether each chunk on a replica's disk belongs to one of its two snapshots: none is being written, none being removed.
+fn is_at_rest(group: &Group, number: u32) -> bool {
+    let manifests = group.manifests(number);
+    let named: BTreeSet<String> =
+        manifests.iter().flat_map(|manifest| &manifest.chunks).map(|chunk| chunk_file(chunk.digest)).collect();
+    manifests.len() <= 2 && group.files(number, |file| chunk_digest(file).is_some() && !named.contains(file)).is_empty()
+}
+
+/// Whether a file is a segment that waits to be used: room that is kept free, with zeros in it or what the log has let go.
+fn is_spare(folder: &Path, file: &str) -> bool {
+    /// Where the header of a segment has its number.
+    const NUMBER_AT: u64 = 48;
+    lockstep_wal::is_segment(file) && {
+        let mut number = [0; 8];
+        fs::File::open(folder.join(file)).unwrap().read_exact_at(&mut number, NUMBER_AT).unwrap();
+        lockstep_wal::segment_file(u64::from_le_bytes(number)) != file
+    }
 }
 
 /// Whether a replica says that something is wrong with its files.
@@ -117,22 +124,18 @@ fn complains(group: &Group, number: u32) -> bool {
 }
 
 /// Starts a replica whose file was damaged and waits until all is well, with each key asked for all the while.
-fn recover(group: &mut Group, victim: u32, path: &Path, written: &BTreeMap<String, usize>) -> Result<End, String> {
-    let left = fs::read(path).ok();
+fn recover(group: &mut Group, victim: u32, written: &BTreeMap<String, usize>) -> Result<(), String> {
     // All were equal.
     let head = group.status(victim % 3 + 1).head;
     group.try_up(victim).map_err(|why| format!("it does not start: {why}"))?;
     if group.status(victim).head < head && !complains(group, victim) {
         return Err("it lost blocks and does not know".to_owned());
     }
-    let (started, file) = (fs::read(path).ok(), path.file_name().unwrap().to_str().unwrap());
-    let reported = Cell::new(false);
     for _ in 0..100 {
         let get = |key: &String| Operation::Read(KvRequest::Get { key: key.clone().into() }.encode());
         let asked: Vec<Token> = written.keys().map(|key| group.send(victim, get(key))).collect();
         let until = group.now.plus(500_000);
         group.until("the reads are answered", |group| {
-            reported.set(reported.get() || complains(group, victim));
             group.now >= until && asked.iter().all(|token| group.answers.contains_key(token))
         });
         let mut serves = true;
@@ -146,14 +149,7 @@ fn recover(group: &mut Group, victim: u32, path: &Path, written: &BTreeMap<Strin
             }
         }
         if serves && !complains(group, victim) && damaged(group, victim).is_empty() {
-            // A segment changes with each election as well.
-            let now = if lockstep_wal::is_segment(file) { started } else { fs::read(path).ok() };
-            let silent = match now == left {
-                false => End::Replaced,
-                true if is_manifest(file) => End::NotMissed,
-                true => End::Unused,
-            };
-            return Ok(if reported.get() { End::Reported } else { silent });
+            return Ok(());
         }
     }
     Err(format!("{:?} stay damaged: {:#?}", damaged(group, victim), group.status(victim)))
@@ -169,10 +165,11 @@ fn damage_of_any_file_of_one_replica_is_noticed_and_made_good() {
     let count = std::env::var("CORRUPTIONS").map_or(ORDINARY, |count| count.parse().expect("a number"));
     let mut random = StdRng::seed_from_u64(count.into());
     let wal = lockstep_wal::Options { segment_bytes: 4 << 20 };
-    let mut group = Group::start_with(3, EngineOptions { wal, ..scrubbing() });
+    // A start takes a manifest that lost just its digest for one of the first format: that one waits for a scrub.
+    let mut group = Group::start_with(3, EngineOptions { wal, scrub_pause: 30_000_000, ..EngineOptions::default() });
     let mut written = BTreeMap::new();
     // Of each kind of file.
-    let mut tally: BTreeMap<(String, End), u32> = BTreeMap::new();
+    let mut tally: BTreeMap<String, u32> = BTreeMap::new();
     let mut done = 0;
     while done < count {
         let leader = group.leader().expect("someone leads");
@@ -183,17 +180,27 @@ fn damage_of_any_file_of_one_replica_is_noticed_and_made_good() {
         }
         group.until_equal();
         let victim = random.random_range(1..=3);
+        group.quiet();
+        group.until("it keeps nothing that is left over", |group| is_at_rest(group, victim));
         group.down(victim);
-        let files = group.files(victim, |file| file != "LOCK");
+        let files = group.files(victim, |file| file != "LOCK" && !is_spare(group.folder(victim), file));
         let file = &files[random.random_range(0..files.len())];
         let how = DAMAGES[random.random_range(0..DAMAGES.len())];
         let path = group.folder(victim).join(file);
         if damage(&path, how, &mut random) {
-            let end = recover(&mut group, victim, &path, &written);
-            let end = end.unwrap_or_else(|why| panic!("number {done}, {how:?} of {file} on r{victim}: {why}"));
-            // What hit nothing that is in use comes on top of the count.
-            done += u32::from(matches!(end, End::Reported | End::Replaced));
-            *tally.entry((kind(file), end)).or_default() += 1;
+            let what = format!("number {done}, {how:?} of {file} on r{victim}");
+            recover(&mut group, victim, &written).unwrap_or_else(|why| panic!("{what}: {why}"));
+            let reported = group.reported(victim);
+            let names_it = |name: &String| name == file || (name == damage::LOG && lockstep_wal::is_segment(file));
+            assert!(reported.iter().any(names_it), "{what}: it is not among {reported:?}");
+            // A log is of no use without the manifest that it begins with.
+            let follows = |name: &String| name == damage::LOG && is_manifest(file);
+            assert!(
+                reported.iter().all(|name| names_it(name) || follows(name)),
+                "{what}: sound files are among {reported:?}"
+            );
+            done += 1;
+            *tally.entry(kind(file)).or_default() += 1;
         } else {
             group.up(victim);
         }
@@ -201,9 +208,11 @@ fn damage_of_any_file_of_one_replica_is_noticed_and_made_good() {
         group.until_equal();
         assert!(group.hosts[&slot(victim)].retired.is_none(), "{how:?} of {file}: taken for a restored volume");
     }
-    for ((kind, end), count) in &tally {
-        println!("{kind}: {count} {end:?}");
+    for (kind, count) in &tally {
+        println!("{kind}: {count} reported and repaired");
     }
+    let kinds = ["chunk", "identity", "inventory", "rounds", "snapshot", "wal"];
+    assert!(count < ORDINARY || tally.keys().eq(kinds), "not all of {kinds:?} were damaged");
 }
 
 /// Flips a bit of a file that is open.
@@ -226,6 +235,7 @@ fn chunk_that_rots_under_a_running_replica_is_found_though_nobody_reads_it() {
     });
     group.until("nothing is wrong any more, though nobody writes", |group| group.status(2).snapshots.trouble.is_none());
     group.until("it is written anew, or gone", |group| damaged(group, 2).is_empty());
+    assert_eq!(group.reported(2), [chunk]);
 }
 
 #[test]
@@ -235,8 +245,9 @@ fn manifest_that_rots_under_a_running_replica_is_written_anew() {
     group.quiet();
     let manifest = group.files(2, is_manifest).pop().expect("there are snapshots");
     flip(&group, 2, &manifest, 20);
-    assert_eq!(damaged(&group, 2), [manifest]);
+    assert_eq!(damaged(&group, 2), [manifest.as_str()]);
     group.until("it is as it was", |group| damaged(group, 2).is_empty());
+    group.until("it is reported", |group| group.reported(2) == [manifest.as_str()]);
 }
 
 #[test]
@@ -276,4 +287,54 @@ fn log_that_rots_under_a_running_replica_is_found_and_gives_way_to_snapshots() {
         group.status(follower).snapshots.trouble.is_none()
     });
     group.until("the segment is gone", |group| damaged(group, follower).is_empty());
+    assert_eq!(group.reported(follower), [file]);
+}
+
+#[test]
+fn chunk_of_the_older_snapshot_is_read_after_a_start_without_waiting_for_a_scrub() {
+    let mut group = Group::start(3);
+    group.write(40);
+    group.quiet();
+    group.until("two are kept", |group| is_at_rest(group, 2));
+    let [older, newer] = group.manifests(2).try_into().expect("two");
+    let chunk =
+        chunk_file(older.chunks.iter().find(|chunk| !newer.chunks.contains(chunk)).expect("they differ").digest);
+    flip(&group, 2, &chunk, 20);
+    group.down(2);
+    group.up(2);
+    group.until("it is reported", |group| group.reported(2) == [chunk.as_str()]);
+    group.until("it is written anew, or gone", |group| damaged(group, 2).is_empty());
+}
+
+#[test]
+fn replica_that_ends_at_any_moment_of_taking_and_sweeping_snapshots_reports_no_damage() {
+    let mut group = Group::start(3);
+    let victim = group.follower();
+    for turns in 0..40 {
+        group.hosts.get_mut(&slot(victim)).unwrap().busy = true;
+        group.write(12);
+        group.hosts.get_mut(&slot(victim)).unwrap().busy = false;
+        (0..turns).for_each(|_| group.turn());
+        group.down(victim);
+        group.up(victim);
+        group.until_equal();
+        group.until("it has read all", |group| group.hosts[&slot(victim)].up.as_ref().unwrap().jobs.is_empty());
+        assert_eq!(group.reported(victim), Vec::<String>::new(), "after {turns} turns");
+    }
+}
+
+#[test]
+fn fence_that_is_damaged_is_reported_and_the_other_one_holds() {
+    for file in ["fence", "fence.copy"] {
+        let mut group = Group::start(3);
+        let wrong = group.follower();
+        doubt::go_wrong(&mut group, wrong, true);
+        group.until("it is fenced", |group| group.folder(wrong).join("fence.copy").exists());
+        flip(&group, wrong, file, 5);
+        group.down(wrong);
+        group.up(wrong);
+        assert!(doubt::found(&group, wrong).is_some());
+        group.turn();
+        assert_eq!(group.reported(wrong), [file]);
+    }
 }

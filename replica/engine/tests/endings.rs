@@ -8,6 +8,7 @@ use std::fs;
 use group::{Group, slot};
 use lockstep_engine::snapshots::manifest::is_manifest;
 use lockstep_engine::{EngineOptions, Event, Job, JobDone};
+use lockstep_types::Height;
 
 /// Runs the jobs of a replica up to such a one, which then is the next, and waits.
 fn until_job(group: &mut Group, number: u32, what: &str, is_it: impl Fn(&Job) -> bool) {
@@ -105,6 +106,16 @@ fn snapshot_of_a_block_that_waits_for_the_disk_waits_too() {
 
 #[test]
 fn snapshot_that_the_log_begins_with_for_want_of_an_older_one_is_offered_once_a_quorum_agrees() {
+    oldest_manifest_is_lost(|file| fs::write(file, b"rot"));
+}
+
+#[test]
+fn snapshot_above_a_deleted_manifest_is_not_taken_for_agreed() {
+    oldest_manifest_is_lost(fs::remove_file);
+}
+
+/// With the height of the newest snapshot of the first, and that above which its log begins.
+fn down_with_a_cut_log() -> (Group, Option<Height>, Height) {
     let wal = lockstep_wal::Options { segment_bytes: 4 << 20 };
     let mut group = Group::start_with(3, EngineOptions { wal, ..EngineOptions::default() });
     group.write_values(30, 1 << 19);
@@ -112,14 +123,27 @@ fn snapshot_that_the_log_begins_with_for_want_of_an_older_one_is_offered_once_a_
     assert!(!group.folder(1).join("wal-000000000001.log").exists(), "the first segment is cut");
     let (newest, begins) = (group.status(1).snapshots.newest, group.status(1).snapshots.log_begins_above);
     (1..=3).for_each(|number| group.down(number));
+    (group, newest, begins)
+}
+
+fn oldest_manifest_is_lost(lose: fn(std::path::PathBuf) -> std::io::Result<()>) {
+    let (mut group, newest, begins) = down_with_a_cut_log();
     // The log was cut below this one.
     group.up(1);
     assert_eq!(group.status(1).snapshots.agreed, Some(begins));
     group.down(1);
-    fs::write(group.folder(1).join(&group.files(1, is_manifest)[0]), b"rot").unwrap();
+    lose(group.folder(1).join(&group.files(1, is_manifest)[0])).unwrap();
     group.up(1);
     let snapshots = group.status(1).snapshots;
     assert_eq!((snapshots.newest, snapshots.agreed, Some(snapshots.log_begins_above)), (newest, None, newest));
     (2..=3).for_each(|number| group.up(number));
     group.until("a quorum agrees", |group| group.status(1).snapshots.agreed == newest);
+}
+
+#[test]
+fn snapshot_that_the_log_was_cut_below_stays_agreed_when_a_newer_manifest_is_lost() {
+    let (mut group, _, begins) = down_with_a_cut_log();
+    fs::remove_file(group.folder(1).join(group.files(1, is_manifest).pop().unwrap())).unwrap();
+    group.up(1);
+    assert_eq!(group.status(1).snapshots.agreed, Some(begins));
 }

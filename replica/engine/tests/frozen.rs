@@ -9,6 +9,7 @@ use std::fs;
 use bytes::Bytes;
 use group::{Group, slot};
 use lockstep_engine::log::rounds::{self, Rounds};
+use lockstep_engine::snapshots::inventory;
 use lockstep_engine::{Answer, EngineOptions, Event, Operation};
 use lockstep_fixtures::{Fixtures, to_hex, updating};
 use lockstep_types::kv::{Compare, KvOperation, KvReply, KvRequest, Scan, Transaction};
@@ -187,5 +188,23 @@ fn rounds_of_version_1_are_read() {
         read()
     };
     frozen.check("rounds", &read(), written, decode);
+    frozen.finish();
+}
+
+#[test]
+fn inventory_of_version_1_is_read() {
+    let frozen = Fixtures::of("v1", "inventory");
+    let mut group = Group::start(1);
+    group.write(15);
+    group.quiet();
+    group.down(1);
+    let file = group.folder(1).join(inventory::FILE);
+    let read = || inventory::load(&FileDisk::open(group.folder(1)).unwrap()).unwrap();
+    let decode = |bytes: Vec<u8>| {
+        fs::write(&file, bytes).unwrap();
+        read()
+    };
+    assert!(!read().is_empty());
+    frozen.check("inventory", &read(), |_| fs::read(&file).unwrap(), decode);
     frozen.finish();
 }

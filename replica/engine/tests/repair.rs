@@ -270,3 +270,17 @@ fn replica_that_cannot_read_what_a_laggard_lacks_goes_on_and_offers_a_snapshot()
     assert_eq!(group.status(away).snapshots.counters.installed, 1);
     group.write(3);
 }
+
+#[test]
+fn note_of_a_repair_that_is_damaged_itself_is_reported_and_the_other_one_serves() {
+    for file in ["owed", "owed.copy"] {
+        let (mut group, victim, _) = under_repair();
+        group.down(victim);
+        fs::write(group.folder(victim).join(file), b"rot").unwrap();
+        group.up(victim);
+        group.quiet();
+        assert_eq!(group.reported(victim), [file]);
+        group.write(1);
+        until_settled(&mut group, victim);
+    }
+}

@@ -104,6 +104,11 @@ impl Metrics {
             "Starts that found the log damaged: the other replicas bring what was missing",
             self.log_repairs.clone(),
         );
+        registry.register(
+            "damaged_files",
+            "Files in the data directory that were found damaged, missing or unreadable, repaired or not",
+            self.damaged_files.clone(),
+        );
         registry.register("volume_size_bytes", "Size of the file system with the data", self.volume_size.clone());
         registry.register(
             "volume_available_bytes",

@@ -27,8 +27,11 @@ async fn log_that_was_damaged_is_told_and_made_whole_by_the_others() {
     assert!(replica.log().contains("the log was damaged: what is missing comes from the other replicas"));
     let page = metrics(replica).await;
     assert!(page.contains("\nlockstep_log_repairs_total 1\n"), "{page}");
+    assert!(page.contains("\nlockstep_damaged_files_total 1\n"), "{page}");
+    assert!(replica.log().contains("damaged file wal-000000000001.log: at byte 8192"), "{}", replica.log());
     let page = metrics(&service.replicas[leader]).await;
     assert!(page.contains("\nlockstep_log_repairs_total 0\n"), "{page}");
+    assert!(page.contains("\nlockstep_damaged_files_total 0\n"), "{page}");
 }
 
 #[tokio::test]

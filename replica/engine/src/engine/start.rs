@@ -13,13 +13,15 @@ use thiserror::Error;
 
 use super::effects::Promised;
 use super::{Debt, Engine, Output};
+use crate::damage::Damage;
 use crate::divergence::Divergence;
-use crate::divergence::fence::{Fence, FenceError};
+use crate::divergence::fence::{self, Fence, FenceError};
 use crate::identity::Identity;
-use crate::log::owed::{Owed, OwedError, mend};
+use crate::log::owed::{self, Owed, OwedError, mend};
 use crate::log::{Log, LogError, rounds, wal_id};
 use crate::requests::Requests;
 use crate::scrubbing::Scrubbing;
+use crate::sealed;
 use crate::snapshots::job::{Origin, SnapshotError};
 use crate::snapshots::{SnapshotOptions, Snapshots};
 use crate::witness::{Claim, Witnessing};
@@ -152,16 +154,22 @@ impl<D: Disk> Engine<D> {
         let origin = Origin { genesis: genesis.clone(), machine, chunks: options.chunks };
         let fence = Fence::load(&*disk)?;
         let reserve = RESERVE_SEGMENTS * options.wal.segment_bytes;
-        let (mut snapshots, mut restored) = Snapshots::open(&*disk, &origin, options.snapshots, reserve, fence)?;
+        let (mut snapshots, mut restored) =
+            Snapshots::open(&*disk, &origin, options.snapshots, reserve, fence, identity.logged)?;
         let id = wal_id(genesis, identity.replica);
         let mut owed = Owed::load(&*disk).map_err(LogError::from)?;
+        let mut damage = damage_of_small_files(&*disk, identity, fence.is_some(), owed.is_some());
+        let mut mend = |error: LogError, owed| {
+            damage.extend(error.damage());
+            mend(&*disk, &id, error, owed)
+        };
         if owed.is_none() {
             Owed::forget_set_aside(&*disk).map_err(LogError::from)?;
         }
         // While a damaged one is let go, there may be none.
         let expected = identity.logged && !owed.as_ref().is_some_and(Owed::is_going);
         if expected && !lockstep_wal::is_begun(&*disk, &id).map_err(LogError::from)? {
-            owed = Some(mend(&*disk, &id, LogError::Gone { replica: identity.replica }, owed)?);
+            owed = Some(mend(LogError::Gone { replica: identity.replica }, owed)?);
         }
         owed.as_ref().map_or(Ok(()), |owed| owed.go_on(&*disk, &id))?;
         let (mut log, recovered, witness) = loop {
@@ -177,9 +185,11 @@ impl<D: Disk> Engine<D> {
             ) {
                 Ok(opened) => break opened,
                 Err(LogError::Beside { .. }) => restored = snapshots.leave_newest_out(&*disk, owed.is_some())?,
-                Err(error) => owed = Some(mend(&*disk, &id, error, owed)?),
+                Err(error) => owed = Some(mend(error, owed)?),
             }
         };
+        // Letting go of a damaged end takes identifiers along, so their absence is no new damage.
+        damage.extend(log.blemished().filter(|_| owed.is_none()));
         let debt = owed.as_ref().map(|_| Debt::Open);
         owed.map_or(Ok(()), |owed| owed.opened(&*disk)).map_err(LogError::from)?;
         // Blocks can be executed on top of a state only if none of them is gone.
@@ -189,7 +199,6 @@ impl<D: Disk> Engine<D> {
         let executor = restored.unwrap_or_else(|| origin.executor());
         let divergence = Divergence::new(identity.boot, options.compare, executor.applied(), executor.digest());
         let offer = snapshots.log_begins_above(base, log.beginning());
-        identity.note_log(&*disk)?;
         let (election, window, block_bytes) = (options.rules.election, options.rules.window, options.block_bytes);
         let mut core = Replica::start(genesis.service, me, options.rules, recovered, now);
         let unwritten = |source| OwedError::Disk { action: "write", file: rounds::FILE, source };
@@ -197,10 +206,14 @@ impl<D: Disk> Engine<D> {
             .store(&*disk)
             .map_err(unwritten)
             .map_err(LogError::from)?;
+        snapshots.complete_inventory(&*disk);
+        // Last: from now on it is damage if a file is missing that a start makes.
+        identity.note_log(&*disk)?;
         let applied = Input::Applied { height: executor.applied(), digest: executor.digest() };
         let mut effects = vec![core.step(now, applied)];
         effects.push(core.step(now, Input::Offer(offer)));
         let claim = Claim { boot: identity.boot, start: identity.start, holds: log.mark() };
+        let jobs = snapshots.begin_verifying(executor.applied()).into_iter().collect();
         let mut engine = Engine {
             core,
             executor,
@@ -216,7 +229,7 @@ impl<D: Disk> Engine<D> {
             claim,
             witnessing: Witnessing::new(witness),
             boot: identity.boot,
-            out: Output::default(),
+            out: Output { damage, jobs, ..Output::default() },
             election,
             window,
             block_bytes,
@@ -240,4 +253,16 @@ impl<D: Disk> Engine<D> {
     pub fn take_writer(&mut self) -> Writer<D> {
         self.writer.take().expect("the writer is taken once")
     }
+}
+
+/// What is wrong with the files that have a copy, before any but the identity is written anew.
+fn damage_of_small_files(disk: &impl Disk, identity: &Identity, fenced: bool, owes: bool) -> Vec<Damage> {
+    let mut damage = identity.damage.clone();
+    if identity.logged {
+        damage.extend(sealed::damage(disk, rounds::FILE));
+    }
+    for file in fenced.then_some(fence::FILE).into_iter().chain(owes.then_some(owed::FILE)) {
+        damage.extend(sealed::damage_of_transient(disk, file));
+    }
+    damage
 }

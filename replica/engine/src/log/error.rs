@@ -4,6 +4,7 @@ use lockstep_types::{BlockRef, DecodeError, Height, ReplicaId};
 use thiserror::Error;
 
 use super::owed::OwedError;
+use crate::damage::{self, Damage};
 
 /// Why a log cannot be started from.
 #[derive(Debug, Error)]
@@ -61,6 +62,22 @@ pub enum LogError {
         /// What is wrong with it.
         why: String,
     },
+}
+
+impl LogError {
+    /// What is wrong with which file, if this says that something is.
+    pub(crate) fn damage(&self) -> Option<Damage> {
+        match self {
+            LogError::Wal(lockstep_wal::OpenError::Faulty { segment, offset, fault, .. }) => {
+                Some(Damage::new(lockstep_wal::segment_file(*segment), format_args!("at byte {offset}: {fault}")))
+            }
+            LogError::Gone { .. } => Some(Damage::missing(damage::LOG)),
+            LogError::Beginning { .. } | LogError::Gap { .. } => {
+                Some(Damage::new(damage::LOG, "its beginning is missing, or the snapshot that stood for that"))
+            }
+            LogError::Wal(_) | LogError::Owed(_) | LogError::Beside { .. } | LogError::Record { .. } => None,
+        }
+    }
 }
 
 /// Why a block that was written cannot be read.

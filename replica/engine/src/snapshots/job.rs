@@ -15,14 +15,17 @@ use lockstep_types::{BlockRef, Digest, Genesis, Slot, SnapshotRef};
 use lockstep_wal::{Disk, WalId, forget_damaged};
 use thiserror::Error;
 
+use crate::damage::Damage;
 use crate::divergence::fence::{self, Fence};
 use crate::log::owed::Owed;
 use crate::log::rounds::{self, Rounds};
 use crate::scrubbing::{Check, Checked, Place, Rotten};
 
+use super::inventory;
 use super::manifest::{CHUNKS_MAX, Chunk, Manifest, Snapshot, chunk_digest, chunk_file};
 use super::mending::Mending;
 use super::sweep::{Sweep, Swept};
+use super::verifying::verify;
 
 /// Why a snapshot cannot be written, read or loaded. The replica goes on without it.
 #[derive(Debug, Error)]
@@ -63,6 +66,12 @@ pub enum SnapshotError {
     /// A file is not what its name says.
     #[error("{file} is damaged: its bytes have another digest")]
     Damaged {
+        /// The file.
+        file: String,
+    },
+    /// A manifest that was written is not there.
+    #[error("{file} is missing; the next snapshot takes its place, and is asked for")]
+    Missing {
         /// The file.
         file: String,
     },
@@ -125,6 +134,7 @@ impl SnapshotError {
             | SnapshotError::OtherState { .. }
             | SnapshotError::Manifest { .. } => true,
             SnapshotError::Disk { .. }
+            | SnapshotError::Missing { .. }
             | SnapshotError::NoRoom { .. }
             | SnapshotError::TooLarge { .. }
             | SnapshotError::Newer { .. }
@@ -134,11 +144,18 @@ impl SnapshotError {
 
     /// The chunk whose file is not what its name says, or cannot be read.
     pub(crate) fn damaged(&self) -> Option<Digest> {
+        chunk_digest(&self.damage()?.file)
+    }
+
+    /// What is wrong with which file, where this is the outcome of reading one.
+    pub(super) fn damage(&self) -> Option<Damage> {
         match self {
-            SnapshotError::Damaged { file } | SnapshotError::Disk { file, .. } => chunk_digest(file),
+            SnapshotError::Damaged { file } => Some(Damage::new(file, "its bytes have another digest")),
+            SnapshotError::Disk { file, source, .. } => Some(Damage::unread(file, source)),
+            SnapshotError::Missing { file } => Some(Damage::missing(file)),
+            SnapshotError::Manifest { file, why } => Some(Damage::new(file, why)),
             SnapshotError::TooLarge { .. }
             | SnapshotError::NoRoom { .. }
-            | SnapshotError::Manifest { .. }
             | SnapshotError::Newer { .. }
             | SnapshotError::State { .. }
             | SnapshotError::Machine(_)
@@ -205,6 +222,13 @@ pub enum Job {
     Note(Rounds),
     /// Read a file that nobody needs now, or a part of it.
     Check(WalId, Box<Check>),
+    /// Read chunks that the start did not load.
+    Verify {
+        /// These.
+        now: Vec<Digest>,
+        /// What is left for later jobs.
+        rest: Vec<Chunk>,
+    },
 }
 
 /// A snapshot that is being written.
@@ -300,6 +324,13 @@ pub enum JobDone {
     Noted(Result<(), SnapshotError>),
     /// That is as it was written, or not.
     Checked(Place, Result<Checked, Rotten>),
+    /// Some chunks were read.
+    Verified {
+        /// What is wrong with them.
+        damaged: Vec<SnapshotError>,
+        /// Those that were not read yet.
+        rest: Vec<Chunk>,
+    },
 }
 
 impl Job {
@@ -323,7 +354,7 @@ impl Job {
                 JobDone::Loaded(manifest, loaded)
             }
             Job::Anchor(manifest) => {
-                let stored = store(disk, &manifest.beginning_file(), &manifest.to_file());
+                let stored = store_manifest(disk, manifest.beginning_file(), &manifest);
                 JobDone::Anchored(Snapshot::new(*manifest), stored)
             }
             Job::Fence(Some(fence)) => JobDone::Fenced(tried("write", fence::FILE, fence.store(disk))),
@@ -331,6 +362,7 @@ impl Job {
             Job::Sweep(sweep) => JobDone::Swept(sweep.run(disk)),
             Job::Settle => JobDone::Settled(tried("remove", "what was damaged", Owed::settle(disk))),
             Job::Note(rounds) => JobDone::Noted(tried("write", rounds::FILE, rounds.store(disk))),
+            Job::Verify { now, rest } => JobDone::Verified { damaged: verify(&now, disk), rest },
             Job::Check(id, check) => {
                 let (place, checked) = check.run(disk, &id);
                 JobDone::Checked(place, checked)
@@ -357,7 +389,7 @@ fn write_next(mut writing: Box<Writing>, disk: &impl Disk) -> JobDone {
         }
         None => {
             let manifest = writing.manifest;
-            return match store(disk, &manifest.file(), &manifest.to_file()) {
+            return match store_manifest(disk, manifest.file(), &manifest) {
                 Ok(()) => JobDone::Taken(Snapshot::new(manifest)),
                 Err(error) => JobDone::NotTaken(error),
             };
@@ -381,7 +413,7 @@ fn install(manifest: &Manifest, origin: &Origin, disk: &impl Disk) -> Result<Exe
     if behind {
         tried("remove", fence::FILE, Fence::remove(disk))?;
     }
-    store(disk, &manifest.file(), &manifest.to_file())?;
+    store_manifest(disk, manifest.file(), manifest)?;
     Ok(executor)
 }
 
@@ -406,6 +438,12 @@ pub(crate) fn load(manifest: &Manifest, origin: &Origin, disk: &impl Disk) -> Re
 
 pub(crate) fn store(disk: &impl Disk, file: &str, bytes: &[u8]) -> Result<(), SnapshotError> {
     tried("write", file, disk.replace(file, bytes))
+}
+
+fn store_manifest(disk: &impl Disk, file: String, manifest: &Manifest) -> Result<(), SnapshotError> {
+    store(disk, &file, &manifest.to_file())?;
+    inventory::add(disk, [file].into());
+    Ok(())
 }
 
 /// Writes a chunk, unless that takes what is kept for the log. What was set aside of a damaged log goes first.
@@ -436,7 +474,7 @@ fn read_checked(disk: &impl Disk, file: &str, digest: Digest) -> Result<Bytes, S
 }
 
 /// The same, and once more if it fails: a chunk is given up for damaged then, and with it the state, or the snapshot that others need.
-fn read_twice(disk: &impl Disk, file: &str, digest: Digest) -> Result<Bytes, SnapshotError> {
+pub(super) fn read_twice(disk: &impl Disk, file: &str, digest: Digest) -> Result<Bytes, SnapshotError> {
     read_checked(disk, file, digest).or_else(|_| read_from_device(disk, file, digest))
 }
 

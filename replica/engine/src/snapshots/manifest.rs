@@ -184,6 +184,12 @@ pub fn is_manifest(file: &str) -> bool {
     file.starts_with(MANIFEST_PREFIX)
 }
 
+/// The height of the manifest in a file of this name, if it is one.
+pub(super) fn height_of(file: &str) -> Option<Height> {
+    let digits = file.strip_prefix(MANIFEST_PREFIX).or(file.strip_prefix(BEGINNING_PREFIX))?;
+    digits.parse().ok().map(Height::new)
+}
+
 /// Whether a file of this name belongs to a snapshot.
 pub fn is_snapshot_file(file: &str) -> bool {
     is_manifest(file) || is_beginning(file) || file.starts_with(CHUNK_PREFIX)

@@ -6,6 +6,8 @@
 //! | `anchor` | what bounds the log of a replica that stays fenced |
 //! | [`manifest`] | what a snapshot consists of, and the names of its files |
 //! | `drive` | what an engine does about snapshots, and when |
+//! | `fetching` | the same about a snapshot of peers: which one, giving up, installing it |
+//! | [`inventory`] | which manifests must be on the disk |
 //! | [`job`] | reading and writing chunks, beside the core thread |
 //! | [`mending`] | damaged chunks, written anew from the state |
 //! | `opening` | what a start finds on the disk, and what the log may begin with |
@@ -13,6 +15,7 @@
 //! | `stride` | which points to take when not all can be |
 //! | [`sweep`] | removing what belongs to no snapshot that is kept |
 //! | `transfer` | fetching a snapshot from peers |
+//! | `verifying` | reading what a start did not load |
 //!
 //! *Taking.* Applying a block says whether its height is a snapshot point; all replicas have the same. The state is frozen in
 //! no time and written by jobs, once the own log holds the block. If the one before is still being written, or the disk is
@@ -26,6 +29,8 @@
 
 mod anchor;
 mod drive;
+mod fetching;
+pub mod inventory;
 pub mod job;
 pub mod manifest;
 pub mod mending;
@@ -34,6 +39,7 @@ mod serving;
 pub(crate) mod stride;
 pub mod sweep;
 pub(crate) mod transfer;
+mod verifying;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -41,6 +47,7 @@ use std::sync::Arc;
 use lockstep_consensus::Moment;
 use lockstep_types::{Digest, Height, Slot, SnapshotRef};
 
+use crate::damage::Damage;
 use anchor::Anchor;
 use job::{Origin, SnapshotError, Writing};
 use manifest::{Manifest, Snapshot};
@@ -126,8 +133,8 @@ pub(crate) struct Snapshots {
     rest: u64,
     /// Loading what was transferred.
     loading: bool,
-    /// A manifest was found that cannot be read.
-    lost: bool,
+    /// The lowest manifest that the start found damaged or missing, until a snapshot has taken its place.
+    lost: Option<Height>,
     /// Since the start, or since the disk failed an installation, none was fetched, and none agreed on, which would say that none needs to
     /// be: chunks that are left of an attempt stay for the next one.
     resumes: bool,
@@ -145,6 +152,8 @@ pub(crate) struct Snapshots {
     propose_pause: u64,
     /// Why the last one was not taken or fetched.
     trouble: Option<String>,
+    /// Damage that the host was not told yet.
+    found: Vec<Damage>,
     counters: SnapshotCounters,
 }
 
@@ -259,6 +268,11 @@ impl Snapshots {
         self.kept.iter().filter(|kept| kept.holding != Holding::Manifest).map(|kept| &kept.snapshot)
     }
 
+    /// Whether a chunk belongs to one of these.
+    fn keeps_chunk(&self, chunk: Digest) -> bool {
+        self.with_chunks().any(|snapshot| snapshot.has(chunk))
+    }
+
     /// The manifest with this digest, of a snapshot that is whole.
     fn manifest_of(&self, digest: Digest) -> Option<&Manifest> {
         let mut whole = self.whole().map(|kept| &kept.snapshot);
@@ -267,6 +281,7 @@ impl Snapshots {
 
     /// Takes a new snapshot in, and lets go of what two that are agreed on make superfluous.
     fn keep(&mut self, snapshot: Arc<Snapshot>, agreed: bool, in_time: bool) {
+        self.lost = None;
         self.kept.retain(|kept| kept.snapshot.reference.block.height != snapshot.reference.block.height);
         self.kept.push(Kept { snapshot, agreed, in_time, holding: Holding::Whole });
         self.kept.sort_by_key(|kept| kept.snapshot.reference.block.height);
@@ -398,19 +413,19 @@ impl Snapshots {
 
     /// Something cannot be read as it was written. A chunk is written anew with the next snapshot.
     pub(crate) fn note_damage(&mut self, error: &SnapshotError) {
-        self.damaged.extend(error.damaged());
+        let is_new = error.damaged().is_none_or(|chunk| self.damaged.insert(chunk));
+        self.found.extend(error.damage().filter(|_| is_new));
         self.trouble = Some(error.to_string());
     }
 
     /// Whether a damaged chunk belongs to a snapshot that is kept, or no snapshot has yet taken the place of a damaged manifest.
     pub(crate) fn has_damaged(&self) -> bool {
-        let lacks_one = self.lost && self.counters.taken + self.counters.installed == 0;
-        lacks_one || self.damaged.iter().any(|chunk| self.with_chunks().any(|snapshot| snapshot.has(*chunk)))
+        self.lost.is_some() || self.damaged.iter().any(|chunk| self.keeps_chunk(*chunk))
     }
 
     /// Whether a chunk is on the disk.
     pub(crate) fn holds(&self, chunk: Digest) -> bool {
-        let named = self.loose.contains(&chunk) || self.with_chunks().any(|snapshot| snapshot.has(chunk));
+        let named = self.loose.contains(&chunk) || self.keeps_chunk(chunk);
         named && !self.damaged.contains(&chunk)
     }
 

@@ -9,6 +9,7 @@ use lockstep_types::{BlockRef, DecodeError, ServiceId, SnapshotRef};
 use lockstep_wal::Disk;
 
 use super::anchor::Anchor;
+use super::inventory;
 use super::job::{self, Origin, SnapshotError};
 use super::manifest::{self, Manifest, Snapshot};
 use super::serving::Serving;
@@ -21,7 +22,7 @@ impl Snapshots {
     /// Finds the snapshots on the disk, and the newest that loads: with it the state to start from. Of one whose chunks cannot
     /// be read the manifest is kept, for the log may stand on it. What does not hold otherwise is forgotten, with a word in the
     /// status; of what is behind a fence nothing but the manifest counts, since the log may stand on it. `reserve`: bytes of the disk
-    /// that are kept for the log.
+    /// that are kept for the log. `ran`: an earlier start came to its end.
     ///
     /// # Errors
     /// A disk that cannot list its files; a snapshot that a later release wrote, which must not be taken for a damaged one.
@@ -31,6 +32,7 @@ impl Snapshots {
         options: SnapshotOptions,
         reserve: u64,
         fence: Option<Fence>,
+        ran: bool,
     ) -> Result<(Self, Option<Executor>), SnapshotError> {
         let mut snapshots = Snapshots {
             options,
@@ -54,7 +56,7 @@ impl Snapshots {
             rests_until: None,
             rest: PATIENCE,
             loading: false,
-            lost: false,
+            lost: None,
             resumes: true,
             sweep: false,
             sweep_at: Moment::default(),
@@ -64,6 +66,7 @@ impl Snapshots {
             propose_at: Moment::default(),
             propose_pause: PROPOSE_AGAIN,
             trouble: None,
+            found: Vec::new(),
             counters: SnapshotCounters::default(),
         };
         let listed = job::tried("list", "the data directory", disk.list())?;
@@ -86,15 +89,35 @@ impl Snapshots {
                 }
                 // What a disk cannot read now is not gone: taken for that, a sound log might be let go.
                 Err(error @ (SnapshotError::Newer { .. } | SnapshotError::Disk { .. })) => return Err(error),
-                Err(error) => {
-                    snapshots.lost = true;
-                    snapshots.trouble = Some(error.to_string());
-                }
+                Err(error) => snapshots.note_lost(file, &error),
             }
         }
+        snapshots.check_inventory(disk, &listed, ran);
         snapshots.kept.sort_by_key(|kept| kept.snapshot.manifest.block.height);
         let state = snapshots.newest_state(disk)?;
         Ok((snapshots, state))
+    }
+
+    /// Reports as lost the manifests that should be among the files `listed`, and are not.
+    fn check_inventory(&mut self, disk: &impl Disk, listed: &[String], ran: bool) {
+        match inventory::load(disk) {
+            Ok(named) => {
+                for file in named.into_iter().filter(|file| !listed.contains(file)) {
+                    self.note_lost(&file, &SnapshotError::Missing { file: file.clone() });
+                }
+            }
+            Err(damage) => self.found.extend(ran.then_some(damage)),
+        }
+    }
+
+    /// Has the inventory name all that is kept. Not before it is known that this release may change the directory.
+    pub fn complete_inventory(&self, disk: &impl Disk) {
+        inventory::add(disk, self.kept.iter().map(|kept| file_name(kept.holding, &kept.snapshot.manifest)).collect());
+    }
+
+    fn note_lost(&mut self, file: &str, error: &SnapshotError) {
+        self.lost = self.lost.into_iter().chain(manifest::height_of(file)).min();
+        self.note_damage(error);
     }
 
     /// The log does not lead over the newest snapshot: the process ended after that was fetched, and before the log stood on
@@ -118,7 +141,7 @@ impl Snapshots {
         self.aside.clear();
     }
 
-    /// The state of the newest snapshot that loads. Older ones are looked at when they are needed.
+    /// The state of the newest snapshot that loads. Older ones are read after the start (`verifying`).
     fn newest_state(&mut self, disk: &impl Disk) -> Result<Option<Executor>, SnapshotError> {
         let mut state = None;
         for index in (0..self.kept.len()).rev() {
@@ -133,9 +156,7 @@ impl Snapshots {
                 }
                 Err(error @ SnapshotError::Newer { .. }) => return Err(error),
                 Err(error) => {
-                    let damaged = error.damaged();
-                    self.damaged.extend(damaged);
-                    self.trouble = Some(error.to_string());
+                    self.note_damage(&error);
                     // Its chunks may be what it says and make no state for this release: the log still stands on it.
                     self.kept[index].holding = Holding::Damaged;
                 }
@@ -174,7 +195,7 @@ impl Snapshots {
         let rests_on = self.kept.iter_mut().find(|kept| kept.snapshot.manifest.block == base)?;
         rests_on.agreed = match beginning {
             Beginning::Installed => true,
-            Beginning::Cut => !self.lost,
+            Beginning::Cut => self.lost.is_none_or(|lost| lost > base.height),
             Beginning::Whole | Beginning::Unnamed => false,
         };
         (rests_on.agreed && rests_on.holding == Holding::Whole).then_some(rests_on.snapshot.reference)

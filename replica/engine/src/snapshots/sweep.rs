@@ -10,7 +10,7 @@ use lockstep_wal::Disk;
 
 use super::job::{Job, SnapshotError, tried};
 use super::manifest::{Manifest, Snapshot, chunk_digest, is_beginning, is_manifest, is_snapshot_file};
-use super::{Holding, Snapshots, file_name};
+use super::{Holding, Snapshots, file_name, inventory};
 
 /// Chunks that one job removes at most.
 const CHUNKS_A_JOB: usize = 64;
@@ -87,15 +87,15 @@ impl Keep {
             loose.contains(&chunk) || fetched.contains(&chunk) || snapshots.iter().any(|kept| kept.has(chunk))
         };
         let listed = tried("list", "the data directory", disk.list())?;
-        let mut rest = Vec::new();
-        for file in listed.into_iter().filter(|file| is_snapshot_file(file) && !manifests.contains(file)) {
-            if is_manifest(&file) || is_beginning(&file) {
-                // Before any chunk, and for good: one that is there must not name what is not.
-                tried("remove", &file, disk.remove(&file))?;
-            } else if !chunk_digest(&file).is_some_and(stays) {
-                rest.push(file);
-            }
-        }
+        let others = listed.into_iter().filter(|file| is_snapshot_file(file) && !manifests.contains(file));
+        let (going, mut rest): (Vec<String>, Vec<String>) =
+            others.partition(|file| is_manifest(file) || is_beginning(file));
+        tried("write", inventory::FILE, inventory::keep_only(disk, &manifests, !going.is_empty()))?;
+        // Before any chunk, and for good: one that is there must not name what is not.
+        going.iter().try_for_each(|file| tried("remove", file, disk.remove(file)))?;
+        rest.retain(|file| !chunk_digest(file).is_some_and(stays));
+        // It may have had to go as well, for want of room.
+        inventory::add(disk, manifests);
         Ok(Swept { rest, loose, ..Swept::default() })
     }
 }
@@ -186,7 +186,11 @@ mod tests {
         }
         assert_eq!((jobs, loose), (4, BTreeSet::from([Digest::of(&part(2))])));
         let left = (0..3).map(|index| chunk_file(Digest::of(&part(index))));
-        assert_eq!(names(&disk), left.chain([kept.manifest.file(), "identity".to_owned()]).collect());
+        assert_eq!(
+            names(&disk),
+            left.chain([kept.manifest.file(), "identity".into(), inventory::FILE.into()]).collect()
+        );
+        assert_eq!(inventory::load(&disk), Ok([kept.manifest.file()].into()));
     }
 
     #[test]

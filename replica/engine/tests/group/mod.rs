@@ -12,8 +12,8 @@ use std::{fs, io};
 use lockstep_consensus::{Moment, Reject, RoleName};
 use lockstep_engine::snapshots::manifest::{Manifest, is_manifest};
 use lockstep_engine::{
-    Amnesia, Answer, Engine, EngineOptions, Event, Identity, Job, JobDone, Operation, PeerMessage, SnapshotError,
-    StartError, Status, Token,
+    Amnesia, Answer, Damage, Engine, EngineOptions, Event, Identity, Job, JobDone, Operation, PeerMessage,
+    SnapshotError, StartError, Status, Token,
 };
 use lockstep_machine::KeyValueWithFaults;
 use lockstep_types::kv::{KvReply, KvRequest};
@@ -53,6 +53,8 @@ pub struct Up {
     pub writer: Writer<Volume>,
     pub writes: VecDeque<Prepared>,
     pub jobs: VecDeque<Job>,
+    /// What it has found since it started.
+    pub damage: Vec<Damage>,
 }
 
 pub struct Group {
@@ -159,7 +161,7 @@ impl Group {
             engine.meet(self.now, id, other.engine.claim()).unwrap();
             other.engine.meet(self.now, me, claim).unwrap();
         }
-        let up = Up { disk, engine, writer, writes: VecDeque::new(), jobs: VecDeque::new() };
+        let up = Up { disk, engine, writer, writes: VecDeque::new(), jobs: VecDeque::new(), damage: Vec::new() };
         self.hosts.get_mut(&slot(number)).unwrap().up = Some(up);
         Ok(())
     }
@@ -215,6 +217,7 @@ impl Group {
             sent.extend(output.send.into_iter().map(|outgoing| (*from, outgoing.to, outgoing.epoch, outgoing.message)));
             self.answers.extend(output.replies);
             host.retired = host.retired.or(output.retired);
+            up.damage.extend(output.damage);
             up.writes.extend(output.write);
             if !host.stalled
                 && let Some(batch) = up.writes.pop_front()
@@ -332,6 +335,12 @@ impl Group {
             let all: Vec<_> = up.map(|status| (status.applied, status.digest, status.head)).collect();
             all.windows(2).all(|two| two[0] == two[1]) && all.iter().all(|(applied, _, head)| applied == head)
         });
+    }
+
+    /// The files that one has called damaged since it started.
+    pub fn reported(&self, number: u32) -> Vec<String> {
+        let up = self.hosts[&slot(number)].up.as_ref().expect("it is up");
+        up.damage.iter().map(|damage| damage.file.clone()).collect()
     }
 
     /// Oldest first.

@@ -18,6 +18,7 @@ impl World {
         };
         self.trace.line(self.now, format_args!("disk of {} fails: {failing:?}", slot(victim)));
         let random = Random::new(self.random.number());
+        self.hosts[victim].disk_harmed = true;
         self.hosts[victim].disk.fail(failing, random);
     }
 

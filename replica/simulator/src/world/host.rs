@@ -30,6 +30,8 @@ pub(super) struct Host {
     pub(super) snapshots: SnapshotCounters,
     /// What was counted of the files that it read again.
     pub(super) scrubbing: ScrubbingCounters,
+    /// A disk of it was ever made to rot or to fail.
+    pub(super) disk_harmed: bool,
     /// The machine, whose faults happen once in the life of a disk.
     pub(super) machine: Arc<KeyValueWithFaults>,
     /// What was counted of this process's divergences.
@@ -89,6 +91,7 @@ impl Host {
             epochs: (Epoch::FIRST, Epoch::FIRST, false),
             snapshots: SnapshotCounters::default(),
             scrubbing: ScrubbingCounters::default(),
+            disk_harmed: false,
             machine: Arc::new(KeyValueWithFaults::named(slot(replica).to_string())),
             divergences: DivergenceCounters::default(),
             doubt: None,

@@ -62,7 +62,10 @@ impl World {
                     self.end(replica, power)?;
                 }
                 Away::Hung => self.hosts[replica].hangs_until = self.away_until,
-                Away::Full => self.hosts[replica].disk.fail(Failing::Full, Random::new(0)),
+                Away::Full => {
+                    self.hosts[replica].disk_harmed = true;
+                    self.hosts[replica].disk.fail(Failing::Full, Random::new(0));
+                }
                 Away::Deaf | Away::Mute | Away::OneFriend(_) => {}
             }
         }

@@ -85,6 +85,7 @@ impl World {
         }
         self.count_snapshots(replica, &progress.snapshots);
         self.check_scrubbing(replica, progress.scrubbing)?;
+        self.check_damage(replica, &output.damage)?;
         if let Some(membership) = membership {
             self.checkers.check_members(replica, progress.applied, &self.genesis.voters, &membership)?;
             self.note_membership(replica, &membership)?;

@@ -2,6 +2,7 @@
 //! meanwhile who lacks what this one had acknowledged (schedules S7 and S9). And chunks of snapshots that rot below a replica that runs:
 //! it must notice, and get over it.
 
+use lockstep_engine::Damage;
 use lockstep_engine::snapshots::manifest::chunk_digest;
 
 use super::*;
@@ -28,6 +29,7 @@ impl World {
         if !is_up || forgot || !self.is_sound(victim) || !self.is_spare(victim) {
             return Ok(());
         }
+        self.hosts[victim].disk_harmed = true;
         let kind = self.random.below(100);
         if kind < CHUNK_ROTS && self.rot_chunk(victim) {
             return Ok(());
@@ -120,6 +122,20 @@ impl World {
             "{} takes a file for damaged",
             slot(replica)
         );
+        Ok(())
+    }
+
+    /// No kill and no power cut makes a replica call a file damaged: somebody would replace a sound disk.
+    pub(super) fn check_damage(&mut self, replica: usize, found: &[Damage]) -> Result<(), Violation> {
+        for damage in found {
+            self.trace.line(self.now, format_args!("{} reports a {damage}", slot(replica)));
+            require!(
+                self.hosts[replica].disk_harmed,
+                "a sound disk is written and read",
+                "{} reports a {damage}",
+                slot(replica)
+            );
+        }
         Ok(())
     }
 
