@@ -190,6 +190,8 @@ fn damage_of_any_file_of_one_replica_is_noticed_and_made_good() {
         if damage(&path, how, &mut random) {
             let what = format!("number {done}, {how:?} of {file} on r{victim}");
             recover(&mut group, victim, &written).unwrap_or_else(|why| panic!("{what}: {why}"));
+            // What its last job found goes out with the next poll.
+            group.turn();
             let reported = group.reported(victim);
             let names_it = |name: &String| name == file || (name == damage::LOG && lockstep_wal::is_segment(file));
             assert!(reported.iter().any(names_it), "{what}: it is not among {reported:?}");
