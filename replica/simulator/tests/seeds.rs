@@ -77,7 +77,7 @@ fn seeds_short_ones_hold_every_property() {
 /// While the source gives them the same events; `docs/found.md` says what each was.
 #[test]
 fn seeds_that_failed_once_hold_every_property() {
-    run_all([72_098, 97_968, 114_076, 129_251, 246_549, 955_117], Scenario::Short);
+    run_all([72_098, 97_968, 114_076, 129_251, 246_549, 499_310, 955_117], Scenario::Short);
 }
 
 #[test]

@@ -19,6 +19,8 @@ use crate::disk::SimDisk;
 pub struct Durable {
     /// Block of height h at index h − 1.
     pub blocks: Vec<BlockRef>,
+    /// Blocks in the log, below the snapshot, that are not of its chain. A log that lost all behind one ends with it again.
+    pub replaced: Vec<BlockRef>,
     /// The highest Timeout.
     pub timeout: View,
     /// The highest Lead.
@@ -154,6 +156,7 @@ impl Checkers {
             // harmless: a quorum left for that view, so its chain holds whatever acknowledgements of an earlier one can commit.
             Promised::Block(height, hash) => require!(
                 durable.holds(height, hash)
+                    || durable.replaced.iter().any(|block| (block.height, block.hash) == (height, hash))
                     || self.blocks.get(&hash).is_some_and(|(block, _, _)| self.is_replaced(block, head)),
                 "acknowledged is durable",
                 "{me} acknowledges {height} ({hash}), and its synced log ends with {head}"
@@ -368,6 +371,7 @@ fn take_record(
                 Some(index) => durable.blocks.get(index).map(|block| block.hash),
             };
             if block.height <= base.height {
+                durable.replaced.extend((durable.blocks[below] != block).then_some(block));
                 return Ok(());
             }
             if parent != Some(names) {
