@@ -31,3 +31,15 @@ fn laggard_that_cannot_write_the_manifest_fetches_no_chunk_twice() {
     let served: u64 = (1..=3).map(|number| group.status(number).snapshots.counters.served).sum();
     assert_eq!(served, group.manifests(away)[0].chunks.len() as u64);
 }
+
+#[test]
+fn laggard_whose_disk_takes_no_file_says_so_and_catches_up_once_it_does() {
+    let (mut group, away) = with_laggard();
+    group.up(away);
+    group.set_disk(away, Condition::Refuses(|_| true));
+    group.until("it has tried twice", |group| group.status(away).snapshots.counters.not_installed > 1);
+    let status = group.status(away);
+    assert!(status.not_ready.is_some() && status.snapshots.trouble.is_some(), "{status:?}");
+    group.set_disk(away, Condition::Well);
+    group.until_equal();
+}

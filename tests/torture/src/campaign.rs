@@ -37,8 +37,10 @@ impl Campaign {
     pub(crate) async fn run(&self, is_over: impl Fn() -> bool, tally: &mut Tally) -> Result<(), BenchError> {
         let mut group = Group::start(&self.replica, &self.folder, self.group, self.own_namespaces).await?;
         let ended = self.harm(&mut group, is_over, tally).await.and_then(|()| group.check_for_panics());
-        if ended.is_err() {
-            group.save()?;
+        if ended.is_err()
+            && let Err(unsaved) = group.save()
+        {
+            eprintln!("the disks of group {} are not kept: {unsaved}", self.group);
         }
         ended
     }

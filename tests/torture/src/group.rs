@@ -35,6 +35,8 @@ const RETAIN_BYTES: u64 = 64 << 10;
 const SEGMENT_BYTES: u64 = 8 << 20;
 /// How long a replica goes on with a full disk before it starts again there.
 const FULL: Duration = Duration::from_millis(500);
+/// How long a replica with a broken disk has for ending before it is asked why it does not.
+const ENDING: Duration = Duration::from_secs(2);
 
 /// A group, running. Dropped, its processes end.
 pub(crate) struct Group {
@@ -238,6 +240,8 @@ impl Group {
         for replica in &mut self.replicas {
             let Some(disk) = &replica.disk else { continue };
             replica.process.kill()?;
+            // It may be the broken one.
+            disk.start_again()?;
             disk.save(&replica.log.with_extension("data"))?;
         }
         Ok(())
@@ -265,12 +269,13 @@ impl Group {
         Ok(())
     }
 
-    /// Has the disk of a running replica fail. It must end by itself, and is started again on the disk as that then is.
+    /// Has the disk of a running replica fail. It must end by itself, unless it has nothing to write to its log, and is started again on the
+    /// disk as that then is.
     pub(crate) async fn break_disk(&mut self, number: usize) -> Result<(), BenchError> {
         let replica = &mut self.replicas[number];
         let Some(disk) = &replica.disk else { return Ok(()) };
         disk.fail()?;
-        match timeout(PATIENCE, replica.ended()).await {
+        match timeout(PATIENCE, replica.given_up()).await {
             Ok(ended) => ended?,
             Err(_) => return Err(BenchError::Failed(format!("{} goes on without its disk", replica.name))),
         }
@@ -305,6 +310,22 @@ impl Replica {
             sleep(Duration::from_millis(1)).await;
         }
         Ok(())
+    }
+
+    /// Waits until one whose disk is broken has ended. Only an error of its log ends it, and one that needs a snapshot first writes none:
+    /// that one is killed, once it says that it is not ready and cannot store what it fetches.
+    async fn given_up(&mut self) -> Result<(), BenchError> {
+        let cannot_fetch = |status: ReplicaStatus| {
+            !status.is_ready() && status.snapshots.trouble.is_some() && status.snapshots.install_failures > 0
+        };
+        loop {
+            if let Ok(ended) = timeout(ENDING, self.ended()).await {
+                return ended;
+            }
+            if self.admin.status().await.is_ok_and(cannot_fetch) {
+                return self.process.kill();
+            }
+        }
     }
 }
 
