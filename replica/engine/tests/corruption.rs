@@ -340,3 +340,16 @@ fn fence_that_is_damaged_is_reported_and_the_other_one_holds() {
         assert_eq!(group.reported(wrong), [file]);
     }
 }
+
+#[test]
+fn manifest_that_lost_just_its_digest_is_reported_and_written_anew_by_a_scrub() {
+    let mut group = Group::start_with(3, scrubbing());
+    group.write(40);
+    group.quiet();
+    group.down(2);
+    let manifest = group.manifests(2).pop().expect("there are snapshots");
+    fs::write(group.folder(2).join(manifest.file()), manifest.encode()).unwrap();
+    group.up(2);
+    group.until("it is reported", |group| group.reported(2) == [manifest.file()]);
+    assert_eq!(damaged(&group, 2), Vec::<String>::new());
+}
