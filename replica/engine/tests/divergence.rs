@@ -299,6 +299,35 @@ fn log_of_a_replica_that_stays_fenced_is_cut_and_a_restart_fetches_the_state() {
 }
 
 #[test]
+fn beginning_of_a_fenced_log_that_is_damaged_or_gone_is_reported_and_made_good() {
+    for deleted in [false, true] {
+        let (mut group, wrong, _) = fenced_for_long();
+        group.quiet_but(wrong);
+        group.down(wrong);
+        let beginnings = |group: &Group| group.files(wrong, |file| file.starts_with("beginning-"));
+        let file = beginnings(&group).pop().expect("its log is cut");
+        let path = group.folder(wrong).join(&file);
+        if deleted {
+            fs::remove_file(path).unwrap();
+        } else {
+            let mut bytes = fs::read(&path).unwrap();
+            bytes[20] ^= 1;
+            fs::write(path, bytes).unwrap();
+        }
+        group.up(wrong);
+        group.until("it is reported", |group| group.reported(wrong).contains(&file));
+        group.until("it has the state of the others", |group| is(group, wrong, StateDoubt::Over));
+        group.until_equal();
+        group.until("the file is gone", |group| beginnings(group).is_empty());
+        group.quiet();
+        group.down(wrong);
+        group.up(wrong);
+        group.until_equal();
+        assert_eq!((state(&group, wrong), group.reported(wrong)), (None, vec![]));
+    }
+}
+
+#[test]
 fn snapshot_that_a_quorum_has_otherwise_fences_a_state_that_rotted_at_rest() {
     // Its execution is known to be that of the others by then.
     let mut group = Group::start_with(3, EngineOptions { compare: 1_000, ..EngineOptions::default() });
