@@ -126,3 +126,36 @@ fn tests_that_show_a_bug_is_gone_exist() {
         assert!(exists, "docs/found.md names a test {name}, which is not there");
     }
 }
+
+#[test]
+fn sections_and_schedules_that_are_cited_are_in_the_protocol() {
+    let protocol = read(&root().join("docs/protocol.md"));
+    let scripts = root().join("replica/consensus/testscripts");
+    let scripts = files(&[""]).into_iter().filter(|file| file.starts_with(&scripts));
+    let is_label = |word: &&str| {
+        word.strip_prefix(['S', 'L', 'M']).is_some_and(|rest| rest.starts_with(|first: char| first.is_ascii_digit()))
+    };
+    let (mut sections, mut schedules) = (0, 0);
+    for file in files(&[".rs", ".md"]).into_iter().chain(scripts) {
+        let (text, file) = (read(&file), file.display());
+        // A citation ends where another source is named.
+        let citations = text
+            .split("PROTOCOL ")
+            .skip(1)
+            .filter_map(|rest| rest.split(['\n', '.']).next()?.split(char::is_uppercase).next());
+        for section in citations.flat_map(|cited| cited.split('§').skip(1)).filter_map(|rest| words(rest).next()) {
+            assert!(protocol.contains(&format!("\n## {section}. ")), "{file}: docs/protocol.md has no §{section}");
+            sections += 1;
+        }
+        for label in words(&text).filter(is_label) {
+            let told = protocol.contains(&format!("### {label}\n")) || protocol.contains(&format!("**{label}.**"));
+            assert!(told, "{file}: docs/protocol.md has no schedule {label}");
+            schedules += 1;
+        }
+    }
+    assert!(sections > 100 && schedules > 50, "only {sections} and {schedules} were found");
+}
+
+fn words(text: &str) -> impl Iterator<Item = &str> {
+    text.split(|letter: char| !letter.is_ascii_alphanumeric())
+}
