@@ -54,6 +54,7 @@ pub(crate) struct Parts<D: Disk> {
     pub peers: Arc<Peers>,
     pub metrics: Arc<Metrics>,
     pub max_queued_bytes: usize,
+    pub untaken: Untaken,
     /// Told if this replica must retire, and why.
     pub retire: mpsc::UnboundedSender<String>,
 }
@@ -100,7 +101,7 @@ async fn give(mut turns: mpsc::UnboundedReceiver<Calls>) {
 /// Starts the engine on the thread of this runtime, and the threads that work for it. Unary calls get their answers on the runtime of
 /// the caller.
 pub(crate) fn start<D: Disk>(parts: Parts<D>, runtime: &Handle) -> io::Result<(CoreHandle, Threads)> {
-    let Parts { mut engine, disk, clock, peers, metrics, max_queued_bytes, retire } = parts;
+    let Parts { mut engine, disk, clock, peers, metrics, max_queued_bytes, untaken, retire } = parts;
     let (publish, status) = watch::channel(engine.status(clock.now()));
     let turned = Arc::new(AtomicU64::new(clock.now().as_micros()));
     let (handle, queues) = queues::queues(max_queued_bytes, status, Arc::clone(&turned));
@@ -124,7 +125,7 @@ pub(crate) fn start<D: Disk>(parts: Parts<D>, runtime: &Handle) -> io::Result<(C
         callers: HashMap::new(),
         calls,
         next_token: 0,
-        untaken: Untaken::of_all(),
+        untaken,
         epochs: (Epoch::default(), Epoch::default(), false),
         retire,
         wake_at: clock.now(),

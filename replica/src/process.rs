@@ -21,7 +21,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::args::Args;
 use crate::clock::Clock;
-use crate::core::{self, CoreHandle, EndsProcess, Parts, Threads, Urgent};
+use crate::core::{self, CoreHandle, EndsProcess, Parts, Threads, Untaken, Urgent};
 use crate::data_dir;
 use crate::error::RunError;
 use crate::listen;
@@ -58,6 +58,8 @@ pub(crate) struct Process {
     retiring: mpsc::UnboundedSender<String>,
     /// Bytes that may still wait in frames of clients whose streams have no place free.
     pub frames_waiting: Semaphore,
+    /// Answers that wait for any client.
+    pub untaken: Untaken,
 }
 
 /// A replica whose service is born and whose log is read.
@@ -131,6 +133,7 @@ pub(crate) async fn run(args: Args) -> Result<(), RunError> {
         core_runtime,
         retiring,
         frames_waiting: Semaphore::new(crate::clients::WAITING_BYTES_MAX),
+        untaken: Untaken::of_all(),
         args,
     });
     let servers = Servers::start(&process, clients, peers, scrapes);
@@ -284,6 +287,7 @@ impl Process {
         let (disk, copy, clock) = (Arc::clone(&self.disk), identity.clone(), self.clock);
         let (metrics, max_queued_bytes) = (Arc::clone(&self.metrics), self.args.max_queued_bytes);
         let (retire, born, runtime) = (self.retiring.clone(), genesis.clone(), self.core_runtime.clone());
+        let untaken = self.untaken.clone();
         let (peers, core, threads) = blocking(move || {
             let _guard = EndsProcess;
             KeyValueWithFaults::name_this_process(slot.to_string());
@@ -310,9 +314,8 @@ impl Process {
             let first = born.configuration();
             let peers = Arc::new(Peers::new(born.service, me, first, addresses, Arc::clone(&metrics)));
             let others = Arc::clone(&peers);
-            let (core, threads) =
-                core::start(Parts { engine, disk, clock, peers: others, metrics, max_queued_bytes, retire }, &runtime)
-                    .map_err(system("start a thread"))?;
+            let parts = Parts { engine, disk, clock, peers: others, metrics, max_queued_bytes, untaken, retire };
+            let (core, threads) = core::start(parts, &runtime).map_err(system("start a thread"))?;
             Ok::<_, RunError>((peers, core, threads))
         })
         .await?;

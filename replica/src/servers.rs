@@ -18,13 +18,14 @@ use tonic::service::Routes;
 use tonic::transport::Server;
 
 use crate::admin::AdminService;
-use crate::clients::{ClientService, KeyValueService, Patience};
+use crate::clients::{ClientService, KeyValueService, Patience, Sending};
+use crate::core::Untaken;
 use crate::health;
 use crate::listen::{self, Limit};
 use crate::metrics;
 use crate::peers::{PeerService, dial_all};
 use crate::process::{Process, Stage, blocking};
-use crate::unfinished::Allowance;
+use crate::unfinished::{Allowance, Kind};
 
 /// How long requests under way may take to be answered when the process is told to stop.
 const DRAIN: Duration = Duration::from_secs(1);
@@ -35,6 +36,8 @@ const CLIENT_PING: Duration = Duration::from_secs(10);
 /// The same for peers.
 const PEER_PING: Duration = Duration::from_secs(1);
 const PEER_PONG: Duration = Duration::from_secs(2);
+/// Bytes of a request to health or reflection at most: a name. Reflection says each one back, and keeps room for the largest.
+const QUESTION_BYTES_MAX: usize = 1 << 10;
 
 /// Everything that is served.
 pub(crate) struct Servers {
@@ -92,7 +95,8 @@ async fn serve_clients<H>(
         open: process.metrics.client_connections.clone(),
         refused: process.metrics.client_connections_refused.clone(),
     };
-    let client = v1::client_server::ClientServer::new(ClientService::new(Arc::clone(&process)))
+    let service = Arc::new(ClientService::new(Arc::clone(&process)));
+    let client = v1::client_server::ClientServer::from_arc(Arc::clone(&service))
         .max_decoding_message_size(limits::FRAME_BYTES_MAX)
         .max_encoding_message_size(limits::FRAME_BYTES_MAX);
     let key_value = KeyValueServer::new(KeyValueService { process: Arc::clone(&process) })
@@ -109,7 +113,9 @@ async fn serve_clients<H>(
         .with_service_name("grpc.health.v1.Health")
         .with_service_name("grpc.reflection.v1.ServerReflection")
         .build_v1()
-        .expect("the descriptors were made by the build");
+        .expect("the descriptors were made by the build")
+        .max_decoding_message_size(QUESTION_BYTES_MAX);
+    let health = health.max_decoding_message_size(QUESTION_BYTES_MAX);
     let others = Routes::new(client).add_service(admin).add_service(health).add_service(reflection).prepare();
     let served = Server::builder()
         .max_concurrent_streams(process.args.max_streams)
@@ -118,7 +124,13 @@ async fn serve_clients<H>(
         .http2_keepalive_interval(Some(CLIENT_PING))
         .http2_keepalive_timeout(Some(CLIENT_PING))
         .serve_with_incoming_shutdown(
-            ClientPort { key_value, others, allowance: Allowance::of_clients() },
+            ClientPort {
+                streams: service,
+                key_value,
+                others,
+                allowance: Allowance::of_clients(),
+                untaken: process.untaken.clone(),
+            },
             listen::connections(listener, limit),
             process.reached(Stage::Draining),
         )
@@ -132,18 +144,20 @@ async fn serve_clients<H>(
 /// for each: there are many of them, and they are short.
 #[derive(Clone)]
 struct ClientPort {
+    streams: Arc<ClientService>,
     key_value: KeyValueServer<KeyValueService>,
     others: Routes,
     allowance: Allowance,
+    untaken: Untaken,
 }
 
-/// Of the key-value service, or of another.
+/// Given past the router, or by it.
 type Answer = Either<BoxFuture<http::Response<Body>, Infallible>, <Routes as Service<http::Request<Body>>>::Future>;
 
 impl Service<http::Request<Body>> for ClientPort {
-    type Response = http::Response<Body>;
+    type Response = http::Response<Sending<Body>>;
     type Error = Infallible;
-    type Future = Either<Answer, BoxFuture<Self::Response, Self::Error>>;
+    type Future = Sending<Either<Answer, BoxFuture<http::Response<Body>, Self::Error>>>;
 
     fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
         Service::<http::Request<Body>>::poll_ready(&mut self.others, cx)
@@ -153,15 +167,19 @@ impl Service<http::Request<Body>> for ClientPort {
         let patience = Patience::of(request.headers());
         let service = request.uri().path().split('/').nth(1);
         let is_key_value = service == Some(KeyValueServer::<KeyValueService>::NAME);
-        let request = request.map(|body| self.allowance.bound(body));
-        let answer = if is_key_value {
+        let kind = if request.uri().path() == ClientService::EXCHANGE { Kind::Streaming } else { Kind::Unary };
+        let request = request.map(|body| self.allowance.bound(body, kind));
+        let answer: Answer = if is_key_value {
             Either::Left(self.key_value.call(request))
+        } else if kind == Kind::Streaming {
+            let response = self.streams.stream(Body::new(request.into_body()));
+            Either::Left(Box::pin(std::future::ready(Ok(response))))
         } else {
             Either::Right(self.others.call(request))
         };
         match patience {
-            Some(patience) => Either::Right(Box::pin(patience.wait(answer))),
-            None => Either::Left(answer),
+            Some(patience) => Sending::new(Either::Right(Box::pin(patience.wait(answer))), &self.untaken),
+            None => Sending::new(Either::Left(answer), &self.untaken),
         }
     }
 }
@@ -202,7 +220,7 @@ impl Service<http::Request<Body>> for PeerPort {
     }
 
     fn call(&mut self, request: http::Request<Body>) -> Self::Future {
-        self.0.call(request.map(|body| Allowance::Peers.bound(body)))
+        self.0.call(request.map(|body| Allowance::Peers.bound(body, Kind::Streaming)))
     }
 }
 

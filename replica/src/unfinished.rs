@@ -29,7 +29,7 @@ const SMALL: usize = 64 << 10;
 /// Bytes of a peer's first message at most.
 const HELLO_BYTES_MAX: usize = 64 << 10;
 /// Bytes before each message: a flag, and its length.
-const HEAD: usize = 5;
+pub(crate) const HEAD: usize = 5;
 
 /// What all streams of a port may hold.
 #[derive(Clone, Debug)]
@@ -47,15 +47,25 @@ impl Allowance {
     }
 
     /// What a stream says, within this allowance.
-    pub fn bound(&self, body: Body) -> Bounded {
-        Bounded { body, allowance: self.clone(), place: Place::default(), share: None }
+    pub fn bound(&self, body: Body, kind: Kind) -> Bounded {
+        Bounded { body, kind, allowance: self.clone(), place: Place::default(), share: None }
     }
+}
+
+/// When a message is finished.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Kind {
+    /// With its last byte.
+    Streaming,
+    /// When its caller says that no more comes: gRPC keeps it until then.
+    Unary,
 }
 
 /// What a stream says, as far as its port allows.
 #[derive(Debug)]
 pub(crate) struct Bounded {
     body: Body,
+    kind: Kind,
     allowance: Allowance,
     place: Place,
     /// Of the bytes that clients share, and until when.
@@ -107,12 +117,13 @@ impl http_body::Body for Bounded {
         if let Some(Ok(frame)) = &frame
             && let Some(bytes) = frame.data_ref()
         {
+            let whole = self.place.whole;
             let most = self.place.pass(bytes);
             if let Err(status) = self.afford(most) {
                 return Poll::Ready(Some(Err(status)));
             }
-            // What is whole is bounded elsewhere, and may have to wait for the core thread.
-            if self.place.left == 0 {
+            // What is finished may have to wait for the core thread, which is not its sender's fault.
+            if self.kind == Kind::Streaming && self.place.whole > whole {
                 self.share = None;
             }
         }
@@ -197,7 +208,8 @@ mod tests {
     fn said(allowance: &Allowance, said: Vec<u8>) -> (Bounded, Result<(), tonic::Code>) {
         let chunks: Vec<_> =
             said.chunks(16 << 10).map(|chunk| Ok::<_, Status>(Bytes::copy_from_slice(chunk))).collect();
-        let mut body = allowance.bound(Body::new(axum::body::Body::from_stream(futures::stream::iter(chunks))));
+        let mut body =
+            allowance.bound(Body::new(axum::body::Body::from_stream(futures::stream::iter(chunks))), Kind::Streaming);
         let mut cx = Context::from_waker(std::task::Waker::noop());
         loop {
             match http_body::Body::poll_frame(Pin::new(&mut body), &mut cx) {
@@ -232,6 +244,14 @@ mod tests {
         let mut cx = Context::from_waker(std::task::Waker::noop());
         let ended = http_body::Body::poll_frame(Pin::new(&mut begun), &mut cx);
         assert!(matches!(ended, Poll::Ready(Some(Err(status))) if status.code() == tonic::Code::DeadlineExceeded));
+    }
+
+    #[tokio::test]
+    async fn large_message_that_ends_amid_a_chunk_gives_its_share_back() {
+        let all = Arc::new(Semaphore::new(1 << 20));
+        let bytes = [begun(100_000, 100_000), begun(100, 50)].concat();
+        let (_stream, fits) = said(&Allowance::Clients(Arc::clone(&all)), bytes);
+        assert_eq!((fits, all.available_permits()), (Ok(()), 1 << 20));
     }
 
     #[test]

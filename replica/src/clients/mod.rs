@@ -1,8 +1,10 @@
 //! Requests of clients, over streams and as unary calls. Each is checked, given a deadline, and handed to the core thread; its
 //! answer, or why there is none, goes back under the client's own id.
 
+mod framing;
 mod in_time;
 mod key_value;
+mod sending;
 mod stream;
 mod unary;
 
@@ -17,11 +19,14 @@ use lockstep_types::{Command, Height, Outcome, ServiceId, Slot};
 use lockstep_wire::convert::{self, service_id};
 use lockstep_wire::v1::refusal::Reason;
 use lockstep_wire::{Refusal, limits, v1};
+use tonic::body::Body;
+use tonic::codegen::http;
 use tonic::metadata::MetadataMap;
 use tonic::{Request, Response, Status, Streaming};
 
 pub(crate) use in_time::Patience;
 pub(crate) use key_value::KeyValueService;
+pub(crate) use sending::Sending;
 pub(crate) use stream::WAITING_BYTES_MAX;
 
 use crate::process::{Process, Stage};
@@ -36,8 +41,17 @@ pub(crate) struct ClientService {
 }
 
 impl ClientService {
+    /// The path of the calls that [`Self::stream`] serves.
+    pub const EXCHANGE: &str = "/lockstep.v1.Client/Exchange";
+
     pub fn new(process: Arc<Process>) -> Self {
         ClientService { process, streams: AtomicU64::new(0) }
+    }
+
+    /// Serves `Exchange`, in place of the generated server: [`framing`] says why.
+    pub fn stream(&self, requests: Body) -> http::Response<Body> {
+        let number = self.streams.fetch_add(1, Ordering::Relaxed);
+        framing::response(stream::serve(Arc::clone(&self.process), number, framing::Incoming::new(requests)))
     }
 
     async fn answer(
@@ -62,14 +76,13 @@ impl ClientService {
 
 #[tonic::async_trait]
 impl v1::client_server::Client for ClientService {
-    type ExchangeStream = stream::Frames;
+    type ExchangeStream = framing::Frames;
 
     async fn exchange(
         &self,
-        request: Request<Streaming<v1::ClientFrame>>,
+        _request: Request<Streaming<v1::ClientFrame>>,
     ) -> Result<Response<Self::ExchangeStream>, Status> {
-        let number = self.streams.fetch_add(1, Ordering::Relaxed);
-        Ok(Response::new(stream::serve(Arc::clone(&self.process), number, request.into_inner())))
+        Err(Status::internal("the port hands no stream to the generated server"))
     }
 
     async fn call(&self, request: Request<v1::Request>) -> Result<Response<v1::Response>, Status> {

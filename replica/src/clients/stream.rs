@@ -5,17 +5,16 @@
 //! room for a few large ones, of all clients.
 
 use std::collections::VecDeque;
-use std::pin::Pin;
 use std::sync::Arc;
 
-use futures::Stream;
 use lockstep_engine::Answer;
 use lockstep_wire::{convert, limits, v1};
 use prometheus_client::metrics::gauge::Gauge;
 use prost::Message as _;
 use tokio::sync::{Semaphore, SemaphorePermit, mpsc, oneshot};
-use tonic::{Status, Streaming};
+use tonic::Status;
 
+use crate::clients::framing::{Frames, Incoming};
 use crate::clients::{self, Prepared};
 use crate::core::{ClientRequest, ReplyTo, Sink, Untaken};
 use crate::process::{Process, Stage};
@@ -23,11 +22,8 @@ use crate::process::{Process, Stage};
 /// Bytes of all frames that wait for places at most. They are those of clients that take no answers: others have places.
 pub(crate) const WAITING_BYTES_MAX: usize = 32 << 20;
 
-/// Answers of one stream.
-pub(crate) type Frames = Pin<Box<dyn Stream<Item = Result<v1::ServerFrame, Status>> + Send>>;
-
 /// Starts to read requests; gives the answers.
-pub(crate) fn serve(process: Arc<Process>, number: u64, requests: Streaming<v1::ClientFrame>) -> Frames {
+pub(super) fn serve(process: Arc<Process>, number: u64, requests: Incoming) -> Frames {
     let (answers, engine) = mpsc::unbounded_channel();
     let (refusals, refused) = mpsc::unbounded_channel();
     let (end, ended) = oneshot::channel();
@@ -78,12 +74,12 @@ struct Reader {
 
 impl Reader {
     /// Until the client has said all, leaves, or this replica stops. What is under way then is still answered.
-    async fn read(self, mut requests: Streaming<v1::ClientFrame>, end: oneshot::Sender<Status>) {
+    async fn read(self, mut requests: Incoming, end: oneshot::Sender<Status>) {
         let draining = self.process.reached(Stage::Draining);
         tokio::pin!(draining);
         loop {
             let frame = tokio::select! {
-                frame = requests.message() => frame,
+                frame = requests.next() => frame,
                 () = self.sink.answers.closed() => return,
                 () = &mut draining => {
                     let _ = end.send(Status::unavailable("this replica is shutting down; ask another one"));
@@ -91,7 +87,7 @@ impl Reader {
                 }
             };
             let taken = match frame {
-                Ok(Some(frame)) => self.take(frame).await,
+                Ok(Some((frame, length))) => self.take(frame, length).await,
                 Ok(None) => return,
                 Err(status) => Err(status),
             };
@@ -103,14 +99,12 @@ impl Reader {
         }
     }
 
-    async fn take(&self, frame: v1::ClientFrame) -> Result<(), Status> {
+    async fn take(&self, frame: v1::ClientFrame, length: usize) -> Result<(), Status> {
         let count = frame.requests.len();
         if count > limits::FRAME_REQUESTS_MAX {
             let (limit, field) = (limits::FRAME_REQUESTS_MAX, "requests");
             return Err(lockstep_wire::WireError::TooMany { field, limit, actual: count }.into());
         }
-        // Any of its requests holds on to all of its bytes.
-        let held = if count > self.places.available_permits() { frame.encoded_len() } else { 0 };
         let mut share = None;
         let mut requests = Vec::with_capacity(count);
         let mut bytes = 0;
@@ -119,7 +113,8 @@ impl Reader {
                 // The answers that free places may be those of this very frame.
                 self.hand_over(&mut requests, &mut bytes).await?;
                 if share.is_none() {
-                    share = Some(self.share_of_waiting(held)?);
+                    // Any of its requests holds on to all of its bytes, those of unknown fields too.
+                    share = Some(self.share_of_waiting(length)?);
                 }
             }
             let left = |_| Status::cancelled("the client left");

@@ -1,14 +1,14 @@
 //! Answers that clients have not taken. A short request may have a reply of a megabyte, and a stream that asks for a thousand and
 //! reads none would fill the memory. So large replies share a number of bytes, and those of one stream a part of it, so that one which
 //! stands still takes nobody else's; when it is used up, what comes is refused. Each has its share with it, and gives it back with its last
-//! copy, whoever holds that. Not here: what HTTP/2 holds of an answer that it is sending.
+//! copy, whoever holds that. What HTTP/2 holds of an answer counts among those of all.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::Bytes;
 use lockstep_engine::{Answer, Refusal};
 use lockstep_types::Outcome;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 /// Bytes of large replies that wait for clients at most.
 const UNTAKEN_BYTES_MAX: usize = 128 << 20;
@@ -18,25 +18,40 @@ const STREAM_BYTES_MAX: usize = 16 << 20;
 const SMALL: usize = 1 << 10;
 
 /// What may still wait, of all clients or of one stream.
-#[derive(Debug)]
-pub(crate) struct Untaken(Arc<Semaphore>);
+#[derive(Clone, Debug)]
+pub(crate) struct Untaken {
+    /// Bytes that wait.
+    waiting: Arc<AtomicUsize>,
+    /// Bytes beyond which no large reply is added.
+    most: usize,
+}
 
 impl Untaken {
+    fn new(most: usize) -> Self {
+        Untaken { waiting: Arc::default(), most }
+    }
+
     /// For all together.
     pub fn of_all() -> Self {
-        Untaken(Arc::new(Semaphore::new(UNTAKEN_BYTES_MAX)))
+        Untaken::new(UNTAKEN_BYTES_MAX)
     }
 
     /// For one stream.
     pub fn of_stream() -> Self {
-        Untaken(Arc::new(Semaphore::new(STREAM_BYTES_MAX)))
+        Untaken::new(STREAM_BYTES_MAX)
     }
 }
 
 /// A reply and its share.
 struct Shared {
     reply: Bytes,
-    _share: OwnedSemaphorePermit,
+    waiting: Arc<AtomicUsize>,
+}
+
+impl Drop for Shared {
+    fn drop(&mut self) {
+        self.waiting.fetch_sub(self.reply.len(), Ordering::Relaxed);
+    }
 }
 
 impl AsRef<[u8]> for Shared {
@@ -60,12 +75,18 @@ impl Untaken {
     }
 
     fn share(&self, reply: Bytes) -> Option<Bytes> {
+        // Only the core thread asks, so no two replies take the same room.
+        let fits = reply.len() <= SMALL || self.waiting.load(Ordering::Relaxed) + reply.len() <= self.most;
+        fits.then(|| self.count(reply))
+    }
+
+    /// Counts what can no longer be refused, whether there is room or not.
+    pub fn count(&self, reply: Bytes) -> Bytes {
         if reply.len() <= SMALL {
-            return Some(reply);
+            return reply;
         }
-        let bytes = u32::try_from(reply.len()).ok()?;
-        let share = Arc::clone(&self.0).try_acquire_many_owned(bytes).ok()?;
-        Some(Bytes::from_owner(Shared { reply, _share: share }))
+        self.waiting.fetch_add(reply.len(), Ordering::Relaxed);
+        Bytes::from_owner(Shared { reply, waiting: Arc::clone(&self.waiting) })
     }
 }
 
@@ -75,7 +96,7 @@ mod tests {
 
     #[test]
     fn large_answers_are_refused_while_too_many_wait_and_small_ones_never() {
-        let untaken = Untaken(Arc::new(Semaphore::new(10_000)));
+        let untaken = Untaken::new(10_000);
         let large = Bytes::from(vec![7; 6_000]);
         let replied = |reply: &Bytes| Answer::Outcome(Outcome::Replied { reply: reply.clone() });
         let first = untaken.bound(Answer::Read(large.clone()));

@@ -7,10 +7,12 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use h2::SendStream;
 use h2::client::{ResponseFuture, SendRequest};
+use lockstep_types::Outcome;
 use lockstep_types::kv::KvRequest;
 use lockstep_wire::v1::key_value_client::KeyValueClient;
-use lockstep_wire::{Operation, v1};
+use lockstep_wire::{Answer, Operation, limits, v1};
 use prost::Message;
+use prost::encoding::{WireType, encode_key, encode_varint};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
@@ -33,6 +35,8 @@ const QUICK: Duration = Duration::from_millis(10);
 const LARGE: usize = 1_000_000;
 /// Bytes of a message that are said at a time.
 const PART: usize = 60_000;
+/// Bytes that are said on a call that never ends.
+const LONG: usize = 100 * PART;
 
 /// What an HTTP/2 client says first.
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
@@ -163,6 +167,17 @@ async fn begin(calls: &SendRequest<Bytes>, path: &str, bytes: Bytes, ends: bool)
     (answer, body)
 }
 
+/// A small request with a large answer.
+fn read_of_large() -> Operation {
+    Operation::Read { body: KvRequest::Get { key: "large".into() }.encode() }
+}
+
+/// A large request that leaves nothing behind in log or state.
+fn large_request() -> Operation {
+    let put = KvRequest::Put { key: "other".into(), value: vec![7; LARGE].into() };
+    Operation::Read { body: put.encode() }
+}
+
 /// Reads of a large value, on calls of their own, whose answers are never taken.
 async fn calls_never_read(address: String) -> Vec<Call> {
     let get = Bytes::from(framed(&v1::GetRequest { key: "large".into() }));
@@ -177,39 +192,37 @@ async fn calls_never_read(address: String) -> Vec<Call> {
 
 /// The same on one stream.
 async fn stream_never_read(stream: Stream) -> Stream {
-    let read = || Operation::Read { body: KvRequest::Get { key: "large".into() }.encode() };
-    stream.send((0..1_000).map(|id| request(id, read())).collect()).await;
+    stream.send((0..1_000).map(|id| request(id, read_of_large())).collect()).await;
     sleep(Duration::from_secs(1)).await;
     stream
 }
 
 /// Streams without a free place, each with another frame of some megabytes.
 async fn frames_that_wait(streams: Vec<Stream>) -> Vec<Stream> {
-    let read = || Operation::Read { body: KvRequest::Get { key: "large".into() }.encode() };
-    let write = || {
-        let put = KvRequest::Put { key: "other".into(), value: vec![7; LARGE].into() };
-        Operation::Read { body: put.encode() }
-    };
     for stream in &streams {
-        stream.send((0..1_024).map(|id| request(id, read())).collect()).await;
+        stream.send((0..1_024).map(|id| request(id, read_of_large())).collect()).await;
     }
     sleep(Duration::from_secs(1)).await;
     for stream in &streams {
-        stream.send((0..7).map(|id| request(2_000 + id, write())).collect()).await;
+        stream.send((0..7).map(|id| request(2_000 + id, large_request())).collect()).await;
     }
     sleep(Duration::from_secs(1)).await;
     streams
 }
 
-/// Messages of 8 MB that never end, each as long as it is listened to.
+/// Messages of 8 MB that never end.
 async fn messages_never_ended(address: String, path: &'static str) -> Vec<Call> {
     let head = Bytes::from([&[0][..], &8_000_000_u32.to_be_bytes()].concat());
-    let calls = connect(&address, 65_535).await;
+    long_calls(connect(&address, 65_535).await, path, head).await
+}
+
+/// Calls that say `head` and [`LONG`] bytes more, each as long as it is listened to, and never end.
+async fn long_calls(calls: SendRequest<Bytes>, path: &str, head: Bytes) -> Vec<Call> {
     let mut held = Vec::new();
     for _ in 0..80 {
         let (answer, mut body) = begin(&calls, path, head.clone(), false).await;
         let mut said = 0;
-        while said < 6_000_000 && timeout(Duration::from_secs(1), say(&mut body)).await.unwrap_or(false) {
+        while said < LONG && timeout(Duration::from_secs(1), say(&mut body)).await.unwrap_or(false) {
             said += PART;
         }
         held.push((answer, body));
@@ -238,22 +251,17 @@ async fn metric(replica: &Replica, name: &str) -> f64 {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn replica_under_attack_serves_on_in_bounded_memory_and_gives_all_back() {
-    let mut service = Service::stopped(1);
-    service.replicas[0].option(&format!("--max-connections={CONNECTIONS}"));
-    service.replicas[0].start();
-    service.give_birth().await;
-    service.leader().await;
+    let service = with_large_value(&[&format!("--max-connections={CONNECTIONS}")]).await;
     let replica = &service.replicas[0];
     let (clients, peers) = (replica.client_address(), replica.peer_address());
-    replica.put("large", &"v".repeat(LARGE)).await.expect("it leads itself");
     let mut kv = replica.kv();
     let (calm, ()) = writes_during(&mut kv, sleep(Duration::from_secs(1))).await;
     let files = metric(replica, "process_open_fds").await;
     let mut seen = Vec::new();
-    let mut check = |attack: &str, took: Duration| {
+    let mut check = |attack: &str, took: Duration, memory_max: u64| {
         seen.push(format!("{attack}: a write takes {took:?}, memory peak {} MiB", replica.memory_peak() >> 20));
         assert!(took <= SLOWER * calm.max(QUICK), "in peace {calm:?}; {seen:#?}");
-        assert!(replica.memory_peak() <= MEMORY_MAX, "{seen:#?}");
+        assert!(replica.memory_peak() <= memory_max, "{seen:#?}");
     };
 
     // They begin to speak, and are waited for to the end.
@@ -262,11 +270,11 @@ async fn replica_under_attack_serves_on_in_bounded_memory_and_gives_all_back() {
     for address in [&clients, &peers] {
         let silent = connections_that_say(b"", address.clone(), CONNECTIONS + 50);
         let (took, silent) = writes_during(&mut kv, silent).await;
-        check("connections that say nothing", took);
+        check("connections that say nothing", took, MEMORY_MAX);
         drop(silent);
         let nonsense = frames_that_make_no_sense(address.clone());
         let (took, nonsense) = writes_during(&mut kv, nonsense).await;
-        check("frames that make no sense", took);
+        check("frames that make no sense", took, MEMORY_MAX);
         drop(nonsense);
         eventually("the places are free again", || async {
             (metric(replica, "lockstep_client_connections").await < 30.0).then_some(())
@@ -278,29 +286,31 @@ async fn replica_under_attack_serves_on_in_bounded_memory_and_gives_all_back() {
     let get = framed(&v1::GetRequest { key: "large".into() });
     let hello = framed(&v1::PeerFrame::default());
     let (took, ()) = writes_during(&mut kv, calls_taken_back(clients.clone(), "/lockstep.v1.KeyValue/Get", get)).await;
-    check("calls taken back", took);
+    check("calls taken back", took, MEMORY_MAX);
     let (took, ()) = writes_during(&mut kv, calls_taken_back(peers.clone(), "/lockstep.v1.Peer/Exchange", hello)).await;
-    check("streams of peers taken back", took);
+    check("streams of peers taken back", took, MEMORY_MAX);
 
     let (took, unread) = writes_during(&mut kv, calls_never_read(clients.clone())).await;
-    check("calls whose answers are never read", took);
+    check("calls whose answers are never read", took, MEMORY_MAX);
     drop(unread);
     let (took, stream) = writes_during(&mut kv, stream_never_read(Stream::open(replica).await)).await;
-    check("a stream whose answers are never read", took);
+    check("a stream whose answers are never read", took, MEMORY_MAX);
     drop(stream);
+    let (took, begun) = writes_during(&mut kv, messages_never_ended(clients, "/lockstep.v1.Client/Exchange")).await;
+    check("messages of clients that never end", took, MEMORY_MAX);
+    drop(begun);
+    let (took, said) = writes_during(&mut kv, messages_never_ended(peers, "/lockstep.v1.Peer/Exchange")).await;
+    check("messages of peers that never end", took, MEMORY_MAX);
+    drop(said);
     let mut streams = Vec::new();
     for _ in 0..60 {
         streams.push(Stream::open(replica).await);
     }
+    // These all speak at once, and HTTP/2 takes a window of each before anybody counts. They come last: a peak never falls.
+    let windows = streams.len() as u64 * u64::from(limits::STREAM_WINDOW_BYTES);
     let (took, streams) = writes_during(&mut kv, frames_that_wait(streams)).await;
-    check("frames that wait", took);
+    check("frames that wait", took, MEMORY_MAX + windows);
     drop(streams);
-    let (took, begun) = writes_during(&mut kv, messages_never_ended(clients, "/lockstep.v1.Client/Exchange")).await;
-    check("messages of clients that never end", took);
-    drop(begun);
-    let (took, said) = writes_during(&mut kv, messages_never_ended(peers, "/lockstep.v1.Peer/Exchange")).await;
-    check("messages of peers that never end", took);
-    drop(said);
 
     for stream in &mut hesitant {
         let ended = timeout(PATIENCE, stream.read_to_end(&mut Vec::new())).await;
@@ -317,4 +327,105 @@ async fn replica_under_attack_serves_on_in_bounded_memory_and_gives_all_back() {
     replica.put("large", &value).await.expect("it leads itself");
     assert_eq!(replica.up().await.boot, 1, "it was never started again");
     eprintln!("in peace a write takes {calm:?}; {seen:#?}");
+}
+
+/// One replica that leads itself, and has a large value.
+async fn with_large_value(options: &[&str]) -> Service {
+    let mut service = Service::stopped(1);
+    for option in options {
+        service.replicas[0].option(option);
+    }
+    service.replicas[0].start();
+    service.give_birth().await;
+    service.leader().await;
+    service.replicas[0].put("large", &"v".repeat(LARGE)).await.expect("it leads itself");
+    service
+}
+
+#[tokio::test]
+async fn answers_that_are_begun_and_never_read_count_as_untaken() {
+    let service = with_large_value(&[]).await;
+    let replica = &service.replicas[0];
+    let get = Bytes::from(framed(&v1::GetRequest { key: "large".into() }));
+    let mut held = Vec::new();
+    for _ in 0..3 {
+        let calls = connect(&replica.client_address(), 0).await;
+        for _ in 0..150 {
+            // One after the other: none waits anywhere but in HTTP/2.
+            let (answer, _) = begin(&calls, "/lockstep.v1.KeyValue/Get", get.clone(), true).await;
+            held.push(answer.await.expect("it begins to answer, or refuses"));
+        }
+    }
+    assert!(replica.memory_peak() <= MEMORY_MAX, "{} MiB", replica.memory_peak() >> 20);
+    replica.put("key", "value").await.expect("small answers go on");
+    drop(held);
+    eventually("large answers are given again", || async { replica.get("large").await.ok() }).await;
+}
+
+#[tokio::test]
+async fn idle_streams_keep_nothing_of_their_largest_frames() {
+    let service = with_large_value(&[]).await;
+    let replica = &service.replicas[0];
+    let before = replica.memory_peak();
+    let mut idle = Vec::new();
+    for _ in 0..100 {
+        let mut stream = Stream::open(replica).await;
+        stream.ask(request(1, large_request())).await;
+        let answer = stream.ask(request(2, read_of_large())).await;
+        assert!(matches!(answer, Answer::Outcome(Outcome::Replied { reply }) if reply.len() > LARGE));
+        idle.push(stream);
+    }
+    let each = (replica.memory_peak() - before) / idle.len() as u64;
+    assert!(each < LARGE as u64 / 2, "{each} bytes for each");
+}
+
+/// The beginning of a message that ends with a field of [`LONG`] bytes.
+fn with_long_field(message: &impl Message, field: u32) -> Bytes {
+    let mut bytes = message.encode_to_vec();
+    encode_key(field, WireType::LengthDelimited, &mut bytes);
+    encode_varint(LONG as u64, &mut bytes);
+    let length = u32::try_from(bytes.len() + LONG).expect("small").to_be_bytes();
+    [&[0][..], &length, &bytes].concat().into()
+}
+
+#[tokio::test]
+async fn whole_messages_of_calls_that_never_end_count_as_unfinished() {
+    const VALUE: u32 = 2;
+    let service = with_large_value(&[]).await;
+    let replica = &service.replicas[0];
+    let calls = connect(&replica.client_address(), 65_535).await;
+    let put = with_long_field(&v1::PutRequest::default(), VALUE);
+    let _held = long_calls(calls, "/lockstep.v1.KeyValue/Put", put).await;
+    assert!(replica.memory_peak() <= MEMORY_MAX, "{} MiB", replica.memory_peak() >> 20);
+}
+
+#[tokio::test]
+async fn frames_that_wait_count_with_their_unknown_fields() {
+    const UNKNOWN: u32 = 99;
+    let service = with_large_value(&["--max-stream-requests=576"]).await;
+    let replica = &service.replicas[0];
+    let calls = connect(&replica.client_address(), 0).await;
+    let read = || Operation::Read { body: KvRequest::Get { key: "none".into() }.encode() };
+    let frame = |count| v1::ClientFrame { requests: (0..count).map(|id| request(id, read())).collect() };
+    // HTTP/2 takes the answers to the first one, and no more.
+    let head = [&framed(&frame(1))[..], &with_long_field(&frame(1_000), UNKNOWN)].concat();
+    let _held = long_calls(calls, "/lockstep.v1.Client/Exchange", head.into()).await;
+    assert!(replica.memory_peak() <= MEMORY_MAX, "{} MiB", replica.memory_peak() >> 20);
+}
+
+#[tokio::test]
+async fn large_questions_to_reflection_and_health_are_refused() {
+    let service = with_large_value(&[]).await;
+    let calls = connect(&service.replicas[0].client_address(), 1 << 20).await;
+    // The first field of both is a name.
+    let question = Bytes::from(framed(&"n".repeat(PART)));
+    for path in ["/grpc.reflection.v1.ServerReflection/ServerReflectionInfo", "/grpc.health.v1.Health/Check"] {
+        let (answer, _body) = begin(&calls, path, question.clone(), true).await;
+        let (head, mut body) = answer.await.expect("it answers").into_parts();
+        assert!(!matches!(body.data().await, Some(Ok(_))), "{path}");
+        let end = body.trailers().await.ok().flatten().unwrap_or(head.headers);
+        let code = tonic::Status::from_header_map(&end).expect("a status").code();
+        // Read, it would be invalid or not found. Reflection ends without a word what it does not read.
+        assert!(matches!(code, tonic::Code::OutOfRange | tonic::Code::Ok), "{path}: {code:?}");
+    }
 }

@@ -2,7 +2,7 @@
 //! read.
 
 use prost::Message;
-use prost::bytes::Buf;
+use prost::bytes::{Buf, Bytes};
 use prost::encoding::{DecodeContext, decode_key, skip_field};
 use tonic::Status;
 use tonic::codec::{BufferSettings, Codec, DecodeBuf, Decoder};
@@ -55,18 +55,32 @@ impl<U: Message + Default> Decoder for FewFields<U> {
     type Error = Status;
 
     fn decode(&mut self, src: &mut DecodeBuf<'_>) -> Result<Option<U>, Status> {
-        // A field takes two bytes or more. What is here of a message is in one piece.
-        if src.remaining() > 2 * FIELDS_MAX && has_many_fields(src.chunk()) {
-            return Err(Status::invalid_argument(format!(
-                "a message may have {FIELDS_MAX} fields, and this one has more"
-            )));
-        }
+        // What is here of a message is in one piece.
+        check_fields(src.chunk())?;
         self.0.decode(src)
     }
 
     fn buffer_settings(&self) -> BufferSettings {
         self.0.buffer_settings()
     }
+}
+
+/// Reads a whole message of a client, as the generated services do.
+///
+/// # Errors
+///
+/// INVALID_ARGUMENT if it has so many fields that it would become many times as large; INTERNAL if it is no such message.
+pub fn decode<U: Message + Default>(message: Bytes) -> Result<U, Status> {
+    check_fields(&message)?;
+    U::decode(message).map_err(|error| Status::internal(error.to_string()))
+}
+
+fn check_fields(message: &[u8]) -> Result<(), Status> {
+    // A field takes two bytes or more.
+    if message.len() > 2 * FIELDS_MAX && has_many_fields(message) {
+        return Err(Status::invalid_argument(format!("a message may have {FIELDS_MAX} fields, and this one has more")));
+    }
+    Ok(())
 }
 
 /// Whether these bytes begin with more than [`FIELDS_MAX`] fields.

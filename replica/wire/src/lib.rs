@@ -25,6 +25,8 @@ mod sealed;
 pub use admin::{
     Divergence, MemberStatus, Membership, ReplicaStatus, Role, SnapshotFetch, SnapshotsStatus, StateDoubt,
 };
+#[cfg(feature = "grpc")]
+pub use codec::decode;
 pub use convert::{Answer, Leader, Operation, Refusal, WireError};
 
 /// The generated code. Field docs are the comments in `proto/lockstep/v1/`.
