@@ -156,7 +156,8 @@ impl Identity {
         if identity.genesis.is_some() {
             identity.damage.extend(sealed::damage(disk, FILE));
         }
-        identity.boot += 1;
+        let too_many = || IdentityError::Damaged { why: "it counts more starts than there can be".to_owned() };
+        identity.boot = identity.boot.checked_add(1).ok_or_else(too_many)?;
         let mut start = Reader::new(Bytes::copy_from_slice(Digest::of(&random).as_bytes()));
         identity.start = start.u64("start").expect("a digest is longer");
         identity.store(disk)?;

@@ -33,6 +33,15 @@ fn identity_of_a_used_directory_stays_and_counts_its_starts() {
 }
 
 #[test]
+fn identity_whose_count_of_starts_would_wrap_is_refused() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut identity = start(&folder, 1).unwrap();
+    identity.boot = u64::MAX;
+    identity.adopt(genesis(5, identity.replica), &FileDisk::open(folder.path()).unwrap()).unwrap();
+    assert!(matches!(start(&folder, 2), Err(IdentityError::Damaged { .. })));
+}
+
+#[test]
 fn identity_of_another_directory_differs() {
     let (a, b) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     assert_ne!(start(&a, 1).unwrap().replica, start(&b, 2).unwrap().replica);
