@@ -2,9 +2,8 @@
 //! replicas that have the same snapshot call it the same. The chunks that it names are the target `snapshot`.
 #![no_main]
 
-use libfuzzer_sys::fuzz_target;
 use lockstep_engine::snapshots::manifest::Manifest;
-use lockstep_fuzz::refused_or_canonical;
+use lockstep_fuzz::{fuzz_target, refused_or_canonical};
 
 fuzz_target!(|data: &[u8]| {
     refused_or_canonical(data, Manifest::decode, |manifest| manifest.encode().into());

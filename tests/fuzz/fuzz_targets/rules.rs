@@ -3,8 +3,8 @@
 //! or refuse, but must survive: it hears it as a copy that is then thrown away, since a service whose members lie promises nothing.
 #![no_main]
 
-use libfuzzer_sys::fuzz_target;
 use lockstep_consensus::{Effects, FetchRefusal, Input, Message, Moment, Replica};
+use lockstep_fuzz::fuzz_target;
 use lockstep_types::{BlockRef, Digest, Epoch, Height, Slot, SnapshotRef, View};
 
 #[path = "../../../replica/consensus/tests/changing_members.rs"]

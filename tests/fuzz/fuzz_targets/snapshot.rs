@@ -3,7 +3,7 @@
 #![no_main]
 
 use bytes::Bytes;
-use libfuzzer_sys::fuzz_target;
+use lockstep_fuzz::fuzz_target;
 use lockstep_machine::{ChunkSizes, Executor, KeyValueWithFaults, Restoring};
 use lockstep_types::block::decode_body;
 use lockstep_types::{FaultModel, Genesis, ReplicaId, ServiceId};

@@ -2,8 +2,7 @@
 //! what one makes of the bytes of another is an attack as well.
 #![no_main]
 
-use libfuzzer_sys::fuzz_target;
-use lockstep_fuzz::refused_or_canonical;
+use lockstep_fuzz::{fuzz_target, refused_or_canonical};
 use lockstep_types::block::{decode_body, encode_body};
 use lockstep_types::kv::{KvReply, KvRequest};
 use lockstep_types::{Block, Change, Command, Configuration, Genesis, Outcome};

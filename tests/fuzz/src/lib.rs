@@ -5,9 +5,17 @@
 
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::fmt::Debug;
+use std::pin::Pin;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::task::{Context, Poll};
 
 use bytes::Bytes;
+use http_body::Frame;
+use tonic::Status;
+use tonic::body::Body;
+
+/// Targets take it from here: a crate that is never named is not linked, and nor is its bound on memory.
+pub use libfuzzer_sys::fuzz_target;
 
 /// Bytes that a target may hold at once. Its input has a few thousand: what asks for more believed a length that it was told.
 const HELD_MAX: usize = 64 << 20;
@@ -65,5 +73,31 @@ pub fn comes_back<M: prost::Message + Default, T: Debug + PartialEq, E: Debug>(
         let bytes = write(&said).encode_to_vec();
         let again = read(M::decode(&bytes[..]).expect("what was just written"));
         assert_eq!(again.expect("what was just read"), said, "it says something else once it is written again");
+    }
+}
+
+/// A message as gRPC sends it: not compressed, behind its length.
+pub fn framed(message: &[u8]) -> Vec<u8> {
+    let length = u32::try_from(message.len()).expect("an input has a few thousand bytes");
+    [&[0][..], &length.to_be_bytes(), message].concat()
+}
+
+/// A stream that brings these bytes in pieces of this size, and never lets anybody wait.
+pub fn in_pieces(bytes: &[u8], size: usize) -> Body {
+    Body::new(Pieces { rest: Bytes::copy_from_slice(bytes), size })
+}
+
+struct Pieces {
+    rest: Bytes,
+    size: usize,
+}
+
+impl http_body::Body for Pieces {
+    type Data = Bytes;
+    type Error = Status;
+
+    fn poll_frame(mut self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
+        let size = self.size.min(self.rest.len());
+        Poll::Ready((size > 0).then(|| Ok(Frame::data(self.rest.split_to(size)))))
     }
 }
