@@ -2,6 +2,7 @@
 SEED ?= 1
 SEEDS ?= 0..200
 SECONDS ?= 60
+PROFILE = release
 
 .PHONY: help test test-fast image crds scripts mutants simulate campaign torture instructions cluster cluster-down e2e bench bench-failover fmt exhaustive bench-operator fuzz planted
 
@@ -29,12 +30,10 @@ mutants: ## takes each rule's line out and demands that its golden script fails
 exhaustive: ## explores the states that three replicas can reach: make exhaustive STATES=4000000
 	LOCKSTEP_STATES=$(or $(STATES),1000000) cargo test --release -p lockstep-consensus --test exhaustive -- --nocapture --test-threads 1
 
-simulate: ## replays one seed: make simulate SEED=8213; or many: make simulate SEEDS=0..2000; LIFE=1: long lives; SHORT=1: short ones
-ifeq ($(origin SEEDS), command line)
-	cargo run --quiet --release -p lockstep-simulator -- --seeds $(SEEDS) $(if $(LIFE),--life) $(if $(SHORT),--short)
-else
-	cargo run --quiet --release -p lockstep-simulator -- --seed $(SEED) $(if $(LIFE),--life) $(if $(SHORT),--short)
-endif
+simulate: ## replays one seed: make simulate SEED=8213; or many: SEEDS=0..2000; LIFE=1: long lives; SHORT=1: short ones; TRACE=1; SHRINK=1; PLANTED=…
+	@$(if $(PLANTED),RUSTFLAGS="--cfg planted") cargo run --quiet --profile $(PROFILE) -p lockstep-simulator $(if $(PLANTED),--target-dir target/planted) -- \
+		$(if $(filter command%,$(origin SEEDS)),--seeds $(SEEDS),--seed $(SEED)) $(if $(LIFE),--life) $(if $(SHORT),--short) \
+		$(if $(TRACE),--trace) $(if $(SHRINK),--shrink) $(if $(WITHOUT),--without $(WITHOUT)) $(if $(PLANTED),--planted $(PLANTED))
 
 campaign: ## runs short seeds on all cores, the first that have not passed yet, and adds them up in docs/reliability.md: make campaign SEEDS=1000000
 	@replica/simulator/campaign --campaign $(if $(filter command%,$(origin SEEDS)),$(SEEDS),100000)

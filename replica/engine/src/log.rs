@@ -156,7 +156,7 @@ impl<D: Disk> Log<D> {
                 Beginning::Unnamed
             }
         };
-        if let Some(owed) = owed {
+        if let Some(owed) = owed.filter(|_| !lockstep_types::planted!("votes-across-damage")) {
             recovered.owes(owed.rank);
         }
         for promise in note.timeout.map(Promise::Timeout).into_iter().chain(note.lead.map(Promise::Lead)) {

@@ -39,7 +39,7 @@ pub fn store(disk: &impl Disk, name: &str, bytes: Vec<u8>) -> io::Result<()> {
 pub fn overwrite(disk: &impl Disk, name: &str, bytes: Vec<u8>) -> io::Result<()> {
     let bytes = seal(bytes);
     let mut files = [name.to_owned(), copy_of(name)];
-    if !disk.read(&files[1]).is_ok_and(|copy| open(copy).is_ok()) {
+    if read(disk, &files[1]).is_err() {
         files.reverse();
     }
     files.iter().try_for_each(|file| write_in_place(disk, file, &bytes))

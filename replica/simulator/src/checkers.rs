@@ -10,7 +10,7 @@
 //! | `clients`, `model` | outcomes and reads |
 //! | `flips` | states with a flipped bit |
 //! | `members` | who belongs to the service |
-//! | `quorums` | who had said what before a view began, or a block was committed |
+//! | `quorums` | who had said what before a view began, a block was committed or a read answered |
 
 mod clients;
 mod disks;

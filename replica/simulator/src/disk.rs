@@ -5,13 +5,14 @@
 //! of one thread. A crash before that keeps a prefix of what each thread did: a killed process ([`SimDisk::kill`]) leaves whole
 //! writes in the cache, a power cut ([`SimDisk::cut_power`]) loses unsynced ones and tears one at a sector of 512 bytes. Of what was
 //! written and not synced, every other time, any sectors are left: a later one without an earlier one. What is written may rot
-//! ([`SimDisk::rot`]), and calls may fail ([`SimDisk::fail`]).
+//! ([`SimDisk::rot`]), calls may fail ([`SimDisk::fail`]), and a read may give what stands elsewhere ([`SimDisk::misread`]).
 //!
 //! A copy of a disk shares all that neither of the two has changed since: checkers take one for each look.
 
 mod crash;
 mod failing;
 mod file;
+mod misread;
 mod rot;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -24,6 +25,7 @@ use crate::random::Random;
 pub use crash::Lost;
 pub use failing::Failing;
 use file::{Data, File, pieces};
+use misread::Misread;
 
 /// What Linux says of a sector that cannot be read.
 const EIO: i32 = 5;
@@ -74,6 +76,8 @@ struct Layers {
     /// Who calls now.
     thread: Thread,
     allocated: u64,
+    /// Reads that went astray, of all processes.
+    misreads: u64,
     /// What will go wrong, and whether something did since the process began.
     failing: Option<(Failing, Random)>,
     failed: bool,
@@ -81,6 +85,8 @@ struct Layers {
     wrote_badly: bool,
     /// There was no room for a file.
     was_full: bool,
+    /// Of this process.
+    misread: Misread,
     /// A page of this file that only checkers can read.
     worn: Option<(Arc<str>, usize)>,
     /// Files of which the cache shows what the device does not have.
@@ -326,6 +332,7 @@ impl Disk for SimDisk {
             return Err(io::Error::from_raw_os_error(EIO));
         }
         file.read(start, buf);
+        layers.misdirect(name, start, buf);
         Ok(())
     }
 

@@ -51,6 +51,21 @@ struct Arguments {
     jobs: usize,
     campaign: Option<u64>,
     hunt: Option<String>,
+    planted: Option<String>,
+}
+
+impl Arguments {
+    /// The command that runs a seed again, as these arguments do and without some of what it draws.
+    fn replay(&self, seed: u64, without: &[String]) -> String {
+        let kind = match self.scenario {
+            Scenario::Chaos => "",
+            Scenario::Life => " LIFE=1",
+            Scenario::Short => " SHORT=1",
+        };
+        let without = if without.is_empty() { String::new() } else { format!(" WITHOUT={}", without.join(",")) };
+        let planted = self.planted.as_ref().map_or(String::new(), |name| format!(" PLANTED={name}"));
+        format!("make simulate SEED={seed}{kind}{without}{planted}")
+    }
 }
 
 fn main() -> ExitCode {
@@ -146,6 +161,7 @@ fn parse(mut arguments: impl Iterator<Item = String>) -> Result<Arguments, Strin
         jobs: std::thread::available_parallelism().map_or(1, usize::from),
         campaign: None,
         hunt: None,
+        planted: None,
     };
     while let Some(argument) = arguments.next() {
         let mut number =
@@ -173,7 +189,7 @@ fn parse(mut arguments: impl Iterator<Item = String>) -> Result<Arguments, Strin
             "--check-determinism" => parsed.twice_every = parse(&number()?)?.max(1),
             "--jobs" => parsed.jobs = parse(&number()?)?.max(1) as usize,
             "--campaign" => parsed.campaign = Some(parse(&number()?)?),
-            "--planted" => plant(&number()?)?,
+            "--planted" => plant(parsed.planted.insert(number()?))?,
             "--hunt" => parsed.hunt = Some(number()?),
             other => return Err(format!("unknown argument {other:?}")),
         }
@@ -289,7 +305,7 @@ fn campaign(arguments: &Arguments) -> (Counters, Stats) {
                     if let Some(failure) = &report.failure {
                         total.1.violations.push(format!("seed {seed} violates: {}", failure.violation.property));
                         failed.store(true, Ordering::Relaxed);
-                        print_failure(&report, arguments.scenario);
+                        print_failure(&report, &arguments.replay(seed, &arguments.without));
                     }
                     if arguments.one {
                         total.1.digest = report.digest;
@@ -311,16 +327,12 @@ fn print_smallest(arguments: &Arguments) -> ExitCode {
             return ExitCode::from(2);
         }
     };
-    print_failure(&shrunk.report, arguments.scenario);
-    let without = shrunk.without.join(",");
-    eprintln!(
-        "smaller, {} events: simulate --seed {} --without {without} --trace",
-        shrunk.report.lines, shrunk.report.seed
-    );
+    print_failure(&shrunk.report, &arguments.replay(shrunk.report.seed, &shrunk.without));
+    eprintln!("with TRACE=1 it prints all {} events", shrunk.report.lines);
     ExitCode::FAILURE
 }
 
-fn print_failure(report: &Report, scenario: Scenario) {
+fn print_failure(report: &Report, replay: &str) {
     let Some(failure) = &report.failure else { return };
     eprintln!("{}", failure.plan);
     eprintln!("…");
@@ -331,10 +343,5 @@ fn print_failure(report: &Report, scenario: Scenario) {
     eprintln!("  {}", failure.state);
     eprintln!();
     eprintln!("seed {} violates: {}", report.seed, failure.violation);
-    let kind = match scenario {
-        Scenario::Chaos => "",
-        Scenario::Life => " LIFE=1",
-        Scenario::Short => " SHORT=1",
-    };
-    eprintln!("replay: make simulate SEED={}{kind}", report.seed);
+    eprintln!("replay: {replay}");
 }

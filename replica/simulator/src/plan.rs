@@ -93,6 +93,10 @@ pub struct Plan {
     pub crash_changer: u64,
     /// In percent: a replica crashes within milliseconds after it installed a snapshot.
     pub crash_installer: u64,
+    /// In percent: one end of a transfer crashes or is cut off, while a part of the snapshot is on its way.
+    pub break_transfer: u64,
+    /// Disks are damaged though no quorum is left whole. The service may halt then, and must not go wrong.
+    pub beyond: bool,
     /// In a thousand outputs with messages: the process dies while it sends them.
     pub crash_while_sending: u64,
     /// After the faults a minority stays away for a while, if the others can do without it.
@@ -149,6 +153,8 @@ pub struct Faults {
     pub rot: Option<Micros>,
     /// Disks that give errors, or are full.
     pub failing: Option<Micros>,
+    /// Reads that give what stands elsewhere.
+    pub misread: Option<Micros>,
 }
 
 impl Faults {
@@ -225,6 +231,8 @@ impl Plan {
         self.slowness = self.slowness.min(MILLISECOND);
         // Snapshots follow each other faster than one travels: who comes anew would for ever be sent another one.
         self.snapshots.retain_bytes = self.snapshots.retain_bytes.max(8 << 20);
+        // It has to get work done: who comes anew needs hundreds of chunks.
+        (self.beyond, self.break_transfer) = (false, self.break_transfer.min(1));
         self.scenario = Scenario::Life;
         self
     }
@@ -257,6 +265,7 @@ impl Plan {
             &mut faults.bit_flip,
             &mut faults.rot,
             &mut faults.failing,
+            &mut faults.misread,
         ];
         others.into_iter().flatten().for_each(|mean| *mean /= 7);
         faults.outages().into_iter().flatten().for_each(|mean| *mean /= 7);
@@ -311,6 +320,8 @@ impl Plan {
             1 => Portions { serve: 4, apply: 1 },
             _ => Portions::default(),
         };
+        // Without what is drawn apart, a seed that once found something still has the events that it had then.
+        let mut apart = Random::new(random.clone().number());
         let mut sometimes =
             |percent: u64, means: &[Micros]| random.percent(percent).then(|| random.pick(means) * SECOND);
         let faults = Faults {
@@ -329,6 +340,7 @@ impl Plan {
             bit_flip: sometimes(40, &[2, 4]).filter(|_| replicas > 1),
             rot: sometimes(30, &[2, 5]).filter(|_| replicas > 1),
             failing: sometimes(40, &[2, 4]),
+            misread: apart.percent(30).then_some(2 * SECOND),
         };
         let clients = Clients {
             count: random.between(1, 5) as usize,
@@ -385,6 +397,8 @@ impl Plan {
             crash_new_leader: random.pick(&[0, 0, 30]),
             crash_changer: random.pick(&[0, 0, 30]),
             crash_installer: random.pick(&[0, 0, 30]),
+            break_transfer: apart.pick(&[0, 10]),
+            beyond: apart.percent(20),
             crash_while_sending: random.pick(&[0, 0, 2]),
             minority_away: random.percent(25),
             clients,
@@ -425,6 +439,7 @@ impl fmt::Display for Plan {
             bit_flip,
             rot,
             failing,
+            misread,
         } = &self.faults;
         let faults = [
             ("partition", partition),
@@ -442,6 +457,7 @@ impl fmt::Display for Plan {
             ("bit flip", bit_flip),
             ("rot", rot),
             ("failing disk", failing),
+            ("misread", misread),
         ];
         faults
             .iter()

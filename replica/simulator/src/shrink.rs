@@ -15,7 +15,7 @@ const TRIES: u64 = 30;
 type Simpler = (&'static str, fn(&mut Plan));
 
 /// In the order in which it is tried.
-pub const SIMPLER: [Simpler; 33] = [
+pub const SIMPLER: [Simpler; 36] = [
     ("partitions", |plan| plan.faults.partition = None),
     ("crashes", |plan| plan.faults.crash = None),
     ("blackouts", |plan| plan.faults.blackout = None),
@@ -31,9 +31,12 @@ pub const SIMPLER: [Simpler; 33] = [
     ("bit-flips", |plan| plan.faults.bit_flip = None),
     ("rot", |plan| plan.faults.rot = None),
     ("failing-disks", |plan| plan.faults.failing = None),
+    ("misreads", |plan| plan.faults.misread = None),
     ("crashes-of-new-leaders", |plan| plan.crash_new_leader = 0),
     ("crashes-of-changers", |plan| plan.crash_changer = 0),
     ("crashes-of-installers", |plan| plan.crash_installer = 0),
+    ("broken-transfers", |plan| plan.break_transfer = 0),
+    ("damaged-quorums", |plan| plan.beyond = false),
     ("crashes-while-sending", |plan| plan.crash_while_sending = 0),
     ("power-cuts", |plan| plan.power = 0),
     ("absent-minorities", |plan| plan.minority_away = false),

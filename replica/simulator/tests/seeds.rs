@@ -48,10 +48,10 @@ const EXPECTED: &[Kind] = &[
     Kind::LogChecked,
 ];
 
-fn run_all(seeds: impl IntoIterator<Item = u64>, scenario: Scenario) -> Counters {
+fn run_all(seeds: impl IntoIterator<Item = u64>, scenario: Scenario, without: &[String]) -> Counters {
     let mut counters = Counters::default();
     for seed in seeds {
-        let report = try_without(seed, scenario, &[]);
+        let report = try_without(seed, scenario, without);
         counters.merge(&report.counters);
         if let Some(failure) = report.failure {
             panic!(
@@ -68,7 +68,7 @@ fn run_all(seeds: impl IntoIterator<Item = u64>, scenario: Scenario) -> Counters
 
 #[test]
 fn seeds_short_ones_hold_every_property() {
-    let counters = run_all(0..SHORT_SEEDS, Scenario::Short);
+    let counters = run_all(0..SHORT_SEEDS, Scenario::Short, &[]);
     let missing: Vec<String> =
         counters.missing().iter().filter(|kind| EXPECTED.contains(kind)).map(ToString::to_string).collect();
     assert!(missing.is_empty(), "{SHORT_SEEDS} short seeds never caused: {}", missing.join(", "));
@@ -77,12 +77,13 @@ fn seeds_short_ones_hold_every_property() {
 /// While the source gives them the same events; `docs/found.md` says what each was.
 #[test]
 fn seeds_that_failed_once_hold_every_property() {
-    run_all([72_098, 97_968, 114_076, 129_251, 246_549, 499_310, 955_117], Scenario::Short);
+    let later = ["misreads", "broken-transfers", "damaged-quorums"].map(str::to_owned);
+    run_all([72_098, 97_968, 114_076, 129_251, 246_549, 499_310, 955_117], Scenario::Short, &later);
 }
 
 #[test]
 fn seeds_first_ones_hold_every_property() {
-    let counters = run_all(0..SEEDS, Scenario::Chaos);
+    let counters = run_all(0..SEEDS, Scenario::Chaos, &[]);
     let missing: Vec<String> =
         EXPECTED.iter().filter(|kind| counters.get(**kind) == 0).map(ToString::to_string).collect();
     assert!(missing.is_empty(), "{SEEDS} seeds never caused: {}", missing.join(", "));

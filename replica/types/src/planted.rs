@@ -14,7 +14,7 @@ pub struct Bug {
     pub wrong: &'static str,
     /// Who did so before, or which schedule shows why it is wrong.
     pub origin: &'static str,
-    /// The golden script or test that sees it, where seeds seldom do.
+    /// The test that sees it, where seeds do not: `make planted` runs it with this bug alive.
     pub directed: Option<&'static str>,
 }
 
@@ -47,16 +47,13 @@ pub const BUGS: &[Bug] = &[
     bug("leads-without-quorum", "a leader that no quorum answers goes on to lead", "Raft thesis §6.2, Cloudflare 2020-11-02"),
     bug("old-votes-counted", "votes for other views count", "Raft §5.2"),
     bug("any-leader", "a leader need not have the highest chain", "openraft#1220"),
-    bug("longest-chain-leads", "the longest chain counts as the highest", "Raft §5.4.1")
-        .directed("highest_chain_leads_not_the_longest"),
+    bug("longest-chain-leads", "the longest chain counts as the highest", "Raft §5.4.1"),
     bug("muted-voter-stays", "a voter that left alone is never let back in", "schedule L2"),
     bug("timeout-repeated", "a vote is said again while a disk that hangs still holds the first one back", "a hostile reader"),
     bug("never-steps-back", "who has a diverged suffix asks from its end for ever", "Raft §5.3, nextIndex"),
     // Reads.
-    bug("read-unconfirmed", "a leader answers reads without asking whether it still leads", "etcd#741")
-        .directed("read_waits_for_a_round_that_began_after_it"),
-    bug("read-old-round", "a read is confirmed by a round that began before it", "schedule M1, etcd#20418")
-        .directed("read_waits_for_a_round_that_began_after_it"),
+    bug("read-unconfirmed", "a leader answers reads without asking whether it still leads", "etcd#741"),
+    bug("read-old-round", "a read is confirmed by a round that began before it", "schedule M1, etcd#20418"),
     bug("read-before-no-op", "a new leader answers reads before its no-op is committed", "etcd#7331"),
     bug("read-before-apply", "a read does not wait until its height is executed", "schedule M1"),
     // Membership.
@@ -71,6 +68,11 @@ pub const BUGS: &[Bug] = &[
     bug("no-fsync", "the log is written and never synced", "etcd#14143"),
     bug("cache-believed", "a start takes what it reads for durable", "schedule S8"),
     bug("torn-batch-read", "a torn batch is taken for a whole one", "ALICE 2014"),
+    bug("fsync-retried", "a sync that failed is tried again, and believed", "PostgreSQL, 2018"),
+    bug("damage-is-the-end", "damage in the middle of a log is taken for its torn end", "Protocol-Aware Recovery, 2018"),
+    bug("votes-across-damage", "who lost blocks to damage votes at once", "Protocol-Aware Recovery, 2018; schedule S9"),
+    bug("past-believed", "a segment that is used again is taken for what it was", "schedule M2"),
+    bug("chunk-unchecked", "a chunk of a snapshot is believed without its checksum", "Ganesan et al., 2017"),
     bug("promise-cut-off", "a vote goes with the beginning of the log", "schedule S7"),
     bug("lost-promise-guessed", "who lost its newest promise takes it for the first one", "schedule S7"),
     bug("log-cut-early", "the log goes before the disk says which snapshot stands for it", "tikv#11746")

@@ -183,7 +183,7 @@ pub(crate) fn survey_segment<D: Disk>(disk: &D, id: &WalId, number: u64) -> Resu
             return Err(OpenError::Foreign { file, theirs: header.id, ours: *id });
         }
         // Another number: a recycled segment whose new life has not begun.
-        Head::Ours(header) => (header.segment == number).then_some(header),
+        Head::Ours(header) => (header.segment == number || planted!("past-believed")).then_some(header),
         Head::None => None,
     };
     let trailer = survey_trailer(disk, id, number, len, header.as_ref())?;
@@ -347,6 +347,7 @@ impl<D: Disk> Scan<'_, D> {
         let number = segment.number;
         if let Some(later) =
             segment.trailer.identifiers.iter().map(|identifier| identifier.seq).filter(|seq| *seq >= next).max()
+            && !planted!("damage-is-the-end")
         {
             return Err(self.faulty(number, at, next, Fault::Identified(later)));
         }

@@ -179,7 +179,9 @@ impl<D: Disk> Writer<D> {
         if planted!("no-fsync") {
             return Ok(());
         }
-        Ok(self.disk.sync(name).map_err(IoFailure::of("sync", name))?)
+        let synced = self.disk.sync(name);
+        let synced = if synced.is_err() && planted!("fsync-retried") { self.disk.sync(name) } else { synced };
+        Ok(synced.map_err(IoFailure::of("sync", name))?)
     }
 
     /// What a commit or a cut could not do leaves the log in doubt, a full disk included.

@@ -467,7 +467,7 @@ pub(super) fn store_beside_log(
 
 fn read_checked(disk: &impl Disk, file: &str, digest: Digest) -> Result<Bytes, SnapshotError> {
     let bytes = tried("read", file, disk.read(file)).map(Bytes::from)?;
-    if Digest::of(&bytes) != digest {
+    if Digest::of(&bytes) != digest && !lockstep_types::planted!("chunk-unchecked") {
         return Err(SnapshotError::Damaged { file: file.to_owned() });
     }
     Ok(bytes)

@@ -74,7 +74,6 @@ impl Checkers {
             return Ok(durable.clone());
         }
         let durable = self.read_log(replica, copy)?;
-        counters.add_many(Kind::SecondCopy, u64::from(durable.second_copy));
         self.replayed[replica] = Some((contents, durable.clone()));
         Ok(durable)
     }
@@ -235,6 +234,14 @@ impl Checkers {
     /// Whether a replica's log rotted, and does not hold all again that it had held.
     pub fn is_rotten(&self, replica: usize) -> bool {
         self.replicas[replica].rotten.is_some()
+    }
+
+    /// Whether a replica whose log rotted, and now ends at `head`, had held a committed block above that.
+    pub fn lost_to_rot(&self, replica: usize, head: Height) -> bool {
+        let is_committed = |last: &BlockRef| {
+            index(last.height).and_then(|at| self.log.get(at)).is_some_and(|entry| entry.block == *last)
+        };
+        self.replicas[replica].rotten.filter(is_committed).is_some_and(|last| last.height > head)
     }
 
     /// A chunk of a snapshot rots.

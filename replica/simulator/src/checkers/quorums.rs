@@ -1,11 +1,12 @@
-//! What a quorum must have said before a view begins and before a block is committed, counted by code of our own from what left
-//! the replicas.
+//! What a quorum must have said before a view begins, a block is committed or a read is answered, counted by code of our own from
+//! what left the replicas.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use lockstep_types::{BlockRef, Configuration, Height, Slot, View};
 
 use super::{Checkers, Violation, require};
+use crate::Micros;
 
 /// What replicas have said to leaders.
 #[derive(Debug, Default)]
@@ -14,6 +15,8 @@ pub(super) struct Said {
     left: BTreeMap<View, BTreeSet<Slot>>,
     /// The highest block of a view that each acknowledged in that very view.
     acknowledged: BTreeMap<View, BTreeMap<Slot, Height>>,
+    /// When each last said that it is still in a view.
+    stayed: BTreeMap<View, BTreeMap<Slot, Micros>>,
     /// The highest block that is known to be committed.
     decided: Option<BlockRef>,
     /// Each height that was the highest, and the view that committed it at the latest.
@@ -59,6 +62,34 @@ impl Checkers {
             configs.any(|config| is_majority(config, &left)),
             "a view begins with a quorum",
             "{view} begins, and only {left:?} left for it"
+        );
+        Ok(())
+    }
+
+    /// A replica answers a heartbeat.
+    pub fn stays(&mut self, slot: Slot, view: View, now: Micros) {
+        self.said.stayed.entry(view).or_default().insert(slot, now);
+    }
+
+    /// A read is answered that came at `since`, to a replica in `view`. Since then a majority of one of these configurations was still
+    /// in that view, or in a later one (Raft thesis §6.4). An answer without that is right by luck, as nearly all are.
+    pub fn confirms<'a>(
+        &self,
+        (since, view): (Micros, View),
+        mut configs: impl Iterator<Item = &'a Configuration>,
+    ) -> Result<(), Violation> {
+        let has_confirmed = |config: &Configuration| {
+            let mut views = self.said.stayed.range(view..).rev();
+            config.voters().len() == 1
+                || views.any(|(view, stayed)| {
+                    let confirmed = stayed.iter().filter(|(_, at)| **at >= since).map(|(slot, _)| *slot);
+                    is_majority(config, &confirmed.chain([view.leader]).collect())
+                })
+        };
+        require!(
+            configs.any(has_confirmed),
+            "a quorum confirms a read",
+            "a read that came at {since} µs, in view {view}, is answered, and no quorum has answered a heartbeat since"
         );
         Ok(())
     }

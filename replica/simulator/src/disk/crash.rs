@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::{Entry, Layers, Op, SECTOR, SimDisk, Thread, sectors};
+use super::{Entry, Layers, Misread, Op, SECTOR, SimDisk, Thread, sectors};
 use crate::random::Random;
 
 /// What a power cut took.
@@ -20,6 +20,7 @@ impl Layers {
     /// A process is gone, and what had failed for it.
     fn forget_failures(&mut self) {
         (self.failed, self.wrote_badly, self.was_full) = (false, false, false);
+        self.misread = Misread::None;
     }
 
     /// Splits off what is under way behind a random place in what each thread did. Of all that is not synced, if `even_returned`.

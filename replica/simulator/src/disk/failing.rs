@@ -7,7 +7,7 @@ use std::fmt::Display;
 use std::io;
 use std::sync::Arc;
 
-use super::{EIO, Layers, Op, SimDisk, sectors};
+use super::{EIO, Layers, Misread, Op, SimDisk, sectors};
 use crate::random::Random;
 
 /// Another thing than Linux that a device may say.
@@ -41,7 +41,8 @@ impl SimDisk {
         let text = error.to_string();
         let is_of_space = text.contains("no space left") || text.contains("no storage space");
         let is_of_device = text.contains("os error 5") || text.contains(FAILED);
-        layers.wrote_badly || (layers.failed && is_of_device) || (layers.was_full && is_of_space)
+        let is_of_bytes = matches!(layers.misread, Misread::Done) && !is_of_space && !is_of_device;
+        is_of_bytes || layers.wrote_badly || (layers.failed && is_of_device) || (layers.was_full && is_of_space)
     }
 
     /// Nothing goes wrong any more. What did is known until the process ends.

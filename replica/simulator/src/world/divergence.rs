@@ -80,8 +80,8 @@ impl World {
         );
         // One that went down before it was on the disk that its state was built anew begins fenced, and builds it again.
         let again = fences == 0 && self.checkers.was_suspect(replica);
-        let unreadable =
-            self.checkers.rotten_chunk(replica).is_some() && matches!(found.cause, Cause::Unreadable { .. });
+        let has_rotted = self.checkers.rotten_chunk(replica).is_some() || self.hosts[replica].disk.has_misread();
+        let unreadable = has_rotted && matches!(found.cause, Cause::Unreadable { .. });
         require!(
             again || unreadable || self.checkers.is_suspect(replica),
             "only a wrong state is fenced",

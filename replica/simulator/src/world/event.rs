@@ -95,6 +95,7 @@ pub(super) enum Event {
     Settled {
         half: bool,
     },
+    Watched,
     ProbeAgain,
     Compare,
 }
@@ -124,6 +125,7 @@ impl Event {
             | Event::Operate
             | Event::Heal
             | Event::Settled { .. }
+            | Event::Watched
             | Event::ProbeAgain
             | Event::Compare => None,
         }
@@ -147,4 +149,5 @@ pub(super) enum Fault {
     BitFlip,
     Rot,
     Failing,
+    Misread,
 }

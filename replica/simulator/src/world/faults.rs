@@ -24,6 +24,7 @@ impl World {
             Fault::BitFlip => faults.bit_flip,
             Fault::Rot => faults.rot,
             Fault::Failing => faults.failing,
+            Fault::Misread => faults.misread,
         };
         let next = self.random.around(mean.expect("only planned faults happen"));
         self.after(next, Event::Fault(fault));
@@ -80,6 +81,7 @@ impl World {
                     self.fail_disk(victim, CALLS);
                 }
             }
+            Fault::Misread => self.misread(victim)?,
             Fault::ClientCrash => {
                 let client = self.random.below(self.clients.len() as u64) as usize;
                 self.counters.add(Kind::ClientCrash);
@@ -95,6 +97,25 @@ impl World {
             }
         }
         Ok(())
+    }
+
+    /// A part of a snapshot is sent. At times one end crashes before the next one can be asked for, or the two are cut apart.
+    pub(super) fn break_transfer(&mut self, source: usize, receiver: usize) {
+        let percent = self.plan.break_transfer;
+        if self.phase != Phase::Chaos || percent == 0 || !self.random.percent(percent) {
+            return;
+        }
+        match self.random.below(3) {
+            0 => self.crash_soon(source, 100, Kind::SourceCrash),
+            1 => self.crash_soon(receiver, 100, Kind::ReceiverCrash),
+            _ => {
+                self.counters.add(Kind::TransferCut);
+                self.trace.line(self.now, format_args!("{} is cut from {}", slot(receiver), slot(source)));
+                (self.cut[source][receiver], self.cut[receiver][source]) = (true, true);
+                self.cut_until = self.cut_until.max(self.now + self.random.around(self.plan.cut_time));
+                self.at(self.cut_until, Event::MendLinks);
+            }
+        }
     }
 
     /// A replica to hurt: the leader, or any that has a disk and runs at times.

@@ -41,9 +41,14 @@ impl World {
         for host in &mut self.hosts {
             host.hangs_until = 0;
             host.disk.heal();
+            host.disk.read_aright();
+        }
+        self.at_rest = self.checkers.height();
+        if self.counters.get(Kind::Beyond) > 0 {
+            self.watch();
+            return Ok(());
         }
         self.phase = Phase::Probing { client: 0, until: self.served_by() };
-        self.at_rest = self.checkers.height();
         if self.plan.goes_on {
             // What hangs may hang for so long, and then somebody is to lead.
             let rules = &self.plan.rules;
@@ -56,10 +61,14 @@ impl World {
         if self.plan.minority_away {
             self.send_minority_away()?;
         }
+        self.restart_all();
+        self.probe(0)
+    }
+
+    pub(super) fn restart_all(&mut self) {
         for replica in 0..self.hosts.len() {
             self.after(1_000, Event::Restart { replica });
         }
-        self.probe(0)
     }
 
     /// Clients went on after the faults: blocks are committed by now, and nobody is left behind for ever.

@@ -16,7 +16,8 @@ pub(super) struct Host {
     pub(super) process: u64,
     pub(super) state: State,
     pub(super) next_token: u64,
-    pub(super) tokens: BTreeMap<Token, Asker>,
+    /// Who waits for an answer, since when, and in which view this replica was then.
+    pub(super) tokens: BTreeMap<Token, (Asker, (Micros, View))>,
     pub(super) wake_at: Micros,
     pub(super) poll_scheduled: bool,
     /// What it was told since it was polled last.

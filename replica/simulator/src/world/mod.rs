@@ -9,7 +9,9 @@
 //! | `faults` | what goes wrong |
 //! | `amnesia` | volumes restored from an old copy |
 //! | `rot` | logs that rot, and must be made whole by the others |
+//! | `beyond` | the same where no quorum is left whole |
 //! | `failing` | disks that give errors |
+//! | `misreads` | reads that give what stands elsewhere |
 //! | `divergence` | states with a flipped bit, and what must become of them |
 //! | `members` | an operator that replaces, adds and removes members |
 //! | `rare` | what seldom comes together |
@@ -19,6 +21,7 @@
 
 mod agenda;
 mod amnesia;
+mod beyond;
 mod clients;
 mod divergence;
 mod event;
@@ -28,6 +31,7 @@ mod healing;
 mod host;
 mod members;
 mod minority;
+mod misreads;
 mod queues;
 mod rare;
 mod replicas;
@@ -59,7 +63,7 @@ use lockstep_types::{
 };
 use lockstep_wal::{BatchSeq, CommitError, Disk as _, WalId, Writer, is_segment};
 
-use crate::checkers::{Checkers, Promised, Violation, require, slot};
+use crate::checkers::{Checkers, Durable, Promised, Violation, require, slot};
 use crate::client::{Client, Request, What};
 use crate::counters::{Counters, Kind};
 use crate::disk::{SimDisk, Thread};
@@ -163,6 +167,8 @@ enum Phase {
     Converging {
         until: Micros,
     },
+    /// All faults are gone, and they were too many: the service may halt.
+    Watching,
     Done,
 }
 
@@ -255,6 +261,7 @@ impl World {
             (Fault::BitFlip, self.plan.faults.bit_flip),
             (Fault::Rot, self.plan.faults.rot),
             (Fault::Failing, self.plan.faults.failing),
+            (Fault::Misread, self.plan.faults.misread),
         ];
         for (fault, mean) in faults {
             if let Some(mean) = mean {
@@ -278,6 +285,7 @@ impl World {
             }
         }
         self.counters.add_many(Kind::Segment, self.hosts.iter().map(|host| host.disk.allocated()).sum());
+        self.counters.add_many(Kind::Misread, self.hosts.iter().map(|host| host.disk.misreads()).sum());
         Ok(())
     }
 
@@ -424,6 +432,7 @@ impl World {
             Event::Operate => self.operate(),
             Event::Heal => self.heal(),
             Event::Settled { half } => self.settled(half),
+            Event::Watched => self.watched(),
             Event::ProbeAgain => self.probe_again(),
             Event::Compare => self.compare(),
         }

@@ -53,7 +53,7 @@ impl World {
         if let Some(snapshot) = output.installed {
             self.trace.line(self.now, format_args!("{} installs {snapshot}", slot(replica)));
             self.checkers.starts_at(replica, snapshot.block.height);
-            self.count_if(self.operation.is_some(), Kind::InstalledInChange);
+            self.count_install(replica);
         }
         if let Some(height) = output.rebuilt {
             self.count_if(self.operation.is_some(), Kind::RebuiltInChange);
@@ -175,7 +175,7 @@ impl World {
             self.at(wake_at, Event::Wake { replica, process });
         }
         if before != RoleName::Leader && progress.role == RoleName::Leader {
-            self.count_lead();
+            self.count_lead(replica);
             self.crash_soon(replica, self.plan.crash_new_leader, Kind::NewLeaderCrash);
         }
         if installs {
@@ -235,7 +235,8 @@ impl World {
         if stays_down || matches!(self.hosts[replica].life, Life::Waiting | Life::Lost) {
             return Ok(());
         }
-        self.check_what_starts(replica)?;
+        let second_copy = self.check_what_starts(replica)?.is_some_and(|durable| durable.second_copy);
+        self.count_if(second_copy, Kind::SecondCopy);
         if self.hosts[replica].disk.is_worn_out() && !self.checkers.is_rotten(replica) {
             self.counters.add(Kind::Rotten);
             self.checkers.rots(replica, &self.hosts[replica].disk, &mut self.counters)?;
@@ -250,7 +251,9 @@ impl World {
         if self.plan.faults.failing.is_some() && self.phase == Phase::Chaos && self.random.percent(FAILS_AT_START) {
             self.fail_disk(replica, CALLS_OF_A_START);
         }
-        let engine = match self.start_engine(replica, disk) {
+        let started = self.start_engine(replica, disk);
+        self.count_if(self.hosts[replica].disk.has_misread(), Kind::MisreadAtStart);
+        let engine = match started {
             // It may tell what it wanted to mend, and not what failed meanwhile.
             Err(refused) if self.hosts[replica].disk.has_failed() || self.hosts[replica].disk.explains(&refused) => {
                 return self.start_failed(replica, &refused);
@@ -278,14 +281,14 @@ impl World {
         Ok(())
     }
 
-    /// What a process finds on the disk holds all that it had promised, unless its log rotted.
-    fn check_what_starts(&mut self, replica: usize) -> Result<(), Violation> {
+    /// What a process finds on the disk holds all that it had promised, unless its log rotted: then nothing is looked at.
+    fn check_what_starts(&mut self, replica: usize) -> Result<Option<Durable>, Violation> {
         if self.checkers.is_rotten(replica) {
-            return Ok(());
+            return Ok(None);
         }
         let copy = self.hosts[replica].disk.cached_copy();
         let durable = self.checkers.replay(replica, copy, &mut self.counters)?;
-        self.checkers.check_restart(replica, &durable)
+        self.checkers.check_restart(replica, &durable).map(|()| Some(durable))
     }
 
     /// An engine from what a disk holds.
@@ -333,7 +336,7 @@ impl World {
         host.view = View::ZERO;
         host.state = State::Up { engine, writer };
         self.trace.line(self.now, format_args!("{} is up", slot(replica)));
-        self.count_start(known);
+        self.count_start(replica, known);
         self.poll(replica)
     }
 
@@ -411,7 +414,7 @@ impl World {
             }
         }
         let mut told = Vec::new();
-        for asker in tokens.into_values().filter(|asker| asker.client != MONITOR) {
+        for (asker, _) in tokens.into_values().filter(|(asker, _)| asker.client != MONITOR) {
             if !told.contains(&(asker.client, asker.generation)) && self.random.percent(80) {
                 told.push((asker.client, asker.generation));
             }

@@ -39,19 +39,23 @@ impl World {
                 Operation::Read(body.clone())
             }
         };
-        self.hosts[target].tokens.insert(token, asker);
+        let came = (self.now, self.hosts[target].view);
+        self.hosts[target].tokens.insert(token, (asker, came));
         let deadline = now.plus(timeout);
         self.handle(target, EngineEvent::Request { token, operation, deadline })
     }
 
     pub(super) fn reply(&mut self, replica: usize, token: Token, answer: Answer) -> Result<(), Violation> {
         let asker = self.hosts[replica].tokens.remove(&token);
-        let Some(asker) = asker else {
+        let Some((asker, came)) = asker else {
             return Err(Violation {
                 property: "one answer per request",
                 detail: format!("{} answers {token:?} twice", slot(replica)),
             });
         };
+        if let Answer::Read(_) = answer {
+            self.checkers.confirms(came, self.configs_for(came.1))?;
+        }
         if asker.client == MONITOR {
             return self.reply_to_monitor(replica, &asker, answer);
         }
@@ -144,7 +148,9 @@ impl World {
             PeerMessage::Forward { command, .. } => !is_repeatable(command),
             PeerMessage::ForwardReply { id, .. } => {
                 let asker = self.hosts[to].tokens.get(&Token::of_forward(*id));
-                asker.is_some_and(|asker| matches!(asker.operation, ClientOperation::Command(Command::Plain { .. })))
+                asker.is_some_and(|(asker, _)| {
+                    matches!(asker.operation, ClientOperation::Command(Command::Plain { .. }))
+                })
             }
             _ => false,
         }

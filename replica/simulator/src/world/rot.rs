@@ -20,15 +20,17 @@ const LOG_WEARS_OUT: u64 = 60;
 const FRAME_ROTS: u64 = 25;
 
 impl World {
-    /// The power of a voter fails, and its log rots; or a chunk rots while it runs. The others have what it had.
+    /// The power of a voter fails, and its log rots; or a chunk rots while it runs. The others have what it had, unless the plan goes beyond that.
     pub(super) fn rot(&mut self, victim: usize) -> Result<(), Violation> {
-        // Who was killed has writes in a cache, which do not rot; who starts has not yet vouched for what it found.
-        let is_up = matches!(self.hosts[victim].state, State::Up { .. });
-        // What the others remember of one that forgot stands in their logs alone.
-        let forgot = self.hosts.iter().any(|host| host.life == Life::Member && host.forgot.is_some());
-        if !is_up || forgot || !self.is_sound(victim) || !self.is_spare(victim) {
-            return Ok(());
+        let is_spare = self.is_spare(victim);
+        if self.may_be_damaged(victim) && (is_spare || self.may_go_beyond()) {
+            self.damage(victim)?;
+            self.count_if(!is_spare && !self.is_sound(victim), Kind::Beyond);
         }
+        Ok(())
+    }
+
+    fn damage(&mut self, victim: usize) -> Result<(), Violation> {
         self.hosts[victim].disk_harmed = true;
         let kind = self.random.below(100);
         if kind < CHUNK_ROTS && self.rot_chunk(victim) {
@@ -41,14 +43,9 @@ impl World {
         if kind < LOG_WEARS_OUT && self.wear_out_log(victim) {
             return Ok(());
         }
-        // Not also in the second after the last write, before its identifier is there: that is one fault too many (crate `wal`).
-        if let State::Up { writer, .. } = &mut self.hosts[victim].state
-            && let Err(error) = writer.vouch()
-        {
-            return self.stop(victim, &error);
+        if !self.cut_power_at_rest(victim)? {
+            return Ok(());
         }
-        self.hosts[victim].disk.complete();
-        self.end(victim, true)?;
         // A state that is wrong is built anew from the log: without it, and with a third replica away, nobody decides who is right.
         let loses_end = self.random.percent(LOSES_END) && !self.checkers.is_suspect(victim);
         let host = &mut self.hosts[victim];
@@ -68,6 +65,27 @@ impl World {
             self.trace.line(self.now, format_args!("{}: byte {at} of {segment} {what}", slot(victim)));
         }
         Ok(())
+    }
+
+    /// Whether this replica can tell damage to its disk from a crash, and nobody counts on what it alone remembers.
+    pub(super) fn may_be_damaged(&self, victim: usize) -> bool {
+        // Who was killed has writes in a cache, which do not rot; who starts has not yet vouched for what it found.
+        let is_up = matches!(self.hosts[victim].state, State::Up { .. });
+        // What the others remember of one that forgot stands in their logs alone.
+        let forgot = self.hosts.iter().any(|host| host.life == Life::Member && host.forgot.is_some());
+        is_up && !forgot && self.is_sound(victim)
+    }
+
+    /// The power fails, and not in the second after the last write, before its identifier is there: together with damage that is one
+    /// fault too many (crate `wal`). False if the process stopped before, by an error of its disk.
+    pub(super) fn cut_power_at_rest(&mut self, victim: usize) -> Result<bool, Violation> {
+        if let State::Up { writer, .. } = &mut self.hosts[victim].state
+            && let Err(error) = writer.vouch()
+        {
+            return self.stop(victim, &error).map(|()| false);
+        }
+        self.hosts[victim].disk.complete();
+        self.end(victim, true).map(|()| true)
     }
 
     /// Whether the log or a snapshot of a replica rotted, and is not whole again. Also a chunk that no manifest names: one may be about to, or

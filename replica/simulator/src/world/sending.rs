@@ -33,6 +33,10 @@ impl World {
         }
         match &message {
             PeerMessage::Forward { .. } => self.counters.add(Kind::Forwarded),
+            PeerMessage::Consensus(Message::HeartbeatReply { view, .. }) => {
+                self.checkers.stays(slot(from), *view, self.now);
+            }
+            PeerMessage::Chunk { bytes: Some(_), .. } => self.break_transfer(from, to),
             PeerMessage::Consensus(Message::PreCheck { view }) => self.asked[from] = view.round,
             PeerMessage::Consensus(Message::Timeout { view, .. }) if self.asked[from] == view.round => {
                 self.asked[from] = 0;
