@@ -12,6 +12,12 @@ impl World {
         self.plan.beyond && self.config().voters().len() > 2
     }
 
+    /// Whether a replica halts and says so: its log is damaged, and may be the only one that has a block.
+    pub(super) fn rightly_refuses(&self, replica: usize, refused: &Violation) -> bool {
+        let says_so = refused.detail.contains("this replica stops and its data is kept");
+        says_so && self.counters.get(Kind::Beyond) > 0 && self.checkers.is_rotten(replica)
+    }
+
     /// The faults are over. Clients ask on, and nobody demands that they are served.
     pub(super) fn watch(&mut self) {
         self.phase = Phase::Watching;

@@ -258,6 +258,11 @@ impl World {
             Err(refused) if self.hosts[replica].disk.has_failed() || self.hosts[replica].disk.explains(&refused) => {
                 return self.start_failed(replica, &refused);
             }
+            Err(refused) if self.rightly_refuses(replica, &refused) => {
+                self.trace.line(self.now, format_args!("{} does not start: {refused}", slot(replica)));
+                self.hosts[replica].disk.kill(&mut self.random);
+                return Ok(());
+            }
             started => started?,
         };
         // Nor does the start itself take anything.
