@@ -52,19 +52,19 @@ impl Setting {
     }
 }
 
-/// What happens to one replica.
-#[derive(Clone, Copy, Debug, Hash)]
-pub enum Event<'a> {
-    /// A message arrives.
-    Receive(Slot, &'a Envelope),
+/// What happens to one replica, beside messages.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Event {
     /// All that is queued is on the disk, and the replica learns it.
     Sync,
     /// The power fails when the disk has only this many of the queued records, and comes back.
-    PowerCut(usize),
+    PowerCut(u8),
     /// A request.
     Propose(u8),
-    /// A change of membership.
-    Change(Change),
+    /// It is asked to take a standby in.
+    AddStandby,
+    /// It is asked to give that one a vote.
+    Promote(Slot),
     /// Nobody was heard for so long that every timer runs out.
     Silence,
     /// The connection to the leader broke.
@@ -154,25 +154,27 @@ impl Host {
         self.queued.len()
     }
 
-    /// Takes an event, and returns what it sends.
-    pub fn take(&mut self, event: &Event, setting: &Setting) -> Vec<Envelope> {
+    /// Takes a message, and returns what it sends.
+    pub fn receive(&mut self, (from, envelope): (Slot, Envelope), setting: &Setting) -> Vec<Envelope> {
+        let (Envelope { epoch, message, .. }, mut out) = (envelope, Vec::new());
+        let answer = matches!(message, Message::Fetched { .. });
+        self.asked = self.asked.take().filter(|_| !answer);
+        self.step(Input::Receive { from, epoch, message }, setting, &mut out);
+        // A peer had nothing: the next one is asked after a moment.
+        if answer && self.asked.is_none() && self.core.deadline().since(self.clock) <= setting.options.heartbeat / 4 {
+            self.clock = self.clock.max(self.core.deadline());
+            self.step(Input::Tick, setting, &mut out);
+        }
+        out
+    }
+
+    /// The same of an event.
+    pub fn take(&mut self, event: Event, setting: &Setting) -> Vec<Envelope> {
         let mut out = Vec::new();
         let mut step = |host: &mut Host, input| host.step(input, setting, &mut out);
+        let expected = self.core.config().epoch();
+        let change = |change| Input::Change { change, expected, doubted: BTreeSet::new() };
         match event {
-            Event::Receive(from, envelope) => {
-                let Envelope { epoch, message, .. } = (*envelope).clone();
-                let answer = matches!(message, Message::Fetched { .. });
-                self.asked = self.asked.take().filter(|_| !answer);
-                step(self, Input::Receive { from: *from, epoch, message });
-                // A peer had nothing: the next one is asked after a moment.
-                if answer
-                    && self.asked.is_none()
-                    && self.core.deadline().since(self.clock) <= setting.options.heartbeat / 4
-                {
-                    self.clock = self.clock.max(self.core.deadline());
-                    step(self, Input::Tick);
-                }
-            }
             Event::Sync => {
                 let Some((last, _)) = self.queued.last() else { return out };
                 self.durable = *last;
@@ -183,18 +185,16 @@ impl Host {
                 self.step(Input::Durable(self.durable), setting, &mut out);
             }
             Event::PowerCut(kept) => {
-                self.write(*kept);
+                self.write(kept.into());
                 self.restart(setting);
                 self.step(Input::Tick, setting, &mut out);
             }
             Event::Propose(number) => {
-                let body = encode_body(&[vec![*number].into()]);
+                let body = encode_body(&[vec![number].into()]);
                 step(self, Input::Propose { body, wall: LogTime::from_millis(1) });
             }
-            Event::Change(change) => {
-                let expected = self.core.config().epoch();
-                step(self, Input::Change { change: *change, expected, doubted: Default::default() });
-            }
+            Event::AddStandby => step(self, change(Change::AddStandby { replica: ReplicaId::from_bytes([3; 16]) })),
+            Event::Promote(slot) => step(self, change(Change::Promote { slot })),
             Event::Silence => {
                 self.clock = self.clock.plus(2 * setting.options.election);
                 step(self, Input::Tick);
@@ -250,7 +250,8 @@ impl Host {
         for (seq, envelope) in send_after {
             if seq <= self.durable || setting.fault == Fault::Hasty {
                 self.say(envelope, out);
-            } else {
+            } else if !self.promised.iter().any(|(_, waiting)| *waiting == envelope) {
+                // The network repeats it anyway.
                 self.promised.push((seq, envelope));
             }
         }
@@ -335,14 +336,14 @@ impl Host {
 
     /// Whether a message could still change anything here. What could not is taken off the network: that makes many states one.
     /// A power cut may take back a view that no record names.
-    pub fn heeds(&self, from: &Host, message: &Message, may_crash: bool) -> bool {
+    pub fn heeds(&self, from: Slot, message: &Message, may_crash: bool) -> bool {
         let me = self.core.me();
         let promised = self.disk.timeout.max(self.disk.lead).unwrap_or(View::ZERO);
         let floor = if may_crash { promised } else { self.core.view() };
         let leads = self.core.role() == RoleName::Leader;
         match message {
             Message::Ack { view, height, .. } => {
-                let known = self.core.acknowledged(from.core.me(), self.clock);
+                let known = self.core.acknowledged(from, self.clock);
                 leads && *view == self.core.view() && known.is_some_and(|(known, _)| known < *height)
             }
             Message::Propose { view, block, committed } => {
