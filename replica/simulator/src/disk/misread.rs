@@ -83,7 +83,7 @@ mod tests {
         let right = read(&disk);
         disk.misread(2, Random::new(1));
         let wrong: Vec<usize> = (0..20).filter(|_| read(&disk) != right).collect();
-        assert!(matches!(wrong[..], [2..]), "{wrong:?}");
+        assert!(matches!(wrong[..], [read] if read >= 2), "{wrong:?}");
         assert!(disk.has_misread());
         disk.kill(&mut Random::new(1));
         assert!(!disk.has_misread(), "it was of that process");
