@@ -14,6 +14,7 @@ use lockstep_types::ServiceId;
 use lockstep_wal::is_segment_in_use;
 use lockstep_wire::limits;
 use rustix::process::Signal;
+use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
 
 use crate::disk::Disk;
@@ -223,15 +224,20 @@ impl Group {
         fs::write(file, bytes).map_err(failed)
     }
 
-    /// Pulls the cable of a replica for as long as `meanwhile` takes.
+    /// Pulls the cable of a replica for as long as `meanwhile` takes, and sees that it is not reached.
     pub(crate) async fn unplug(
         &self,
         replica: usize,
         meanwhile: impl Future<Output = Result<(), BenchError>>,
     ) -> Result<(), BenchError> {
-        let Some(cable) = &self.replicas[replica].cable else { return Ok(()) };
+        let Replica { name, client, cable: Some(cable), .. } = &self.replicas[replica] else { return Ok(()) };
         cable.pull()?;
-        meanwhile.await?;
+        tokio::select! {
+            done = meanwhile => done?,
+            Ok(_) = TcpStream::connect(client) => {
+                return Err(BenchError::Failed(format!("{name} is reached though its cable is pulled")));
+            }
+        }
         cable.plug()
     }
 

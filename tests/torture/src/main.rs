@@ -132,7 +132,7 @@ fn run(cli: &Cli) -> Result<(), BenchError> {
         return ended;
     }
     // Also what was seen before something went wrong.
-    let ended = ended.and(cross_check(cli, folder.path()));
+    let ended = ended.and(cross_check(cli, folder.path())).and(tally.check());
     // What went wrong counts as well.
     let failure = ended.as_ref().err().map(|error| error.to_string().replace(&*folder.path().to_string_lossy(), "."));
     let noted = origin.map_or(Ok(()), |origin| Ledger::TORTURE.append(&tally.row(origin, seed, took, failure)));

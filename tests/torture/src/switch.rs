@@ -58,12 +58,13 @@ impl Cable {
 
     /// Plugs it in again.
     pub(crate) fn plug(&self) -> Result<(), BenchError> {
-        run("ip", &format!("link set {} type bridge_slave state 3", self.0))
+        run("bridge", &format!("link set dev {} state forwarding", self.0))
     }
 
     /// From now on nothing passes.
     pub(crate) fn pull(&self) -> Result<(), BenchError> {
-        run("ip", &format!("link set {} type bridge_slave state 0", self.0))
+        // Not `ip link set … type bridge_slave`: that announces a change of the link, upon which the switch lets it through again.
+        run("bridge", &format!("link set dev {} state disabled", self.0))
     }
 }
 

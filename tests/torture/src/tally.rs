@@ -4,9 +4,13 @@ use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::time::Duration;
 
+use lockstep_bench::BenchError;
 use lockstep_tally::{Counts, Origin, Run};
 
 use crate::plan::Fault;
+
+/// No silent leader is replaced so soon: half of the election time.
+const UNMISSED: Duration = Duration::from_millis(250);
 
 /// What happened, in one group or in all.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -49,6 +53,15 @@ impl Tally {
         self.undecided += other.undecided;
         self.killed.extend(other.killed);
         self.silent.extend(other.silent);
+    }
+
+    /// An error if the faults that silence a leader do not: what does no harm proves nothing. Now and then the lead has moved on just before.
+    pub(crate) fn check(&self) -> Result<(), BenchError> {
+        let (unmissed, all) = (self.silent.iter().filter(|time| **time < UNMISSED).count(), self.silent.len());
+        if unmissed > 2 + all / 20 {
+            return Err(BenchError::Failed(format!("{unmissed} of {all} leaders that were silenced were not missed")));
+        }
+        Ok(())
     }
 
     fn figures(&self) -> [(&'static str, u64); 8] {
@@ -111,6 +124,16 @@ fn percentiles(times: &[Duration]) -> String {
 mod tests {
     use super::*;
     use crate::plan::Whom;
+
+    #[test]
+    fn run_whose_silent_leaders_are_not_missed_fails() {
+        let of = |unmissed| {
+            let silent = (0..100).map(|number| Duration::from_millis(if number < unmissed { 5 } else { 700 }));
+            Tally { silent: silent.collect(), ..Tally::default() }.check()
+        };
+        assert_eq!(of(2), Ok(()));
+        assert!(of(25).is_err());
+    }
 
     #[test]
     fn tallies_of_groups_add_up() {
