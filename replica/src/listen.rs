@@ -1,10 +1,11 @@
-//! Sockets with limits: a connection too many is closed at once, one that says nothing, or hardly anything, is closed soon.
+//! Sockets with limits: a connection too many is closed at once, one that says nothing, or hardly anything, is closed soon. One that
+//! says much takes turns with the others.
 
 use std::io;
 use std::net::SocketAddr;
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use futures::Stream;
@@ -13,6 +14,7 @@ use prometheus_client::metrics::gauge::Gauge;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::task::yield_now;
 use tokio::time::{Sleep, sleep};
 use tonic::transport::server::{Connected, TcpConnectInfo};
 
@@ -22,6 +24,9 @@ use crate::error::RunError;
 const SILENCE: Duration = Duration::from_secs(10);
 /// Bytes that every client begins with, in HTTP/2. From then on it is asked now and then whether it is there.
 const FIRST_WORDS: usize = 24;
+/// Bytes that are read of one connection before the others of its thread are looked at. The runtime alone would allow megabytes, and
+/// milliseconds for everybody else.
+const TURN_BYTES: usize = 64 << 10;
 /// Pause after a failed accept: too many open files, most likely.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
@@ -64,7 +69,7 @@ pub(crate) fn connections(listener: TcpListener, limit: Limit) -> impl Stream<It
             }
             limit.open.inc();
             let silent = Some((Box::pin(sleep(SILENCE)), FIRST_WORDS));
-            let connection = Connection { stream, silent, open: limit.open.clone(), _place: place };
+            let connection = Connection { stream, silent, turn: 0, open: limit.open.clone(), _place: place };
             return Some((Ok(connection), (listener, places, limit)));
         }
     })
@@ -75,6 +80,8 @@ pub(crate) struct Connection {
     stream: TcpStream,
     /// Until the first words: when to give up, and how many bytes of them are missing.
     silent: Option<(Pin<Box<Sleep>>, usize)>,
+    /// Bytes that were read since it last had to wait.
+    turn: usize,
     open: Gauge,
     _place: OwnedSemaphorePermit,
 }
@@ -95,10 +102,17 @@ impl Connected for Connection {
 
 impl AsyncRead for Connection {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        if self.turn >= TURN_BYTES {
+            self.turn = 0;
+            // Unlike a wake, this has the runtime ask for the news of all sockets first.
+            ready!(pin!(yield_now()).poll(cx));
+        }
         let before = buf.filled().len();
         let read = Pin::new(&mut self.stream).poll_read(cx, buf);
+        let bytes = buf.filled().len() - before;
+        self.turn = if read.is_pending() { 0 } else { self.turn + bytes };
         let Some((silent, missing)) = &mut self.silent else { return read };
-        *missing = missing.saturating_sub(buf.filled().len() - before);
+        *missing = missing.saturating_sub(bytes);
         if *missing == 0 {
             self.silent = None;
         } else if read.is_pending() && silent.as_mut().poll(cx).is_ready() {
@@ -131,5 +145,41 @@ impl AsyncWrite for Connection {
 
     fn is_write_vectored(&self) -> bool {
         self.stream.is_write_vectored()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::{AtomicUsize, Ordering};
+
+    use futures::StreamExt;
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn connection_that_says_much_lets_another_one_be_read_after_its_turn() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap();
+        let limit = Limit { connections: 2, open: Gauge::default(), refused: Counter::default() };
+        let mut accepted = pin!(connections(listener, limit));
+        let mut connect =
+            async || (TcpStream::connect(address).await.unwrap(), accepted.next().await.unwrap().unwrap());
+        let ((mut loud, mut from_loud), (quiet, mut from_quiet)) = (connect().await, connect().await);
+        tokio::spawn(async move { loud.write_all(&vec![0; 64 << 20]).await });
+        let read = Arc::new(AtomicUsize::new(0));
+        let counted = Arc::clone(&read);
+        tokio::spawn(async move {
+            let mut bytes = vec![0; 16 << 10];
+            loop {
+                let count = from_loud.read(&mut bytes).await.unwrap();
+                if counted.fetch_add(count, Ordering::Relaxed) == 0 {
+                    quiet.try_write(b"x").unwrap();
+                }
+            }
+        });
+        from_quiet.read_u8().await.unwrap();
+        let read = read.load(Ordering::Relaxed);
+        assert!(read <= 3 * TURN_BYTES, "{read} bytes went first");
     }
 }

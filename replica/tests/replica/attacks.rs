@@ -1,7 +1,7 @@
 //! Clients and peers that want to take a replica's memory, places and time. One that behaves is served meanwhile, the memory stays
-//! bounded, the replica lives, and all is given back afterwards.
+//! bounded, the replica lives, and connections, streams and files are given back afterwards.
 
-use std::future::{Future, poll_fn};
+use std::future::poll_fn;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -9,7 +9,6 @@ use h2::SendStream;
 use h2::client::{ResponseFuture, SendRequest};
 use lockstep_types::Outcome;
 use lockstep_types::kv::KvRequest;
-use lockstep_wire::v1::key_value_client::KeyValueClient;
 use lockstep_wire::{Answer, Operation, limits, v1};
 use prost::Message;
 use prost::encoding::{WireType, encode_key, encode_varint};
@@ -17,9 +16,9 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
 use tonic::codegen::http;
-use tonic::transport::Channel;
 
 use crate::admin::metrics;
+use crate::bystander::{Bystander, Took};
 use crate::service::{PATIENCE, Replica, Service, eventually};
 use crate::serving::{Stream, request};
 
@@ -66,24 +65,6 @@ fn headers(path: &str) -> Vec<u8> {
 pub fn framed(message: &impl Message) -> Vec<u8> {
     let length = u32::try_from(message.encoded_len()).expect("small").to_be_bytes();
     [&[0][..], &length, &message.encode_to_vec()].concat()
-}
-
-/// Writes while the attack goes on, and some more; gives how long half of them took at most, and what the attack holds on to.
-async fn writes_during<T: Send + 'static>(
-    kv: &mut KeyValueClient<Channel>,
-    attack: impl Future<Output = T> + Send + 'static,
-) -> (Duration, T) {
-    let attack = tokio::spawn(attack);
-    let mut took = Vec::new();
-    while !attack.is_finished() || took.len() < 20 {
-        let started = Instant::now();
-        let put = v1::PutRequest { key: "key".into(), value: "value".into() };
-        timeout(PATIENCE, kv.put(put)).await.expect("it is served").expect("a client that behaves");
-        took.push(started.elapsed());
-        sleep(Duration::from_millis(5)).await;
-    }
-    took.sort_unstable();
-    (took[took.len() / 2], attack.await.expect("an attack of ours"))
 }
 
 /// Connections that say so much and nothing more.
@@ -251,16 +232,18 @@ async fn metric(replica: &Replica, name: &str) -> f64 {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn replica_under_attack_serves_on_in_bounded_memory_and_gives_all_back() {
-    let service = with_large_value(&[&format!("--max-connections={CONNECTIONS}")]).await;
-    let replica = &service.replicas[0];
+    // A busy machine is to be no reason for another leader.
+    let mut service = with_large_value(3, &[&format!("--max-connections={CONNECTIONS}"), "--election-ms=5000"]).await;
+    let leader = service.leader().await;
+    let replica = &service.replicas[leader];
     let (clients, peers) = (replica.client_address(), replica.peer_address());
-    let mut kv = replica.kv();
-    let (calm, ()) = writes_during(&mut kv, sleep(Duration::from_secs(1))).await;
+    let bystander = Bystander::of(replica);
+    let (calm, ()) = bystander.writes_during(sleep(Duration::from_secs(1))).await;
     let files = metric(replica, "process_open_fds").await;
     let mut seen = Vec::new();
-    let mut check = |attack: &str, took: Duration, memory_max: u64| {
-        seen.push(format!("{attack}: a write takes {took:?}, memory peak {} MiB", replica.memory_peak() >> 20));
-        assert!(took <= SLOWER * calm.max(QUICK), "in peace {calm:?}; {seen:#?}");
+    let mut check = |attack: &str, took: Took, memory_max: u64| {
+        seen.push(format!("{attack}: {took}, memory peak {} MiB", replica.memory_peak() >> 20));
+        assert!(took.median <= SLOWER * calm.median.max(QUICK), "in peace {calm}; {seen:#?}");
         assert!(replica.memory_peak() <= memory_max, "{seen:#?}");
     };
 
@@ -269,11 +252,11 @@ async fn replica_under_attack_serves_on_in_bounded_memory_and_gives_all_back() {
     hesitant.extend(connections_that_say(b"PRI", peers.clone(), 20).await);
     for address in [&clients, &peers] {
         let silent = connections_that_say(b"", address.clone(), CONNECTIONS + 50);
-        let (took, silent) = writes_during(&mut kv, silent).await;
+        let (took, silent) = bystander.writes_during(silent).await;
         check("connections that say nothing", took, MEMORY_MAX);
         drop(silent);
         let nonsense = frames_that_make_no_sense(address.clone());
-        let (took, nonsense) = writes_during(&mut kv, nonsense).await;
+        let (took, nonsense) = bystander.writes_during(nonsense).await;
         check("frames that make no sense", took, MEMORY_MAX);
         drop(nonsense);
         eventually("the places are free again", || async {
@@ -285,21 +268,22 @@ async fn replica_under_attack_serves_on_in_bounded_memory_and_gives_all_back() {
 
     let get = framed(&v1::GetRequest { key: "large".into() });
     let hello = framed(&v1::PeerFrame::default());
-    let (took, ()) = writes_during(&mut kv, calls_taken_back(clients.clone(), "/lockstep.v1.KeyValue/Get", get)).await;
+    let (took, ()) = bystander.writes_during(calls_taken_back(clients.clone(), "/lockstep.v1.KeyValue/Get", get)).await;
     check("calls taken back", took, MEMORY_MAX);
-    let (took, ()) = writes_during(&mut kv, calls_taken_back(peers.clone(), "/lockstep.v1.Peer/Exchange", hello)).await;
+    let (took, ()) =
+        bystander.writes_during(calls_taken_back(peers.clone(), "/lockstep.v1.Peer/Exchange", hello)).await;
     check("streams of peers taken back", took, MEMORY_MAX);
 
-    let (took, unread) = writes_during(&mut kv, calls_never_read(clients.clone())).await;
+    let (took, unread) = bystander.writes_during(calls_never_read(clients.clone())).await;
     check("calls whose answers are never read", took, MEMORY_MAX);
     drop(unread);
-    let (took, stream) = writes_during(&mut kv, stream_never_read(Stream::open(replica).await)).await;
+    let (took, stream) = bystander.writes_during(stream_never_read(Stream::open(replica).await)).await;
     check("a stream whose answers are never read", took, MEMORY_MAX);
     drop(stream);
-    let (took, begun) = writes_during(&mut kv, messages_never_ended(clients, "/lockstep.v1.Client/Exchange")).await;
+    let (took, begun) = bystander.writes_during(messages_never_ended(clients, "/lockstep.v1.Client/Exchange")).await;
     check("messages of clients that never end", took, MEMORY_MAX);
     drop(begun);
-    let (took, said) = writes_during(&mut kv, messages_never_ended(peers, "/lockstep.v1.Peer/Exchange")).await;
+    let (took, said) = bystander.writes_during(messages_never_ended(peers, "/lockstep.v1.Peer/Exchange")).await;
     check("messages of peers that never end", took, MEMORY_MAX);
     drop(said);
     let mut streams = Vec::new();
@@ -308,7 +292,7 @@ async fn replica_under_attack_serves_on_in_bounded_memory_and_gives_all_back() {
     }
     // These all speak at once, and HTTP/2 takes a window of each before anybody counts. They come last: a peak never falls.
     let windows = streams.len() as u64 * u64::from(limits::STREAM_WINDOW_BYTES);
-    let (took, streams) = writes_during(&mut kv, frames_that_wait(streams)).await;
+    let (took, streams) = bystander.writes_during(frames_that_wait(streams)).await;
     check("frames that wait", took, MEMORY_MAX + windows);
     drop(streams);
 
@@ -322,29 +306,29 @@ async fn replica_under_attack_serves_on_in_bounded_memory_and_gives_all_back() {
         (alone && idle && metric(replica, "process_open_fds").await <= files + 5.0).then_some(())
     })
     .await;
-    let value = replica.get("large").await.expect("it leads itself").expect("it was put");
+    let value = replica.get("large").await.expect("somebody leads").expect("it was put");
     assert_eq!(value.len(), LARGE, "large answers and requests are taken again");
-    replica.put("large", &value).await.expect("it leads itself");
+    replica.put("large", &value).await.expect("somebody leads");
     assert_eq!(replica.up().await.boot, 1, "it was never started again");
-    eprintln!("in peace a write takes {calm:?}; {seen:#?}");
+    eprintln!("in peace {calm}; {seen:#?}");
 }
 
-/// One replica that leads itself, and has a large value.
-async fn with_large_value(options: &[&str]) -> Service {
-    let mut service = Service::stopped(1);
-    for option in options {
-        service.replicas[0].option(option);
+/// So many replicas that have a large value.
+async fn with_large_value(replicas: usize, options: &[&str]) -> Service {
+    let mut service = Service::stopped(replicas);
+    for replica in &mut service.replicas {
+        options.iter().for_each(|option| replica.option(option));
+        replica.start();
     }
-    service.replicas[0].start();
     service.give_birth().await;
     service.leader().await;
-    service.replicas[0].put("large", &"v".repeat(LARGE)).await.expect("it leads itself");
+    service.replicas[0].put("large", &"v".repeat(LARGE)).await.expect("somebody leads");
     service
 }
 
 #[tokio::test]
 async fn answers_that_are_begun_and_never_read_count_as_untaken() {
-    let service = with_large_value(&[]).await;
+    let service = with_large_value(1, &[]).await;
     let replica = &service.replicas[0];
     let get = Bytes::from(framed(&v1::GetRequest { key: "large".into() }));
     let mut held = Vec::new();
@@ -364,7 +348,7 @@ async fn answers_that_are_begun_and_never_read_count_as_untaken() {
 
 #[tokio::test]
 async fn idle_streams_keep_nothing_of_their_largest_frames() {
-    let service = with_large_value(&[]).await;
+    let service = with_large_value(1, &[]).await;
     let replica = &service.replicas[0];
     let before = replica.memory_peak();
     let mut idle = Vec::new();
@@ -391,7 +375,7 @@ fn with_long_field(message: &impl Message, field: u32) -> Bytes {
 #[tokio::test]
 async fn whole_messages_of_calls_that_never_end_count_as_unfinished() {
     const VALUE: u32 = 2;
-    let service = with_large_value(&[]).await;
+    let service = with_large_value(1, &[]).await;
     let replica = &service.replicas[0];
     let calls = connect(&replica.client_address(), 65_535).await;
     let put = with_long_field(&v1::PutRequest::default(), VALUE);
@@ -402,7 +386,7 @@ async fn whole_messages_of_calls_that_never_end_count_as_unfinished() {
 #[tokio::test]
 async fn frames_that_wait_count_with_their_unknown_fields() {
     const UNKNOWN: u32 = 99;
-    let service = with_large_value(&["--max-stream-requests=576"]).await;
+    let service = with_large_value(1, &["--max-stream-requests=576"]).await;
     let replica = &service.replicas[0];
     let calls = connect(&replica.client_address(), 0).await;
     let read = || Operation::Read { body: KvRequest::Get { key: "none".into() }.encode() };
@@ -415,7 +399,7 @@ async fn frames_that_wait_count_with_their_unknown_fields() {
 
 #[tokio::test]
 async fn large_questions_to_reflection_and_health_are_refused() {
-    let service = with_large_value(&[]).await;
+    let service = with_large_value(1, &[]).await;
     let calls = connect(&service.replicas[0].client_address(), 1 << 20).await;
     // The first field of both is a name.
     let question = Bytes::from(framed(&"n".repeat(PART)));

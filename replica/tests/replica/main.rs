@@ -19,6 +19,7 @@
 
 mod admin;
 mod attacks;
+mod bystander;
 mod divergence;
 mod limits;
 mod losing;
