@@ -3,6 +3,7 @@ SEED ?= 1
 SEEDS ?= 0..200
 SECONDS ?= 60
 PROFILE = release
+PLANTED_DIR = $(or $(CARGO_TARGET_DIR),target)/planted
 
 .PHONY: help test test-fast image crds scripts mutants simulate campaign torture instructions cluster cluster-down e2e bench bench-failover fmt exhaustive bench-operator fuzz planted
 
@@ -31,7 +32,7 @@ exhaustive: ## explores every state that three replicas can reach, within bounds
 	LOCKSTEP_TO_THE_END=1 cargo test --release -p lockstep-consensus --test exhaustive -- --nocapture --test-threads 1
 
 simulate: ## replays one seed: make simulate SEED=8213; or many: SEEDS=0..2000; LIFE=1: long lives; SHORT=1: short ones; TRACE=1; SHRINK=1; PLANTED=…
-	@$(if $(PLANTED),RUSTFLAGS="--cfg planted") cargo run --quiet --profile $(PROFILE) -p lockstep-simulator $(if $(PLANTED),--target-dir target/planted) -- \
+	@$(if $(PLANTED),RUSTFLAGS="--cfg planted") cargo run --quiet --profile $(PROFILE) -p lockstep-simulator $(if $(PLANTED),--target-dir $(PLANTED_DIR)) -- \
 		$(if $(filter command%,$(origin SEEDS)),--seeds $(SEEDS),--seed $(SEED)) $(if $(LIFE),--life) $(if $(SHORT),--short) \
 		$(if $(TRACE),--trace) $(if $(SHRINK),--shrink) $(if $(WITHOUT),--without $(WITHOUT)) $(if $(PLANTED),--planted $(PLANTED))
 
@@ -46,9 +47,9 @@ fuzz: ## feeds decoders and rules with bytes that coverage guides: make fuzz TAR
 	@tests/fuzz/run $(SECONDS) $(TARGET)
 
 planted: ## plants one bug after the other and demands that the simulator or a test finds it: make planted BUG=read; SEEDS=0..500: at most
-	RUSTFLAGS="--cfg planted" cargo run --quiet --release -p lockstep-simulator --target-dir target/planted -- \
+	RUSTFLAGS="--cfg planted" cargo run --quiet --release -p lockstep-simulator --target-dir $(PLANTED_DIR) -- \
 		--hunt "$(BUG)" --seeds $(if $(filter command%,$(origin SEEDS)),$(SEEDS),0..10000) --jobs 2 $(if $(SHORT),--short)
-	RUSTFLAGS="--cfg planted" cargo test --quiet --release -p lockstep-engine --test log --target-dir target/planted planted
+	RUSTFLAGS="--cfg planted" cargo test --quiet --release -p lockstep-engine --test log --target-dir $(PLANTED_DIR) planted
 
 instructions: ## counts the instructions of the hot paths and compares; UPDATE=1: accepts what it finds
 ifdef UPDATE

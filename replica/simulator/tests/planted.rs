@@ -11,13 +11,12 @@ const SEEDS: &str = "0..10";
 fn failure(command: &str) -> String {
     let workspace = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
     let mut words = command.split_whitespace();
-    let output = Command::new(words.next().expect("a program"))
-        .args(words)
-        .arg("PROFILE=dev")
-        .env_remove("CARGO_ENCODED_RUSTFLAGS")
-        .current_dir(workspace)
-        .output()
-        .expect("make runs");
+    let mut make = Command::new(words.next().expect("a program"));
+    // Nothing of what the make that runs this test was told.
+    for inherited in ["CARGO_ENCODED_RUSTFLAGS", "MAKEFLAGS", "LIFE", "SHRINK", "TRACE", "WITHOUT"] {
+        make.env_remove(inherited);
+    }
+    let output = make.args(words).arg("PROFILE=dev").current_dir(workspace).output().expect("make runs");
     let text = String::from_utf8_lossy(&output.stderr).into_owned();
     assert!(!output.status.success(), "{command} finds nothing; it said:\n{text}");
     text

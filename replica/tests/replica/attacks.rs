@@ -30,6 +30,8 @@ const CONNECTIONS: usize = 200;
 const SLOWER: u32 = 20;
 /// What counts as quick on a busy machine.
 const QUICK: Duration = Duration::from_millis(10);
+/// What no single write may take there: the median does not see a replica that stands still once.
+const STALL: Duration = Duration::from_secs(10);
 /// A value that is nearly as large as they may be.
 const LARGE: usize = 1_000_000;
 /// Bytes of a message that are said at a time.
@@ -244,6 +246,7 @@ async fn replica_under_attack_serves_on_in_bounded_memory_and_gives_all_back() {
     let mut check = |attack: &str, took: Took, memory_max: u64| {
         seen.push(format!("{attack}: {took}, memory peak {} MiB", replica.memory_peak() >> 20));
         assert!(took.median <= SLOWER * calm.median.max(QUICK), "in peace {calm}; {seen:#?}");
+        assert!(took.longest <= STALL, "a write took {:?}; {seen:#?}", took.longest);
         assert!(replica.memory_peak() <= memory_max, "{seen:#?}");
     };
 

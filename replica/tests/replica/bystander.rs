@@ -29,6 +29,7 @@ pub struct Bystander(KeyValueClient<Channel>);
 pub struct Took {
     pub median: Duration,
     p99: Duration,
+    pub longest: Duration,
     writes: usize,
 }
 
@@ -54,8 +55,8 @@ impl Bystander {
                 sleep(PAUSE).await;
             }
             took.sort_unstable();
-            let took = Took { median: took[took.len() / 2], p99: took[took.len() * 99 / 100], writes: took.len() };
-            (took, attack.await.expect("an attack of ours"))
+            let [median, p99, longest] = [50, 99, 100].map(|percent| took[(took.len() * percent).div_ceil(100) - 1]);
+            (Took { median, p99, longest, writes: took.len() }, attack.await.expect("an attack of ours"))
         });
         writes.await.unwrap_or_else(|failed| std::panic::resume_unwind(failed.into_panic()))
     }

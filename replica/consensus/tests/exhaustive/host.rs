@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash, Hasher};
+use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use lockstep_consensus::{
     Effects, Envelope, Input, Message, Moment, Options, Promise, Record, RecordSeq, Recovered, Replica, RoleName,
@@ -348,7 +349,7 @@ impl Host {
             }
             Message::Propose { view, block, committed } => {
                 let known = self.disk.blocks.iter().any(|own| own.hash() == block.hash());
-                *view >= floor && !(known && self.core.committed().height >= committed.height)
+                *view >= floor && !(known && !may_crash && self.core.committed().height >= committed.height)
             }
             Message::Heartbeat { view, .. } | Message::HandOver { view, .. } => *view >= floor,
             Message::Timeout { view, .. } => {
@@ -363,9 +364,22 @@ impl Host {
         }
     }
 
-    /// A fingerprint of the state. Only how far ahead a moment is counts, not when that is; what has passed has passed.
-    pub fn print(&self) -> u64 {
-        let mut hasher = Relative { now: self.clock.as_micros(), inner: DefaultHasher::new() };
+    /// Whether a message that it is not to heed does something all the same. That is a rule to be tried, not one to count on.
+    pub fn is_moved_by(&self, letter: &(Slot, Envelope), setting: &Setting) -> bool {
+        let standing = |host: &Host| (host.core.view(), host.core.role(), host.core.committed(), host.queued());
+        let is_believed =
+            matches!(letter.1.message, Message::Propose { .. } | Message::Ack { .. } | Message::Timeout { .. });
+        let mut moved = self.clone();
+        // An assertion that fails is for the search to find.
+        let mut receive = || catch_unwind(AssertUnwindSafe(|| moved.receive(letter.clone(), setting)));
+        is_believed && (receive().is_err() || standing(&moved) != standing(self))
+    }
+
+    /// A fingerprint of the state. Only how far ahead a moment is counts, not when that is; of one that has passed, whether that is
+    /// half an election time ago, or a whole one: no rule asks for more.
+    pub fn print(&self, setting: &Setting) -> u64 {
+        let half = setting.options.election / 2;
+        let mut hasher = Relative { now: self.clock.as_micros(), half, inner: DefaultHasher::new() };
         self.core.hash(&mut hasher);
         (&self.disk, &self.queued, &self.promised, self.durable, &self.asked).hash(&mut hasher);
         (&self.committed, &self.decided, &self.proposed, &self.acknowledged).hash(&mut hasher);
@@ -375,6 +389,8 @@ impl Host {
 
 struct Relative {
     now: u64,
+    /// Of an election time.
+    half: u64,
     inner: DefaultHasher,
 }
 
@@ -384,8 +400,11 @@ impl Hasher for Relative {
     }
 
     fn write_u64(&mut self, number: u64) {
-        let moment = number >= FIRST_MOMENT;
-        self.inner.write_u64(if moment { FIRST_MOMENT + number.saturating_sub(self.now) } else { number });
+        if number < FIRST_MOMENT {
+            return self.inner.write_u64(number);
+        }
+        self.inner.write_u64(FIRST_MOMENT + number.saturating_sub(self.now));
+        self.inner.write_u64((self.now.saturating_sub(number) / self.half).min(2));
     }
 
     fn finish(&self) -> u64 {

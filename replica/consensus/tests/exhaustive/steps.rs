@@ -82,11 +82,13 @@ impl Steps {
         Ok((*next, sent))
     }
 
-    /// As [`Host::heeds`].
+    /// Whether a message stays on its way to this replica.
     pub fn heeds(&mut self, id: HostId, letter: LetterId, may_crash: bool) -> bool {
-        let (from, envelope) = &self.letters[usize::from(letter.0)];
+        let whole @ (from, envelope) = &self.letters[usize::from(letter.0)];
         let Known { host, heeds, .. } = &mut self.hosts[id.0 as usize];
-        *heeds.entry((letter, may_crash)).or_insert_with(|| host.heeds(*from, &envelope.message, may_crash))
+        *heeds.entry((letter, may_crash)).or_insert_with(|| {
+            host.heeds(*from, &envelope.message, may_crash) || host.is_moved_by(whole, &self.setting)
+        })
     }
 
     fn work_out(&mut self, id: HostId, step: Step) -> Result<(HostId, Box<[LetterId]>), String> {
@@ -102,7 +104,7 @@ impl Steps {
     }
 
     fn name_host(&mut self, host: Host) -> HostId {
-        *self.host_ids.entry(host.print()).or_insert_with(|| {
+        *self.host_ids.entry(host.print(&self.setting)).or_insert_with(|| {
             self.hosts.push(Known { host, next: BTreeMap::new(), heeds: BTreeMap::new() });
             HostId(u32::try_from(self.hosts.len() - 1).expect("memory ends before"))
         })

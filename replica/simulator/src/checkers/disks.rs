@@ -236,14 +236,6 @@ impl Checkers {
         self.replicas[replica].rotten.is_some()
     }
 
-    /// Whether a replica whose log rotted, and now ends at `head`, had held a committed block above that.
-    pub fn lost_to_rot(&self, replica: usize, head: Height) -> bool {
-        let is_committed = |last: &BlockRef| {
-            index(last.height).and_then(|at| self.log.get(at)).is_some_and(|entry| entry.block == *last)
-        };
-        self.replicas[replica].rotten.filter(is_committed).is_some_and(|last| last.height > head)
-    }
-
     /// A chunk of a snapshot rots.
     pub fn chunk_rots(&mut self, replica: usize, file: String) {
         self.replicas[replica].rotten_chunk = Some((file, None));

@@ -41,7 +41,7 @@ impl SimDisk {
         let text = error.to_string();
         let is_of_space = text.contains("no space left") || text.contains("no storage space");
         let is_of_device = text.contains("os error 5") || text.contains(FAILED);
-        let is_of_bytes = matches!(layers.misread, Misread::Done) && !is_of_space && !is_of_device;
+        let is_of_bytes = matches!(layers.misread, Misread::Done) && text.contains("damaged");
         is_of_bytes || layers.wrote_badly || (layers.failed && is_of_device) || (layers.was_full && is_of_space)
     }
 

@@ -63,7 +63,6 @@ impl Layers {
         if found != bytes {
             bytes.copy_from_slice(&found);
             self.misread = Misread::Done;
-            self.failed = true;
             self.misreads += 1;
         }
     }

@@ -18,7 +18,15 @@ impl World {
         says_so && self.counters.get(Kind::Beyond) > 0 && self.checkers.is_rotten(replica)
     }
 
-    /// The faults are over. Clients ask on, and nobody demands that they are served.
+    /// Whether it came to that, and not all of the damage is repaired.
+    pub(super) fn is_beyond(&self) -> bool {
+        let is_damaged = |replica: usize| {
+            self.is_member(replica) && (self.is_damaged(replica) || self.hosts[replica].disk.is_worn_out())
+        };
+        self.counters.get(Kind::Beyond) > 0 && (0..self.hosts.len()).any(is_damaged)
+    }
+
+    /// The faults are over. Clients ask on, and nobody demands yet that they are served.
     pub(super) fn watch(&mut self) {
         self.phase = Phase::Watching;
         self.restart_all();
@@ -26,23 +34,30 @@ impl World {
         self.at(self.load_until, Event::Watched);
     }
 
-    /// Who still lacks what it had acknowledged is not ready, and gives a reason.
+    /// A service that is whole again must serve like any other. Else who lacks what it had acknowledged is not ready, for that reason.
     pub(super) fn watched(&mut self) -> Result<(), Violation> {
+        if !self.is_beyond() {
+            self.counters.add(Kind::BeyondServed);
+            self.phase = Phase::Probing { client: 0, until: self.served_by() };
+            return self.probe(0);
+        }
+        self.count_if(self.checkers.height() == self.at_rest, Kind::BeyondHalted);
         self.phase = Phase::Done;
-        for (replica, host) in self.hosts.iter().enumerate() {
+        for (replica, host) in self.hosts.iter().enumerate().filter(|(replica, _)| self.is_voter(*replica)) {
             let State::Up { engine, .. } = &host.state else { continue };
-            let status = engine.status(host.local(self.now));
-            let lacks = self.checkers.lost_to_rot(replica, status.head);
+            let why = engine.status(host.local(self.now)).not_ready.unwrap_or_default();
+            // What it has to say of its state or its place goes first.
+            let has_other_reason = host.doubt.is_some_and(|doubt| doubt != StateDoubt::Over)
+                || engine.membership().newest.voter(slot(replica)).is_none();
+            let says_so = why.contains("its log was damaged") || (has_other_reason && !why.is_empty());
             require!(
-                !lacks || status.not_ready.is_some(),
+                !engine.owes() || says_so,
                 "who lacks blocks says so",
-                "{} is ready\n{}",
+                "{} says {why:?}\n{}",
                 slot(replica),
                 self.describe()
             );
         }
-        let served = self.checkers.height() > self.at_rest;
-        self.counters.add(if served { Kind::BeyondServed } else { Kind::BeyondHalted });
-        self.check_committed()
+        Ok(())
     }
 }

@@ -44,7 +44,7 @@ impl World {
             host.disk.read_aright();
         }
         self.at_rest = self.checkers.height();
-        if self.counters.get(Kind::Beyond) > 0 {
+        if self.is_beyond() {
             self.watch();
             return Ok(());
         }

@@ -135,6 +135,7 @@ impl World {
         require!(
             counters.damaged == before.damaged
                 || self.hosts[replica].disk.has_failed()
+                || (self.hosts[replica].disk.has_misread() && counters.damaged == 1)
                 || self.checkers.rotten_chunk(replica).is_some(),
             "a sound disk is written and read",
             "{} takes a file for damaged",
