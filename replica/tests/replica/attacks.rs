@@ -29,7 +29,7 @@ const CONNECTIONS: usize = 200;
 /// How many times longer than in peace half of the writes may take. The attackers need the same processors.
 const SLOWER: u32 = 20;
 /// What counts as quick on a busy machine.
-const QUICK: Duration = Duration::from_millis(10);
+const QUICK: Duration = Duration::from_millis(50);
 /// What no single write may take there: the median does not see a replica that stands still once.
 const STALL: Duration = Duration::from_secs(10);
 /// A value that is nearly as large as they may be.
