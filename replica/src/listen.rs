@@ -150,36 +150,29 @@ impl AsyncWrite for Connection {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::atomic::{AtomicUsize, Ordering};
-
-    use futures::StreamExt;
+    use futures::{FutureExt, StreamExt};
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
+    use tokio::net::TcpSocket;
 
     use super::*;
 
     #[tokio::test]
-    async fn connection_that_says_much_lets_another_one_be_read_after_its_turn() {
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let address = listener.local_addr().unwrap();
-        let limit = Limit { connections: 2, open: Gauge::default(), refused: Counter::default() };
-        let mut accepted = pin!(connections(listener, limit));
-        let mut connect =
-            async || (TcpStream::connect(address).await.unwrap(), accepted.next().await.unwrap().unwrap());
-        let ((mut loud, mut from_loud), (quiet, mut from_quiet)) = (connect().await, connect().await);
-        tokio::spawn(async move { loud.write_all(&vec![0; 64 << 20]).await });
-        let read = Arc::new(AtomicUsize::new(0));
-        let counted = Arc::clone(&read);
-        tokio::spawn(async move {
-            let mut bytes = vec![0; 16 << 10];
-            loop {
-                let count = from_loud.read(&mut bytes).await.unwrap();
-                if counted.fetch_add(count, Ordering::Relaxed) == 0 {
-                    quiet.try_write(b"x").unwrap();
-                }
-            }
-        });
-        from_quiet.read_u8().await.unwrap();
-        let read = read.load(Ordering::Relaxed);
-        assert!(read <= 3 * TURN_BYTES, "{read} bytes went first");
+    async fn connection_that_says_much_waits_after_its_turn_and_goes_on() {
+        let socket = TcpSocket::new_v4().unwrap();
+        socket.set_recv_buffer_size(1 << 20).unwrap();
+        socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
+        let listener = socket.listen(1).unwrap();
+        let mut loud = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+        let limit = Limit { connections: 1, open: Gauge::default(), refused: Counter::default() };
+        let mut connection = pin!(connections(listener, limit)).next().await.unwrap().unwrap();
+        let mut bytes = vec![0; TURN_BYTES + 1];
+        loud.write_all(&bytes).await.unwrap();
+        while connection.stream.peek(&mut bytes).await.unwrap() < bytes.len() {
+            yield_now().await;
+        }
+
+        connection.read_exact(&mut bytes[..TURN_BYTES]).await.unwrap();
+        assert!(connection.read_u8().now_or_never().is_none(), "it goes on though others may wait");
+        connection.read_u8().await.expect("its next turn comes");
     }
 }
