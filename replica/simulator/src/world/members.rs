@@ -108,7 +108,12 @@ impl World {
             let sound = stay().filter(|replica| *replica != victim && self.is_sound(*replica)).count();
             sound >= FaultModel::Crash.quorum(stay().count())
         };
-        voters().count() > 2 && can_do(None) && can_do(leaver)
+        // Nor that the newcomer has one, until that is settled.
+        let promoted = self
+            .operation
+            .filter(|operation| matches!(operation.step, Step::Promote))
+            .and_then(|operation| operation.newcomer);
+        voters().count() > 2 && can_do(None) && can_do(leaver) && can_do(promoted)
     }
 
     /// The next one that retired is replaced, once nothing else is under way.
