@@ -14,7 +14,8 @@ impl World {
 
     /// Whether a replica halts and says so: its log is damaged, and may be the only one that has a block.
     pub(super) fn rightly_refuses(&self, replica: usize, refused: &Violation) -> bool {
-        let says_so = refused.detail.contains("this replica stops and its data is kept");
+        let reasons = ["is damaged", "is gone", "are missing"];
+        let says_so = reasons.iter().any(|reason| refused.detail.contains(reason));
         says_so && self.counters.get(Kind::Beyond) > 0 && self.checkers.is_rotten(replica)
     }
 
