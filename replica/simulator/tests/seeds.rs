@@ -79,7 +79,7 @@ fn seeds_short_ones_hold_every_property() {
 fn seeds_that_failed_once_hold_every_property() {
     let later = ["misreads", "broken-transfers", "damaged-quorums"].map(str::to_owned);
     run_all([72_098, 97_968, 114_076, 129_251, 246_549, 499_310, 955_117], Scenario::Short, &later);
-    run_all([73_558, 335_167, 404_012], Scenario::Short, &[]);
+    run_all([73_558, 335_167, 404_012, 833_207], Scenario::Short, &[]);
 }
 
 #[test]

@@ -187,7 +187,8 @@ impl World {
             membership.committed
         );
         if membership.committed.epoch() > self.config().epoch() {
-            let since = self.checkers.decided().view;
+            // What is executed may lag by views, while all states are in doubt.
+            let since = self.checkers.decided().view.max(self.hosts[replica].view);
             self.configs.push(Known { config: membership.committed.clone(), change: membership.height, since });
             self.trace.line(self.now, format_args!("committed: {}", membership.committed));
         }
