@@ -14,6 +14,7 @@ use lockstep_types::kv::KvRequest;
 use prost::Message;
 use wire::{ReplicaStatus, convert, limits, v1};
 
+#[allow(dead_code, reason = "only what reads a whole message is fed")]
 #[path = "../../../replica/wire/src/codec.rs"]
 mod codec;
 #[expect(dead_code, reason = "only what reads is fed")]

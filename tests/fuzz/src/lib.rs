@@ -5,6 +5,7 @@
 
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::fmt::Debug;
+use std::hint::black_box;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::{Context, Poll};
@@ -14,8 +15,14 @@ use http_body::Frame;
 use tonic::Status;
 use tonic::body::Body;
 
-/// Targets take it from here: a crate that is never named is not linked, and nor is its bound on memory.
-pub use libfuzzer_sys::fuzz_target;
+/// That of `libfuzzer_sys`, for a target that first shows that its memory is bounded. Targets take it from here: a crate that is never
+/// named is not linked, and nor is its bound.
+#[macro_export]
+macro_rules! fuzz_target {
+    (|$data:ident: &[u8]| $body:expr) => {
+        libfuzzer_sys::fuzz_target!(init: $crate::check_bound(), |$data: &[u8]| $body);
+    };
+}
 
 /// Bytes that a target may hold at once. Its input has a few thousand: what asks for more believed a length that it was told.
 const HELD_MAX: usize = 64 << 20;
@@ -32,6 +39,7 @@ static BOUNDED: Bounded = Bounded;
 unsafe impl GlobalAlloc for Bounded {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         if HELD.fetch_add(layout.size(), Ordering::Relaxed) + layout.size() > HELD_MAX {
+            HELD.fetch_sub(layout.size(), Ordering::Relaxed);
             return std::ptr::null_mut();
         }
         // SAFETY: the caller's promise is passed on.
@@ -43,6 +51,20 @@ unsafe impl GlobalAlloc for Bounded {
         // SAFETY: the caller's promise is passed on.
         unsafe { System.dealloc(memory, layout) }
     }
+}
+
+/// Demands that this process gets a good half of its bound on memory, and not that again while it holds the first.
+///
+/// # Panics
+/// If it does not get the first one, or gets both.
+pub fn check_bound() {
+    let half = || {
+        let mut bytes = Vec::<u8>::new();
+        // Memory that nobody looks at need not be asked for.
+        bytes.try_reserve_exact(HELD_MAX / 2 + 1).map(|()| black_box(bytes))
+    };
+    let _first = half().expect("there is memory within the bound");
+    assert!(half().is_err(), "this target may hold more than {HELD_MAX} bytes");
 }
 
 /// Demands that bytes are refused, or are the one way to write what they decode to.
