@@ -16,9 +16,12 @@ fn failure(command: &str) -> String {
     for inherited in ["CARGO_ENCODED_RUSTFLAGS", "MAKEFLAGS", "LIFE", "SHRINK", "TRACE", "WITHOUT"] {
         make.env_remove(inherited);
     }
-    let output = make.args(words).arg("PROFILE=dev").current_dir(workspace).output().expect("make runs");
+    let output =
+        make.args(words).arg("PROFILE=dev").env("LC_ALL", "C").current_dir(workspace).output().expect("make runs");
     let text = String::from_utf8_lossy(&output.stderr).into_owned();
     assert!(!output.status.success(), "{command} finds nothing; it said:\n{text}");
+    // The exit code of make is the same for all that fails, also a build or a panic.
+    assert!(text.trim_end().ends_with("Error 1"), "{command} does not end as a violation does:\n{text}");
     text
 }
 
