@@ -20,7 +20,8 @@
 //! - one leader process per view, one chain per view; views never decrease; no acknowledgement after leaving a view, and
 //!   every Timeout covers all acknowledgements before it;
 //! - a view begins once a quorum left for it; a block is committed once a quorum acknowledged it in its own view, or one above it
-//!   in that one's; a read is answered once a quorum was still in its view after it came; there is one membership per epoch, and each replica has the one that the committed changes give;
+//!   in that one's; a read is answered once a quorum was still in its view after it came;
+//! - there is one membership per epoch, and each replica has the one that the committed changes give;
 //! - acknowledged is durable: the synced layer is replayed for one in some hundred acknowledgements, for a third of the first
 //!   Timeouts and proposals of each view, and at each start, where all promises ever made count; at the end, and at each power
 //!   cut that takes it from a disk, the last committed block is on the disks of a quorum;

@@ -462,6 +462,13 @@ impl fmt::Display for Plan {
         faults
             .iter()
             .filter_map(|(name, mean)| mean.map(|mean| (name, mean)))
-            .try_for_each(|(name, mean)| write!(f, " {name} {mean}"))
+            .try_for_each(|(name, mean)| write!(f, " {name} {mean}"))?;
+        if self.break_transfer > 0 {
+            write!(f, "; {} % of the parts of snapshots break their transfer", self.break_transfer)?;
+        }
+        if self.beyond {
+            f.write_str("; a quorum of disks may be damaged")?;
+        }
+        Ok(())
     }
 }

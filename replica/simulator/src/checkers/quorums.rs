@@ -75,7 +75,8 @@ impl Checkers {
     /// in that view, or in a later one (Raft thesis §6.4). An answer without that is right by luck, as nearly all are.
     pub fn confirms<'a>(
         &self,
-        (since, view): (Micros, View),
+        since: Micros,
+        view: View,
         mut configs: impl Iterator<Item = &'a Configuration>,
     ) -> Result<(), Violation> {
         let has_confirmed = |config: &Configuration| {

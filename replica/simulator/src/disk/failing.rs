@@ -47,7 +47,11 @@ impl SimDisk {
 
     /// Nothing goes wrong any more. What did is known until the process ends.
     pub fn heal(&self) {
-        self.layers().failing = None;
+        let mut layers = self.layers();
+        layers.failing = None;
+        if let Misread::Coming(..) = layers.misread {
+            layers.misread = Misread::None;
+        }
     }
 }
 

@@ -28,14 +28,6 @@ impl SimDisk {
         matches!(self.layers().misread, Misread::Done)
     }
 
-    /// It does not happen any more, if it has not yet.
-    pub fn read_aright(&self) {
-        let mut layers = self.layers();
-        if let Misread::Coming(..) = layers.misread {
-            layers.misread = Misread::None;
-        }
-    }
-
     /// How often it has happened, to all processes.
     pub fn misreads(&self) -> u64 {
         self.layers().misreads

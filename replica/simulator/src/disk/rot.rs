@@ -7,8 +7,9 @@ use super::{File, SECTOR, SimDisk};
 use crate::random::Random;
 
 impl SimDisk {
-    /// A sector of a file between these bytes, and not one of zeros, is damaged: a bit flips, or its last write never came, or
-    /// went elsewhere and what was meant for another one stands here; or it cannot be read any more. Nothing is written meanwhile. Says where.
+    /// A sector of a file between these bytes, and not one of zeros, is damaged: a bit flips, or its last write never
+    /// came, or went elsewhere and what was meant for another one stands here; or it cannot be read any more. Nothing
+    /// is written meanwhile. Says where.
     pub fn rot(&self, name: &str, from: u64, to: u64, random: &mut Random) -> Option<u64> {
         let mut layers = self.layers();
         assert!(layers.journal.is_empty(), "what is written and not synced is in a cache, which does not rot");
@@ -60,8 +61,8 @@ impl SimDisk {
         self.layers().worn.is_some()
     }
 
-    /// A small file that nobody writes to any more rots on the device: a bit flips, or it cannot be read. A cache may go on showing what was
-    /// written. False if there is none of that name, or it has not reached the device yet.
+    /// A small file that nobody writes to any more rots on the device: a bit flips, or it cannot be read. A cache may
+    /// go on showing what was written. False if there is none of that name, or it has not reached the device yet.
     pub fn rot_below(&self, name: &str, random: &mut Random) -> bool {
         let mut layers = self.layers();
         let under_way = layers.journal.iter().any(|entry| entry.op.names().any(|of| &**of == name));

@@ -70,7 +70,7 @@ impl World {
     /// A replica as it would start from what is on its disk now.
     fn as_on_disk(&mut self, replica: usize) -> Result<Engine<SimDisk>, Violation> {
         let disk = Arc::new(self.hosts[replica].disk.synced_copy());
-        self.start_engine(replica, disk)
+        self.start_engine(replica, disk).map_err(|error| refusal(replica, &error))
     }
 
     /// Whether a message of one replica reaches another: they have met, in these starts of both.

@@ -1,6 +1,9 @@
 //! More damage than a service is made for: no quorum is left whole, and some block may have no good copy. Then it may halt, and those
 //! who wait must say so. All else is checked as ever: it must never go on without what it had committed.
 
+use lockstep_engine::log::LogError;
+use lockstep_wal::OpenError;
+
 use super::*;
 
 /// Election times for which it is watched after the faults.
@@ -13,18 +16,19 @@ impl World {
     }
 
     /// Whether a replica halts and says so: its log is damaged, and may be the only one that has a block.
-    pub(super) fn rightly_refuses(&self, replica: usize, refused: &Violation) -> bool {
-        let reasons = ["is damaged", "is gone", "are missing"];
-        let says_so = reasons.iter().any(|reason| refused.detail.contains(reason));
-        says_so && self.counters.get(Kind::Beyond) > 0 && self.checkers.is_rotten(replica)
+    pub(super) fn rightly_refuses(&self, replica: usize, error: &StartError) -> bool {
+        let StartError::Log(error) = error else { return false };
+        let says_so = match error {
+            LogError::Wal(error) => matches!(error, OpenError::Faulty { .. }),
+            LogError::Gone { .. } | LogError::Beginning { .. } | LogError::Gap { .. } => true,
+            LogError::Owed(_) | LogError::Beside { .. } | LogError::Record { .. } => false,
+        };
+        says_so && self.went_beyond && self.checkers.is_rotten(replica)
     }
 
     /// Whether it came to that, and not all of the damage is repaired.
     pub(super) fn is_beyond(&self) -> bool {
-        let is_damaged = |replica: usize| {
-            self.is_member(replica) && (self.is_damaged(replica) || self.hosts[replica].disk.is_worn_out())
-        };
-        self.counters.get(Kind::Beyond) > 0 && (0..self.hosts.len()).any(is_damaged)
+        self.went_beyond && (0..self.hosts.len()).any(|replica| self.is_member(replica) && self.lacks_data(replica))
     }
 
     /// The faults are over. Clients ask on, and nobody demands yet that they are served.

@@ -32,17 +32,14 @@ impl World {
     }
 
     /// A start found its disk failing. Somebody starts it again.
-    pub(super) fn start_failed(&mut self, replica: usize, refused: &Violation) -> Result<(), Violation> {
+    pub(super) fn start_failed(&mut self, replica: usize, error: &StartError) {
         self.counters.add(Kind::StartFailed);
-        self.trace.line(self.now, format_args!("{} does not start: {refused}", slot(replica)));
         let mended = self.random.percent(MAKES_ROOM);
-        let disk = &self.hosts[replica].disk;
-        disk.kill(&mut self.random);
+        self.does_not_start(replica, error);
         if mended {
-            disk.heal();
+            self.hosts[replica].disk.heal();
         }
         let downtime = self.random.around(self.plan.downtime);
         self.after(downtime, Event::Restart { replica });
-        Ok(())
     }
 }

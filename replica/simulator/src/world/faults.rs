@@ -112,8 +112,7 @@ impl World {
                 self.counters.add(Kind::TransferCut);
                 self.trace.line(self.now, format_args!("{} is cut from {}", slot(receiver), slot(source)));
                 (self.cut[source][receiver], self.cut[receiver][source]) = (true, true);
-                self.cut_until = self.cut_until.max(self.now + self.random.around(self.plan.cut_time));
-                self.at(self.cut_until, Event::MendLinks);
+                self.mend_later(self.cut_until);
             }
         }
     }
@@ -174,7 +173,12 @@ impl World {
         }
         self.counters.add(if matches!(kind, 1..=4) { Kind::OneWayCut } else { Kind::Partition });
         self.trace.line(self.now, format_args!("partition {kind} around {}", slot(victim)));
-        self.cut_until = self.now + self.random.around(self.plan.cut_time);
+        self.mend_later(self.now);
+    }
+
+    /// All links are mended when a cut that begins now has had its time, and not before `earliest`.
+    fn mend_later(&mut self, earliest: Micros) {
+        self.cut_until = earliest.max(self.now + self.random.around(self.plan.cut_time));
         self.at(self.cut_until, Event::MendLinks);
     }
 }

@@ -41,7 +41,6 @@ impl World {
         for host in &mut self.hosts {
             host.hangs_until = 0;
             host.disk.heal();
-            host.disk.read_aright();
         }
         self.at_rest = self.checkers.height();
         if self.is_beyond() {

@@ -16,8 +16,7 @@ pub(super) struct Host {
     pub(super) process: u64,
     pub(super) state: State,
     pub(super) next_token: u64,
-    /// Who waits for an answer, since when, and in which view this replica was then.
-    pub(super) tokens: BTreeMap<Token, (Asker, (Micros, View))>,
+    pub(super) tokens: BTreeMap<Token, Waiting>,
     pub(super) wake_at: Micros,
     pub(super) poll_scheduled: bool,
     /// What it was told since it was polled last.
@@ -139,6 +138,15 @@ pub(super) enum State {
     Down,
     Starting(Box<Engine<SimDisk>>),
     Up { engine: Box<Engine<SimDisk>>, writer: Box<Writer<SimDisk>> },
+}
+
+/// A request that has no answer yet.
+pub(super) struct Waiting {
+    pub(super) asker: Asker,
+    /// When it came.
+    pub(super) since: Micros,
+    /// The view that the replica was in then.
+    pub(super) view: View,
 }
 
 /// Who waits for an answer. For the monitor the generation is what had been answered when it asked, the attempt the key.

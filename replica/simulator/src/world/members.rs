@@ -93,7 +93,7 @@ impl World {
     /// Whether a member is on its way out already, found out or not, or lacks what it had: one more would be one fault too many.
     pub(super) fn is_busy(&self) -> bool {
         let unwell = |(replica, host): (usize, &Host)| {
-            host.life == Life::Member && (self.is_damaged(replica) || host.disk.is_worn_out() || host.forgot.is_some())
+            host.life == Life::Member && (self.lacks_data(replica) || host.forgot.is_some())
         };
         self.operation.is_some() || !self.retired.is_empty() || self.hosts.iter().enumerate().any(unwell)
     }

@@ -116,8 +116,7 @@ impl World {
         self.is_member(replica)
             && self.is_voter(replica)
             && self.hosts[replica].forgot.is_none()
-            && !self.is_damaged(replica)
-            && !self.hosts[replica].disk.is_worn_out()
+            && !self.lacks_data(replica)
             && (!self.checkers.is_suspect(replica) || self.is_right_again(replica))
     }
 

@@ -48,7 +48,7 @@ use lockstep_engine::witness::Mark;
 use lockstep_engine::{
     Amnesia, Answer, Cause, Claim, DivergenceCounters, DivergenceStatus, Engine, EngineOptions, Event as EngineEvent,
     Identity, Job, JobDone, MembershipStatus, Operation, Output, PeerMessage, Progress, Refusal, ScrubbingCounters,
-    SnapshotCounters, StateDoubt, Token,
+    SnapshotCounters, StartError, StateDoubt, Token,
 };
 use lockstep_machine::KeyValueWithFaults;
 use lockstep_session::{
@@ -74,10 +74,10 @@ use crate::{Micros, SECOND};
 use agenda::Agenda;
 use event::{Event, Fault};
 use failing::CALLS;
-use host::{Asker, Host, State};
+use host::{Asker, Host, State, Waiting};
 use members::{Known, Life, Operation as Members};
 use minority::Away;
-use replicas::MAKES_ROOM;
+use replicas::{MAKES_ROOM, refusal};
 use sending::travel;
 
 /// Events at one moment after which time is taken to stand still.
@@ -144,6 +144,8 @@ pub(crate) struct World {
     operation: Option<Members>,
     /// Identities that retired and are still to be replaced.
     retired: VecDeque<usize>,
+    /// A disk was damaged that the others could not do without.
+    went_beyond: bool,
     /// Until when clients go on after the faults, and the height at the end of these, or halfway to that time.
     load_until: Micros,
     at_rest: Height,
@@ -223,6 +225,7 @@ impl World {
             settled: Epoch::FIRST,
             operation: None,
             retired: VecDeque::new(),
+            went_beyond: false,
             load_until: 0,
             at_rest: Height::ZERO,
             away: BTreeMap::new(),

@@ -11,6 +11,11 @@ const CALLS_OF_A_START: u64 = 80;
 /// In so many percent somebody makes room on a full disk, or mends it, when the process that used it has ended.
 pub(super) const MAKES_ROOM: u64 = 50;
 
+/// A replica does not start, and nothing that was done to it is a reason.
+pub(super) fn refusal(replica: usize, error: &StartError) -> Violation {
+    Violation { property: "a replica starts after a crash", detail: format!("{}: {error}", slot(replica)) }
+}
+
 impl World {
     pub(super) fn local(&self, replica: usize) -> Moment {
         self.hosts[replica].local(self.now)
@@ -255,15 +260,15 @@ impl World {
         self.count_if(self.hosts[replica].disk.has_misread(), Kind::MisreadAtStart);
         let engine = match started {
             // It may tell what it wanted to mend, and not what failed meanwhile.
-            Err(refused) if self.hosts[replica].disk.has_failed() || self.hosts[replica].disk.explains(&refused) => {
-                return self.start_failed(replica, &refused);
-            }
-            Err(refused) if self.rightly_refuses(replica, &refused) => {
-                self.trace.line(self.now, format_args!("{} does not start: {refused}", slot(replica)));
-                self.hosts[replica].disk.kill(&mut self.random);
+            Err(error) if self.hosts[replica].disk.has_failed() || self.hosts[replica].disk.explains(&error) => {
+                self.start_failed(replica, &error);
                 return Ok(());
             }
-            started => started?,
+            Err(error) if self.rightly_refuses(replica, &error) => {
+                self.does_not_start(replica, &error);
+                return Ok(());
+            }
+            started => started.map_err(|error| refusal(replica, &error))?,
         };
         // Nor does the start itself take anything.
         let looks = self.plan.scenario != Scenario::Short || self.random.below(CHECK_START_ONE_IN) == 0;
@@ -286,6 +291,12 @@ impl World {
         Ok(())
     }
 
+    /// A process ends before it has started.
+    pub(super) fn does_not_start(&mut self, replica: usize, error: &StartError) {
+        self.trace.line(self.now, format_args!("{} does not start: {error}", slot(replica)));
+        self.hosts[replica].disk.kill(&mut self.random);
+    }
+
     /// What a process finds on the disk holds all that it had promised, unless its log rotted: then nothing is looked at.
     fn check_what_starts(&mut self, replica: usize) -> Result<Option<Durable>, Violation> {
         if self.checkers.is_rotten(replica) {
@@ -297,13 +308,9 @@ impl World {
     }
 
     /// An engine from what a disk holds.
-    pub(super) fn start_engine(&mut self, replica: usize, disk: Arc<SimDisk>) -> Result<Engine<SimDisk>, Violation> {
-        let refused = |why: String| Violation {
-            property: "a replica starts after a crash",
-            detail: format!("{}: {why}", slot(replica)),
-        };
+    pub(super) fn start_engine(&mut self, replica: usize, disk: Arc<SimDisk>) -> Result<Engine<SimDisk>, StartError> {
         let random = self.random.bytes();
-        let identity = Identity::start(&*disk, random).map_err(|error| refused(error.to_string()))?;
+        let identity = Identity::start(&*disk, random)?;
         let options = EngineOptions {
             rules: self.plan.rules.clone(),
             wal: lockstep_wal::Options { segment_bytes: self.plan.segment_bytes },
@@ -315,7 +322,7 @@ impl World {
             scrub_pause: 6 * self.plan.second,
             machine: Some(Arc::clone(&self.hosts[replica].machine) as _),
         };
-        Engine::start(disk, &identity, options, self.local(replica)).map_err(|error| refused(error.to_string()))
+        Engine::start(disk, &identity, options, self.local(replica))
     }
 
     /// The last committed block is on the disks of a quorum, or was on those that are lost or rotted.
@@ -419,7 +426,7 @@ impl World {
             }
         }
         let mut told = Vec::new();
-        for (asker, _) in tokens.into_values().filter(|(asker, _)| asker.client != MONITOR) {
+        for asker in tokens.into_values().map(|waiting| waiting.asker).filter(|asker| asker.client != MONITOR) {
             if !told.contains(&(asker.client, asker.generation)) && self.random.percent(80) {
                 told.push((asker.client, asker.generation));
             }

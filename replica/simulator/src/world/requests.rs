@@ -39,22 +39,21 @@ impl World {
                 Operation::Read(body.clone())
             }
         };
-        let came = (self.now, self.hosts[target].view);
-        self.hosts[target].tokens.insert(token, (asker, came));
+        let waiting = Waiting { asker, since: self.now, view: self.hosts[target].view };
+        self.hosts[target].tokens.insert(token, waiting);
         let deadline = now.plus(timeout);
         self.handle(target, EngineEvent::Request { token, operation, deadline })
     }
 
     pub(super) fn reply(&mut self, replica: usize, token: Token, answer: Answer) -> Result<(), Violation> {
-        let asker = self.hosts[replica].tokens.remove(&token);
-        let Some((asker, came)) = asker else {
+        let Some(Waiting { asker, since, view }) = self.hosts[replica].tokens.remove(&token) else {
             return Err(Violation {
                 property: "one answer per request",
                 detail: format!("{} answers {token:?} twice", slot(replica)),
             });
         };
         if let Answer::Read(_) = answer {
-            self.checkers.confirms(came, self.configs_for(came.1))?;
+            self.checkers.confirms(since, view, self.configs_for(view))?;
         }
         if asker.client == MONITOR {
             return self.reply_to_monitor(replica, &asker, answer);
@@ -147,8 +146,8 @@ impl World {
         match message {
             PeerMessage::Forward { command, .. } => !is_repeatable(command),
             PeerMessage::ForwardReply { id, .. } => {
-                let asker = self.hosts[to].tokens.get(&Token::of_forward(*id));
-                asker.is_some_and(|(asker, _)| {
+                let waiting = self.hosts[to].tokens.get(&Token::of_forward(*id));
+                waiting.is_some_and(|Waiting { asker, .. }| {
                     matches!(asker.operation, ClientOperation::Command(Command::Plain { .. }))
                 })
             }

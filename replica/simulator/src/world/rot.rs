@@ -20,12 +20,16 @@ const LOG_WEARS_OUT: u64 = 60;
 const FRAME_ROTS: u64 = 25;
 
 impl World {
-    /// The power of a voter fails, and its log rots; or a chunk rots while it runs. The others have what it had, unless the plan goes beyond that.
+    /// The power of a voter fails, and its log rots; or a chunk rots while it runs. The others have what it had, unless
+    /// the plan goes beyond that.
     pub(super) fn rot(&mut self, victim: usize) -> Result<(), Violation> {
         let is_spare = self.is_spare(victim);
         if self.may_be_damaged(victim) && (is_spare || self.may_go_beyond()) {
             self.damage(victim)?;
-            self.count_if(!is_spare && !self.is_sound(victim), Kind::Beyond);
+            if !is_spare && !self.is_sound(victim) {
+                self.went_beyond = true;
+                self.counters.add(Kind::Beyond);
+            }
         }
         Ok(())
     }
@@ -88,10 +92,15 @@ impl World {
         self.end(victim, true).map(|()| true)
     }
 
-    /// Whether the log or a snapshot of a replica rotted, and is not whole again. Also a chunk that no manifest names: one may be about to, or
-    /// have gone with the replica's only state.
+    /// Whether the log or a snapshot of a replica rotted, and is not whole again. Also a chunk that no manifest names:
+    /// one may be about to, or have gone with the replica's only state.
     pub(super) fn is_damaged(&self, replica: usize) -> bool {
         self.checkers.is_rotten(replica) || self.checkers.rotten_chunk(replica).is_some()
+    }
+
+    /// Whether it is damaged, or will be as soon as it reads a certain part of its log.
+    pub(super) fn lacks_data(&self, replica: usize) -> bool {
+        self.is_damaged(replica) || self.hosts[replica].disk.is_worn_out()
     }
 
     /// Whether nothing is damaged but what is left over: nobody reads that.
