@@ -7,9 +7,10 @@
 //!
 //! # Why a search of our own, and not stateright
 //!
-//! What makes the states few is how they are compared and stepped. A clock counts by what is still to come, so two moments
-//! make one state. A message that should change nothing any more is tried once, and taken away if it does not. And a replica is pure: what an event does to
-//! it is worked out once (`steps`), which is most of the speed. States are told apart by 64 bits of a hash.
+//! What makes the states few is how they are compared and stepped. A clock counts by what is still to come, so two
+//! moments make one state. A message that should change nothing any more is tried once, and taken away if it does not.
+//! And a replica is pure: what an event does to it is worked out once (`steps`), which is most of the speed. States are
+//! told apart by 64 bits of a hash.
 //!
 //! # How the bounds are kept small
 //!

@@ -1,5 +1,6 @@
-//! One damaged file after the other, of any kind, on one replica of three at a time: reported by its name, never served, and made good by the
-//! others. `CORRUPTIONS=1000 cargo test --release -p lockstep-engine --test corruption -- --nocapture` prints the tally of a campaign.
+//! One damaged file after the other, of any kind, on one replica of three at a time: reported by its name, never
+//! served, and made good by the others. This prints the tally of a campaign:
+//! `CORRUPTIONS=1000 cargo test --release -p lockstep-engine --test corruption -- --nocapture`.
 
 mod group;
 

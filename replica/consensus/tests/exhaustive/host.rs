@@ -369,10 +369,13 @@ impl Host {
         let standing = |host: &Host| (host.core.view(), host.core.role(), host.core.committed(), host.queued());
         let is_believed =
             matches!(letter.1.message, Message::Propose { .. } | Message::Ack { .. } | Message::Timeout { .. });
+        if !is_believed {
+            return false;
+        }
         let mut moved = self.clone();
         // An assertion that fails is for the search to find.
-        let mut receive = || catch_unwind(AssertUnwindSafe(|| moved.receive(letter.clone(), setting)));
-        is_believed && (receive().is_err() || standing(&moved) != standing(self))
+        let received = catch_unwind(AssertUnwindSafe(|| moved.receive(letter.clone(), setting)));
+        received.is_err() || standing(&moved) != standing(self)
     }
 
     /// A fingerprint of the state. Only how far ahead a moment is counts, not when that is; of one that has passed, whether that is
