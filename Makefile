@@ -28,7 +28,7 @@ scripts: ## blesses the golden scripts of the rules: read the diff
 mutants: ## takes each rule's line out and demands that its golden script fails
 	replica/consensus/tests/mutants
 
-exhaustive: ## explores every state that three replicas can reach, within bounds: three minutes, 3 GiB
+exhaustive: ## explores every state that three replicas can reach, within bounds: three minutes, 2.2 GiB
 	LOCKSTEP_TO_THE_END=1 cargo test --release -p lockstep-consensus --test exhaustive -- --nocapture --test-threads 1
 
 simulate: ## replays one seed: make simulate SEED=8213; or many: SEEDS=0..2000; LIFE=1: long lives; SHORT=1: short ones; TRACE=1; SHRINK=1; PLANTED=…

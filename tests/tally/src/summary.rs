@@ -21,15 +21,15 @@ pub(crate) fn of(all: &[Run], replays: bool) -> String {
         format!("Source `{source}`, last run on {date} at commit {commit}. Machine: {machines}.\n"),
         "| all runs of this source | |\n|---|--:|".to_owned(),
         format!("| runs; of which failed | {}; {failed} |", runs.len()),
-        format!("| minutes | {} |", grouped(minutes)),
     ];
-    lines.extend(sum(&runs, |run| &run.figures).0.iter().map(|figure| format!("{}|", cells(figure))));
     if !replayed.is_empty() {
         lines.push(format!(
             "| not counted: runs that failed, and passed once the simulator was corrected | {} |",
             replayed.len()
         ));
     }
+    lines.push(format!("| minutes | {} |", grouped(minutes)));
+    lines.extend(sum(&runs, |run| &run.figures).0.iter().map(|figure| format!("{}|", cells(figure))));
     lines.extend(recovery("killed, which its peers see at once", &sum(&runs, |run| &run.killed)));
     lines.extend(recovery("paused or cut off, and nobody told", &sum(&runs, |run| &run.silent)));
     lines.push("\n| fault | times | fault | times |\n|---|--:|---|--:|".to_owned());
