@@ -421,6 +421,11 @@ impl Checkers {
         memory.view = View::ZERO;
     }
 
+    /// The last block that any replica applied.
+    pub fn last_applied(&self) -> Option<BlockRef> {
+        self.log.last().map(|entry| entry.block)
+    }
+
     /// Blocks committed.
     pub fn height(&self) -> Height {
         Height::new(self.log.len() as u64)

@@ -71,6 +71,8 @@ pub struct Report {
     pub seed: u64,
     /// Digest of all its events, but for [`try_without`].
     pub digest: String,
+    /// The last block that was committed and applied. Its hash covers the whole chain.
+    pub last_block: Option<lockstep_types::BlockRef>,
     /// Lines in its trace.
     pub lines: u64,
     /// How long it took, in simulated time.
@@ -137,6 +139,7 @@ fn run_with(seed: u64, scenario: Scenario, without: &[String], lines: Lines) -> 
     Report {
         seed,
         digest: world.trace.digest(),
+        last_block: world.checkers.last_applied(),
         lines: world.trace.lines(),
         simulated: world.now,
         counters: world.counters,

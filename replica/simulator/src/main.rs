@@ -24,6 +24,7 @@ const USAGE: &str =
 
   --seed N               run one seed; on a failure print the end of its trace
   --trace                print every event
+  --chains               print the last committed block of each seed, to compare two versions of the source
   --shrink               look for a smaller run that fails in the same way, and print the end of that one
   --without NAME,…       leave that out of what the seed draws, as --shrink says
   --seeds A..B           run the seeds from A up to, not including, B (default 0..200); B alone: from 0
@@ -44,6 +45,7 @@ struct Arguments {
     seeds: Range<u64>,
     one: bool,
     trace: bool,
+    chains: bool,
     shrink: bool,
     without: Vec<String>,
     scenario: Scenario,
@@ -154,6 +156,7 @@ fn parse(mut arguments: impl Iterator<Item = String>) -> Result<Arguments, Strin
         seeds: 0..200,
         one: false,
         trace: false,
+        chains: false,
         shrink: false,
         without: Vec::new(),
         scenario: Scenario::Chaos,
@@ -182,6 +185,7 @@ fn parse(mut arguments: impl Iterator<Item = String>) -> Result<Arguments, Strin
                 }
             }
             "--trace" => parsed.trace = true,
+            "--chains" => parsed.chains = true,
             "--shrink" => parsed.shrink = true,
             "--without" => parsed.without = number()?.split(',').map(dispensable).collect::<Result<_, _>>()?,
             "--life" => parsed.scenario = Scenario::Life,
@@ -290,6 +294,12 @@ fn campaign(arguments: &Arguments) -> (Counters, Stats) {
                     };
                     let again = twice.then(|| run(false));
                     let mut total = total.lock().expect("nobody panics here");
+                    if arguments.chains {
+                        let block = report
+                            .last_block
+                            .map_or("none".to_owned(), |block| format!("{}/{}", block.height, block.hash));
+                        println!("chain seed={seed} last={block} events={}", report.lines);
+                    }
                     total.0.merge(&report.counters);
                     total.1.seeds += 1;
                     total.1.twice += u64::from(twice);

@@ -118,7 +118,7 @@ pub(crate) struct World {
     agenda: Agenda<Event>,
     hosts: Vec<Host>,
     clients: Vec<Client>,
-    checkers: Checkers,
+    pub checkers: Checkers,
     /// From, to: nothing passes.
     cut: Vec<Vec<bool>>,
     /// When the last of these cuts ends.
