@@ -27,6 +27,7 @@ pub mod limits;
 pub mod membership;
 #[cfg(planted)]
 pub mod planted;
+pub mod readiness;
 pub mod snapshot;
 
 pub use block::{Block, BlockHeader, BlockRef};
@@ -35,6 +36,7 @@ pub use command::{Command, Invalid, Outcome, RequestId, SessionId};
 pub use config::{FaultModel, Genesis};
 pub use ids::{Digest, Epoch, Height, LogTime, ReplicaId, ServiceId, Slot, View};
 pub use membership::{Change, ChangeError, Configuration};
+pub use readiness::NotReadyCode;
 pub use snapshot::SnapshotRef;
 
 /// Whether the planted bug of this name is alive: never, but in builds with `--cfg planted`, which `make planted` hunts in.
