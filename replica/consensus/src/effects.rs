@@ -277,6 +277,40 @@ pub enum Reject {
     NotNow,
 }
 
+impl Reject {
+    /// Every label that [`Self::reason`] returns for a peer's message. The other labels result only from local input.
+    pub const REASONS: &'static [&'static str] = &[
+        "stale_view",
+        "far_view",
+        "wrong_leader",
+        "unknown_slot",
+        "removed_member",
+        "not_a_voter",
+        "invalid_block",
+        "below_committed",
+        "other_chain",
+        "unexpected_reply",
+    ];
+
+    /// Returns a stable snake_case name for the variant, for use as a metric label.
+    pub fn reason(&self) -> &'static str {
+        match self {
+            Reject::StaleView { .. } => "stale_view",
+            Reject::FarView { .. } => "far_view",
+            Reject::NotItsLeader { .. } => "wrong_leader",
+            Reject::UnknownSlot { .. } => "unknown_slot",
+            Reject::Removed { .. } => "removed_member",
+            Reject::NoVoter => "not_a_voter",
+            Reject::Change(_) => "change_refused",
+            Reject::BadBlock { .. } => "invalid_block",
+            Reject::BelowCommitted { .. } => "below_committed",
+            Reject::OtherChain { .. } => "other_chain",
+            Reject::Unexpected => "unexpected_reply",
+            Reject::NotNow => "not_ready",
+        }
+    }
+}
+
 /// Why a leader does not propose a change of membership.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum ChangeRefusal {
