@@ -1,7 +1,7 @@
 //! What a replica says of itself.
 
 use lockstep_consensus::{Moment, RoleName, Standing};
-use lockstep_types::{Configuration, Digest, Epoch, Height, ReplicaId, Slot, View};
+use lockstep_types::{Configuration, Digest, Epoch, Height, NotReadyCode, ReplicaId, Slot, View};
 use lockstep_wal::Disk;
 
 use crate::divergence::{DivergenceCounters, DivergenceStatus};
@@ -42,6 +42,8 @@ pub struct Status {
     pub standing: Standing,
     /// Why it should get no requests.
     pub not_ready: Option<String>,
+    /// The machine-readable form of `not_ready`. Set exactly when that is.
+    pub not_ready_code: Option<NotReadyCode>,
     /// Client requests that are held.
     pub requests: usize,
     /// Bytes of blocks that wait for the disk.
@@ -107,6 +109,7 @@ impl<D: Disk> Engine<D> {
         let Progress { role, view, head, committed, applied, digest, divergences, snapshots: _, scrubbing: _ } =
             self.progress();
         let leader_heard = self.core.leader_heard();
+        let (not_ready_code, not_ready) = self.not_ready(now).unzip();
         Status {
             slot: self.core.me(),
             role,
@@ -122,7 +125,8 @@ impl<D: Disk> Engine<D> {
             members: self.members(now),
             membership: self.membership(),
             standing: self.core.standing(),
-            not_ready: self.not_ready(now),
+            not_ready,
+            not_ready_code,
             requests: self.requests.open(),
             queued_bytes: self.log.queued_bytes(),
             log_bytes: self.log.bytes(),
@@ -194,38 +198,54 @@ impl<D: Disk> Engine<D> {
 
     /// Why this replica should get no requests; none if it should: a voter, caught up within a window, that leads or has
     /// heard its leader recently (DESIGN §8).
-    fn not_ready(&self, now: Moment) -> Option<String> {
+    fn not_ready(&self, now: Moment) -> Option<(NotReadyCode, String)> {
         let applied = self.executor.applied();
         match self.core.standing() {
             Standing::Voter => {}
-            Standing::Standby => return Some("is a standby: it gets every request and has no vote".to_owned()),
-            Standing::Joining => return Some("catches up before it knows its place".to_owned()),
-            Standing::Removed => return Some("was removed from the service and never returns".to_owned()),
+            Standing::Standby => {
+                return Some((NotReadyCode::Standby, "is a standby: it gets every request and has no vote".to_owned()));
+            }
+            Standing::Joining => {
+                return Some((NotReadyCode::Joining, "catches up before it knows its place".to_owned()));
+            }
+            Standing::Removed => {
+                return Some((NotReadyCode::Removed, "was removed from the service and never returns".to_owned()));
+            }
         }
         if self.divergence.is_halted() {
-            return self.divergence.status().map(|status| status.to_string());
+            return self.divergence.status().map(|status| (NotReadyCode::Diverged, status.to_string()));
         }
         if self.owes() {
             let until = match self.core.view().is_nobodys() {
                 true => "a quorum of the others has begun a new view",
                 false => "it has again from the others what it had acknowledged",
             };
-            return Some(format!("its log was damaged, and it votes for nobody until {until}"));
+            return Some((
+                NotReadyCode::RecoveringLog,
+                format!("its log was damaged, and it votes for nobody until {until}"),
+            ));
         }
         // It executes what others have on their disks, and looks well; but a write that needs its vote waits.
         if let Some(waits) = self.core.disk_hangs_for(now) {
-            return Some(format!("its disk has not finished a write for {} s", waits / 1_000_000));
+            return Some((
+                NotReadyCode::DiskStalled,
+                format!("its disk has not finished a write for {} s", waits / 1_000_000),
+            ));
         }
         if self.core.role() == RoleName::Leader {
             let proved = self.core.committed().view == self.core.view();
-            return (!proved)
-                .then(|| format!("leads view {}, whose first block is not committed yet", self.core.view()));
+            return (!proved).then(|| {
+                (
+                    NotReadyCode::ViewStarting,
+                    format!("leads view {}, whose first block is not committed yet", self.core.view()),
+                )
+            });
         }
         if self.leader(now).is_none() {
-            return Some("has heard no leader recently".to_owned());
+            return Some((NotReadyCode::NoLeader, "has heard no leader recently".to_owned()));
         }
         let head = self.core.leader_heard().map_or(Height::ZERO, |(_, head)| head.height);
         let lag = head.above(applied);
-        (lag > 2 * self.window).then(|| format!("lags {lag} blocks behind the leader"))
+        (lag > 2 * self.window).then(|| (NotReadyCode::Lagging, format!("lags {lag} blocks behind the leader")))
     }
 }
