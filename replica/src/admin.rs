@@ -1,4 +1,5 @@
-//! What operators say to one replica: status, genesis, hand-over, snapshot. Not here: the membership (`members`).
+//! The admin service: status, bootstrap, leadership transfer, snapshots and membership changes ([`members`]). Every
+//! call except `Status` requires the admin token.
 
 mod members;
 
@@ -17,15 +18,15 @@ use tokio::time::timeout;
 use tonic::{Request, Response, Status};
 
 use crate::clients;
-use crate::process::{LOOK, Process, Running, Stage, hand_over};
+use crate::process::{POLL_INTERVAL, Process, Running, Stage, hand_over};
 
-/// How long a hand-over may take.
-const HAND_OVER: Duration = Duration::from_secs(5);
+/// The timeout of a leadership transfer.
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How long a snapshot point may take to be committed.
-const SNAPSHOT_POINT: Duration = Duration::from_secs(5);
+/// The timeout for committing a requested snapshot point.
+const SNAPSHOT_POINT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The admin service.
+/// The implementation of `lockstep.v1.Admin`.
 pub(crate) struct AdminService {
     pub process: Arc<Process>,
 }
@@ -39,17 +40,17 @@ impl AdminService {
             Ok(false) if token.is_empty() => Err(Status::unauthenticated(
                 "this call needs the service's admin token in the metadata key authorization, as `Bearer TOKEN`",
             )),
-            Ok(false) => Err(Status::unauthenticated("this is not the service's admin token")),
+            Ok(false) => Err(Status::unauthenticated("invalid admin token")),
             Err(reason) => Err(Status::unauthenticated(reason)),
         }
     }
 
-    async fn status_now(&self) -> ReplicaStatus {
+    async fn current_status(&self) -> ReplicaStatus {
         let process = &self.process;
         let base = ReplicaStatus {
             uptime: process.clock.uptime(),
-            retired: process.born.retired.clone(),
-            ..ReplicaStatus::unborn(process.born.replica, process.born.boot)
+            retired: process.startup_identity.retired.clone(),
+            ..ReplicaStatus::unborn(process.startup_identity.replica, process.startup_identity.boot)
         };
         match process.running() {
             Some(running) => self.status_of(running, base).await,
@@ -57,9 +58,9 @@ impl AdminService {
                 None => base,
                 Some(genesis) => ReplicaStatus {
                     service: Some(genesis.service),
-                    not_ready: Some(match &process.born.retired {
-                        None => "is reading its log".to_owned(),
-                        Some(_) => "forgot what it had promised, and has retired".to_owned(),
+                    not_ready: Some(match &process.startup_identity.retired {
+                        None => "is starting and still loading its data".to_owned(),
+                        Some(_) => "is retired because its data was rolled back".to_owned(),
                     }),
                     state_machine: genesis.machine.clone(),
                     genesis: Some(genesis),
@@ -114,20 +115,20 @@ impl AdminService {
         }
     }
 
-    async fn hand_over_from(&self, running: &Running, target: &[u8]) -> Result<v1::HandOverResponse, Status> {
+    async fn transfer_leadership(&self, running: &Running, target: &[u8]) -> Result<v1::HandOverResponse, Status> {
         let target = optional_replica_id("target", target)?;
         let config = running.peers.config();
-        let no_voter = |replica| {
+        let not_a_voter = |replica| {
             let service = running.peers.service();
-            Status::invalid_argument(format!("replica {replica} is no voter of service {service}"))
+            Status::invalid_argument(format!("replica {replica} is not a voter of service {service}"))
         };
-        let slot = target.map(|target| config.slot_of(target).ok_or_else(|| no_voter(target))).transpose()?;
+        let slot = target.map(|target| config.slot_of(target).ok_or_else(|| not_a_voter(target))).transpose()?;
         let status = running.core.fresh_status().await;
-        // It may lead by a change that this replica learnt only meanwhile, or not yet.
+        // The new leader may have joined through a membership change that this replica has not seen yet.
         let done = |leader| match running.peers.locate(leader).map(|leader| leader.replica) {
             Some(leader) => Ok(v1::HandOverResponse { leader_id: id_bytes(leader.as_bytes()) }),
             None => {
-                Err(Status::unavailable(format!("{leader} leads, and this replica does not know it yet; ask again")))
+                Err(Status::unavailable(format!("the leader is {leader}, which this replica does not know yet; retry")))
             }
         };
         if status.role != RoleName::Leader {
@@ -135,9 +136,12 @@ impl AdminService {
                 (Some(leader), Some(slot)) if leader == slot => done(leader),
                 (Some(leader), _) => {
                     let hint = running.peers.locate(leader).map(|leader| leader.address).unwrap_or_default();
-                    Err(Status::failed_precondition(format!("{} does not lead; ask {leader} at {hint}", status.slot)))
+                    Err(Status::failed_precondition(format!(
+                        "{} is not the leader; ask {leader} at {hint}",
+                        status.slot
+                    )))
                 }
-                (None, _) => Err(Status::unavailable("no leader is known; there is nobody to hand over")),
+                (None, _) => Err(Status::unavailable("cannot transfer leadership: no leader is known")),
             };
         }
         if slot == Some(status.slot) {
@@ -149,22 +153,22 @@ impl AdminService {
             )));
         }
         if config.voters().len() == 1 {
-            return Err(Status::failed_precondition("this service has one voter; there is nobody to hand over to"));
+            return Err(Status::failed_precondition("cannot transfer leadership: the service has only one voter"));
         }
-        // Nothing is proposed while it is tried, so what cannot succeed is not tried.
+        // The leader stops proposing during a transfer, so do not start one that cannot succeed.
         if timeout(self.process.args.election(), connected(running, slot)).await.is_err() {
-            let who = slot.map_or_else(|| "no other voter is".to_owned(), |slot| format!("{slot} is not"));
+            let subject = slot.map_or_else(|| "no other voter is".to_owned(), |slot| format!("{slot} is not"));
             return Err(Status::failed_precondition(format!(
-                "{who} connected to {}, which goes on leading; see `lockstep status`, then ask again",
+                "{subject} connected to {}, which remains the leader; check `lockstep status`, then retry",
                 status.slot
             )));
         }
-        match timeout(HAND_OVER, hand_over(running, slot)).await {
+        match timeout(TRANSFER_TIMEOUT, hand_over(running, slot)).await {
             Ok(leader) => done(leader),
             Err(_) => {
-                let who = slot.map_or_else(|| "nobody took".to_owned(), |slot| format!("{slot} did not take"));
+                let subject = slot.map_or_else(|| "no voter took".to_owned(), |slot| format!("{slot} did not take"));
                 Err(Status::deadline_exceeded(format!(
-                    "{who} over within {HAND_OVER:?}; is it caught up? `lockstep status` tells"
+                    "{subject} over within {TRANSFER_TIMEOUT:?}; check the replication lag with `lockstep status`"
                 )))
             }
         }
@@ -174,7 +178,7 @@ impl AdminService {
 #[tonic::async_trait]
 impl v1::admin_server::Admin for AdminService {
     async fn status(&self, _request: Request<v1::StatusRequest>) -> Result<Response<v1::StatusResponse>, Status> {
-        Ok(Response::new(self.status_now().await.into()))
+        Ok(Response::new(self.current_status().await.into()))
     }
 
     async fn genesis(&self, request: Request<v1::GenesisRequest>) -> Result<Response<v1::GenesisResponse>, Status> {
@@ -189,9 +193,9 @@ impl v1::admin_server::Admin for AdminService {
     async fn hand_over(&self, request: Request<v1::HandOverRequest>) -> Result<Response<v1::HandOverResponse>, Status> {
         self.authorize(&request).await?;
         let Some(running) = self.process.running() else {
-            return Err(Status::unavailable("this replica has no genesis yet; it cannot lead"));
+            return Err(Status::unavailable(format!("{}; ask the leader", self.process.not_running_reason())));
         };
-        self.hand_over_from(running, &request.into_inner().target).await.map(Response::new)
+        self.transfer_leadership(running, &request.into_inner().target).await.map(Response::new)
     }
 
     async fn join(&self, request: Request<v1::JoinRequest>) -> Result<Response<v1::JoinResponse>, Status> {
@@ -210,7 +214,7 @@ impl v1::admin_server::Admin for AdminService {
     ) -> Result<Response<v1::ChangeMembersResponse>, Status> {
         self.authorize(&request).await?;
         let Some(running) = self.process.running() else {
-            return Err(Status::unavailable("this replica is no member yet, or is reading its log; ask another"));
+            return Err(Status::unavailable(format!("{}; ask the leader", self.process.not_running_reason())));
         };
         members::change(running, request.into_inner()).await.map(Response::new)
     }
@@ -220,28 +224,29 @@ impl v1::admin_server::Admin for AdminService {
         request: Request<v1::TakeSnapshotRequest>,
     ) -> Result<Response<v1::TakeSnapshotResponse>, Status> {
         self.authorize(&request).await?;
-        let height = clients::snapshot_point(&self.process, SNAPSHOT_POINT).await?;
+        let height = clients::snapshot_point(&self.process, SNAPSHOT_POINT_TIMEOUT).await?;
         Ok(Response::new(v1::TakeSnapshotResponse { height: height.get() }))
     }
 }
 
-/// Until a voter that the lead may go to is connected, which those of a new leader are with its first heartbeats.
+/// Waits until the target, or any other voter, is connected. A new leader sees its voters as connected only after its
+/// first heartbeats.
 async fn connected(running: &Running, target: Option<Slot>) {
     loop {
         let status = running.core.fresh_status().await;
-        let is_meant = |voter: Slot| voter != status.slot && target.is_none_or(|target| target == voter);
-        if status.members.iter().any(|member| member.votes && member.connected && is_meant(member.slot)) {
+        let is_candidate = |voter: Slot| voter != status.slot && target.is_none_or(|target| target == voter);
+        if status.members.iter().any(|member| member.votes && member.connected && is_candidate(member.slot)) {
             return;
         }
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
 fn decode_genesis(bytes: Bytes) -> Result<Genesis, Status> {
     if bytes.len() > limits::GENESIS_BYTES_MAX {
-        return Err(Status::invalid_argument("a genesis is far smaller than this"));
+        return Err(Status::invalid_argument(format!("the genesis exceeds {} bytes", limits::GENESIS_BYTES_MAX)));
     }
-    Genesis::decode(bytes).map_err(|error| Status::invalid_argument(format!("the genesis does not decode: {error}")))
+    Genesis::decode(bytes).map_err(|error| Status::invalid_argument(format!("invalid genesis: {error}")))
 }
 
 fn snapshots(status: SnapshotStatus) -> SnapshotsStatus {

@@ -1,4 +1,4 @@
-//! Options of a replica. Each is also an environment variable, `LOCKSTEP_` and the option's name.
+//! Command-line options of a replica. An option `--some-name` can also be set as `LOCKSTEP_SOME_NAME`.
 
 use std::io::IsTerminal;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -11,106 +11,117 @@ use tracing_subscriber::filter::LevelFilter;
 
 use crate::error::RunError;
 
-/// Requests that one client of the library has under way at most: a window of writes, and its reads.
+/// The most requests that one library client keeps in flight: its write window plus its reads.
 const STREAM_REQUESTS_MIN: usize = 576;
 
-/// How one replica runs. [`Args::default`] is what the command line gives with no option but `--data-dir`, which has no default: a
-/// directory that nobody named would be a new replica that nobody looks for.
+/// The configuration of a replica.
+///
+/// [`Args::default`] matches the command-line defaults. `--data-dir` is required on the command line, because a default
+/// directory could silently create a new, empty replica.
 #[derive(Clone, Debug, clap::Args)]
 pub struct Args {
-    /// Directory of this replica's log and identity. An empty one makes a new replica
+    /// Directory for the log, snapshots and identity. An empty directory creates a new replica
     #[arg(long, env = "LOCKSTEP_DATA_DIR", value_name = "DIR")]
     pub data_dir: PathBuf,
 
-    /// Where clients, admin calls, health checks and reflection are served
+    /// Address on which to serve clients, admin calls, health checks and gRPC reflection
     #[arg(long, env = "LOCKSTEP_CLIENT_LISTEN", value_name = "ADDRESS", default_value_t = any(limits::CLIENT_PORT))]
     pub client_listen: SocketAddr,
 
-    /// Where the other replicas are served
+    /// Address on which to serve the other replicas
     #[arg(long, env = "LOCKSTEP_PEER_LISTEN", value_name = "ADDRESS", default_value_t = any(limits::PEER_PORT))]
     pub peer_listen: SocketAddr,
 
-    /// Where metrics are served, at /metrics
+    /// Address on which to serve Prometheus metrics, at /metrics
     #[arg(long, env = "LOCKSTEP_METRICS_LISTEN", value_name = "ADDRESS", default_value_t = any(limits::METRICS_PORT))]
     pub metrics_listen: SocketAddr,
 
-    /// Where members are reached, this one too if it is among them, in any order. A name is looked up again and again, and every
-    /// address that it resolves to is dialled. Others are learnt from those who call
+    /// Peer addresses of the members, in any order; may include this replica. Names are resolved periodically, and the
+    /// replica connects to every resolved address. It learns further addresses from peers that connect to it
     #[arg(long, env = "LOCKSTEP_PEERS", value_name = "HOST:PORT,...", value_delimiter = ',')]
     pub peers: Vec<String>,
 
-    /// Where clients reach this replica: told to them when it leads. Without it, --client-listen if that names an address
+    /// Client address to advertise, used to redirect clients to the leader. Defaults to --client-listen, unless that is
+    /// a wildcard address
     #[arg(long, env = "LOCKSTEP_ADVERTISE_CLIENT", value_name = "HOST:PORT")]
     pub advertise_client: Option<String>,
 
-    /// Where peers reach this replica: told to members that have no such address in their list yet
+    /// Peer address to advertise to members that do not have this replica in their --peers
     #[arg(long, env = "LOCKSTEP_ADVERTISE_PEER", value_name = "HOST:PORT")]
     pub advertise_peer: Option<String>,
 
-    /// File with the token that calls that change something need. Read at each call, so that it can be replaced
+    /// File with the admin token, which mutating admin calls require. It is read on every call, so the token can be
+    /// rotated without a restart
     #[arg(long, env = "LOCKSTEP_ADMIN_TOKEN_FILE", value_name = "FILE")]
     pub admin_token_file: Option<PathBuf>,
 
-    /// The token itself; prefer the file or the environment variable, others can see a command line
+    /// The admin token. Prefer the file or the environment variable, because other users can see command lines
     #[arg(long, env = "LOCKSTEP_ADMIN_TOKEN", value_name = "TOKEN", hide_env_values = true)]
     pub admin_token: Option<String>,
 
-    /// What is logged: error, warn, info, debug, trace, or filters such as info,lockstep_replica=debug
+    /// Log level (error, warn, info, debug, trace or off), or a filter such as info,lockstep_replica=debug
     #[arg(long, env = "LOCKSTEP_LOG_LEVEL", value_name = "LEVEL", default_value = "info", value_parser = log_filter)]
     pub log_level: String,
 
-    /// How it is logged
+    /// Log format
     #[arg(long, env = "LOCKSTEP_LOG_FORMAT", value_enum, default_value_t = LogFormat::Text)]
     pub log_format: LogFormat,
 
-    /// Milliseconds between two heartbeats of a leader. The same on all replicas
+    /// Interval between leader heartbeats, in milliseconds. Use the same value on all replicas
     #[arg(long, env = "LOCKSTEP_HEARTBEAT_MS", value_name = "MS", default_value_t = 50)]
     pub heartbeat_ms: u64,
 
-    /// Milliseconds without a leader's word before it is replaced, at least four heartbeats. The same on all replicas
+    /// Election timeout in milliseconds, at least four heartbeat intervals. Use the same value on all replicas
     #[arg(long, env = "LOCKSTEP_ELECTION_MS", value_name = "MS", default_value_t = 500)]
     pub election_ms: u64,
 
-    /// Connections of clients at most; one more is closed at once. Peers have as many to themselves
+    /// Maximum number of client connections; further connections are closed. The same limit applies separately to peer
+    /// connections
     #[arg(long, env = "LOCKSTEP_MAX_CONNECTIONS", value_name = "COUNT", default_value_t = 1024)]
     pub max_connections: usize,
 
-    /// Calls and streams under way on one connection at most; further ones wait
+    /// Maximum number of concurrent calls and streams per connection; further ones wait
     #[arg(long, env = "LOCKSTEP_MAX_STREAMS", value_name = "COUNT", default_value_t = 256)]
     pub max_streams: u32,
 
-    /// Requests under way on one client stream at most; further ones are not read until some are answered
-    #[arg(long, env = "LOCKSTEP_MAX_STREAM_REQUESTS", value_name = "COUNT", default_value_t = limits::STREAM_REQUESTS_MAX)]
+    /// Maximum number of requests in flight per client stream; at the limit, the replica stops reading the stream
+    #[arg(
+        long,
+        env = "LOCKSTEP_MAX_STREAM_REQUESTS",
+        value_name = "COUNT",
+        default_value_t = limits::STREAM_REQUESTS_MAX
+    )]
     pub max_stream_requests: usize,
 
-    /// Bytes of requests that wait for the core thread at most; further ones are not read until some are taken
+    /// Maximum bytes of requests queued for processing; at the limit, the replica stops reading requests
     #[arg(long, env = "LOCKSTEP_MAX_QUEUED_BYTES", value_name = "BYTES", default_value_t = 64 << 20)]
     pub max_queued_bytes: usize,
 
-    /// Bytes of one file of the log, zero-filled ahead: a multiple of 4096 from 8 MiB to 1 GiB
+    /// Size of a preallocated log segment file: a multiple of 4096 between 8 MiB and 1 GiB
     #[arg(long, env = "LOCKSTEP_SEGMENT_BYTES", value_name = "BYTES", default_value_t = 64 << 20)]
     pub segment_bytes: u64,
 
-    /// Bytes a second of snapshots served to replicas that lag, so that they do not slow the service down
+    /// Maximum rate at which to send snapshots to lagging replicas, in bytes per second
     #[arg(long, env = "LOCKSTEP_SNAPSHOT_BANDWIDTH", value_name = "BYTES", default_value_t = 64 << 20)]
     pub snapshot_bandwidth: u64,
 
-    /// Bytes of log that the leader keeps for a replica that lags but answers; beyond, that one needs a snapshot
+    /// Bytes of log that the leader retains for a lagging but responsive replica. A replica that lags further needs a
+    /// snapshot
     #[arg(long, env = "LOCKSTEP_RETAIN_BYTES", value_name = "BYTES", default_value_t = 256 << 20)]
     pub retain_bytes: u64,
 
-    /// Process whose child this replica is: it stops when that process is gone
+    /// Exit when this process is not the replica's parent any more
     #[arg(long, hide = true, value_name = "PID")]
     pub parent_pid: Option<i32>,
 }
 
-/// How log lines look.
+/// The format of log lines.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
 pub enum LogFormat {
-    /// For people.
+    /// Human-readable text.
     #[default]
     Text,
-    /// One JSON object a line.
+    /// One JSON object per line.
     Json,
 }
 
@@ -147,47 +158,50 @@ impl Default for Args {
 }
 
 impl Args {
-    /// Checks what one option alone cannot.
+    /// Validates value ranges and the constraints between options.
     pub(crate) fn check(&self) -> Result<(), RunError> {
-        let wrong = |option: &'static str, why: String| Err(RunError::Option { option, why });
+        let invalid = |option: &'static str, reason: String| Err(RunError::Option { option, reason });
         if self.heartbeat_ms == 0 {
-            return wrong("--heartbeat-ms", "must be at least 1".to_owned());
+            return invalid("--heartbeat-ms", "must be at least 1".to_owned());
         }
         if self.election_ms < 4 * self.heartbeat_ms {
-            let why = format!(
-                "{} ms is less than four heartbeats of {} ms; a slow heartbeat would look like a dead leader",
+            let reason = format!(
+                "{} ms is less than four heartbeats of {} ms; a delayed heartbeat would trigger an election",
                 self.election_ms, self.heartbeat_ms
             );
-            return wrong("--election-ms", why);
+            return invalid("--election-ms", reason);
         }
         if self.max_queued_bytes < 2 * limits::FRAME_BYTES_MAX || self.max_queued_bytes > u32::MAX as usize {
-            let why = format!("must be {} to {}", 2 * limits::FRAME_BYTES_MAX, u32::MAX);
-            return wrong("--max-queued-bytes", why);
+            let reason = format!("must be between {} and {}", 2 * limits::FRAME_BYTES_MAX, u32::MAX);
+            return invalid("--max-queued-bytes", reason);
         }
-        // Less than 8 MiB may be too little for one batch with the largest block.
+        // A segment below 8 MiB may be too small for a batch that holds the largest block.
         if !(8 << 20..=1 << 30).contains(&self.segment_bytes) || !self.segment_bytes.is_multiple_of(4096) {
-            return wrong("--segment-bytes", "must be a multiple of 4096 from 8 MiB to 1 GiB".to_owned());
+            return invalid("--segment-bytes", "must be a multiple of 4096 between 8 MiB and 1 GiB".to_owned());
         }
         if self.max_connections == 0 || self.max_streams == 0 {
-            return wrong("--max-connections and --max-streams", "must be at least 1".to_owned());
+            return invalid("--max-connections and --max-streams", "must be at least 1".to_owned());
         }
         if self.max_stream_requests < STREAM_REQUESTS_MIN {
-            let why = format!("must be at least {STREAM_REQUESTS_MIN}: one client may have as many under way");
-            return wrong("--max-stream-requests", why);
+            let reason = format!("must be at least {STREAM_REQUESTS_MIN}, the number of requests one client may send");
+            return invalid("--max-stream-requests", reason);
         }
-        if let Err(why) = log_filter(&self.log_level) {
-            return wrong("--log-level", why);
+        if let Err(reason) = log_filter(&self.log_level) {
+            return invalid("--log-level", reason);
         }
         for address in self.peers.iter().chain(&self.advertise_client).chain(&self.advertise_peer) {
             let port = address.rsplit_once(':').and_then(|(host, port)| Some((host, port.parse::<u16>().ok()?)));
             if !port.is_some_and(|(host, _)| !host.is_empty() && !host.contains('/')) {
-                return wrong("--peers and --advertise-client", format!("take host:port, not {address:?}"));
+                return invalid(
+                    "--peers, --advertise-client or --advertise-peer",
+                    format!("expected host:port, got {address:?}"),
+                );
             }
         }
         Ok(())
     }
 
-    /// Where clients reach this replica; empty if that is not known.
+    /// Returns the client address to advertise, or an empty string if it is unknown.
     pub(crate) fn client_address(&self, bound: SocketAddr) -> String {
         match &self.advertise_client {
             Some(address) => address.clone(),
@@ -196,13 +210,13 @@ impl Args {
         }
     }
 
-    /// Time without a leader's word before it is replaced.
+    /// Returns the election timeout.
     pub(crate) fn election(&self) -> std::time::Duration {
         std::time::Duration::from_millis(self.election_ms)
     }
 
-    /// Times of the rules.
-    pub(crate) fn rules(&self) -> lockstep_consensus::Options {
+    /// Returns the timing options of the consensus core.
+    pub(crate) fn consensus(&self) -> lockstep_consensus::Options {
         lockstep_consensus::Options {
             heartbeat: self.heartbeat_ms.saturating_mul(1000),
             election: self.election_ms.saturating_mul(1000),
@@ -210,7 +224,7 @@ impl Args {
         }
     }
 
-    /// How snapshots are served, and how much log is kept.
+    /// Returns the options for serving snapshots and retaining the log.
     pub(crate) fn snapshots(&self) -> lockstep_engine::SnapshotOptions {
         lockstep_engine::SnapshotOptions {
             serve_bytes_per_second: self.snapshot_bandwidth,
@@ -219,18 +233,18 @@ impl Args {
         }
     }
 
-    /// Logs go to standard error. Does nothing if the process logs already.
+    /// Starts logging to standard error. Does nothing if the process already has a log subscriber.
     pub fn start_logging(&self) {
-        // A filter that is none is refused when the replica runs, and that is to be logged.
+        // `check` rejects an invalid filter later. Until then, log at the default level.
         let filter = EnvFilter::try_new(&self.log_level).unwrap_or_else(|_| EnvFilter::new("info"));
         let logs = tracing_subscriber::fmt()
             .with_env_filter(filter)
             .with_ansi(std::io::stderr().is_terminal())
             .with_writer(std::io::stderr);
-        // An error means that a subscriber is there already, which is as good.
+        // An error only means that a subscriber is already installed.
         let _ = match self.log_format {
             LogFormat::Text => logs.try_init(),
-            // As the operator's: what a line says stands beside its level and time, not one deeper.
+            // Like the operator, put an event's fields at the top level of the object, next to level and time.
             LogFormat::Json => {
                 logs.json().flatten_event(true).with_current_span(false).with_span_list(false).try_init()
             }
@@ -238,7 +252,7 @@ impl Args {
     }
 }
 
-/// Checks what is logged. The filter itself takes any word for a module's name, and then logs nothing else.
+/// Validates a log filter. `EnvFilter` alone would take a misspelled level for a module name and then log nothing.
 fn log_filter(text: &str) -> Result<String, String> {
     let is_level = |level: &str| !level.is_empty() && level.parse::<LevelFilter>().is_ok();
     let level = |part: &str| part.rsplit('=').next().is_some_and(is_level);
@@ -246,7 +260,8 @@ fn log_filter(text: &str) -> Result<String, String> {
         return Ok(text.to_owned());
     }
     Err(format!(
-        "{text:?} is no log level; write error, warn, info, debug, trace or off, or info,lockstep_replica=debug"
+        "{text:?} is not a valid log level; use error, warn, info, debug, trace, off, or a filter such as \
+         info,lockstep_replica=debug"
     ))
 }
 
@@ -263,33 +278,34 @@ mod tests {
     }
 
     #[test]
-    fn args_without_options_are_the_default() {
+    fn default_matches_command_line_defaults() {
         let parsed = Cli::try_parse_from(["replica", "--data-dir=data"]).expect("no other option is needed").args;
         assert_eq!(format!("{parsed:?}"), format!("{:?}", Args { data_dir: "data".into(), ..Args::default() }));
         parsed.check().expect("the default is valid");
     }
 
     #[test]
-    fn args_with_a_short_election_are_refused() {
+    fn short_election_timeout_is_rejected() {
         let args = Args { election_ms: 150, ..Args::default() };
         let error = args.check().expect_err("three heartbeats are too few");
         assert_eq!(
             error.to_string(),
-            "--election-ms: 150 ms is less than four heartbeats of 50 ms; a slow heartbeat would look like a dead leader"
+            "--election-ms: 150 ms is less than four heartbeats of 50 ms; a delayed heartbeat would trigger an election"
         );
     }
 
     #[test]
-    fn args_with_a_log_level_that_is_none_are_refused() {
+    fn invalid_log_level_is_rejected() {
         for level in ["loud", "info,loud", "lockstep_replica=loud", ""] {
-            let why = format!(
-                "{level:?} is no log level; write error, warn, info, debug, trace or off, or info,lockstep_replica=debug"
+            let reason = format!(
+                "{level:?} is not a valid log level; use error, warn, info, debug, trace, off, or a filter such as \
+                 info,lockstep_replica=debug"
             );
             let options = ["replica", "--data-dir=data", "--log-level", level];
-            let error = Cli::try_parse_from(options).map(|_| ()).expect_err("no level");
-            assert!(error.to_string().contains(&why), "{error}");
-            let error = Args { log_level: level.to_owned(), ..Args::default() }.check().expect_err("no level");
-            assert_eq!(error.to_string(), format!("--log-level: {why}"));
+            let error = Cli::try_parse_from(options).map(|_| ()).expect_err("invalid level");
+            assert!(error.to_string().contains(&reason), "{error}");
+            let error = Args { log_level: level.to_owned(), ..Args::default() }.check().expect_err("invalid level");
+            assert_eq!(error.to_string(), format!("--log-level: {reason}"));
         }
         for level in ["debug", "WARN", "info,lockstep_replica=debug"] {
             Args { log_level: level.to_owned(), ..Args::default() }.check().expect(level);
@@ -297,9 +313,12 @@ mod tests {
     }
 
     #[test]
-    fn args_with_a_peer_without_port_are_refused() {
+    fn peer_address_without_port_is_rejected() {
         let args = Args { peers: vec!["localhost".to_owned()], ..Args::default() };
         let error = args.check().expect_err("a port is needed");
-        assert_eq!(error.to_string(), "--peers and --advertise-client: take host:port, not \"localhost\"");
+        assert_eq!(
+            error.to_string(),
+            "--peers, --advertise-client or --advertise-peer: expected host:port, got \"localhost\""
+        );
     }
 }

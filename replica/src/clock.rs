@@ -1,11 +1,11 @@
-//! The one place that reads clocks.
+//! The source of the monotonic time and the wall-clock time that the engine receives.
 
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use lockstep_consensus::Moment;
 use lockstep_types::LogTime;
 
-/// Time since the process started, and the wall clock.
+/// A monotonic clock that counts from the start of the process.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Clock {
     start: Instant,
@@ -24,19 +24,19 @@ impl Clock {
         self.start.elapsed()
     }
 
-    /// This long from now.
+    /// Returns the moment that lies `duration` in the future.
     pub fn after(&self, duration: Duration) -> Moment {
         self.now().plus(micros(duration))
     }
 
     pub fn instant(&self, moment: Moment) -> Instant {
-        // Far beyond any timer, and within what an Instant can hold.
+        // The engine uses `u64::MAX` for "never", which could overflow an `Instant`. No timer is as long as this.
         const FAR: Duration = Duration::from_secs(3600);
         let limit = self.start.elapsed() + FAR;
         self.start + Duration::from_micros(moment.as_micros()).min(limit)
     }
 
-    /// What the wall clock says. The rules never depend on it (PROTOCOL §8).
+    /// Returns the wall-clock time. It only stamps blocks; consensus never depends on it.
     pub fn wall() -> LogTime {
         let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         LogTime::from_millis(u64::try_from(since.as_millis()).unwrap_or(u64::MAX))

@@ -1,12 +1,18 @@
-//! The thread "core": takes what happened from three queues, turns the engine once, and carries out what it says. The streams to and
-//! from the other replicas live on the same thread.
-//! Not here: the queues themselves ([`queues`]), and how much may wait for clients ([`untaken`]).
+//! The core thread: the event loop that drives the engine.
+//!
+//! Each iteration takes a batch of events from the [`queues`], passes them to the engine, polls the engine once and
+//! performs the resulting output. The output consists of messages for peers, work for the disk threads and responses
+//! for clients. The loop then sleeps until the next event or the engine's next deadline. Handling many events per poll
+//! is what batches requests into blocks and blocks into syncs.
+//!
+//! The loop also publishes the engine's [`Status`], which health checks, metrics and admin calls read.
 
 mod queues;
-mod untaken;
+mod response_budget;
 
 use std::collections::HashMap;
 use std::io;
+use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread::{self, JoinHandle};
@@ -20,63 +26,65 @@ use lockstep_wal::Disk;
 use tokio::runtime::Handle;
 use tokio::sync::{mpsc, oneshot, watch};
 
-use queues::{Bunch, FromPeer, PeerBatch, Queues};
-pub(crate) use queues::{ClientRequest, CoreHandle, ReplyTo, Sink, Urgent};
-pub(crate) use untaken::Untaken;
+pub(crate) use queues::{ClientRequest, Control, CoreHandle, ReplyTo, Sink};
+use queues::{EventBatch, FromPeer, PeerBatch, Queues};
+pub(crate) use response_budget::ResponseBudget;
 
 use crate::clock::Clock;
 use crate::job_runner;
 use crate::log_writer::{self, Work};
-use crate::metrics::{Kind, Metrics};
+use crate::metrics::{Metrics, RequestKind};
 use crate::peers::Peers;
 use crate::trace::{self, Trace};
 
-/// Status is published at least this often, which is also how often the loop turns at least.
-const PUBLISH: Duration = Duration::from_millis(100);
+/// The longest interval between status updates, and therefore between iterations of the loop.
+const PUBLISH_INTERVAL: Duration = Duration::from_millis(100);
 
-/// In a thread that the process cannot do without: ends the process if the thread panics.
-pub(crate) struct EndsProcess;
+/// A guard for essential threads. It exits the process if the thread panics.
+pub(crate) struct ExitOnPanic;
 
-impl Drop for EndsProcess {
+impl Drop for ExitOnPanic {
     fn drop(&mut self) {
         if thread::panicking() {
-            eprintln!("lockstep replica: a bug ended thread {:?}; the process stops", thread::current().name());
+            let thread = thread::current();
+            eprintln!("lockstep replica: thread {} panicked; exiting", thread.name().unwrap_or("<unnamed>"));
             std::process::exit(101);
         }
     }
 }
 
-/// What the thread needs.
-pub(crate) struct Parts<D: Disk> {
+/// The inputs for starting the core loop.
+pub(crate) struct CoreParts<D: Disk> {
     pub engine: Engine<D>,
     pub disk: Arc<D>,
     pub clock: Clock,
     pub peers: Arc<Peers>,
     pub metrics: Arc<Metrics>,
     pub max_queued_bytes: usize,
-    pub untaken: Untaken,
-    /// Told if this replica must retire, and why.
+    pub response_budget: ResponseBudget,
+    /// Receives the reason if this replica must retire.
     pub retire: mpsc::UnboundedSender<String>,
 }
 
-/// The threads that end with the engine.
+/// The worker threads, which exit after the core loop.
 pub(crate) struct Threads {
     wal: JoinHandle<()>,
     snapshots: JoinHandle<()>,
 }
 
 impl Threads {
-    /// Waits until all ended.
+    /// Waits for the threads to exit.
     pub fn join(self) {
-        // A panic ended the process already. Both go on until the core has let go of them.
+        // The threads exit when the core loop drops their senders. A panic would already have exited the process.
         let _ = self.wal.join();
         let _ = self.snapshots.join();
     }
 }
 
-/// Starts the thread "core", with nothing but a runtime. The engine turns on it, and so do the streams to and from the other
-/// replicas: what one of them says is taken, acted on and answered without waking another thread, which takes longer than all
-/// of that. Clients have threads of their own.
+/// Starts the core thread with an empty runtime.
+///
+/// The core loop and the peer streams both run on this runtime. A peer's message is thus received, handled and answered
+/// without waking another thread, which would take longer than the work itself. Clients are served on the main thread.
 pub(crate) fn runtime() -> io::Result<Handle> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let handle = runtime.handle().clone();
@@ -84,35 +92,37 @@ pub(crate) fn runtime() -> io::Result<Handle> {
     Ok(handle)
 }
 
-/// Answers of one turn for unary calls.
-type Calls = Vec<(oneshot::Sender<Answer>, Answer)>;
+/// The responses to unary calls from one iteration.
+type CallResponses = Vec<(oneshot::Sender<Answer>, Answer)>;
 
-/// Gives calls their answers, on the thread that serves them: to wake each of them from another thread takes longer than its answer, and
-/// what is woken together is sent together.
-async fn give(mut turns: mpsc::UnboundedReceiver<Calls>) {
-    while let Some(calls) = turns.recv().await {
+/// Delivers responses to unary calls from the thread that serves those calls.
+///
+/// Waking each call from the core thread would cost more than the response itself. Calls that are woken together also
+/// share a socket write.
+async fn deliver(mut responses: mpsc::UnboundedReceiver<CallResponses>) {
+    while let Some(calls) = responses.recv().await {
         for (reply, answer) in calls {
-            // Whoever does not wait any more needs no answer.
+            // The caller may have gone away.
             let _ = reply.send(answer);
         }
     }
 }
 
-/// Starts the engine on the thread of this runtime, and the threads that work for it. Unary calls get their answers on the runtime of
-/// the caller.
-pub(crate) fn start<D: Disk>(parts: Parts<D>, runtime: &Handle) -> io::Result<(CoreHandle, Threads)> {
-    let Parts { mut engine, disk, clock, peers, metrics, max_queued_bytes, untaken, retire } = parts;
+/// Starts the core loop on `runtime`, and starts the worker threads. Responses to unary calls are delivered on the
+/// caller's runtime.
+pub(crate) fn start<D: Disk>(parts: CoreParts<D>, runtime: &Handle) -> io::Result<(CoreHandle, Threads)> {
+    let CoreParts { mut engine, disk, clock, peers, metrics, max_queued_bytes, response_budget, retire } = parts;
     let (publish, status) = watch::channel(engine.status(clock.now()));
-    let turned = Arc::new(AtomicU64::new(clock.now().as_micros()));
-    let (handle, queues) = queues::queues(max_queued_bytes, status, Arc::clone(&turned));
+    let last_iteration = Arc::new(AtomicU64::new(clock.now().as_micros()));
+    let (handle, queues) = queues::queues(max_queued_bytes, status, Arc::clone(&last_iteration));
 
     let (batches, wal) =
-        log_writer::start(engine.take_writer(), Arc::clone(&disk), handle.urgent.clone(), Arc::clone(&metrics))?;
-    let (jobs, snapshots) = job_runner::start(disk, handle.urgent.clone())?;
-    let (calls, turns) = mpsc::unbounded_channel();
-    tokio::spawn(give(turns));
+        log_writer::start(engine.take_writer(), Arc::clone(&disk), handle.control.clone(), Arc::clone(&metrics))?;
+    let (jobs, snapshots) = job_runner::start(disk, handle.control.clone())?;
+    let (calls, responses) = mpsc::unbounded_channel();
+    tokio::spawn(deliver(responses));
     let core = Core {
-        owes: engine.owes(),
+        recovering: engine.owes(),
         engine,
         clock,
         peers,
@@ -121,20 +131,20 @@ pub(crate) fn start<D: Disk>(parts: Parts<D>, runtime: &Handle) -> io::Result<(C
         jobs,
         publish,
         published: clock.now(),
-        turned,
+        last_iteration,
         callers: HashMap::new(),
         calls,
         next_token: 0,
-        untaken,
+        response_budget,
         epochs: (Epoch::default(), Epoch::default(), false),
         retire,
         wake_at: clock.now(),
         trace: Trace::default(),
     };
     runtime.spawn(async move {
-        let _guard = EndsProcess;
-        if let Err(error) = core.turn(queues).await {
-            tracing::error!("the log cannot be read, the replica stops: {error}");
+        let _guard = ExitOnPanic;
+        if let Err(error) = core.run(queues).await {
+            tracing::error!(%error, "failed to read the log; exiting");
             eprintln!("lockstep replica: {error}");
             std::process::exit(1);
         }
@@ -142,6 +152,7 @@ pub(crate) fn start<D: Disk>(parts: Parts<D>, runtime: &Handle) -> io::Result<(C
     Ok((handle, Threads { wal, snapshots }))
 }
 
+/// The state of the core loop.
 struct Core<D: Disk> {
     engine: Engine<D>,
     clock: Clock,
@@ -151,115 +162,109 @@ struct Core<D: Disk> {
     jobs: std::sync::mpsc::Sender<Job>,
     publish: watch::Sender<Status>,
     published: Moment,
-    turned: Arc<AtomicU64>,
-    /// Who waits for an answer.
+    last_iteration: Arc<AtomicU64>,
+    /// The clients that are waiting for a response.
     callers: HashMap<Token, Caller>,
-    calls: mpsc::UnboundedSender<Calls>,
+    calls: mpsc::UnboundedSender<CallResponses>,
     next_token: u64,
-    untaken: Untaken,
-    /// The memberships that the peers were told of.
+    response_budget: ResponseBudget,
+    /// The engine's membership epochs when `peers` was last updated.
     epochs: (Epoch, Epoch, bool),
     retire: mpsc::UnboundedSender<String>,
     wake_at: Moment,
-    /// Whether the log lacks something since it was damaged.
-    owes: bool,
+    /// Whether log recovery was still in progress at the last status update.
+    recovering: bool,
     trace: Trace,
 }
 
 struct Caller {
     reply: ReplyTo,
-    kind: Kind,
+    kind: RequestKind,
     since: Moment,
 }
 
-/// Answers of one turn for one stream.
-struct Answers {
+/// The responses for one client stream from one iteration.
+struct StreamResponses {
     sink: Arc<Sink>,
     list: Vec<(u64, Answer)>,
 }
 
-/// Whether the thread goes on.
-#[derive(PartialEq, Eq)]
-enum Next {
-    Turn,
-    Stop,
-}
-
 impl<D: Disk> Core<D> {
-    async fn turn(mut self, mut queues: Queues) -> Result<(), ReadError> {
-        let publish = u64::try_from(PUBLISH.as_micros()).expect("a fraction of a second");
-        let mut bunch = Bunch::default();
-        // Nothing waits for this moment: the first wait sets another one.
+    async fn run(mut self, mut queues: Queues) -> Result<(), ReadError> {
+        let publish = u64::try_from(PUBLISH_INTERVAL.as_micros()).expect("the interval fits in u64");
+        let mut events = EventBatch::default();
+        // The initial deadline does not matter, because the first wait resets it.
         let alarm = tokio::time::sleep(Duration::ZERO);
         tokio::pin!(alarm);
         loop {
             let now = self.clock.now();
             let until = self.wake_at.min(self.published.plus(publish));
             if until > now {
-                queues.wait(self.clock.instant(until), alarm.as_mut(), &mut bunch).await;
+                queues.wait(self.clock.instant(until), alarm.as_mut(), &mut events).await;
             } else {
-                // Timers of this small runtime move only when it is given a chance.
+                // Let the runtime advance its timers and run the peer streams.
                 tokio::task::yield_now().await;
             }
-            queues.drain(&mut bunch);
+            queues.drain(&mut events);
             let now = self.clock.now();
-            if self.take(now, &mut bunch) == Next::Stop {
+            if self.handle_events(now, &mut events).is_break() {
                 return Ok(());
             }
             let output = self.engine.poll(now, Clock::wall())?;
-            self.carry_out(now, output);
+            self.perform(now, output);
             let leader_changed = self.engine.leader(now) != self.publish.borrow().leader;
             let members_changed = self.engine.epochs() != self.epochs;
             if members_changed {
                 self.epochs = self.engine.epochs();
                 self.peers.update(&self.engine.membership());
             }
-            let doubt_changed = self.engine.divergence() != self.publish.borrow().divergence;
-            if leader_changed || members_changed || doubt_changed || now.since(self.published) >= publish {
+            let divergence_changed = self.engine.divergence() != self.publish.borrow().divergence;
+            if leader_changed || members_changed || divergence_changed || now.since(self.published) >= publish {
                 self.publish_status(now);
             }
-            self.turned.store(now.as_micros(), Ordering::Relaxed);
+            self.last_iteration.store(now.as_micros(), Ordering::Relaxed);
         }
     }
 
-    fn take(&mut self, now: Moment, bunch: &mut Bunch) -> Next {
+    /// Passes a batch of events to the engine. Returns `Break` if the loop must stop.
+    fn handle_events(&mut self, now: Moment, events: &mut EventBatch) -> ControlFlow<()> {
         let traced = trace::is_on();
-        for urgent in bunch.urgent.drain(..) {
-            match urgent {
-                Urgent::Written(batch) => self.engine.handle(now, Event::Written(batch)),
-                Urgent::Job(done) => self.engine.handle(now, Event::Job(done)),
-                Urgent::HandOver(target) => self.engine.handle(now, Event::HandOver(target)),
-                // An asker that is gone needs no answer.
-                Urgent::Change(change, expected, reply) => drop(reply.send(self.engine.change(now, change, expected))),
-                Urgent::Meet(replica, claim, reply) => drop(reply.send(self.engine.meet(now, replica, claim))),
-                Urgent::Status(reply) => drop(reply.send(self.engine.status(now))),
-                Urgent::Stop => return Next::Stop,
+        for control in events.control.drain(..) {
+            match control {
+                Control::Written(batch) => self.engine.handle(now, Event::Written(batch)),
+                Control::Job(done) => self.engine.handle(now, Event::Job(done)),
+                Control::HandOver(target) => self.engine.handle(now, Event::HandOver(target)),
+                // The caller may have gone away, so send errors are ignored.
+                Control::Change(change, expected, reply) => drop(reply.send(self.engine.change(now, change, expected))),
+                Control::CheckPeer(replica, report, reply) => drop(reply.send(self.engine.meet(now, replica, report))),
+                Control::Status(reply) => drop(reply.send(self.engine.status(now))),
+                Control::Stop => return ControlFlow::Break(()),
             }
         }
-        for heard in bunch.peers.drain(..) {
-            match heard {
-                FromPeer::Said(PeerBatch { from, messages, share }) => {
+        for event in events.peers.drain(..) {
+            match event {
+                FromPeer::Messages(PeerBatch { from, messages, share }) => {
                     for (epoch, message) in messages {
                         if traced {
-                            self.trace.hears(from, &message);
+                            self.trace.received(from, &message);
                         }
                         self.engine.handle(now, Event::Peer { from, epoch, message });
                     }
                     drop(share);
                 }
-                FromPeer::Parted(from) => self.engine.handle(now, Event::Parted(from)),
+                FromPeer::Disconnected(from) => self.engine.handle(now, Event::Parted(from)),
             }
         }
         let (mut commands, mut reads) = (0, 0);
-        for batch in bunch.clients.drain(..) {
+        for batch in events.clients.drain(..) {
             for request in batch.requests {
                 let kind = match request.operation {
-                    Operation::Command(_) => Kind::Command,
-                    Operation::Read(_) => Kind::Read,
+                    Operation::Command(_) => RequestKind::Command,
+                    Operation::Read(_) => RequestKind::Read,
                 };
                 match kind {
-                    Kind::Command => commands += 1,
-                    Kind::Read => reads += 1,
+                    RequestKind::Command => commands += 1,
+                    RequestKind::Read => reads += 1,
                 }
                 let token = Token(self.next_token);
                 self.next_token += 1;
@@ -273,10 +278,11 @@ impl<D: Disk> Core<D> {
             drop(batch.share);
         }
         self.metrics.observe_arrivals(commands, reads);
-        Next::Turn
+        ControlFlow::Continue(())
     }
 
-    fn carry_out(&mut self, now: Moment, output: Output) {
+    /// Performs the I/O that the engine requested.
+    fn perform(&mut self, now: Moment, output: Output) {
         let Output {
             send,
             write,
@@ -286,29 +292,32 @@ impl<D: Disk> Core<D> {
             replies,
             installed,
             rebuilt,
-            applied: _,
             damage,
             retired,
             wake_at,
+            ..
         } = output;
-        if let Some(amnesia) = retired {
-            // The process is about to end.
-            let _ = self.retire.send(amnesia.to_string());
+        if let Some(rollback) = retired {
+            // The receiver is gone only if the process is already exiting.
+            let _ = self.retire.send(rollback.to_string());
         }
         for damage in damage {
             self.metrics.damaged_files.inc();
-            tracing::warn!("{damage}; look for errors of the disk, and for whatever else changes the data directory");
+            tracing::warn!(
+                %damage,
+                "found a damaged file; check the disk for errors and that nothing else modifies the data directory"
+            );
         }
         if let Some(snapshot) = installed {
-            tracing::info!("{snapshot} of the other replicas took the place of the state");
+            tracing::info!(%snapshot, "installed a snapshot from a peer");
         }
         if let Some(height) = rebuilt {
-            tracing::info!("the state is built anew, from that of height {height} on");
+            tracing::info!(%height, "rebuilding the state");
         }
         let traced = trace::is_on();
         for outgoing in send {
             if traced {
-                self.trace.sends(&outgoing);
+                self.trace.sent(&outgoing);
             }
             let forward = match &outgoing.message {
                 PeerMessage::Forward { id, .. } => Some(Event::Unsent(outgoing.to, *id)),
@@ -322,31 +331,32 @@ impl<D: Disk> Core<D> {
         }
         if let Some(prepared) = write {
             let work = Work::Commit { prepared, commands: write_commands };
-            self.batches.send(work).expect("the thread of the log ends after this one");
+            self.batches.send(work).expect("the wal thread outlives the core loop");
         }
         if let Some(cut) = cut {
-            self.batches.send(Work::Cut(cut)).expect("the thread of the log ends after this one");
+            self.batches.send(Work::Cut(cut)).expect("the wal thread outlives the core loop");
         }
         for job in jobs {
             match job {
-                // The log may wait for it: it must not wait for snapshots.
-                Job::Note(_) => self.batches.send(Work::Note(job)).expect("the thread of the log ends after this one"),
-                job => self.jobs.send(job).expect("the thread of the snapshots ends after this one"),
+                // The next log batch may depend on this job, so it must not queue behind snapshot jobs.
+                Job::Note(_) => self.batches.send(Work::Job(job)).expect("the wal thread outlives the core loop"),
+                job => self.jobs.send(job).expect("the snapshots thread outlives the core loop"),
             }
         }
         self.answer(now, replies);
         self.wake_at = wake_at;
     }
 
+    /// Delivers responses, in one batch per client stream and one batch for all unary calls.
     fn answer(&mut self, now: Moment, replies: Vec<(Token, Answer)>) {
         let traced = trace::is_on();
-        let mut streams: HashMap<u64, Answers> = HashMap::new();
-        let mut calls = Calls::new();
+        let mut streams: HashMap<u64, StreamResponses> = HashMap::new();
+        let mut calls = CallResponses::new();
         for (token, answer) in replies {
             let caller = self.callers.remove(&token).expect("the engine answers each request once");
             let answer = match &caller.reply {
-                ReplyTo::Stream { sink, .. } => self.untaken.bound(sink.untaken.bound(answer)),
-                ReplyTo::Call { .. } => self.untaken.bound(answer),
+                ReplyTo::Stream { sink, .. } => self.response_budget.admit(sink.response_budget.admit(answer)),
+                ReplyTo::Call { .. } => self.response_budget.admit(answer),
             };
             if traced {
                 self.trace.answered(token, &answer, now.since(caller.since));
@@ -355,51 +365,53 @@ impl<D: Disk> Core<D> {
             match caller.reply {
                 ReplyTo::Call { reply, .. } => calls.push((reply, answer)),
                 ReplyTo::Stream { sink, id } => {
-                    let answers = streams.entry(sink.number).or_insert_with(|| Answers { sink, list: Vec::new() });
+                    let answers =
+                        streams.entry(sink.number).or_insert_with(|| StreamResponses { sink, list: Vec::new() });
                     answers.list.push((id, answer));
                 }
             }
         }
         if !calls.is_empty() {
-            // It ends with the process.
+            // The receiver is gone only if the process is exiting.
             let _ = self.calls.send(calls);
         }
-        for Answers { sink, list } in streams.into_values() {
-            // A client that left needs no answer.
+        for StreamResponses { sink, list } in streams.into_values() {
+            // The client may have disconnected.
             let _ = sink.answers.send(list);
         }
     }
 
+    /// Publishes the engine's status, updates the metrics and logs what changed since the last update.
     fn publish_status(&mut self, now: Moment) {
         let status = self.engine.status(now);
         let before = self.publish.borrow().view;
         if status.view != before {
-            tracing::debug!("view {} after {before}, {:?}", status.view, status.role);
+            tracing::debug!(view = %status.view, previous = %before, role = ?status.role, "view changed");
         }
         if status.leader != self.publish.borrow().leader {
             match status.leader {
-                Some(leader) => tracing::info!("{leader} leads view {}", status.view),
-                None => tracing::info!("no leader heard in view {}", status.view),
+                Some(leader) => tracing::info!(%leader, view = %status.view, "leader changed"),
+                None => tracing::info!(view = %status.view, "lost the leader"),
             }
         }
-        if let Some(found) = &status.divergence
-            && self.publish.borrow().divergence.as_ref() != Some(found)
+        if let Some(divergence) = &status.divergence
+            && self.publish.borrow().divergence.as_ref() != Some(divergence)
         {
-            match found.state {
-                StateDoubt::Over => tracing::warn!("this replica: {found}"),
+            match divergence.state {
+                StateDoubt::Over => tracing::warn!(detail = %divergence, "state recovered"),
                 StateDoubt::Open | StateDoubt::OpenAgain | StateDoubt::Fenced | StateDoubt::FencedAgain => {
-                    tracing::error!("this replica {found}");
+                    tracing::error!(detail = %divergence, "state is diverged, suspect or unreadable");
                 }
             }
         }
-        if let Some(trouble) = &status.snapshots.trouble
-            && self.publish.borrow().snapshots.trouble.as_ref() != Some(trouble)
+        if let Some(error) = &status.snapshots.trouble
+            && self.publish.borrow().snapshots.trouble.as_ref() != Some(error)
         {
-            tracing::warn!("trouble with the data: {trouble}");
+            tracing::warn!(%error, "snapshot or storage operation failed");
         }
-        if self.owes && !self.engine.owes() {
-            self.owes = false;
-            tracing::info!("the log is whole again: the other replicas brought what was missing");
+        if self.recovering && !self.engine.owes() {
+            self.recovering = false;
+            tracing::info!("log recovery finished");
         }
         self.metrics.observe_status(&status);
         self.published = now;

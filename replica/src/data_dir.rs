@@ -1,5 +1,7 @@
-//! Notices that the data directory is gone from its path while the replica runs. That is the loss of its disk, and the replica ends as for
-//! any disk that fails. Not here: how that is seen ([`FileDisk::is_gone`]), and a disk that refuses, which whoever writes to it notices.
+//! Detection of a data directory that is removed or replaced while the replica runs.
+//!
+//! Writes to open files still succeed in that case, but a restart would not find them. The replica therefore treats it
+//! as a disk failure and exits. [`FileDisk::is_gone`] performs the check.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,16 +11,16 @@ use tokio::time::sleep;
 
 use crate::process::blocking;
 
-/// Between two looks: for so long writes may be acknowledged that are on this disk no more.
-const LOOK: Duration = Duration::from_millis(500);
-/// Before a second look, since a network file system may say once that a file is gone which is there.
-const AGAIN: Duration = Duration::from_millis(200);
+/// The interval between checks. For about this long, the replica may acknowledge writes that are already lost.
+const CHECK_INTERVAL: Duration = Duration::from_millis(500);
+/// The delay before a second, confirming check. A network file system may briefly report an existing file as missing.
+const CONFIRM_DELAY: Duration = Duration::from_millis(200);
 
-/// Returns once it is gone. A disk that hangs says nothing of that.
-pub(crate) async fn gone(disk: &Arc<FileDisk>) {
+/// Returns once two consecutive checks find the directory missing. A check that hangs does not count as missing.
+pub(crate) async fn until_lost(disk: &Arc<FileDisk>) {
     let mut missed = false;
     loop {
-        sleep(if missed { AGAIN } else { LOOK }).await;
+        sleep(if missed { CONFIRM_DELAY } else { CHECK_INTERVAL }).await;
         let disk = Arc::clone(disk);
         let is_gone = blocking(move || disk.is_gone()).await;
         if is_gone && missed {

@@ -1,4 +1,4 @@
-//! Why a replica does not run. Each text is one line and says what to do.
+//! Errors that stop a replica. Each message is one line and includes a remedy if there is one.
 
 use std::io;
 use std::net::SocketAddr;
@@ -8,74 +8,81 @@ use lockstep_engine::log::ReadError;
 use lockstep_engine::{IdentityError, StartError};
 use thiserror::Error;
 
-/// Why a replica does not start, or cannot go on.
+/// The reason why a replica cannot start or cannot continue.
 #[derive(Debug, Error)]
 pub enum RunError {
-    /// An option that makes no sense.
-    #[error("{option}: {why}")]
+    /// An option has an invalid value.
+    #[error("{option}: {reason}")]
     Option {
-        /// The option.
+        /// The name of the option.
         option: &'static str,
-        /// What is wrong with it.
-        why: String,
+        /// The problem with its value.
+        reason: String,
     },
-    /// A port that another process has, or an address that this machine does not have.
-    #[error("failed to listen for {who} on {address}: {}; stop what uses it, or choose another address with {option}", reason(.source))]
-    Listen {
-        /// Who is listened for.
-        who: &'static str,
-        /// The address.
-        address: SocketAddr,
-        /// The option that sets it.
-        option: &'static str,
-        /// What the system said.
-        source: io::Error,
-    },
-    /// The admin token's file.
-    #[error("failed to read the admin token from {}: {source}; write the token there, or leave out --admin-token-file", .path.display())]
-    Token {
-        /// The file.
-        path: PathBuf,
-        /// What the system said.
-        source: io::Error,
-    },
-    /// The data directory.
-    #[error(transparent)]
-    Disk(#[from] lockstep_wal::DiskError),
-    /// The data directory is not where it was.
+    /// A port is in use, or the address does not belong to this machine.
     #[error(
-        "data directory {} was removed or replaced while this replica ran, and nothing that it writes now would be found again; put \
-         that very directory back, never a copy of it, or let the replica start with an empty one and join as a new replica",
+        "failed to listen for {purpose} on {address}: {}; stop the process that uses it, or choose another address \
+         with {option}",
+        describe(.source)
+    )]
+    Listen {
+        /// The purpose of the port: "clients", "peers" or "metrics".
+        purpose: &'static str,
+        /// The address that could not be bound.
+        address: SocketAddr,
+        /// The option that sets the address.
+        option: &'static str,
+        /// The operating system's error.
+        source: io::Error,
+    },
+    /// The admin token file cannot be read.
+    #[error(
+        "failed to read the admin token from {}: {source}; write the token to that file, or omit --admin-token-file",
         .path.display()
     )]
-    DataGone {
-        /// Where it was.
+    AdminToken {
+        /// The path of the file.
+        path: PathBuf,
+        /// The operating system's error.
+        source: io::Error,
+    },
+    /// The data directory cannot be opened.
+    #[error(transparent)]
+    Disk(#[from] lockstep_wal::DiskError),
+    /// The data directory was removed or replaced while the replica was running.
+    #[error(
+        "data directory {} was removed or replaced while the replica was running, so new writes would be lost; move \
+         the original directory back (never a copy), or start with an empty directory and join as a new replica",
+        .path.display()
+    )]
+    DataDirLost {
+        /// The path of the data directory.
         path: PathBuf,
     },
-    /// Who the data directory is.
+    /// The identity in the data directory is unusable.
     #[error(transparent)]
     Identity(#[from] IdentityError),
-    /// The log, or the state machine.
+    /// The engine cannot open the log or the state machine.
     #[error(transparent)]
     Start(#[from] StartError),
-    /// A block that was written cannot be read.
+    /// A block in the log cannot be read back.
     #[error(transparent)]
     Read(#[from] ReadError),
-    /// Threads, signals, timers.
+    /// The operating system failed to provide a thread, a signal handler or a similar resource.
     #[error("failed to {action}: {source}")]
     System {
-        /// What was tried.
+        /// The action that failed.
         action: &'static str,
-        /// What the system said.
+        /// The operating system's error.
         source: io::Error,
     },
 }
 
-/// Without the number that the standard library appends.
-fn reason(error: &io::Error) -> String {
+/// Describes a bind error. Common errors are given without the `(os error N)` suffix.
+fn describe(error: &io::Error) -> String {
     match error.kind() {
         io::ErrorKind::AddrInUse => "the address is in use".to_owned(),
-        io::ErrorKind::AddrNotAvailable => "this machine does not have the address".to_owned(),
+        io::ErrorKind::AddrNotAvailable => "the address does not belong to this machine".to_owned(),
         io::ErrorKind::PermissionDenied => "permission denied; ports below 1024 need privileges".to_owned(),
         _ => error.to_string(),
     }

@@ -1,9 +1,10 @@
-//! `grpc.health.v1`: what probes of Kubernetes ask.
+//! The `grpc.health.v1` service, which Kubernetes probes call.
 //!
-//! | service | serving while |
-//! |---|---|
-//! | `lockstep.live` | the core thread turned within the last ten seconds. Never a state of the rules: a lost quorum must not cause restarts |
-//! | `lockstep.ready`, and the empty name | this replica is a voter, caught up, with a leader heard from recently, a disk that writes, a core thread that turned within the last two seconds, and not stopping |
+//! - `lockstep.live` is serving while the core loop has run within the last ten seconds. It never depends on the
+//!   consensus state, because a lost quorum must not cause restarts.
+//! - `lockstep.ready` and the empty service name are serving while the engine reports ready (a caught-up voter with a
+//!   recent leader and a working disk), the core loop has run within the last two seconds, and the process is not
+//!   shutting down.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,57 +16,58 @@ use tonic_health::server::{HealthReporter, health_reporter};
 use crate::core::CoreHandle;
 use crate::process::{Process, Stage};
 
-/// Name of the service that liveness probes ask for.
+/// The service name for liveness probes.
 pub(crate) const LIVE: &str = "lockstep.live";
-/// Name of the service that readiness probes ask for.
+/// The service name for readiness probes.
 pub(crate) const READY: &str = "lockstep.ready";
-/// The replica as a whole: ready.
-const WHOLE: &str = "";
+/// The service name for the server as a whole. It reports readiness.
+const OVERALL: &str = "";
 
-/// Between two looks.
-const LOOK: Duration = Duration::from_millis(200);
-/// A loop that has not turned for so long serves nobody now. Turning, it does so ten times a second.
-const STALLS: Duration = Duration::from_secs(2);
-/// One that has not for this long hangs.
-const HANGS: Duration = Duration::from_secs(10);
+/// The interval between updates of the reported health.
+const UPDATE_INTERVAL: Duration = Duration::from_millis(200);
+/// The replica is not ready if the core loop has not run for this long. A healthy loop runs at least ten times per
+/// second.
+const READY_TIMEOUT: Duration = Duration::from_secs(2);
+/// The replica is not live if the core loop has not run for this long.
+const LIVE_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(crate) fn service() -> (HealthServer<impl Health>, HealthReporter) {
     let (reporter, service) = health_reporter();
     (service, reporter)
 }
 
-/// Keeps the reports up to date for as long as the process lives.
+/// Keeps the reported health up to date for the lifetime of the process.
 pub(crate) async fn report(process: Arc<Process>, reporter: HealthReporter) {
-    let leaving = process.reached(Stage::Leaving);
-    tokio::pin!(leaving);
-    let mut left = false;
+    let shutdown = process.reached(Stage::ShuttingDown);
+    tokio::pin!(shutdown);
+    let mut shutting_down = false;
     loop {
         let ready = serving(is_ready(&process));
         reporter.set_service_status(READY, ready).await;
-        reporter.set_service_status(WHOLE, ready).await;
+        reporter.set_service_status(OVERALL, ready).await;
         reporter.set_service_status(LIVE, serving(is_live(&process))).await;
         tokio::select! {
-            () = tokio::time::sleep(LOOK) => {}
-            () = &mut leaving, if !left => left = true,
+            () = tokio::time::sleep(UPDATE_INTERVAL) => {}
+            () = &mut shutdown, if !shutting_down => shutting_down = true,
         }
     }
 }
 
-fn serving(yes: bool) -> ServingStatus {
-    if yes { ServingStatus::Serving } else { ServingStatus::NotServing }
+fn serving(healthy: bool) -> ServingStatus {
+    if healthy { ServingStatus::Serving } else { ServingStatus::NotServing }
 }
 
 pub(crate) fn is_ready(process: &Process) -> bool {
-    let turns = process.running().is_some_and(|running| turned_within(process, &running.core, STALLS));
-    process.stage() == Stage::Up && turns && process.last_status().is_some_and(|status| status.not_ready.is_none())
+    let responsive = process.running().is_some_and(|running| ran_within(process, &running.core, READY_TIMEOUT));
+    process.stage() == Stage::Up && responsive && process.last_status().is_some_and(|status| status.not_ready.is_none())
 }
 
 fn is_live(process: &Process) -> bool {
-    // Before genesis there is no loop that could hang.
-    process.running().is_none_or(|running| turned_within(process, &running.core, HANGS))
+    // Before the engine starts, there is no core loop that could hang.
+    process.running().is_none_or(|running| ran_within(process, &running.core, LIVE_TIMEOUT))
 }
 
-/// Whether the loop of the core thread turned so long ago at most.
-fn turned_within(process: &Process, core: &CoreHandle, time: Duration) -> bool {
-    u128::from(process.clock.now().since(core.turned())) < time.as_micros()
+/// Returns whether the core loop completed an iteration within the given time.
+fn ran_within(process: &Process, core: &CoreHandle, time: Duration) -> bool {
+    u128::from(process.clock.now().since(core.last_iteration())) < time.as_micros()
 }

@@ -1,4 +1,5 @@
-//! The thread "snapshots": reads, writes and loads snapshots, one job after the other, beside the core thread.
+//! The `snapshots` thread, which runs the engine's slow disk jobs one at a time so that they do not block the core
+//! thread.
 
 use std::io;
 use std::sync::Arc;
@@ -9,15 +10,18 @@ use lockstep_engine::Job;
 use lockstep_wal::Disk;
 use tokio::sync::mpsc::UnboundedSender;
 
-use crate::core::{EndsProcess, Urgent};
+use crate::core::{Control, ExitOnPanic};
 
-/// Starts the thread. It ends when the sender is dropped, after the job under way.
-pub(crate) fn start<D: Disk>(disk: Arc<D>, done: UnboundedSender<Urgent>) -> io::Result<(Sender<Job>, JoinHandle<()>)> {
+/// Starts the thread. It exits once the returned sender is dropped and the pending work is done.
+pub(crate) fn start<D: Disk>(
+    disk: Arc<D>,
+    done: UnboundedSender<Control>,
+) -> io::Result<(Sender<Job>, JoinHandle<()>)> {
     let (jobs, queue) = channel::<Job>();
     let thread = thread::Builder::new().name("snapshots".to_owned()).spawn(move || {
-        let _guard = EndsProcess;
+        let _guard = ExitOnPanic;
         while let Ok(job) = queue.recv() {
-            if done.send(Urgent::Job(job.run(&*disk))).is_err() {
+            if done.send(Control::Job(job.run(&*disk))).is_err() {
                 return;
             }
         }

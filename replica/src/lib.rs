@@ -1,36 +1,52 @@
-//! One replica as a process: sockets, threads, the clock, the data directory and signals. It decides nothing; the engine does.
+//! The replica process. It connects [`lockstep_engine::Engine`] to sockets, threads, clocks, signals and the data
+//! directory. The engine makes all protocol decisions. This crate turns I/O into engine events and performs the I/O
+//! that the engine requests.
 //!
 //! ```text
-//!  clients ──▶ clients ─┐                             ┌─▶ log_writer (thread "wal") ── Written ─┐
-//!  peers   ──▶ peers   ─┼─▶ core (thread "core") ─────┼─▶ peers: one outbox a peer              │
-//!  people  ──▶ admin   ─┘   Engine::handle, poll      └─▶ clients: one sink a stream            │
-//!                    ▲                                                                          │
-//!                    └──────────────────────────────────────────────────────────────────────────┘
+//!     main thread             core thread              worker threads
+//!     ┌─────────┐ requests  ┌──────────────┐ batches  ┌───────────┐
+//!     │ clients │ ────────▶ │    Engine    │ ───────▶ │ wal       │
+//!     │ admin   │ ◀──────── │ handle, poll │ ◀─────── │ snapshots │
+//!     └─────────┘ responses ├──────────────┤ results  └───────────┘
+//!                           │ peer streams │ ◀──▶ other replicas
+//!                           └──────────────┘
 //! ```
 //!
-//! Three threads beside the first one, no lock between them: *core* owns the engine and the only queue into it, *wal* writes and syncs,
-//! *snapshots* reads and writes what may take long. Everything else is tasks on the first thread that turn frames into events and
-//! answers into frames. If one of the threads ends, so does the process.
+//! # Threads
 //!
-//! | module | what it does |
+//! - The *main* thread serves clients, admin calls, health checks and metrics.
+//! - The *core* thread owns the engine and also runs the streams to and from the other replicas.
+//! - The *wal* thread writes and syncs the log. A helper, *wal-ahead*, preallocates the next segment.
+//! - The *snapshots* thread runs the engine's slow disk jobs.
+//!
+//! Other threads reach the engine only through channels. If the core thread or a worker thread panics, the process
+//! exits.
+//!
+//! # Modules
+//!
+//! | Module | Subject |
 //! |---|---|
-//! | [`args`] | options of the command line, each also an environment variable |
-//! | `process` | one start of a replica, from the data directory to the signal that ends it |
-//! | `servers` | everything that is served, and how that ends |
-//! | `signals` | what ends a replica |
-//! | `data_dir` | whether the data is where it was |
-//! | `core` | the thread that turns the engine |
-//! | `log_writer` | the thread that makes batches durable |
-//! | `job_runner` | the thread that reads and writes snapshots |
-//! | `peers` | streams to and from the other replicas |
-//! | `clients` | requests of clients: streams, unary calls, the key-value service |
-//! | `admin` | status, genesis, hand-over, snapshot |
-//! | `health`, `metrics` | what Kubernetes and Prometheus ask |
-//! | `listen` | sockets with limits |
-//! | `unfinished` | messages that have not come whole, with limits |
+//! | [`args`] | Command-line options and their environment variables |
+//! | `process` | Startup, shared state and shutdown |
+//! | `servers` | The client, peer and metrics servers |
+//! | `signals` | Termination signals and parent process monitoring |
+//! | `data_dir` | Detection of a removed or replaced data directory |
+//! | `core` | The event loop that drives the engine |
+//! | `log_writer` | The thread that makes log batches durable |
+//! | `job_runner` | The thread that runs snapshot and other disk jobs |
+//! | `peers` | Streams to and from the other replicas |
+//! | `clients` | Client streams, unary calls and the key-value service |
+//! | `admin` | Status, bootstrap, leadership transfer, membership changes and snapshots |
+//! | `health`, `metrics` | Kubernetes probes and Prometheus metrics |
+//! | `trace` | Debug logging of individual requests |
+//! | `listen` | TCP listeners with connection limits |
+//! | `partial_messages` | The memory budget for partially received messages |
 //!
-//! Limits: message size ([`lockstep_wire::limits`]), connections, streams of a connection, requests of a stream, bytes that
-//! wait for the core thread. A request that is refused has reached no log.
+//! # Limits
+//!
+//! The process limits the message size ([`lockstep_wire::limits`]), the number of connections, the streams per
+//! connection, the requests per stream and the bytes queued for the core thread. A request that one of these limits
+//! rejects has not reached any log.
 
 pub mod args;
 
@@ -45,12 +61,12 @@ mod job_runner;
 mod listen;
 mod log_writer;
 mod metrics;
+mod partial_messages;
 mod peers;
 mod process;
 mod servers;
 mod signals;
 mod trace;
-mod unfinished;
 
 use std::process::ExitCode;
 
@@ -58,28 +74,29 @@ pub use args::{Args, LogFormat};
 pub use error::RunError;
 pub use lockstep_engine::Identity;
 
-/// Who a data directory is, without starting it or locking it. None if it holds no identity that this release can read.
+/// Reads the identity in a data directory without locking the directory. Returns `None` if there is no identity that
+/// this release can read.
 pub fn identity_of(data_dir: &std::path::Path) -> Option<Identity> {
     let bytes = std::fs::read(data_dir.join(lockstep_engine::identity::FILE)).ok()?;
     Identity::read(bytes).ok()
 }
 
-/// Runs one replica until SIGTERM or SIGINT: logs, runtime and exit code included.
+/// Sets up logging and a runtime, runs a replica until SIGTERM or SIGINT, and returns the exit code.
 pub fn main(args: Args) -> ExitCode {
     args.start_logging();
-    // One thread: the answers of one turn of the core are ready together there, and leave in one write for each connection. Where
-    // several threads share the tasks, each answer leaves alone, at twice the price.
+    // With a single thread, the responses of one core loop iteration become ready together and are sent in one write
+    // per connection. With several threads each response is written separately, which doubles the cost.
     let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
         Ok(runtime) => runtime,
         Err(error) => {
-            eprintln!("lockstep replica: failed to start threads: {error}");
+            eprintln!("lockstep replica: failed to start the runtime: {error}");
             return ExitCode::FAILURE;
         }
     };
-    let done = runtime.block_on(run(args));
-    // Tasks that still hold connections are not waited for.
+    let result = runtime.block_on(run(args));
+    // Do not wait for tasks that still hold connections.
     runtime.shutdown_background();
-    match done {
+    match result {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             eprintln!("lockstep replica: {error}");
@@ -88,11 +105,13 @@ pub fn main(args: Args) -> ExitCode {
     }
 }
 
-/// Runs one replica until SIGTERM or SIGINT. Handles those signals from then on. A failed sync, or a bug in one of the two
-/// threads, ends the whole process with a code other than 0: nothing that is in memory then can be trusted.
+/// Runs a replica until SIGTERM or SIGINT, and installs handlers for these signals.
+///
+/// A failed log write or a panic in one of the replica's threads exits the whole process with a non-zero code, because
+/// the state in memory cannot be trusted afterwards.
 ///
 /// # Errors
-/// Whatever keeps it from starting or from going on, as one line that says what to do.
+/// The replica cannot start or cannot continue. The message is one line and includes a remedy if there is one.
 pub async fn run(args: Args) -> Result<(), RunError> {
     process::run(args).await
 }

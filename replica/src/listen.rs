@@ -1,5 +1,5 @@
-//! Sockets with limits: a connection too many is closed at once, one that says nothing, or hardly anything, is closed soon. One that
-//! says much takes turns with the others.
+//! TCP listeners with limits. A connection over the limit is closed immediately, and one that does not start speaking
+//! HTTP is closed after a timeout. A busy connection yields regularly to the others on its thread.
 
 use std::io;
 use std::net::SocketAddr;
@@ -20,25 +20,26 @@ use tonic::transport::server::{Connected, TcpConnectInfo};
 
 use crate::error::RunError;
 
-/// How long a new connection may say nothing, or less than [`FIRST_WORDS`].
-const SILENCE: Duration = Duration::from_secs(10);
-/// Bytes that every client begins with, in HTTP/2. From then on it is asked now and then whether it is there.
-const FIRST_WORDS: usize = 24;
-/// Bytes that are read of one connection before the others of its thread are looked at. The runtime alone would allow megabytes, and
-/// milliseconds for everybody else.
-const TURN_BYTES: usize = 64 << 10;
-/// Pause after a failed accept: too many open files, most likely.
+/// The time within which a new connection must send [`PREFACE_BYTES`] bytes.
+const PREFACE_TIMEOUT: Duration = Duration::from_secs(10);
+/// The length of the HTTP/2 client preface. After the preface, keepalive pings detect dead connections.
+const PREFACE_BYTES: usize = 24;
+/// The bytes read from one connection before it yields. Tokio's own budget would allow megabytes, which delays other
+/// connections by milliseconds.
+const YIELD_BYTES: usize = 64 << 10;
+/// The pause after a failed accept. The most likely cause is the limit on open files.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
+/// Binds a port. `purpose` and `option` appear in the error message.
 pub(crate) async fn bind(
-    who: &'static str,
+    purpose: &'static str,
     address: SocketAddr,
     option: &'static str,
 ) -> Result<TcpListener, RunError> {
-    TcpListener::bind(address).await.map_err(|source| RunError::Listen { who, address, option, source })
+    TcpListener::bind(address).await.map_err(|source| RunError::Listen { purpose, address, option, source })
 }
 
-/// How many connections, and where they are counted.
+/// A connection limit and its metrics.
 #[derive(Clone, Debug)]
 pub(crate) struct Limit {
     pub connections: usize,
@@ -46,44 +47,44 @@ pub(crate) struct Limit {
     pub refused: Counter,
 }
 
-/// Connections as they come in.
+/// Returns the stream of accepted connections.
 pub(crate) fn connections(listener: TcpListener, limit: Limit) -> impl Stream<Item = io::Result<Connection>> {
-    let places = Arc::new(Semaphore::new(limit.connections));
-    futures::stream::unfold((listener, places, limit), |(listener, places, limit)| async move {
+    let permits = Arc::new(Semaphore::new(limit.connections));
+    futures::stream::unfold((listener, permits, limit), |(listener, permits, limit)| async move {
         loop {
             let stream = match listener.accept().await {
                 Ok((stream, _)) => stream,
                 Err(error) => {
-                    tracing::warn!("failed to accept a connection: {error}");
+                    tracing::warn!(%error, "failed to accept a connection");
                     sleep(ACCEPT_PAUSE).await;
                     continue;
                 }
             };
-            let Ok(place) = Arc::clone(&places).try_acquire_owned() else {
+            let Ok(permit) = Arc::clone(&permits).try_acquire_owned() else {
                 limit.refused.inc();
                 continue;
             };
-            // Without it a small frame may wait for the acknowledgement of the one before.
+            // Otherwise Nagle's algorithm may hold a small frame until the previous one is acknowledged.
             if let Err(error) = stream.set_nodelay(true) {
-                tracing::debug!("connection without TCP_NODELAY: {error}");
+                tracing::debug!(%error, "failed to set TCP_NODELAY");
             }
             limit.open.inc();
-            let silent = Some((Box::pin(sleep(SILENCE)), FIRST_WORDS));
-            let connection = Connection { stream, silent, turn: 0, open: limit.open.clone(), _place: place };
-            return Some((Ok(connection), (listener, places, limit)));
+            let preface = Some((Box::pin(sleep(PREFACE_TIMEOUT)), PREFACE_BYTES));
+            let connection = Connection { stream, preface, since_yield: 0, open: limit.open.clone(), _permit: permit };
+            return Some((Ok(connection), (listener, permits, limit)));
         }
     })
 }
 
-/// An accepted connection; it holds one place of the limit.
+/// An accepted connection. It counts toward the limit until it is dropped.
 pub(crate) struct Connection {
     stream: TcpStream,
-    /// Until the first words: when to give up, and how many bytes of them are missing.
-    silent: Option<(Pin<Box<Sleep>>, usize)>,
-    /// Bytes that were read since it last had to wait.
-    turn: usize,
+    /// The timeout for the preface and the number of its bytes still missing. `None` once it has arrived.
+    preface: Option<(Pin<Box<Sleep>>, usize)>,
+    /// The bytes read since the connection last yielded or blocked.
+    since_yield: usize,
     open: Gauge,
-    _place: OwnedSemaphorePermit,
+    _permit: OwnedSemaphorePermit,
 }
 
 impl Drop for Connection {
@@ -102,21 +103,24 @@ impl Connected for Connection {
 
 impl AsyncRead for Connection {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        if self.turn >= TURN_BYTES {
-            self.turn = 0;
-            // Unlike a wake, this has the runtime ask for the news of all sockets first.
+        if self.since_yield >= YIELD_BYTES {
+            self.since_yield = 0;
+            // Unlike a plain wake-up, this makes the runtime poll all sockets for readiness first.
             ready!(pin!(yield_now()).poll(cx));
         }
         let before = buf.filled().len();
         let read = Pin::new(&mut self.stream).poll_read(cx, buf);
         let bytes = buf.filled().len() - before;
-        self.turn = if read.is_pending() { 0 } else { self.turn + bytes };
-        let Some((silent, missing)) = &mut self.silent else { return read };
+        self.since_yield = if read.is_pending() { 0 } else { self.since_yield + bytes };
+        let Some((preface, missing)) = &mut self.preface else { return read };
         *missing = missing.saturating_sub(bytes);
         if *missing == 0 {
-            self.silent = None;
-        } else if read.is_pending() && silent.as_mut().poll(cx).is_ready() {
-            return Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, "the connection said nothing")));
+            self.preface = None;
+        } else if read.is_pending() && preface.as_mut().poll(cx).is_ready() {
+            return Poll::Ready(Err(io::Error::new(
+                io::ErrorKind::TimedOut,
+                "timed out waiting for the first request",
+            )));
         }
         read
     }
@@ -157,22 +161,22 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn connection_that_says_much_waits_after_its_turn_and_goes_on() {
+    async fn busy_connection_yields_and_resumes() {
         let socket = TcpSocket::new_v4().unwrap();
         socket.set_recv_buffer_size(1 << 20).unwrap();
         socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
         let listener = socket.listen(1).unwrap();
-        let mut loud = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+        let mut sender = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
         let limit = Limit { connections: 1, open: Gauge::default(), refused: Counter::default() };
         let mut connection = pin!(connections(listener, limit)).next().await.unwrap().unwrap();
-        let mut bytes = vec![0; TURN_BYTES + 1];
-        loud.write_all(&bytes).await.unwrap();
+        let mut bytes = vec![0; YIELD_BYTES + 1];
+        sender.write_all(&bytes).await.unwrap();
         while connection.stream.peek(&mut bytes).await.unwrap() < bytes.len() {
             yield_now().await;
         }
 
-        connection.read_exact(&mut bytes[..TURN_BYTES]).await.unwrap();
-        assert!(connection.read_u8().now_or_never().is_none(), "it goes on though others may wait");
-        connection.read_u8().await.expect("its next turn comes");
+        connection.read_exact(&mut bytes[..YIELD_BYTES]).await.unwrap();
+        assert!(connection.read_u8().now_or_never().is_none(), "the connection did not yield");
+        connection.read_u8().await.expect("the connection resumes");
     }
 }

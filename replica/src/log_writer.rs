@@ -1,5 +1,6 @@
-//! The thread "wal": commits batches one after the other and says so. It is the only one that waits for the disk, but for
-//! "wal-ahead", which makes the next segment of the log meanwhile, so that no commit waits for its zero-filling.
+//! The `wal` thread, which writes and syncs log batches in order and reports each completion to the core thread.
+//!
+//! A second thread, `wal-ahead`, zero-fills the next segment in the background so that no commit has to wait for that.
 
 use std::io;
 use std::sync::Arc;
@@ -11,69 +12,69 @@ use lockstep_engine::Job;
 use lockstep_wal::{Allocator, CommitError, Cut, Disk, Prepared, Writer};
 use tokio::sync::mpsc::UnboundedSender;
 
-use crate::core::{EndsProcess, Urgent};
+use crate::core::{Control, ExitOnPanic};
 use crate::metrics::Metrics;
 
-/// How long a full disk is left alone before the next segment is tried again.
-const FULL: Duration = Duration::from_secs(1);
-/// How long the last batch waits for the next one to bring its identifier.
-const IDLE: Duration = Duration::from_secs(1);
+/// The delay before retrying to allocate a segment on a full disk.
+const DISK_FULL_RETRY: Duration = Duration::from_secs(1);
+/// A batch's identifier is normally written with the next batch. After this much idle time it is written on its own.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// What the thread does, in order.
-#[allow(clippy::large_enum_variant, reason = "nearly all are commits")]
+/// A unit of work for the `wal` thread.
+#[allow(clippy::large_enum_variant, reason = "nearly all values are commits")]
 pub(crate) enum Work {
-    /// Commit a batch; so many client commands are in it.
+    /// Write and sync a batch that contains `commands` client commands.
     Commit { prepared: Prepared, commands: usize },
-    /// Let segments go.
+    /// Recycle or delete compacted segments.
     Cut(Cut),
-    /// Write down what the next batch may wait for.
-    Note(Job),
+    /// Run a small job that the next batch may depend on.
+    Job(Job),
 }
 
-/// Makes the second segment ready, then starts both threads. They end when the sender is dropped; joining the one that is
-/// returned waits for both.
+/// Allocates the next segment, then starts both threads. They exit when the returned sender is dropped. Joining the
+/// returned handle waits for both.
 pub(crate) fn start<D: Disk>(
     writer: Writer<D>,
     disk: Arc<D>,
-    done: UnboundedSender<Urgent>,
+    done: UnboundedSender<Control>,
     metrics: Arc<Metrics>,
 ) -> io::Result<(Sender<Work>, JoinHandle<()>)> {
     let (batches, queue) = channel();
     let allocator = writer.allocator();
-    // Before the first vote: zero-filling may take longer than an election.
+    // Allocate before the replica can vote, because zero-filling may take longer than the election timeout.
     make_next(&allocator);
     let (missing, missed) = sync_channel(1);
     let ahead = thread::Builder::new().name("wal-ahead".to_owned()).spawn(move || {
-        let _guard = EndsProcess;
+        let _guard = ExitOnPanic;
         allocate(&allocator, &missed);
     })?;
     let thread = thread::Builder::new().name("wal".to_owned()).spawn(move || {
-        let _guard = EndsProcess;
+        let _guard = ExitOnPanic;
         write(writer, &*disk, &queue, &done, &metrics, missing);
-        // It has the disk, which the next process in this directory waits for.
-        ahead.join().expect("a panic there has ended the process");
+        // The allocator thread holds the data directory's lock, which the next process needs.
+        ahead.join().expect("a panic would have exited the process");
     })?;
     Ok((batches, thread))
 }
 
-fn cut_log<D: Disk>(writer: &mut Writer<D>, cut: &Cut) {
+fn compact_log<D: Disk>(writer: &mut Writer<D>, cut: &Cut) {
     match writer.cut(cut) {
         Ok(freed) => tracing::debug!(
-            "cut the log below segment {}: {} segments to be used again, {} removed",
-            cut.first_kept(),
-            freed.recycled,
-            freed.removed
+            first_segment = %cut.first_kept(),
+            recycled = freed.recycled,
+            removed = freed.removed,
+            "compacted the log"
         ),
         Err(error) => stop(&error),
     }
 }
 
-/// `missing`: the next segment has to be made.
+/// The main loop of the `wal` thread. It signals `missing` when the next segment must be allocated.
 fn write<D: Disk>(
     mut writer: Writer<D>,
     disk: &D,
     queue: &Receiver<Work>,
-    done: &UnboundedSender<Urgent>,
+    done: &UnboundedSender<Control>,
     metrics: &Metrics,
     missing: SyncSender<()>,
 ) {
@@ -81,11 +82,11 @@ fn write<D: Disk>(
         let (prepared, commands) = match work {
             Work::Commit { prepared, commands } => (prepared, commands),
             Work::Cut(cut) => {
-                cut_log(&mut writer, &cut);
+                compact_log(&mut writer, &cut);
                 continue;
             }
-            Work::Note(job) => {
-                let _ = done.send(Urgent::Job(job.run(disk)));
+            Work::Job(job) => {
+                let _ = done.send(Control::Job(job.run(disk)));
                 continue;
             }
         };
@@ -98,20 +99,21 @@ fn write<D: Disk>(
         if commands > 0 {
             metrics.requests_per_sync.observe(commands as f64);
         }
-        if done.send(Urgent::Written(prepared.seq())).is_err() {
+        if done.send(Control::Written(prepared.seq())).is_err() {
             return;
         }
         if writer.lacks_next() {
-            // One that waits already will do.
+            // If the channel is full, a request is already pending.
             let _ = missing.try_send(());
         }
     }
 }
 
-/// What is to be done next; none once nothing more will come. Meanwhile the last batch gets its identifier.
+/// Waits for the next work item, and writes the last batch's identifier if the thread goes idle. Returns `None` once
+/// the sender is dropped.
 fn next<D: Disk>(writer: &mut Writer<D>, queue: &Receiver<Work>) -> Option<Work> {
     if writer.is_unvouched() {
-        match queue.recv_timeout(IDLE) {
+        match queue.recv_timeout(IDLE_TIMEOUT) {
             Ok(work) => return Some(work),
             Err(RecvTimeoutError::Timeout | RecvTimeoutError::Disconnected) => {
                 writer.vouch().unwrap_or_else(|error| stop(&error));
@@ -121,29 +123,31 @@ fn next<D: Disk>(writer: &mut Writer<D>, queue: &Receiver<Work>) -> Option<Work>
     queue.recv().ok()
 }
 
+/// The main loop of the `wal-ahead` thread.
 fn allocate<D: Disk>(allocator: &Allocator<D>, missed: &Receiver<()>) {
     while let Ok(()) = missed.recv() {
         if !make_next(allocator) {
-            thread::sleep(FULL);
+            thread::sleep(DISK_FULL_RETRY);
         }
     }
 }
 
-/// Returns whether the next segment is there.
+/// Allocates the next segment. Returns false if the disk is full.
 fn make_next<D: Disk>(allocator: &Allocator<D>) -> bool {
     match allocator.make_next() {
         Ok(()) => true,
         Err(CommitError::Io(failure)) if failure.is_no_space() => {
-            tracing::warn!("the disk is nearly full; this replica stops once the current segment is full: {failure}");
+            tracing::warn!(error = %failure, "disk is nearly full; exiting once the current segment fills up");
             false
         }
         Err(error) => stop(&error),
     }
 }
 
-/// What the disk holds is in doubt, so what is in memory is worth nothing (PROTOCOL §8).
+/// Exits the process. After a failed write or sync the contents of the disk are unknown, so the state in memory cannot
+/// be trusted (docs/protocol.md#storage).
 fn stop(error: &CommitError) -> ! {
-    tracing::error!("the log cannot be written, the replica stops: {error}");
+    tracing::error!(%error, "failed to write the log; exiting");
     eprintln!("lockstep replica: {error}");
     std::process::exit(1);
 }

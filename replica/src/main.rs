@@ -1,10 +1,10 @@
-//! The binary of a replica: `lockstep-replica --help` lists its options.
+//! The `lockstep-replica` binary. Run it with `--help` for its options.
 
 use std::process::ExitCode;
 
 use clap::Parser;
 
-/// One replica of a replicated service.
+/// Run one replica of a replicated service.
 #[derive(Parser)]
 #[command(name = "lockstep-replica", version)]
 struct Cli {
@@ -13,10 +13,10 @@ struct Cli {
 }
 
 fn main() -> ExitCode {
-    // A test of the tests: `make torture PLANTED=no-fsync` must find something.
+    // Enables a planted bug, to verify that `make torture PLANTED=no-fsync` detects it.
     #[cfg(planted)]
     if let Ok(bug) = std::env::var("LOCKSTEP_PLANTED") {
-        assert!(lockstep_types::planted::plant(&bug), "no planted bug is called {bug:?}");
+        assert!(lockstep_types::planted::plant(&bug), "unknown planted bug {bug:?}");
     }
     lockstep_replica::main(Cli::parse().args)
 }

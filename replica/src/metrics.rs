@@ -1,9 +1,5 @@
-//! What Prometheus scrapes, in the OpenMetrics text format.
-//!
-//! | module | what it holds |
-//! |---|---|
-//! | `names` | under which name each is registered, and its help text |
-//! | `serve` | the page, and what is looked at only when somebody asks for it |
+//! The replica's Prometheus metrics. [`names`] registers their names and help texts, and [`serve`] serves them in the
+//! OpenMetrics text format.
 
 mod names;
 mod serve;
@@ -62,19 +58,19 @@ pub(crate) struct Metrics {
     snapshot_agreed_height: Gauge,
     log_begins_above: Gauge,
     snapshot_fetching: Gauge,
-    snapshot_trouble: Gauge,
+    snapshot_error: Gauge,
     snapshots_taken: Counter,
-    snapshots_left_out: Counter,
+    snapshots_skipped: Counter,
     snapshots_installed: Counter,
-    snapshots_not_installed: Counter,
+    snapshot_install_failures: Counter,
     snapshot_chunks_served: Counter,
     fenced: Gauge,
-    doubted: Gauge,
+    state_suspect: Gauge,
     divergences: Counter,
     fences: Counter,
     rebuilds: Counter,
-    /// What the engine's counters stood at when they were last looked at.
-    seen: Seen,
+    /// The engine's values at the last status update, from which counter increments are computed.
+    last: LastObserved,
     requests: Family<KindLabel, Counter>,
     refusals: Family<ReasonLabel, Counter>,
     commit_seconds: Histogram,
@@ -94,16 +90,16 @@ pub(crate) struct Metrics {
 }
 
 #[derive(Debug, Default)]
-struct Seen {
-    /// None before the first look.
+struct LastObserved {
+    /// The view and the last known leader. `None` before the first update.
     view: Mutex<Option<(View, Option<Slot>)>>,
     executed: AtomicU64,
     answered_from_table: AtomicU64,
     evictions: AtomicU64,
     snapshots_taken: AtomicU64,
-    snapshots_left_out: AtomicU64,
+    snapshots_skipped: AtomicU64,
     snapshots_installed: AtomicU64,
-    snapshots_not_installed: AtomicU64,
+    snapshot_install_failures: AtomicU64,
     snapshot_chunks_served: AtomicU64,
     divergences: AtomicU64,
     fences: AtomicU64,
@@ -153,13 +149,13 @@ struct FromLabel {
 
 const COMMAND: &str = "command";
 const READ: &str = "read";
-/// Why requests are refused, by the engine and before it.
-const REASONS: [&str; 7] =
+/// The refusal reasons that are exported from the start.
+const REFUSAL_REASONS: [&str; 7] =
     ["overloaded", "no_leader", "fenced", "deadline", "not_started", "stopping", "wrong_service"];
 
-/// Whether a request is logged.
+/// The kind of a client request. Commands go through the log; reads do not.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Kind {
+pub(crate) enum RequestKind {
     Command,
     Read,
 }
@@ -201,18 +197,18 @@ impl Metrics {
             snapshot_agreed_height: Gauge::default(),
             log_begins_above: Gauge::default(),
             snapshot_fetching: Gauge::default(),
-            snapshot_trouble: Gauge::default(),
+            snapshot_error: Gauge::default(),
             snapshots_taken: Counter::default(),
-            snapshots_left_out: Counter::default(),
+            snapshots_skipped: Counter::default(),
             snapshots_installed: Counter::default(),
-            snapshots_not_installed: Counter::default(),
+            snapshot_install_failures: Counter::default(),
             snapshot_chunks_served: Counter::default(),
             fenced: Gauge::default(),
-            doubted: Gauge::default(),
+            state_suspect: Gauge::default(),
             divergences: Counter::default(),
             fences: Counter::default(),
             rebuilds: Counter::default(),
-            seen: Seen::default(),
+            last: LastObserved::default(),
             requests: Family::default(),
             refusals: Family::default(),
             commit_seconds: seconds(),
@@ -231,8 +227,8 @@ impl Metrics {
             client_streams: Gauge::default(),
         };
         metrics.register();
-        // From the first page on, so that the first one is seen as an increase.
-        for reason in REASONS {
+        // Export these series at zero from the start, so that Prometheus sees the first event as an increase.
+        for reason in REFUSAL_REASONS {
             drop(metrics.refusals.get_or_create(&ReasonLabel { reason }));
         }
         for kind in [COMMAND, READ] {
@@ -241,14 +237,14 @@ impl Metrics {
         metrics
     }
 
-    /// Says who this replica is, once that is known.
-    pub fn name(&self, service: ServiceId, slot: Slot, replica: ReplicaId) {
+    /// Exports the replica's identity once the engine has started.
+    pub fn set_identity(&self, service: ServiceId, slot: Slot, replica: ReplicaId) {
         let labels =
             InfoLabels { service_id: service.to_string(), slot: slot.to_string(), replica: replica.to_string() };
         self.info.get_or_create(&labels).set(1);
     }
 
-    /// Takes over what the engine says of itself.
+    /// Updates the metrics that derive from the engine's status.
     pub fn observe_status(&self, status: &Status) {
         self.view_round.set(signed(status.view.round));
         self.is_leader.set(i64::from(status.role == RoleName::Leader));
@@ -266,30 +262,30 @@ impl Metrics {
         self.open_requests.set(signed(status.requests as u64));
         self.queued_bytes.set(signed(status.queued_bytes as u64));
         self.log_bytes.set(signed(status.log_bytes));
-        let catch_up = |counter: &Counter, seen: &AtomicU64, now: u64| {
-            counter.inc_by(now.saturating_sub(seen.swap(now, Ordering::Relaxed)));
+        let advance = |counter: &Counter, last: &AtomicU64, now: u64| {
+            counter.inc_by(now.saturating_sub(last.swap(now, Ordering::Relaxed)));
         };
-        catch_up(&self.executed, &self.seen.executed, status.machine.executed);
-        catch_up(&self.answered_from_table, &self.seen.answered_from_table, status.machine.answered_from_table);
-        catch_up(&self.evictions, &self.seen.evictions, status.machine.evictions);
-        let (snapshots, seen) = (&status.snapshots, &self.seen);
+        advance(&self.executed, &self.last.executed, status.machine.executed);
+        advance(&self.answered_from_table, &self.last.answered_from_table, status.machine.answered_from_table);
+        advance(&self.evictions, &self.last.evictions, status.machine.evictions);
+        let (snapshots, last) = (&status.snapshots, &self.last);
         self.snapshot_height.set(signed(snapshots.newest.map_or(0, Height::get)));
         self.snapshot_agreed_height.set(signed(snapshots.agreed.map_or(0, Height::get)));
         self.log_begins_above.set(signed(snapshots.log_begins_above.get()));
         self.snapshot_fetching.set(i64::from(snapshots.fetching.is_some()));
-        self.snapshot_trouble.set(i64::from(snapshots.trouble.is_some()));
+        self.snapshot_error.set(i64::from(snapshots.trouble.is_some()));
         let counters = &snapshots.counters;
-        catch_up(&self.snapshots_taken, &seen.snapshots_taken, counters.taken);
-        catch_up(&self.snapshots_left_out, &seen.snapshots_left_out, counters.left_out);
-        catch_up(&self.snapshots_installed, &seen.snapshots_installed, counters.installed);
-        catch_up(&self.snapshots_not_installed, &seen.snapshots_not_installed, counters.not_installed);
-        catch_up(&self.snapshot_chunks_served, &seen.snapshot_chunks_served, counters.served);
-        let doubt = status.divergence.as_ref().map_or(StateDoubt::Over, |found| found.state);
-        self.fenced.set(i64::from(matches!(doubt, StateDoubt::Fenced | StateDoubt::FencedAgain)));
-        self.doubted.set(i64::from(matches!(doubt, StateDoubt::Open | StateDoubt::OpenAgain)));
-        catch_up(&self.divergences, &seen.divergences, status.divergences.halts);
-        catch_up(&self.fences, &seen.fences, status.divergences.fences);
-        catch_up(&self.rebuilds, &seen.rebuilds, status.divergences.rebuilds);
+        advance(&self.snapshots_taken, &last.snapshots_taken, counters.taken);
+        advance(&self.snapshots_skipped, &last.snapshots_skipped, counters.left_out);
+        advance(&self.snapshots_installed, &last.snapshots_installed, counters.installed);
+        advance(&self.snapshot_install_failures, &last.snapshot_install_failures, counters.not_installed);
+        advance(&self.snapshot_chunks_served, &last.snapshot_chunks_served, counters.served);
+        let state = status.divergence.as_ref().map_or(StateDoubt::Over, |divergence| divergence.state);
+        self.fenced.set(i64::from(matches!(state, StateDoubt::Fenced | StateDoubt::FencedAgain)));
+        self.state_suspect.set(i64::from(matches!(state, StateDoubt::Open | StateDoubt::OpenAgain)));
+        advance(&self.divergences, &last.divergences, status.divergences.halts);
+        advance(&self.fences, &last.fences, status.divergences.fences);
+        advance(&self.rebuilds, &last.rebuilds, status.divergences.rebuilds);
     }
 
     fn observe_membership(&self, status: &Status) {
@@ -298,27 +294,27 @@ impl Metrics {
         let voters = status.membership.newest.voters().len();
         self.voters.set(signed(voters as u64));
         self.standbys.set(signed(status.membership.newest.standbys().len() as u64));
-        // A leader does not acknowledge itself.
+        // The leader is not marked as connected to itself, so count it separately.
         let others = status.members.iter().filter(|member| member.votes && member.slot != status.slot);
         let connected = if leads { 1 + others.filter(|member| member.connected).count() } else { 0 };
         self.voters_connected.set(signed(connected as u64));
         let spare = connected.saturating_sub(status.membership.newest.quorum());
         self.failures_tolerated.set(signed(spare as u64));
-        let mut seen = self.seen.view.lock().unwrap_or_else(PoisonError::into_inner);
-        let (view_before, leader_before) = seen.unwrap_or((status.view, None));
+        let mut last = self.last.view.lock().unwrap_or_else(PoisonError::into_inner);
+        let (view_before, leader_before) = last.unwrap_or((status.view, None));
         if view_before != status.view {
             self.view_changes.inc();
         }
-        // While nobody is heard, the last one is remembered: the same one again is no change.
+        // Remember the last leader while there is none, so that its return does not count as a change.
         if leader_before.is_some() && status.leader.is_some() && leader_before != status.leader {
             self.leader_changes.inc();
         }
-        *seen = Some((status.view, status.leader.or(leader_before)));
+        *last = Some((status.view, status.leader.or(leader_before)));
     }
 
-    /// What is looked at when somebody asks for the page.
-    pub fn observe_surroundings(&self, ready: bool, queued: QueuedBytes, volume: Option<Volume>) {
-        // Not with the status: a core thread that stands still would leave it as it was.
+    /// Updates the metrics that are sampled at scrape time.
+    pub fn observe_at_scrape(&self, ready: bool, queued: QueuedBytes, volume: Option<Volume>) {
+        // Readiness is not taken from the status, because a stalled core thread would leave it at 1.
         self.ready.set(i64::from(ready));
         for (from, bytes) in [("clients", queued.clients), ("peers", queued.peers)] {
             self.core_queued.get_or_create(&FromLabel { from }).set(signed(bytes as u64));
@@ -329,11 +325,12 @@ impl Metrics {
         }
     }
 
-    /// A request that was refused before the engine saw it.
+    /// Counts a refused request.
     pub fn observe_refusal(&self, reason: &'static str) {
         self.refusals.get_or_create(&ReasonLabel { reason }).inc();
     }
 
+    /// Counts requests that reached the engine.
     pub fn observe_arrivals(&self, commands: u64, reads: u64) {
         for (kind, count) in [(COMMAND, commands), (READ, reads)] {
             if count > 0 {
@@ -342,7 +339,8 @@ impl Metrics {
         }
     }
 
-    pub fn observe_answer(&self, kind: Kind, answer: &Answer, took: Duration) {
+    /// Records the latency of an answered request, or counts its refusal.
+    pub fn observe_answer(&self, kind: RequestKind, answer: &Answer, took: Duration) {
         match (answer, kind) {
             (Answer::Refused(refusal), _) => {
                 let reason = match refusal {
@@ -354,15 +352,17 @@ impl Metrics {
                 };
                 self.observe_refusal(reason);
             }
-            (Answer::Outcome(_) | Answer::Read(_), Kind::Command) => self.commit_seconds.observe(took.as_secs_f64()),
-            (Answer::Outcome(_) | Answer::Read(_), Kind::Read) => self.read_seconds.observe(took.as_secs_f64()),
+            (Answer::Outcome(_) | Answer::Read(_), RequestKind::Command) => {
+                self.commit_seconds.observe(took.as_secs_f64())
+            }
+            (Answer::Outcome(_) | Answer::Read(_), RequestKind::Read) => self.read_seconds.observe(took.as_secs_f64()),
         }
     }
 
-    /// The page in the OpenMetrics text format.
+    /// Encodes all metrics in the OpenMetrics text format.
     pub fn page(&self) -> String {
         let mut page = String::with_capacity(16 << 10);
-        text::encode(&mut page, &self.registry).expect("a string takes whatever is written");
+        text::encode(&mut page, &self.registry).expect("writing to a string cannot fail");
         page
     }
 }
@@ -376,12 +376,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn metrics_page_counts_what_was_observed() {
+    fn page_reflects_observations() {
         let metrics = Metrics::new();
         metrics.observe_arrivals(3, 1);
-        metrics.observe_answer(Kind::Command, &Answer::Refused(Refusal::Overloaded), Duration::ZERO);
+        metrics.observe_answer(RequestKind::Command, &Answer::Refused(Refusal::Overloaded), Duration::ZERO);
         metrics.requests_per_sync.observe(3.0);
-        metrics.observe_surroundings(
+        metrics.observe_at_scrape(
             false,
             QueuedBytes { clients: 5, peers: 0 },
             Some(Volume { size: 1 << 30, available: 1 << 20 }),
@@ -399,15 +399,15 @@ mod tests {
         }
     }
 
-    /// The file is what alerts, dashboard and promtool are held against.
+    /// The alerts, the dashboard and promtool are checked against the golden file.
     #[test]
-    fn metrics_page_has_the_metrics_in_the_file() {
+    fn page_matches_golden_file() {
         let metrics = Metrics::new();
-        metrics.name(ServiceId::from_bytes([1; 16]), Slot::new(1), ReplicaId::from_bytes([2; 16]));
+        metrics.set_identity(ServiceId::from_bytes([1; 16]), Slot::new(1), ReplicaId::from_bytes([2; 16]));
         for role in [RoleName::Follower, RoleName::Candidate, RoleName::Leader] {
             metrics.role.get_or_create(&RoleLabel { role: RoleValue(role) }).set(0);
         }
-        metrics.observe_surroundings(false, QueuedBytes::default(), None);
+        metrics.observe_at_scrape(false, QueuedBytes::default(), None);
         lockstep_telemetry::assert_alike(&metrics.page(), "replica");
     }
 }

@@ -1,7 +1,11 @@
-//! One start of a replica: from the data directory to the signal that ends it.
+//! The life cycle of a replica process, and the state that its services share.
 //!
-//! In order: options, ports, data directory, identity; then everything is served, and the log is read. A replica without
-//! genesis stays like that, live and not ready, until it gets one.
+//! Startup validates the options, binds the ports, opens the data directory and loads the identity. It then starts the
+//! servers, and only after that opens the log, so that probes and status calls work while a long log is loading. A
+//! replica without a genesis stays live but not ready until an admin call provides one.
+//!
+//! On SIGTERM or SIGINT the process goes through the [`Stage`]s in order: it transfers leadership, drains its clients
+//! and stops.
 
 use std::future::Future;
 use std::path::PathBuf;
@@ -21,48 +25,48 @@ use tokio::time::{sleep, timeout};
 
 use crate::args::Args;
 use crate::clock::Clock;
-use crate::core::{self, CoreHandle, EndsProcess, Parts, Threads, Untaken, Urgent};
+use crate::core::{self, Control, CoreHandle, CoreParts, ExitOnPanic, ResponseBudget, Threads};
 use crate::data_dir;
 use crate::error::RunError;
 use crate::listen;
 use crate::metrics::Metrics;
 use crate::peers::{Addresses, Peers};
 use crate::servers::Servers;
-use crate::signals::{Signals, follow_parent};
+use crate::signals::{Signals, exit_with_parent};
 
-/// How long a leader that is told to stop waits for another one.
-const HAND_OVER: Duration = Duration::from_secs(2);
-/// Between two looks whether there is anybody.
-pub(crate) const LOOK: Duration = Duration::from_millis(20);
+/// The time that a leader waits for a successor during shutdown.
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
+/// The interval at which a leadership transfer checks for connected peers.
+pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// What all services share.
+/// The state that all services of the process share.
 pub(crate) struct Process {
     pub args: Args,
     pub clock: Clock,
     pub metrics: Arc<Metrics>,
     pub client_address: String,
-    token: Token,
+    token: AdminToken,
     disk: Arc<FileDisk>,
-    /// Locked while a genesis is taken on.
+    /// The current identity. It is locked while the replica adopts a genesis or starts its engine.
     identity: Mutex<Identity>,
-    /// As it was at the start: replica and boot never change.
-    pub born: Identity,
+    /// The identity at startup. Its replica id and boot count never change.
+    pub startup_identity: Identity,
     running: OnceLock<Running>,
-    /// Whether `running` is set.
+    /// Becomes true once `running` is set.
     pub started: watch::Sender<bool>,
     pub stage: watch::Sender<Stage>,
     fatal: mpsc::Sender<RunError>,
-    /// The thread "core".
+    /// The runtime of the core thread.
     pub core_runtime: Handle,
-    /// Where the core thread says that this replica must retire.
+    /// Receives the reason if this replica must retire.
     retiring: mpsc::UnboundedSender<String>,
-    /// Bytes that may still wait in frames of clients whose streams have no place free.
-    pub frames_waiting: Semaphore,
-    /// Answers that wait for any client.
-    pub untaken: Untaken,
+    /// The byte budget for client frames that wait because their stream is at its request limit.
+    pub blocked_frames: Semaphore,
+    /// The global budget for unread responses.
+    pub response_budget: ResponseBudget,
 }
 
-/// A replica whose service is born and whose log is read.
+/// The parts of a replica that exist once it has a genesis and has opened its log.
 pub(crate) struct Running {
     pub core: CoreHandle,
     pub peers: Arc<Peers>,
@@ -70,115 +74,129 @@ pub(crate) struct Running {
     threads: std::sync::Mutex<Option<Threads>>,
 }
 
-/// How far the process is from its end.
+/// The progress of shutdown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Stage {
-    /// Serves.
+    /// The replica serves normally.
     Up,
-    /// Told to stop: not ready any more, hands over, still serves.
-    Leaving,
-    /// Takes no more requests; answers those that it has.
+    /// The replica reports not ready and transfers leadership, but still serves requests.
+    ShuttingDown,
+    /// The replica refuses new requests and finishes those in flight.
     Draining,
-    /// Peers are not heard any more either.
+    /// The peer streams are closed too.
     Stopped,
 }
 
-enum Token {
+/// The source of the admin token.
+enum AdminToken {
     None,
     Value(String),
     File(PathBuf),
 }
 
+/// Starts the replica and runs it until a signal or a fatal error.
 pub(crate) async fn run(args: Args) -> Result<(), RunError> {
     args.check()?;
-    follow_parent(&args)?;
+    exit_with_parent(&args)?;
     let mut signals = Signals::new()?;
-    let token = Token::of(&args)?;
+    let token = AdminToken::of(&args)?;
     let clients = listen::bind("clients", args.client_listen, "--client-listen").await?;
     let core_runtime = core::runtime().map_err(system("start a thread"))?;
-    // A socket belongs to the runtime that opened it, and ends with it: this one to the thread that serves the peers.
+    // A socket is tied to the runtime that opened it, so the core thread must open the peer port.
     let peers = core_runtime.spawn(listen::bind("peers", args.peer_listen, "--peer-listen"));
     let peers = peers.await.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()))?;
-    let scrapes = listen::bind("metrics", args.metrics_listen, "--metrics-listen").await?;
+    let metrics_listener = listen::bind("metrics", args.metrics_listen, "--metrics-listen").await?;
 
     let dir = args.data_dir.clone();
-    let (disk, born) = blocking(move || {
+    let (disk, startup_identity) = blocking(move || {
         let disk = Arc::new(FileDisk::open(&dir)?);
         let identity = Identity::start(&*disk, rand::random())?;
         Ok::<_, RunError>((disk, identity))
     })
     .await?;
 
-    let bound = clients.local_addr().map_err(system("look at a socket"))?;
+    let bound = clients.local_addr().map_err(system("read the address of the client port"))?;
     tracing::info!(
-        "replica {} starts, number {}: clients on {bound}, data in {}",
-        born.replica,
-        born.boot,
-        args.data_dir.display()
+        replica = %startup_identity.replica,
+        boot = startup_identity.boot,
+        client_address = %bound,
+        data_dir = %args.data_dir.display(),
+        "starting replica"
     );
     let (fatal, mut failures) = mpsc::channel(1);
-    let (retiring, mut found_out) = mpsc::unbounded_channel();
+    let (retiring, mut retirements) = mpsc::unbounded_channel();
     let process = Arc::new(Process {
         clock: Clock::start(),
         metrics: Arc::new(Metrics::new()),
         client_address: args.client_address(bound),
         token,
         disk,
-        identity: Mutex::new(born.clone()),
-        born,
+        identity: Mutex::new(startup_identity.clone()),
+        startup_identity,
         running: OnceLock::new(),
         started: watch::channel(false).0,
         stage: watch::channel(Stage::Up).0,
         fatal,
         core_runtime,
         retiring,
-        frames_waiting: Semaphore::new(crate::clients::WAITING_BYTES_MAX),
-        untaken: Untaken::of_all(),
+        blocked_frames: Semaphore::new(crate::clients::BLOCKED_BYTES_MAX),
+        response_budget: ResponseBudget::global(),
         args,
     });
-    let servers = Servers::start(&process, clients, peers, scrapes);
+    let servers = Servers::start(&process, clients, peers, metrics_listener);
 
     let starting = Arc::clone(&process);
     tokio::spawn(async move {
         let identity = starting.identity.lock().await;
-        if let Err(retired) = identity.check_fit() {
-            tracing::error!("{retired}");
+        if let Err(error) = identity.check_fit() {
+            tracing::error!(%error, "replica is retired");
             return;
         }
         match &identity.genesis {
-            None => tracing::info!("no genesis yet: waiting for one"),
-            Some(_) => starting.report(starting.start_engine(&identity).await).await,
+            None => tracing::info!("waiting for a genesis"),
+            Some(_) => starting.fail_on_error(starting.start_engine(&identity).await).await,
         }
     });
 
     tokio::select! {
         () = signals.next() => {
-            process.leave(&mut signals).await;
+            process.begin_shutdown(&mut signals).await;
             servers.close(&process).await;
             Ok(())
         }
         error = failures.recv() => Err(error.expect("the process holds a sender")),
-        why = found_out.recv() => Err(process.retired(why.expect("the process holds a sender")).await),
-        () = data_dir::gone(&process.disk) => {
-            let error = RunError::DataGone { path: process.args.data_dir.clone() };
-            tracing::error!("the replica stops: {error}");
+        reason = retirements.recv() => {
+            Err(process.record_retirement(reason.expect("the process holds a sender")).await)
+        }
+        () = data_dir::until_lost(&process.disk) => {
+            let error = RunError::DataDirLost { path: process.args.data_dir.clone() };
+            tracing::error!(%error, "lost the data directory; exiting");
             Err(error)
         }
     }
 }
 
 impl Process {
-    /// Once the service is born and the log is read.
+    /// Returns the running engine's handles, or `None` before the engine has started.
     pub fn running(&self) -> Option<&Running> {
         self.running.get()
     }
 
-    /// How far the process is from its end.
+    /// Explains to a caller why [`Self::running`] is `None`.
+    pub fn not_running_reason(&self) -> &'static str {
+        match (&self.startup_identity.retired, &self.startup_identity.genesis) {
+            (Some(_), _) => "this replica is retired because its data was rolled back",
+            (None, Some(_)) => "this replica is starting and still loading its data",
+            (None, None) => "this replica has no genesis yet",
+        }
+    }
+
+    /// Returns the current stage of shutdown.
     pub fn stage(&self) -> Stage {
         *self.stage.borrow()
     }
 
-    /// Returns when this stage is reached.
+    /// Returns a future that completes when shutdown reaches `stage`.
     pub fn reached(&self, stage: Stage) -> impl Future<Output = ()> + Send + 'static {
         let mut stages = self.stage.subscribe();
         async move {
@@ -187,93 +205,98 @@ impl Process {
         }
     }
 
-    /// Returns when nothing is served any more.
+    /// Returns a future that completes when shutdown reaches [`Stage::Stopped`].
     pub fn stopped(&self) -> impl Future<Output = ()> + Send + 'static {
         self.reached(Stage::Stopped)
     }
 
-    /// What the engine said last; none before genesis.
+    /// Returns the engine's last published status, or `None` before the engine has started.
     pub fn last_status(&self) -> Option<Status> {
         self.running().map(|running| running.core.status.borrow().clone())
     }
 
-    /// Who leads, as far as this replica knows.
+    /// Returns the current leader, if this replica knows one.
     pub fn leader(&self) -> Option<Leader> {
         let running = self.running()?;
         let leader = running.core.status.borrow().leader?;
         running.peers.locate(leader)
     }
 
-    /// A refusal that came before the engine: this attempt reached no log.
+    /// Builds and counts a refusal for a request that never reached the engine, and therefore no log.
     pub fn refuse(&self, reason: Reason, message: String) -> Refusal {
-        self.metrics.observe_refusal(word(reason));
+        self.metrics.observe_refusal(reason_label(reason));
         Refusal { reason, message, never_proposed: true, leader: self.leader() }
     }
 
-    /// Whether this is the service's token, compared in constant time.
+    /// Compares `given` with the admin token in constant time. Fails if the token is not configured or unreadable.
     pub async fn is_admin(&self, given: &str) -> Result<bool, String> {
         let expected = match &self.token {
-            Token::None => return Err("this replica has no admin token; start it with --admin-token-file".to_owned()),
-            Token::Value(token) => token.clone(),
-            Token::File(path) => tokio::fs::read_to_string(path).await.map_err(|error| {
+            AdminToken::None => {
+                return Err("this replica has no admin token; start it with --admin-token-file".to_owned());
+            }
+            AdminToken::Value(token) => token.clone(),
+            AdminToken::File(path) => tokio::fs::read_to_string(path).await.map_err(|error| {
                 format!("this replica cannot read its admin token from {}: {error}", path.display())
             })?,
         };
         let expected = expected.trim();
-        // Digests have one length, whatever was given.
+        // Compare digests, so that the time does not depend on the token's length.
         let (given, ours) = (Digest::of(given.trim().as_bytes()), Digest::of(expected.as_bytes()));
         let differ = given.as_bytes().iter().zip(ours.as_bytes()).fold(0, |differ, (a, b)| differ | (a ^ b));
         Ok(!expected.is_empty() && differ == 0)
     }
 
-    /// Takes a genesis on as one of its voters and starts the engine. False if it was there already.
+    /// Adopts a genesis that lists this replica as a voter, and starts the engine. Returns false if the replica already
+    /// had this genesis.
     pub async fn adopt(self: &Arc<Self>, genesis: Genesis) -> Result<bool, IdentityError> {
         self.become_member(move |identity, disk| identity.adopt(genesis, disk)).await
     }
 
-    /// Joins a service in the slot that was given to this replica, and starts the engine. False if it had already.
+    /// Joins a service in the given slot, and starts the engine. Returns false if the replica had already joined.
     pub async fn join(self: &Arc<Self>, genesis: Genesis, slot: Slot) -> Result<bool, IdentityError> {
         self.become_member(move |identity, disk| identity.join(genesis, slot, disk)).await
     }
 
-    /// To its end, even if nobody waits for it any more: a caller that dies in between, and its call with it, would else leave an
-    /// identity that belongs to a service and an engine that nobody can reach.
+    /// Updates the identity and starts the engine.
+    ///
+    /// The work runs in its own task and completes even if the caller is cancelled. Otherwise a dropped admin call
+    /// could leave an identity that belongs to a service and an engine that nothing can reach.
     async fn become_member(
         self: &Arc<Self>,
-        how: impl FnOnce(&mut Identity, &FileDisk) -> Result<bool, IdentityError> + Send + 'static,
+        update: impl FnOnce(&mut Identity, &FileDisk) -> Result<bool, IdentityError> + Send + 'static,
     ) -> Result<bool, IdentityError> {
         let process = Arc::clone(self);
-        let became = tokio::spawn(async move {
+        let result = tokio::spawn(async move {
             let mut identity = process.identity.lock().await;
             let disk = Arc::clone(&process.disk);
             let mut next = identity.clone();
-            let (became, next) = blocking(move || (how(&mut next, &disk), next)).await;
+            let (result, next) = blocking(move || (update(&mut next, &disk), next)).await;
             *identity = next;
-            let created = became?;
+            let created = result?;
             if process.running().is_none() {
-                process.report(process.start_engine(&identity).await).await;
+                process.fail_on_error(process.start_engine(&identity).await).await;
             }
             Ok(created)
         });
-        match became.await {
-            Ok(became) => became,
+        match result.await {
+            Ok(result) => result,
             Err(error) => std::panic::resume_unwind(error.into_panic()),
         }
     }
 
-    /// What is on record, also while the log is still being read.
+    /// Returns the stored genesis, even while the log is still loading.
     pub async fn genesis(&self) -> Option<Genesis> {
         match self.running() {
             Some(running) => Some(running.genesis.clone()),
-            // While the log is read the identity is locked, and what it was at the start holds.
+            // The identity is locked while the log loads. Fall back to the copy from startup.
             None => match self.identity.try_lock() {
                 Ok(identity) => identity.genesis.clone(),
-                Err(_) => self.born.genesis.clone(),
+                Err(_) => self.startup_identity.genesis.clone(),
             },
         }
     }
 
-    /// Reads the log and starts the threads and the streams to peers.
+    /// Opens the log, then starts the core loop and the worker threads. The caller holds the identity lock.
     async fn start_engine(&self, identity: &Identity) -> Result<(), RunError> {
         let no_member = lockstep_engine::StartError::NoMember { replica: identity.replica };
         let (Some(genesis), Some(slot)) = (identity.genesis.clone(), identity.slot) else {
@@ -283,95 +306,95 @@ impl Process {
         let addresses = Addresses { client: self.client_address.clone(), peer };
         let wal = lockstep_wal::Options { segment_bytes: self.args.segment_bytes };
         let snapshots = self.args.snapshots();
-        let options = EngineOptions { rules: self.args.rules(), wal, snapshots, ..EngineOptions::default() };
+        let options = EngineOptions { rules: self.args.consensus(), wal, snapshots, ..EngineOptions::default() };
         let (disk, copy, clock) = (Arc::clone(&self.disk), identity.clone(), self.clock);
         let (metrics, max_queued_bytes) = (Arc::clone(&self.metrics), self.args.max_queued_bytes);
-        let (retire, born, runtime) = (self.retiring.clone(), genesis.clone(), self.core_runtime.clone());
-        let untaken = self.untaken.clone();
+        let (retire, own_genesis, runtime) = (self.retiring.clone(), genesis.clone(), self.core_runtime.clone());
+        let response_budget = self.response_budget.clone();
         let (peers, core, threads) = blocking(move || {
-            let _guard = EndsProcess;
+            let _guard = ExitOnPanic;
             KeyValueWithFaults::name_this_process(slot.to_string());
             let engine = Engine::start(Arc::clone(&disk), &copy, options, clock.now())?;
             disk.started();
             let status = engine.status(clock.now());
-            tracing::info!("{} of service {}: log up to height {}", status.slot, genesis_of(&copy), status.head);
+            tracing::info!(service = %own_genesis.service, slot = %status.slot, head = %status.head, "opened the log");
             if let Some(torn) = engine.torn_tail() {
-                tracing::info!("cut from the end of the log: {torn}");
+                tracing::info!(detail = %torn, "truncated a torn write at the end of the log");
             }
             if engine.owes() {
                 metrics.log_repairs.inc();
-                tracing::warn!(
-                    "the log was damaged: what is missing comes from the other replicas, and until then this one votes for nobody"
-                );
+                tracing::warn!("the log was damaged; not voting until the missing blocks are fetched from peers");
             }
-            if let Some(trouble) = &status.snapshots.trouble {
-                tracing::warn!("trouble with the data: {trouble}");
+            if let Some(error) = &status.snapshots.trouble {
+                tracing::warn!(%error, "snapshot or storage operation failed");
             }
-            if let Some(found) = &status.divergence {
-                tracing::error!("this replica {found}");
+            if let Some(divergence) = &status.divergence {
+                tracing::error!(detail = %divergence, "state is diverged, suspect or unreadable");
             }
             let me = (copy.replica, slot, engine.claim());
-            let first = born.configuration();
-            let peers = Arc::new(Peers::new(born.service, me, first, addresses, Arc::clone(&metrics)));
+            let first = own_genesis.configuration();
+            let peers = Arc::new(Peers::new(own_genesis.service, me, first, addresses, Arc::clone(&metrics)));
             let others = Arc::clone(&peers);
-            let parts = Parts { engine, disk, clock, peers: others, metrics, max_queued_bytes, untaken, retire };
+            let parts =
+                CoreParts { engine, disk, clock, peers: others, metrics, max_queued_bytes, response_budget, retire };
             let (core, threads) = core::start(parts, &runtime).map_err(system("start a thread"))?;
             Ok::<_, RunError>((peers, core, threads))
         })
         .await?;
         let threads = std::sync::Mutex::new(Some(threads));
-        self.metrics.name(genesis.service, slot, identity.replica);
-        // The identity is locked, so nobody else was faster.
+        self.metrics.set_identity(genesis.service, slot, identity.replica);
+        // The identity lock prevents a concurrent start, so this cannot fail.
         let _ = self.running.set(Running { core, peers, genesis, threads });
         self.started.send_replace(true);
         Ok(())
     }
 
-    /// An engine that does not start ends the process.
-    async fn report(&self, started: Result<(), RunError>) {
+    /// Makes the process exit if the engine failed to start.
+    async fn fail_on_error(&self, started: Result<(), RunError>) {
         if let Err(error) = started {
             let _ = self.fatal.send(error).await;
         }
     }
 
-    /// Another replica found out that this one forgot what it had promised. It must say nothing more.
-    pub fn retire(&self, why: String) {
-        // Who was faster says as much.
-        let _ = self.retiring.send(why);
+    /// Retires this replica because a peer detected that its data was rolled back. The process then exits.
+    pub fn retire(&self, reason: String) {
+        // The receiver is gone only if the process is already exiting.
+        let _ = self.retiring.send(reason);
     }
 
-    /// Notes that this identity has retired; gives the error that ends the process. The next start tells everyone why.
-    async fn retired(&self, why: String) -> RunError {
+    /// Records the retirement in the identity, so that later starts report it. Returns the error to exit with.
+    async fn record_retirement(&self, reason: String) -> RunError {
         let mut identity = self.identity.lock().await;
         let (mut next, disk) = (identity.clone(), Arc::clone(&self.disk));
-        let noted = blocking(move || next.retire(why, &*disk).map(|()| next)).await;
-        match noted {
+        let recorded = blocking(move || next.retire(reason, &*disk).map(|()| next)).await;
+        match recorded {
             Ok(retired) => {
                 *identity = retired;
-                identity.check_fit().expect_err("it has just retired").into()
+                identity.check_fit().expect_err("the identity was just retired").into()
             }
             Err(error) => error.into(),
         }
     }
 
-    /// Tells everyone to look elsewhere, hands over if it leads, and answers what is under way.
-    async fn leave(&self, signals: &mut Signals) {
-        tracing::info!("told to stop");
-        self.stage.send_replace(Stage::Leaving);
+    /// Begins shutdown: reports not ready, transfers leadership and starts draining. A second signal skips the
+    /// transfer.
+    async fn begin_shutdown(&self, signals: &mut Signals) {
+        tracing::info!("received a signal; shutting down");
+        self.stage.send_replace(Stage::ShuttingDown);
         if let Some(running) = self.running() {
             tokio::select! {
-                () = hand_over_to_anyone(running) => {}
-                () = signals.next() => tracing::warn!("told again: stopping at once"),
+                () = transfer_before_shutdown(running) => {}
+                () = signals.next() => tracing::warn!("received a second signal; skipping the leadership transfer"),
             }
         }
         self.stage.send_replace(Stage::Draining);
     }
 
-    /// Ends the threads, and waits until they have.
+    /// Stops the core loop and waits for the worker threads.
     pub fn stop_threads(&self) {
         let Some(running) = self.running() else { return };
-        // The thread may be gone, which is what is wanted.
-        let _ = running.core.urgent.send(Urgent::Stop);
+        // The loop may have stopped already.
+        let _ = running.core.control.send(Control::Stop);
         let threads = running.threads.lock().unwrap_or_else(std::sync::PoisonError::into_inner).take();
         if let Some(threads) = threads {
             threads.join();
@@ -379,7 +402,8 @@ impl Process {
     }
 }
 
-fn word(reason: Reason) -> &'static str {
+/// Returns the metric label for a refusal reason.
+fn reason_label(reason: Reason) -> &'static str {
     match reason {
         Reason::Unspecified => "unspecified",
         Reason::NoLeader => "no_leader",
@@ -393,44 +417,42 @@ fn word(reason: Reason) -> &'static str {
     }
 }
 
-fn genesis_of(identity: &Identity) -> String {
-    identity.genesis.as_ref().map(|genesis| genesis.service.to_string()).unwrap_or_default()
-}
-
-async fn hand_over_to_anyone(running: &Running) {
+/// Transfers leadership to any other voter if this replica is the leader.
+async fn transfer_before_shutdown(running: &Running) {
     let status = running.core.fresh_status().await;
     if status.role != RoleName::Leader || status.membership.newest.voters().len() == 1 {
         return;
     }
-    // When all replicas are told to stop, the others may be gone already.
+    // If all replicas shut down together, the others may already be gone.
     let alone = async {
         while !running.peers.is_alone() {
-            sleep(LOOK).await;
+            sleep(POLL_INTERVAL).await;
         }
     };
-    let handed_over = async {
+    let transferred = async {
         tokio::select! {
             leader = hand_over(running, None) => Some(leader),
             () = alone => None,
         }
     };
-    match timeout(HAND_OVER, handed_over).await {
-        Ok(Some(leader)) => tracing::info!("handed over to {leader}"),
-        Ok(None) => tracing::info!("no other replica is up; nobody to hand over to"),
-        Err(_) => tracing::warn!("nobody took over within {HAND_OVER:?}; the others elect a leader without this one"),
+    match timeout(TRANSFER_TIMEOUT, transferred).await {
+        Ok(Some(leader)) => tracing::info!(%leader, "transferred leadership"),
+        Ok(None) => tracing::info!("skipping the leadership transfer; no peer is connected"),
+        Err(_) => tracing::warn!(timeout = ?TRANSFER_TIMEOUT, "leadership transfer timed out; an election will follow"),
     }
 }
 
-/// Asks again and again, since the first attempt may come too early, until another replica leads. Gives its slot.
+/// Requests a leadership transfer until another replica leads, and returns that replica's slot. It retries because an
+/// attempt can come before the target is ready.
 pub(crate) async fn hand_over(running: &Running, target: Option<Slot>) -> Slot {
-    const AGAIN: Duration = Duration::from_millis(500);
-    let mine = running.peers.slot();
+    const RETRY_INTERVAL: Duration = Duration::from_millis(500);
+    let own_slot = running.peers.slot();
     let mut status = running.core.status.clone();
     loop {
-        // A thread that is gone ends the process anyway.
-        let _ = running.core.urgent.send(Urgent::HandOver(target));
-        let other = status.wait_for(|status| status.leader.is_some_and(|leader| leader != mine));
-        if let Ok(Ok(status)) = timeout(AGAIN, other).await
+        // If the core loop has stopped, the process is exiting anyway.
+        let _ = running.core.control.send(Control::HandOver(target));
+        let other = status.wait_for(|status| status.leader.is_some_and(|leader| leader != own_slot));
+        if let Ok(Ok(status)) = timeout(RETRY_INTERVAL, other).await
             && let Some(leader) = status.leader
         {
             return leader;
@@ -438,24 +460,25 @@ pub(crate) async fn hand_over(running: &Running, target: Option<Slot>) -> Slot {
     }
 }
 
-impl Token {
-    fn of(args: &Args) -> Result<Token, RunError> {
+impl AdminToken {
+    fn of(args: &Args) -> Result<AdminToken, RunError> {
         match (&args.admin_token_file, &args.admin_token) {
             (Some(path), _) => match std::fs::read_to_string(path) {
-                Ok(_) => Ok(Token::File(path.clone())),
-                Err(source) => Err(RunError::Token { path: path.clone(), source }),
+                Ok(_) => Ok(AdminToken::File(path.clone())),
+                Err(source) => Err(RunError::AdminToken { path: path.clone(), source }),
             },
-            (None, Some(token)) => Ok(Token::Value(token.clone())),
-            (None, None) => Ok(Token::None),
+            (None, Some(token)) => Ok(AdminToken::Value(token.clone())),
+            (None, None) => Ok(AdminToken::None),
         }
     }
 }
 
+/// Returns a function that wraps an I/O error as a failure of `action`.
 pub(crate) fn system(action: &'static str) -> impl Fn(std::io::Error) -> RunError {
     move |source| RunError::System { action, source }
 }
 
-/// Runs what waits for the disk.
+/// Runs blocking work on the blocking thread pool, and propagates its panic.
 pub(crate) async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
     match tokio::task::spawn_blocking(work).await {
         Ok(done) => done,

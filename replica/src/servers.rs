@@ -1,4 +1,4 @@
-//! Everything that a replica serves: clients, peers, metrics; and how that ends.
+//! The servers on the client, peer and metrics ports, and their graceful shutdown.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -18,38 +18,46 @@ use tonic::service::Routes;
 use tonic::transport::Server;
 
 use crate::admin::AdminService;
-use crate::clients::{ClientService, KeyValueService, Patience, Sending};
-use crate::core::Untaken;
+use crate::clients::{CallTimeout, ClientService, KeyValueService, Metered};
+use crate::core::ResponseBudget;
 use crate::health;
 use crate::listen::{self, Limit};
 use crate::metrics;
+use crate::partial_messages::{CallKind, MessageBudget};
 use crate::peers::{PeerService, dial_all};
 use crate::process::{Process, Stage, blocking};
-use crate::unfinished::{Allowance, Kind};
 
-/// How long requests under way may take to be answered when the process is told to stop.
-const DRAIN: Duration = Duration::from_secs(1);
-/// How long connections may take to close.
-const CLOSE: Duration = Duration::from_millis(500);
-/// HTTP/2 pings that clients must answer, and for how long they may not.
+/// The time that shutdown waits for requests in flight, and then again for the disk threads.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
+/// The time that shutdown waits for peer connections to close.
+const CLOSE_TIMEOUT: Duration = Duration::from_millis(500);
+/// The interval and the timeout of HTTP/2 keepalive pings to clients.
 const CLIENT_PING: Duration = Duration::from_secs(10);
-/// The same for peers.
-const PEER_PING: Duration = Duration::from_secs(1);
-const PEER_PONG: Duration = Duration::from_secs(2);
-/// Bytes of a request to health or reflection at most: a name. Reflection says each one back, and keeps room for the largest.
-const QUESTION_BYTES_MAX: usize = 1 << 10;
+/// The interval of keepalive pings to peers.
+const PEER_PING_INTERVAL: Duration = Duration::from_secs(1);
+/// The timeout of keepalive pings to peers.
+const PEER_PING_TIMEOUT: Duration = Duration::from_secs(2);
+/// The size limit of a health or reflection request, which holds only a name. Reflection echoes each request and keeps
+/// a buffer as large as the largest one.
+const PROBE_BYTES_MAX: usize = 1 << 10;
 
-/// Everything that is served.
+/// The server tasks that shutdown waits for.
 pub(crate) struct Servers {
     clients: tokio::task::JoinHandle<()>,
     peers: tokio::task::JoinHandle<()>,
 }
 
 impl Servers {
-    pub fn start(process: &Arc<Process>, clients: TcpListener, peers: TcpListener, scrapes: TcpListener) -> Servers {
+    /// Starts all servers, and connects to the peers once the engine has started.
+    pub fn start(
+        process: &Arc<Process>,
+        clients: TcpListener,
+        peers: TcpListener,
+        metrics_listener: TcpListener,
+    ) -> Servers {
         let (health, reporter) = health::service();
         tokio::spawn(health::report(Arc::clone(process), reporter));
-        tokio::spawn(serve_metrics(Arc::clone(process), scrapes));
+        tokio::spawn(serve_metrics(Arc::clone(process), metrics_listener));
         let dialling = Arc::clone(process);
         process.core_runtime.spawn(async move {
             let mut started = dialling.started.subscribe();
@@ -67,17 +75,17 @@ impl Servers {
         }
     }
 
-    /// Lets requests under way be answered, then closes everything.
+    /// Drains the requests in flight, then closes the peer port and stops the threads.
     pub async fn close(self, process: &Arc<Process>) {
-        if timeout(DRAIN, self.clients).await.is_err() {
-            tracing::info!("some clients are still connected; their requests are answered by the other replicas");
+        if timeout(DRAIN_TIMEOUT, self.clients).await.is_err() {
+            tracing::info!("timed out draining clients; they must retry on another replica");
         }
         process.stage.send_replace(Stage::Stopped);
-        let _ = timeout(CLOSE, self.peers).await;
+        let _ = timeout(CLOSE_TIMEOUT, self.peers).await;
         let stopping = Arc::clone(process);
         let threads = blocking(move || stopping.stop_threads());
-        if timeout(DRAIN, threads).await.is_err() {
-            tracing::warn!("the disk is slow; not waiting for it any longer");
+        if timeout(DRAIN_TIMEOUT, threads).await.is_err() {
+            tracing::warn!("timed out waiting for the disk threads");
         }
         tracing::info!("stopped");
     }
@@ -113,9 +121,9 @@ async fn serve_clients<H>(
         .with_service_name("grpc.health.v1.Health")
         .with_service_name("grpc.reflection.v1.ServerReflection")
         .build_v1()
-        .expect("the descriptors were made by the build")
-        .max_decoding_message_size(QUESTION_BYTES_MAX);
-    let health = health.max_decoding_message_size(QUESTION_BYTES_MAX);
+        .expect("the generated descriptors are valid")
+        .max_decoding_message_size(PROBE_BYTES_MAX);
+    let health = health.max_decoding_message_size(PROBE_BYTES_MAX);
     let others = Routes::new(client).add_service(admin).add_service(health).add_service(reflection).prepare();
     let served = Server::builder()
         .max_concurrent_streams(process.args.max_streams)
@@ -128,58 +136,63 @@ async fn serve_clients<H>(
                 streams: service,
                 key_value,
                 others,
-                allowance: Allowance::of_clients(),
-                untaken: process.untaken.clone(),
+                message_budget: MessageBudget::for_clients(),
+                response_budget: process.response_budget.clone(),
             },
             listen::connections(listener, limit),
             process.reached(Stage::Draining),
         )
         .await;
     if let Err(error) = served {
-        tracing::error!("the client port is not served any more: {error}");
+        tracing::error!(%error, "client server failed");
     }
 }
 
-/// All services for clients. Calls of the key-value service do not take the way through the router, which allocates several times
-/// for each: there are many of them, and they are short.
+/// The request router of the client port.
+///
+/// Key-value calls are frequent and short, so they bypass tonic's router, which allocates several times per call.
+/// Client streams bypass it too, because they use their own framing.
 #[derive(Clone)]
 struct ClientPort {
     streams: Arc<ClientService>,
     key_value: KeyValueServer<KeyValueService>,
     others: Routes,
-    allowance: Allowance,
-    untaken: Untaken,
+    message_budget: MessageBudget,
+    response_budget: ResponseBudget,
 }
 
-/// Given past the router, or by it.
-type Answer = Either<BoxFuture<http::Response<Body>, Infallible>, <Routes as Service<http::Request<Body>>>::Future>;
+/// The response future of a call that bypassed tonic's router (left) or went through it (right).
+type ResponseFuture =
+    Either<BoxFuture<http::Response<Body>, Infallible>, <Routes as Service<http::Request<Body>>>::Future>;
 
 impl Service<http::Request<Body>> for ClientPort {
-    type Response = http::Response<Sending<Body>>;
+    type Response = http::Response<Metered<Body>>;
     type Error = Infallible;
-    type Future = Sending<Either<Answer, BoxFuture<http::Response<Body>, Self::Error>>>;
+    type Future = Metered<Either<ResponseFuture, BoxFuture<http::Response<Body>, Self::Error>>>;
 
     fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
         Service::<http::Request<Body>>::poll_ready(&mut self.others, cx)
     }
 
     fn call(&mut self, request: http::Request<Body>) -> Self::Future {
-        let patience = Patience::of(request.headers());
+        let call_timeout = CallTimeout::of(request.headers());
         let service = request.uri().path().split('/').nth(1);
         let is_key_value = service == Some(KeyValueServer::<KeyValueService>::NAME);
-        let kind = if request.uri().path() == ClientService::EXCHANGE { Kind::Streaming } else { Kind::Unary };
-        let request = request.map(|body| self.allowance.bound(body, kind));
-        let answer: Answer = if is_key_value {
+        let kind = if request.uri().path() == ClientService::EXCHANGE { CallKind::Streaming } else { CallKind::Unary };
+        let request = request.map(|body| self.message_budget.limit_body(body, kind));
+        let answer: ResponseFuture = if is_key_value {
             Either::Left(self.key_value.call(request))
-        } else if kind == Kind::Streaming {
+        } else if kind == CallKind::Streaming {
             let response = self.streams.stream(Body::new(request.into_body()));
             Either::Left(Box::pin(std::future::ready(Ok(response))))
         } else {
             Either::Right(self.others.call(request))
         };
-        match patience {
-            Some(patience) => Sending::new(Either::Right(Box::pin(patience.wait(answer))), &self.untaken),
-            None => Sending::new(Either::Left(answer), &self.untaken),
+        match call_timeout {
+            Some(call_timeout) => {
+                Metered::new(Either::Right(Box::pin(call_timeout.wait(answer))), &self.response_budget)
+            }
+            None => Metered::new(Either::Left(answer), &self.response_budget),
         }
     }
 }
@@ -197,16 +210,16 @@ async fn serve_peers(process: Arc<Process>, listener: TcpListener) {
         .max_concurrent_streams(process.args.max_streams)
         .initial_stream_window_size(limits::STREAM_WINDOW_BYTES)
         .initial_connection_window_size(limits::CONNECTION_WINDOW_BYTES)
-        .http2_keepalive_interval(Some(PEER_PING))
-        .http2_keepalive_timeout(Some(PEER_PONG))
+        .http2_keepalive_interval(Some(PEER_PING_INTERVAL))
+        .http2_keepalive_timeout(Some(PEER_PING_TIMEOUT))
         .serve_with_incoming_shutdown(PeerPort(peer), listen::connections(listener, limit), process.stopped())
         .await;
     if let Err(error) = served {
-        tracing::error!("the peer port is not served any more: {error}");
+        tracing::error!(%error, "peer server failed");
     }
 }
 
-/// The service for replicas, which hears little of who has not said who it is.
+/// The peer service, with a size limit on the first message, which arrives before the peer is identified.
 #[derive(Clone)]
 struct PeerPort(PeerServer<PeerService>);
 
@@ -220,14 +233,14 @@ impl Service<http::Request<Body>> for PeerPort {
     }
 
     fn call(&mut self, request: http::Request<Body>) -> Self::Future {
-        self.0.call(request.map(|body| Allowance::Peers.bound(body, Kind::Streaming)))
+        self.0.call(request.map(|body| MessageBudget::Peers.limit_body(body, CallKind::Streaming)))
     }
 }
 
 async fn serve_metrics(process: Arc<Process>, listener: TcpListener) {
-    const SCRAPERS: usize = 64;
+    const CONNECTIONS_MAX: usize = 64;
     let limit = Limit {
-        connections: SCRAPERS,
+        connections: CONNECTIONS_MAX,
         open: prometheus_client::metrics::gauge::Gauge::default(),
         refused: process.metrics.client_connections_refused.clone(),
     };
@@ -238,6 +251,6 @@ async fn serve_metrics(process: Arc<Process>, listener: TcpListener) {
         .serve_with_incoming_shutdown(listen::connections(listener, limit), process.stopped())
         .await;
     if let Err(error) = served {
-        tracing::error!("metrics are not served any more: {error}");
+        tracing::error!(%error, "metrics server failed");
     }
 }

@@ -1,4 +1,4 @@
-//! What ends a replica: signals, and the death of its parent.
+//! Termination signals and monitoring of the parent process.
 
 use std::time::Duration;
 
@@ -9,10 +9,10 @@ use crate::args::Args;
 use crate::error::RunError;
 use crate::process::system;
 
-/// Between two looks at the parent process.
-const PARENT: Duration = Duration::from_millis(500);
+/// The interval between checks of the parent process.
+const PARENT_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
-/// The signals that end a replica.
+/// The signals that shut a replica down: SIGTERM and SIGINT.
 pub(crate) struct Signals {
     terminate: Signal,
     interrupt: Signal,
@@ -32,19 +32,19 @@ impl Signals {
     }
 }
 
-/// A replica that `lockstep dev` started must not outlive it. The kernel says so on Linux; a look now and then says it
-/// everywhere.
-pub(crate) fn follow_parent(args: &Args) -> Result<(), RunError> {
+/// Makes the replica exit when the process given by `--parent-pid` exits, so that it does not outlive `lockstep dev`.
+/// Linux delivers a signal. Polling covers other systems, and a parent that exited before the signal was set up.
+pub(crate) fn exit_with_parent(args: &Args) -> Result<(), RunError> {
     let Some(parent) = args.parent_pid else { return Ok(()) };
     #[cfg(target_os = "linux")]
     rustix::process::set_parent_process_death_signal(Some(rustix::process::Signal::KILL))
-        .map_err(|error| system("ask for the parent's death")(error.into()))?;
+        .map_err(|error| system("set the parent death signal")(error.into()))?;
     let gone = move || rustix::process::getppid().is_none_or(|pid| pid.as_raw_nonzero().get() != parent);
     tokio::spawn(async move {
         while !gone() {
-            sleep(PARENT).await;
+            sleep(PARENT_CHECK_INTERVAL).await;
         }
-        eprintln!("lockstep replica: process {parent}, which started this replica, is gone; stopping");
+        eprintln!("lockstep replica: parent process {parent} has exited; stopping");
         std::process::exit(1);
     });
     Ok(())

@@ -1,14 +1,16 @@
-//! Requests in the log, at level debug: where each came from, whom it was forwarded to, how it was answered. Its id is the same on
-//! every replica, and the one that the client's library says in its errors.
+//! Debug logging of individual requests: arrival, forwarding and response.
 //!
-//! | request | id |
+//! | Request | Id in the log |
 //! |---|---|
-//! | of a session | session and sequence, `s1907.0#12` |
-//! | a unary call | the trace id of its `traceparent`, else its `x-request-id` |
-//! | any other | `c4#17`: stream and number of the client's own, on the replica that took it |
+//! | In a session | Session and sequence number, such as `s1907.0#12` |
+//! | Other unary call | The trace id of its `traceparent`, else its `x-request-id`, else a number such as `u7` |
+//! | Other stream request | Stream number and the client's request id, such as `c4#17` |
 //!
-//! A forwarded request has a number of its own, which both replicas log: for the last kind it is what joins their lines.
-//! Not here: whether the log is on, which the caller asks once a turn, so that nothing is looked at while it is off.
+//! The id of a session request is the same on every replica and in the client library's errors. The other ids are known
+//! only to the replica that received the request. Both replicas log the `forward` number of a forwarded request, which
+//! links their lines.
+//!
+//! The core loop checks [`is_on`] once per batch, so tracing costs nothing per request while it is off.
 
 use std::collections::HashMap;
 use std::fmt;
@@ -20,81 +22,81 @@ use lockstep_types::{Command, Slot};
 
 use crate::core::ReplyTo;
 
-/// Where these lines come from, for `--log-level info,lockstep_replica::trace=debug`.
+/// The log target. Enable it with `--log-level info,lockstep_replica::trace=debug`.
 const TARGET: &str = "lockstep_replica::trace";
-/// Forwards of peers without an answer that are remembered at most: some never get one.
+/// The most forwarded requests that are tracked. A limit is needed because some are never answered.
 const FORWARDS_MAX: usize = 1 << 16;
 
-/// Whether requests are logged now.
+/// Returns whether request tracing is enabled.
 pub(crate) fn is_on() -> bool {
     tracing::enabled!(target: TARGET, tracing::Level::DEBUG)
 }
 
-/// Requests that were logged and are not answered.
+/// The ids of traced requests that have not been answered yet.
 #[derive(Debug, Default)]
 pub(crate) struct Trace {
-    ours: HashMap<Token, Arc<str>>,
-    /// By who forwarded it, and under which number.
+    local: HashMap<Token, Arc<str>>,
+    /// Requests from peers, by sender and forward number.
     forwarded: HashMap<(Slot, u64), Arc<str>>,
 }
 
 impl Trace {
-    /// A client's request arrived.
+    /// Logs the arrival of a client request.
     pub fn arrived(&mut self, token: Token, operation: &Operation, reply: &ReplyTo) {
         let (kind, id) = match operation {
             Operation::Command(bytes) => ("command", session_id(bytes)),
             Operation::Read(_) => ("read", None),
         };
-        let id: Arc<str> = id.unwrap_or_else(|| named_by(reply, token)).into();
-        tracing::debug!(target: TARGET, request = %id, kind, "arrived");
-        self.ours.insert(token, id);
+        let id: Arc<str> = id.unwrap_or_else(|| caller_id(reply, token)).into();
+        tracing::debug!(target: TARGET, request = %id, kind, "request received");
+        self.local.insert(token, id);
     }
 
-    /// A client's request is answered.
+    /// Logs the response to a client request.
     pub fn answered(&mut self, token: Token, answer: &Answer, micros: u64) {
-        // One that arrived before the log was switched on has no name.
-        let Some(id) = self.ours.remove(&token) else { return };
+        // A request that arrived before tracing was enabled has no id.
+        let Some(id) = self.local.remove(&token) else { return };
         match answer {
             Answer::Outcome(outcome) => {
-                tracing::debug!(target: TARGET, request = %id, micros, "answered: {outcome}");
+                tracing::debug!(target: TARGET, request = %id, micros, %outcome, "request answered");
             }
             Answer::Read(reply) => {
-                tracing::debug!(target: TARGET, request = %id, micros, "answered: {} bytes", reply.len());
+                tracing::debug!(target: TARGET, request = %id, micros, bytes = reply.len(), "request answered");
             }
             Answer::Refused(refusal) => {
-                tracing::debug!(target: TARGET, request = %id, micros, "refused: {refusal:?}");
+                tracing::debug!(target: TARGET, request = %id, micros, ?refusal, "request refused");
             }
         }
     }
 
-    /// A message goes to another replica.
-    pub fn sends(&mut self, outgoing: &Outgoing) {
+    /// Logs an outgoing message if it forwards a request or replies to a forwarded one.
+    pub fn sent(&mut self, outgoing: &Outgoing) {
         let to = outgoing.to;
         if let PeerMessage::Forward { id: forward, .. } = &outgoing.message {
-            let id = self.ours.get(&Token::of_forward(*forward));
-            tracing::debug!(target: TARGET, request = %Id(id), forward, "forwarded to {to}");
+            let id = self.local.get(&Token::of_forward(*forward));
+            tracing::debug!(target: TARGET, request = %Id(id), forward, %to, "request forwarded");
         } else if let PeerMessage::ForwardReply { id: forward, result } = &outgoing.message {
             let id = self.forwarded.remove(&(to, *forward));
             let request = Id(id.as_ref());
             match result {
                 ForwardResult::Outcome(outcome) => {
-                    tracing::debug!(target: TARGET, %request, forward, "executed for {to}: {outcome}");
+                    tracing::debug!(target: TARGET, %request, forward, %to, %outcome, "forwarded request executed");
                 }
                 ForwardResult::NotLeader | ForwardResult::Overloaded | ForwardResult::Unknown => {
-                    tracing::debug!(target: TARGET, %request, forward, "not answered for {to}: {result:?}");
+                    tracing::debug!(target: TARGET, %request, forward, %to, ?result, "forwarded request refused");
                 }
             }
         }
     }
 
-    /// A message came from another replica.
-    pub fn hears(&mut self, from: Slot, message: &PeerMessage) {
+    /// Logs an incoming message if it is a forwarded request.
+    pub fn received(&mut self, from: Slot, message: &PeerMessage) {
         if let PeerMessage::Forward { id: forward, command } = message {
             if self.forwarded.len() >= FORWARDS_MAX {
                 self.forwarded.clear();
             }
             let id: Option<Arc<str>> = session_id(command).map(Into::into);
-            tracing::debug!(target: TARGET, request = %Id(id.as_ref()), forward, "forwarded from {from}");
+            tracing::debug!(target: TARGET, request = %Id(id.as_ref()), forward, %from, "forwarded request received");
             if let Some(id) = id {
                 self.forwarded.insert((from, *forward), id);
             }
@@ -102,7 +104,7 @@ impl Trace {
     }
 }
 
-/// An id, if it is known here.
+/// Displays a request id, or `-` if it is unknown.
 struct Id<'a>(Option<&'a Arc<str>>);
 
 impl fmt::Display for Id<'_> {
@@ -111,7 +113,7 @@ impl fmt::Display for Id<'_> {
     }
 }
 
-/// The id that a session gives to a request; none if it has none.
+/// Returns the id of a session command, or `None` for other commands.
 fn session_id(command: &Bytes) -> Option<String> {
     match Command::decode(command.clone()).ok()? {
         Command::Execute { session, sequence, .. } | Command::Resolve { session, sequence } => {
@@ -122,8 +124,8 @@ fn session_id(command: &Bytes) -> Option<String> {
     }
 }
 
-/// What the client calls it.
-fn named_by(reply: &ReplyTo, token: Token) -> String {
+/// Returns the id of a request that has no session.
+fn caller_id(reply: &ReplyTo, token: Token) -> String {
     match reply {
         ReplyTo::Stream { sink, id } => format!("c{}#{id}", sink.number),
         ReplyTo::Call { id: Some(id), .. } => id.to_string(),
@@ -139,7 +141,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn request_of_a_session_is_called_alike_on_every_replica() {
+    fn session_request_id_derives_from_the_command() {
         let session = SessionId { height: Height::new(1907), index: 0 };
         let execute = Command::Execute { session, sequence: 12, acknowledged: 11, body: Bytes::from_static(b"x") };
         assert_eq!(session_id(&execute.encode()).as_deref(), Some("s1907.0#12"));
@@ -149,26 +151,26 @@ mod tests {
     }
 
     #[test]
-    fn request_without_a_session_is_called_as_its_caller_calls_it() {
+    fn sessionless_request_uses_the_callers_id() {
         let call =
             |id: Option<&str>| ReplyTo::Call { reply: oneshot::channel().0, id: id.map(|id| Box::new(id.into())) };
         assert_eq!(
-            named_by(&call(Some("0af7651916cd43dd8448eb211c80319c")), Token(7)),
+            caller_id(&call(Some("0af7651916cd43dd8448eb211c80319c")), Token(7)),
             "0af7651916cd43dd8448eb211c80319c"
         );
-        assert_eq!(named_by(&call(None), Token(7)), "u7");
+        assert_eq!(caller_id(&call(None), Token(7)), "u7");
     }
 
     #[test]
-    fn forwarded_request_is_forgotten_once_it_is_answered() {
+    fn forwarded_request_is_untracked_after_its_reply() {
         let mut trace = Trace::default();
         let session = SessionId { height: Height::new(3), index: 1 };
         let command = Command::Resolve { session, sequence: 1 }.encode();
         let (from, id) = (Slot::new(2), (5 << 40) | 9);
-        trace.hears(from, &PeerMessage::Forward { id, command });
+        trace.received(from, &PeerMessage::Forward { id, command });
         assert_eq!(trace.forwarded.len(), 1);
         let message = PeerMessage::ForwardReply { id, result: ForwardResult::NotLeader };
-        trace.sends(&Outgoing { to: from, epoch: Default::default(), message });
+        trace.sent(&Outgoing { to: from, epoch: Default::default(), message });
         assert!(trace.forwarded.is_empty());
     }
 }

@@ -1,7 +1,8 @@
-//! The messages of a client's stream as bytes, each in a buffer of its own ("gRPC over HTTP2", Length-Prefixed-Message).
+//! gRPC message framing for client streams (Length-Prefixed-Message in "gRPC over HTTP2"), with one buffer per message.
 //!
-//! tonic has one buffer a stream and direction, which grows to the largest message and never shrinks: a thousand idle clients that had
-//! each put and got a large value would keep gigabytes. Not here: unary calls, whose buffers go with them.
+//! tonic keeps one buffer per stream and direction, which grows to the largest message and never shrinks. A thousand
+//! idle clients that had each written and read one large value would pin gigabytes. Unary calls still use tonic's
+//! framing, because their buffers are freed with the call.
 
 use std::future::poll_fn;
 use std::pin::Pin;
@@ -18,18 +19,18 @@ use tonic::body::Body;
 use tonic::codegen::http::{HeaderMap, HeaderValue, Response, header};
 use tonic::metadata::GRPC_CONTENT_TYPE;
 
-use crate::unfinished::HEAD;
+use crate::partial_messages::PREFIX_BYTES;
 
-/// The flag of a message that is not compressed.
-const PLAIN: u8 = 0;
+/// The compression flag of an uncompressed message.
+const UNCOMPRESSED: u8 = 0;
 
-/// Answers of one stream. An error is its end.
+/// The response frames of one stream. An error ends the stream.
 pub(crate) type Frames = BoxStream<'static, Result<v1::ServerFrame, Status>>;
 
-/// What a client says.
+/// A decoder for the frames that a client sends.
 pub(super) struct Incoming {
     body: Body,
-    /// What has come and is not read yet.
+    /// Bytes that were received but not yet decoded.
     rest: Bytes,
 }
 
@@ -38,22 +39,20 @@ impl Incoming {
         Incoming { body, rest: Bytes::new() }
     }
 
-    /// The next frame, and the bytes that it came as; none once the client has said all.
-    /// Not to be called again after an error, or after it was cancelled.
+    /// Returns the next frame and its encoded length, or `None` at the end of the stream. Do not call it again after an
+    /// error or after its future was cancelled.
     pub async fn next(&mut self) -> Result<Option<(v1::ClientFrame, usize)>, Status> {
         if !self.has_more().await? {
             return Ok(None);
         }
-        let mut head = [0; HEAD];
-        self.read(HEAD, &mut head[..]).await?;
-        let [PLAIN, length @ ..] = head else {
-            return Err(Status::unimplemented("compressed messages are not taken; turn compression off"));
+        let mut prefix = [0; PREFIX_BYTES];
+        self.read(PREFIX_BYTES, &mut prefix[..]).await?;
+        let [UNCOMPRESSED, length @ ..] = prefix else {
+            return Err(Status::unimplemented("compressed messages are not supported; disable compression"));
         };
         let length = u32::from_be_bytes(length) as usize;
         if length > FRAME_BYTES_MAX {
-            return Err(Status::out_of_range(format!(
-                "a frame may have {FRAME_BYTES_MAX} bytes, and this one has {length}"
-            )));
+            return Err(Status::out_of_range(format!("the frame has {length} bytes; the limit is {FRAME_BYTES_MAX}")));
         }
         let mut message = Vec::with_capacity(length);
         self.read(length, &mut message).await?;
@@ -63,7 +62,7 @@ impl Incoming {
     async fn read(&mut self, mut bytes: usize, mut into: impl BufMut) -> Result<(), Status> {
         while bytes > 0 {
             if !self.has_more().await? {
-                return Err(Status::internal("the stream ended within a message"));
+                return Err(Status::internal("the stream ended in the middle of a message"));
             }
             let part = self.rest.split_to(bytes.min(self.rest.len()));
             into.put_slice(&part);
@@ -72,7 +71,7 @@ impl Incoming {
         Ok(())
     }
 
-    /// Waits for a byte, or for the end.
+    /// Waits until a byte is available. Returns false at the end of the stream.
     async fn has_more(&mut self) -> Result<bool, Status> {
         while self.rest.is_empty() {
             let frame = poll_fn(|cx| Pin::new(&mut self.body).poll_frame(cx)).await.transpose()?;
@@ -83,7 +82,7 @@ impl Incoming {
     }
 }
 
-/// The response that says these frames, and then how they ended.
+/// Returns an HTTP response that carries these frames, followed by the gRPC status.
 pub(super) fn response(frames: Frames) -> Response<Body> {
     let mut response = Response::new(Body::new(Outgoing(Some(frames))));
     response.headers_mut().insert(header::CONTENT_TYPE, GRPC_CONTENT_TYPE);
@@ -91,7 +90,7 @@ pub(super) fn response(frames: Frames) -> Response<Body> {
     response
 }
 
-/// None once the status is said.
+/// The response body. It holds `None` once the status has been sent.
 struct Outgoing(Option<Frames>);
 
 impl http_body::Body for Outgoing {
@@ -113,10 +112,10 @@ impl http_body::Body for Outgoing {
 
 fn encode(message: &impl Message) -> Bytes {
     let length = message.encoded_len();
-    let mut bytes = Vec::with_capacity(HEAD + length);
-    bytes.put_u8(PLAIN);
-    bytes.put_u32(u32::try_from(length).expect("a frame has a few megabytes"));
-    message.encode(&mut bytes).expect("a vector has room");
+    let mut bytes = Vec::with_capacity(PREFIX_BYTES + length);
+    bytes.put_u8(UNCOMPRESSED);
+    bytes.put_u32(u32::try_from(length).expect("a frame's length fits in u32"));
+    message.encode(&mut bytes).expect("a vector grows as needed");
     bytes.into()
 }
 
@@ -128,15 +127,15 @@ mod tests {
 
     use super::*;
 
-    /// The frames in these bytes, if they come in pieces of this size, and how they end.
-    fn heard(bytes: &[u8], size: usize) -> (Vec<v1::ClientFrame>, Code) {
+    /// Decodes `bytes`, delivered in chunks of `size`. Returns the frames and the final status code.
+    fn decode_all(bytes: &[u8], size: usize) -> (Vec<v1::ClientFrame>, Code) {
         let pieces: Vec<_> =
             bytes.chunks(size).flat_map(|piece| [Bytes::copy_from_slice(piece), Bytes::new()]).collect();
         let body = axum::body::Body::from_stream(stream::iter(pieces).map(Ok::<_, Status>));
         let mut incoming = Incoming::new(Body::new(body));
         let mut frames = Vec::new();
         loop {
-            match incoming.next().now_or_never().expect("all is there") {
+            match incoming.next().now_or_never().expect("the input is ready") {
                 Ok(Some((frame, _))) => frames.push(frame),
                 Ok(None) => return (frames, Code::Ok),
                 Err(status) => return (frames, status.code()),
@@ -149,31 +148,33 @@ mod tests {
     }
 
     #[test]
-    fn frames_are_read_however_they_are_cut() {
+    fn decoding_is_independent_of_chunk_size() {
         let frames = [3, 0, 100, 0].map(frame);
         let bytes: Vec<u8> = frames.iter().flat_map(encode).collect();
         for size in 1..=bytes.len() {
-            assert_eq!(heard(&bytes, size), (frames.to_vec(), Code::Ok), "in pieces of {size}");
+            assert_eq!(decode_all(&bytes, size), (frames.to_vec(), Code::Ok), "in pieces of {size}");
         }
     }
 
     #[test]
-    fn frame_that_is_cut_short_compressed_too_large_or_none_is_refused() {
+    fn invalid_frames_are_refused() {
         let whole = encode(&frame(3));
         for end in 1..whole.len() {
-            assert_eq!(heard(&whole[..end], 4), (vec![], Code::Internal), "{end} bytes");
+            assert_eq!(decode_all(&whole[..end], 4), (vec![], Code::Internal), "{end} bytes");
         }
-        assert_eq!(heard(&[1, 0, 0, 0, 0], 5).1, Code::Unimplemented);
-        assert_eq!(heard(&[0, 0, 0x80, 0, 1], 5).1, Code::OutOfRange);
-        assert_eq!(heard(&[0, 0, 0, 0, 1, 0xff], 5).1, Code::Internal);
-        assert_eq!(heard(&encode(&frame(300_000)), 1 << 14).1, Code::InvalidArgument);
+        assert_eq!(decode_all(&[1, 0, 0, 0, 0], 5).1, Code::Unimplemented);
+        assert_eq!(decode_all(&[0, 0, 0x80, 0, 1], 5).1, Code::OutOfRange);
+        assert_eq!(decode_all(&[0, 0, 0, 0, 1, 0xff], 5).1, Code::Internal);
+        assert_eq!(decode_all(&encode(&frame(300_000)), 1 << 14).1, Code::InvalidArgument);
     }
 
     #[test]
     fn response_ends_with_its_status() {
-        for (frames, code) in [(vec![], Code::Ok), (vec![Err(Status::unavailable("it stops"))], Code::Unavailable)] {
+        for (frames, code) in [(vec![], Code::Ok), (vec![Err(Status::unavailable("shutting down"))], Code::Unavailable)]
+        {
             let mut body = response(stream::iter(frames).boxed()).into_body();
-            let mut next = || poll_fn(|cx| Pin::new(&mut body).poll_frame(cx)).now_or_never().expect("all is there");
+            let mut next =
+                || poll_fn(|cx| Pin::new(&mut body).poll_frame(cx)).now_or_never().expect("the input is ready");
             let trailers = next().unwrap().unwrap().into_trailers().unwrap();
             assert_eq!(Status::from_header_map(&trailers).unwrap().code(), code);
             assert!(next().is_none());
@@ -182,10 +183,10 @@ mod tests {
 
     proptest! {
         #[test]
-        fn damaged_stream_says_the_same_however_it_is_cut(at: prop::sample::Index, byte: u8, size in 1..20_usize) {
+        fn corrupt_stream_decodes_alike_in_any_chunks(at: prop::sample::Index, byte: u8, size in 1..20_usize) {
             let mut bytes: Vec<u8> = [2, 0, 5].map(frame).iter().flat_map(encode).collect();
             *at.get_mut(&mut bytes) = byte;
-            prop_assert_eq!(heard(&bytes, size), heard(&bytes, bytes.len()));
+            prop_assert_eq!(decode_all(&bytes, size), decode_all(&bytes, bytes.len()));
         }
     }
 }

@@ -1,4 +1,5 @@
-//! The key-value machine as plain unary calls. Writes name no session: at least once, if the caller retries.
+//! The key-value state machine as plain unary gRPC calls. These writes use no session, so a retried write may be
+//! executed more than once.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,15 +15,15 @@ use tonic::{Request, Response, Status};
 use crate::clients::{self, unary};
 use crate::process::Process;
 
-/// The key-value service.
+/// The implementation of `lockstep.v1.KeyValue`.
 pub(crate) struct KeyValueService {
     pub process: Arc<Process>,
 }
 
 impl KeyValueService {
-    async fn ask(&self, metadata: &MetadataMap, request: KvRequest) -> Result<KvReply, Status> {
+    async fn execute(&self, metadata: &MetadataMap, request: KvRequest) -> Result<KvReply, Status> {
         let id = unary::request_id(metadata.as_ref());
-        self.answer(metadata, request, id).await.map_err(|status| unary::about(id, status))
+        self.answer(metadata, request, id).await.map_err(|status| unary::with_request_id(id, status))
     }
 
     async fn answer(&self, metadata: &MetadataMap, request: KvRequest, id: Option<&str>) -> Result<KvReply, Status> {
@@ -31,25 +32,25 @@ impl KeyValueService {
             Some(timeout) => timeout.min(longest),
             None => clients::timeout_of(0),
         };
-        clients::takes_requests(&self.process, None).map_err(unary::status)?;
+        clients::check_accepting(&self.process, None).map_err(unary::status)?;
         let reads = request.is_read();
         let operation = operation(&request)?;
-        let reply = match unary::ask(&self.process, operation, timeout, id).await? {
+        let reply = match unary::submit(&self.process, operation, timeout, id).await? {
             Answer::Outcome(Outcome::Replied { reply }) | Answer::Read(reply) => reply,
             Answer::Outcome(outcome) => return Err(Status::internal(format!("unexpected outcome: {outcome}"))),
             Answer::Refused(refusal) => return Err(unary::refused(&self.process, refusal)),
         };
         match KvReply::decode(reply) {
-            Ok(KvReply::Invalid) => Err(Status::invalid_argument("the state machine does not understand the request")),
+            Ok(KvReply::Invalid) => Err(Status::invalid_argument("the state machine rejected the request as invalid")),
             Ok(KvReply::Omitted) => Err(Status::unavailable(
-                "the request changed nothing, and its reply was left out among many large ones; try again",
+                "the request changed nothing, and its reply was dropped because of too many large replies; retry",
             )),
             Ok(KvReply::TooLarge) => Err(Status::out_of_range(
-                "the transaction changed nothing: the values that it reads are larger than a reply; read fewer keys at a time",
+                "the transaction changed nothing: the values it reads exceed the reply size limit; read fewer keys",
             )),
             Ok(reply) => Ok(reply),
             Err(error) => Err(Status::internal(format!(
-                "the {} was executed, but its reply does not decode: {error}",
+                "the {} was executed, but its reply cannot be decoded: {error}",
                 if reads { "read" } else { "write" }
             ))),
         }
@@ -69,7 +70,7 @@ fn unexpected(reply: &KvReply) -> Status {
 impl v1::key_value_server::KeyValue for KeyValueService {
     async fn put(&self, request: Request<v1::PutRequest>) -> Result<Response<v1::PutResponse>, Status> {
         let (metadata, _, put) = request.into_parts();
-        match self.ask(&metadata, put.into()).await? {
+        match self.execute(&metadata, put.into()).await? {
             KvReply::Written { version } => Ok(Response::new(v1::PutResponse { version })),
             reply => Err(unexpected(&reply)),
         }
@@ -77,7 +78,7 @@ impl v1::key_value_server::KeyValue for KeyValueService {
 
     async fn get(&self, request: Request<v1::GetRequest>) -> Result<Response<v1::GetResponse>, Status> {
         let (metadata, _, get) = request.into_parts();
-        match self.ask(&metadata, get.into()).await? {
+        match self.execute(&metadata, get.into()).await? {
             KvReply::Found(found) => Ok(Response::new(Some(found).into())),
             KvReply::Missing => Ok(Response::new(None.into())),
             reply => Err(unexpected(&reply)),
@@ -86,7 +87,7 @@ impl v1::key_value_server::KeyValue for KeyValueService {
 
     async fn delete(&self, request: Request<v1::DeleteRequest>) -> Result<Response<v1::DeleteResponse>, Status> {
         let (metadata, _, delete) = request.into_parts();
-        match self.ask(&metadata, delete.into()).await? {
+        match self.execute(&metadata, delete.into()).await? {
             KvReply::Deleted => Ok(Response::new(v1::DeleteResponse { deleted: true })),
             KvReply::Missing => Ok(Response::new(v1::DeleteResponse { deleted: false })),
             reply => Err(unexpected(&reply)),
@@ -98,7 +99,7 @@ impl v1::key_value_server::KeyValue for KeyValueService {
         request: Request<v1::CompareAndSetRequest>,
     ) -> Result<Response<v1::CompareAndSetResponse>, Status> {
         let (metadata, _, set) = request.into_parts();
-        let (written, version, value) = match self.ask(&metadata, set.try_into()?).await? {
+        let (written, version, value) = match self.execute(&metadata, set.try_into()?).await? {
             KvReply::Written { version } => (true, version, Bytes::new()),
             KvReply::Mismatch { current: Some(current) } => (false, current.version, current.value),
             KvReply::Mismatch { current: None } => (false, 0, Bytes::new()),
@@ -109,7 +110,7 @@ impl v1::key_value_server::KeyValue for KeyValueService {
 
     async fn scan(&self, request: Request<v1::ScanRequest>) -> Result<Response<v1::ScanResponse>, Status> {
         let (metadata, _, scan) = request.into_parts();
-        match self.ask(&metadata, scan.into()).await? {
+        match self.execute(&metadata, scan.into()).await? {
             KvReply::Scanned(page) => Ok(Response::new(page.into())),
             reply => Err(unexpected(&reply)),
         }
@@ -120,7 +121,7 @@ impl v1::key_value_server::KeyValue for KeyValueService {
         request: Request<v1::TransactionRequest>,
     ) -> Result<Response<v1::TransactionResponse>, Status> {
         let (metadata, _, transaction) = request.into_parts();
-        match self.ask(&metadata, transaction.try_into()?).await? {
+        match self.execute(&metadata, transaction.try_into()?).await? {
             KvReply::Transaction(done) => Ok(Response::new(done.into())),
             reply => Err(unexpected(&reply)),
         }

@@ -1,10 +1,12 @@
-//! Requests of clients, over streams and as unary calls. Each is checked, given a deadline, and handed to the core thread; its
-//! answer, or why there is none, goes back under the client's own id.
+//! The client API, over streams and as unary calls.
+//!
+//! Each request is validated, given a deadline and queued for the core thread. The response or refusal is returned
+//! under the id that the client chose.
 
+mod call_timeout;
 mod framing;
-mod in_time;
 mod key_value;
-mod sending;
+mod metered;
 mod stream;
 mod unary;
 
@@ -24,31 +26,31 @@ use tonic::codegen::http;
 use tonic::metadata::MetadataMap;
 use tonic::{Request, Response, Status, Streaming};
 
-pub(crate) use in_time::Patience;
+pub(crate) use call_timeout::CallTimeout;
 pub(crate) use key_value::KeyValueService;
-pub(crate) use sending::Sending;
-pub(crate) use stream::WAITING_BYTES_MAX;
+pub(crate) use metered::Metered;
+pub(crate) use stream::BLOCKED_BYTES_MAX;
 
 use crate::process::{Process, Stage};
 
-/// Bytes that a request counts besides its body.
+/// The bytes that a request is charged in addition to its body.
 const REQUEST_OVERHEAD: usize = 128;
 
-/// The general client API.
+/// The implementation of `lockstep.v1.Client`.
 pub(crate) struct ClientService {
     process: Arc<Process>,
     streams: AtomicU64,
 }
 
 impl ClientService {
-    /// The path of the calls that [`Self::stream`] serves.
+    /// The path of the call that [`Self::stream`] serves.
     pub const EXCHANGE: &str = "/lockstep.v1.Client/Exchange";
 
     pub fn new(process: Arc<Process>) -> Self {
         ClientService { process, streams: AtomicU64::new(0) }
     }
 
-    /// Serves `Exchange`, in place of the generated server: [`framing`] says why.
+    /// Serves `Exchange` in place of the generated server. [`framing`] explains why.
     pub fn stream(&self, requests: Body) -> http::Response<Body> {
         let number = self.streams.fetch_add(1, Ordering::Relaxed);
         framing::response(stream::serve(Arc::clone(&self.process), number, framing::Incoming::new(requests)))
@@ -58,14 +60,14 @@ impl ClientService {
         &self,
         metadata: &MetadataMap,
         request: v1::Request,
-        named: Option<&str>,
+        request_id: Option<&str>,
     ) -> Result<v1::Response, Status> {
         let limit = unary::grpc_timeout(metadata.as_ref());
         let id = request.id;
         let answer = match prepare(&self.process, request) {
-            Prepared::Ask { operation, timeout } => {
+            Prepared::Submit { operation, timeout } => {
                 let timeout = limit.map_or(timeout, |limit| limit.min(timeout));
-                unary::ask(&self.process, operation, timeout, named).await?
+                unary::submit(&self.process, operation, timeout, request_id).await?
             }
             Prepared::Refused(refusal) => return Err(unary::status(refusal)),
             Prepared::Invalid(reason) => return Err(Status::invalid_argument(reason)),
@@ -82,14 +84,14 @@ impl v1::client_server::Client for ClientService {
         &self,
         _request: Request<Streaming<v1::ClientFrame>>,
     ) -> Result<Response<Self::ExchangeStream>, Status> {
-        Err(Status::internal("the port hands no stream to the generated server"))
+        Err(Status::internal("Exchange must not be routed to the generated server"))
     }
 
     async fn call(&self, request: Request<v1::Request>) -> Result<Response<v1::Response>, Status> {
         let (metadata, _, request) = request.into_parts();
         let id = unary::request_id(metadata.as_ref());
         let answered = self.answer(&metadata, request, id).await;
-        answered.map(Response::new).map_err(|status| unary::about(id, status))
+        answered.map(Response::new).map_err(|status| unary::with_request_id(id, status))
     }
 
     async fn locate(&self, _request: Request<v1::LocateRequest>) -> Result<Response<v1::LocateResponse>, Status> {
@@ -105,57 +107,58 @@ impl v1::client_server::Client for ClientService {
     }
 }
 
-/// What a request comes to before the engine sees it.
+/// The result of validating a request.
 enum Prepared {
-    Ask {
-        operation: Operation,
-        timeout: Duration,
-    },
-    /// Another service was meant, or this replica takes no requests now.
+    /// The request is valid and goes to the engine.
+    Submit { operation: Operation, timeout: Duration },
+    /// The request is for another service, or this replica is not accepting requests.
     Refused(Refusal),
-    /// It makes no sense.
+    /// The request is malformed.
     Invalid(String),
 }
 
 fn prepare(process: &Process, request: v1::Request) -> Prepared {
-    let meant = match service_id("service_id", &request.service_id) {
-        Ok(meant) => meant,
+    let requested = match service_id("service_id", &request.service_id) {
+        Ok(requested) => requested,
         Err(error) => return Prepared::Invalid(error.to_string()),
     };
-    if let Err(refusal) = takes_requests(process, meant) {
+    if let Err(refusal) = check_accepting(process, requested) {
         return Prepared::Refused(refusal);
     }
     match convert::operation(request.operation) {
-        Ok(operation) => Prepared::Ask { operation: canonical(operation), timeout: timeout_of(request.timeout_ms) },
+        Ok(operation) => Prepared::Submit { operation: canonical(operation), timeout: timeout_of(request.timeout_ms) },
         Err(error) => Prepared::Invalid(error.to_string()),
     }
 }
 
-/// Whether requests for the service that is meant may come now.
-fn takes_requests(process: &Process, meant: Option<ServiceId>) -> Result<(), Refusal> {
+/// Checks that this replica is accepting requests and, if `requested` is given, that it belongs to that service.
+fn check_accepting(process: &Process, requested: Option<ServiceId>) -> Result<(), Refusal> {
     let Some(running) = process.running() else {
-        let message = "this replica has no genesis yet, or is reading its log; try again, or another replica";
-        return Err(process.refuse(Reason::NotStarted, message.to_owned()));
+        let message = format!("{}; retry, or try another replica", process.not_running_reason());
+        return Err(process.refuse(Reason::NotStarted, message));
     };
     let ours = running.peers.service();
-    if let Some(meant) = meant.filter(|meant| *meant != ours) {
-        let message = format!("this replica serves service {ours}, not {meant}; check the address");
+    if let Some(requested) = requested.filter(|requested| *requested != ours) {
+        let message = format!("this replica serves service {ours}, not {requested}; check the address");
         return Err(process.refuse(Reason::WrongService, message));
     }
     if process.stage() >= Stage::Draining {
-        return Err(process.refuse(Reason::Stopping, "this replica is shutting down; ask another one".to_owned()));
+        return Err(process.refuse(Reason::Stopping, "this replica is shutting down; try another replica".to_owned()));
     }
     Ok(())
 }
 
-/// Puts a snapshot point into the log on behalf of an admin call, which was authorized; no request of a client comes to this
-/// command. It is proposed here or forwarded, and again if the leader changes, which may make two points of one.
+/// Commits a snapshot point on behalf of an authorized admin call, and returns its height. Client requests cannot
+/// produce this command.
+///
+/// The command is proposed or forwarded like any other. It is resent if the leader changes, so one call may create two
+/// snapshot points.
 pub(crate) async fn snapshot_point(process: &Process, timeout: Duration) -> Result<Height, Status> {
-    takes_requests(process, None).map_err(unary::status)?;
-    match unary::ask(process, Operation::Command(Command::Snapshot.encode()), timeout, None).await? {
+    check_accepting(process, None).map_err(unary::status)?;
+    match unary::submit(process, Operation::Command(Command::Snapshot.encode()), timeout, None).await? {
         Answer::Outcome(Outcome::SnapshotPoint { height }) => Ok(height),
         Answer::Outcome(outcome) => Err(Status::internal(format!("unexpected outcome: {outcome}"))),
-        Answer::Read(_) => Err(Status::internal("unexpected answer: a command was asked, and a read is answered")),
+        Answer::Read(_) => Err(Status::internal("unexpected read response to a command")),
         Answer::Refused(refusal) => Err(unary::refused(process, refusal)),
     }
 }
@@ -163,11 +166,12 @@ pub(crate) async fn snapshot_point(process: &Process, timeout: Duration) -> Resu
 fn canonical(operation: lockstep_wire::Operation) -> Operation {
     match operation {
         lockstep_wire::Operation::Command(command) => Operation::Command(command.encode()),
-        // A copy: a slice would hold on to the whole message that it came with for as long as it waits.
+        // Copy the body, because a slice would keep the whole frame alive while the read waits.
         lockstep_wire::Operation::Read { body } => Operation::Read(Bytes::copy_from_slice(&body)),
     }
 }
 
+/// Applies the default and the maximum to a request's timeout. Zero selects the default.
 fn timeout_of(millis: u32) -> Duration {
     let millis = if millis == 0 { limits::TIMEOUT_MS_DEFAULT } else { millis.min(limits::TIMEOUT_MS_MAX) };
     Duration::from_millis(u64::from(millis))
@@ -183,7 +187,7 @@ fn bytes_of(operation: &Operation) -> usize {
     }
 }
 
-/// The engine's answer in the words of the wire.
+/// Converts the engine's answer to its wire form.
 fn answer(process: &Process, answer: Answer) -> lockstep_wire::Answer {
     match answer {
         Answer::Outcome(outcome) => lockstep_wire::Answer::Outcome(outcome),
@@ -192,6 +196,7 @@ fn answer(process: &Process, answer: Answer) -> lockstep_wire::Answer {
     }
 }
 
+/// Converts the engine's refusal to its wire form, with a message and a leader hint.
 fn explain(process: &Process, refusal: lockstep_engine::Refusal) -> Refusal {
     let executed = |never_proposed| {
         if never_proposed { "the request was not executed" } else { "the request may still be executed" }
@@ -200,33 +205,29 @@ fn explain(process: &Process, refusal: lockstep_engine::Refusal) -> Refusal {
         lockstep_engine::Refusal::Overloaded => (
             Reason::Overloaded,
             true,
-            "too many requests wait already; back off, then try again; the request was not executed".to_owned(),
+            "the replica is overloaded; retry with backoff; the request was not executed".to_owned(),
         ),
         lockstep_engine::Refusal::NoLeader { never_proposed } => (
             Reason::NoLeader,
             never_proposed,
             format!(
-                "no leader is known: a majority of the replicas must be up and reach each other, see `lockstep status`; {}",
+                "no leader is known: a majority of the replicas must be up and reach each other; {}",
                 executed(never_proposed)
             ),
         ),
         lockstep_engine::Refusal::LeaderLost => (
             Reason::LeaderLost,
             false,
-            "the leader that had the request is gone, or lost the answer; the request may have been executed"
-                .to_owned(),
+            "the leader failed or lost the result; the request may have been executed".to_owned(),
         ),
         lockstep_engine::Refusal::Fenced => (
             Reason::Fenced,
             true,
-            "the state of this replica is in doubt, it answers no reads until it is built anew; ask another one"
-                .to_owned(),
+            "this replica is fenced and serves no reads until its state is rebuilt; try another replica".to_owned(),
         ),
-        lockstep_engine::Refusal::Deadline { never_proposed } => (
-            Reason::Deadline,
-            never_proposed,
-            format!("no answer within the time that the client gave; {}", executed(never_proposed)),
-        ),
+        lockstep_engine::Refusal::Deadline { never_proposed } => {
+            (Reason::Deadline, never_proposed, format!("the request timed out; {}", executed(never_proposed)))
+        }
     };
     Refusal { reason, message, never_proposed, leader: process.leader() }
 }
@@ -236,7 +237,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn timeout_left_out_or_too_long_is_bounded() {
+    fn timeout_has_a_default_and_a_maximum() {
         assert_eq!(timeout_of(0), Duration::from_secs(10));
         assert_eq!(timeout_of(250), Duration::from_millis(250));
         assert_eq!(timeout_of(u32::MAX), Duration::from_secs(60));

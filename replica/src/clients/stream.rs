@@ -1,8 +1,8 @@
-//! A client's stream: frames of requests in, frames of answers out, in any order.
+//! A client stream: frames of requests in, frames of responses out. Responses may be sent in any order.
 //!
-//! A request holds a place from when it is read until its answer is taken by the connection. Without a free place nothing
-//! more is read, so a client that sends without end, or does not read its answers, waits. The frame that it waits with counts: there is
-//! room for a few large ones, of all clients.
+//! Each request holds a permit from the time it is read until the connection takes its response. Without a free permit
+//! the replica stops reading, which applies backpressure to a client that sends too fast or does not read. The frame
+//! that is blocked in this way is charged to a budget that all clients share.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -16,27 +16,27 @@ use tonic::Status;
 
 use crate::clients::framing::{Frames, Incoming};
 use crate::clients::{self, Prepared};
-use crate::core::{ClientRequest, ReplyTo, Sink, Untaken};
+use crate::core::{ClientRequest, ReplyTo, ResponseBudget, Sink};
 use crate::process::{Process, Stage};
 
-/// Bytes of all frames that wait for places at most. They are those of clients that take no answers: others have places.
-pub(crate) const WAITING_BYTES_MAX: usize = 32 << 20;
+/// The budget for frames that are blocked on permits. Only clients that leave responses unread run out of permits.
+pub(crate) const BLOCKED_BYTES_MAX: usize = 32 << 20;
 
-/// Starts to read requests; gives the answers.
+/// Starts a task that reads requests, and returns the stream of responses.
 pub(super) fn serve(process: Arc<Process>, number: u64, requests: Incoming) -> Frames {
     let (answers, engine) = mpsc::unbounded_channel();
     let (refusals, refused) = mpsc::unbounded_channel();
     let (end, ended) = oneshot::channel();
-    let places = Arc::new(Semaphore::new(process.args.max_stream_requests));
+    let permits = Arc::new(Semaphore::new(process.args.max_stream_requests));
     let reader = Reader {
         process: Arc::clone(&process),
-        sink: Arc::new(Sink { number, answers, untaken: Untaken::of_stream() }),
+        sink: Arc::new(Sink { number, answers, response_budget: ResponseBudget::per_stream() }),
         refusals,
-        places: Arc::clone(&places),
+        permits: Arc::clone(&permits),
     };
     tokio::spawn(reader.read(requests, end));
-    let open = Open::new(&process.metrics.client_streams);
-    let writer = Writer { process, engine, refused, ended: Some(ended), places, ready: VecDeque::new(), _open: open };
+    let open = OpenStream::new(&process.metrics.client_streams);
+    let writer = Writer { process, engine, refused, ended: Some(ended), permits, ready: VecDeque::new(), _open: open };
     Box::pin(futures::stream::unfold(Some(writer), |writer| async move {
         let mut writer = writer?;
         match writer.next().await {
@@ -47,33 +47,34 @@ pub(super) fn serve(process: Arc<Process>, number: u64, requests: Incoming) -> F
     }))
 }
 
-/// Counts a stream for as long as it lives.
-struct Open(Gauge);
+/// Counts a stream in a gauge until it is dropped.
+struct OpenStream(Gauge);
 
-impl Open {
+impl OpenStream {
     fn new(gauge: &Gauge) -> Self {
         gauge.inc();
-        Open(gauge.clone())
+        OpenStream(gauge.clone())
     }
 }
 
-impl Drop for Open {
+impl Drop for OpenStream {
     fn drop(&mut self) {
         self.0.dec();
     }
 }
 
-/// Requests on their way in.
+/// The request half of a stream.
 struct Reader {
     process: Arc<Process>,
     sink: Arc<Sink>,
-    /// Answers that need no engine.
+    /// Responses to requests that never reach the engine.
     refusals: mpsc::UnboundedSender<v1::Response>,
-    places: Arc<Semaphore>,
+    permits: Arc<Semaphore>,
 }
 
 impl Reader {
-    /// Until the client has said all, leaves, or this replica stops. What is under way then is still answered.
+    /// Reads requests until the client closes its side or disconnects, or this replica starts draining. Requests in
+    /// flight are still answered.
     async fn read(self, mut requests: Incoming, end: oneshot::Sender<Status>) {
         let draining = self.process.reached(Stage::Draining);
         tokio::pin!(draining);
@@ -82,23 +83,24 @@ impl Reader {
                 frame = requests.next() => frame,
                 () = self.sink.answers.closed() => return,
                 () = &mut draining => {
-                    let _ = end.send(Status::unavailable("this replica is shutting down; ask another one"));
+                    let _ = end.send(Status::unavailable("this replica is shutting down; try another replica"));
                     return;
                 }
             };
-            let taken = match frame {
+            let result = match frame {
                 Ok(Some((frame, length))) => self.take(frame, length).await,
                 Ok(None) => return,
                 Err(status) => Err(status),
             };
-            if let Err(status) = taken {
-                tracing::debug!("a client's stream ended: {status}");
+            if let Err(status) = result {
+                tracing::debug!(%status, "client stream ended");
                 let _ = end.send(status);
                 return;
             }
         }
     }
 
+    /// Validates the requests of a frame of `length` bytes and queues them for the core thread.
     async fn take(&self, frame: v1::ClientFrame, length: usize) -> Result<(), Status> {
         let count = frame.requests.len();
         if count > limits::FRAME_REQUESTS_MAX {
@@ -109,19 +111,19 @@ impl Reader {
         let mut requests = Vec::with_capacity(count);
         let mut bytes = 0;
         for request in frame.requests {
-            if self.places.available_permits() == 0 {
-                // The answers that free places may be those of this very frame.
-                self.hand_over(&mut requests, &mut bytes).await?;
+            if self.permits.available_permits() == 0 {
+                // Submit first, because the responses that free permits may belong to this frame.
+                self.submit(&mut requests, &mut bytes).await?;
                 if share.is_none() {
-                    // Any of its requests holds on to all of its bytes, those of unknown fields too.
-                    share = Some(self.share_of_waiting(length)?);
+                    // Each request keeps the whole frame's buffer alive, including unknown fields.
+                    share = Some(self.reserve_blocked(length)?);
                 }
             }
-            let left = |_| Status::cancelled("the client left");
-            self.places.acquire().await.map_err(left)?.forget();
+            let disconnected = |_| Status::cancelled("the client disconnected");
+            self.permits.acquire().await.map_err(disconnected)?.forget();
             let id = request.id;
             match clients::prepare(&self.process, request) {
-                Prepared::Ask { operation, timeout } => {
+                Prepared::Submit { operation, timeout } => {
                     bytes += clients::bytes_of(&operation);
                     let deadline = clients::deadline(&self.process, timeout);
                     let reply = ReplyTo::Stream { sink: Arc::clone(&self.sink), id };
@@ -131,58 +133,58 @@ impl Reader {
                 Prepared::Invalid(reason) => self.answer(id, lockstep_wire::Answer::Invalid { reason }),
             }
         }
-        self.hand_over(&mut requests, &mut bytes).await
+        self.submit(&mut requests, &mut bytes).await
     }
 
-    fn share_of_waiting(&self, bytes: usize) -> Result<SemaphorePermit<'_>, Status> {
-        let bytes = u32::try_from(bytes).expect("a frame has a few megabytes");
-        self.process.frames_waiting.try_acquire_many(bytes).map_err(|_| {
+    fn reserve_blocked(&self, bytes: usize) -> Result<SemaphorePermit<'_>, Status> {
+        let bytes = u32::try_from(bytes).expect("a frame's length fits in u32");
+        self.process.blocked_frames.try_acquire_many(bytes).map_err(|_| {
             Status::resource_exhausted(
-                "too many requests wait for clients that take no answers; take yours, or ask later",
+                "too many requests are blocked behind unread responses; read your responses, or retry later",
             )
         })
     }
 
     fn answer(&self, id: u64, answer: lockstep_wire::Answer) {
-        // A client that is gone needs no answer.
+        // The client may have disconnected.
         let _ = self.refusals.send(convert::response(id, answer));
     }
 
-    async fn hand_over(&self, requests: &mut Vec<ClientRequest>, bytes: &mut usize) -> Result<(), Status> {
+    async fn submit(&self, requests: &mut Vec<ClientRequest>, bytes: &mut usize) -> Result<(), Status> {
         if requests.is_empty() {
             return Ok(());
         }
-        let stopping = || Status::unavailable("this replica is shutting down; ask another one");
+        let stopping = || Status::unavailable("this replica is shutting down; try another replica");
         let running = self.process.running().ok_or_else(stopping)?;
         let (requests, bytes) = (std::mem::take(requests), std::mem::take(bytes));
         running.core.requests(requests, bytes).await.map_err(|_| stopping())
     }
 }
 
-/// Answers on their way out.
+/// The response half of a stream.
 struct Writer {
     process: Arc<Process>,
     engine: mpsc::UnboundedReceiver<Vec<(u64, Answer)>>,
     refused: mpsc::UnboundedReceiver<v1::Response>,
-    /// How the stream ends once all is answered; nothing if the client just stopped sending.
+    /// The status to end the stream with after the last response. None is sent if the client closed its side normally.
     ended: Option<oneshot::Receiver<Status>>,
-    places: Arc<Semaphore>,
+    permits: Arc<Semaphore>,
     ready: VecDeque<v1::Response>,
-    _open: Open,
+    _open: OpenStream,
 }
 
 impl Drop for Writer {
     fn drop(&mut self) {
-        // The reader may wait for a place that nobody will free.
-        self.places.close();
+        // Wake the reader, which may be waiting for a permit that will never be released.
+        self.permits.close();
     }
 }
 
 impl Writer {
-    /// The next frame. None once nothing more can come.
+    /// Returns the next frame, or `None` at the end of the stream.
     async fn next(&mut self) -> Option<Result<v1::ServerFrame, Status>> {
         while self.ready.is_empty() {
-            // Each ends when the reader has ended and, for the engine's, when all requests are answered.
+            // Both channels close after the reader ends. The engine's stays open until all requests are answered.
             tokio::select! {
                 Some(answers) = self.engine.recv() => self.take(answers),
                 Some(response) = self.refused.recv() => self.ready.push_back(response),
@@ -204,6 +206,7 @@ impl Writer {
         }
     }
 
+    /// Builds a frame from the ready responses and releases their permits.
     fn frame(&mut self) -> v1::ServerFrame {
         let mut bytes = 0;
         let mut responses = Vec::new();
@@ -215,7 +218,7 @@ impl Writer {
             }
             responses.extend(self.ready.pop_front());
         }
-        self.places.add_permits(responses.len());
+        self.permits.add_permits(responses.len());
         v1::ServerFrame { responses }
     }
 

@@ -1,4 +1,4 @@
-//! Unary calls: one request, one answer, errors as gRPC status.
+//! Helpers for unary calls: submitting a request, reading call metadata and mapping refusals to gRPC status codes.
 
 use std::time::Duration;
 
@@ -14,24 +14,24 @@ use crate::clients::{self, explain};
 use crate::core::{ClientRequest, ReplyTo};
 use crate::process::Process;
 
-/// Metadata of an error: `host:port` of the leader's client API.
+/// The error metadata key for the leader's client address (`host:port`).
 const LEADER: &str = "lockstep-leader";
-/// Metadata of a call, and of its error: what the caller calls it.
+/// The metadata key for the caller's request id. Errors echo it.
 const REQUEST_ID: &str = "x-request-id";
-/// Bytes of such an id at most; a longer one is ignored.
+/// The length limit of a request id. Longer ids are ignored.
 const REQUEST_ID_MAX: usize = 128;
-/// Metadata of an error: `true` if the request certainly was not executed.
+/// The error metadata key that is `true` if the request was definitely not executed.
 const NEVER_PROPOSED: &str = "lockstep-never-proposed";
 
-/// Asks the engine and waits for its answer. `id`: what the caller calls the request.
-pub(super) async fn ask(
+/// Submits an operation to the engine and waits for the answer. `id` is the caller's request id.
+pub(super) async fn submit(
     process: &Process,
     operation: Operation,
     timeout: Duration,
     id: Option<&str>,
 ) -> Result<Answer, Status> {
     let stopping =
-        || status(process.refuse(Reason::Stopping, "this replica is shutting down; ask another one".to_owned()));
+        || status(process.refuse(Reason::Stopping, "this replica is shutting down; try another replica".to_owned()));
     let running = process.running().ok_or_else(stopping)?;
     let (reply, answer) = oneshot::channel();
     let bytes = clients::bytes_of(&operation);
@@ -40,11 +40,11 @@ pub(super) async fn ask(
     let request = ClientRequest { operation, deadline, reply: ReplyTo::Call { reply, id } };
     running.core.requests(vec![request], bytes).await.map_err(|_| stopping())?;
     answer.await.map_err(|_| {
-        Status::unknown("this replica stopped before it had an answer; the request may have been executed")
+        Status::unknown("this replica stopped before the request completed; the request may have been executed")
     })
 }
 
-/// The response to `Call`.
+/// Converts an answer to the response of `Call`.
 pub(super) fn response(process: &Process, id: u64, answer: Answer) -> Result<v1::Response, Status> {
     match clients::answer(process, answer) {
         lockstep_wire::Answer::Refused(refusal) => Err(status(refusal)),
@@ -52,13 +52,13 @@ pub(super) fn response(process: &Process, id: u64, answer: Answer) -> Result<v1:
     }
 }
 
-/// Why there is no answer, as the status of a call.
+/// Converts a refusal to a gRPC status.
 pub(super) fn status(refusal: Refusal) -> Status {
     let code = match refusal.reason {
         Reason::Overloaded => Code::ResourceExhausted,
         Reason::Deadline => Code::DeadlineExceeded,
         Reason::WrongService => Code::FailedPrecondition,
-        // Many a client sends again by itself what was unavailable.
+        // Not `Unavailable`: many clients retry that automatically, which could execute the request twice.
         Reason::LeaderLost => Code::Unknown,
         Reason::Unspecified | Reason::NoLeader | Reason::NotStarted | Reason::Stopping | Reason::Fenced => {
             Code::Unavailable
@@ -76,12 +76,12 @@ pub(super) fn status(refusal: Refusal) -> Status {
     Status::with_metadata(code, refusal.message, metadata)
 }
 
-/// An engine's refusal as the status of a call.
+/// Converts an engine refusal to a gRPC status.
 pub(super) fn refused(process: &Process, refusal: lockstep_engine::Refusal) -> Status {
     status(explain(process, refusal))
 }
 
-/// What the caller calls this request: the trace id of a W3C `traceparent`, else `x-request-id`, if that can be printed.
+/// Returns the caller's request id: the trace id of a W3C `traceparent`, or else a printable `x-request-id`.
 pub(super) fn request_id(headers: &HeaderMap) -> Option<&str> {
     let text = |name: &str| headers.get(name).and_then(|value| value.to_str().ok());
     let printable =
@@ -89,7 +89,7 @@ pub(super) fn request_id(headers: &HeaderMap) -> Option<&str> {
     text("traceparent").and_then(trace_id).or_else(|| text(REQUEST_ID).filter(printable))
 }
 
-/// The second part of `00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01`.
+/// Extracts the trace id, the second field of `00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01`.
 fn trace_id(traceparent: &str) -> Option<&str> {
     let mut parts = traceparent.split('-');
     let (_version, id) = (parts.next()?, parts.next()?);
@@ -98,19 +98,19 @@ fn trace_id(traceparent: &str) -> Option<&str> {
     (fits && parts.count() >= 2).then_some(id)
 }
 
-/// The error of a request that its caller calls so.
-pub(super) fn about(id: Option<&str>, mut status: Status) -> Status {
+/// Adds the caller's request id to an error.
+pub(super) fn with_request_id(id: Option<&str>, mut status: Status) -> Status {
     if let Some(id) = id.and_then(|id| MetadataValue::try_from(id).ok()) {
         status.metadata_mut().insert(REQUEST_ID, id);
     }
     status
 }
 
-/// What the caller gives in `grpc-timeout`, if that can be read.
+/// Parses the `grpc-timeout` header. Returns `None` if it is missing or malformed.
 pub(super) fn grpc_timeout(headers: &HeaderMap) -> Option<Duration> {
     let text = headers.get("grpc-timeout")?.to_str().ok()?;
     let (number, unit) = text.split_at_checked(text.len().checked_sub(1)?)?;
-    // At most eight digits, says the specification of gRPC.
+    // The gRPC specification allows at most eight digits.
     let number: u64 = number.parse().ok().filter(|_| number.len() <= 8)?;
     match unit {
         "H" => Some(Duration::from_secs(number * 3600)),
@@ -135,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn grpc_timeout_of_each_unit_is_read() {
+    fn grpc_timeout_supports_all_units() {
         assert_eq!(timeout("2H"), Some(Duration::from_secs(7200)));
         assert_eq!(timeout("3M"), Some(Duration::from_secs(180)));
         assert_eq!(timeout("4S"), Some(Duration::from_secs(4)));
@@ -144,7 +144,7 @@ mod tests {
         assert_eq!(timeout("99999999n"), Some(Duration::from_nanos(99_999_999)));
     }
 
-    fn named(metadata: &[(&'static str, &'static str)]) -> Option<String> {
+    fn id_from(metadata: &[(&'static str, &'static str)]) -> Option<String> {
         let mut headers = HeaderMap::new();
         for (name, value) in metadata {
             headers.insert(*name, HeaderValue::from_static(value));
@@ -153,44 +153,44 @@ mod tests {
     }
 
     #[test]
-    fn request_id_is_the_trace_id_or_what_the_caller_says() {
+    fn request_id_prefers_traceparent() {
         let traceparent = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
         let trace = "0af7651916cd43dd8448eb211c80319c".to_owned();
-        assert_eq!(named(&[("traceparent", traceparent)]), Some(trace.clone()));
-        assert_eq!(named(&[("traceparent", traceparent), ("x-request-id", "order-17")]), Some(trace));
-        assert_eq!(named(&[("x-request-id", "order-17")]), Some("order-17".to_owned()));
-        assert_eq!(named(&[("traceparent", "nonsense"), ("x-request-id", "order-17")]), Some("order-17".to_owned()));
-        assert_eq!(named(&[]), None);
+        assert_eq!(id_from(&[("traceparent", traceparent)]), Some(trace.clone()));
+        assert_eq!(id_from(&[("traceparent", traceparent), ("x-request-id", "order-17")]), Some(trace));
+        assert_eq!(id_from(&[("x-request-id", "order-17")]), Some("order-17".to_owned()));
+        assert_eq!(id_from(&[("traceparent", "nonsense"), ("x-request-id", "order-17")]), Some("order-17".to_owned()));
+        assert_eq!(id_from(&[]), None);
     }
 
     #[test]
-    fn request_id_that_is_none_is_ignored() {
+    fn invalid_request_id_is_ignored() {
         let zero = "00-00000000000000000000000000000000-b7ad6b7169203331-01";
         for traceparent in [zero, "00-0AF7651916CD43DD8448EB211C80319C-b7ad6b7169203331-01", "00-0af7-b7ad-01", ""] {
-            assert_eq!(named(&[("traceparent", traceparent)]), None, "{traceparent}");
+            assert_eq!(id_from(&[("traceparent", traceparent)]), None, "{traceparent}");
         }
         let long = "x".repeat(REQUEST_ID_MAX + 1).leak();
         for id in ["", "two words", long] {
-            assert_eq!(named(&[("x-request-id", id)]), None, "{id}");
+            assert_eq!(id_from(&[("x-request-id", id)]), None, "{id}");
         }
     }
 
     #[test]
-    fn error_of_a_call_says_what_its_caller_calls_it() {
-        let status = about(Some("order-17"), Status::unavailable("no"));
-        assert_eq!(status.metadata().get(REQUEST_ID).expect("it was given"), "order-17");
-        assert!(about(None, Status::unavailable("no")).metadata().is_empty());
+    fn error_echoes_request_id() {
+        let status = with_request_id(Some("order-17"), Status::unavailable("no"));
+        assert_eq!(status.metadata().get(REQUEST_ID).expect("the id is echoed"), "order-17");
+        assert!(with_request_id(None, Status::unavailable("no")).metadata().is_empty());
     }
 
     #[test]
-    fn grpc_timeout_that_makes_no_sense_is_ignored() {
+    fn malformed_grpc_timeout_is_ignored() {
         for text in ["", "5", "m", "-1S", "5x", "123456789S"] {
             assert_eq!(timeout(text), None, "{text:?}");
         }
     }
 
     #[test]
-    fn refusal_as_status_says_who_leads() {
+    fn refusal_status_carries_leader_hint() {
         let replica = lockstep_types::ReplicaId::from_bytes([1; 16]);
         let status = status(Refusal {
             reason: Reason::NoLeader,
@@ -199,7 +199,7 @@ mod tests {
             leader: Some(lockstep_wire::Leader { replica, address: "one:7400".to_owned() }),
         });
         assert_eq!(status.code(), Code::Unavailable);
-        assert_eq!(status.metadata().get(LEADER).expect("it is known"), "one:7400");
-        assert_eq!(status.metadata().get(NEVER_PROPOSED).expect("certain"), "true");
+        assert_eq!(status.metadata().get(LEADER).expect("a leader hint"), "one:7400");
+        assert_eq!(status.metadata().get(NEVER_PROPOSED).expect("the flag is set"), "true");
     }
 }

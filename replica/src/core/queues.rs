@@ -1,5 +1,8 @@
-//! The queues into the thread "core", by rank: what the engine waits for (durable batches, admin calls), peers, clients. The
-//! first is not bounded, since its senders are few and wait for answers; the other two are, in frames and in bytes.
+//! The three queues into the core thread. In order of priority, they carry control events (disk completions and admin
+//! calls), peer messages and client requests.
+//!
+//! The control queue is unbounded, because its senders are few and wait for results. The other two are bounded in
+//! frames and in bytes, and a full queue applies backpressure to the streams that feed it.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -8,246 +11,257 @@ use std::time::Duration;
 
 use lockstep_consensus::{Moment, Reject};
 use lockstep_engine::{Amnesia, Answer, Claim, JobDone, Operation, PeerMessage, Status};
-use lockstep_types::{Change, Epoch, Height, ReplicaId, Slot};
+use lockstep_types::{Change, Epoch, Height, NotReadyCode, ReplicaId, Slot};
 use lockstep_wal::BatchSeq;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot, watch};
 use tokio::time::Sleep;
 
-use super::untaken::Untaken;
+use super::response_budget::ResponseBudget;
 use crate::metrics::QueuedBytes;
 
-/// Frames in the queue of peers, and in that of clients.
+/// The capacity of the peer queue and of the client queue, in frames.
 const FRAMES_QUEUED: usize = 1024;
-/// Requests taken in one turn, so that peers are heard in between.
-const REQUESTS_A_TURN: usize = 4096;
-/// Messages of peers taken in one turn.
-const MESSAGES_A_TURN: usize = 4096;
+/// The number of client requests after which an event batch is closed, so that clients cannot starve peers.
+const BATCH_REQUESTS_MAX: usize = 4096;
+/// The number of peer messages after which an event batch is closed.
+const BATCH_MESSAGES_MAX: usize = 4096;
 
-/// What the engine waits for.
-pub(crate) enum Urgent {
-    /// This batch is on the disk.
+/// An event with the highest priority.
+pub(crate) enum Control {
+    /// This log batch is durable.
     Written(BatchSeq),
-    /// A job on snapshots is done.
+    /// A disk job finished.
     Job(JobDone),
-    /// Make another voter lead.
+    /// Transfer leadership to this voter. `None` lets consensus choose.
     HandOver(Option<Slot>),
-    /// Change the members of this epoch.
+    /// Propose a membership change, provided that the current epoch is the given one.
     Change(Change, Epoch, oneshot::Sender<Result<Height, Reject>>),
-    /// Another replica says who it is.
-    Meet(ReplicaId, Claim, oneshot::Sender<Result<(), Amnesia>>),
-    /// What does the engine say of itself?
+    /// Check the boot report from a peer's Hello for a rollback.
+    CheckPeer(ReplicaId, Claim, oneshot::Sender<Result<(), Amnesia>>),
+    /// Return the engine's current status.
     Status(oneshot::Sender<Status>),
-    /// End the thread.
+    /// Stop the core loop.
     Stop,
 }
 
-/// What comes from a peer, in the order in which it came.
+/// An event from a peer. Messages and disconnects share a queue so that they stay in order.
 pub(crate) enum FromPeer {
-    /// What it says.
-    Said(PeerBatch),
-    /// It says nothing more: the last of its streams has ended.
-    Parted(Slot),
+    /// The peer sent messages.
+    Messages(PeerBatch),
+    /// The peer's last incoming stream ended.
+    Disconnected(Slot),
 }
 
-/// Messages of one frame of a peer.
+/// The messages of one peer frame.
 pub(crate) struct PeerBatch {
     pub from: Slot,
     pub messages: Vec<(Epoch, PeerMessage)>,
-    /// Its share of the bytes that may wait.
+    /// The frame's share of the queue's byte limit.
     pub share: OwnedSemaphorePermit,
 }
 
 impl FromPeer {
-    /// How much work it is, in messages.
+    /// Returns the event's cost, in messages.
     fn messages(&self) -> usize {
         match self {
-            FromPeer::Said(batch) => batch.messages.len(),
-            FromPeer::Parted(_) => 1,
+            FromPeer::Messages(batch) => batch.messages.len(),
+            FromPeer::Disconnected(_) => 1,
         }
     }
 }
 
-/// Requests of one frame of a client.
+/// The requests of one client frame.
 pub(crate) struct ClientBatch {
     pub requests: Vec<ClientRequest>,
-    /// Its share of the bytes that may wait.
+    /// The frame's share of the queue's byte limit.
     pub share: OwnedSemaphorePermit,
 }
 
-/// A request on its way to the engine.
+/// A client request that is queued for the engine.
 pub(crate) struct ClientRequest {
     pub operation: Operation,
     pub deadline: Moment,
     pub reply: ReplyTo,
 }
 
-/// Where an answer goes.
+/// The destination of a response.
 pub(crate) enum ReplyTo {
-    /// To a stream, under the client's own id.
+    /// A client stream, with the id that the client chose for the request.
     Stream { sink: Arc<Sink>, id: u64 },
-    /// To a unary call.
+    /// A unary call.
     Call {
         reply: oneshot::Sender<Answer>,
-        /// What its caller calls it. Boxed twice, so that what goes to a stream is no larger for it.
+        /// The caller's request id. It is boxed twice so that this variant is no larger than `Stream`.
         id: Option<Box<Box<str>>>,
     },
 }
 
-/// Where the answers of one stream go. Those of one turn go together.
+/// The response channel of one client stream. The responses of one loop iteration are sent together.
 pub(crate) struct Sink {
     pub number: u64,
     pub answers: mpsc::UnboundedSender<Vec<(u64, Answer)>>,
-    /// What may wait of them.
-    pub untaken: Untaken,
+    /// The stream's budget for unread responses.
+    pub response_budget: ResponseBudget,
 }
 
-/// The way to the core thread. Cheap to clone.
+/// A handle for sending events to the core thread. It is cheap to clone.
 #[derive(Clone)]
 pub(crate) struct CoreHandle {
-    pub urgent: mpsc::UnboundedSender<Urgent>,
+    pub control: mpsc::UnboundedSender<Control>,
     peers: mpsc::Sender<FromPeer>,
     clients: mpsc::Sender<ClientBatch>,
     peer_bytes: Arc<Semaphore>,
     client_bytes: Arc<Semaphore>,
     max_queued_bytes: usize,
-    /// The engine's word, at most [`PUBLISH`] old while the thread turns.
+    /// The last published status. It is at most [`super::PUBLISH_INTERVAL`] old while the core loop runs.
     pub status: watch::Receiver<Status>,
-    /// When the loop last turned, by [`Clock`], in microseconds.
-    turned: Arc<AtomicU64>,
+    /// The time of the last loop iteration, in microseconds on the process clock.
+    last_iteration: Arc<AtomicU64>,
 }
 
-/// The thread is gone: the process is about to end.
+/// The core loop has stopped, so the process is about to exit.
 #[derive(Debug)]
-pub(crate) struct Gone;
+pub(crate) struct CoreStopped;
 
 impl CoreHandle {
-    /// Waits for room, then queues the messages.
-    pub async fn peers(&self, from: Slot, messages: Vec<(Epoch, PeerMessage)>, bytes: usize) -> Result<(), Gone> {
+    /// Queues a peer's messages. Waits while the queue is full.
+    pub async fn peers(
+        &self,
+        from: Slot,
+        messages: Vec<(Epoch, PeerMessage)>,
+        bytes: usize,
+    ) -> Result<(), CoreStopped> {
         let share = share(&self.peer_bytes, bytes).await?;
-        self.peers.send(FromPeer::Said(PeerBatch { from, messages, share })).await.map_err(|_| Gone)
+        self.peers.send(FromPeer::Messages(PeerBatch { from, messages, share })).await.map_err(|_| CoreStopped)
     }
 
-    /// Queues that a peer's last stream has ended, behind what came on it.
-    pub async fn parted(&self, from: Slot) -> Result<(), Gone> {
-        self.peers.send(FromPeer::Parted(from)).await.map_err(|_| Gone)
+    /// Queues a peer's disconnect behind the messages that the peer sent.
+    pub async fn peer_disconnected(&self, from: Slot) -> Result<(), CoreStopped> {
+        self.peers.send(FromPeer::Disconnected(from)).await.map_err(|_| CoreStopped)
     }
 
-    /// Waits for room, then queues the requests.
-    pub async fn requests(&self, requests: Vec<ClientRequest>, bytes: usize) -> Result<(), Gone> {
+    /// Queues client requests. Waits while the queue is full.
+    pub async fn requests(&self, requests: Vec<ClientRequest>, bytes: usize) -> Result<(), CoreStopped> {
         let share = share(&self.client_bytes, bytes).await?;
-        self.clients.send(ClientBatch { requests, share }).await.map_err(|_| Gone)
+        self.clients.send(ClientBatch { requests, share }).await.map_err(|_| CoreStopped)
     }
 
-    /// Bytes that wait for the thread now.
+    /// Returns the bytes that are currently queued.
     pub fn queued(&self) -> QueuedBytes {
         let waiting = |bytes: &Semaphore| self.max_queued_bytes.saturating_sub(bytes.available_permits());
         QueuedBytes { clients: waiting(&self.client_bytes), peers: waiting(&self.peer_bytes) }
     }
 
-    /// The engine's word of this moment, or the last one that is known if the thread is busy for long.
+    /// Returns the engine's current status. If the core thread does not respond in time, returns the last published
+    /// status, marked as not ready.
     pub async fn fresh_status(&self) -> Status {
         let (reply, answer) = oneshot::channel();
-        if self.urgent.send(Urgent::Status(reply)).is_ok()
+        if self.control.send(Control::Status(reply)).is_ok()
             && let Ok(Ok(status)) = tokio::time::timeout(Duration::from_millis(500), answer).await
         {
             return status;
         }
         let last = self.status.borrow().clone();
-        Status { not_ready: Some("its core thread does not answer: a disk may hang".to_owned()), ..last }
+        Status {
+            not_ready: Some("has an unresponsive core thread; its disk may be stalled".to_owned()),
+            not_ready_code: Some(NotReadyCode::Unresponsive),
+            ..last
+        }
     }
 
-    /// Whether another replica may be listened to.
-    pub async fn meet(&self, replica: ReplicaId, claim: Claim) -> Result<Result<(), Amnesia>, Gone> {
+    /// Checks a peer's boot report. The inner error means that the peer was rolled back and must be refused.
+    pub async fn check_peer(&self, replica: ReplicaId, report: Claim) -> Result<Result<(), Amnesia>, CoreStopped> {
         let (reply, answer) = oneshot::channel();
-        self.urgent.send(Urgent::Meet(replica, claim, reply)).map_err(|_| Gone)?;
-        answer.await.map_err(|_| Gone)
+        self.control.send(Control::CheckPeer(replica, report, reply)).map_err(|_| CoreStopped)?;
+        answer.await.map_err(|_| CoreStopped)
     }
 
-    /// When the loop last turned.
-    pub fn turned(&self) -> Moment {
-        Moment::from_micros(self.turned.load(Ordering::Relaxed))
+    /// Returns the time of the last loop iteration.
+    pub fn last_iteration(&self) -> Moment {
+        Moment::from_micros(self.last_iteration.load(Ordering::Relaxed))
     }
 }
 
-async fn share(bytes: &Arc<Semaphore>, count: usize) -> Result<OwnedSemaphorePermit, Gone> {
+async fn share(bytes: &Arc<Semaphore>, count: usize) -> Result<OwnedSemaphorePermit, CoreStopped> {
     let count = u32::try_from(count).unwrap_or(u32::MAX);
-    Arc::clone(bytes).acquire_many_owned(count).await.map_err(|_| Gone)
+    Arc::clone(bytes).acquire_many_owned(count).await.map_err(|_| CoreStopped)
 }
 
-/// The way to the core thread, and the thread's end of the queues. `status` is what it publishes, `turned` when it turned last.
+/// Creates the queues and returns both ends. The core loop updates `status` and `last_iteration`.
 pub(super) fn queues(
     max_queued_bytes: usize,
     status: watch::Receiver<Status>,
-    turned: Arc<AtomicU64>,
+    last_iteration: Arc<AtomicU64>,
 ) -> (CoreHandle, Queues) {
-    let (urgent, urgent_queue) = mpsc::unbounded_channel();
+    let (control, control_queue) = mpsc::unbounded_channel();
     let (peers, peers_queue) = mpsc::channel(FRAMES_QUEUED);
     let (clients, clients_queue) = mpsc::channel(FRAMES_QUEUED);
     let bytes = || Arc::new(Semaphore::new(max_queued_bytes));
     let handle = CoreHandle {
-        urgent,
+        control,
         peers,
         clients,
         peer_bytes: bytes(),
         client_bytes: bytes(),
         max_queued_bytes,
         status,
-        turned,
+        last_iteration,
     };
-    (handle, Queues { urgent: urgent_queue, peers: peers_queue, clients: clients_queue })
+    (handle, Queues { control: control_queue, peers: peers_queue, clients: clients_queue })
 }
 
-/// The thread's end of the queues.
+/// The receiving ends of the queues.
 pub(super) struct Queues {
-    urgent: mpsc::UnboundedReceiver<Urgent>,
+    control: mpsc::UnboundedReceiver<Control>,
     peers: mpsc::Receiver<FromPeer>,
     clients: mpsc::Receiver<ClientBatch>,
 }
 
-/// What is taken from the queues in one turn.
+/// The events that one loop iteration handles.
 #[derive(Default)]
-pub(super) struct Bunch {
-    pub urgent: Vec<Urgent>,
+pub(super) struct EventBatch {
+    pub control: Vec<Control>,
     pub peers: Vec<FromPeer>,
     pub clients: Vec<ClientBatch>,
 }
 
 impl Queues {
-    /// Waits until something is there or the moment has come; at times it returns earlier, with nothing. It takes the same alarm
-    /// each time.
-    pub async fn wait(&mut self, until: std::time::Instant, mut alarm: Pin<&mut Sleep>, bunch: &mut Bunch) {
-        // To set it costs a system call and another turn of the runtime, as much as a message does. Moments that are waited for
-        // mostly move on before they come, and then one turn too many is cheaper.
+    /// Waits until an event arrives or `until` is reached. It may return earlier without an event. The caller must pass
+    /// the same `alarm` every time.
+    pub async fn wait(&mut self, until: std::time::Instant, mut alarm: Pin<&mut Sleep>, events: &mut EventBatch) {
+        // Resetting the timer costs a system call and a runtime iteration, about as much as handling a message. Most
+        // deadlines are postponed before they are reached, so an occasional early wake-up is cheaper than a reset for
+        // each one.
         if alarm.is_elapsed() || until < alarm.deadline().into_std() {
             alarm.as_mut().reset(until.into());
         }
         tokio::select! {
             biased;
-            Some(urgent) = self.urgent.recv() => bunch.urgent.push(urgent),
-            Some(heard) = self.peers.recv() => bunch.peers.push(heard),
-            Some(batch) = self.clients.recv() => bunch.clients.push(batch),
+            Some(control) = self.control.recv() => events.control.push(control),
+            Some(event) = self.peers.recv() => events.peers.push(event),
+            Some(batch) = self.clients.recv() => events.clients.push(batch),
             () = alarm => {}
         }
     }
 
-    /// Takes what is there, up to the bounds of one turn.
-    pub fn drain(&mut self, bunch: &mut Bunch) {
-        while let Ok(urgent) = self.urgent.try_recv() {
-            bunch.urgent.push(urgent);
+    /// Moves queued events into the batch, up to the batch limits.
+    pub fn drain(&mut self, events: &mut EventBatch) {
+        while let Ok(control) = self.control.try_recv() {
+            events.control.push(control);
         }
-        let mut messages: usize = bunch.peers.iter().map(FromPeer::messages).sum();
-        while messages < MESSAGES_A_TURN
-            && let Ok(heard) = self.peers.try_recv()
+        let mut messages: usize = events.peers.iter().map(FromPeer::messages).sum();
+        while messages < BATCH_MESSAGES_MAX
+            && let Ok(event) = self.peers.try_recv()
         {
-            messages += heard.messages();
-            bunch.peers.push(heard);
+            messages += event.messages();
+            events.peers.push(event);
         }
-        let mut requests: usize = bunch.clients.iter().map(|batch| batch.requests.len()).sum();
-        while requests < REQUESTS_A_TURN
+        let mut requests: usize = events.clients.iter().map(|batch| batch.requests.len()).sum();
+        while requests < BATCH_REQUESTS_MAX
             && let Ok(batch) = self.clients.try_recv()
         {
             requests += batch.requests.len();
-            bunch.clients.push(batch);
+            events.clients.push(batch);
         }
     }
 }

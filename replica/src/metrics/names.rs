@@ -1,14 +1,14 @@
-//! Under which name each metric is registered, and its help text.
+//! The names and help texts of the replica's metrics.
 
 use super::Metrics;
 
-/// In front of all names but those of `process_…`.
+/// The prefix of all metric names except the standard `process_*` ones.
 const PREFIX: &str = "lockstep";
 
 impl Metrics {
     pub(super) fn register(&mut self) {
         lockstep_telemetry::register(&mut self.registry, PREFIX, env!("CARGO_PKG_VERSION"));
-        self.register_agreement();
+        self.register_consensus();
         self.register_requests();
         self.register_disk();
         self.register_connections();
@@ -16,103 +16,99 @@ impl Metrics {
         self.register_divergence();
     }
 
-    fn register_agreement(&mut self) {
+    fn register_consensus(&mut self) {
         let registry = self.registry.sub_registry_with_prefix(PREFIX);
         registry.register(
             "replica_info",
-            "Always 1 once the service is born; the slot, such as r3, is how logs and `lockstep status` call this replica",
+            "Always 1 once the engine has started. Logs and `lockstep status` name a replica by its slot",
             self.info.clone(),
         );
         registry.register(
             "view_round",
-            "Round of the current view; each new leader has a higher one",
+            "Round of the current view; it increases with each new leader",
             self.view_round.clone(),
         );
-        registry.register("is_leader", "1 if this replica leads", self.is_leader.clone());
-        registry.register("role", "1 for the role of this replica in its view, 0 for the others", self.role.clone());
+        registry.register("is_leader", "1 if this replica is the leader", self.is_leader.clone());
+        registry.register("role", "1 for the current role of this replica, 0 for the other roles", self.role.clone());
         registry.register(
             "ready",
-            "1 if this replica is caught up and has a leader: it should get requests",
+            "1 if this replica is caught up, has a leader and can serve requests",
             self.ready.clone(),
         );
         registry.register("head_height", "Height of the highest block in the log", self.head.clone());
         registry.register(
             "committed_height",
-            "Height up to which blocks are known to be committed",
+            "Height of the highest block known to be committed",
             self.committed.clone(),
         );
-        registry.register("applied_height", "Height up to which blocks are executed", self.applied.clone());
+        registry.register("applied_height", "Height of the highest applied block", self.applied.clone());
         registry.register(
             "lag_blocks",
-            "Blocks that the leader has and this replica has not executed",
+            "Blocks in the leader's log that this replica has not applied",
             self.lag.clone(),
         );
-        registry.register(
-            "view_changes",
-            "Times that this replica was seen in another view than before",
-            self.view_changes.clone(),
-        );
+        registry.register("view_changes", "View changes observed by this replica", self.view_changes.clone());
         registry.register(
             "leader_known",
-            "1 if this replica leads or has heard a leader recently",
+            "1 if this replica is the leader or has heard from the leader recently",
             self.leader_known.clone(),
         );
+        registry.register("leader_changes", "Leader changes observed by this replica", self.leader_changes.clone());
         registry.register(
-            "leader_changes",
-            "Times that another replica than before was found to lead",
-            self.leader_changes.clone(),
+            "voters",
+            "Voters in this replica's latest configuration, running or not",
+            self.voters.clone(),
         );
-        registry.register("voters", "Replicas that vote, up or not, as this one knows", self.voters.clone());
         registry.register(
             "standbys",
-            "Replicas that are told everything and have no vote, up or not, as this one knows",
+            "Non-voting members in this replica's latest configuration, running or not",
             self.standbys.clone(),
         );
         registry.register(
             "voters_connected",
-            "On the leader: voters that answered it recently, itself included; 0 on others",
+            "Voters that responded to the leader recently, including the leader; 0 on other replicas",
             self.voters_connected.clone(),
         );
         registry.register(
             "failures_tolerated",
-            "On the leader: how many of the connected voters may fail before the service stops; 0 on others",
+            "Connected voters that can fail without losing the quorum; 0 on replicas other than the leader",
             self.failures_tolerated.clone(),
         );
     }
 
     fn register_disk(&mut self) {
         let registry = self.registry.sub_registry_with_prefix(PREFIX);
-        registry.register("queued_bytes", "Bytes of blocks that wait for the disk", self.queued_bytes.clone());
         registry.register(
-            "requests_per_sync",
-            "Commands that one sync of the log made durable",
-            self.requests_per_sync.clone(),
+            "queued_bytes",
+            "Bytes of blocks waiting to be written to the log",
+            self.queued_bytes.clone(),
         );
-        registry.register(
-            "wal_sync_seconds",
-            "Time to write and sync one batch of the log",
-            self.wal_sync_seconds.clone(),
-        );
+        registry.register("requests_per_sync", "Commands made durable by one log sync", self.requests_per_sync.clone());
+        registry.register("wal_sync_seconds", "Time to write and sync one log batch", self.wal_sync_seconds.clone());
         registry.register("wal_bytes", "Bytes written to the log", self.wal_bytes.clone());
         registry.register(
             "log_bytes",
-            "Bytes of the log's files that count, zero-filled ahead",
+            "Size of the log segments in use, including their preallocated space",
             self.log_bytes.clone(),
         );
         registry.register(
             "log_repairs",
-            "Starts that found the log damaged: the other replicas bring what was missing",
+            "Starts that found the log damaged and had to fetch the missing blocks from peers",
             self.log_repairs.clone(),
         );
         registry.register(
             "damaged_files",
-            "Files in the data directory that were found damaged, missing or unreadable, repaired or not",
+            "Files in the data directory that were found damaged, missing or unreadable, including repaired ones",
             self.damaged_files.clone(),
         );
-        registry.register("volume_size_bytes", "Size of the file system with the data", self.volume_size.clone());
+        registry.register(
+            "volume_size_bytes",
+            "Size of the file system that holds the data directory",
+            self.volume_size.clone(),
+        );
         registry.register(
             "volume_available_bytes",
-            "Bytes of the file system with the data that may still be written",
+            "Free space on the file system that holds the data directory",
             self.volume_available.clone(),
         );
     }
@@ -121,69 +117,69 @@ impl Metrics {
         let registry = self.registry.sub_registry_with_prefix(PREFIX);
         registry.register(
             "peers_connected",
-            "Other replicas that this one has a stream to",
+            "Peers to which this replica has an outgoing stream",
             self.peers_connected.clone(),
         );
-        registry.register("peer_messages_sent", "Messages handed to streams to other replicas", self.peer_sent.clone());
+        registry.register("peer_messages_sent", "Messages sent to peers", self.peer_sent.clone());
         registry.register(
             "peer_messages_dropped",
-            "Messages dropped because the queue to a connected replica was full",
+            "Messages dropped because the send queue of a connected peer was full",
             self.peer_dropped.clone(),
         );
         registry.register(
             "peer_streams_refused",
-            "Streams of other replicas that were refused",
+            "Incoming peer streams and connections that were refused",
             self.peer_refused.clone(),
         );
-        registry.register("client_connections", "Connections of clients", self.client_connections.clone());
+        registry.register("client_connections", "Open client connections", self.client_connections.clone());
         registry.register(
             "client_connections_refused",
-            "Connections closed because there were too many",
+            "Client and metrics connections closed because the connection limit was reached",
             self.client_connections_refused.clone(),
         );
-        registry.register("client_streams", "Request streams of clients", self.client_streams.clone());
+        registry.register("client_streams", "Open client request streams", self.client_streams.clone());
     }
 
     fn register_requests(&mut self) {
         let registry = self.registry.sub_registry_with_prefix(PREFIX);
-        registry.register("sessions", "Client sessions that are alive", self.sessions.clone());
+        registry.register("sessions", "Open client sessions", self.sessions.clone());
         registry.register(
             "session_reply_bytes",
-            "Bytes of replies kept for clients that ask again",
+            "Bytes of replies cached in sessions for retried requests",
             self.reply_bytes.clone(),
         );
         registry.register("keys", "Keys in the state machine's store", self.keys.clone());
-        registry.register("open_requests", "Client requests that wait for an answer here", self.open_requests.clone());
+        registry.register("open_requests", "Client requests in flight on this replica", self.open_requests.clone());
         registry.register(
             "executed",
-            "Requests that the state machine executed since the start, those of a replayed log included",
+            "Requests executed by the state machine since the process started, including log replay",
             self.executed.clone(),
         );
         registry.register(
             "answered_from_table",
-            "Requests that were sent again and answered as before, without executing them",
+            "Retried requests answered from the session table without being executed again",
             self.answered_from_table.clone(),
         );
         registry.register(
             "session_evictions",
-            "Sessions that ended because too many were open",
+            "Sessions evicted because the session table was full",
             self.evictions.clone(),
         );
-        registry.register("requests", "Client requests that arrived here, by kind", self.requests.clone());
-        registry.register("refusals", "Client requests that were refused here, by reason", self.refusals.clone());
+        registry.register("requests", "Client requests received by this replica, by kind", self.requests.clone());
+        registry.register("refusals", "Client requests refused by this replica, by reason", self.refusals.clone());
         registry.register(
             "commit_seconds",
-            "Time from a command's arrival here to its answer: committed by a quorum and executed",
+            "Time from receiving a command to answering it, including commit and execution",
             self.commit_seconds.clone(),
         );
         registry.register(
             "read_seconds",
-            "Time from a linearizable read's arrival here to its answer",
+            "Time from receiving a linearizable read to answering it",
             self.read_seconds.clone(),
         );
         registry.register(
             "core_queued_bytes",
-            "Bytes that wait for the core thread, of clients and of peers",
+            "Bytes of client requests and peer messages queued for the core thread",
             self.core_queued.clone(),
         );
     }
@@ -192,23 +188,27 @@ impl Metrics {
         let registry = self.registry.sub_registry_with_prefix(PREFIX);
         registry.register(
             "fenced",
-            "1 while the state of this replica is not that of a quorum: it applies nothing and answers no reads",
+            "1 while the state is unreadable or differs from a quorum's; it applies nothing and serves no reads",
             self.fenced.clone(),
         );
         registry.register(
             "state_in_doubt",
-            "1 while another replica has another state and no side has a quorum: nothing is applied or answered",
-            self.doubted.clone(),
+            "1 while a peer's state differs and neither side has a quorum; this replica applies and answers nothing",
+            self.state_suspect.clone(),
         );
         registry.register(
             "divergences",
-            "Times that another replica was found to have another state and no quorum was known to agree with this one",
+            "Times a peer's state differed while no quorum was known to agree with this replica",
             self.divergences.clone(),
         );
-        registry.register("fences", "Times that a quorum had another state than this replica", self.fences.clone());
+        registry.register(
+            "fences",
+            "Times this replica was fenced because its state differed from a quorum's",
+            self.fences.clone(),
+        );
         registry.register(
             "state_rebuilds",
-            "States built anew: after a divergence, or because they could not be read",
+            "Times the state was rebuilt because it diverged or was unreadable",
             self.rebuilds.clone(),
         );
     }
@@ -217,48 +217,48 @@ impl Metrics {
         let registry = self.registry.sub_registry_with_prefix(PREFIX);
         registry.register(
             "snapshot_height",
-            "Height of the newest snapshot on the disk, 0 if there is none",
+            "Height of the newest snapshot on disk, or 0 if there is none",
             self.snapshot_height.clone(),
         );
         registry.register(
             "snapshot_agreed_height",
-            "Height of the newest snapshot that a quorum has alike, as known since the start, 0 if none",
+            "Height of the newest snapshot known to be identical on a quorum, or 0 if none is known since startup",
             self.snapshot_agreed_height.clone(),
         );
         registry.register(
             "log_begins_above_height",
-            "The log holds the blocks above this height, 0 if it holds all",
+            "Height up to which the log is compacted, or 0 if the log is complete",
             self.log_begins_above.clone(),
         );
         registry.register(
             "snapshot_fetching",
-            "1 while a snapshot of peers is being fetched",
+            "1 while this replica is fetching a snapshot from peers",
             self.snapshot_fetching.clone(),
         );
         registry.register(
             "snapshot_trouble",
-            "1 while the last snapshot was not taken or not fetched; the log and `lockstep status` say why",
-            self.snapshot_trouble.clone(),
+            "1 if the last attempt to write or fetch a snapshot failed; the log and `lockstep status` show the error",
+            self.snapshot_error.clone(),
         );
         registry.register("snapshots_taken", "Snapshots written", self.snapshots_taken.clone());
         registry.register(
             "snapshots_left_out",
-            "Snapshot points left out: the disk refused, or the snapshot before was still being written",
-            self.snapshots_left_out.clone(),
+            "Snapshots skipped because of a disk error or because the previous snapshot was still being written",
+            self.snapshots_skipped.clone(),
         );
         registry.register(
             "snapshots_installed",
-            "Snapshots of peers that took the place of the state",
+            "Snapshots fetched from peers and installed",
             self.snapshots_installed.clone(),
         );
         registry.register(
             "snapshots_install_failures",
-            "Attempts to fetch a snapshot of peers that came to nothing",
-            self.snapshots_not_installed.clone(),
+            "Failed attempts to fetch and install a snapshot from peers",
+            self.snapshot_install_failures.clone(),
         );
         registry.register(
             "snapshot_chunks_served",
-            "Chunks and manifests of snapshots sent to peers",
+            "Snapshot chunks and manifests sent to peers",
             self.snapshot_chunks_served.clone(),
         );
     }

@@ -1,4 +1,4 @@
-//! The metrics port: `GET /metrics`, and a word for those who come without a path.
+//! The HTTP routes of the metrics port, and the values that are sampled at scrape time.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -11,17 +11,17 @@ use tokio::time::timeout;
 use crate::health::is_ready;
 use crate::process::{Process, blocking};
 
-/// How long the file system may take to say how full it is. A disk that hangs must not hide the other metrics.
-const VOLUME: Duration = Duration::from_secs(1);
+/// The timeout for querying the file system's size. A stalled disk must not block the other metrics.
+const VOLUME_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Bytes that wait for the core thread.
+/// The bytes queued for the core thread.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct QueuedBytes {
     pub clients: usize,
     pub peers: usize,
 }
 
-/// The file system with the data.
+/// The size and free space of the file system that holds the data directory, in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Volume {
     pub size: u64,
@@ -29,7 +29,7 @@ pub(crate) struct Volume {
 }
 
 impl Volume {
-    /// None if the system does not say.
+    /// Queries the file system that contains `path`. Returns `None` on error.
     fn of(path: &Path) -> Option<Volume> {
         let system = rustix::fs::statvfs(path).ok()?;
         let bytes = |blocks: u64| blocks.saturating_mul(system.f_frsize);
@@ -37,7 +37,7 @@ impl Volume {
     }
 }
 
-/// What the metrics port answers.
+/// Returns the routes of the metrics port.
 pub(crate) fn routes(process: Arc<Process>) -> axum::Router {
     let page = move || {
         let process = Arc::clone(&process);
@@ -45,15 +45,15 @@ pub(crate) fn routes(process: Arc<Process>) -> axum::Router {
     };
     axum::Router::new()
         .route("/metrics", axum::routing::get(page))
-        .route("/", axum::routing::get(|| async { "a replica of Lockstep: metrics are at /metrics\n" }))
-        .fallback(|| async { (StatusCode::NOT_FOUND, "nothing is here; metrics are at /metrics\n").into_response() })
+        .route("/", axum::routing::get(|| async { "Lockstep replica; metrics are at /metrics\n" }))
+        .fallback(|| async { (StatusCode::NOT_FOUND, "not found; metrics are at /metrics\n").into_response() })
 }
 
 async fn page(process: &Process) -> String {
     let dir = process.args.data_dir.clone();
-    let volume = timeout(VOLUME, blocking(move || Volume::of(&dir))).await.ok().flatten();
+    let volume = timeout(VOLUME_TIMEOUT, blocking(move || Volume::of(&dir))).await.ok().flatten();
     let queued = process.running().map(|running| running.core.queued()).unwrap_or_default();
-    process.metrics.observe_surroundings(is_ready(process), queued, volume);
+    process.metrics.observe_at_scrape(is_ready(process), queued, volume);
     process.metrics.page()
 }
 
@@ -62,9 +62,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn volume_of_a_folder_has_room_and_no_more_than_its_size() {
-        let dir = tempfile::tempdir().expect("a folder");
-        let volume = Volume::of(dir.path()).expect("a file system");
+    fn volume_reports_size_and_free_space() {
+        let dir = tempfile::tempdir().expect("create a directory");
+        let volume = Volume::of(dir.path()).expect("query the file system");
         assert!(volume.size > 0 && volume.available <= volume.size, "{volume:?}");
         assert_eq!(Volume::of(&dir.path().join("gone")), None);
     }

@@ -1,4 +1,5 @@
-//! [`PeerMessage`] ↔ [`v1::PeerMessage`]. What comes off the wire is checked here once; it may still be a lie.
+//! Conversion between the engine's [`PeerMessage`] and its protobuf form, [`v1::PeerMessage`]. Decoding checks only
+//! that a message is well formed. The engine still has to validate its contents.
 
 use bytes::{Bytes, BytesMut};
 use lockstep_consensus::{FetchRefusal, Message};
@@ -10,10 +11,10 @@ use lockstep_wire::WireError;
 use lockstep_wire::convert::{block_ref, digest, digest_bytes, id_bytes, replica_id, view};
 use lockstep_wire::v1::{self, forward_reply, peer_message};
 
-/// Replicas in one message of what is remembered: far more than a service has.
+/// The most replicas in one rollback detection message. It is far above the size of any service.
 const REMEMBERED_MAX: usize = 256;
 
-/// A message for the wire.
+/// Converts a message to its protobuf form.
 pub(crate) fn encode(outgoing: Outgoing) -> v1::PeerMessage {
     let message = match outgoing.message {
         PeerMessage::Consensus(message) => encode_consensus(message),
@@ -146,7 +147,7 @@ pub(crate) fn decode_mark(field: &'static str, mark: Option<v1::Mark>) -> Result
 
 fn encode_remembered((replica, known): (ReplicaId, Remembered)) -> v1::RememberedReplica {
     let Remembered { claim: Claim { boot, start, holds }, heard, found_out } = known;
-    // No start has number 0.
+    // Boot counts start at 1, so 0 encodes `None`.
     let (found_out_boot, found_out_start) = found_out.unwrap_or_default();
     v1::RememberedReplica {
         replica_id: id_bytes(replica.as_bytes()),
@@ -198,7 +199,7 @@ fn refusal(never_proposed: bool, overloaded: bool) -> forward_reply::Result {
     forward_reply::Result::Refusal(v1::ForwardRefusal { never_proposed, overloaded })
 }
 
-/// A message off the wire.
+/// Converts a message from its protobuf form, and returns it with the sender's epoch.
 ///
 /// # Errors
 /// A field is missing, has the wrong length, or holds canonical bytes that do not decode.
@@ -286,20 +287,20 @@ fn decode_message(message: peer_message::Message) -> Result<PeerMessage, WireErr
         peer_message::Message::Chunk(chunk) => {
             return Ok(PeerMessage::Chunk { digest: digest("chunk.digest", &chunk.digest)?, bytes: chunk.bytes });
         }
-        peer_message::Message::Digests(said) => {
-            let each = said.digests.chunks(32).map(|bytes| digest("digests.digests", bytes));
+        peer_message::Message::Digests(message) => {
+            let each = message.digests.chunks(32).map(|bytes| digest("digests.digests", bytes));
             return Ok(PeerMessage::Digests {
-                round: said.round,
-                first: Height::new(said.first),
+                round: message.round,
+                first: Height::new(message.first),
                 digests: each.collect::<Result<_, _>>()?,
-                have: (said.have_round, Height::new(said.have)),
+                have: (message.have_round, Height::new(message.have)),
             });
         }
         peer_message::Message::FetchWrites(fetch) => {
             return Ok(PeerMessage::FetchWrites { height: Height::new(fetch.height) });
         }
-        peer_message::Message::Writes(said) => {
-            return Ok(PeerMessage::Writes { height: Height::new(said.height), writes: said.writes });
+        peer_message::Message::Writes(message) => {
+            return Ok(PeerMessage::Writes { height: Height::new(message.height), writes: message.writes });
         }
     }))
 }
@@ -340,7 +341,7 @@ fn decode_result(result: Option<forward_reply::Result>) -> Result<ForwardResult,
     }
 }
 
-// With their paths, since tests/fuzz reads this file from elsewhere.
+// The paths are explicit because tests/fuzz includes this file from another directory.
 #[cfg(test)]
 #[path = "convert/frozen.rs"]
 mod frozen;

@@ -1,5 +1,7 @@
-//! Streams to other replicas: one task an address, which dials again and again until it finds itself at the other end, or the
-//! address holds no more. Addresses are those behind the names of the command line, and those of who calls.
+//! Outgoing peer streams. One task per address keeps a stream open and reconnects with backoff. The task ends if the
+//! address turns out to be this replica's own or cannot belong to a member any more.
+//!
+//! Addresses come from resolving `--peers` and from the Hellos of incoming streams.
 
 use std::error::Error as _;
 use std::net::SocketAddr;
@@ -14,75 +16,79 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Endpoint;
 use tonic::{Code, Status};
 
-use crate::peers::names::{self, Listed};
+use crate::peers::dns::{self, Listed};
 use crate::peers::outbox::Drain;
-use crate::peers::{HelloError, Peers, Who, convert};
+use crate::peers::{HelloError, Peers, Remote, convert};
 use crate::process::Process;
 
-/// Pauses between attempts: the first, and the longest.
-const PAUSE_MIN: Duration = Duration::from_millis(50);
-const PAUSE_MAX: Duration = Duration::from_millis(500);
-/// A stream that lived as long is dialled again at once when it ends: its other end would soon be taken for dead.
-const SOUND: Duration = Duration::from_secs(1);
-/// For a connection to come up, and for the other end's Hello.
-const CONNECT: Duration = Duration::from_secs(1);
-const HELLO: Duration = Duration::from_secs(5);
-/// How long an address is left alone whose replica has another one.
-const SPARE: Duration = Duration::from_secs(5);
-/// A machine that vanished answers no ping.
-const PING: Duration = Duration::from_secs(1);
-const PONG: Duration = Duration::from_secs(2);
+/// The initial delay between connection attempts.
+const BACKOFF_MIN: Duration = Duration::from_millis(50);
+/// The maximum delay between connection attempts.
+const BACKOFF_MAX: Duration = Duration::from_millis(500);
+/// A stream that lasted this long is redialled without delay, before the peer concludes that this replica failed.
+const STABLE_AFTER: Duration = Duration::from_secs(1);
+/// The timeout for establishing a connection.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+/// The timeout for the peer's Hello.
+const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
+/// The longest pause for an address whose replica is already connected through another address.
+const DUPLICATE_PAUSE: Duration = Duration::from_secs(5);
+/// The interval of keepalive pings, which detect a machine that vanished without closing its connections.
+const PING_INTERVAL: Duration = Duration::from_secs(1);
+/// The timeout of keepalive pings.
+const PING_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Keeps streams to all addresses behind the names of the command line until the process stops.
+/// Maintains streams to all addresses that the names in `--peers` resolve to, until the process stops.
 pub(crate) fn dial_all(process: &Arc<Process>, peers: &Arc<Peers>) {
     for name in &process.args.peers {
         let (process, peers, name) = (Arc::clone(process), Arc::clone(peers), name.clone());
         tokio::spawn(async move {
-            let pause = || names::pause(peers.is_complete());
+            let pause = || dns::pause(peers.all_connected());
             let dial = |address, listed| dial(&process, &peers, address, Source::Name(address, listed));
             tokio::select! {
-                () = names::follow(&name, names::lookup, pause, dial) => {}
+                () = dns::follow(&name, dns::lookup, pause, dial) => {}
                 () = process.stopped() => {}
             }
         });
     }
 }
 
-/// Keeps a stream to one who called from an address that nobody told this replica: who joins later is not in its list.
+/// Maintains a stream to the address that a peer advertised. A member that joined later is not in `--peers`.
 pub(crate) fn dial_back(process: &Arc<Process>, peers: &Arc<Peers>, slot: Slot, address: &str) {
     if !address.is_empty() {
-        peers.called_from(slot, address);
-        dial(process, peers, address, Source::Caller);
+        peers.record_advertised(slot, address);
+        dial(process, peers, address, Source::Advertised);
     }
 }
 
-/// Where an address comes from.
+/// The origin of an address.
 enum Source {
-    /// A name of the command line stands for it.
+    /// A name in `--peers` resolved to it.
     Name(SocketAddr, Listed),
-    /// A member said that it is reached there; [`Peers::caller_at`] knows who was the last.
-    Caller,
+    /// A member advertised it. [`Peers::advertiser_of`] returns the last member that did.
+    Advertised,
 }
 
 impl Source {
-    /// Whether the address may still be a member's.
-    fn holds(&self, peers: &Peers, at: &str) -> bool {
+    /// Returns whether the address may still belong to a member.
+    fn is_current(&self, peers: &Peers, at: &str) -> bool {
         match self {
             Source::Name(address, listed) => listed.borrow().contains(address),
-            Source::Caller => peers.caller_at(at).is_some_and(|slot| peers.is_told(slot)),
+            Source::Advertised => peers.advertiser_of(at).is_some_and(|slot| peers.may_be_member(slot)),
         }
     }
 
-    /// Whether a stream to the same replica is up, by another address.
-    fn is_spare(&self, peers: &Peers, at: &str) -> bool {
+    /// Returns whether the address's replica is already connected through another address.
+    fn is_duplicate(&self, peers: &Peers, at: &str) -> bool {
         match self {
-            // Which replica is there now is known only once it was asked.
+            // Only a Hello can tell which replica has the address now.
             Source::Name(..) => false,
-            Source::Caller => peers.caller_at(at).is_some_and(|slot| peers.is_connected(slot)),
+            Source::Advertised => peers.advertiser_of(at).is_some_and(|slot| peers.is_connected(slot)),
         }
     }
 }
 
+/// Starts the task for an address, unless one is already running.
 fn dial(process: &Arc<Process>, peers: &Arc<Peers>, address: impl ToString, source: Source) {
     let address = address.to_string();
     if !peers.claim_address(&address) {
@@ -91,121 +97,124 @@ fn dial(process: &Arc<Process>, peers: &Arc<Peers>, address: impl ToString, sour
     let (process, peers) = (Arc::clone(process), Arc::clone(peers));
     tokio::spawn(async move {
         tokio::select! {
-            () = keep(&process, &peers, &address, &source) => {}
+            () = maintain(&process, &peers, &address, &source) => {}
             () = process.stopped() => {}
         }
     });
 }
 
-/// How a stream ended.
-enum End {
+/// The result of one connection attempt.
+enum StreamEnd {
     /// The address is this replica's own.
     Myself,
-    /// It carried messages for a while.
+    /// The stream was established and then broke.
     Lost(Status),
-    /// It never came up.
+    /// The stream could not be established.
     Failed(Status),
-    /// A stream to the same replica is up already, by another address.
-    Spare(Slot),
+    /// The replica is already connected through another address.
+    Duplicate(Slot),
 }
 
-async fn keep(process: &Process, peers: &Peers, address: &str, source: &Source) {
-    let mut pause = PAUSE_MIN;
-    let mut said = String::new();
-    let mut condemned = false;
+/// Connects to an address repeatedly, for as long as it may belong to another member.
+async fn maintain(process: &Process, peers: &Peers, address: &str, source: &Source) {
+    let mut pause = BACKOFF_MIN;
+    let mut last_error = String::new();
+    let mut accused_before = false;
     loop {
-        if !source.holds(peers, address) {
-            tracing::info!("{address} is nobody's to dial any more");
+        if !source.is_current(peers, address) {
+            tracing::info!(%address, "stopped dialling an obsolete peer address");
             peers.release_address(address);
-            // Somebody may have called from there meanwhile, and found it taken.
-            if !source.holds(peers, address) || !peers.claim_address(address) {
+            // A member may have advertised the address just before the release, and so started no task of its own.
+            if !source.is_current(peers, address) || !peers.claim_address(address) {
                 return;
             }
         }
-        // The same replica may have another address that is dialled already; two streams would push each other out.
-        if source.is_spare(peers, address) {
-            sleep(PAUSE_MAX).await;
+        // Use only one address per replica, because two streams would compete for its outbox.
+        if source.is_duplicate(peers, address) {
+            sleep(BACKOFF_MAX).await;
             continue;
         }
         let dialled = Instant::now();
         let ended = stream(process, peers, address).await;
-        // It cannot be taken back, and a flipped bit makes this code of another one: it counts when it is said twice.
-        let doomed = matches!(&ended, End::Failed(status) if status.code() == Code::DataLoss);
-        let confirmed = condemned && doomed;
-        condemned = doomed;
+        // `DataLoss` means that the peer detected a rollback of this replica. Retiring is irreversible, and one flipped
+        // bit can turn another code into this one, so require it twice in a row.
+        let accused = matches!(&ended, StreamEnd::Failed(status) if status.code() == Code::DataLoss);
+        let confirmed = accused_before && accused;
+        accused_before = accused;
         match ended {
-            // Nobody else gets this address while this process has it: it is never dialled again.
-            End::Myself => return,
-            End::Spare(slot) => {
-                // Not for ever: the address may be another replica's by then.
-                let _ = timeout(SPARE, peers.until_parted(slot)).await;
-                pause = PAUSE_MIN;
+            // The address stays claimed, so it is never dialled again.
+            StreamEnd::Myself => return,
+            StreamEnd::Duplicate(slot) => {
+                // Retry after a while, because the address may have moved to another replica.
+                let _ = timeout(DUPLICATE_PAUSE, peers.until_disconnected(slot)).await;
+                pause = BACKOFF_MIN;
             }
-            End::Lost(status) => {
-                tracing::info!("lost the stream to {address}: {}", describe(&status));
-                said.clear();
-                if dialled.elapsed() >= SOUND {
-                    pause = PAUSE_MIN;
+            StreamEnd::Lost(status) => {
+                tracing::info!(%address, error = %describe(&status), "peer stream lost");
+                last_error.clear();
+                if dialled.elapsed() >= STABLE_AFTER {
+                    pause = BACKOFF_MIN;
                     continue;
                 }
             }
-            End::Failed(status) => {
+            StreamEnd::Failed(status) => {
                 let text = describe(&status);
                 if confirmed {
                     process.retire(text);
                     return;
                 }
-                // A refusal needs someone to act; a peer that is not up yet does not. Each is said once.
-                if text != said {
+                // A refusal needs an operator's attention; a peer that is not up yet does not. Log each error once.
+                if text != last_error {
                     match status.code() {
                         Code::FailedPrecondition | Code::InvalidArgument | Code::Unimplemented => {
-                            tracing::warn!("no stream to {address}: {text}");
+                            tracing::warn!(%address, error = %text, "peer stream refused");
                         }
-                        _ => tracing::info!("no stream to {address} yet: {text}"),
+                        _ => tracing::info!(%address, error = %text, "peer is not reachable yet"),
                     }
-                    said = text;
+                    last_error = text;
                 }
             }
         }
         sleep(pause).await;
-        pause = (pause * 2).min(PAUSE_MAX);
+        pause = (pause * 2).min(BACKOFF_MAX);
     }
 }
 
-async fn stream(process: &Process, peers: &Peers, address: &str) -> End {
+/// Opens one stream and sends messages on it until it ends.
+async fn stream(process: &Process, peers: &Peers, address: &str) -> StreamEnd {
     match open(process, peers, address).await {
-        Ok(Opened { who: Who::Myself, .. }) => End::Myself,
-        Ok(Opened { who: Who::Member { slot, claim, .. }, frames, hellos }) => {
+        Ok(Opened { remote: Remote::Myself, .. }) => StreamEnd::Myself,
+        Ok(Opened { remote: Remote::Member { slot, report, .. }, frames, hellos }) => {
             let outbox = peers.outbox(slot);
-            let Some(drain) = outbox.connect(claim.boot) else { return End::Spare(slot) };
-            tracing::info!("stream to {slot} at {address} is up");
-            End::Lost(carry(&drain, frames, hellos).await)
+            let Some(drain) = outbox.connect(report.boot) else { return StreamEnd::Duplicate(slot) };
+            tracing::info!(peer = %slot, %address, "peer stream established");
+            StreamEnd::Lost(pump(&drain, frames, hellos).await)
         }
-        Err(status) => End::Failed(status),
+        Err(status) => StreamEnd::Failed(status),
     }
 }
 
 type Frames = mpsc::Sender<v1::PeerFrame>;
 type Hellos = tonic::Streaming<v1::PeerHello>;
 
-/// A stream whose other end said who it is.
+/// A stream on which the Hellos have been exchanged.
 struct Opened {
-    who: Who,
+    remote: Remote,
     frames: Frames,
     hellos: Hellos,
 }
 
 async fn open(process: &Process, peers: &Peers, address: &str) -> Result<Opened, Status> {
     let endpoint = Endpoint::from_shared(format!("http://{address}"))
-        .map_err(|error| Status::invalid_argument(format!("{address} is no address: {error}")))?
-        .connect_timeout(CONNECT)
+        .map_err(|error| Status::invalid_argument(format!("invalid address {address}: {error}")))?
+        .connect_timeout(CONNECT_TIMEOUT)
         .tcp_nodelay(true)
-        .http2_keep_alive_interval(PING)
-        .keep_alive_timeout(PONG)
+        .http2_keep_alive_interval(PING_INTERVAL)
+        .keep_alive_timeout(PING_TIMEOUT)
         .keep_alive_while_idle(true)
         .initial_stream_window_size(limits::STREAM_WINDOW_BYTES)
         .initial_connection_window_size(limits::CONNECTION_WINDOW_BYTES);
-    // Names are looked up anew with each attempt: a pod that was moved has another address.
+    // Each attempt resolves the name again, because a rescheduled pod has a new address.
     let channel = endpoint.connect().await.map_err(|error| Status::from_error(Box::new(error)))?;
     let mut client = v1::peer_client::PeerClient::new(channel)
         .max_decoding_message_size(limits::FRAME_BYTES_MAX)
@@ -213,49 +222,53 @@ async fn open(process: &Process, peers: &Peers, address: &str) -> Result<Opened,
     let (frames, stream) = mpsc::channel(1);
     frames
         .try_send(v1::PeerFrame { hello: Some(peers.hello()), messages: Vec::new() })
-        .expect("a new channel has room");
-    let late = |_| Status::deadline_exceeded("the other end did not say who it is");
+        .expect("a new channel has capacity");
+    let late = |_| Status::deadline_exceeded("timed out waiting for the peer's Hello");
     let exchange = async {
         let mut hellos = client.exchange(ReceiverStream::new(stream)).await?.into_inner();
-        let hello = hellos.message().await?.ok_or_else(|| Status::unavailable("closed before the first word"))?;
+        let hello = hellos
+            .message()
+            .await?
+            .ok_or_else(|| Status::unavailable("the peer closed the stream before its Hello"))?;
         Ok::<_, Status>((hello, hellos))
     };
-    let (hello, hellos) = timeout(HELLO, exchange).await.map_err(late)??;
+    let (hello, hellos) = timeout(HELLO_TIMEOUT, exchange).await.map_err(late)??;
     let core = &process.running().ok_or_else(|| Status::unavailable("this replica is starting"))?.core;
-    let who = match peers.admit(&hello, core).await {
-        // It is the other end that must retire, and hears so when it calls.
-        Err(error @ HelloError::Amnesia { .. }) => return Err(Status::failed_precondition(error.to_string())),
+    let remote = match peers.admit(&hello, core).await {
+        // The peer was rolled back, so this must not become `DataLoss` and retire this replica. The peer learns of it
+        // when it connects.
+        Err(error @ HelloError::RolledBack { .. }) => return Err(Status::failed_precondition(error.to_string())),
         admitted => admitted?,
     };
-    Ok(Opened { who, frames, hellos })
+    Ok(Opened { remote, frames, hellos })
 }
 
-/// Moves messages from the outbox to the stream until either end gives up.
-async fn carry(drain: &Drain<'_>, frames: Frames, mut hellos: Hellos) -> Status {
+/// Moves messages from the outbox to the stream until the stream ends. Returns the reason.
+async fn pump(drain: &Drain<'_>, frames: Frames, mut hellos: Hellos) -> Status {
     loop {
         let messages = tokio::select! {
             messages = drain.next() => messages,
             ended = hellos.message() => return match ended {
                 Err(status) => status,
-                Ok(_) => Status::unavailable("the other end closed the stream"),
+                Ok(_) => Status::unavailable("the peer closed the stream"),
             },
         };
-        let Some(messages) = messages else { return Status::aborted("another stream to the same replica took over") };
+        let Some(messages) = messages else { return Status::aborted("replaced by a newer stream to the same replica") };
         let messages = messages.into_iter().map(convert::encode).collect();
         let sent = tokio::select! {
             sent = frames.send(v1::PeerFrame { hello: None, messages }) => sent.is_ok(),
             ended = hellos.message() => return match ended {
                 Err(status) => status,
-                Ok(_) => Status::unavailable("the other end closed the stream"),
+                Ok(_) => Status::unavailable("the peer closed the stream"),
             },
         };
         if !sent {
-            return Status::unavailable("the connection is gone");
+            return Status::unavailable("the connection was closed");
         }
     }
 }
 
-/// The innermost cause: the outer layers of the transport alone say nothing.
+/// Returns the innermost cause of an error. The transport's outer errors are too generic to be useful.
 fn describe(status: &Status) -> String {
     let mut text = status.message().to_owned();
     let mut source = status.source();

@@ -1,4 +1,5 @@
-//! Who may speak: the members of the service as the own chain knows them, and who is ahead of it.
+//! The set of replicas that may open a peer stream: the members that this replica knows, and members from newer
+//! configurations that it has not seen yet.
 
 use std::collections::BTreeMap;
 
@@ -7,12 +8,12 @@ use lockstep_types::{Configuration, Epoch, ReplicaId, ServiceId, Slot};
 
 use crate::peers::HelloError;
 
-/// The members of all configurations that may still count: the newest on the own chain, and the newest known to be committed.
+/// The members of both the newest configuration in the log and the newest committed one.
 #[derive(Clone, Debug)]
 pub(crate) struct Members {
     newest: Configuration,
-    /// The epoch of the newest configuration known to be committed, and the slot that the next member gets there. What is not committed
-    /// may be replaced, and its slots be given to others.
+    /// The epoch and the next free slot of the newest committed configuration. An uncommitted change may be replaced,
+    /// and its slot assigned to another replica.
     committed: (Epoch, Slot),
     slots: BTreeMap<ReplicaId, Slot>,
 }
@@ -23,11 +24,11 @@ impl Members {
         Members { committed: (newest.epoch(), newest.next_slot()), newest, slots }
     }
 
-    /// As a replica's engine says. Who left is still spoken to until that is settled.
-    pub fn now(membership: &MembershipStatus) -> Self {
+    /// Builds the set from the engine's status. A member stays in it until its removal is committed.
+    pub fn from_status(membership: &MembershipStatus) -> Self {
         let mut members = Members::of(membership.newest.clone());
-        let left = membership.committed.members().filter(|(slot, _)| membership.newest.member(*slot).is_none());
-        members.slots.extend(left.map(|(slot, replica)| (replica, slot)));
+        let removing = membership.committed.members().filter(|(slot, _)| membership.newest.member(*slot).is_none());
+        members.slots.extend(removing.map(|(slot, replica)| (replica, slot)));
         members.committed = (membership.committed.epoch(), membership.committed.next_slot());
         members
     }
@@ -36,15 +37,15 @@ impl Members {
         &self.newest
     }
 
-    /// The slots that may be spoken to.
+    /// Returns the slots of all members.
     pub fn slots(&self) -> impl Iterator<Item = Slot> {
         self.slots.values().copied()
     }
 
-    /// The slot of a replica that says that it has `slot`, in a configuration of `epoch`.
+    /// Returns the slot of a replica that claims to hold `slot` in the configuration of `epoch`.
     ///
     /// # Errors
-    /// It was removed, or never was a member as far as this replica knows.
+    /// The replica was removed, or this replica has no reason to consider it a member.
     pub fn slot_of(
         &self,
         service: ServiceId,
@@ -55,14 +56,15 @@ impl Members {
         if let Some(slot) = self.slots.get(&replica) {
             return Ok(*slot);
         }
-        if let Some((slot, _)) = self.newest.removed().iter().find(|(_, gone)| **gone == replica) {
+        if let Some((slot, _)) = self.newest.removed().iter().find(|(_, removed)| **removed == replica) {
             return Err(HelloError::Removed { replica, slot: *slot, service });
         }
-        // It joined while this replica was away, and knows more (schedule S5): in the crash model nobody lies about that.
+        // The sender joined while this replica was behind. Refusing it could keep this replica from ever catching up
+        // (counterexample "ambiguous-leader"). In the crash fault model, the claim can be trusted.
         let (committed, next) = self.committed;
         if epoch > committed && slot >= next {
             return Ok(slot);
         }
-        Err(HelloError::NoMember { replica, service })
+        Err(HelloError::NotMember { replica, service })
     }
 }

@@ -1,13 +1,17 @@
-//! The other replicas: who they are, where their messages wait, and what is known of them.
+//! Communication with the other replicas.
 //!
-//! Each pair of replicas has two streams, one opened by each; messages go over the stream that their sender opened. A stream
-//! starts with a Hello that says who calls; the callee answers with its own or refuses. Which address belongs to whom is
-//! learnt from the Hello alone, so addresses may come in any order and change their replica.
+//! Each pair of replicas has two gRPC streams, one opened by each side. A replica sends messages only on the stream
+//! that it opened ([`dial`]) and receives them on the other ([`serve`]). Delivery is best effort: messages to a
+//! disconnected or slow peer are dropped ([`outbox`]), and the protocol retransmits.
+//!
+//! A stream starts with a Hello that identifies the caller and carries its boot report. The callee checks the protocol
+//! version, the service, membership and rollback, then replies with its own Hello or refuses. Only the Hello ties an
+//! address to a replica, so addresses can be listed in any order and can move between replicas.
 
 pub(crate) mod convert;
 mod dial;
+mod dns;
 mod members;
-mod names;
 mod outbox;
 mod serve;
 
@@ -29,193 +33,190 @@ use crate::core::CoreHandle;
 use crate::metrics::Metrics;
 use members::Members;
 
-/// How often a stream is looked at that another one waits for.
-const LOOK: Duration = Duration::from_millis(500);
+/// The polling interval of [`Peers::until_disconnected`].
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// All members of the service, as one of them knows them.
+/// This replica's view of the other members: their identities, addresses, streams and send queues.
 pub(crate) struct Peers {
     service: ServiceId,
     me: ReplicaId,
     slot: Slot,
-    claim: Claim,
+    report: Claim,
     addresses: Addresses,
     metrics: Arc<Metrics>,
     members: Mutex<Members>,
     outboxes: Mutex<BTreeMap<Slot, Arc<Outbox>>>,
-    seen: Mutex<BTreeMap<Slot, Seen>>,
-    /// How many streams of each member are being read.
-    heard: Mutex<BTreeMap<Slot, usize>>,
-    /// Addresses that are dialled.
+    info: Mutex<BTreeMap<Slot, PeerInfo>>,
+    /// The number of open incoming streams per member.
+    incoming: Mutex<BTreeMap<Slot, usize>>,
+    /// The addresses that have a dialling task.
     dialled: Mutex<BTreeSet<String>>,
-    /// Who was the last to say that it is reached at an address.
-    callers: Mutex<BTreeMap<String, Slot>>,
+    /// The member that last advertised each address.
+    advertised: Mutex<BTreeMap<String, Slot>>,
 }
 
-/// Where this replica can be reached; empty: nobody is told.
+/// The addresses that this replica advertises. An empty string means none.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Addresses {
     pub client: String,
     pub peer: String,
 }
 
-/// What the newest Hello told of a member.
+/// The details from a member's latest Hello.
 #[derive(Clone, Debug, Default)]
-struct Seen {
+struct PeerInfo {
     boot: u64,
     client_address: String,
 }
 
-/// Why a stream between replicas is not taken.
+/// The reason for refusing a peer stream.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub(crate) enum HelloError {
     #[error(
-        "replica {replica} speaks peer protocol {theirs}, newer than {ours}, the latest that this replica understands; \
-         run the newer release on this replica too, or the older one on that"
+        "replica {replica} speaks peer protocol {theirs}, newer than {ours}, the latest that this replica supports; \
+         upgrade this replica, or downgrade the other one"
     )]
     Newer { replica: ReplicaId, theirs: u32, ours: u32 },
     #[error(
-        "replica {replica} belongs to service {theirs}, this one to {ours}; \
-         name only members of one service in --peers"
+        "replica {replica} belongs to service {theirs}, but this replica belongs to {ours}; \
+         list only members of the same service in --peers"
     )]
     OtherService { replica: ReplicaId, theirs: String, ours: ServiceId },
+    #[error("replica {replica} is not a member of service {service}; add it as a standby with `lockstep members add`")]
+    NotMember { replica: ReplicaId, service: ServiceId },
     #[error(
-        "replica {replica} is no member of service {service}; one with an empty disk joins as a standby: `lockstep members add`"
-    )]
-    NoMember { replica: ReplicaId, service: ServiceId },
-    #[error(
-        "replica {replica} was {slot} of service {service} until it was removed, and never returns; \
+        "replica {replica} ({slot}) was removed from service {service} and cannot rejoin; \
          give it an empty data directory, so that it joins as a new replica"
     )]
     Removed { replica: ReplicaId, slot: Slot, service: ServiceId },
     #[error(
-        "replica {replica} forgot what it had promised: {amnesia}; its volume is an old copy, or its disk lost what it had \
-         called durable; give it an empty data directory, never a restored or cloned one"
+        "the data of replica {replica} was rolled back: {rollback}; its volume is an old copy, or its disk lost synced \
+         writes; give it an empty data directory, never a restored or cloned one"
     )]
-    Amnesia { replica: ReplicaId, amnesia: Amnesia },
+    RolledBack { replica: ReplicaId, rollback: Amnesia },
     #[error("the replica is shutting down")]
     Stopping,
-    #[error("the Hello makes no sense: {0}")]
-    Nonsense(#[from] lockstep_wire::WireError),
+    #[error("malformed Hello: {0}")]
+    Malformed(#[from] lockstep_wire::WireError),
 }
 
 impl From<HelloError> for tonic::Status {
     fn from(error: HelloError) -> Self {
         match error {
-            HelloError::Nonsense(_) => tonic::Status::invalid_argument(error.to_string()),
-            // The one code that makes the other end retire.
-            HelloError::Amnesia { .. } => tonic::Status::data_loss(error.to_string()),
+            HelloError::Malformed(_) => tonic::Status::invalid_argument(error.to_string()),
+            // This is the only code that makes the receiver retire.
+            HelloError::RolledBack { .. } => tonic::Status::data_loss(error.to_string()),
             HelloError::Stopping => tonic::Status::unavailable(error.to_string()),
             HelloError::Newer { .. }
             | HelloError::OtherService { .. }
-            | HelloError::NoMember { .. }
+            | HelloError::NotMember { .. }
             | HelloError::Removed { .. } => tonic::Status::failed_precondition(error.to_string()),
         }
     }
 }
 
-/// Who is at the other end.
+/// The replica at the other end of a stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Who {
-    /// This very replica.
+pub(crate) enum Remote {
+    /// This replica itself.
     Myself,
-    /// Another member, in this start of it.
+    /// Another member.
     Member {
-        /// Its slot.
+        /// The member's slot.
         slot: Slot,
-        /// Its identity.
+        /// The member's identity.
         replica: ReplicaId,
-        /// What it says of itself.
-        claim: Claim,
+        /// The boot report of the member's current process.
+        report: Claim,
     },
 }
 
 impl Peers {
-    /// The peers of `me` in a service whose first configuration is this one.
+    /// Creates the peer table of replica `me`, starting from the genesis configuration `first`.
     pub fn new(
         service: ServiceId,
-        (me, slot, claim): (ReplicaId, Slot, Claim),
+        (me, slot, report): (ReplicaId, Slot, Claim),
         first: Configuration,
         addresses: Addresses,
         metrics: Arc<Metrics>,
     ) -> Self {
-        let seen = BTreeMap::from([(slot, Seen { boot: claim.boot, client_address: addresses.client.clone() })]);
+        let info = BTreeMap::from([(slot, PeerInfo { boot: report.boot, client_address: addresses.client.clone() })]);
         Peers {
             service,
             me,
             slot,
-            claim,
+            report,
             addresses,
             metrics,
             members: Mutex::new(Members::of(first)),
             outboxes: Mutex::default(),
-            seen: Mutex::new(seen),
-            heard: Mutex::default(),
+            info: Mutex::new(info),
+            incoming: Mutex::default(),
             dialled: Mutex::default(),
-            callers: Mutex::default(),
+            advertised: Mutex::default(),
         }
     }
 
-    /// The membership changed, or more is known of it. What waits for those who left is dropped.
+    /// Applies a new membership and drops the queues and addresses of removed members.
     pub fn update(&self, membership: &MembershipStatus) {
-        let members = Members::now(membership);
+        let members = Members::from_status(membership);
         let slots: BTreeSet<Slot> = members.slots().collect();
         let next = members.newest().next_slot();
         *lock(&self.members) = members;
-        lock(&self.callers).retain(|_, slot| slots.contains(slot) || *slot >= next);
-        // Who is ahead of this replica has a slot that it does not know yet.
+        lock(&self.advertised).retain(|_, slot| slots.contains(slot) || *slot >= next);
+        // Keep slots that are not assigned here yet. They belong to members that this replica has not learned of.
         lock(&self.outboxes).retain(|slot, _| slots.contains(slot) || *slot >= next);
     }
 
-    /// Queues a message. Returns whether it could: it is dropped if its receiver is not connected or its queue is full, since the
-    /// rules repeat themselves.
+    /// Queues a message. Returns false and drops the message if the peer is not connected or its queue is full.
     pub fn send(&self, outgoing: Outgoing) -> bool {
         let outbox = lock(&self.outboxes).get(&outgoing.to).cloned();
         outbox.is_some_and(|outbox| outbox.push(outgoing))
     }
 
-    /// The queue of a member that was met.
+    /// Returns a member's send queue, creating it if necessary.
     pub fn outbox(&self, slot: Slot) -> Arc<Outbox> {
         let mut outboxes = lock(&self.outboxes);
         Arc::clone(outboxes.entry(slot).or_insert_with(|| Arc::new(Outbox::new(&self.metrics))))
     }
 
-    /// A stream of this member is being read from now on.
-    pub fn hears(&self, slot: Slot) {
-        *lock(&self.heard).entry(slot).or_default() += 1;
+    /// Records that an incoming stream from this member opened.
+    pub fn stream_opened(&self, slot: Slot) {
+        *lock(&self.incoming).entry(slot).or_default() += 1;
     }
 
-    /// A stream of this member has ended. Whether it was the last one: then nothing is heard of it any more.
-    pub fn has_parted(&self, slot: Slot) -> bool {
-        let mut heard = lock(&self.heard);
-        let streams = heard.get_mut(&slot).expect("it was heard");
+    /// Records that an incoming stream from this member ended. Returns true if it was the last one.
+    pub fn stream_closed(&self, slot: Slot) -> bool {
+        let mut incoming = lock(&self.incoming);
+        let streams = incoming.get_mut(&slot).expect("the stream was registered");
         *streams -= 1;
         *streams == 0
     }
 
-    /// Whether a stream to this member is up.
+    /// Returns whether an outgoing stream to this member is open.
     pub fn is_connected(&self, slot: Slot) -> bool {
         lock(&self.outboxes).get(&slot).is_some_and(|outbox| outbox.is_connected())
     }
 
-    /// Waits until no stream to this member is up.
-    pub async fn until_parted(&self, slot: Slot) {
+    /// Waits until no outgoing stream to this member is open.
+    pub async fn until_disconnected(&self, slot: Slot) {
         while self.is_connected(slot) {
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
-    /// Whether the member in this slot is spoken to, or may be once this replica knows more.
-    pub fn is_told(&self, slot: Slot) -> bool {
+    /// Returns whether the slot is a member's, or may turn out to be one once this replica catches up.
+    pub fn may_be_member(&self, slot: Slot) -> bool {
         let members = lock(&self.members);
-        slot >= members.newest().next_slot() || members.slots().any(|told| told == slot)
+        slot >= members.newest().next_slot() || members.slots().any(|member| member == slot)
     }
 
-    /// Whether all other members are connected.
-    pub fn is_complete(&self) -> bool {
+    /// Returns whether all other members are connected.
+    pub fn all_connected(&self) -> bool {
         self.config().members().all(|(slot, _)| slot == self.slot || self.is_connected(slot))
     }
 
-    /// Whether no other member is connected.
+    /// Returns whether no other member is connected.
     pub fn is_alone(&self) -> bool {
         !lock(&self.outboxes).values().any(|outbox| outbox.is_connected())
     }
@@ -228,49 +229,49 @@ impl Peers {
         self.slot
     }
 
-    /// The newest configuration that this replica knows.
+    /// Returns the newest configuration that this replica knows.
     pub fn config(&self) -> Configuration {
         lock(&self.members).newest().clone()
     }
 
-    /// Whether nobody dials this address yet; the caller does from now on.
+    /// Reserves an address for the caller's dialling task. Returns false if it is already reserved.
     pub fn claim_address(&self, address: &str) -> bool {
         lock(&self.dialled).insert(address.to_owned())
     }
 
-    /// Nobody dials this address any more.
+    /// Releases the reservation of an address.
     pub fn release_address(&self, address: &str) {
         lock(&self.dialled).remove(address);
     }
 
-    /// This member says that it is reached there: whoever dialled another one at that address dials this one now.
-    pub fn called_from(&self, slot: Slot, address: &str) {
-        lock(&self.callers).insert(address.to_owned(), slot);
+    /// Records that a member advertised this address. An existing dialling task for the address now serves that member.
+    pub fn record_advertised(&self, slot: Slot, address: &str) {
+        lock(&self.advertised).insert(address.to_owned(), slot);
     }
 
-    /// The last member that said it is reached there.
-    pub fn caller_at(&self, address: &str) -> Option<Slot> {
-        lock(&self.callers).get(address).copied()
+    /// Returns the member that last advertised this address.
+    pub fn advertiser_of(&self, address: &str) -> Option<Slot> {
+        lock(&self.advertised).get(address).copied()
     }
 
-    /// What this replica says first.
+    /// Returns this replica's Hello.
     pub fn hello(&self) -> v1::PeerHello {
         v1::PeerHello {
             protocol_version: limits::PROTOCOL_VERSION,
             service_id: wire::id_bytes(self.service.as_bytes()),
             replica_id: wire::id_bytes(self.me.as_bytes()),
-            boot: self.claim.boot,
+            boot: self.report.boot,
             client_address: self.addresses.client.clone(),
             slot: self.slot.get(),
             epoch: lock(&self.members).newest().epoch().get(),
             peer_address: self.addresses.peer.clone(),
-            start: self.claim.start,
-            holds: Some(convert::encode_mark(self.claim.holds)),
+            start: self.report.start,
+            holds: Some(convert::encode_mark(self.report.holds)),
         }
     }
 
-    /// Who it is, by what the other end said first.
-    pub fn meet(&self, hello: &v1::PeerHello) -> Result<Who, HelloError> {
+    /// Validates a Hello and identifies its sender.
+    pub fn identify(&self, hello: &v1::PeerHello) -> Result<Remote, HelloError> {
         let replica = wire::replica_id("replica_id", &hello.replica_id)?;
         let ours = limits::PROTOCOL_VERSION;
         if hello.protocol_version > ours {
@@ -282,35 +283,36 @@ impl Peers {
             return Err(HelloError::OtherService { replica, theirs, ours: self.service });
         }
         if replica == self.me {
-            return Ok(Who::Myself);
+            return Ok(Remote::Myself);
         }
         let (theirs, epoch) = (Slot::new(hello.slot), Epoch::new(hello.epoch));
         let slot = lock(&self.members).slot_of(self.service, replica, theirs, epoch)?;
         let holds = convert::decode_mark("holds", hello.holds)?;
-        Ok(Who::Member { slot, replica, claim: Claim { boot: hello.boot, start: hello.start, holds } })
+        Ok(Remote::Member { slot, replica, report: Claim { boot: hello.boot, start: hello.start, holds } })
     }
 
-    /// Checks what the other end said first, asks the core thread whether it forgot anything, and remembers it.
-    pub async fn admit(&self, hello: &v1::PeerHello, core: &CoreHandle) -> Result<Who, HelloError> {
-        let who = self.meet(hello)?;
-        if let Who::Member { slot, replica, claim } = who {
-            let met = core.meet(replica, claim).await.map_err(|_| HelloError::Stopping)?;
-            met.map_err(|amnesia| HelloError::Amnesia { replica, amnesia })?;
-            let seen = Seen { boot: claim.boot, client_address: hello.client_address.clone() };
-            lock(&self.seen).insert(slot, seen);
+    /// Validates a Hello, has the engine check its boot report for a rollback, and records the sender's details.
+    pub async fn admit(&self, hello: &v1::PeerHello, core: &CoreHandle) -> Result<Remote, HelloError> {
+        let remote = self.identify(hello)?;
+        if let Remote::Member { slot, replica, report } = remote {
+            let result = core.check_peer(replica, report).await.map_err(|_| HelloError::Stopping)?;
+            result.map_err(|rollback| HelloError::RolledBack { replica, rollback })?;
+            let info = PeerInfo { boot: report.boot, client_address: hello.client_address.clone() };
+            lock(&self.info).insert(slot, info);
         }
-        Ok(who)
+        Ok(remote)
     }
 
-    /// Whether a later start of this member was met than this one: then that one is over, or is the copy of a volume.
+    /// Returns whether this member has sent a higher boot count than `boot`. If so, the process with `boot` has exited
+    /// or runs on a copy of the volume.
     pub fn is_superseded(&self, slot: Slot, boot: u64) -> bool {
-        lock(&self.seen).get(&slot).is_some_and(|seen| seen.boot > boot)
+        lock(&self.info).get(&slot).is_some_and(|info| info.boot > boot)
     }
 
-    /// The member in this slot and where clients reach it, as far as that is known.
+    /// Returns the member in this slot with its client address, which is empty if unknown.
     pub fn locate(&self, slot: Slot) -> Option<Leader> {
         let replica = lock(&self.members).newest().member(slot)?;
-        let address = lock(&self.seen).get(&slot).map(|seen| seen.client_address.clone()).unwrap_or_default();
+        let address = lock(&self.info).get(&slot).map(|info| info.client_address.clone()).unwrap_or_default();
         Some(Leader { replica, address })
     }
 }
@@ -351,46 +353,46 @@ mod tests {
         }
     }
 
-    fn slot_of(met: Result<Who, HelloError>) -> Option<Slot> {
-        match met {
-            Ok(Who::Member { slot, .. }) => Some(slot),
-            Ok(Who::Myself) | Err(_) => None,
+    fn slot_of(result: Result<Remote, HelloError>) -> Option<Slot> {
+        match result {
+            Ok(Remote::Member { slot, .. }) => Some(slot),
+            Ok(Remote::Myself) | Err(_) => None,
         }
     }
 
     #[test]
-    fn hello_of_a_member_tells_its_slot_and_address() {
+    fn hello_identifies_member_or_self() {
         let peers = peers();
-        let Ok(Who::Member { slot, claim, .. }) = peers.meet(&hello_of(2)) else { panic!("a member") };
-        assert_eq!((slot, claim.boot), (Slot::new(2), 4));
-        assert_eq!(peers.meet(&hello_of(1)), Ok(Who::Myself));
+        let Ok(Remote::Member { slot, report, .. }) = peers.identify(&hello_of(2)) else { panic!("expected a member") };
+        assert_eq!((slot, report.boot), (Slot::new(2), 4));
+        assert_eq!(peers.identify(&hello_of(1)), Ok(Remote::Myself));
     }
 
     #[test]
-    fn hello_of_a_later_protocol_is_refused() {
+    fn hello_with_newer_protocol_is_refused() {
         let hello = v1::PeerHello { protocol_version: limits::PROTOCOL_VERSION + 1, ..hello_of(2) };
-        assert!(matches!(peers().meet(&hello), Err(HelloError::Newer { theirs: 2, ours: 1, .. })));
+        assert!(matches!(peers().identify(&hello), Err(HelloError::Newer { theirs: 2, ours: 1, .. })));
     }
 
     #[test]
-    fn hello_of_another_service_is_refused() {
+    fn hello_from_another_service_is_refused() {
         let hello = v1::PeerHello { service_id: vec![8; 16].into(), ..hello_of(2) };
-        assert!(matches!(peers().meet(&hello), Err(HelloError::OtherService { .. })));
+        assert!(matches!(peers().identify(&hello), Err(HelloError::OtherService { .. })));
     }
 
     #[test]
-    fn hello_of_a_stranger_is_refused() {
-        assert!(matches!(peers().meet(&hello_of(7)), Err(HelloError::NoMember { .. })));
+    fn hello_from_non_member_is_refused() {
+        assert!(matches!(peers().identify(&hello_of(7)), Err(HelloError::NotMember { .. })));
     }
 
     #[test]
     fn hello_without_an_identity_is_refused() {
         let hello = v1::PeerHello { replica_id: vec![1, 2].into(), ..hello_of(2) };
-        assert!(matches!(peers().meet(&hello), Err(HelloError::Nonsense(_))));
+        assert!(matches!(peers().identify(&hello), Err(HelloError::Malformed(_))));
     }
 
     fn changed(peers: &Peers, changes: &[Change]) -> Configuration {
-        let next = |config: Configuration, change: &Change| config.apply(change).expect("a change that can be");
+        let next = |config: Configuration, change: &Change| config.apply(change).expect("a valid change");
         let newest = changes.iter().fold(peers.config(), next);
         let height = lockstep_types::Height::new(9);
         peers.update(&MembershipStatus { committed: newest.clone(), height, settled: true, newest: newest.clone() });
@@ -398,80 +400,83 @@ mod tests {
     }
 
     #[test]
-    fn hello_of_a_removed_replica_is_refused_and_told_so() {
+    fn hello_from_removed_replica_is_refused() {
         let peers = peers();
         changed(&peers, &[Change::Remove { slot: Slot::new(2) }]);
-        let refused = peers.meet(&hello_of(2)).expect_err("it left");
-        assert!(refused.to_string().contains("never returns; give it an empty data directory"), "{refused}");
-        assert!(peers.meet(&hello_of(3)).is_ok());
+        let refused = peers.identify(&hello_of(2)).expect_err("the replica was removed");
+        assert!(refused.to_string().contains("cannot rejoin; give it an empty data directory"), "{refused}");
+        assert!(peers.identify(&hello_of(3)).is_ok());
     }
 
     #[test]
-    fn hello_of_a_newcomer_is_taken_once_its_addition_is_known() {
+    fn hello_is_accepted_once_member_is_added() {
         let peers = peers();
-        assert!(peers.meet(&hello_of(7)).is_err());
+        assert!(peers.identify(&hello_of(7)).is_err());
         changed(&peers, &[Change::AddStandby { replica: ReplicaId::from_bytes([7; 16]) }]);
-        assert_eq!(slot_of(peers.meet(&hello_of(7))), Some(Slot::new(4)));
+        assert_eq!(slot_of(peers.identify(&hello_of(7))), Some(Slot::new(4)));
     }
 
     #[test]
-    fn member_that_left_for_good_is_no_longer_dialled() {
+    fn removed_member_is_not_dialled() {
         let peers = peers();
-        assert!(peers.is_told(Slot::new(2)) && peers.is_told(Slot::new(4)), "r4 may be known to others already");
+        assert!(
+            peers.may_be_member(Slot::new(2)) && peers.may_be_member(Slot::new(4)),
+            "r4 may have been added elsewhere"
+        );
         changed(&peers, &[Change::Remove { slot: Slot::new(2) }]);
-        assert!(!peers.is_told(Slot::new(2)) && peers.is_told(Slot::new(3)));
+        assert!(!peers.may_be_member(Slot::new(2)) && peers.may_be_member(Slot::new(3)));
     }
 
     #[test]
-    fn address_that_another_member_calls_from_is_dialled_for_that_one() {
+    fn advertised_address_moves_to_new_member() {
         let peers = peers();
-        let is_told = || peers.caller_at("host:1").is_some_and(|slot| peers.is_told(slot));
-        peers.called_from(Slot::new(2), "host:1");
-        assert!(is_told());
+        let is_dialled = || peers.advertiser_of("host:1").is_some_and(|slot| peers.may_be_member(slot));
+        peers.record_advertised(Slot::new(2), "host:1");
+        assert!(is_dialled());
         changed(&peers, &[Change::Remove { slot: Slot::new(2) }]);
-        assert!(!is_told());
-        peers.called_from(Slot::new(3), "host:1");
-        assert!(is_told());
+        assert!(!is_dialled());
+        peers.record_advertised(Slot::new(3), "host:1");
+        assert!(is_dialled());
     }
 
     #[test]
-    fn peers_are_complete_once_every_other_member_is_connected() {
+    fn all_connected_requires_every_other_member() {
         let peers = peers();
         let (second, third) = (peers.outbox(Slot::new(2)), peers.outbox(Slot::new(3)));
         let _second = second.connect(1);
-        assert!(!peers.is_complete());
+        assert!(!peers.all_connected());
         let _third = third.connect(1);
-        assert!(peers.is_complete());
+        assert!(peers.all_connected());
     }
 
     #[test]
-    fn member_has_parted_when_its_last_stream_ends() {
+    fn member_disconnects_when_last_stream_ends() {
         let (peers, slot) = (peers(), Slot::new(2));
-        peers.hears(slot);
-        // It came back before the end of its first stream was noticed.
-        peers.hears(slot);
-        assert!(!peers.has_parted(slot));
-        assert!(peers.has_parted(slot));
+        peers.stream_opened(slot);
+        // The member reconnects before the end of its first stream is noticed.
+        peers.stream_opened(slot);
+        assert!(!peers.stream_closed(slot));
+        assert!(peers.stream_closed(slot));
     }
 
     #[test]
-    fn hello_of_one_who_knows_a_later_membership_is_taken() {
-        // This replica was away while r4 joined; it could never catch up if it spoke to nobody that it does not know.
+    fn hello_from_newer_epoch_is_accepted() {
+        // This replica was down while r4 joined. If it refused all unknown replicas, it might never catch up.
         let ahead = v1::PeerHello { slot: 4, epoch: 3, ..hello_of(7) };
-        assert_eq!(slot_of(peers().meet(&ahead)), Some(Slot::new(4)));
+        assert_eq!(slot_of(peers().identify(&ahead)), Some(Slot::new(4)));
         let lying = v1::PeerHello { slot: 2, epoch: 3, ..hello_of(7) };
-        assert!(matches!(peers().meet(&lying), Err(HelloError::NoMember { .. })));
+        assert!(matches!(peers().identify(&lying), Err(HelloError::NotMember { .. })));
     }
 
     #[test]
-    fn hello_of_one_whose_slot_was_given_to_another_here_and_never_committed_is_taken() {
+    fn uncommitted_slot_assignment_does_not_block_hello() {
         let peers = peers();
         let committed = peers.config();
         let add = Change::AddStandby { replica: ReplicaId::from_bytes([8; 16]) };
-        let newest = committed.clone().apply(&add).expect("a change that can be");
+        let newest = committed.clone().apply(&add).expect("a valid change");
         let height = lockstep_types::Height::new(9);
         peers.update(&MembershipStatus { committed, height, settled: true, newest });
         let ahead = v1::PeerHello { slot: 4, epoch: 4, ..hello_of(7) };
-        assert_eq!(slot_of(peers.meet(&ahead)), Some(Slot::new(4)));
+        assert_eq!(slot_of(peers.identify(&ahead)), Some(Slot::new(4)));
     }
 }

@@ -1,4 +1,4 @@
-//! Messages that wait for the stream to one peer. Bounded; a message without room is dropped and counted.
+//! The bounded send queue for one peer. A message that does not fit is dropped and counted.
 
 use std::collections::VecDeque;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -13,16 +13,16 @@ use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::gauge::Gauge;
 use tokio::sync::Notify;
 
-/// Bytes that may wait: a leader's whole window of the largest blocks, so that a short stall drops nothing.
+/// The byte limit of a queue. It fits a leader's full window of maximum-size blocks, so a short stall drops nothing.
 const BYTES_MAX: usize = 48 << 20;
-/// Messages that may wait.
+/// The message limit of a queue.
 const MESSAGES_MAX: usize = 1 << 16;
-/// Bytes after which a frame is closed.
+/// The target size of a frame.
 const FRAME_BYTES: usize = 1 << 20;
-/// The same of one with requests for the leader, which all else waits for.
+/// The target size of a frame of forwarded requests. It is small because consensus messages wait behind it.
 const FORWARDS_BYTES: usize = 64 << 10;
 
-/// One peer's queue.
+/// The send queue for one peer.
 pub(crate) struct Outbox {
     queue: Mutex<Queue>,
     filled: Notify,
@@ -33,18 +33,20 @@ pub(crate) struct Outbox {
 
 #[derive(Default)]
 struct Queue {
-    /// The number of the stream that takes messages out; none: nobody does, and nothing is kept.
+    /// The number of the stream that drains the queue. While it is `None`, nothing is queued.
     stream: Option<u64>,
-    /// How many times the replica at its other end has started.
+    /// The boot count of the peer process at the other end of that stream.
     boot: u64,
     last_stream: u64,
     messages: VecDeque<Outgoing>,
-    /// Requests for the leader, which may be many and large: an acknowledgement behind them would come too late for its view.
+    /// Forwarded requests. They have a lower priority, because an acknowledgement stuck behind many large requests
+    /// could arrive late enough to cause a view change.
     forwards: VecDeque<Outgoing>,
     bytes: usize,
 }
 
-/// One stream's hold on the queue. Dropped, nothing is queued any more, unless a newer stream took over.
+/// A stream's exclusive right to drain the queue. Dropping it disconnects the outbox, unless a newer stream has taken
+/// over.
 pub(crate) struct Drain<'a> {
     outbox: &'a Outbox,
     stream: u64,
@@ -65,7 +67,7 @@ impl Outbox {
         self.queue.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Returns whether the message was taken.
+    /// Queues a message. Returns false if it was dropped.
     pub fn push(&self, outgoing: Outgoing) -> bool {
         let size = size(&outgoing.message);
         let mut queue = self.lock();
@@ -90,13 +92,13 @@ impl Outbox {
         true
     }
 
-    /// Whether a stream takes messages out.
+    /// Returns whether a stream is draining the queue.
     pub fn is_connected(&self) -> bool {
         self.lock().stream.is_some()
     }
 
-    /// From now on messages are queued, for this stream to a replica that has started so many times. None if another stream
-    /// to that same process takes them out; one to an earlier process of it is replaced.
+    /// Attaches a stream to the peer process with boot count `boot`, replacing a stream to an older process. Returns
+    /// `None` if a stream to the same or a newer process is attached.
     pub fn connect(&self, boot: u64) -> Option<Drain<'_>> {
         let mut queue = self.lock();
         if queue.stream.is_some() && queue.boot >= boot {
@@ -111,15 +113,15 @@ impl Outbox {
         queue.clear();
         let stream = queue.last_stream;
         drop(queue);
-        // A stream that is replaced finds out.
+        // Wake the replaced stream so that it ends.
         self.filled.notify_waiters();
         Some(Drain { outbox: self, stream })
     }
 }
 
 impl Drain<'_> {
-    /// The next messages, at least one and about a frame; none once a newer stream took over. Nothing is lost if the
-    /// future is dropped.
+    /// Waits for messages and returns about one frame of them, or `None` once a newer stream has taken over. This
+    /// method is cancel safe.
     pub async fn next(&self) -> Option<Vec<Outgoing>> {
         loop {
             let filled = self.outbox.filled.notified();
@@ -152,7 +154,7 @@ impl Queue {
     }
 
     fn take_frame(&mut self) -> Vec<Outgoing> {
-        let (messages, most) = match self.messages.is_empty() {
+        let (messages, limit) = match self.messages.is_empty() {
             true => (&mut self.forwards, FORWARDS_BYTES),
             false => (&mut self.messages, FRAME_BYTES),
         };
@@ -160,7 +162,7 @@ impl Queue {
         let mut count = 0;
         for message in messages.iter().take(limits::FRAME_PEER_MESSAGES_MAX) {
             let size = size(&message.message);
-            if count > 0 && bytes + size > most {
+            if count > 0 && bytes + size > limit {
                 break;
             }
             bytes += size;
@@ -182,7 +184,7 @@ impl Drop for Drain<'_> {
     }
 }
 
-/// About what the message takes in a frame.
+/// Estimates the encoded size of a message.
 fn size(message: &PeerMessage) -> usize {
     const FIELDS: usize = 256;
     FIELDS
@@ -222,32 +224,32 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn outbox_without_a_stream_keeps_nothing() {
+    async fn disconnected_outbox_queues_nothing() {
         let metrics = Metrics::new();
         let outbox = Outbox::new(&metrics);
         outbox.push(message(1));
-        let drain = outbox.connect(1).expect("nobody else");
+        let drain = outbox.connect(1).expect("no other stream");
         outbox.push(message(2));
         assert_eq!(drain.next().await.expect("connected").len(), 1);
         assert_eq!(metrics.peer_dropped.get(), 0);
     }
 
     #[tokio::test]
-    async fn outbox_that_is_full_drops_and_counts() {
+    async fn full_outbox_drops_and_counts() {
         let metrics = Metrics::new();
         let outbox = Outbox::new(&metrics);
-        let drain = outbox.connect(1).expect("nobody else");
+        let drain = outbox.connect(1).expect("no other stream");
         for _ in 0..60 {
             outbox.push(message(1 << 20));
         }
-        assert_eq!(metrics.peer_dropped.get(), 13, "47 of 60 fit into 48 MiB with their fields");
-        assert_eq!(drain.next().await.expect("connected").len(), 1, "a frame takes about 1 MiB");
+        assert_eq!(metrics.peer_dropped.get(), 13, "47 of 60 fit into 48 MiB with their overhead");
+        assert_eq!(drain.next().await.expect("connected").len(), 1, "a frame holds about 1 MiB");
     }
 
     #[tokio::test]
-    async fn outbox_with_large_requests_sends_all_else_before_them() {
+    async fn forwarded_requests_have_lower_priority() {
         let outbox = Outbox::new(&Metrics::new());
-        let drain = outbox.connect(1).expect("nobody else");
+        let drain = outbox.connect(1).expect("no other stream");
         for _ in 0..10 {
             outbox.push(message(50_000));
         }
@@ -265,10 +267,10 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn outbox_of_a_restarted_peer_is_taken_over_and_ends_the_older_stream() {
+    async fn stream_to_restarted_peer_replaces_older_stream() {
         let metrics = Metrics::new();
         let outbox = Outbox::new(&metrics);
-        let older = outbox.connect(1).expect("nobody else");
+        let older = outbox.connect(1).expect("no other stream");
         let newer = outbox.connect(2).expect("a later process of the same replica");
         outbox.push(message(1));
         assert!(older.next().await.is_none());
@@ -280,11 +282,11 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn outbox_of_a_peer_with_two_addresses_is_drained_by_one_stream_only() {
+    async fn second_stream_to_same_process_is_refused() {
         let metrics = Metrics::new();
         let outbox = Outbox::new(&metrics);
-        let first = outbox.connect(1).expect("nobody else");
-        assert!(outbox.connect(1).is_none(), "the same process by another address");
+        let first = outbox.connect(1).expect("no other stream");
+        assert!(outbox.connect(1).is_none(), "the same process at another address");
         drop(first);
         assert!(outbox.connect(1).is_some());
     }

@@ -1,4 +1,4 @@
-//! Streams that other replicas open: a Hello, checked, then their messages.
+//! Incoming peer streams. The server checks the caller's Hello, then passes its messages to the core thread.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -14,13 +14,13 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
 use crate::core::CoreHandle;
-use crate::peers::{Peers, Who, convert, dial_back};
+use crate::peers::{Peers, Remote, convert, dial_back};
 use crate::process::Process;
 
-/// How long a caller may take to say who it is.
-const HELLO: Duration = Duration::from_secs(5);
+/// The timeout for the caller's Hello.
+const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The peer port.
+/// The implementation of `lockstep.v1.Peer`.
 pub(crate) struct PeerService {
     pub process: Arc<Process>,
 }
@@ -36,58 +36,59 @@ impl v1::peer_server::Peer for PeerService {
         let caller = request.remote_addr().map_or_else(|| "unknown".to_owned(), |address| address.to_string());
         let mut frames = request.into_inner();
         let Some(running) = self.process.running() else {
-            return Err(Status::unavailable("this replica has no genesis yet, or is reading its log; try again"));
+            return Err(Status::unavailable(self.process.not_running_reason()));
         };
-        let first = timeout(HELLO, frames.message()).await;
+        let first = timeout(HELLO_TIMEOUT, frames.message()).await;
         let Ok(Ok(Some(v1::PeerFrame { hello: Some(hello), messages }))) = first else {
-            return Err(Status::invalid_argument("the first frame must be a Hello, within five seconds"));
+            return Err(Status::invalid_argument("the first frame must be a Hello and arrive within five seconds"));
         };
         let from = match running.peers.admit(&hello, &running.core).await {
-            Ok(Who::Member { slot, claim, .. }) => Some((slot, claim.boot)),
-            // It dialled itself and finds out from the answer.
-            Ok(Who::Myself) => None,
+            Ok(Remote::Member { slot, report, .. }) => Some((slot, report.boot)),
+            // This replica dialled itself. The dialling side learns that from the reply.
+            Ok(Remote::Myself) => None,
             Err(error) => {
-                tracing::warn!("refused a peer's stream from {caller}: {error}");
+                tracing::warn!(address = %caller, %error, "refused an incoming peer stream");
                 self.process.metrics.peer_refused.inc();
                 return Err(error.into());
             }
         };
         let (answers, stream) = mpsc::channel(1);
-        answers.try_send(Ok(running.peers.hello())).expect("a new channel has room");
+        answers.try_send(Ok(running.peers.hello())).expect("a new channel has capacity");
         if let Some((from, boot)) = from {
-            tracing::debug!("{from} opened a stream from {caller}");
+            tracing::debug!(peer = %from, address = %caller, "accepted an incoming peer stream");
             dial_back(&self.process, &running.peers, from, &hello.peer_address);
-            let reading = Reading { from, boot, core: running.core.clone(), peers: Arc::clone(&running.peers) };
+            let receiver = Receiver { from, boot, core: running.core.clone(), peers: Arc::clone(&running.peers) };
             let process = Arc::clone(&self.process);
-            running.peers.hears(from);
+            running.peers.stream_opened(from);
             tokio::spawn(async move {
                 let ended = tokio::select! {
-                    ended = reading.read(messages, &mut frames, &answers) => ended,
+                    ended = receiver.read(messages, &mut frames, &answers) => ended,
                     () = process.stopped() => Status::unavailable("the replica is shutting down"),
                 };
-                let parted = async {
-                    if reading.peers.has_parted(from) {
-                        // A replica that has stopped hears it no more.
-                        let _ = reading.core.parted(from).await;
+                let disconnected = async {
+                    if receiver.peers.stream_closed(from) {
+                        // The core loop may have stopped already.
+                        let _ = receiver.core.peer_disconnected(from).await;
                     }
                 };
-                // Neither waits for the other: the other end may be gone, and the core thread busy.
-                let _ = tokio::join!(answers.send(Err(ended)), parted);
+                // Run both concurrently, because the peer may be gone and the core thread may be busy.
+                let _ = tokio::join!(answers.send(Err(ended)), disconnected);
             });
         }
         Ok(Response::new(Box::pin(ReceiverStream::new(stream))))
     }
 }
 
-struct Reading {
+/// The receiving side of one accepted stream.
+struct Receiver {
     from: Slot,
     boot: u64,
     core: CoreHandle,
     peers: Arc<Peers>,
 }
 
-impl Reading {
-    /// Hands frames to the core thread until the stream ends; gives what the caller is told.
+impl Receiver {
+    /// Passes frames to the core thread until the stream ends. Returns the status to send to the caller.
     async fn read(
         &self,
         first: Vec<v1::PeerMessage>,
@@ -107,7 +108,7 @@ impl Reading {
                 Ok(Some(frame)) => frame.messages,
                 Ok(None) => return Status::ok("the stream ended"),
                 Err(status) => {
-                    tracing::debug!("the stream of {} ended: {status}", self.from);
+                    tracing::debug!(peer = %self.from, %status, "incoming peer stream ended");
                     return status;
                 }
             };
@@ -119,13 +120,13 @@ impl Reading {
             return Ok(());
         }
         if self.peers.is_superseded(self.from, self.boot) {
-            return Err(Status::aborted("a later start of the same replica has come"));
+            return Err(Status::aborted("a newer process of the same replica has connected"));
         }
         let bytes = messages.iter().map(v1::PeerMessage::encoded_len).sum();
         let decoded = messages.into_iter().map(convert::decode).collect::<Result<Vec<_>, _>>().map_err(|error| {
             let replica = self.peers.locate(self.from).map(|voter| voter.replica.to_string()).unwrap_or_default();
-            tracing::warn!("closed the stream of {} (replica {replica}): a message makes no sense: {error}", self.from);
-            Status::invalid_argument(format!("a message makes no sense: {error}; the stream is closed"))
+            tracing::warn!(peer = %self.from, %replica, %error, "closing a peer stream after a malformed message");
+            Status::invalid_argument(format!("malformed message: {error}; closing the stream"))
         })?;
         let stopped = |_| Status::unavailable("the replica is shutting down");
         self.core.peers(self.from, decoded, bytes).await.map_err(stopped)

@@ -1,6 +1,5 @@
-//! What the metrics page of every Lockstep process has: which build it is, and what it takes of the machine.
-//!
-//! Not here: metrics of a replica (`lockstep-replica`) or of the operator (`lockstep-operator`), and the ports they are read on.
+//! Metrics that the replica and the operator share: build information and process resource usage. The crate also
+//! provides the golden-file check that both use for their metrics pages.
 
 mod page;
 mod process;
@@ -11,16 +10,16 @@ use prometheus_client::registry::Registry;
 
 pub use page::assert_alike;
 
-/// The media type of a page that [`prometheus_client::encoding::text::encode`] makes.
+/// The media type of the output of [`prometheus_client::encoding::text::encode`].
 pub const MEDIA_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
-/// Registers `<prefix>_build_info` and the `process_…` metrics, whose names are the same for all programs.
+/// Registers `<prefix>_build_info` and the standard `process_*` metrics.
 pub fn register(registry: &mut Registry, prefix: &str, version: &'static str) {
     let build = Family::<[(&'static str, &'static str); 1], ConstGauge, fn() -> ConstGauge>::new_with_constructor(one);
     drop(build.get_or_create(&[("version", version)]));
     registry.sub_registry_with_prefix(prefix).register(
         "build_info",
-        "Always 1; the version says which release runs",
+        "Always 1; the version label identifies the running release",
         build,
     );
     registry.register_collector(Box::new(process::Process));

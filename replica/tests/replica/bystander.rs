@@ -1,4 +1,5 @@
-//! A client that behaves while others do not, on a thread of its own: on that of the attackers it would wait for them, not for the replica.
+//! A well-behaved client that measures write latency during an attack. It runs on its own thread, so that it measures
+//! the replica and not the attackers' use of the test's runtime.
 
 use std::fmt;
 use std::future::Future;
@@ -11,22 +12,22 @@ use tokio::runtime::{Builder, Runtime};
 use tokio::time::{sleep, timeout};
 use tonic::transport::Channel;
 
-use crate::service::{PATIENCE, Replica};
+use crate::service::{Replica, TIMEOUT};
 
-/// Writes that are timed at least.
+/// The minimum number of timed writes.
 const WRITES: usize = 20;
-/// Between two of them.
+/// The pause between writes.
 const PAUSE: Duration = Duration::from_millis(2);
 
 static THREAD: LazyLock<Runtime> =
-    LazyLock::new(|| Builder::new_multi_thread().worker_threads(1).enable_all().build().expect("a thread"));
+    LazyLock::new(|| Builder::new_multi_thread().worker_threads(1).enable_all().build().expect("start a runtime"));
 
-/// It keeps one connection.
+/// A client with one long-lived connection.
 pub struct Bystander(KeyValueClient<Channel>);
 
-/// How long its writes took.
+/// Write latency statistics.
 #[derive(Clone, Copy)]
-pub struct Took {
+pub struct Latency {
     pub median: Duration,
     p99: Duration,
     pub longest: Duration,
@@ -35,34 +36,34 @@ pub struct Took {
 
 impl Bystander {
     pub fn of(replica: &Replica) -> Self {
-        let _there = THREAD.enter();
+        let _runtime = THREAD.enter();
         Bystander(replica.kv())
     }
 
-    /// Writes while the attack goes on, and some more; also gives what the attack holds on to.
+    /// Writes until `attack` completes, and at least [`WRITES`] times. Returns the latencies and the attack's result.
     pub async fn writes_during<T: Send + 'static>(
         &self,
         attack: impl Future<Output = T> + Send + 'static,
-    ) -> (Took, T) {
+    ) -> (Latency, T) {
         let (attack, mut kv) = (tokio::spawn(attack), self.0.clone());
         let writes = THREAD.spawn(async move {
             let mut took = Vec::new();
             while !attack.is_finished() || took.len() < WRITES {
                 let started = Instant::now();
                 let put = v1::PutRequest { key: "key".into(), value: "value".into() };
-                timeout(PATIENCE, kv.put(put)).await.expect("it is served").expect("a client that behaves");
+                timeout(TIMEOUT, kv.put(put)).await.expect("the write completes").expect("the write succeeds");
                 took.push(started.elapsed());
                 sleep(PAUSE).await;
             }
             took.sort_unstable();
             let [median, p99, longest] = [50, 99, 100].map(|percent| took[(took.len() * percent).div_ceil(100) - 1]);
-            (Took { median, p99, longest, writes: took.len() }, attack.await.expect("an attack of ours"))
+            (Latency { median, p99, longest, writes: took.len() }, attack.await.expect("the attack does not panic"))
         });
         writes.await.unwrap_or_else(|failed| std::panic::resume_unwind(failed.into_panic()))
     }
 }
 
-impl fmt::Display for Took {
+impl fmt::Display for Latency {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} writes, median {:.1?}, p99 {:.1?}", self.writes, self.median, self.p99)
     }

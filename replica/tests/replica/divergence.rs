@@ -1,4 +1,5 @@
-//! A state that is not that of the others, as seen from outside: fenced, named, built anew; and one that differs again.
+//! Tests of state divergence. A diverged replica is fenced, reports the key and rebuilds its state. If it diverges
+//! again, it stays fenced.
 
 use lockstep_wire::{Divergence, StateDoubt};
 use tonic::Code;
@@ -6,8 +7,8 @@ use tonic::Code;
 use crate::admin::metrics;
 use crate::service::{Service, eventually};
 
-async fn born() -> Service {
-    Service::born_with(3, |genesis| genesis.machine = "KeyValueWithFaults".to_owned()).await
+async fn faulty_service() -> Service {
+    Service::bootstrapped_with(3, |genesis| genesis.machine = "KeyValueWithFaults".to_owned()).await
 }
 
 async fn until(service: &Service, index: usize, doubt: StateDoubt) -> Divergence {
@@ -17,76 +18,78 @@ async fn until(service: &Service, index: usize, doubt: StateDoubt) -> Divergence
     .await
 }
 
-/// Puts the key that goes wrong on this replica, through another. Gives the key.
-async fn go_wrong(service: &Service, through: usize, wrong: usize, how: &str) -> String {
-    let slot = service.replicas[wrong].up().await.slot.expect("it is a member");
+/// Writes, via replica `through`, a key that replica `faulty` executes incorrectly. Returns the key.
+async fn inject_fault(service: &Service, through: usize, faulty: usize, how: &str) -> String {
+    let slot = service.replicas[faulty].up().await.slot.expect("the replica is a member");
     let key = format!("fault/{how}/{slot}");
-    service.replicas[through].put(&key, "value").await.expect("a majority runs");
+    service.replicas[through].put(&key, "value").await.expect("a quorum is up");
     key
 }
 
 #[tokio::test]
-async fn state_with_a_flipped_bit_is_named_and_built_anew_with_log_and_identity_kept() {
-    for wrong_leads in [false, true] {
-        let mut service = born().await;
+async fn transient_divergence_is_reported_and_rebuilt() {
+    for faulty_leads in [false, true] {
+        let mut service = faulty_service().await;
         let leader = service.leader().await;
-        let wrong = if wrong_leads { leader } else { (leader + 1) % 3 };
-        let before = service.replicas[wrong].up().await;
-        service.replicas[leader].put("key", "value").await.expect("a majority runs");
-        let key = go_wrong(&service, leader, wrong, "once").await;
-        let found = until(&service, wrong, StateDoubt::Over).await;
+        let faulty = if faulty_leads { leader } else { (leader + 1) % 3 };
+        let before = service.replicas[faulty].up().await;
+        service.replicas[leader].put("key", "value").await.expect("a quorum is up");
+        let key = inject_fault(&service, leader, faulty, "once").await;
+        let found = until(&service, faulty, StateDoubt::Over).await;
         assert_eq!((found.exact, found.key.as_deref()), (true, Some(key.as_bytes())), "{}", found.text);
-        let after = service.replicas[wrong].up().await;
+        let after = service.replicas[faulty].up().await;
         assert_eq!((after.replica, after.boot), (before.replica, before.boot));
-        let page = metrics(&service.replicas[wrong]).await;
+        let page = metrics(&service.replicas[faulty]).await;
         assert!(page.contains("lockstep_fences_total 1") && page.contains("lockstep_fenced 0"), "{page}");
-        eventually("it serves again", || async { service.replicas[wrong].status().await?.is_ready().then_some(()) })
-            .await;
-        let value = service.replicas[wrong].get(&key).await.expect("a majority runs");
-        assert_eq!(value.as_deref(), Some("value"), "what it executed wrongly is gone");
-        let log = service.replicas[wrong].log();
+        eventually("the replica is ready again", || async {
+            service.replicas[faulty].status().await?.is_ready().then_some(())
+        })
+        .await;
+        let value = service.replicas[faulty].get(&key).await.expect("a quorum is up");
+        assert_eq!(value.as_deref(), Some("value"), "the wrong value is gone");
+        let log = service.replicas[faulty].log();
         assert!(log.contains(&format!("block {}", found.block)) && log.contains(&key), "{log}");
     }
 }
 
 #[tokio::test]
-async fn state_that_differs_again_stays_fenced_over_a_restart_and_the_others_serve() {
-    let mut service = born().await;
+async fn repeated_divergence_stays_fenced_across_restart() {
+    let mut service = faulty_service().await;
     let leader = service.leader().await;
-    let wrong = (leader + 1) % 3;
-    let key = go_wrong(&service, leader, wrong, "always").await;
-    let found = until(&service, wrong, StateDoubt::FencedAgain).await;
+    let faulty = (leader + 1) % 3;
+    let key = inject_fault(&service, leader, faulty, "always").await;
+    let found = until(&service, faulty, StateDoubt::FencedAgain).await;
     let named =
-        eventually("the key is named", || async { service.replicas[wrong].status().await?.divergence?.key }).await;
+        eventually("the key is reported", || async { service.replicas[faulty].status().await?.divergence?.key }).await;
     assert_eq!(named, key.as_bytes());
-    let refused = service.replicas[wrong].get(&key).await.expect_err("it reads nothing");
+    let refused = service.replicas[faulty].get(&key).await.expect_err("a fenced replica serves no reads");
     assert_eq!(refused.code(), Code::Unavailable, "{refused}");
-    service.replicas[wrong].put("through", "it").await.expect("what it forwards is answered by the leader");
-    let status = service.replicas[wrong].up().await;
-    assert!(status.not_ready.is_some_and(|why| why.contains("not deterministic")));
-    let page = metrics(&service.replicas[wrong]).await;
+    service.replicas[faulty].put("through", "it").await.expect("a fenced replica forwards writes");
+    let status = service.replicas[faulty].up().await;
+    assert!(status.not_ready.is_some_and(|reason| reason.contains("not deterministic")));
+    let page = metrics(&service.replicas[faulty]).await;
     assert!(page.contains("lockstep_fenced 1") && page.contains("lockstep_ready 0"), "{page}");
 
-    service.replicas[wrong].kill();
-    service.replicas[wrong].start();
-    let again = until(&service, wrong, StateDoubt::FencedAgain).await;
+    service.replicas[faulty].kill();
+    service.replicas[faulty].start();
+    let again = until(&service, faulty, StateDoubt::FencedAgain).await;
     assert_eq!(again.block, found.block);
-    assert!(service.replicas[wrong].runs());
-    assert_eq!(service.replicas[leader].get("through").await.expect("a majority runs").as_deref(), Some("it"));
+    assert!(service.replicas[faulty].is_running());
+    assert_eq!(service.replicas[leader].get("through").await.expect("a quorum is up").as_deref(), Some("it"));
 }
 
 #[tokio::test]
-async fn two_that_differ_answer_nothing_until_a_flipped_bit_is_gone() {
-    let mut service = born().await;
+async fn divergence_without_quorum_resolves_by_rebuilding() {
+    let mut service = faulty_service().await;
     let leader = service.leader().await;
-    let (wrong, away) = ((leader + 1) % 3, (leader + 2) % 3);
+    let (faulty, away) = ((leader + 1) % 3, (leader + 2) % 3);
     service.replicas[away].kill();
-    let key = go_wrong(&service, leader, wrong, "once").await;
-    for index in [leader, wrong] {
+    let key = inject_fault(&service, leader, faulty, "once").await;
+    for index in [leader, faulty] {
         let found = until(&service, index, StateDoubt::Over).await;
         assert_eq!(found.key.as_deref(), Some(key.as_bytes()), "{}", found.text);
     }
-    service.replicas[leader].put("key", "value").await.expect("the two are a majority");
-    let page = metrics(&service.replicas[wrong]).await;
+    service.replicas[leader].put("key", "value").await.expect("a quorum is up");
+    let page = metrics(&service.replicas[faulty]).await;
     assert!(page.contains("lockstep_fences_total 0") && page.contains("lockstep_divergences_total 1"), "{page}");
 }

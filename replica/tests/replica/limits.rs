@@ -1,4 +1,4 @@
-//! Frames, connections and bytes that are too many or make no sense: refused, and harmless to everyone else.
+//! Tests that oversized, excessive and malformed input is refused without affecting other clients.
 
 use std::time::Duration;
 
@@ -14,12 +14,12 @@ use tonic::Code;
 use tonic::codegen::http;
 
 use crate::attacks::framed;
-use crate::service::{PATIENCE, Service};
+use crate::service::{Service, TIMEOUT};
 use crate::serving::{Stream, command};
 
 #[tokio::test]
 async fn garbage_on_every_port_harms_nothing() {
-    let service = Service::born(3).await;
+    let service = Service::bootstrapped(3).await;
     let replica = &service.replicas[0];
     let mut noise = Vec::new();
     let mut state = 0x2545_f491_4f6c_dd1d_u64;
@@ -29,25 +29,25 @@ async fn garbage_on_every_port_harms_nothing() {
         state ^= state << 17;
         noise.extend_from_slice(&state.to_le_bytes());
     }
-    // What looks like HTTP/2 at first, then is not.
+    // A valid HTTP/2 preface followed by noise.
     let preface = [&b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"[..], &noise].concat();
     for address in [replica.client_address(), replica.peer_address(), replica.metrics_address()] {
         for bytes in [&noise[..], &preface[..], b"GET / HTTP/1.1\r\n\r\n", b"\0"] {
-            let mut stream = TcpStream::connect(&address).await.expect("it listens");
-            // The other end may close before all is sent.
+            let mut stream = TcpStream::connect(&address).await.expect("the port is open");
+            // The replica may close the connection before everything is sent.
             let _ = stream.write_all(bytes).await;
             let _ = stream.shutdown().await;
             let mut answer = Vec::new();
-            let read = timeout(PATIENCE, stream.read_to_end(&mut answer)).await;
-            assert!(read.is_ok(), "{address} keeps a connection that sent {} bytes of nonsense", bytes.len());
+            let read = timeout(TIMEOUT, stream.read_to_end(&mut answer)).await;
+            assert!(read.is_ok(), "{address} kept a connection open after {} bytes of garbage", bytes.len());
         }
     }
-    assert_eq!(replica.put("key", "value").await.expect("a majority runs"), 1);
+    assert_eq!(replica.put("key", "value").await.expect("a quorum is up"), 1);
 }
 
 #[tokio::test]
 async fn frame_above_the_limit_ends_its_stream_only() {
-    let service = Service::born(3).await;
+    let service = Service::bootstrapped(3).await;
     let mut other = Stream::open(&service.replicas[0]).await;
     let session = other.open_session(1).await;
 
@@ -63,21 +63,21 @@ async fn frame_above_the_limit_ends_its_stream_only() {
 }
 
 #[tokio::test]
-async fn request_above_the_limit_is_refused_and_its_neighbours_are_not() {
-    let service = Service::born(1).await;
+async fn oversized_request_does_not_affect_its_frame() {
+    let service = Service::bootstrapped(1).await;
     let mut stream = Stream::open(&service.replicas[0]).await;
     let small = KvRequest::Put { key: "key".into(), value: "value".into() }.encode();
     let large = vec![0; REQUEST_BYTES_MAX + 1].into();
     stream.send(vec![command(1, Command::Plain { body: small }), command(2, Command::Plain { body: large })]).await;
     let answers = stream.take(2).await;
     assert!(matches!(answers[0].1, Answer::Outcome(_)), "{answers:?}");
-    let Answer::Invalid { reason } = &answers[1].1 else { panic!("taken: {answers:?}") };
+    let Answer::Invalid { reason } = &answers[1].1 else { panic!("accepted: {answers:?}") };
     assert_eq!(reason, "request body has 1048577 bytes; at most 1048576 are taken");
 }
 
 #[tokio::test]
 async fn frame_with_too_many_requests_is_refused() {
-    let service = Service::born(1).await;
+    let service = Service::bootstrapped(1).await;
     let mut stream = Stream::open(&service.replicas[0]).await;
     let count = limits::FRAME_REQUESTS_MAX as u64 + 1;
     stream.send((0..count).map(|id| command(id, Command::OpenSession { nonce: [0; 16] })).collect()).await;
@@ -88,56 +88,55 @@ async fn frame_with_too_many_requests_is_refused() {
 
 #[tokio::test]
 async fn key_or_value_out_of_bounds_is_refused() {
-    let service = Service::born(1).await;
+    let service = Service::bootstrapped(1).await;
     let replica = &service.replicas[0];
     for key in [String::new(), "k".repeat(4097)] {
-        let refused = replica.put(&key, "value").await.expect_err("no key");
+        let refused = replica.put(&key, "value").await.expect_err("invalid key");
         assert_eq!(refused.code(), Code::InvalidArgument);
         assert_eq!(refused.message(), format!("a key has 1 to 4096 bytes, not {}", key.len()));
     }
     let refused = replica.put("key", &"v".repeat(REQUEST_BYTES_MAX)).await.expect_err("too large");
     assert_eq!(refused.code(), Code::InvalidArgument);
     assert!(refused.message().ends_with("at most 1048576 are taken"), "{refused}");
-    assert_eq!(replica.put("key", &"v".repeat(REQUEST_BYTES_MAX - 100)).await.expect("it fits"), 1);
+    assert_eq!(replica.put("key", &"v".repeat(REQUEST_BYTES_MAX - 100)).await.expect("within the limit"), 1);
 }
 
 #[tokio::test]
 async fn scan_or_transaction_out_of_bounds_is_refused() {
-    let service = Service::born(1).await;
+    let service = Service::bootstrapped(1).await;
     let mut kv = service.replicas[0].kv();
-    let refused = |status: tonic::Status, code: Code, words: &str| {
-        assert_eq!((status.code(), status.message()), (code, words));
+    let refused = |status: tonic::Status, code: Code, message: &str| {
+        assert_eq!((status.code(), status.message()), (code, message));
     };
     let scan = v1::ScanRequest { limit: 10_001, ..v1::ScanRequest::default() };
-    let words = "a scan gives 1 to 10000 keys at a time, not 10001";
-    refused(kv.scan(scan).await.expect_err("too many"), Code::InvalidArgument, words);
+    let message = "a scan gives 1 to 10000 keys at a time, not 10001";
+    refused(kv.scan(scan).await.expect_err("too many"), Code::InvalidArgument, message);
     let scan = v1::ScanRequest { prefix: vec![7; 4097].into(), ..v1::ScanRequest::default() };
-    let words = "the start of a scan has at most 4096 bytes, not 4097";
-    refused(kv.scan(scan).await.expect_err("too long"), Code::InvalidArgument, words);
+    let message = "the start of a scan has at most 4096 bytes, not 4097";
+    refused(kv.scan(scan).await.expect_err("too long"), Code::InvalidArgument, message);
 
     let get = v1::transaction_operation::Operation::Get(v1::GetRequest { key: "key".into() });
     let get = v1::TransactionOperation { operation: Some(get) };
     let transaction = |then| v1::TransactionRequest { then, ..v1::TransactionRequest::default() };
-    let words = "a transaction has at most 128 operations if they hold, not 129; make it several";
+    let message = "a transaction has at most 128 operations if they hold, not 129; make it several";
     let status = kv.transaction(transaction(vec![get.clone(); 129])).await.expect_err("too many");
-    refused(status, Code::InvalidArgument, words);
-    let words = "put, get or delete of a transaction is missing";
+    refused(status, Code::InvalidArgument, message);
+    let message = "put, get or delete of a transaction is missing";
     let status = kv.transaction(transaction(vec![v1::TransactionOperation { operation: None }])).await;
-    refused(status.expect_err("nothing to do"), Code::InvalidArgument, words);
+    refused(status.expect_err("empty operation"), Code::InvalidArgument, message);
 
-    service.replicas[0].put("key", &"v".repeat(600_000)).await.expect("it fits");
+    service.replicas[0].put("key", &"v".repeat(600_000)).await.expect("within the limit");
     let status = kv.transaction(transaction(vec![get; 2])).await.expect_err("a reply of 1.2 MB");
-    let words =
-        "the transaction changed nothing: the values that it reads are larger than a reply; read fewer keys at a time";
-    refused(status, Code::OutOfRange, words);
+    let message = "the transaction changed nothing: the values it reads exceed the reply size limit; read fewer keys";
+    refused(status, Code::OutOfRange, message);
 }
 
 #[tokio::test]
-async fn connection_above_the_limit_is_closed_and_the_others_stay() {
+async fn only_connections_above_the_limit_are_closed() {
     let mut service = Service::stopped(1);
     service.replicas[0].option("--max-connections=3");
     service.replicas[0].start();
-    service.give_birth().await;
+    service.bootstrap().await;
     service.leader().await;
     let replica = &service.replicas[0];
     let mut stream = Stream::open(replica).await;
@@ -145,28 +144,28 @@ async fn connection_above_the_limit_is_closed_and_the_others_stay() {
 
     let mut held = Vec::new();
     loop {
-        let mut next = TcpStream::connect(replica.client_address()).await.expect("it listens");
+        let mut next = TcpStream::connect(replica.client_address()).await.expect("the port is open");
         let mut byte = [0];
-        // HTTP/2 speaks first on a connection that is kept; one that is not ends.
-        match timeout(PATIENCE, next.read(&mut byte)).await.expect("one or the other") {
+        // On an accepted connection the server sends its HTTP/2 settings first. A refused one is closed.
+        match timeout(TIMEOUT, next.read(&mut byte)).await.expect("data or a close") {
             Ok(1..) => held.push(next),
             Ok(0) | Err(_) => break,
         }
-        assert!(held.len() < 3, "no connection is refused");
+        assert!(held.len() < 3, "no connection was refused");
     }
     stream.open_session(2).await;
     held.clear();
-    // Their places are free again.
+    // New connections are accepted again.
     assert_eq!(replica.up().await.boot, 1);
 }
 
 #[tokio::test]
-async fn client_that_reads_no_answers_is_not_read_and_harms_nobody() {
-    let service = Service::born(1).await;
+async fn client_that_does_not_read_gets_backpressure() {
+    let service = Service::bootstrapped(1).await;
     let stream = Stream::open(&service.replicas[0]).await;
-    // More answers than there are places: those of 64 KiB each do not fit into the connection either.
+    // The responses exceed the stream's request limit and, at 64 KiB each, the connection's buffers too.
     let value = "v".repeat(64 << 10);
-    service.replicas[0].put("key", &value).await.expect("it leads itself");
+    service.replicas[0].put("key", &value).await.expect("the single voter serves");
     let read = || lockstep_wire::Operation::Read { body: KvRequest::Get { key: "key".into() }.encode() };
     let mut sent = 0;
     let stuck = loop {
@@ -181,16 +180,16 @@ async fn client_that_reads_no_answers_is_not_read_and_harms_nobody() {
             break sent;
         }
     };
-    assert!(stuck < 1_000_000, "a replica reads requests without end");
-    assert_eq!(service.replicas[0].put("other", "value").await.expect("it leads itself"), 1);
+    assert!(stuck < 1_000_000, "the replica never stopped reading");
+    assert_eq!(service.replicas[0].put("other", "value").await.expect("the single voter serves"), 1);
 }
 
 #[tokio::test]
-async fn deadline_of_a_call_is_kept() {
-    let mut service = Service::born(3).await;
+async fn request_timeout_is_enforced() {
+    let mut service = Service::bootstrapped(3).await;
     let leader = service.leader().await;
     let others: Vec<usize> = (0..3).filter(|index| *index != leader).collect();
-    // The leader goes on for a moment, but nothing commits.
+    // The leader stays in office briefly, but cannot commit.
     for index in &others {
         service.replicas[*index].signal(rustix::process::Signal::STOP);
     }
@@ -198,7 +197,10 @@ async fn deadline_of_a_call_is_kept() {
     let request = v1::Request { timeout_ms: 300, ..command(1, Command::Plain { body }) };
     let refused = service.replicas[leader].client().call(request).await.expect_err("no majority");
     assert!(matches!(refused.code(), Code::DeadlineExceeded | Code::Unavailable), "{refused}");
-    assert!(refused.metadata().get("lockstep-never-proposed").is_none(), "it may be in the leader's log: {refused}");
+    assert!(
+        refused.metadata().get("lockstep-never-proposed").is_none(),
+        "the request may be in the leader's log: {refused}"
+    );
     for index in &others {
         service.replicas[*index].signal(rustix::process::Signal::CONT);
     }
@@ -206,16 +208,16 @@ async fn deadline_of_a_call_is_kept() {
 }
 
 #[tokio::test]
-async fn call_whose_time_is_over_ends_with_deadline_exceeded() {
-    let mut service = Service::born(3).await;
+async fn grpc_timeout_returns_deadline_exceeded() {
+    let mut service = Service::bootstrapped(3).await;
     let leader = service.leader().await;
     let others: Vec<usize> = (0..3).filter(|index| *index != leader).collect();
     for index in &others {
         service.replicas[*index].signal(rustix::process::Signal::STOP);
     }
-    // tonic's own client keeps the time as well, and what it says then is not what the replica said.
-    let stream = TcpStream::connect(service.replicas[leader].client_address()).await.expect("it listens");
-    let (mut calls, connection) = h2::client::handshake(stream).await.expect("it speaks HTTP/2");
+    // Use raw HTTP/2, because tonic's client enforces the timeout itself and would hide the replica's status.
+    let stream = TcpStream::connect(service.replicas[leader].client_address()).await.expect("the port is open");
+    let (mut calls, connection) = h2::client::handshake(stream).await.expect("complete the HTTP/2 handshake");
     tokio::spawn(connection);
     let call = http::Request::post("http://replica/lockstep.v1.KeyValue/Put")
         .header("content-type", "application/grpc")
@@ -223,8 +225,8 @@ async fn call_whose_time_is_over_ends_with_deadline_exceeded() {
     let (answer, mut body) = calls.send_request(call.body(()).expect("a call"), false).expect("a new connection");
     let put = v1::PutRequest { key: "key".into(), value: "value".into() };
     body.send_data(Bytes::from(framed(&put)), true).expect("a new call");
-    let answer = timeout(PATIENCE, answer).await.expect("it keeps the time").expect("an answer");
-    let status = tonic::Status::from_header_map(answer.headers()).expect("nothing but a status");
+    let answer = timeout(TIMEOUT, answer).await.expect("the replica enforces the timeout").expect("an answer");
+    let status = tonic::Status::from_header_map(answer.headers()).expect("a trailers-only response");
     assert_eq!(status.code(), Code::DeadlineExceeded, "{status}");
     for index in &others {
         service.replicas[*index].signal(rustix::process::Signal::CONT);

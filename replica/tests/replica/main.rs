@@ -1,35 +1,37 @@
-//! Real replicas as processes on the loopback interface: what clients, peers, operators and Kubernetes see of them.
+//! Integration tests that run real replica processes on the loopback interface.
 //!
-//! | module | what is shown |
+//! | Module | Subject |
 //! |---|---|
-//! | [`serving`] | requests through any replica, also while replicas die and come back |
-//! | [`admin`] | genesis, tokens, health, metrics, reflection |
-//! | [`members`] | replicas that are lost, replaced, added and removed while clients write |
-//! | [`peers`] | who may join the conversation between replicas |
-//! | [`attacks`] | clients and peers that want to take a replica's memory, places and time |
-//! | [`limits`] | frames, connections and bytes that are too many or make no sense |
-//! | [`seeing`] | what those see who look at a service: request ids in logs, metrics |
-//! | [`snapshots`] | snapshots that are asked for, and what they are for |
-//! | [`divergence`] | a state that is not that of the others |
-//! | [`starting`] | why a replica does not start, and what it says then |
-//! | [`stopping`] | a leader that is told to stop hands over |
-//! | [`threads`] | a thread that panics or stands still |
-//! | [`losing`] | data that is damaged or gone while a replica runs, or before it starts |
-//! | [`unreadable`] | snapshots that rot where the log was cut |
+//! | [`serving`] | Requests through any replica, including during crashes and restarts |
+//! | [`admin`] | Bootstrap, admin tokens, leadership transfer, health, metrics and reflection |
+//! | [`members`] | Adding, replacing and removing members under write load |
+//! | [`peers`] | Admission of peer streams and handling of bad peer messages |
+//! | [`attacks`] | Clients and peers that try to exhaust memory, connections or CPU time |
+//! | [`limits`] | Oversized, excessive and malformed input |
+//! | [`observability`] | Request ids in logs, and the metrics port |
+//! | [`snapshots`] | Taking, serving and installing snapshots |
+//! | [`divergence`] | A replica whose state differs from the others' |
+//! | [`startup`] | Startup failures and their messages |
+//! | [`shutdown`] | Graceful shutdown |
+//! | [`threads`] | A thread that panics or stalls |
+//! | [`data_loss`] | A damaged log and a removed data directory |
+//! | [`corrupt_snapshots`] | Corrupt snapshots after log compaction |
+//!
+//! [`service`] and [`bystander`] are helpers.
 
 mod admin;
 mod attacks;
 mod bystander;
+mod corrupt_snapshots;
+mod data_loss;
 mod divergence;
 mod limits;
-mod losing;
 mod members;
+mod observability;
 mod peers;
-mod seeing;
 mod service;
 mod serving;
+mod shutdown;
 mod snapshots;
-mod starting;
-mod stopping;
+mod startup;
 mod threads;
-mod unreadable;

@@ -1,4 +1,5 @@
-//! Starts the replicas of a service as processes, each on a loopback address of its own, so that no two tests share a port.
+//! A test harness that runs the replicas of a service as processes. Each replica has its own loopback address, so tests
+//! never share a port.
 
 use std::fs::{self, File};
 use std::future::Future;
@@ -20,26 +21,26 @@ use tokio::time::{sleep, timeout};
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Request, Status};
 
-/// Long enough for the slowest machine; no test waits for it to pass.
-pub const PATIENCE: Duration = Duration::from_secs(30);
-/// The admin token of all services here.
+/// The timeout of all waits. It suits a slow machine, and a passing test never reaches it.
+pub const TIMEOUT: Duration = Duration::from_secs(30);
+/// The admin token of all test services.
 pub const TOKEN: &str = "a token for tests";
-/// Environment variable with the options, one a line, of a replica that a test plays.
-pub const PLAYED_OPTIONS: &str = "PLAYED_REPLICA_OPTIONS";
+/// The environment variable that holds the options, one per line, for a replica hosted by the test binary.
+pub const HOSTED_OPTIONS: &str = "HOSTED_REPLICA_OPTIONS";
 
-/// Waits until `probe` gives something.
+/// Polls `probe` until it returns a value. Panics after [`TIMEOUT`].
 pub async fn eventually<T, F: Future<Output = Option<T>>>(what: &str, mut probe: impl FnMut() -> F) -> T {
     let started = Instant::now();
     loop {
         if let Some(found) = probe().await {
             return found;
         }
-        assert!(started.elapsed() < PATIENCE, "not within {PATIENCE:?}: {what}");
+        assert!(started.elapsed() < TIMEOUT, "timed out after {TIMEOUT:?} waiting until {what}");
         sleep(Duration::from_millis(20)).await;
     }
 }
 
-/// A loopback address that no other test uses.
+/// Returns a loopback address that no other test uses.
 pub fn address() -> Ipv4Addr {
     static NEXT: AtomicU8 = AtomicU8::new(1);
     let [.., high, low] = std::process::id().to_be_bytes();
@@ -48,13 +49,13 @@ pub fn address() -> Ipv4Addr {
     Ipv4Addr::new(127, (high % 254) + 1, low, last)
 }
 
-/// One replica: its directory, its address, and the process while it runs.
+/// One replica: its data directory, its address and, while it runs, its process.
 pub struct Replica {
     pub ip: Ipv4Addr,
     pub data: PathBuf,
     log: PathBuf,
     options: Vec<String>,
-    /// Bytes of a file system of its own, in memory, for the data.
+    /// The size of a private in-memory file system for the data directory, if any.
     disk: Option<u32>,
     child: Option<Child>,
 }
@@ -70,7 +71,7 @@ impl Replica {
             format!("--metrics-listen={ip}:{}", limits::METRICS_PORT),
             format!("--peers={peers}"),
             format!("--admin-token={TOKEN}"),
-            // Zero-filling the default takes longer than most tests here.
+            // Zero-filling a segment of the default size takes longer than most tests.
             format!("--segment-bytes={}", 8 << 20),
             format!("--parent-pid={}", std::process::id()),
             "--log-level=debug,h2=info,hyper=info,tower=info".to_owned(),
@@ -78,17 +79,17 @@ impl Replica {
         Replica { ip, data, log, options, disk: None, child: None }
     }
 
-    /// Sets an option, `--name=value`, for the next start.
+    /// Sets an option, given as `--name=value`, for the next start.
     pub fn option(&mut self, option: &str) {
-        let (name, _) = option.split_once('=').expect("options here have values");
+        let (name, _) = option.split_once('=').expect("the option has a value");
         self.options.retain(|other| other.split_once('=').is_none_or(|(other, _)| other != name));
         self.options.push(option.to_owned());
     }
 
-    /// From the next start on the data lies on a disk of so many bytes, which is gone when the replica ends. Takes the right
-    /// to make namespaces; says whether it is there.
+    /// Puts the data directory on a file system of `bytes` from the next start. The file system disappears with the
+    /// process. Returns false if this user cannot create the namespaces that it needs.
     pub fn small_disk(&mut self, bytes: u32) -> bool {
-        fs::create_dir_all(&self.data).expect("a new directory");
+        fs::create_dir_all(&self.data).expect("create the directory");
         self.disk = Some(bytes);
         let namespaces = Command::new("unshare").args(["--user", "--map-root-user", "--mount", "true"]).status();
         namespaces.is_ok_and(|status| status.success())
@@ -108,78 +109,79 @@ impl Replica {
         self.spawn(self.command().args(&self.options).env_clear());
     }
 
-    /// Starts the test of this name in place of the binary.
-    pub fn start_played_by(&mut self, test: &str) {
-        let mut command = Command::new(std::env::current_exe().expect("Linux tells"));
-        command.args(["--exact", test, "--nocapture"]).env_clear().env(PLAYED_OPTIONS, self.options.join("\n"));
+    /// Starts the replica inside a new process of this test binary, running the named test.
+    pub fn start_hosted_by(&mut self, test: &str) {
+        let mut command = Command::new(std::env::current_exe().expect("find the test binary"));
+        command.args(["--exact", test, "--nocapture"]).env_clear().env(HOSTED_OPTIONS, self.options.join("\n"));
         self.spawn(&mut command);
     }
 
     fn spawn(&mut self, command: &mut Command) {
-        let log = File::options().create(true).append(true).open(&self.log).expect("a file in a new directory");
+        let log = File::options().create(true).append(true).open(&self.log).expect("create the file");
         let child = command
             .env("PATH", std::env::var_os("PATH").unwrap_or_default())
             .stdin(Stdio::null())
             .stdout(Stdio::null())
             .stderr(log)
             .spawn();
-        assert!(self.child.is_none(), "{} runs already", self.ip);
-        self.child = Some(child.expect("the binary was built"));
+        assert!(self.child.is_none(), "{} is already running", self.ip);
+        self.child = Some(child.expect("start the replica"));
     }
 
-    /// Moves the data away and gives the path: what is left is a replica with an empty disk. Not while it runs.
+    /// Moves the data directory of a stopped replica away, as if its disk had been replaced. Returns the new path.
     pub fn lose_disk(&mut self) -> PathBuf {
-        assert!(self.child.is_none(), "{} runs", self.ip);
+        assert!(self.child.is_none(), "{} is still running", self.ip);
         let kept = self.data.with_extension("kept");
-        fs::rename(&self.data, &kept).expect("a directory of our own");
+        fs::rename(&self.data, &kept).expect("modify the test directory");
         kept
     }
 
-    pub fn runs(&mut self) -> bool {
-        self.child.as_mut().is_some_and(|child| child.try_wait().expect("our own child").is_none())
+    pub fn is_running(&mut self) -> bool {
+        self.child.as_mut().is_some_and(|child| child.try_wait().expect("control the child process").is_none())
     }
 
-    /// As `kill -9`.
+    /// Kills the process with SIGKILL.
     pub fn kill(&mut self) {
-        let mut child = self.child.take().expect("it runs");
-        child.kill().expect("our own child");
-        child.wait().expect("our own child");
+        let mut child = self.child.take().expect("the replica is running");
+        child.kill().expect("control the child process");
+        child.wait().expect("control the child process");
     }
 
-    /// Sends a signal. One that stops the process has done so when this returns: its threads run on for a moment.
+    /// Sends a signal. For SIGSTOP, waits until the process has stopped, because its threads keep running briefly.
     pub fn signal(&self, signal: Signal) {
-        let child = self.child.as_ref().expect("it runs");
+        let child = self.child.as_ref().expect("the replica is running");
         let pid = rustix::process::Pid::from_child(child);
-        rustix::process::kill_process(pid, signal).expect("our own child");
+        rustix::process::kill_process(pid, signal).expect("control the child process");
         if signal == Signal::STOP {
-            rustix::process::waitpid(Some(pid), rustix::process::WaitOptions::UNTRACED).expect("our own child");
+            rustix::process::waitpid(Some(pid), rustix::process::WaitOptions::UNTRACED)
+                .expect("control the child process");
         }
     }
 
-    /// Bytes of memory that the process had at most, all at once.
+    /// Returns the peak resident memory of the process, in bytes.
     pub fn memory_peak(&self) -> u64 {
-        let id = self.child.as_ref().expect("it runs").id();
-        let status = fs::read_to_string(format!("/proc/{id}/status")).expect("Linux tells");
-        let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:")).expect("Linux tells");
+        let id = self.child.as_ref().expect("the replica is running").id();
+        let status = fs::read_to_string(format!("/proc/{id}/status")).expect("read the process status");
+        let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:")).expect("the status has VmHWM");
         let kilobytes: u64 = line.trim().trim_end_matches(" kB").parse().expect("a number");
         kilobytes << 10
     }
 
-    /// Waits until the process has ended.
-    pub async fn ended(&mut self) -> ExitStatus {
-        let child = self.child.as_mut().expect("it runs");
+    /// Waits for the process to exit.
+    pub async fn exited(&mut self) -> ExitStatus {
+        let child = self.child.as_mut().expect("the replica is running");
         let started = Instant::now();
         loop {
-            if let Some(status) = child.try_wait().expect("our own child") {
+            if let Some(status) = child.try_wait().expect("control the child process") {
                 self.child = None;
                 return status;
             }
-            assert!(started.elapsed() < PATIENCE, "{} does not end", self.ip);
+            assert!(started.elapsed() < TIMEOUT, "{} did not exit", self.ip);
             sleep(Duration::from_millis(10)).await;
         }
     }
 
-    /// What it logged since its first start.
+    /// Returns everything that the replica has logged, over all its starts.
     pub fn log(&self) -> String {
         fs::read_to_string(&self.log).unwrap_or_default()
     }
@@ -215,14 +217,15 @@ impl Replica {
 
     pub async fn status(&self) -> Option<ReplicaStatus> {
         let answer = timeout(Duration::from_secs(2), self.admin().status(StatusRequest {})).await.ok()?.ok()?;
-        Some(ReplicaStatus::try_from(answer.into_inner()).expect("a status that makes sense"))
+        Some(ReplicaStatus::try_from(answer.into_inner()).expect("a valid status"))
     }
 
+    /// Waits until the replica answers, and returns its status.
     pub async fn up(&self) -> ReplicaStatus {
         eventually("the replica answers", || self.status()).await
     }
 
-    /// Puts a value, and once more if the leader that had it is gone: twice the same is the same.
+    /// Puts a value. Retries once if the outcome is unknown because the leader failed; the same put is harmless twice.
     pub async fn put(&self, key: &str, value: &str) -> Result<u64, Status> {
         let put = v1::PutRequest { key: key.to_owned().into(), value: value.to_owned().into() };
         let answer = match self.kv().put(put.clone()).await {
@@ -234,7 +237,7 @@ impl Replica {
 
     pub async fn get(&self, key: &str) -> Result<Option<String>, Status> {
         let answer = self.kv().get(v1::GetRequest { key: key.to_owned().into() }).await?.into_inner();
-        Ok(answer.found.then(|| String::from_utf8(answer.value.to_vec()).expect("text was put")))
+        Ok(answer.found.then(|| String::from_utf8(answer.value.to_vec()).expect("the value is UTF-8")))
     }
 }
 
@@ -250,7 +253,7 @@ impl Drop for Replica {
     }
 }
 
-/// A service of several replicas.
+/// The replicas of one service.
 pub struct Service {
     pub replicas: Vec<Replica>,
     pub genesis: Option<Genesis>,
@@ -258,8 +261,8 @@ pub struct Service {
 }
 
 impl Service {
-    /// Replicas that run and have no genesis.
-    pub async fn unborn(count: usize) -> Self {
+    /// Starts replicas that have no genesis.
+    pub async fn without_genesis(count: usize) -> Self {
         let mut service = Self::stopped(count);
         service.replicas.iter_mut().for_each(Replica::start);
         for replica in &service.replicas {
@@ -268,7 +271,7 @@ impl Service {
         service
     }
 
-    /// Replicas that were never started.
+    /// Creates replicas without starting them.
     pub fn stopped(count: usize) -> Self {
         let dir = TempDir::new().expect("a temporary directory");
         let ips: Vec<Ipv4Addr> = (0..count).map(|_| address()).collect();
@@ -277,20 +280,20 @@ impl Service {
         Service { replicas, genesis: None, dir }
     }
 
-    /// Replicas of a service that was born and has a leader.
-    pub async fn born(count: usize) -> Self {
-        Self::born_with(count, |_| {}).await
+    /// Starts and bootstraps a service, and waits for a leader.
+    pub async fn bootstrapped(count: usize) -> Self {
+        Self::bootstrapped_with(count, |_| {}).await
     }
 
-    /// The same with another genesis.
-    pub async fn born_with(count: usize, change: impl FnOnce(&mut Genesis)) -> Self {
-        let mut service = Self::unborn(count).await;
-        service.give_birth_with(change).await;
+    /// Like [`Self::bootstrapped`], with a modified genesis.
+    pub async fn bootstrapped_with(count: usize, change: impl FnOnce(&mut Genesis)) -> Self {
+        let mut service = Self::without_genesis(count).await;
+        service.bootstrap_with(change).await;
         service.leader().await;
         service
     }
 
-    /// One more replica that was never started, at an address of its own that nobody was told of. Gives its index.
+    /// Adds a stopped replica at an address that is not in the others' `--peers`. Returns its index.
     pub fn newcomer(&mut self) -> usize {
         let peers: Vec<String> = self.replicas.iter().map(Replica::peer_address).collect();
         let mut replica = Replica::new(&self.dir, address(), &peers.join(","));
@@ -300,12 +303,12 @@ impl Service {
         self.replicas.len() - 1
     }
 
-    /// Makes a genesis of all replicas and gives it to each.
-    pub async fn give_birth(&mut self) {
-        self.give_birth_with(|_| {}).await;
+    /// Sends every replica a genesis that lists all of them as voters.
+    pub async fn bootstrap(&mut self) {
+        self.bootstrap_with(|_| {}).await;
     }
 
-    async fn give_birth_with(&mut self, change: impl FnOnce(&mut Genesis)) {
+    async fn bootstrap_with(&mut self, change: impl FnOnce(&mut Genesis)) {
         let mut voters = Vec::new();
         for replica in &self.replicas {
             voters.push(replica.up().await.replica);
@@ -313,14 +316,14 @@ impl Service {
         let mut genesis = genesis(1, voters);
         change(&mut genesis);
         for replica in &self.replicas {
-            assert!(offer(replica, &genesis, TOKEN).await.expect("a genesis that fits"), "it is new");
+            assert!(offer(replica, &genesis, TOKEN).await.expect("a valid genesis"), "the genesis is new");
         }
         self.genesis = Some(genesis);
     }
 
-    /// Waits until all replicas that run agree on a leader that runs; gives its index.
+    /// Waits until all running replicas are ready and agree on a running leader. Returns the leader's index.
     pub async fn leader(&mut self) -> usize {
-        let running: Vec<usize> = (0..self.replicas.len()).filter(|index| self.replicas[*index].runs()).collect();
+        let running: Vec<usize> = (0..self.replicas.len()).filter(|index| self.replicas[*index].is_running()).collect();
         let replicas = &self.replicas;
         eventually("all replicas follow one leader", || async {
             let mut leads = None;
@@ -340,7 +343,7 @@ impl Service {
     }
 }
 
-/// A genesis with these voters; `number` makes its service id.
+/// Returns a genesis with these voters and a service id derived from `number`.
 pub fn genesis(number: u8, voters: Vec<ReplicaId>) -> Genesis {
     Genesis {
         service: ServiceId::from_bytes([number; 16]),
@@ -353,7 +356,7 @@ pub fn genesis(number: u8, voters: Vec<ReplicaId>) -> Genesis {
     }
 }
 
-/// Offers a genesis; gives whether it was new.
+/// Sends a genesis to a replica. Returns whether it was new to the replica.
 pub async fn offer(replica: &Replica, genesis: &Genesis, token: &str) -> Result<bool, Status> {
     let request = with_token(GenesisRequest { genesis: genesis.encode().into() }, token);
     replica.admin().genesis(request).await.map(|answer| answer.into_inner().created)
@@ -361,6 +364,6 @@ pub async fn offer(replica: &Replica, genesis: &Genesis, token: &str) -> Result<
 
 pub fn with_token<T>(message: T, token: &str) -> Request<T> {
     let mut request = Request::new(message);
-    request.metadata_mut().insert("authorization", format!("Bearer {token}").parse().expect("printable"));
+    request.metadata_mut().insert("authorization", format!("Bearer {token}").parse().expect("a valid header value"));
     request
 }

@@ -1,4 +1,4 @@
-//! Snapshots as seen from outside: asked for, served to a replica that was away for too long, started from.
+//! Tests of snapshots: requesting one, sending one to a lagging replica, and restarting from one.
 
 use lockstep_wire::{ReplicaStatus, v1};
 use tonic::Code;
@@ -6,7 +6,7 @@ use tonic::Code;
 use crate::admin::metrics;
 use crate::service::{Service, TOKEN, eventually, with_token};
 
-/// Bytes of blocks between two snapshot points: a few of the values below.
+/// The snapshot interval in log bytes. It equals a few of the values that these tests write.
 const SNAPSHOT_BYTES: u64 = 64 << 10;
 
 fn newest(status: &ReplicaStatus) -> u64 {
@@ -15,30 +15,30 @@ fn newest(status: &ReplicaStatus) -> u64 {
 
 pub async fn take_snapshot(service: &Service, index: usize) -> u64 {
     let request = with_token(v1::TakeSnapshotRequest {}, TOKEN);
-    service.replicas[index].admin().take_snapshot(request).await.expect("a majority runs").into_inner().height
+    service.replicas[index].admin().take_snapshot(request).await.expect("a quorum is up").into_inner().height
 }
 
-/// Writes until the log of this replica begins above a height.
+/// Writes until this replica has compacted its log past `height`.
 async fn write_until_log_begins_above(service: &Service, index: usize, height: u64) {
     let value = "v".repeat(20_000);
     let mut number = 0;
     loop {
-        service.replicas[index].put(&format!("key-{number}"), &value).await.expect("a majority runs");
+        service.replicas[index].put(&format!("key-{number}"), &value).await.expect("a quorum is up");
         number += 1;
         let snapshots = service.replicas[index].up().await.snapshots;
         if snapshots.log_begins_above.get() > height {
             return;
         }
-        assert!(number < 2_000, "the log is never cut: {snapshots:?}");
+        assert!(number < 2_000, "the log was never compacted: {snapshots:?}");
     }
 }
 
 #[tokio::test]
-async fn replica_away_while_the_log_was_cut_installs_a_snapshot_and_serves() {
-    let mut service = Service::born_with(3, |genesis| genesis.snapshot_bytes = SNAPSHOT_BYTES).await;
+async fn replica_behind_compaction_installs_a_snapshot() {
+    let mut service = Service::bootstrapped_with(3, |genesis| genesis.snapshot_bytes = SNAPSHOT_BYTES).await;
     let leader = service.leader().await;
     let late = (leader + 1) % 3;
-    service.replicas[leader].put("first", "kept").await.expect("a majority runs");
+    service.replicas[leader].put("first", "kept").await.expect("a quorum is up");
     let missed = service.replicas[late].up().await.head;
     service.replicas[late].kill();
     write_until_log_begins_above(&service, leader, missed.get()).await;
@@ -51,8 +51,8 @@ async fn replica_away_while_the_log_was_cut_installs_a_snapshot_and_serves() {
     })
     .await;
     assert!(status.snapshots.log_begins_above > missed, "{status:?}");
-    assert_eq!(service.replicas[late].get("first").await.expect("a majority runs").as_deref(), Some("kept"));
-    let served = eventually("the ones that served it count its chunks", || async {
+    assert_eq!(service.replicas[late].get("first").await.expect("a quorum is up").as_deref(), Some("kept"));
+    let served = eventually("the senders count the chunks", || async {
         let mut served = 0;
         for index in [leader, (leader + 2) % 3] {
             served += service.replicas[index].status().await?.snapshots.chunks_served;
@@ -60,10 +60,10 @@ async fn replica_away_while_the_log_was_cut_installs_a_snapshot_and_serves() {
         (served > 0).then_some(served)
     })
     .await;
-    assert!(served > 1, "a manifest and a chunk at least, not {served}");
-    assert_eq!(service.leader().await, leader, "installing disturbs nobody");
+    assert!(served > 1, "expected a manifest and at least one chunk, got {served}");
+    assert_eq!(service.leader().await, leader, "the leader is unchanged");
 
-    // It starts from the snapshot, since the log below is gone, and finds the state.
+    // The log below the snapshot is gone, so a restart must load the snapshot.
     service.replicas[late].kill();
     service.replicas[late].start();
     let status = eventually("the replica is back", || async {
@@ -72,20 +72,20 @@ async fn replica_away_while_the_log_was_cut_installs_a_snapshot_and_serves() {
     })
     .await;
     assert!(status.snapshots.log_begins_above > missed && status.snapshots.installed == 0, "{status:?}");
-    assert_eq!(service.replicas[late].get("first").await.expect("a majority runs").as_deref(), Some("kept"));
+    assert_eq!(service.replicas[late].get("first").await.expect("a quorum is up").as_deref(), Some("kept"));
 }
 
 #[tokio::test]
-async fn snapshot_asked_of_any_replica_is_taken_by_all() {
-    let mut service = Service::born(3).await;
+async fn snapshot_requested_anywhere_is_taken_by_all() {
+    let mut service = Service::bootstrapped(3).await;
     let leader = service.leader().await;
-    service.replicas[leader].put("key", "value").await.expect("a majority runs");
+    service.replicas[leader].put("key", "value").await.expect("a quorum is up");
     let mut before = 0;
     for index in 0..3 {
         assert_eq!(newest(&service.replicas[index].up().await), before);
         let height = take_snapshot(&service, index).await;
         assert!(height > before, "{height} after {before}");
-        eventually("all replicas have it and agree", || async {
+        eventually("all replicas agree on the snapshot", || async {
             for replica in &service.replicas {
                 let status = replica.status().await?;
                 let agreed = status.snapshots.agreed.is_some_and(|agreed| agreed.get() == height);
@@ -107,7 +107,7 @@ async fn snapshot_asked_of_any_replica_is_taken_by_all() {
         "# HELP lockstep_log_begins_above_height ".to_owned(),
         "# HELP lockstep_snapshot_chunks_served ".to_owned(),
     ];
-    eventually("metrics say the same", || async {
+    eventually("the metrics agree", || async {
         let page = metrics(&service.replicas[0]).await;
         lines.iter().all(|line| page.contains(line)).then_some(())
     })
@@ -115,62 +115,62 @@ async fn snapshot_asked_of_any_replica_is_taken_by_all() {
 }
 
 #[tokio::test]
-async fn snapshot_asked_without_the_token_is_refused() {
-    let service = Service::born(1).await;
+async fn snapshot_request_needs_the_token() {
+    let service = Service::bootstrapped(1).await;
     let replica = &service.replicas[0];
     let none = replica.admin().take_snapshot(v1::TakeSnapshotRequest {}).await.expect_err("no token");
     assert_eq!(none.code(), Code::Unauthenticated);
     assert!(none.message().starts_with("this call needs the service's admin token"), "{none}");
     let guess = with_token(v1::TakeSnapshotRequest {}, "a guess");
-    let wrong = replica.admin().take_snapshot(guess).await.expect_err("not the token");
-    assert_eq!((wrong.code(), wrong.message()), (Code::Unauthenticated, "this is not the service's admin token"));
+    let wrong = replica.admin().take_snapshot(guess).await.expect_err("wrong token");
+    assert_eq!((wrong.code(), wrong.message()), (Code::Unauthenticated, "invalid admin token"));
     assert_eq!(newest(&replica.up().await), 0);
 }
 
 #[tokio::test]
-async fn snapshot_asked_without_a_genesis_or_a_majority_is_refused() {
-    let unborn = Service::unborn(1).await;
+async fn snapshot_request_needs_genesis_and_quorum() {
+    let without_genesis = Service::without_genesis(1).await;
     let request = || with_token(v1::TakeSnapshotRequest {}, TOKEN);
-    let refused = unborn.replicas[0].admin().take_snapshot(request()).await.expect_err("nothing is there");
+    let refused = without_genesis.replicas[0].admin().take_snapshot(request()).await.expect_err("not bootstrapped");
     assert_eq!(refused.code(), Code::Unavailable);
     assert!(refused.message().starts_with("this replica has no genesis yet"), "{refused}");
 
-    let mut service = Service::born(3).await;
+    let mut service = Service::bootstrapped(3).await;
     service.replicas[1].kill();
     service.replicas[2].kill();
-    eventually("the last replica notices", || async { service.replicas[0].status().await?.not_ready }).await;
+    eventually("the remaining replica is not ready", || async { service.replicas[0].status().await?.not_ready }).await;
     let refused = service.replicas[0].admin().take_snapshot(request()).await.expect_err("no majority");
     assert_eq!(refused.code(), Code::Unavailable);
     assert!(refused.message().starts_with("no leader is known: a majority of the replicas must be up"), "{refused}");
 }
 
 #[tokio::test]
-async fn snapshot_on_a_disk_that_is_nearly_full_is_given_up_and_the_log_goes_on() {
+async fn snapshot_is_skipped_on_a_nearly_full_disk() {
     let mut service = Service::stopped(1);
-    // Two segments, two that are kept free for the log, and a little more.
+    // Space for two segments, two more that are reserved for the log, and 2 MiB.
     if !service.replicas[0].small_disk((4 * 8 + 2) << 20) {
-        eprintln!("skipped: no right to make namespaces, so no small disk");
+        eprintln!("skipped: cannot create the namespaces for a small disk");
         return;
     }
     service.replicas[0].start();
-    service.give_birth().await;
+    service.bootstrap().await;
     service.leader().await;
     let replica = &service.replicas[0];
     let value = "v".repeat(1 << 19);
     for number in 0..6 {
-        replica.put(&format!("key-{number}"), &value).await.expect("it runs alone");
+        replica.put(&format!("key-{number}"), &value).await.expect("the single voter commits");
     }
     take_snapshot(&service, 0).await;
-    let trouble = eventually("it says why", || async { replica.status().await?.snapshots.trouble }).await;
-    assert!(trouble.contains(&format!("of which {} are kept for the log", 2 * (8 << 20))), "{trouble}");
+    let error = eventually("the status has the error", || async { replica.status().await?.snapshots.trouble }).await;
+    assert!(error.contains(&format!("of which {} are kept for the log", 2 * (8 << 20))), "{error}");
     let snapshots = replica.up().await.snapshots;
     assert_eq!((snapshots.newest, snapshots.taken, snapshots.left_out), (None, 0, 1));
-    eventually("metrics say the same", || async {
+    eventually("the metrics agree", || async {
         metrics(replica).await.contains("lockstep_snapshots_left_out_total 1").then_some(())
     })
     .await;
-    // Beyond the segment that is written.
+    // Write past the end of the current segment.
     for number in 6..20 {
-        replica.put(&format!("key-{number}"), &value).await.expect("there is room for the log");
+        replica.put(&format!("key-{number}"), &value).await.expect("the log still has space");
     }
 }

@@ -1,5 +1,7 @@
-//! A thread that panics or stands still. Nothing from outside brings that about, so the replica here is this very program, started once
-//! more, and the harm is done by what takes its log lines, on the thread that writes them.
+//! Tests of a replica thread that panics or stalls.
+//!
+//! No external input can cause that. These tests therefore run the replica inside a second process of this test binary,
+//! and inject the fault from a log subscriber, which runs on the thread that logs.
 
 use std::fmt::Debug;
 use std::path::Path;
@@ -16,10 +18,10 @@ use tracing_subscriber::layer::{Context, Layer, SubscriberExt};
 use tracing_subscriber::util::SubscriberInitExt;
 
 use crate::admin::{health, metrics};
-use crate::service::{PLAYED_OPTIONS, Replica, Service, eventually};
+use crate::service::{HOSTED_OPTIONS, Replica, Service, eventually};
 
-/// Extension of a file beside the data: the core thread stands still while it is there.
-const STILL: &str = "still";
+/// The extension of a file next to the data directory. The core thread stalls while that file exists.
+const STALL_FILE: &str = "still";
 
 #[derive(Parser)]
 struct Cli {
@@ -27,22 +29,24 @@ struct Cli {
     args: Args,
 }
 
-struct AtEachLine<F>(F);
+/// A log layer that calls a function with each field of each event, including the message.
+struct OnEachField<F>(F);
 
-impl<S: Subscriber, F: Fn(&str) + 'static> Layer<S> for AtEachLine<F> {
+impl<S: Subscriber, F: Fn(&str) + 'static> Layer<S> for OnEachField<F> {
     fn on_event(&self, event: &Event<'_>, _: Context<'_, S>) {
         event.record(&mut |_: &Field, line: &dyn Debug| self.0(&format!("{line:?}")));
     }
 }
 
-/// In a process of [`Replica::start_played_by`]: is the replica, and never returns. `harm` gets its directory and each line that it logs.
-async fn play_replica_if_asked(harm: fn(&Path, &str)) {
-    let Ok(options) = std::env::var(PLAYED_OPTIONS) else { return };
+/// In a process started by [`Replica::start_hosted_by`], runs the replica and never returns. Otherwise does nothing.
+/// `fault` is called with the data directory and each logged field.
+async fn host_replica_if_asked(fault: fn(&Path, &str)) {
+    let Ok(options) = std::env::var(HOSTED_OPTIONS) else { return };
     let args = Cli::parse_from(["replica"].into_iter().chain(options.lines())).args;
     let data = args.data_dir.clone();
-    let lines = AtEachLine(move |line: &str| {
+    let lines = OnEachField(move |line: &str| {
         eprintln!("{line}");
-        harm(&data, line);
+        fault(&data, line);
     });
     tracing_subscriber::registry().with(LevelFilter::INFO).with(lines).init();
     let ended = lockstep_replica::run(args).await;
@@ -52,34 +56,34 @@ async fn play_replica_if_asked(harm: fn(&Path, &str)) {
 
 async fn readiness_becomes(replica: &Replica, wanted: ServingStatus) {
     let probe = || async { (health(replica, "lockstep.ready").await == wanted).then_some(()) };
-    eventually(&format!("the probe of readiness says {wanted:?}"), probe).await;
+    eventually(&format!("the readiness probe returns {wanted:?}"), probe).await;
     let gauge = format!("\nlockstep_ready {}\n", u8::from(wanted == ServingStatus::Serving));
-    eventually("its metrics say the same", || async { metrics(replica).await.contains(&gauge).then_some(()) }).await;
+    eventually("the metrics agree", || async { metrics(replica).await.contains(&gauge).then_some(()) }).await;
 }
 
 #[tokio::test]
-async fn replica_that_panics_while_its_log_is_opened_ends() {
-    play_replica_if_asked(|_, line| assert!(!line.contains("log up to height"), "a bug for this test")).await;
-    let mut service = Service::born(1).await;
+async fn panic_while_opening_the_log_exits() {
+    host_replica_if_asked(|_, line| assert!(!line.contains("opened the log"), "injected panic")).await;
+    let mut service = Service::bootstrapped(1).await;
     let replica = &mut service.replicas[0];
     replica.kill();
-    replica.start_played_by("threads::replica_that_panics_while_its_log_is_opened_ends");
-    assert_eq!(replica.ended().await.code(), Some(101));
+    replica.start_hosted_by("threads::panic_while_opening_the_log_exits");
+    assert_eq!(replica.exited().await.code(), Some(101));
     let log = replica.log();
-    assert!(log.contains("a bug for this test") && log.contains("the process stops"), "it says why");
+    assert!(log.contains("injected panic") && log.contains("panicked; exiting"), "{log}");
 }
 
 #[tokio::test]
-async fn replica_whose_core_thread_stands_still_is_not_ready() {
-    play_replica_if_asked(|data, _| {
+async fn stalled_core_thread_is_not_ready() {
+    host_replica_if_asked(|data, _| {
         if thread::current().name() == Some("core") {
-            let still = data.with_extension(STILL);
+            let stall_file = data.with_extension(STALL_FILE);
             tokio::spawn(async move {
                 loop {
-                    // Between two looks for the file, which another process makes.
+                    // Poll for the file, which the test process creates.
                     tokio::time::sleep(Duration::from_millis(20)).await;
-                    while still.exists() {
-                        // Blocks the core thread: that is the fault.
+                    while stall_file.exists() {
+                        // Blocking the core thread is the injected fault.
                         thread::sleep(Duration::from_millis(20));
                     }
                 }
@@ -88,20 +92,20 @@ async fn replica_whose_core_thread_stands_still_is_not_ready() {
     })
     .await;
     let mut service = Service::stopped(1);
-    service.replicas[0].start_played_by("threads::replica_whose_core_thread_stands_still_is_not_ready");
-    service.give_birth().await;
+    service.replicas[0].start_hosted_by("threads::stalled_core_thread_is_not_ready");
+    service.bootstrap().await;
     let replica = &service.replicas[0];
     readiness_becomes(replica, ServingStatus::Serving).await;
 
-    let still = replica.data.with_extension(STILL);
-    fs::write(&still, "").expect("a directory of our own");
+    let stall_file = replica.data.with_extension(STALL_FILE);
+    fs::write(&stall_file, "").expect("modify the test directory");
     readiness_becomes(replica, ServingStatus::NotServing).await;
-    eventually("its status says why it is not ready", || async {
-        replica.status().await?.not_ready.filter(|why| why.contains("core thread does not answer"))
+    eventually("the status gives the reason", || async {
+        replica.status().await?.not_ready.filter(|reason| reason.contains("unresponsive core thread"))
     })
     .await;
 
-    fs::remove_file(&still).expect("a file of our own");
+    fs::remove_file(&stall_file).expect("modify the file");
     readiness_becomes(replica, ServingStatus::Serving).await;
     service.leader().await;
 }

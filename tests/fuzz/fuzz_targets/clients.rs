@@ -1,46 +1,49 @@
-//! What clients, the command line and the operator say to a replica, and what it answers: refused, or written again so that it reads
-//! the same. All messages get all bytes. So does the code that takes a client's stream apart: however it is cut, it gives the frames that
-//! are in it, and ends well only behind a whole one. Not here: the frames of unary calls, which tonic reads.
+//! Fuzzes the messages of the client and admin APIs. Every message type is decoded from the same input, and must either
+//! be rejected or survive a round trip.
+//!
+//! The input also goes through the framing of client streams. For any chunk size, the framing must yield the frames in
+//! the input and end cleanly only on a frame boundary. Unary calls use tonic's framing, which is not fuzzed here.
 #![no_main]
 
-// `framing` wants `lockstep_wire::decode`, which comes only with a whole HTTP/2 server to build. So this crate stands in for that one.
+// `framing` calls `lockstep_wire::decode`, whose feature would pull in a whole HTTP/2 server. This crate poses as
+// `lockstep_wire` and provides that function itself.
 extern crate lockstep_wire as wire;
 extern crate self as lockstep_wire;
 
 use bytes::Bytes;
 use futures::FutureExt;
-use lockstep_fuzz::{comes_back, framed, fuzz_target, in_pieces};
+use lockstep_fuzz::{assert_round_trips, framed, fuzz_target, in_chunks};
 use lockstep_types::kv::KvRequest;
 use prost::Message;
 use wire::{ReplicaStatus, convert, limits, v1};
 
-#[allow(dead_code, reason = "only what reads a whole message is fed")]
+#[allow(dead_code, reason = "only message decoding is fuzzed")]
 #[path = "../../../replica/wire/src/codec.rs"]
 mod codec;
-#[expect(dead_code, reason = "only what reads is fed")]
+#[expect(dead_code, reason = "only the receiving side is fuzzed")]
 #[path = "../../../replica/src/clients/framing.rs"]
 mod framing;
-#[expect(dead_code, reason = "only a client's stream is fed")]
-#[path = "../../../replica/src/unfinished.rs"]
-mod unfinished;
+#[expect(dead_code, reason = "only client streams are fuzzed")]
+#[path = "../../../replica/src/partial_messages.rs"]
+mod partial_messages;
 
 use codec::decode;
-use unfinished::{Allowance, Kind};
+use partial_messages::{CallKind, MessageBudget};
 
 fuzz_target!(|data: &[u8]| {
     for request in read::<v1::ClientFrame>(data).into_iter().flat_map(|frame| frame.requests) {
-        let asks = |request: v1::Request| convert::operation(request.operation);
-        comes_back(request, asks, |asked| {
-            let operation = asked.clone().try_into().expect("what a client asked, it may ask");
+        let to_operation = |request: v1::Request| convert::operation(request.operation);
+        assert_round_trips(request, to_operation, |decoded| {
+            let operation = decoded.clone().try_into().expect("a decoded operation can be encoded");
             v1::Request { operation: Some(operation), ..v1::Request::default() }
         });
     }
     for response in read::<v1::ServerFrame>(data).into_iter().flat_map(|frame| frame.responses) {
-        let says = |response: v1::Response| convert::answer(response.result);
-        comes_back(response, says, |answer| convert::response(1, answer.clone()));
+        let to_answer = |response: v1::Response| convert::answer(response.result);
+        assert_round_trips(response, to_answer, |answer| convert::response(1, answer.clone()));
     }
     if let Some(status) = read::<v1::StatusResponse>(data) {
-        comes_back(status, ReplicaStatus::try_from, |status| status.clone().into());
+        assert_round_trips(status, ReplicaStatus::try_from, |status| status.clone().into());
     }
     let calls = [
         read::<v1::PutRequest>(data).map(KvRequest::from),
@@ -52,31 +55,31 @@ fuzz_target!(|data: &[u8]| {
     ];
     for call in calls.into_iter().flatten() {
         if let Ok(body) = call.checked() {
-            assert_eq!(KvRequest::decode(body), Ok(call), "the machine is asked something else");
+            assert_eq!(KvRequest::decode(body), Ok(call), "the state machine would see a different request");
         }
     }
     let size = 1 + usize::from(data.last().copied().unwrap_or_default());
-    // The seeds are messages, not streams.
+    // The seeds are bare messages, so also try the input with a length prefix.
     for stream in [data, &framed(data)] {
-        assert_eq!(heard(stream, size), said(stream), "in pieces of {size} bytes");
+        assert_eq!(decode_in_chunks(stream, size), decode_at_once(stream), "in pieces of {size} bytes");
     }
 });
 
-/// The frames that a replica finds in a stream, and whether it ends well.
-fn heard(stream: &[u8], size: usize) -> (Vec<v1::ClientFrame>, bool) {
-    let bounded = Allowance::of_clients().bound(in_pieces(stream, size), Kind::Streaming);
+/// Decodes a stream with the replica's framing. Returns the frames and whether the stream ended cleanly.
+fn decode_in_chunks(stream: &[u8], size: usize) -> (Vec<v1::ClientFrame>, bool) {
+    let bounded = MessageBudget::for_clients().limit_body(in_chunks(stream, size), CallKind::Streaming);
     let mut incoming = framing::Incoming::new(tonic::body::Body::new(bounded));
     let mut frames = Vec::new();
     loop {
-        match incoming.next().now_or_never().expect("all is there") {
+        match incoming.next().now_or_never().expect("the input is ready") {
             Ok(Some((frame, _))) => frames.push(frame),
             end => return (frames, end.is_ok()),
         }
     }
 }
 
-/// The same for one who has all of it at once.
-fn said(mut stream: &[u8]) -> (Vec<v1::ClientFrame>, bool) {
+/// The reference decoder, which sees the whole stream at once.
+fn decode_at_once(mut stream: &[u8]) -> (Vec<v1::ClientFrame>, bool) {
     let mut frames = Vec::new();
     while let Some((&[0, length @ ..], rest)) = stream.split_first_chunk::<5>()
         && let Some((message, rest)) = rest.split_at_checked(u32::from_be_bytes(length) as usize)

@@ -1,16 +1,16 @@
-//! The manifest of a snapshot, as a peer sends it or a disk gives it: it is refused, or is the one way to write what it says. So two
-//! replicas that have the same snapshot call it the same. The chunks that it names are the target `snapshot`.
+//! Fuzzes snapshot manifests, which come from peers and from disk. A manifest must be rejected or be canonical, so that
+//! equal snapshots have equal digests. The `snapshot` target covers the chunks.
 #![no_main]
 
 use lockstep_engine::snapshots::manifest::Manifest;
-use lockstep_fuzz::{fuzz_target, refused_or_canonical};
+use lockstep_fuzz::{assert_rejected_or_canonical, fuzz_target};
 
 fuzz_target!(|data: &[u8]| {
-    refused_or_canonical(data, Manifest::decode, |manifest| manifest.encode().into());
-    // The seeds are files with their digest, and without one, as the first were.
+    assert_rejected_or_canonical(data, Manifest::decode, |manifest| manifest.encode().into());
+    // Manifest files exist both with and without a trailing digest.
     if let Ok(manifest) = Manifest::from_file(data.to_vec()) {
         let file = manifest.to_file();
-        assert!(file == data || manifest.encode() == data, "a file is believed that nobody wrote");
-        assert_eq!(Manifest::from_file(file), Ok(manifest), "what is written is not what is read");
+        assert!(file == data || manifest.encode() == data, "a non-canonical file was accepted");
+        assert_eq!(Manifest::from_file(file), Ok(manifest), "the file does not round-trip");
     }
 });

@@ -1,6 +1,8 @@
-//! The rules of agreement. Bytes choose what happens to a whole service: which message arrives, who loses power, who joins; nothing
-//! that was committed may be lost, and it must go on afterwards. After every step one replica also hears a lie, which it may believe
-//! or refuse, but must survive: it hears it as a copy that is then thrown away, since a service whose members lie promises nothing.
+//! Fuzzes the consensus core. The input chooses a schedule for a whole service: message deliveries, power failures and
+//! membership changes. No committed block may be lost, and the service must make progress afterwards.
+//!
+//! After every step, a copy of one replica also receives a forged message. It may accept or reject the message, but
+//! must not panic. The copy is then discarded, because the crash fault model guarantees nothing once members lie.
 #![no_main]
 
 use lockstep_consensus::{Effects, FetchRefusal, Input, Message, Moment, Replica};
@@ -14,18 +16,18 @@ use changing_members::{Dice, follow};
 
 fuzz_target!(|data: &[u8]| {
     if let Some((seed, chosen)) = data.split_first() {
-        follow(u64::from(*seed), chosen, lie);
+        follow(u64::from(*seed), chosen, deliver_forged);
     }
 });
 
-fn lie(mut to: Replica, now: Moment, dice: &mut Dice) {
+fn deliver_forged(mut to: Replica, now: Moment, dice: &mut Dice) {
     let message = message(&to, dice);
     let from = Slot::new(dice.below(8) as u32);
     let epoch = Epoch::new(number(to.config().epoch().get(), dice));
     let _: Effects = to.step(now, Input::Receive { from, epoch, message });
 }
 
-/// About this number, or one of the extremes.
+/// Returns a number near `about`, an extreme, or a random number.
 fn number(about: u64, dice: &mut Dice) -> u64 {
     match dice.below(16) {
         0 => 0,
@@ -43,7 +45,7 @@ fn height(to: &Replica, dice: &mut Dice) -> Height {
     Height::new(number(to.head().height.get(), dice))
 }
 
-/// A block that the replica has, or one that nobody has.
+/// Returns a block on the replica's chain, or one that does not exist.
 fn block(to: &Replica, dice: &mut Dice) -> BlockRef {
     let height = height(to, dice);
     match to.chain().at(height) {

@@ -1,5 +1,5 @@
-//! The chunks of a snapshot, as a peer or a disk gives them: they are refused, or are exactly the chunks of the state that they end
-//! with. The bytes are a list of chunks, as the body of a block is one of commands.
+//! Fuzzes snapshot chunks, which come from peers and from disk. The chunks must be rejected, or be exactly those that
+//! the restored state would write. The input is a list of chunks, encoded like the commands of a block body.
 #![no_main]
 
 use bytes::Bytes;
@@ -12,19 +12,19 @@ fuzz_target!(|data: &[u8]| {
     let Ok(chunks) = decode_body(Bytes::copy_from_slice(data)) else { return };
     if let Some(state) = restored(&chunks) {
         let written: Vec<Bytes> = state.freeze().chunks(ChunkSizes::default()).collect();
-        assert_eq!(written, chunks, "the state has other chunks than those that it was made of");
+        assert_eq!(written, chunks, "the restored state writes different chunks");
     }
 });
 
 fn restored(chunks: &[Bytes]) -> Option<Executor> {
-    let mut restoring = Restoring::new(&frozen()).expect("a machine that is built in");
+    let mut restoring = Restoring::new(&frozen()).expect("a built-in machine");
     for chunk in chunks {
         restoring.chunk(chunk.clone()).ok()?;
     }
     restoring.finish().ok()
 }
 
-/// That of the frozen snapshots, which are the seeds.
+/// Returns the genesis of the fixture snapshots, which are the seeds.
 fn frozen() -> Genesis {
     Genesis {
         service: ServiceId::from_bytes([5; 16]),

@@ -1,6 +1,9 @@
-//! The log of a disk that lies: bytes say what becomes of the sectors of a valid log. It is refused, or brings back whole batches as they
-//! were written, from the first of its lowest segment on and without a gap; then it can be written to and opened again. Without damage it
-//! has all. Damage in one place never costs its end in silence, and letting go of that damage keeps the segments below.
+//! Fuzzes log recovery on a faulty disk. The input describes faults in the sectors of a valid log.
+//!
+//! - The log is either refused, or yields complete batches as they were written, without gaps, starting from its lowest
+//!   segment. It can then be appended to and reopened.
+//! - An undamaged log yields all batches.
+//! - A single fault never loses the log's tail silently, and discarding the damaged part keeps the earlier segments.
 #![no_main]
 
 use std::collections::BTreeMap;
@@ -14,19 +17,19 @@ mod common;
 
 use common::{Batch, ID, Image, MemDisk, SECTOR, log_of, open, sized_batch};
 
-/// Bytes that say one deed.
-const DEED: usize = 5;
+/// The input bytes that describe one fault.
+const FAULT_BYTES: usize = 5;
 
-/// A log of several segments, whose last batch has its identifier.
+/// A log of several segments whose last batch has its identifier written.
 struct Written {
     image: Image,
     batches: Vec<Batch>,
-    /// The segment of each batch, by its number.
+    /// The segment of each batch, by batch number.
     segments: BTreeMap<u64, u64>,
 }
 
 impl Written {
-    /// How many batches lie in the segments below this one.
+    /// Returns the number of batches in the segments below `segment`.
     fn below(&self, segment: u64) -> u64 {
         self.segments.values().filter(|of_batch| **of_batch < segment).count() as u64
     }
@@ -38,28 +41,28 @@ static WRITTEN: LazyLock<Written> = LazyLock::new(|| {
     let disk = log_of(&batches);
     let mut segments = BTreeMap::new();
     let mut place = |record: RecoveredRecord| _ = segments.insert(record.seq.get(), record.location.segment());
-    lockstep_wal::read(&*disk, &ID, &mut place).expect("it was just written");
+    lockstep_wal::read(&*disk, &ID, &mut place).expect("an undamaged log is readable");
     Written { image: disk.killed(), batches, segments }
 });
 
 fuzz_target!(|data: &[u8]| {
-    // Most is demanded after one deed, and few inputs are as short as that.
-    if data.len() >= 2 * DEED {
-        check(&WRITTEN, &data[..DEED]);
+    // The checks are strictest for a single fault, and few inputs are that short.
+    if data.len() >= 2 * FAULT_BYTES {
+        check(&WRITTEN, &data[..FAULT_BYTES]);
     }
     check(&WRITTEN, data);
 });
 
-fn check(written: &Written, deeds: &[u8]) {
-    let image = damaged(written.image.clone(), deeds);
-    let (is_whole, is_single) = (image == written.image, deeds.len() < 2 * DEED);
+fn check(written: &Written, faults: &[u8]) {
+    let image = damaged(written.image.clone(), faults);
+    let (is_intact, is_single) = (image == written.image, faults.len() < 2 * FAULT_BYTES);
     let disk = MemDisk::of(image);
     let note = last_note(&*disk, &ID).ok().flatten();
-    if is_whole || is_single && note.is_some() {
-        assert_eq!(note.as_deref(), written.batches.last().map(|last| &last.note[..]), "it is not the last note");
+    if is_intact || is_single && note.is_some() {
+        assert_eq!(note.as_deref(), written.batches.last().map(|last| &last.note[..]), "not the last batch's metadata");
     }
     let (opened, kept) = match open(&disk) {
-        Err(error) if is_whole => panic!("a log without damage is refused: {error}"),
+        Err(error) if is_intact => panic!("a log without damage is refused: {error}"),
         Err(OpenError::Faulty { segment, offset, .. }) if let_go(&*disk, &ID, segment, offset).is_ok() => {
             (open(&disk), written.below(segment))
         }
@@ -67,7 +70,8 @@ fn check(written: &Written, deeds: &[u8]) {
     };
     let Ok(mut opened) = opened else { return };
 
-    // A log cannot tell lost segments at its beginning from cut ones: it says where it begins, and its caller judges.
+    // The log cannot distinguish lost leading segments from compacted ones. It reports where it starts, and its caller
+    // decides.
     let cut = written.below(opened.recovery.first_segment);
     let last = opened.recovery.last.map_or(0, BatchSeq::get);
     let records = |seq: u64| {
@@ -75,24 +79,24 @@ fn check(written: &Written, deeds: &[u8]) {
         batch.records.iter().map(move |(kind, payload)| (seq, *kind, payload.clone()))
     };
     let expected: Vec<_> = (cut + 1..=last).flat_map(records).collect();
-    assert!(opened.records == expected, "these are not the batches above {cut} and up to {last}, each of them whole");
-    assert!(cut == 0 || !is_whole, "a log without damage lost its beginning");
-    // Two deeds may take a batch and its identifier, which is what a crash before its sync leaves.
-    assert!(last >= kept || !(is_whole || is_single), "it ends with batch {last} and says nothing, not with {kept}");
+    assert!(opened.records == expected, "expected the complete batches above {cut} and up to {last}");
+    assert!(cut == 0 || !is_intact, "a log without damage lost its first batches");
+    // Two faults can destroy both a batch and its identifier, which looks like a crash before the sync.
+    assert!(last >= kept || !(is_intact || is_single), "the log silently ends at batch {last} instead of {kept}");
 
     let next = sized_batch(99, 40);
     let seq = opened.wal.next_seq().get();
     opened.append(&next).expect("the disk is fine now");
     opened.records.extend(next.records.into_iter().map(|(kind, payload)| (seq, kind, payload)));
-    let again = open(&disk).unwrap_or_else(|error| panic!("what was opened and written to is refused: {error}"));
-    assert!(again.records == opened.records, "a record was lost or came up again");
+    let again = open(&disk).unwrap_or_else(|error| panic!("failed to reopen the log: {error}"));
+    assert!(again.records == opened.records, "a record was lost or reappeared");
 }
 
-/// Does to the files what the bytes say.
+/// Applies the faults in `data` to the files.
 fn damaged(mut image: Image, data: &[u8]) -> Image {
     let names: Vec<String> = image.keys().cloned().collect();
-    for deed in data.chunks_exact(DEED) {
-        let [what, file, sector, other, value] = [0, 1, 2, 3, 4].map(|at| usize::from(deed[at]));
+    for fault in data.chunks_exact(FAULT_BYTES) {
+        let [what, file, sector, other, value] = [0, 1, 2, 3, 4].map(|at| usize::from(fault[at]));
         let name = &names[file % names.len()];
         let from = image.get(&names[other % names.len()]).cloned().unwrap_or_default();
         let Some(file) = image.get_mut(name) else { continue };
@@ -100,13 +104,13 @@ fn damaged(mut image: Image, data: &[u8]) -> Image {
         let at = sector * SECTOR;
         let sectors = at.min(file.len())..(at + (1 + value % 8) * SECTOR).min(file.len());
         match what % 6 {
-            // A bit, or a byte.
+            // Flip bits in one byte.
             0 => file.get_mut(at + 2 * other).into_iter().for_each(|byte| *byte ^= value as u8),
-            // Never written.
+            // Lose a write.
             1 => file[sectors].fill(0),
-            // Written to the same place of another file, or read from there.
+            // Misdirect a read or write to the same offset of another file.
             2 if sectors.end <= from.len() => file[sectors.clone()].copy_from_slice(&from[sectors]),
-            // Written to another place.
+            // Misdirect a write to another offset.
             3 => {
                 let to = (other * SECTOR).min(file.len() - sectors.len());
                 file.copy_within(sectors, to);

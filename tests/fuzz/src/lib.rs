@@ -1,7 +1,7 @@
-//! What the fuzz targets share: a bound on memory, and the ways in which bytes become something to read.
+//! Shared support for the fuzz targets: a memory limit, round-trip assertions and stream builders.
 //!
-//! Each target is a file in `fuzz_targets`, and says what must hold of whatever it is given. `tests/fuzz/run` starts them. Not
-//! here: seeds, which are the frozen formats of `tests/fixtures`.
+//! Each file in `fuzz_targets` is one target and states the properties that it checks. `tests/fuzz/run` runs them, with
+//! the fixtures in `tests/fixtures` as seeds.
 
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::fmt::Debug;
@@ -15,106 +15,107 @@ use http_body::Frame;
 use tonic::Status;
 use tonic::body::Body;
 
-/// That of `libfuzzer_sys`, for a target that first shows that its memory is bounded. Targets take it from here: a crate that is never
-/// named is not linked, and nor is its bound.
+/// Wraps `libfuzzer_sys::fuzz_target!` so that the target verifies its memory limit at startup. Using this macro also
+/// makes sure that this crate, and with it the limiting allocator, is linked.
 #[macro_export]
 macro_rules! fuzz_target {
     (|$data:ident: &[u8]| $body:expr) => {
-        libfuzzer_sys::fuzz_target!(init: $crate::check_bound(), |$data: &[u8]| $body);
+        libfuzzer_sys::fuzz_target!(init: $crate::check_memory_limit(), |$data: &[u8]| $body);
     };
 }
 
-/// Bytes that a target may hold at once. Its input has a few thousand: what asks for more believed a length that it was told.
-const HELD_MAX: usize = 64 << 20;
+/// The memory limit of a target. Inputs have a few kilobytes, so code that needs more has trusted a length field.
+const ALLOCATED_MAX: usize = 64 << 20;
 
-static HELD: AtomicUsize = AtomicUsize::new(0);
+static ALLOCATED: AtomicUsize = AtomicUsize::new(0);
 
-/// The system's memory, up to [`HELD_MAX`]. What goes beyond ends the process, and so is found.
+/// The system allocator, limited to [`ALLOCATED_MAX`] bytes. Exceeding the limit aborts the process, which the fuzzer
+/// reports.
 struct Bounded;
 
 #[global_allocator]
 static BOUNDED: Bounded = Bounded;
 
-// SAFETY: the system's allocator does it all; no memory at all is an answer that callers expect.
+// SAFETY: all allocations are delegated to the system allocator, and `alloc` may return null.
 unsafe impl GlobalAlloc for Bounded {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
-        if HELD.fetch_add(layout.size(), Ordering::Relaxed) + layout.size() > HELD_MAX {
-            HELD.fetch_sub(layout.size(), Ordering::Relaxed);
+        if ALLOCATED.fetch_add(layout.size(), Ordering::Relaxed) + layout.size() > ALLOCATED_MAX {
+            ALLOCATED.fetch_sub(layout.size(), Ordering::Relaxed);
             return std::ptr::null_mut();
         }
-        // SAFETY: the caller's promise is passed on.
+        // SAFETY: the caller upholds the contract of `alloc`.
         unsafe { System.alloc(layout) }
     }
 
     unsafe fn dealloc(&self, memory: *mut u8, layout: Layout) {
-        HELD.fetch_sub(layout.size(), Ordering::Relaxed);
-        // SAFETY: the caller's promise is passed on.
+        ALLOCATED.fetch_sub(layout.size(), Ordering::Relaxed);
+        // SAFETY: the caller upholds the contract of `dealloc`.
         unsafe { System.dealloc(memory, layout) }
     }
 }
 
-/// Demands that this process gets a good half of its bound on memory, and not that again while it holds the first.
+/// Asserts that the memory limit is in effect: just over half of it can be allocated once, but not twice.
 ///
 /// # Panics
-/// If it does not get the first one, or gets both.
-pub fn check_bound() {
+/// If the first allocation fails or the second succeeds.
+pub fn check_memory_limit() {
     let half = || {
         let mut bytes = Vec::<u8>::new();
-        // Memory that nobody looks at need not be asked for.
-        bytes.try_reserve_exact(HELD_MAX / 2 + 1).map(|()| black_box(bytes))
+        // Without `black_box`, the compiler may remove the unused allocation.
+        bytes.try_reserve_exact(ALLOCATED_MAX / 2 + 1).map(|()| black_box(bytes))
     };
-    let _first = half().expect("there is memory within the bound");
-    assert!(half().is_err(), "this target may hold more than {HELD_MAX} bytes");
+    let _first = half().expect("an allocation within the limit succeeds");
+    assert!(half().is_err(), "this target can allocate more than {ALLOCATED_MAX} bytes");
 }
 
-/// Demands that bytes are refused, or are the one way to write what they decode to.
+/// Asserts that `data` is rejected or is the canonical encoding of its decoded value.
 ///
 /// # Panics
-/// If they are another way to write it.
-pub fn refused_or_canonical<T: Debug, E>(
+/// If `data` decodes but is not canonical.
+pub fn assert_rejected_or_canonical<T: Debug, E>(
     data: &[u8],
     decode: impl Fn(Bytes) -> Result<T, E>,
     encode: impl Fn(&T) -> Vec<u8>,
 ) {
     if let Ok(value) = decode(Bytes::copy_from_slice(data)) {
-        assert_eq!(encode(&value), data, "these bytes are {value:?}, which is written in another way");
+        assert_eq!(encode(&value), data, "accepted a non-canonical encoding of {value:?}");
     }
 }
 
-/// Demands that a message is refused, or says what is written to a message that says the same. Protocol buffers have many ways to
-/// write one thing, so the bytes may differ.
+/// Asserts that a message is rejected, or that its value survives a round trip. Protobuf encodings are not canonical,
+/// so the bytes may differ.
 ///
 /// # Panics
-/// If it is read as something else the second time, or not at all.
-pub fn comes_back<M: prost::Message + Default, T: Debug + PartialEq, E: Debug>(
+/// If the second decoding fails or yields a different value.
+pub fn assert_round_trips<M: prost::Message + Default, T: Debug + PartialEq, E: Debug>(
     message: M,
     read: impl Fn(M) -> Result<T, E>,
     write: impl Fn(&T) -> M,
 ) {
-    if let Ok(said) = read(message) {
-        let bytes = write(&said).encode_to_vec();
-        let again = read(M::decode(&bytes[..]).expect("what was just written"));
-        assert_eq!(again.expect("what was just read"), said, "it says something else once it is written again");
+    if let Ok(value) = read(message) {
+        let bytes = write(&value).encode_to_vec();
+        let again = read(M::decode(&bytes[..]).expect("valid protobuf"));
+        assert_eq!(again.expect("a valid message"), value, "the value changed in a round trip");
     }
 }
 
-/// A message as gRPC sends it: not compressed, behind its length.
+/// Adds the gRPC prefix of an uncompressed message.
 pub fn framed(message: &[u8]) -> Vec<u8> {
-    let length = u32::try_from(message.len()).expect("an input has a few thousand bytes");
+    let length = u32::try_from(message.len()).expect("the input's length fits in u32");
     [&[0][..], &length.to_be_bytes(), message].concat()
 }
 
-/// A stream that brings these bytes in pieces of this size, and never lets anybody wait.
-pub fn in_pieces(bytes: &[u8], size: usize) -> Body {
-    Body::new(Pieces { rest: Bytes::copy_from_slice(bytes), size })
+/// Returns an always-ready body that yields `bytes` in chunks of `size`.
+pub fn in_chunks(bytes: &[u8], size: usize) -> Body {
+    Body::new(Chunks { rest: Bytes::copy_from_slice(bytes), size })
 }
 
-struct Pieces {
+struct Chunks {
     rest: Bytes,
     size: usize,
 }
 
-impl http_body::Body for Pieces {
+impl http_body::Body for Chunks {
     type Data = Bytes;
     type Error = Status;
 

@@ -1,4 +1,4 @@
-//! A disk in memory: writing is a copy. It forgets nothing and never fails.
+//! An in-memory [`Disk`] that never fails or loses data.
 
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};
@@ -6,13 +6,13 @@ use std::sync::{Mutex, MutexGuard};
 
 use lockstep_wal::Disk;
 
-/// Files by name.
+/// File contents by name.
 #[derive(Debug, Default)]
 pub struct MemoryDisk(Mutex<BTreeMap<String, Vec<u8>>>);
 
 impl MemoryDisk {
     fn files(&self) -> MutexGuard<'_, BTreeMap<String, Vec<u8>>> {
-        self.0.lock().expect("no panic while it was held")
+        self.0.lock().expect("the lock is not poisoned")
     }
 
     fn with<R>(&self, name: &str, work: impl FnOnce(&mut Vec<u8>) -> io::Result<R>) -> io::Result<R> {

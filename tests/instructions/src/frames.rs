@@ -1,4 +1,4 @@
-//! Frames of a client's stream: from the wire to canonical commands, and from outcomes to the wire.
+//! Hot paths of client frames: decoding requests to canonical commands, and encoding outcomes.
 
 use std::hint::black_box;
 
@@ -12,7 +12,7 @@ use crate::local::{key, value};
 use crate::measured;
 use crate::paths::REQUESTS;
 
-/// Requests of a session, as a client sends them.
+/// Decodes frames of session requests.
 pub fn decode(iterations: u64) {
     let session = Some(v1::SessionId { height: 300, index: 2 });
     let request = |number: u64| {
@@ -26,7 +26,7 @@ pub fn decode(iterations: u64) {
         measured(&mut || {
             let frame = v1::ClientFrame::decode(frame.clone()).expect("just encoded");
             for request in frame.requests {
-                match convert::operation(request.operation).expect("it makes sense") {
+                match convert::operation(request.operation).expect("a valid request") {
                     Operation::Command(command) => drop(black_box(command.encode())),
                     Operation::Read { body } => drop(black_box(body)),
                 }
@@ -35,7 +35,7 @@ pub fn decode(iterations: u64) {
     }
 }
 
-/// Replies to puts.
+/// Encodes frames of replies to puts.
 pub fn encode(iterations: u64) {
     let reply = KvReply::Written { version: 7 }.encode();
     for _ in 0..iterations {

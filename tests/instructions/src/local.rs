@@ -1,4 +1,4 @@
-//! The parts of a replica without an engine: the log's framing and the state machine.
+//! Hot paths that need no engine: log record framing and the state machine.
 
 use std::hint::black_box;
 use std::sync::Arc;
@@ -15,17 +15,17 @@ use crate::measured;
 use crate::paths::REQUESTS;
 use crate::trio::genesis;
 
-/// Keys that are written, again and again.
+/// The number of distinct keys.
 const KEYS: u64 = 10_000;
-/// The kind of record does not matter here.
+/// An arbitrary record kind.
 const BLOCK: u8 = 1;
 
-/// One of the keys, in an order that jumps about.
+/// Maps a number to a key. Consecutive numbers yield keys that are far apart.
 pub fn key(number: u64) -> Bytes {
     format!("key-{:012}", number.wrapping_mul(7_919) % KEYS).into()
 }
 
-/// A value of a usual size.
+/// Returns a value of typical size.
 pub fn value() -> Bytes {
     Bytes::from_static(&[b'v'; 100])
 }
@@ -59,7 +59,7 @@ fn executes(sequence: u64) -> Vec<Bytes> {
     (0..REQUESTS as u32).map(|index| execute(index).encode()).collect()
 }
 
-/// A batch of one block's record and a note.
+/// Frames log batches that hold one block record and batch metadata.
 pub fn log_frame(iterations: u64) {
     let id = WalId { service: [5; 16], replica: [1; 16] };
     let disk = Arc::new(MemoryDisk::default());
@@ -70,12 +70,12 @@ pub fn log_frame(iterations: u64) {
         let mut records = Some(vec![Record { kind: BLOCK, payload }]);
         measured(&mut || {
             let records = records.take().expect("once");
-            black_box(wal.prepare(records, Bytes::from_static(&[3; 128])).expect("it fits"));
+            black_box(wal.prepare(records, Bytes::from_static(&[3; 128])).expect("the batch fits in a segment"));
         });
     }
 }
 
-/// Blocks of puts in sessions: decoded, looked up in the session table, executed, hashed.
+/// Applies blocks of session puts: decoding, session lookup, execution and digest.
 pub fn execute_put(iterations: u64) {
     let mut executor = Executor::new(&genesis()).expect("a built-in machine");
     let open = |number: u64| Command::OpenSession { nonce: u128::from(number).to_le_bytes() }.encode();
@@ -101,7 +101,7 @@ fn borrowed(requests: &[Bytes]) -> Vec<&[u8]> {
     requests.iter().map(|request| &**request).collect()
 }
 
-/// A store with all keys in it.
+/// Returns a store that contains all keys.
 fn store() -> Store {
     let mut store = Store::default();
     let requests: Vec<Bytes> = (0..KEYS).map(put).collect();
@@ -109,8 +109,8 @@ fn store() -> Store {
     store
 }
 
-/// Blocks of puts of keys that are there.
-pub fn put_again(iterations: u64) {
+/// Overwrites existing keys, using only the state machine.
+pub fn overwrite(iterations: u64) {
     let mut store = store();
     for height in 2..iterations + 2 {
         let requests: Vec<Bytes> = (0..REQUESTS).map(|number| put(height * REQUESTS + number)).collect();
@@ -121,7 +121,7 @@ pub fn put_again(iterations: u64) {
     }
 }
 
-/// Reads of keys that are there.
+/// Reads existing keys.
 pub fn get(iterations: u64) {
     let store = store();
     for round in 0..iterations {

@@ -1,13 +1,13 @@
-//! Counts the instructions that the hot paths take for each request, and compares them with `expected.toml`.
+//! Counts the instructions per request on the hot paths and compares them with the baseline in `expected.toml`.
 //!
 //! ```text
 //! lockstep-instructions                 runs every path under valgrind and compares
-//! lockstep-instructions --update        the same, and writes what it found into the table
-//! lockstep-instructions path NAME       runs one path, for a profiler
+//! lockstep-instructions --update        runs every path and rewrites the baseline
+//! lockstep-instructions path NAME       runs one path, for use with a profiler
 //! ```
 //!
-//! Valgrind counts what is executed, not how long it takes, so the machine's load does not matter and a change of a few
-//! hundredths shows. Only what runs within [`measured`] counts. Not here: time, disks and networks (`tests/bench`).
+//! Instruction counts do not depend on machine load, so they reveal changes of a few percent. Only code that runs
+//! inside [`measured`] is counted. `tests/bench` measures real time, with disks and networks.
 
 mod disk;
 mod frames;
@@ -22,7 +22,7 @@ use std::process::ExitCode;
 use paths::PATHS;
 use table::Verdict;
 
-/// What valgrind counts: everything below this function, and nothing else. It must stay a function of its own.
+/// Runs `work` with counting enabled. Valgrind finds this function by name, so it must not be inlined.
 #[inline(never)]
 fn measured(work: &mut dyn FnMut()) {
     work();
@@ -46,7 +46,7 @@ fn main() -> ExitCode {
     }
 }
 
-/// Counts all paths and compares them with the table, or writes them into it.
+/// Counts all paths and compares them with the baseline, or updates the baseline.
 fn compare(update: bool) -> Result<(), String> {
     let names: Vec<&str> = PATHS.iter().map(|path| path.name).collect();
     let found = valgrind::count_all(&names)?;
@@ -63,14 +63,14 @@ fn compare(update: bool) -> Result<(), String> {
         worse += usize::from(verdict.fails());
     }
     for name in expected.keys().filter(|name| !names.contains(&name.as_str())) {
-        println!("{name}: there is no such path any more; take it out: make instructions UPDATE=1");
+        println!("{name}: unknown path; remove it from the baseline with: make instructions UPDATE=1");
         worse += 1;
     }
     println!("instructions: {} passed, {worse} failed", found.len().saturating_sub(worse));
     match worse {
         0 => Ok(()),
         _ => Err(format!(
-            "if that is meant, accept it and commit {}: make instructions UPDATE=1{}",
+            "if the change is intended, update and commit {}: make instructions UPDATE=1{}",
             table::FILE,
             valgrind::caveat()
         )),

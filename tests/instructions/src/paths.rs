@@ -1,61 +1,58 @@
-//! The hot paths that are counted. Each runs as many iterations as the table of this module says, of [`REQUESTS`] requests.
+//! The list of hot paths. Each iteration of a path handles [`REQUESTS`] requests.
 
 use crate::{frames, local, trio};
 
-/// Requests of one iteration: a block of so many is what a busy leader proposes.
+/// The requests per iteration. A busy leader proposes blocks of about this size.
 pub const REQUESTS: u64 = 64;
 
 /// One hot path.
 pub struct HotPath {
-    /// Its name in the table.
+    /// The path's name in the baseline.
     pub name: &'static str,
-    /// How often it runs.
+    /// The number of iterations.
     pub iterations: u64,
     run: fn(u64),
 }
 
-/// All of them.
+/// All hot paths.
 pub const PATHS: [HotPath; 9] = [
-    // Requests in, block proposed, record framed and written to memory, acks of two followers in, committed, applied, answered.
+    // Receive requests, propose a block, write it to memory, receive two acks, commit, apply and reply.
     HotPath { name: "leader", iterations: 1000, run: trio::leader },
-    // A proposal in, record written, acknowledged, the block before it applied.
+    // Receive a proposal, write it, acknowledge it and apply the previous block.
     HotPath { name: "follower", iterations: 1000, run: trio::follower },
-    // Reads in, one round of heartbeats, answers out.
+    // Receive reads, confirm leadership with one heartbeat round and reply.
     HotPath { name: "linearizable-read", iterations: 1000, run: trio::read },
-    // A frame of a client's stream, as far as the command's canonical bytes.
+    // Decode a client frame into canonical commands.
     HotPath { name: "client-frame-decode", iterations: 1000, run: frames::decode },
-    // Outcomes to a frame's bytes.
+    // Encode outcomes into a frame.
     HotPath { name: "client-frame-encode", iterations: 1000, run: frames::encode },
-    // One block's record: framed, hashed and chained, not written.
+    // Frame, hash and chain one block record, without writing it.
     HotPath { name: "log-frame", iterations: 1000, run: local::log_frame },
-    // A block of puts, with their sessions.
+    // Apply a block of puts, including session handling.
     HotPath { name: "machine-execute-put", iterations: 1000, run: local::execute_put },
-    // A block of puts, the machine alone.
-    HotPath { name: "machine-put", iterations: 1000, run: local::put_again },
-    // Gets of keys that are there.
+    // Apply a block of puts to the state machine alone.
+    HotPath { name: "machine-put", iterations: 1000, run: local::overwrite },
+    // Read existing keys.
     HotPath { name: "machine-get", iterations: 1000, run: local::get },
 ];
 
 fn path(name: &str) -> Result<&'static HotPath, String> {
     let names = || PATHS.iter().map(|path| path.name).collect::<Vec<_>>().join(", ");
-    PATHS
-        .iter()
-        .find(|path| path.name == name)
-        .ok_or_else(|| format!("there is no path {name}; there are: {}", names()))
+    PATHS.iter().find(|path| path.name == name).ok_or_else(|| format!("unknown path {name}; valid paths: {}", names()))
 }
 
-/// How often this path runs.
+/// Returns the number of iterations of a path.
 ///
 /// # Errors
-/// There is no such path.
+/// The path does not exist.
 pub fn iterations(name: &str) -> Result<u64, String> {
     Ok(path(name)?.iterations)
 }
 
-/// Runs this path once, as often as it says.
+/// Runs all iterations of a path.
 ///
 /// # Errors
-/// There is no such path.
+/// The path does not exist.
 pub fn run(name: &str) -> Result<(), String> {
     let path = path(name)?;
     (path.run)(path.iterations);

@@ -1,34 +1,34 @@
-//! The table of instruction counts, and what a count means beside it.
+//! The baseline file of instruction counts, and the comparison of a count with its baseline.
 
 use std::collections::BTreeMap;
 use std::fmt;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// From the root of the repository.
+/// The path of the baseline, relative to the repository root.
 pub const FILE: &str = "tests/instructions/expected.toml";
-/// What a count may exceed the table by, in hundredths. The same program gives the same count to the last digit; where the
-/// allocator puts things, which any change may shift, moved the small paths by up to 4.7.
+/// The allowed increase, in percent. Counts are exact for a given binary, but unrelated changes shift heap addresses,
+/// which can move the short paths by up to 4.7 %.
 pub const TOLERANCE: u64 = 5;
-/// And at least so many instructions: the same shift is a larger part of a path of a few hundred.
+/// The minimum allowed increase, in instructions. A heap shift weighs more on a path of a few hundred instructions.
 pub const TOLERANCE_MIN: u64 = 50;
 
 const HEADER: &str = "\
-# Instructions per request on the hot paths: what they were when somebody last looked. Written by `make instructions UPDATE=1`;
-# a count that is more than 5 %, and more than 50, higher fails the step `instructions` of tests/run. What each path is: src/paths.rs.
+# Baseline of instructions per request on the hot paths, which src/paths.rs defines. Update it with
+# `make instructions UPDATE=1`. The check fails if a count rises by more than 5 % and by more than 50 instructions.
 ";
 
 fn path() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("expected.toml")
 }
 
-/// The table: path and instructions per request.
+/// Reads the baseline: instructions per request by path name.
 ///
 /// # Errors
-/// It cannot be read, or a line is neither a comment nor `name = number`.
+/// The file cannot be read, or a line is neither a comment nor `name = number`.
 pub fn read() -> Result<BTreeMap<String, u64>, String> {
-    let text =
-        fs::read_to_string(path()).map_err(|error| format!("{FILE}: {error}; write it: make instructions UPDATE=1"))?;
+    let text = fs::read_to_string(path())
+        .map_err(|error| format!("{FILE}: {error}; create it with: make instructions UPDATE=1"))?;
     parse(&text)
 }
 
@@ -37,54 +37,54 @@ fn parse(text: &str) -> Result<BTreeMap<String, u64>, String> {
     lines
         .map(|line| {
             let pair = line.split_once('=').and_then(|(name, count)| Some((name, count.trim().parse().ok()?)));
-            let (name, count) = pair.ok_or_else(|| format!("{FILE}: {line:?} is not: name = number"))?;
+            let (name, count) = pair.ok_or_else(|| format!("{FILE}: {line:?} is not of the form name = number"))?;
             Ok((name.trim().to_owned(), count))
         })
         .collect()
 }
 
-/// Writes the table anew.
+/// Rewrites the baseline.
 ///
 /// # Errors
-/// It cannot be written.
+/// The file cannot be written.
 pub fn write(found: &[(&str, u64)]) -> Result<(), String> {
     let lines: String = found.iter().map(|(name, count)| format!("{name} = {count}\n")).collect();
     fs::write(path(), HEADER.to_owned() + &lines).map_err(|error| format!("{FILE}: {error}"))
 }
 
-/// What a count is beside the one in the table.
+/// The result of comparing a count with its baseline.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// The table does not have this path.
+    /// The path has no baseline. This fails the check.
     New {
-        /// What was counted.
+        /// The measured count.
         found: u64,
     },
-    /// As expected, or nearly.
+    /// The count is within the tolerance.
     Same {
-        /// In the table.
+        /// The baseline.
         expected: u64,
-        /// What was counted.
+        /// The measured count.
         found: u64,
     },
-    /// More: fails.
+    /// The count is above the tolerance. This fails the check.
     Worse {
-        /// In the table.
+        /// The baseline.
         expected: u64,
-        /// What was counted.
+        /// The measured count.
         found: u64,
     },
-    /// Less: worth writing down, so that it is kept.
+    /// The count is below the tolerance. Updating the baseline preserves the improvement.
     Better {
-        /// In the table.
+        /// The baseline.
         expected: u64,
-        /// What was counted.
+        /// The measured count.
         found: u64,
     },
 }
 
 impl Verdict {
-    /// Compares.
+    /// Compares a measured count with its baseline.
     pub fn of(expected: Option<u64>, found: u64) -> Self {
         let Some(expected) = expected else { return Verdict::New { found } };
         match (found * 100, expected * 100, (expected * TOLERANCE).max(TOLERANCE_MIN * 100)) {
@@ -94,7 +94,7 @@ impl Verdict {
         }
     }
 
-    /// Whether the step fails.
+    /// Returns whether this result fails the check.
     pub fn fails(self) -> bool {
         match self {
             Verdict::New { .. } | Verdict::Worse { .. } => true,
@@ -107,18 +107,19 @@ impl fmt::Display for Verdict {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let ratio = |expected: &u64, found: &u64| *found as f64 / *expected as f64;
         match self {
-            Verdict::New { found } => write!(f, "{found} instructions per request, and not in the table"),
+            Verdict::New { found } => write!(f, "{found} instructions per request, no baseline"),
             Verdict::Same { expected, found } => {
                 write!(f, "{found} instructions per request, {:.3} of the expected {expected}", ratio(expected, found))
             }
             Verdict::Worse { expected, found } => write!(
                 f,
-                "{found} instructions per request, {:.3} of the expected {expected}: that is more than {TOLERANCE} % above",
+                "{found} instructions per request, {:.3} of the expected {expected}: over {TOLERANCE} % worse",
                 ratio(expected, found)
             ),
             Verdict::Better { expected, found } => write!(
                 f,
-                "{found} instructions per request, {:.3} of the expected {expected}: better, keep it: make instructions UPDATE=1",
+                "{found} instructions per request, {:.3} of the expected {expected}: improved; \
+                 update the baseline with: make instructions UPDATE=1",
                 ratio(expected, found)
             ),
         }
@@ -144,18 +145,18 @@ mod tests {
     #[test]
     fn failure_names_found_expected_and_ratio() {
         let text = Verdict::of(Some(1000), 1100).to_string();
-        assert_eq!(text, "1100 instructions per request, 1.100 of the expected 1000: that is more than 5 % above");
+        assert_eq!(text, "1100 instructions per request, 1.100 of the expected 1000: over 5 % worse");
     }
 
     #[test]
-    fn table_that_is_no_table_is_refused() {
+    fn malformed_baseline_is_rejected() {
         assert_eq!(parse("# a comment\n\nleader = 12\n"), Ok(BTreeMap::from([("leader".to_owned(), 12)])));
-        assert_eq!(parse("leader: 12"), Err(format!("{FILE}: \"leader: 12\" is not: name = number")));
+        assert_eq!(parse("leader: 12"), Err(format!("{FILE}: \"leader: 12\" is not of the form name = number")));
     }
 
     #[test]
-    fn table_has_every_path_and_no_other() {
-        let table = read().expect("the table");
+    fn baseline_lists_exactly_the_paths() {
+        let table = read().expect("read the baseline");
         let names: Vec<&str> = crate::paths::PATHS.iter().map(|path| path.name).collect();
         assert!(names.iter().all(|name| table.contains_key(*name)) && table.len() == names.len(), "{table:?}");
     }

@@ -1,4 +1,5 @@
-//! Three engines in one thread, with disks in memory: what the leader and a follower do for a block, and the leader for reads.
+//! Hot paths of the engine: replication on the leader and on a follower, and linearizable reads. Three engines run in
+//! one thread with in-memory disks.
 
 use std::sync::Arc;
 
@@ -19,9 +20,9 @@ struct Member {
     slot: Slot,
     engine: Engine<MemoryDisk>,
     writer: Writer<MemoryDisk>,
-    /// Answers so far, since somebody last looked.
+    /// Answers that have not been collected yet.
     answers: Vec<(Token, Answer)>,
-    /// Messages on their way, since somebody last looked.
+    /// Messages that have not been delivered yet.
     sent: Vec<Outgoing>,
 }
 
@@ -29,15 +30,15 @@ impl Member {
     fn start(number: u32, now: Moment) -> Member {
         let disk = Arc::new(MemoryDisk::default());
         let mut identity = Identity::start(&*disk, [number as u8; 16]).expect("an empty disk");
-        identity.adopt(genesis(), &*disk).expect("it is named");
+        identity.adopt(genesis(), &*disk).expect("the genesis lists this replica");
         let mut engine =
             Engine::start(disk, &identity, EngineOptions::default(), now).expect("an empty disk and a genesis");
         let writer = engine.take_writer();
         Member { slot: Slot::new(number), engine, writer, answers: Vec::new(), sent: Vec::new() }
     }
 
-    /// Does all that there is to do at this moment.
-    fn turn(&mut self, now: Moment) {
+    /// Polls the engine and commits its writes until it has no more work at `now`.
+    fn run(&mut self, now: Moment) {
         loop {
             let wall = LogTime::from_millis(1_700_000_000_000 + now.as_micros() / 1_000);
             let output = self.engine.poll(now, wall).expect("a disk that never fails");
@@ -56,7 +57,7 @@ impl Member {
     }
 }
 
-/// Of three voters.
+/// Returns a genesis with three voters.
 pub fn genesis() -> Genesis {
     Genesis {
         service: ServiceId::from_bytes([5; 16]),
@@ -70,7 +71,7 @@ pub fn genesis() -> Genesis {
 }
 
 struct Trio {
-    /// The leader first.
+    /// The leader comes first.
     members: Vec<Member>,
     now: Moment,
     tokens: u64,
@@ -78,21 +79,21 @@ struct Trio {
     sequence: u64,
 }
 
-/// Whose work is counted.
+/// The member whose instructions are counted.
 #[derive(Clone, Copy, PartialEq)]
 enum Counted {
-    Nobody,
+    Neither,
     Leader,
     Follower,
 }
 
 impl Trio {
-    /// A leader whose block is committed, and an open session for each request of a block.
+    /// Starts the engines, waits for a ready leader and opens one session per request of a block.
     fn start() -> Trio {
         let now = Moment::from_micros(1_000_000);
         let members = (1..=3).map(|number| Member::start(number, now)).collect();
         let mut trio = Trio { members, now, tokens: 0, sessions: Vec::new(), sequence: 0 };
-        trio.greet();
+        trio.exchange_boot_reports();
         let leads = |member: &Member, now| {
             let status = member.engine.status(now);
             status.role == RoleName::Leader && status.not_ready.is_none()
@@ -101,11 +102,11 @@ impl Trio {
             let leader = trio.members.iter().position(|member| leads(member, trio.now));
             match leader {
                 Some(leader) => trio.members.swap(0, leader),
-                None => trio.exchange(Counted::Nobody),
+                None => trio.exchange(Counted::Neither),
             }
         }
         let open = |number: u64| Command::OpenSession { nonce: u128::from(number).to_le_bytes() };
-        let opened = trio.ask((0..REQUESTS).map(|number| Operation::Command(open(number).encode())), Counted::Nobody);
+        let opened = trio.ask((0..REQUESTS).map(|number| Operation::Command(open(number).encode())), Counted::Neither);
         trio.sessions = opened
             .into_iter()
             .map(|answer| match answer {
@@ -116,43 +117,43 @@ impl Trio {
         trio
     }
 
-    /// All tell each other who they are.
-    fn greet(&mut self) {
+    /// Exchanges boot reports between all members.
+    fn exchange_boot_reports(&mut self) {
         for of in 0..self.members.len() {
             let (claim, id) = (self.members[of].engine.claim(), [of as u8 + 1; 16]);
             for other in (0..self.members.len()).filter(|other| *other != of) {
-                let met = self.members[other].engine.meet(self.now, ReplicaId::from_bytes(id), claim);
-                met.expect("a new replica forgot nothing");
+                let result = self.members[other].engine.meet(self.now, ReplicaId::from_bytes(id), claim);
+                result.expect("a new replica cannot be rolled back");
             }
         }
     }
 
-    /// A millisecond: all turn, and what they said arrives.
+    /// Advances time by a millisecond, polls all members and delivers their messages.
     fn exchange(&mut self, counted: Counted) {
         self.now = self.now.plus(1_000);
         for at in 0..self.members.len() {
-            self.turn(at, counted, &mut Vec::new());
+            self.run(at, counted, &mut Vec::new());
         }
         for from in 0..self.members.len() {
             let sent = std::mem::take(&mut self.members[from].sent);
             let from = self.members[from].slot;
             for to in 0..self.members.len() {
                 let slot = self.members[to].slot;
-                let meant = sent.iter().filter(|outgoing| outgoing.to == slot);
-                let mut events: Vec<Event> = meant
+                let addressed = sent.iter().filter(|outgoing| outgoing.to == slot);
+                let mut events: Vec<Event> = addressed
                     .map(|outgoing| Event::Peer { from, epoch: outgoing.epoch, message: outgoing.message.clone() })
                     .collect();
-                self.turn(to, counted, &mut events);
+                self.run(to, counted, &mut events);
             }
         }
     }
 
-    /// One member takes these events, and does what there is to do.
-    fn turn(&mut self, at: usize, counted: Counted, events: &mut Vec<Event>) {
+    /// Passes events to one member and polls it.
+    fn run(&mut self, at: usize, counted: Counted, events: &mut Vec<Event>) {
         let (member, now) = (&mut self.members[at], self.now);
         let mut work = || {
             events.drain(..).for_each(|event| member.engine.handle(now, event));
-            member.turn(now);
+            member.run(now);
         };
         match (counted, at) {
             (Counted::Leader, 0) | (Counted::Follower, 1) => measured(&mut work),
@@ -160,7 +161,7 @@ impl Trio {
         }
     }
 
-    /// Asks the leader all of it, and waits for the answers, in order.
+    /// Submits operations to the leader and returns their answers in order.
     fn ask(&mut self, operations: impl Iterator<Item = Operation>, counted: Counted) -> Vec<Answer> {
         let deadline = self.now.plus(60_000_000);
         let first = self.tokens + 1;
@@ -170,7 +171,7 @@ impl Trio {
             .collect();
         self.tokens += events.len() as u64;
         let expected = events.len();
-        self.turn(0, counted, &mut events);
+        self.run(0, counted, &mut events);
         while self.members[0].answers.len() < expected {
             self.exchange(counted);
         }
@@ -179,7 +180,7 @@ impl Trio {
         answers.into_iter().map(|(_, answer)| answer).collect()
     }
 
-    /// A block of puts, one of each session.
+    /// Replicates one block with a put from each session.
     fn put(&mut self, counted: Counted) {
         self.sequence += 1;
         let (sequence, acknowledged) = (self.sequence, self.sequence - 1);
@@ -201,21 +202,21 @@ impl Trio {
     }
 }
 
-/// What the leader does for blocks of puts.
+/// Counts the leader's work for blocks of puts.
 pub fn leader(iterations: u64) {
     let mut trio = Trio::start();
     (0..iterations).for_each(|_| trio.put(Counted::Leader));
 }
 
-/// What one follower does for them.
+/// Counts one follower's work for blocks of puts.
 pub fn follower(iterations: u64) {
     let mut trio = Trio::start();
     (0..iterations).for_each(|_| trio.put(Counted::Follower));
 }
 
-/// What the leader does for linearizable reads.
+/// Counts the leader's work for linearizable reads.
 pub fn read(iterations: u64) {
     let mut trio = Trio::start();
-    trio.put(Counted::Nobody);
+    trio.put(Counted::Neither);
     (0..iterations).for_each(|_| trio.get(Counted::Leader));
 }

@@ -1,4 +1,4 @@
-//! Runs paths under valgrind and reads its counts.
+//! Runs the hot paths under valgrind and parses its instruction counts.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -9,15 +9,16 @@ use std::thread;
 
 use crate::paths::{self, REQUESTS};
 
-/// The C library chooses how it copies memory by what the CPU can do and by the size of its caches: said here, for all CPUs.
-const TUNABLES: &str = "glibc.cpu.hwcaps=-AVX512F,-AVX512VL,-AVX512BW,-ERMS,-FSRM,-AVX2,-AVX2_Usable,-AVX_Fast_Unaligned_Load:\
+/// glibc picks its memory copy routines by CPU features and cache sizes. These settings fix the choice on all CPUs.
+const TUNABLES: &str = "\
+    glibc.cpu.hwcaps=-AVX512F,-AVX512VL,-AVX512BW,-ERMS,-FSRM,-AVX2,-AVX2_Usable,-AVX_Fast_Unaligned_Load:\
     glibc.cpu.x86_non_temporal_threshold=0x1000000:glibc.cpu.x86_rep_movsb_threshold=0x1000000:\
     glibc.cpu.x86_rep_stosb_threshold=0x1000000";
 
-/// Instructions per request of these paths, as many at a time as the machine has CPUs.
+/// Counts the instructions per request of these paths, running one path per CPU at a time.
 ///
 /// # Errors
-/// Valgrind is missing, or a path failed under it.
+/// Valgrind is missing, or a path failed.
 pub fn count_all(names: &[&'static str]) -> Result<Vec<(&'static str, u64)>, String> {
     let waiting = Mutex::new(names.to_vec());
     let counts = Mutex::new(BTreeMap::new());
@@ -35,12 +36,12 @@ pub fn count_all(names: &[&'static str]) -> Result<Vec<(&'static str, u64)>, Str
 }
 
 fn count(name: &str) -> Result<u64, String> {
-    let program = std::env::current_exe().map_err(|error| format!("the path of this program: {error}"))?;
-    let (folder, file) = program.parent().zip(program.file_name()).ok_or("this program is in no folder")?;
+    let program = std::env::current_exe().map_err(|error| format!("failed to find this program: {error}"))?;
+    let (folder, file) = program.parent().zip(program.file_name()).ok_or("this program has no parent directory")?;
     let output = Command::new("valgrind")
         .args(["--tool=callgrind", "--callgrind-out-file=/dev/null", "--collect-atstart=no", "--vgdb=no"])
         .arg("--toggle-collect=lockstep_instructions::measured")
-        // By the same name wherever it lies, and with the same environment: their lengths shift what is allocated after them.
+        // Fix the program name and the environment, because their lengths shift later allocations.
         .current_dir(folder)
         .arg(Path::new(".").join(file))
         .args(["path", name])
@@ -58,18 +59,18 @@ fn count(name: &str) -> Result<u64, String> {
     Ok(collected / (paths::iterations(name)? * REQUESTS))
 }
 
-/// The number in callgrind's line `Collected : 123`.
+/// Parses callgrind's `Collected : 123` line.
 fn collected(text: &str) -> Option<u64> {
     let line = text.lines().find_map(|line| line.split_once("Collected :"))?;
     line.1.trim().parse().ok()
 }
 
-/// What else may be the reason for other counts.
+/// Returns a note if this CPU may explain a difference from the baseline.
 pub fn caveat() -> &'static str {
     let cpu = fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
     match cpu.contains(" avx2") {
         true => "",
-        false => "; but this CPU has no AVX2, which the table is for: BLAKE3 then takes more instructions",
+        false => "; note that the baseline assumes AVX2, which this CPU lacks, so BLAKE3 takes more instructions",
     }
 }
 
@@ -78,7 +79,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn count_is_read_from_what_callgrind_prints() {
+    fn count_is_parsed_from_callgrind_output() {
         assert_eq!(collected("==7== Events    : Ir\n==7== Collected : 1234\n==7=="), Some(1234));
         assert_eq!(collected("==7== Events    : Ir\n==7== Collected :\n"), None);
     }

@@ -1,5 +1,5 @@
-//! What replicas of version 1 say to each other: one message of each kind, as its bytes on the wire. Every later release reads
-//! them, for a rolling upgrade runs both.
+//! Compatibility test for version 1 of the peer protocol, with the wire bytes of one message of each kind. Later
+//! releases must decode them, because both releases run together during a rolling upgrade.
 
 use lockstep_fixtures::Fixtures;
 use lockstep_types::block::encode_body;
@@ -36,8 +36,8 @@ fn block() -> Block {
     Block::new(header, encode_body(&[Bytes::from_static(b"command")]))
 }
 
-/// Every message of the rules.
-fn rules() -> Vec<(&'static str, Message)> {
+/// Returns one consensus message of each kind.
+fn consensus() -> Vec<(&'static str, Message)> {
     let fetched = |blocks| Message::Fetched { after: Height::new(11), blocks, committed: at(15) };
     vec![
         ("propose", Message::Propose { view: view(4), block: block(), committed: at(15) }),
@@ -92,7 +92,7 @@ fn rules() -> Vec<(&'static str, Message)> {
     ]
 }
 
-/// Every message beyond the rules.
+/// Returns one message of each of the remaining kinds.
 fn others() -> Vec<(&'static str, PeerMessage)> {
     let reply = |result| PeerMessage::ForwardReply { id: 6, result };
     let mark = |height| Mark { rank: (view(4), Height::new(height)), promised: view(5) };
@@ -137,15 +137,15 @@ fn others() -> Vec<(&'static str, PeerMessage)> {
 }
 
 #[test]
-fn messages_of_version_1_are_read() {
+fn version_1_messages_decode() {
     let frozen = Fixtures::of("v1", "peer");
-    let rules = rules().into_iter().map(|(name, message)| (name, PeerMessage::Consensus(message)));
-    for (name, message) in rules.chain(others()) {
+    let consensus = consensus().into_iter().map(|(name, message)| (name, PeerMessage::Consensus(message)));
+    for (name, message) in consensus.chain(others()) {
         let to_wire = |(epoch, message): &(Epoch, PeerMessage)| {
             encode(Outgoing { to: Slot::new(1), epoch: *epoch, message: message.clone() }).encode_to_vec()
         };
         let from_wire = |bytes: Vec<u8>| {
-            decode(v1::PeerMessage::decode(Bytes::from(bytes)).expect("a message")).expect("one that makes sense")
+            decode(v1::PeerMessage::decode(Bytes::from(bytes)).expect("valid protobuf")).expect("a valid message")
         };
         frozen.check(name, &(EPOCH, message), to_wire, from_wire);
     }

@@ -1,4 +1,4 @@
-//! Every message comes back from the wire as it went, and no bytes from it panic us.
+//! Property tests for peer message conversion: every message round-trips, and no input causes a panic.
 
 use lockstep_types::block::encode_body;
 use lockstep_types::{BlockHeader, BlockRef, Digest, LogTime, ServiceId, SessionId, Slot, View};
@@ -165,7 +165,7 @@ fn any_message() -> impl Strategy<Value = PeerMessage> {
 
 proptest! {
     #[test]
-    fn message_over_the_wire_is_the_same(epoch: u64, message in any_message()) {
+    fn message_round_trips(epoch: u64, message in any_message()) {
         let epoch = Epoch::new(epoch);
         let outgoing = Outgoing { to: Slot::new(2), epoch, message: message.clone() };
         let bytes = encode(outgoing).encode_to_vec();
@@ -174,14 +174,14 @@ proptest! {
     }
 
     #[test]
-    fn garbage_off_the_wire_never_panics(bytes in vec(any::<u8>(), 0..256)) {
+    fn random_bytes_never_panic(bytes in vec(any::<u8>(), 0..256)) {
         if let Ok(message) = v1::PeerMessage::decode(&bytes[..]) {
             let _ = decode(message);
         }
     }
 
     #[test]
-    fn damaged_message_off_the_wire_never_panics(message in any_message(), at: prop::sample::Index, byte: u8) {
+    fn corrupt_message_never_panics(message in any_message(), at: prop::sample::Index, byte: u8) {
         let outgoing = Outgoing { to: Slot::new(2), epoch: Epoch::FIRST, message };
         let mut bytes = encode(outgoing).encode_to_vec();
         let at = at.index(bytes.len());

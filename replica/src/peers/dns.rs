@@ -1,5 +1,5 @@
-//! Names of the command line, and the addresses behind them. One name may stand for many replicas, which come and go, so each
-//! is looked up again and again.
+//! Periodic DNS resolution of the names in `--peers`. One name may resolve to many replicas, and their addresses change
+//! over time.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -9,25 +9,27 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
-/// Pauses between lookups: while a member is missing, and while all are connected.
-const MISSING: Duration = Duration::from_millis(500);
-const COMPLETE: Duration = Duration::from_secs(5);
+/// The interval between lookups while a member is disconnected.
+const FAST_INTERVAL: Duration = Duration::from_millis(500);
+/// The interval between lookups while all members are connected.
+const SLOW_INTERVAL: Duration = Duration::from_secs(5);
 
-/// The addresses that a name stands for now.
+/// The addresses that a name currently resolves to.
 pub(super) type Listed = watch::Receiver<BTreeSet<SocketAddr>>;
 
-/// The pause before the next lookup.
-pub(super) fn pause(complete: bool) -> Duration {
-    if complete { COMPLETE } else { MISSING }
+/// Returns the delay before the next lookup.
+pub(super) fn pause(all_connected: bool) -> Duration {
+    if all_connected { SLOW_INTERVAL } else { FAST_INTERVAL }
 }
 
-/// What a name resolves to.
+/// Resolves a `host:port` name.
 pub(super) async fn lookup(name: &str) -> io::Result<BTreeSet<SocketAddr>> {
     Ok(tokio::net::lookup_host(name).await?.collect())
 }
 
-/// Looks a name up for ever, and has every address that it stands for dialled; `dial` may be asked for the same one again.
-/// While a lookup fails, what was known holds: a name server that is away must not part the replicas.
+/// Resolves a name forever and calls `dial` for every address of every result, including repeated ones.
+///
+/// A failed lookup keeps the previous addresses, so that a DNS outage does not disconnect the replicas.
 pub(super) async fn follow(
     name: &str,
     mut lookup: impl AsyncFnMut(&str) -> io::Result<BTreeSet<SocketAddr>>,
@@ -35,11 +37,11 @@ pub(super) async fn follow(
     dial: impl Fn(SocketAddr, Listed),
 ) {
     let (known, listed) = watch::channel(BTreeSet::new());
-    let mut said = String::new();
+    let mut last_error = String::new();
     loop {
         match lookup(name).await {
             Ok(found) => {
-                said.clear();
+                last_error.clear();
                 known.send_replace(found);
                 for address in listed.borrow().iter() {
                     dial(*address, listed.clone());
@@ -47,9 +49,9 @@ pub(super) async fn follow(
             }
             Err(error) => {
                 let text = error.to_string();
-                if text != said {
-                    tracing::info!("{name} of --peers does not resolve now: {text}");
-                    said = text;
+                if text != last_error {
+                    tracing::info!(%name, %error, "failed to resolve a name in --peers");
+                    last_error = text;
                 }
             }
         }
@@ -68,15 +70,15 @@ mod tests {
         SocketAddr::from(([10, 0, 0, number], 7401))
     }
 
-    /// Follows a name that resolves to these, one after the other. Gives what was dialled, and which of it still holds.
+    /// Runs [`follow`] on a sequence of lookup results. Returns each dialled address and whether it is still listed.
     async fn followed(answers: &[Option<&[u8]>]) -> BTreeMap<u8, bool> {
         let mut answers: VecDeque<_> = answers.iter().copied().collect();
-        let (dialled, over) = (RefCell::new(BTreeMap::new()), tokio::sync::Notify::new());
+        let (dialled, finished) = (RefCell::new(BTreeMap::new()), tokio::sync::Notify::new());
         let next = async |_: &str| match answers.pop_front() {
             Some(Some(found)) => Ok(found.iter().copied().map(address).collect()),
             Some(None) => Err(io::Error::other("no name server")),
             None => {
-                over.notify_one();
+                finished.notify_one();
                 std::future::pending().await
             }
         };
@@ -85,29 +87,29 @@ mod tests {
         };
         tokio::select! {
             () = follow("peers:7401", next, || Duration::ZERO, dial) => {}
-            () = over.notified() => {}
+            () = finished.notified() => {}
         }
         let number = |address: &SocketAddr| match address.ip() {
             std::net::IpAddr::V4(ip) => ip.octets()[3],
-            std::net::IpAddr::V6(_) => unreachable!("none was answered"),
+            std::net::IpAddr::V6(_) => unreachable!("the test uses only IPv4"),
         };
         let dialled = dialled.into_inner();
         dialled.iter().map(|(address, listed)| (number(address), listed.borrow().contains(address))).collect()
     }
 
     #[tokio::test]
-    async fn name_of_many_addresses_has_each_of_them_dialled() {
+    async fn every_resolved_address_is_dialled() {
         assert_eq!(followed(&[Some(&[1, 2, 3])]).await, BTreeMap::from([(1, true), (2, true), (3, true)]));
     }
 
     #[tokio::test]
-    async fn address_that_a_name_gains_is_dialled_and_one_that_it_loses_holds_no_more() {
+    async fn address_list_follows_dns_changes() {
         let expected = BTreeMap::from([(1, false), (2, true), (3, true)]);
         assert_eq!(followed(&[Some(&[1, 2]), Some(&[2, 3])]).await, expected);
     }
 
     #[tokio::test]
-    async fn name_that_does_not_resolve_for_a_while_keeps_its_addresses() {
+    async fn failed_lookup_keeps_previous_addresses() {
         assert_eq!(followed(&[Some(&[1, 2]), None, None]).await, BTreeMap::from([(1, true), (2, true)]));
     }
 }

@@ -1,0 +1,118 @@
+//! The memory budget for responses that clients have not read yet.
+//!
+//! A small request can have a reply of one megabyte, so a client that sends many requests and reads nothing could
+//! exhaust memory. Large replies therefore count against a global budget and against a smaller budget per stream. The
+//! second one keeps a stalled stream from starving the others. A reply that does not fit is replaced by a refusal.
+//!
+//! A reply holds its share until the last reference to its bytes is dropped. The encoded copy that HTTP/2 buffers
+//! counts against the global budget too.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use bytes::Bytes;
+use lockstep_engine::{Answer, Refusal};
+use lockstep_types::Outcome;
+
+/// The budget for all clients together.
+const RESPONSE_BYTES_MAX: usize = 128 << 20;
+/// The budget for one stream.
+const STREAM_BYTES_MAX: usize = 16 << 20;
+/// Replies up to this size, which are the majority, are not counted. The request limit of a stream bounds their number.
+const SMALL_REPLY_BYTES: usize = 1 << 10;
+
+/// A byte budget for unread responses. Clones share the budget.
+#[derive(Clone, Debug)]
+pub(crate) struct ResponseBudget {
+    /// The bytes in use.
+    used: Arc<AtomicUsize>,
+    /// The limit above which large replies are refused.
+    limit: usize,
+}
+
+impl ResponseBudget {
+    fn new(limit: usize) -> Self {
+        ResponseBudget { used: Arc::default(), limit }
+    }
+
+    /// Creates the budget for all clients.
+    pub fn global() -> Self {
+        ResponseBudget::new(RESPONSE_BYTES_MAX)
+    }
+
+    /// Creates the budget for one stream.
+    pub fn per_stream() -> Self {
+        ResponseBudget::new(STREAM_BYTES_MAX)
+    }
+
+    /// Charges the answer to the budget. Returns a refusal instead if the answer does not fit.
+    pub fn admit(&self, answer: Answer) -> Answer {
+        match answer {
+            Answer::Read(reply) => self.try_charge(reply).map_or(Answer::Refused(Refusal::Overloaded), Answer::Read),
+            // The command was executed, so report an unknown outcome. A retry within a session gets the reply.
+            Answer::Outcome(Outcome::Replied { reply }) => {
+                let unknown = Answer::Refused(Refusal::Deadline { never_proposed: false });
+                self.try_charge(reply).map_or(unknown, |reply| Answer::Outcome(Outcome::Replied { reply }))
+            }
+            Answer::Outcome(_) | Answer::Refused(_) => answer,
+        }
+    }
+
+    fn try_charge(&self, reply: Bytes) -> Option<Bytes> {
+        // Only the core thread calls this, so two replies cannot both pass the check for the same free space.
+        let fits = reply.len() <= SMALL_REPLY_BYTES || self.used.load(Ordering::Relaxed) + reply.len() <= self.limit;
+        fits.then(|| self.charge(reply))
+    }
+
+    /// Charges bytes that cannot be refused, even if they exceed the budget.
+    pub fn charge(&self, reply: Bytes) -> Bytes {
+        if reply.len() <= SMALL_REPLY_BYTES {
+            return reply;
+        }
+        self.used.fetch_add(reply.len(), Ordering::Relaxed);
+        Bytes::from_owner(ChargedReply { reply, used: Arc::clone(&self.used) })
+    }
+}
+
+/// A reply that returns its bytes to the budget when it is dropped.
+struct ChargedReply {
+    reply: Bytes,
+    used: Arc<AtomicUsize>,
+}
+
+impl Drop for ChargedReply {
+    fn drop(&mut self) {
+        self.used.fetch_sub(self.reply.len(), Ordering::Relaxed);
+    }
+}
+
+impl AsRef<[u8]> for ChargedReply {
+    fn as_ref(&self) -> &[u8] {
+        &self.reply
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn full_budget_refuses_only_large_replies() {
+        let budget = ResponseBudget::new(10_000);
+        let large = Bytes::from(vec![7; 6_000]);
+        let replied = |reply: &Bytes| Answer::Outcome(Outcome::Replied { reply: reply.clone() });
+        let first = budget.admit(Answer::Read(large.clone()));
+        assert_eq!(first, Answer::Read(large.clone()));
+        assert_eq!(budget.admit(Answer::Read(large.clone())), Answer::Refused(Refusal::Overloaded));
+        let unknown = Answer::Refused(Refusal::Deadline { never_proposed: false });
+        assert_eq!(budget.admit(replied(&large)), unknown, "the command was executed");
+        assert_eq!(budget.admit(replied(&large.slice(..500))), replied(&large.slice(..500)));
+
+        let Answer::Read(reply) = first else { unreachable!("asserted above") };
+        let part = reply.slice(10..20);
+        drop(reply);
+        assert_eq!(budget.admit(Answer::Read(large.clone())), Answer::Refused(Refusal::Overloaded), "a slice is alive");
+        drop(part);
+        assert_eq!(budget.admit(replied(&large)), replied(&large));
+    }
+}
