@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use lockstep_types::{Change, Epoch, Genesis, Height, ReplicaId, ServiceId, Slot};
 use lockstep_wire::v1::{admin_client, client_client};
-use lockstep_wire::{Leader, Membership, ReplicaStatus, WireError, convert, limits, v1};
+use lockstep_wire::{Leader, Membership, ReplicaStatus, StatusReport, WireError, convert, limits, v1};
 use tonic::metadata::errors::InvalidMetadataValue;
 use tonic::metadata::{Ascii, MetadataValue};
 use tonic::transport::Channel;
@@ -92,10 +92,18 @@ impl AdminClient {
     /// # Errors
     /// See [`AdminError`].
     pub async fn status(&self) -> Result<ReplicaStatus, AdminError> {
+        Ok(self.status_report().await?.status)
+    }
+
+    /// Like [`Self::status`], but also returns the machine-readable reason why the replica is not ready.
+    ///
+    /// # Errors
+    /// See [`AdminError`].
+    pub async fn status_report(&self) -> Result<StatusReport, AdminError> {
         let mut client = self.client();
         let request = Request::new(v1::StatusRequest {});
-        let status = self.call(ADMIN_TIMEOUT, client.status(request)).await?;
-        ReplicaStatus::try_from(status).map_err(|error| self.other(format!("status makes no sense: {error}")))
+        let response = self.call(ADMIN_TIMEOUT, client.status(request)).await?;
+        StatusReport::try_from(response).map_err(|error| self.other(format!("invalid status: {error}")))
     }
 
     /// Gives birth to the service, idempotently. False if the replica had this very genesis already.

@@ -34,12 +34,14 @@ pub use client::{Client, ClientOptions, Resolution, TIMEOUT};
 pub use error::{AdminError, ClientError};
 pub use kv::{CasOutcome, Kv};
 pub use lockstep_session::Ticket;
+pub use lockstep_types::NotReadyCode;
 pub use lockstep_types::kv::{
     Compare, Entry, Expected, KvOperation, OperationReply, Page, SCAN_ENTRIES_MAX, Scan, Transaction, TransactionReply,
     Versioned,
 };
 pub use lockstep_wire::{
     Divergence, Leader, MemberStatus, Membership, ReplicaStatus, Role, SnapshotFetch, SnapshotsStatus, StateDoubt,
+    StatusReport,
 };
 pub use routes::{Routes, Way};
 pub use tonic::Code;

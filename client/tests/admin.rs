@@ -2,10 +2,11 @@
 
 mod fake;
 
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use fake::{Replica, Service, TOKEN, genesis, replica_id};
-use lockstep_client::{AdminClient, AdminError, Code, Health, Role, Routes, health};
+use lockstep_client::{AdminClient, AdminError, Code, Health, NotReadyCode, Role, Routes, health};
 use lockstep_types::{Change, Epoch, Height, Slot};
 
 #[tokio::test]
@@ -18,6 +19,18 @@ async fn status_of_a_replica_is_typed() {
     assert!(status.is_ready());
 }
 
+#[tokio::test]
+async fn status_report_has_the_not_ready_code() {
+    let service = Service::new(genesis());
+    let replica = Replica::start(&service, 0);
+    let client = AdminClient::connect(&replica.address.to_string(), None).unwrap();
+    assert_eq!(client.status_report().await.unwrap().not_ready_code, None);
+
+    service.has_leader.store(false, Ordering::Relaxed);
+    let report = client.status_report().await.unwrap();
+    assert_eq!(report.not_ready_code, Some(NotReadyCode::NoLeader));
+    assert_eq!(report.status, client.status().await.unwrap());
+}
 #[tokio::test]
 async fn replica_by_a_route_is_reached_there_and_named_by_its_own_address() {
     let replica = Replica::start(&Service::new(genesis()), 0);

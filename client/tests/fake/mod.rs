@@ -13,12 +13,12 @@ use bytes::Bytes;
 use lockstep_machine::Executor;
 use lockstep_types::kv::{KvReply, KvRequest};
 use lockstep_types::{
-    Block, BlockHeader, Change, Command, Digest, Epoch, FaultModel, Genesis, Height, LogTime, Outcome, ReplicaId,
-    ServiceId, Slot, View,
+    Block, BlockHeader, Change, Command, Digest, Epoch, FaultModel, Genesis, Height, LogTime, NotReadyCode, Outcome,
+    ReplicaId, ServiceId, Slot, View,
 };
 use lockstep_wire::v1::refusal::Reason;
 use lockstep_wire::{
-    Answer, Leader, Membership, Operation, Refusal, ReplicaStatus, Role, SnapshotsStatus, convert, v1,
+    Answer, Leader, Membership, Operation, Refusal, ReplicaStatus, Role, SnapshotsStatus, StatusReport, convert, v1,
 };
 use tokio::io::copy_bidirectional;
 use tokio::net::{TcpListener, TcpStream};
@@ -313,7 +313,12 @@ impl v1::admin_server::Admin for Door {
         if request.metadata().contains_key("authorization") {
             return Err(Status::invalid_argument("this call needs no token, and whoever is asked need not have it"));
         }
-        Ok(Response::new(self.status().into()))
+        let mut report = StatusReport::new(self.status(), None);
+        if !self.service.has_leader.load(Ordering::Relaxed) {
+            report.status.not_ready = Some("no leader is known".to_owned());
+            report.not_ready_code = Some(NotReadyCode::NoLeader);
+        }
+        Ok(Response::new(report.into()))
     }
 
     async fn genesis(&self, request: Request<v1::GenesisRequest>) -> Result<Response<v1::GenesisResponse>, Status> {

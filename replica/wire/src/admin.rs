@@ -342,6 +342,7 @@ impl From<ReplicaStatus> for v1::StatusResponse {
             membership: status.membership.map(v1::Membership::from),
             snapshots: Some(status.snapshots.into()),
             retired: status.retired.unwrap_or_default(),
+            not_ready_code: v1::NotReadyCode::Unspecified.into(),
             divergence: status.divergence.map(v1::Divergence::from),
         }
     }

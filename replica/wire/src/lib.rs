@@ -21,6 +21,7 @@ mod key_value;
 pub mod limits;
 #[cfg(feature = "grpc")]
 mod sealed;
+mod status_report;
 
 pub use admin::{
     Divergence, MemberStatus, Membership, ReplicaStatus, Role, SnapshotFetch, SnapshotsStatus, StateDoubt,
@@ -28,6 +29,7 @@ pub use admin::{
 #[cfg(feature = "grpc")]
 pub use codec::decode;
 pub use convert::{Answer, Leader, Operation, Refusal, WireError};
+pub use status_report::StatusReport;
 
 /// The generated code. Field docs are the comments in `proto/lockstep/v1/`.
 #[allow(missing_docs, clippy::all, clippy::pedantic)]

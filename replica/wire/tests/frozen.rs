@@ -166,6 +166,7 @@ fn admin_calls_of_version_1_are_read() {
         leader_heard_ms: Some(0),
         ready: true,
         not_ready_reason: "no leader was heard".to_owned(),
+        not_ready_code: v1::NotReadyCode::Unspecified.into(),
         genesis: text("genesis"),
         members: vec![v1::Member { replica_id: id(1), slot: 2, acknowledged: 17, connected: true, standby: true }],
         digest: digest(5),

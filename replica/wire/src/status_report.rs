@@ -1,0 +1,90 @@
+//! A replica's status together with the machine-readable reason why it is not ready.
+
+use lockstep_types::NotReadyCode;
+
+use crate::admin::ReplicaStatus;
+use crate::convert::WireError;
+use crate::v1;
+
+/// The full response to a status call.
+///
+/// Callers build [`ReplicaStatus`] with struct literals, so it cannot gain fields. New status fields are added here.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct StatusReport {
+    /// The replica's status.
+    pub status: ReplicaStatus,
+    /// The code for [`ReplicaStatus::not_ready`], or `None` if the replica is ready. It is [`NotReadyCode::Unknown`] if
+    /// the replica sent no code or one that this release does not know.
+    pub not_ready_code: Option<NotReadyCode>,
+}
+
+impl StatusReport {
+    /// Creates a report. The code is sent only if `status` is not ready.
+    pub fn new(status: ReplicaStatus, not_ready_code: Option<NotReadyCode>) -> Self {
+        StatusReport { status, not_ready_code }
+    }
+}
+
+impl From<StatusReport> for v1::StatusResponse {
+    fn from(report: StatusReport) -> Self {
+        let code = report.not_ready_code.filter(|_| !report.status.is_ready());
+        let code = code.map_or(v1::NotReadyCode::Unspecified, v1::NotReadyCode::from);
+        v1::StatusResponse { not_ready_code: code.into(), ..report.status.into() }
+    }
+}
+
+impl TryFrom<v1::StatusResponse> for StatusReport {
+    type Error = WireError;
+
+    fn try_from(response: v1::StatusResponse) -> Result<Self, WireError> {
+        // The generated getter maps an unrecognised number to `Unspecified`.
+        let not_ready_code = (!response.ready).then(|| response.not_ready_code().into());
+        Ok(StatusReport { status: response.try_into()?, not_ready_code })
+    }
+}
+
+impl From<NotReadyCode> for v1::NotReadyCode {
+    fn from(code: NotReadyCode) -> Self {
+        match code {
+            NotReadyCode::NotBootstrapped => Self::NotBootstrapped,
+            NotReadyCode::Starting => Self::Starting,
+            NotReadyCode::Stopping => Self::Stopping,
+            NotReadyCode::Retired => Self::Retired,
+            NotReadyCode::Unresponsive => Self::Unresponsive,
+            NotReadyCode::Standby => Self::Standby,
+            NotReadyCode::Joining => Self::Joining,
+            NotReadyCode::Removed => Self::Removed,
+            NotReadyCode::Diverged => Self::Diverged,
+            NotReadyCode::RecoveringLog => Self::RecoveringLog,
+            NotReadyCode::DiskStalled => Self::DiskStalled,
+            NotReadyCode::ViewStarting => Self::ViewStarting,
+            NotReadyCode::NoLeader => Self::NoLeader,
+            NotReadyCode::Lagging => Self::Lagging,
+            // `Unknown`. The enum is non-exhaustive, so a code added to it must also be added above.
+            _ => Self::Unspecified,
+        }
+    }
+}
+
+impl From<v1::NotReadyCode> for NotReadyCode {
+    fn from(code: v1::NotReadyCode) -> Self {
+        match code {
+            v1::NotReadyCode::Unspecified => Self::Unknown,
+            v1::NotReadyCode::NotBootstrapped => Self::NotBootstrapped,
+            v1::NotReadyCode::Starting => Self::Starting,
+            v1::NotReadyCode::Stopping => Self::Stopping,
+            v1::NotReadyCode::Retired => Self::Retired,
+            v1::NotReadyCode::Unresponsive => Self::Unresponsive,
+            v1::NotReadyCode::Standby => Self::Standby,
+            v1::NotReadyCode::Joining => Self::Joining,
+            v1::NotReadyCode::Removed => Self::Removed,
+            v1::NotReadyCode::Diverged => Self::Diverged,
+            v1::NotReadyCode::RecoveringLog => Self::RecoveringLog,
+            v1::NotReadyCode::DiskStalled => Self::DiskStalled,
+            v1::NotReadyCode::ViewStarting => Self::ViewStarting,
+            v1::NotReadyCode::NoLeader => Self::NoLeader,
+            v1::NotReadyCode::Lagging => Self::Lagging,
+        }
+    }
+}
