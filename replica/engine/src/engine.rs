@@ -91,6 +91,8 @@ pub struct Output {
     pub applied: Vec<AppliedBlock>,
     /// Files that were found damaged, by the start or since: for whoever looks after the disk. The engine repairs them.
     pub damage: Vec<Damage>,
+    /// Peer messages that consensus rejected, for metrics and logs.
+    pub rejected: Vec<RejectedMessage>,
     /// This replica forgot what it had promised: its identity must be retired, and this engine dropped. It does nothing more.
     pub retired: Option<Amnesia>,
     /// When to come back at the latest.
@@ -106,6 +108,15 @@ pub struct Outgoing {
     pub epoch: Epoch,
     /// What it says.
     pub message: PeerMessage,
+}
+
+/// A peer's message that consensus rejected.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct RejectedMessage {
+    /// The sender.
+    pub from: Slot,
+    /// The reason.
+    pub reject: Reject,
 }
 
 /// A block that was applied.
@@ -246,6 +257,7 @@ impl<D: Disk> Engine<D> {
             _ if self.is_deaf_to(from) => {}
             PeerMessage::Consensus(message) => {
                 let effects = self.core.step(now, Input::Receive { from, epoch, message });
+                self.out.rejected.extend(effects.rejected.map(|reject| RejectedMessage { from, reject }));
                 self.absorb(effects);
             }
             // The rules check the sender of their messages; these must come from a member too.

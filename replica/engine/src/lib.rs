@@ -42,7 +42,7 @@ pub mod witness;
 
 pub use damage::Damage;
 pub use divergence::{Cause, DivergenceCounters, DivergenceStatus, StateDoubt};
-pub use engine::{Engine, EngineOptions, Event, Outgoing, Output, Portions, StartError};
+pub use engine::{Engine, EngineOptions, Event, Outgoing, Output, Portions, RejectedMessage, StartError};
 pub use identity::{Identity, IdentityError};
 pub use message::{ForwardResult, PeerMessage};
 pub use requests::{Answer, Operation, Refusal, Token};
