@@ -1,7 +1,11 @@
-//! Who a data directory is. Minted with the directory, never the pod's ordinal: an empty disk is a new replica (DESIGN §2.5).
+//! The identity of a replica, which is tied to its data directory.
 //!
-//! One small file and its copy, replaced whole: format version, replica id, number of starts, genesis or none, whether a log was begun,
-//! why it retired, digest of all that. A directory that holds a log but no identity is refused: a fresh start would forget a promise.
+//! The replica id is generated when a replica first starts on an empty directory. It never derives from a pod name or
+//! ordinal: a pod that loses its volume has lost its votes and must join as a new replica. For the same reason, a
+//! directory that holds a log but no identity is rejected.
+//!
+//! The identity is stored in one small file with a copy (see [`sealed`]). The file holds the format version, the
+//! replica id, the boot count, the genesis and slot if known, whether a log was created, and the reason for retirement.
 
 use bytes::Bytes;
 use lockstep_types::codec::{Reader, Writer};
@@ -15,125 +19,134 @@ use crate::damage::Damage;
 use crate::sealed::{self, Sealed};
 use crate::snapshots::manifest::is_snapshot_file;
 
-/// Name of the file.
+/// The name of the identity file.
 pub const FILE: &str = "identity";
 
-/// Who this replica is.
+/// The identity of this replica.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Identity {
-    /// Random, minted with the directory.
+    /// The random replica id.
     pub replica: ReplicaId,
-    /// Starts so far, this one included; from 1. Peers refuse an identity whose count goes back (module `witness`).
+    /// The boot count: the number of starts, including this one. Peers reject a replica whose boot count goes
+    /// backwards.
     pub boot: u64,
-    /// The service that this replica was born into, once it is known. Never another.
+    /// The genesis of the replica's service, once known. It never changes.
     pub genesis: Option<Genesis>,
-    /// Its slot in that service: by the genesis, or given to it when it joined. Known together with the genesis.
+    /// The replica's slot, from the genesis or assigned when it joined. Set together with the genesis.
     pub slot: Option<Slot>,
-    /// A log was begun in this directory, and must be there, like the files `rounds` and `inventory`.
+    /// True once a log was created in this directory. From then on, a missing log, `rounds` or `inventory` file counts
+    /// as damage.
+    // RENAME: has_log
     pub logged: bool,
-    /// Why it makes no promise any more: it was found to have forgotten one.
+    /// The reason why the replica retired, if it did. A replica retires when a rollback of its data is detected, and
+    /// never votes again.
     pub retired: Option<String>,
-    /// Random, of this start alone; not kept.
+    /// A random number that identifies this start. Not stored.
     pub start: u64,
-    /// What this start found of the file or its copy, and wrote anew; not kept.
+    /// The damage that this start found and repaired in the file or its copy. Not stored.
     pub damage: Vec<Damage>,
 }
 
-/// Why a data directory cannot be used.
+/// The reason why an identity cannot be loaded, changed or used.
 #[derive(Debug, Error)]
 pub enum IdentityError {
-    /// The disk failed.
+    /// A disk operation failed.
     #[error(
         "failed to {action} file {FILE} in the data directory: {source}; check the volume, then restart the replica"
     )]
     Disk {
-        /// What was tried.
+        /// The operation that failed.
         action: &'static str,
-        /// The disk's error.
+        /// The I/O error.
         source: std::io::Error,
     },
-    /// The file does not hold what was written.
+    /// The file and its copy are corrupt.
     #[error(
-        "file {FILE} in the data directory is damaged: {why}; this replica must not start from it: \
-         restore nothing, give it an empty directory so that it joins as a new replica"
+        "file {FILE} in the data directory is damaged: {reason}; the replica cannot start; \
+         do not restore a backup; give this replica an empty directory so that it joins as a new replica"
     )]
     Damaged {
-        /// What is wrong with it.
-        why: String,
+        /// A description of the corruption.
+        reason: String,
     },
-    /// The file was written by a later release.
+    /// A newer release wrote the file.
     #[error(
         "file {FILE} in the data directory has format version {found}, this release reads up to {FORMAT_VERSION}; \
          run the release that wrote it, or a newer one"
     )]
     Newer {
-        /// Its version.
+        /// The format version of the file.
         found: u16,
     },
-    /// A log without the identity that wrote it.
+    /// The directory holds a log or a snapshot, but no identity.
     #[error(
-        "the data directory holds a log ({file}) but no file {FILE}: it was lost or the directory is not Lockstep's; \
-         restore nothing, give this replica an empty directory so that it joins as a new replica"
+        "the data directory holds a log ({file}) but no file {FILE}: the file was lost, or this is not a Lockstep data \
+         directory; do not restore a backup; give this replica an empty directory so that it joins as a new replica"
     )]
     Lost {
-        /// One of the files found.
+        /// One of the files that were found.
         file: String,
     },
-    /// Another genesis than the one this replica was born with.
-    #[error("this replica belongs to service {ours}; it refuses the genesis of {theirs}")]
+    /// The offered genesis is for another service.
+    #[error("this replica belongs to service {current}; it refuses the genesis of {offered}")]
     OtherGenesis {
-        /// The service it belongs to.
-        ours: ServiceId,
+        /// The service that the replica belongs to.
+        current: ServiceId,
         /// The service that was offered.
-        theirs: ServiceId,
+        offered: ServiceId,
     },
-    /// A genesis of the same service id that differs.
+    /// The offered genesis has the same service id but different contents.
     #[error("this replica has another genesis for service {service}; only the one recorded first is ever valid")]
+    // RENAME: ConflictingGenesis
     Differs {
         /// The service.
         service: ServiceId,
     },
-    /// A genesis that does not name this replica.
+    /// The offered genesis does not list this replica.
     #[error(
-        "the genesis of service {service} does not name replica {replica}; a replica that comes later joins as a standby"
+        "the genesis of service {service} does not name replica {replica}; \
+         add the replica to the running service as a standby"
     )]
+    // RENAME: NotInGenesis
     NotNamed {
         /// The service.
         service: ServiceId,
         /// This replica.
         replica: ReplicaId,
     },
-    /// Another slot than the one that it was given first.
-    #[error("replica {replica} is {ours} of its service; it refuses to become {theirs}")]
+    /// The offered slot differs from the replica's slot.
+    #[error("replica {replica} is {current} of its service; it refuses to become {offered}")]
     OtherSlot {
         /// The replica.
         replica: ReplicaId,
-        /// Its slot.
-        ours: Slot,
+        /// The replica's slot.
+        current: Slot,
         /// The slot offered.
-        theirs: Slot,
+        offered: Slot,
     },
-    /// An identity that forgot what it had promised.
+    /// The replica retired because a rollback of its data was detected.
     #[error(
-        "replica {replica} has retired: {why}; its volume is an old copy, or its disk lost what it had called durable: \
-         restore nothing, give it an empty directory so that it joins as a new replica"
+        "replica {replica} has retired: {reason}; its volume is an old copy, or its disk lost synced writes; \
+         do not restore a backup; give this replica an empty directory so that it joins as a new replica"
     )]
     Retired {
         /// The replica.
         replica: ReplicaId,
-        /// What it forgot.
-        why: String,
+        /// The evidence of the rollback.
+        reason: String,
     },
-    /// A genesis that no service can start from.
+    /// The offered genesis is invalid.
     #[error(transparent)]
     Invalid(#[from] GenesisError),
 }
 
 impl Identity {
-    /// Reads the identity of this directory, or mints one with `random` if the directory is empty, and counts the start.
+    /// Loads the identity, or generates one from `random` if the directory is empty. Increments and stores the boot
+    /// count.
     ///
     /// # Errors
-    /// A disk that fails, a damaged or lost identity, a later format. Nothing is changed then.
+    /// Fails on an I/O error, or if the identity is corrupt, lost or in a newer format. A rejected identity is left
+    /// unchanged.
     pub fn start(disk: &impl Disk, random: [u8; 16]) -> Result<Self, IdentityError> {
         let files = disk.list().map_err(|source| IdentityError::Disk { action: "look for", source })?;
         let mut identity = if let Some(identity) = Self::load(disk)? {
@@ -152,23 +165,24 @@ impl Identity {
                 damage: Vec::new(),
             }
         };
-        // Before it has a genesis, a crash may have left only one of the two files.
+        // Before the replica has a genesis, a crash may have left only one of the two files, which is not damage.
         if identity.genesis.is_some() {
             identity.damage.extend(sealed::damage(disk, FILE));
         }
-        let too_many = || IdentityError::Damaged { why: "it counts more starts than there can be".to_owned() };
-        identity.boot = identity.boot.checked_add(1).ok_or_else(too_many)?;
+        let overflow = || IdentityError::Damaged { reason: "the boot count overflows".to_owned() };
+        identity.boot = identity.boot.checked_add(1).ok_or_else(overflow)?;
         let mut start = Reader::new(Bytes::copy_from_slice(Digest::of(&random).as_bytes()));
-        identity.start = start.u64("start").expect("a digest is longer");
+        identity.start = start.u64("start").expect("a digest is longer than 8 bytes");
         identity.store(disk)?;
         Ok(identity)
     }
 
-    /// Takes the genesis on as one of its voters, once and for all. Returns whether it is new; the same one again changes
-    /// nothing.
+    /// Permanently adopts a genesis that lists this replica as a voter. Returns false if the replica already has this
+    /// genesis.
     ///
     /// # Errors
-    /// Another genesis than the one it has, one that does not name this replica, one that is not valid, a disk that fails.
+    /// Fails if the replica has a different genesis, if the genesis is invalid or does not list the replica, or on an
+    /// I/O error.
     pub fn adopt(&mut self, genesis: Genesis, disk: &impl Disk) -> Result<bool, IdentityError> {
         match genesis.configuration().slot_of(self.replica) {
             Some(slot) => self.become_member(genesis, slot, disk),
@@ -177,11 +191,11 @@ impl Identity {
         }
     }
 
-    /// Joins a service that was born without it, in the slot that a committed `Change::AddStandby` gave to it. Returns whether
-    /// that is new; the same again changes nothing.
+    /// Joins a running service in the slot that a committed `Change::AddStandby` assigned. Returns false if the replica
+    /// has already joined in this slot.
     ///
     /// # Errors
-    /// Another genesis or slot than it has, a genesis that is not valid, a disk that fails.
+    /// Fails if the replica has a different genesis or slot, if the genesis is invalid, or on an I/O error.
     pub fn join(&mut self, genesis: Genesis, slot: Slot, disk: &impl Disk) -> Result<bool, IdentityError> {
         self.become_member(genesis, slot, disk)
     }
@@ -190,53 +204,57 @@ impl Identity {
         self.check_fit()?;
         self.check_genesis(&genesis)?;
         match self.slot {
-            Some(ours) if ours == slot => return Ok(false),
-            Some(ours) => return Err(IdentityError::OtherSlot { replica: self.replica, ours, theirs: slot }),
+            Some(current) if current == slot => return Ok(false),
+            Some(current) => return Err(IdentityError::OtherSlot { replica: self.replica, current, offered: slot }),
             None => {}
         }
         genesis.validate()?;
-        let born = Identity { genesis: Some(genesis), slot: Some(slot), ..self.clone() };
-        born.store(disk)?;
-        *self = born;
+        let member = Identity { genesis: Some(genesis), slot: Some(slot), ..self.clone() };
+        member.store(disk)?;
+        *self = member;
         Ok(true)
     }
 
-    /// Retires, for good: it makes no promise any more.
+    /// Permanently retires the replica, so that it never votes again.
     ///
     /// # Errors
-    /// A disk that fails.
-    pub fn retire(&mut self, why: String, disk: &impl Disk) -> Result<(), IdentityError> {
-        let retired = Identity { retired: Some(why), ..self.clone() };
+    /// Fails on an I/O error.
+    pub fn retire(&mut self, reason: String, disk: &impl Disk) -> Result<(), IdentityError> {
+        let retired = Identity { retired: Some(reason), ..self.clone() };
         retired.store(disk)?;
         *self = retired;
         Ok(())
     }
 
-    /// Whether it may run.
+    /// Checks that the replica may run.
     ///
     /// # Errors
-    /// It has retired.
+    /// Fails if the replica has retired.
+    // RENAME: check_not_retired
     pub fn check_fit(&self) -> Result<(), IdentityError> {
         match &self.retired {
             None => Ok(()),
-            Some(why) => Err(IdentityError::Retired { replica: self.replica, why: why.clone() }),
+            Some(reason) => Err(IdentityError::Retired { replica: self.replica, reason: reason.clone() }),
         }
     }
 
-    /// Whether a genesis is the one that this replica has, if it has one.
+    /// Checks that `genesis` equals the replica's genesis, if it has one.
     fn check_genesis(&self, genesis: &Genesis) -> Result<(), IdentityError> {
         match &self.genesis {
-            Some(ours) if ours == genesis => Ok(()),
-            Some(ours) if ours.service == genesis.service => Err(IdentityError::Differs { service: genesis.service }),
-            Some(ours) => Err(IdentityError::OtherGenesis { ours: ours.service, theirs: genesis.service }),
+            Some(current) if current == genesis => Ok(()),
+            Some(current) if current.service == genesis.service => {
+                Err(IdentityError::Differs { service: genesis.service })
+            }
+            Some(current) => Err(IdentityError::OtherGenesis { current: current.service, offered: genesis.service }),
             None => Ok(()),
         }
     }
 
-    /// Notes that the log was begun.
+    /// Records on disk that the log was created.
     ///
     /// # Errors
-    /// A disk that fails.
+    /// Fails on an I/O error.
+    // RENAME: record_log_created
     pub(crate) fn note_log(&self, disk: &impl Disk) -> Result<(), IdentityError> {
         if self.logged { Ok(()) } else { Identity { logged: true, ..self.clone() }.store(disk) }
     }
@@ -256,23 +274,23 @@ impl Identity {
     fn load(disk: &impl Disk) -> Result<Option<Self>, IdentityError> {
         match sealed::load(disk, FILE).map_err(|source| IdentityError::Disk { action: "read", source })? {
             Sealed::Missing => Ok(None),
-            Sealed::Damaged(why) => Err(IdentityError::Damaged { why: why.to_owned() }),
-            Sealed::Whole(bytes) => Self::understand(bytes).map(Some),
+            Sealed::Damaged(reason) => Err(IdentityError::Damaged { reason: reason.to_owned() }),
+            Sealed::Whole(bytes) => Self::parse(bytes).map(Some),
         }
     }
 
-    /// Reads what is in the file, without counting a start.
+    /// Parses the contents of an identity file without counting a start.
     ///
     /// # Errors
-    /// The bytes are damaged, or of a later format.
+    /// Fails if the bytes are corrupt or in a newer format.
     pub fn read(bytes: Vec<u8>) -> Result<Self, IdentityError> {
-        Self::understand(sealed::open(bytes).map_err(|why| IdentityError::Damaged { why: why.to_owned() })?)
+        Self::parse(sealed::open(bytes).map_err(|reason| IdentityError::Damaged { reason: reason.to_owned() })?)
     }
 
-    fn understand(bytes: Vec<u8>) -> Result<Self, IdentityError> {
+    fn parse(bytes: Vec<u8>) -> Result<Self, IdentityError> {
         Self::decode(Bytes::from(bytes)).map_err(|error| match error {
             DecodeError::NewerVersion { found, .. } => IdentityError::Newer { found },
-            error => IdentityError::Damaged { why: error.to_string() },
+            error => IdentityError::Damaged { reason: error.to_string() },
         })
     }
 

@@ -1,11 +1,46 @@
-//! Blocks and promises as records of the write-ahead log, in one queue; bodies from memory or from the disk.
+//! The replica's log: stores blocks and hard state as records in the write-ahead log (`lockstep-wal`).
+//!
+//! # Records
+//!
+//! The consensus core emits three kinds of [`Record`]: a block, a piece of hard state (a Timeout vote or a Lead
+//! record), and a base record, which says that an installed snapshot replaces the log up to some block. The WAL is
+//! append-only. To replace a suffix of the chain, the replica appends the new blocks, and on replay a block supersedes
+//! all earlier ones at its height or above.
+//!
+//! # Group commit
+//!
+//! All records wait in one queue, and at most one batch is being synced at a time. [`Log::next_batch`] turns the queued
+//! records into a batch, the host commits it, and [`Log::written`] reports which records are now durable. Records that
+//! arrive during the sync form the next batch. A block stays in memory until it is durable and the engine releases it.
+//! After that, [`Log::block`] reads it from the disk.
+//!
+//! Every batch also carries metadata that repeats the latest hard state and the head of the log. The latest batch is
+//! therefore enough to know how the replica has voted and what it may have acknowledged, even if earlier records were
+//! compacted or damaged.
+//!
+//! # Compaction
+//!
+//! The *base* is the block after which the log starts: the genesis, or the block of a snapshot. Once a durable snapshot
+//! covers a prefix of the log, [`Log::forget_below`] advances the base. The segments below the first remaining block
+//! are then handed to the writer, which recycles or deletes them. After a snapshot is installed, the old segments stay
+//! until the base record is durable, because a restart before that point still needs them.
+//!
+//! # Opening and recovery
+//!
+//! [`Log::open`] replays the WAL against every possible base and picks the lowest one from which the blocks form an
+//! unbroken chain to the end of the log. The WAL discards a torn tail by itself. If it finds corruption, the engine
+//! truncates the log and fetches the lost blocks from its peers. The [`recovery`] module explains how that stays safe,
+//! and [`reservation`] covers the case in which the latest metadata is lost too. See `docs/protocol.md#storage`.
 
-mod beginning;
+mod base;
 mod error;
-mod note;
-pub mod owed;
+mod metadata;
 mod records;
-pub mod rounds;
+pub mod recovery;
+pub mod reservation;
+
+pub use recovery as owed; // TEMPORARY ALIAS
+pub use reservation as rounds; // TEMPORARY ALIAS
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
@@ -14,23 +49,23 @@ use std::sync::Arc;
 use lockstep_consensus::{Moment, Promise, Record, RecordSeq, Recovered};
 use lockstep_types::{Block, BlockRef, DecodeError, Genesis, Height, ReplicaId};
 use lockstep_wal::{
-    BatchSeq, Blemish, Cut, Disk, Location, Options, Prepared, Reader, RecoveredRecord, TornTail, Wal, WalId,
+    BatchSeq, Cut, Disk, Location, MetadataCorruption, Options, Prepared, Reader, RecoveredRecord, TornTail, Wal, WalId,
 };
 
 use crate::damage::Damage;
 use crate::witness::{Mark, Witness};
-pub use beginning::Beginning;
-use beginning::{Candidate, take_record};
+pub use base::Beginning;
+use base::{Candidate, replay_record};
 pub use error::{LogError, ReadError};
-use note::Note;
-use owed::Owed;
+use metadata::BatchMetadata;
 use records::{commands, encode, record_round, record_size};
-use rounds::{Noting, Rounds};
+use recovery::Owed;
+use reservation::{RoundReserver, Rounds};
 
-/// Bytes of records gathered into one batch at most; one record may exceed it.
+/// The maximum size of the records in one batch. A single record may exceed it.
 const BATCH_BYTES: usize = 8 << 20;
 
-/// Whose log it is.
+/// Returns the owner id of a replica's WAL.
 pub(crate) fn wal_id(genesis: &Genesis, replica: ReplicaId) -> WalId {
     WalId { service: *genesis.service.as_bytes(), replica: *replica.as_bytes() }
 }
@@ -41,101 +76,111 @@ pub struct Log<D: Disk> {
     wal: Wal<D>,
     segment_bytes: u64,
     reader: Reader<D>,
-    /// Blocks up to this height are gone, or about to go: a snapshot holds their state.
+    /// The height of the base. A snapshot covers the blocks up to this height, and they are or will be compacted.
     base: Height,
-    /// How it came to begin there when it was opened.
-    beginning: Beginning,
-    /// What was cut behind its last batch then.
+    /// The kind of base that the log had when it was opened.
+    base_kind: Beginning,
+    /// The torn tail that was discarded when the log was opened.
     torn: Option<TornTail>,
-    /// What was damaged beside the records when it was opened.
-    blemishes: Vec<Blemish>,
-    /// Where the block of height base + 1 + i lies: at index i. Blocks still queued have none yet.
+    /// The metadata corruption that was repaired when the log was opened.
+    repaired: Vec<MetadataCorruption>,
+    /// The location of the block at height `base + 1 + i`, at index `i`. `None` while the block is queued.
     locations: VecDeque<Option<Location>>,
-    /// Blocks that are queued, being synced, or not applied yet though they may be, with their records.
+    /// The blocks held in memory, with their record numbers: those that are queued, being synced or about to be
+    /// applied.
     bodies: BTreeMap<Height, (RecordSeq, Block)>,
-    /// Records that wait for the batch under way.
+    /// The records that wait for the next batch.
     queue: Vec<(RecordSeq, Record)>,
     queued_bytes: usize,
-    /// The batch under way, its last record, and how far the log comes with it.
+    /// The batch being synced, its last record, and the watermark that the log reaches with it.
     syncing: Option<(BatchSeq, RecordSeq, Mark)>,
-    durable_mark: Mark,
-    /// Client commands in that batch.
+    durable_watermark: Mark,
+    /// The number of client commands in the batch being synced.
     syncing_commands: usize,
     durable: RecordSeq,
-    /// Segments to let go.
-    cut: Option<Cut>,
-    /// The record that says on which snapshot the log stands: until it is on the disk, a start needs what was before.
-    based: RecordSeq,
-    /// The newest promises queued, and the head: what the second copy in each batch repeats (PROTOCOL §8).
-    note: Note,
-    /// Whether the last batch on the disk when it was opened repeats all promises that it was opened with.
-    repeats: bool,
-    /// The last record queued.
+    /// The compaction that has not been handed to the writer yet.
+    compaction: Option<Cut>,
+    /// The latest base record. Until it is durable, a restart needs the segments before it.
+    base_record: RecordSeq,
+    /// The metadata of the latest batch.
+    metadata: BatchMetadata,
+    /// True if, when the log was opened, its last batch already covered the hard state of the recovery target.
+    covered_at_open: bool,
+    /// The last queued record.
     queued: RecordSeq,
-    /// In which rounds anything may be said.
-    pub(crate) noting: Noting,
+    /// The round reservation, which limits the rounds that batches may contain.
+    // RENAME: reserver
+    pub(crate) noting: RoundReserver,
 }
 
 impl<D: Disk> Log<D> {
-    /// Opens the log and reads it from the start. `beginnings` are what it may go on from, lowest first: the genesis, and
-    /// each snapshot; the lowest from which the log leads to its end without a gap is taken: what can be read can be served. It
-    /// must lead over `committed`, the block of the newest snapshot. Also gives what was remembered of the other replicas.
+    /// Opens and replays the log. Returns it with the recovered consensus state and the stored rollback detection
+    /// state.
     ///
-    /// That the lowest leads to the end, and not over the newest snapshot, proves that nothing was said of that: what is said
-    /// of it waits for its [`Record::Base`], and from there on the log ends with it or above it, on its chain. So the log's own
-    /// end counts, however far above it the snapshot is: what the others heard is compared with that (PROTOCOL §8, M3).
+    /// `bases` are the possible bases, lowest first: the genesis and each snapshot. The lowest one from which the log
+    /// has no gap is chosen, so that the replica can serve as many blocks as possible. The resulting chain must contain
+    /// `committed`, the block of the newest snapshot. `target` is the recovery target, if the replica is recovering
+    /// from a corrupt log.
+    ///
+    /// If the chain is complete but does not contain the newest snapshot, the replica stopped while installing that
+    /// snapshot. It has not reported the snapshot to anyone, because such messages wait for the [`Record::Base`], and
+    /// once that record is durable the log ends at or above the snapshot, on its chain. The end of the log therefore
+    /// counts as the replica's position, however far ahead the snapshot is. Rollback detection compares that position
+    /// with what the peers have seen (counterexample "restored-volume").
     ///
     /// # Errors
-    /// A log that is faulty, belongs to another replica or service, was written by a later release, or leaves a gap; or
-    /// [`LogError::Beside`], see there.
+    /// Fails if the log is corrupt, has a gap, belongs to another replica or service, or was written by a newer
+    /// release. Returns [`LogError::Beside`] after an interrupted snapshot installation.
     pub fn open(
         disk: Arc<D>,
         genesis: &Genesis,
         replica: ReplicaId,
         options: Options,
-        beginnings: Vec<Recovered>,
+        bases: Vec<Recovered>,
         committed: BlockRef,
-        owed: Option<&Owed>,
+        target: Option<&Owed>,
     ) -> Result<(Self, Recovered, Witness), LogError> {
         let id = wal_id(genesis, replica);
-        let mut candidates: Vec<Candidate> = beginnings.into_iter().map(Candidate::new).collect();
+        let mut candidates: Vec<Candidate> = bases.into_iter().map(Candidate::new).collect();
         let mut count = 0;
-        let mut wrong = None;
+        let mut record_error = None;
         let (wal, recovery) = Wal::open(disk, id, options, &mut |record: RecoveredRecord| {
             count += 1;
-            if wrong.is_none()
-                && let Err(why) = take_record(&record, genesis, &mut candidates)
+            if record_error.is_none()
+                && let Err(reason) = replay_record(&record, genesis, &mut candidates)
             {
-                wrong = Some(LogError::Record { record: count, why });
+                record_error = Some(LogError::Record { record: count, reason });
             }
         })?;
-        if let Some(error) = wrong {
+        if let Some(error) = record_error {
             return Err(error);
         }
-        let senseless = |error: DecodeError| LogError::Record { record: count, why: error.to_string() };
-        let (mut note, mut witness) = recovery.note.map_or(Ok(Default::default()), Note::decode).map_err(senseless)?;
-        let owed = owed.map(Owed::note).transpose().map_err(senseless)?;
-        let mut repeats = true;
-        let owed = owed.map(|(promised, remembered)| {
-            repeats = note.repeats(promised);
-            if !note.mark().covers(promised.mark()) && remembered != Witness::default() {
-                witness = remembered;
+        let undecodable = |error: DecodeError| LogError::Record { record: count, reason: error.to_string() };
+        let (mut metadata, mut witness) =
+            recovery.note.map_or(Ok(Default::default()), BatchMetadata::decode).map_err(undecodable)?;
+        let saved = target.map(Owed::metadata).transpose().map_err(undecodable)?;
+        let mut covered_at_open = true;
+        // The hard state from before the truncation still binds the replica, so merge it in.
+        let target = saved.map(|(saved, saved_witness)| {
+            covered_at_open = metadata.covers(saved);
+            if !metadata.watermark().covers(saved.watermark()) && saved_witness != Witness::default() {
+                witness = saved_witness;
             }
-            note.promise(promised);
-            promised.mark()
+            metadata.merge(saved);
+            saved.watermark()
         });
-        let begins_late = recovery.first_segment > 1;
+        let prefix_missing = recovery.first_segment > 1;
         let mut gap = None;
-        let fitting = candidates.into_iter().find(|candidate| {
+        let chosen = candidates.into_iter().find(|candidate| {
             let base = candidate.recovered.chain().base();
-            if base == BlockRef::GENESIS && begins_late {
+            if base == BlockRef::GENESIS && prefix_missing {
                 return false;
             }
-            let missing = candidate.leads_to(note.head);
+            let missing = candidate.missing_block(metadata.head);
             gap = missing.map(|head| (base, head)).or(gap);
             missing.is_none()
         });
-        let Some(Candidate { mut recovered, locations, installed }) = fitting else {
+        let Some(Candidate { mut recovered, locations, installed }) = chosen else {
             return Err(match gap {
                 Some((base, head)) => LogError::Gap { head, base },
                 None => LogError::Beginning { file: lockstep_wal::segment_file(recovery.first_segment) },
@@ -145,22 +190,23 @@ impl<D: Disk> Log<D> {
             return Err(LogError::Beside { snapshot: committed });
         }
         let base = recovered.chain().base();
-        let named = note.head.is_some_and(|head| recovered.chain().holds(head));
-        let beginning = match base {
+        let head_on_chain = metadata.head.is_some_and(|head| recovered.chain().holds(head));
+        let base_kind = match base {
             BlockRef::GENESIS => Beginning::Whole,
             _ if installed => Beginning::Installed,
-            _ if named => Beginning::Cut,
-            // The log ends below, and all that it could go on from is gone: no later start can go on from anything else.
+            _ if head_on_chain => Beginning::Cut,
+            // The log ends below this snapshot and every lower base is gone, so later starts must use this base too.
             _ => {
-                note.reach(base);
+                metadata.set_head(base);
                 Beginning::Unnamed
             }
         };
-        if let Some(owed) = owed.filter(|_| !lockstep_types::planted!("votes-across-damage")) {
-            recovered.owes(owed.rank);
+        let target = target.filter(|_| !lockstep_types::planted!("votes-across-damage"));
+        if let Some(target) = target {
+            recovered.owes(target.rank);
         }
-        for promise in note.timeout.map(Promise::Timeout).into_iter().chain(note.lead.map(Promise::Lead)) {
-            recovered.promise(promise);
+        for hard_state in metadata.timeout.map(Promise::Timeout).into_iter().chain(metadata.lead.map(Promise::Lead)) {
+            recovered.promise(hard_state);
         }
         let log = Log {
             id,
@@ -168,67 +214,70 @@ impl<D: Disk> Log<D> {
             wal,
             segment_bytes: options.segment_bytes,
             base: base.height,
-            beginning,
-            torn: recovery.cut,
-            blemishes: recovery.blemishes,
+            base_kind,
+            torn: recovery.torn_tail,
+            repaired: recovery.repaired,
             locations,
             bodies: BTreeMap::new(),
             queue: Vec::new(),
             queued_bytes: 0,
             syncing: None,
-            durable_mark: note.mark(),
+            durable_watermark: metadata.watermark(),
             syncing_commands: 0,
             durable: RecordSeq::ZERO,
-            cut: None,
-            based: RecordSeq::ZERO,
-            note,
-            repeats,
+            compaction: None,
+            base_record: RecordSeq::ZERO,
+            metadata,
+            covered_at_open,
             queued: RecordSeq::ZERO,
-            noting: Noting::new(note.round()),
+            noting: RoundReserver::new(metadata.round()),
         };
         Ok((log, recovered, witness))
     }
 
-    /// What was cut behind the last batch when it was opened: one whose sync never returned.
+    /// Returns the torn tail that was discarded when the log was opened.
     pub fn torn_tail(&self) -> Option<TornTail> {
         self.torn
     }
 
-    /// The segments that were damaged beside their records when it was opened, and are mended.
+    /// Returns one report for each segment in which metadata corruption was repaired when the log was opened.
+    // RENAME: repaired_segments
     pub(crate) fn blemished(&self) -> impl Iterator<Item = Damage> {
-        self.blemishes.chunk_by(|one, next| one.segment == next.segment).map(|of_segment| {
-            let Blemish { segment, offset } = of_segment[0];
+        self.repaired.chunk_by(|one, next| one.segment == next.segment).map(|of_segment| {
+            let MetadataCorruption { segment, offset } = of_segment[0];
             Damage::new(
                 lockstep_wal::segment_file(segment),
-                format_args!("in the block at byte {offset}, beside the records"),
+                format_args!("corrupt padding, sync marker or seal at byte {offset}; no record was affected"),
             )
         })
     }
 
-    /// How the log came to begin where it began when it was opened.
+    /// Returns the kind of base that the log had when it was opened.
+    // RENAME: base_kind
     pub fn beginning(&self) -> Beginning {
-        self.beginning
+        self.base_kind
     }
 
-    /// Whether the last batch on the disk repeats all promises that the log was opened with: else they stand only in what it
-    /// [`Owed`].
+    /// Returns true if the last durable batch covers all hard state that the log was opened with. Otherwise some of it
+    /// exists only in the recovery target ([`Owed`]).
+    // RENAME: holds_hard_state
     pub fn repeats(&self) -> bool {
-        self.repeats || self.durable > RecordSeq::ZERO
+        self.covered_at_open || self.durable > RecordSeq::ZERO
     }
 
-    /// The last record queued.
+    /// Returns the last queued record.
     pub fn queued(&self) -> RecordSeq {
         self.queued
     }
 
-    /// The writer that the host commits batches with. Taken once.
+    /// Returns the writer with which the host commits batches. Panics on a second call.
     pub fn writer(&self) -> lockstep_wal::Writer<D> {
         self.wal.writer()
     }
 
     /// Queues a record.
     pub fn push(&mut self, seq: RecordSeq, record: Record) {
-        self.noting.reach(record_round(&record));
+        self.noting.observe(record_round(&record));
         match &record {
             Record::Block(block) => {
                 let index = self.index(block.height());
@@ -239,37 +288,43 @@ impl<D: Disk> Log<D> {
                 self.bodies.insert(block.height(), (seq, block.clone()));
                 self.queued_bytes += block.body().len();
             }
-            Record::Base(_) => self.based = seq,
+            Record::Base(_) => self.base_record = seq,
             Record::Promise(_) => {}
         }
         self.queue.push((seq, record));
         self.queued = seq;
     }
 
-    /// Whether records wait and none is being synced.
+    /// Returns true if records are queued and no batch is being synced.
     pub fn is_ready(&self) -> bool {
         self.syncing.is_none() && !self.queue.is_empty()
     }
 
-    /// What the disk has to say of rounds, if it does not yet.
+    /// Returns the round reservation to write, if the stored one needs an update.
+    // RENAME: next_reservation
     pub fn next_rounds(&mut self, now: Moment) -> Option<Rounds> {
-        self.noting.next(now, self.note.dispensable)
+        self.noting.next(now, self.metadata.dispensable)
     }
 
-    /// What it says from the start on, before anything else is said: `dispensable` if the others are a quorum without this replica.
+    /// Returns the round reservation that the caller must store at startup, before the replica sends anything.
+    /// `dispensable` is true if the other voters form a quorum without this replica.
+    // RENAME: initial_reservation
     pub fn first_rounds(&mut self, dispensable: bool) -> Rounds {
-        self.note.dispensable = dispensable;
+        self.metadata.dispensable = dispensable;
         self.noting.first(dispensable)
     }
 
-    /// The next batch to commit, if records wait and none is being synced. What is remembered of the others goes along, and whether
-    /// they are a quorum without this replica.
+    /// Prepares the next batch. Returns `None` if no record is queued, a batch is being synced, or the round
+    /// reservation must be updated first.
+    ///
+    /// The batch metadata includes `witness`, the rollback detection state, and `dispensable`, which is true if the
+    /// other voters form a quorum without this replica.
     pub fn next_batch(&mut self, witness: &Witness, dispensable: impl FnOnce() -> bool) -> Option<Prepared> {
         if !self.is_ready() {
             return None;
         }
-        self.note.dispensable = dispensable();
-        if !self.noting.allows(self.note.dispensable) {
+        self.metadata.dispensable = dispensable();
+        if !self.noting.allows(self.metadata.dispensable) {
             return None;
         }
         let mut size = 0;
@@ -289,7 +344,7 @@ impl<D: Disk> Log<D> {
         let mut records = Vec::with_capacity(batch.len());
         self.syncing_commands = 0;
         for (_, record) in batch {
-            self.note.take(&record);
+            self.metadata.observe(&record);
             blocks.push(match &record {
                 Record::Block(block) => Some(block.reference()),
                 Record::Base(_) | Record::Promise(_) => None,
@@ -302,128 +357,139 @@ impl<D: Disk> Log<D> {
         }
         let (prepared, locations) = self
             .wal
-            .prepare(records, self.note.encode(witness))
-            .expect("the largest block fits, by the check at the start, and the rest is bounded above");
+            .prepare(records, self.metadata.encode(witness))
+            .expect("startup checked that the largest block fits, and the batch size is limited above");
         for (block, location) in blocks.into_iter().zip(locations) {
-            // A block replaced while it waited is written all the same; its place belongs to another by now.
+            // A block that was replaced while queued is still written, but its height now belongs to another block.
             let Some(block) = block else { continue };
             if self.bodies.get(&block.height).is_some_and(|(_, body)| body.hash() == block.hash) {
                 let index = self.index(block.height);
                 self.locations[index] = Some(location);
             }
         }
-        self.syncing = Some((prepared.seq(), last, self.note.mark()));
+        self.syncing = Some((prepared.seq(), last, self.metadata.watermark()));
         Some(prepared)
     }
 
-    /// The batch under way is on the disk. Returns the last record that is.
+    /// Records that `batch`, the batch being synced, is durable. Returns the last durable record.
     pub fn written(&mut self, batch: BatchSeq) -> RecordSeq {
-        let (seq, last, mark) = self.syncing.take().expect("a batch is being synced");
+        let (seq, last, watermark) = self.syncing.take().expect("a batch is being synced");
         assert!(seq == batch, "batch {batch} was written, {seq} is being synced");
         self.durable = last;
-        self.durable_mark = mark;
+        self.durable_watermark = watermark;
         last
     }
 
-    /// How far this log ever went, the batch under way included.
+    /// Returns the highest watermark that the log has reached, including the batch being synced.
+    // RENAME: watermark
     pub fn mark(&self) -> Mark {
-        self.note.mark()
+        self.metadata.watermark()
     }
 
-    /// How far it went on the disk.
+    /// Returns the highest durable watermark.
+    // RENAME: durable_watermark
     pub fn durable_mark(&self) -> Mark {
-        self.durable_mark
+        self.durable_watermark
     }
 
-    /// Client commands in the batch under way.
+    /// Returns the number of client commands in the batch being synced.
     pub fn syncing_commands(&self) -> usize {
         self.syncing_commands
     }
 
-    /// The last record that is on the disk.
+    /// Returns the last durable record.
     pub fn durable(&self) -> RecordSeq {
         self.durable
     }
 
-    /// Whose it is.
+    /// Returns the owner id of the WAL.
     pub fn id(&self) -> WalId {
         self.id
     }
 
-    /// Segments that are full and on the disk. A batch under way may be the first behind the newest of them.
+    /// Returns the segments that are full and durable. While a batch is being synced, the newest full segment is
+    /// excluded, because that batch may be the one that seals it.
     pub fn full_segments(&self) -> Range<u64> {
-        let underway = u64::from(self.syncing.is_some());
-        self.wal.first_segment()..self.wal.active_segment() - underway
+        let in_flight = u64::from(self.syncing.is_some());
+        self.wal.first_segment()..self.wal.active_segment() - in_flight
     }
 
-    /// Bytes of blocks that wait for their batch.
+    /// Returns the total size of the queued blocks.
     pub fn queued_bytes(&self) -> usize {
         self.queued_bytes
     }
 
-    /// The block at `height` of the chain as it stands.
+    /// Returns the block at `height` of the current chain, from memory or from the disk.
     ///
     /// # Errors
-    /// A disk that fails, or a record that no longer matches its checksum: the replica must stop.
+    /// Fails on an I/O error or a corrupt record. The replica must then stop.
     pub fn block(&self, height: Height) -> Result<Block, ReadError> {
         if let Some((_, block)) = self.bodies.get(&height) {
             return Ok(block.clone());
         }
         let location = self.locations.get(self.index(height)).copied().flatten();
-        let location = location.expect("a block without a body in memory has a place on the disk");
+        let location = location.expect("a block that is not in memory has a location on disk");
         let bytes = self.reader.read(location)?;
         Block::decode(bytes).map_err(|source| ReadError::Block { height, source })
     }
 
-    /// The segment that holds a block above the base, if it is written.
+    /// Returns the segment of the block at `height`, which must be above the base. Returns `None` if the block is not
+    /// in a batch yet.
     pub fn segment_of(&self, height: Height) -> Option<u64> {
         self.locations.get(self.index(height))?.as_ref().map(|location| location.segment())
     }
 
-    /// Where the place of a height above the base stands.
+    /// Returns the index in `locations` of a height above the base.
     fn index(&self, height: Height) -> usize {
         assert!(height > self.base, "block {height} is below the log, which begins above {}", self.base);
         usize::try_from(height.above(self.base) - 1).expect("a log fits in memory")
     }
 
-    /// Lets go of all blocks up to `height`, which is durable, and whose state a durable snapshot holds, here or at a quorum.
+    /// Compacts the log up to and including `height`. That block must be durable, and a durable snapshot on this
+    /// replica or on a quorum must cover it.
+    // RENAME: compact_through
     pub fn forget_below(&mut self, height: Height) {
         let gone = usize::try_from(height.above(self.base)).expect("a log fits in memory").min(self.locations.len());
         self.locations.drain(..gone);
         self.base = self.base.max(height);
         self.bodies = self.bodies.split_off(&height.next());
-        self.cut_below_first();
+        self.schedule_compaction();
     }
 
-    /// A snapshot of `height` took the place of the whole log; the next block is the one above.
+    /// Replaces the whole log with an installed snapshot at `height`. The next block is at `height + 1`.
     pub fn start_above(&mut self, height: Height) {
         self.locations.clear();
         self.bodies.clear();
         self.base = height;
-        self.cut_below_first();
+        self.schedule_compaction();
     }
 
-    /// The segments below the first block that counts are needed no more: promises are repeated in each batch.
-    fn cut_below_first(&mut self) {
+    /// Selects the segments below the first remaining block for compaction. Hard state records in them are not needed,
+    /// because every batch repeats the hard state.
+    fn schedule_compaction(&mut self) {
         let first = match self.locations.front() {
             Some(Some(location)) => location.segment(),
-            // It is still to be written.
+            // No remaining block has been written yet.
             Some(None) | None => u64::MAX,
         };
-        self.cut = self.wal.cut_below(first).or(self.cut.take());
+        self.compaction = self.wal.compact_below(first).or(self.compaction.take());
     }
 
-    /// The segments to let go, once no batch is being synced that was prepared before.
+    /// Takes the pending compaction, once the latest base record is durable. The host must run it after the batches
+    /// that were prepared before this call.
+    // RENAME: next_compaction
     pub fn next_cut(&mut self) -> Option<Cut> {
-        if self.stands() || lockstep_types::planted!("log-cut-early") { self.cut.take() } else { None }
+        let allowed = self.stands() || lockstep_types::planted!("log-cut-early");
+        if allowed { self.compaction.take() } else { None }
     }
 
-    /// Whether the disk says on which snapshot the log stands, if on any.
+    /// Returns true unless a base record is still waiting to become durable.
+    // RENAME: is_base_durable
     pub fn stands(&self) -> bool {
-        self.based <= self.durable
+        self.base_record <= self.durable
     }
 
-    /// Bytes of the segments from the first block that counts to the last.
+    /// Returns the total size of the segments from the first remaining block to the last.
     pub fn bytes(&self) -> u64 {
         let first = self.locations.front().copied().flatten();
         let last = self.locations.iter().rev().find_map(|location| *location);
@@ -433,7 +499,9 @@ impl<D: Disk> Log<D> {
         }
     }
 
-    /// Forgets bodies of blocks up to this height that are on the disk: they are applied, or must not be yet.
+    /// Drops the durable blocks up to height `upto` from memory. The engine calls this for blocks that it has applied
+    /// or may not apply yet.
+    // RENAME: evict_blocks
     pub fn forget_bodies(&mut self, upto: Height) {
         while let Some(entry) = self.bodies.first_entry() {
             if *entry.key() > upto || entry.get().0 > self.durable {

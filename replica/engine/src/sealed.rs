@@ -1,5 +1,7 @@
-//! Small files that end with their digest. Of those without which a replica cannot start there are two, so that one that is
-//! damaged or lost is made good by the other.
+//! Small checksummed files. A *sealed* file ends with the digest of its contents.
+//!
+//! Files that a replica needs in order to start are stored twice, as `name` and `name.copy`. If one is corrupt or lost,
+//! the other is used.
 
 use std::io;
 
@@ -8,44 +10,46 @@ use lockstep_wal::Disk;
 
 use crate::damage::Damage;
 
-/// Bytes of the digest at the end.
+/// The size of the trailing digest.
 const DIGEST: usize = 32;
 
-/// What there is of a file.
+/// The result of loading a file that has a copy.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Sealed {
-    /// Neither it nor its copy.
+    /// Neither the file nor its copy exists.
     Missing,
-    /// What was written, without the digest.
+    /// The verified contents, without the digest.
+    // RENAME: Intact
     Whole(Vec<u8>),
-    /// Neither holds what was written; what is wrong with the first that is there.
+    /// Neither file is intact. Describes the problem with the first one that exists.
     Damaged(&'static str),
 }
 
-/// Name of the second file.
+/// Returns the name of a file's copy.
 pub fn copy_of(name: &str) -> String {
     format!("{name}.copy")
 }
 
-/// Writes it, durably. After a crash in between the file is newer than its copy.
+/// Durably replaces a file and then its copy. A crash in between leaves the file newer than the copy.
 pub fn store(disk: &impl Disk, name: &str, bytes: Vec<u8>) -> io::Result<()> {
     let bytes = seal(bytes);
     disk.replace(name, &bytes)?;
     disk.replace(&copy_of(name), &bytes)
 }
 
-/// Writes it in place, durably, if it is as long as before: that takes no room on a full disk. A crash damages
-/// one of the two at most, and never the only one that is whole.
+/// Durably writes a file and its copy, in place if the length is unchanged, which works on a full disk. A crash damages
+/// at most one of the two, and never the only intact one.
 pub fn overwrite(disk: &impl Disk, name: &str, bytes: Vec<u8>) -> io::Result<()> {
     let bytes = seal(bytes);
     let mut files = [name.to_owned(), copy_of(name)];
+    // If the copy is not intact, write it first, so that the intact file is not at risk until there are two.
     if read(disk, &files[1]).is_err() {
         files.reverse();
     }
     files.iter().try_for_each(|file| write_in_place(disk, file, &bytes))
 }
 
-/// Writes one file, durably; in place if it is as long as before.
+/// Durably writes one file, in place if the length is unchanged.
 pub(crate) fn write_in_place(disk: &impl Disk, file: &str, bytes: &[u8]) -> io::Result<()> {
     if disk.len(file).is_ok_and(|len| len == bytes.len() as u64) {
         disk.write_at(file, &[(0, &[bytes])])?;
@@ -55,23 +59,24 @@ pub(crate) fn write_in_place(disk: &impl Disk, file: &str, bytes: &[u8]) -> io::
     }
 }
 
-/// What was written to one file.
+/// Reads and verifies one file.
 pub(crate) fn read(disk: &impl Disk, file: &str) -> Result<Vec<u8>, Damage> {
     let bytes = disk.read(file).map_err(|error| Damage::unread(file, &error))?;
-    open(bytes).map_err(|why| Damage::new(file, why))
+    open(bytes).map_err(|reason| Damage::new(file, reason))
 }
 
-/// What is wrong with a file and its copy, which must both be there.
+/// Returns the damage to a file and its copy. A missing file counts as damage.
 pub(crate) fn damage(disk: &impl Disk, name: &str) -> impl Iterator<Item = Damage> {
     [name.to_owned(), copy_of(name)].into_iter().filter_map(|file| read(disk, &file).err())
 }
 
-/// The same of a file that comes and goes, so that a crash may leave one of the two.
+/// Like [`damage`], but ignores a missing file. This is for files that are created and removed during operation, where
+/// a crash may leave only one of the two.
 pub(crate) fn damage_of_transient(disk: &impl Disk, name: &str) -> impl Iterator<Item = Damage> {
     damage(disk, name).filter(|damage| *damage != Damage::missing(&damage.file))
 }
 
-/// Reads the file, or its copy where that does not hold what was written.
+/// Loads a file, or its copy if the file is not intact.
 pub fn load(disk: &impl Disk, name: &str) -> io::Result<Sealed> {
     let files = disk.list()?;
     let mut found = Sealed::Missing;
@@ -80,32 +85,33 @@ pub fn load(disk: &impl Disk, name: &str) -> io::Result<Sealed> {
             continue;
         }
         let read = match disk.read(&file) {
-            // A sector that cannot be read is as good as damaged, if the other file holds it.
+            // Treat an unreadable file like a corrupt one if there is a copy to fall back on.
             Err(_) if file == name && files.contains(&copy_of(name)) => continue,
             read => read?,
         };
         match open(read) {
             Ok(bytes) => return Ok(Sealed::Whole(bytes)),
-            Err(why) if found == Sealed::Missing => found = Sealed::Damaged(why),
+            Err(reason) if found == Sealed::Missing => found = Sealed::Damaged(reason),
             Err(_) => {}
         }
     }
     Ok(found)
 }
 
-/// Removes it, if it is there. The copy goes first: one without its file is read as if that were lost.
+/// Removes a file and its copy, if they exist. The copy goes first, because a copy on its own looks as if the file had
+/// been lost.
 pub fn remove(disk: &impl Disk, name: &str) -> io::Result<()> {
     let files = disk.list()?;
     [copy_of(name), name.to_owned()].iter().filter(|file| files.contains(file)).try_for_each(|file| disk.remove(file))
 }
 
-/// The bytes and their digest.
+/// Appends the digest of `bytes`.
 pub fn seal(mut bytes: Vec<u8>) -> Vec<u8> {
     bytes.extend_from_slice(Digest::of(&bytes).as_bytes());
     bytes
 }
 
-/// What was written, if the digest says so.
+/// Verifies and strips the trailing digest.
 pub fn open(mut bytes: Vec<u8>) -> Result<Vec<u8>, &'static str> {
     let split = bytes.len().checked_sub(DIGEST).ok_or("it is too short")?;
     let digest = bytes.split_off(split);

@@ -1,50 +1,52 @@
-//! A leader that gets nothing decided, as when disks hang: what it keeps of reads and forwarded commands is bounded. Its peers are
-//! played by the test.
+//! Tests that a leader which cannot make progress, for example because disks hang, holds only a bounded number of reads
+//! and forwarded commands.
 
-mod played;
+mod scripted;
 
 use lockstep_consensus::Message;
 use lockstep_engine::{ForwardResult, PeerMessage};
 use lockstep_types::{BlockRef, Command};
-use played::{Host, said, view};
+use scripted::{Host, from_peer, view};
 
-/// The engine's bounds: of undecided questions about reads, and of commands that wait.
-const QUESTIONS_MAX: u64 = 4096;
-const OPEN_MAX: u64 = 1 << 16;
+/// The engine's limits on pending read index requests and on pending commands.
+const READ_INDEX_REQUESTS_MAX: u64 = 4096;
+const PENDING_COMMANDS_MAX: u64 = 1 << 16;
 
-/// How many questions of its peer a leader has kept: it answers each when another one takes over.
-fn questions_kept(mut host: Host) -> u64 {
+/// Returns the number of the peer's read index requests that the leader was holding. It answers each of them when
+/// another replica takes over.
+fn held_read_index_requests(mut host: Host) -> u64 {
     let head = BlockRef::GENESIS;
-    host.hear(Message::Heartbeat { view: view(2, 2), round: 1, head, committed: head, acknowledged: head.height });
+    host.receive(Message::Heartbeat { view: view(2, 2), round: 1, head, committed: head, acknowledged: head.height });
     host.sent.iter().filter(|message| matches!(message, PeerMessage::ReadIndexReply { .. })).count() as u64
 }
 
 #[test]
-fn questions_of_a_peer_that_stay_undecided_are_kept_up_to_a_bound() {
+fn pending_peer_read_index_requests_are_bounded() {
     let folder = tempfile::tempdir().unwrap();
     let mut host = Host::leading(folder.path());
-    (0..QUESTIONS_MAX + 100).for_each(|id| host.take(said(PeerMessage::ReadIndex { id })));
-    assert_eq!(questions_kept(host), QUESTIONS_MAX);
+    (0..READ_INDEX_REQUESTS_MAX + 100).for_each(|id| host.deliver(from_peer(PeerMessage::ReadIndex { id })));
+    assert_eq!(held_read_index_requests(host), READ_INDEX_REQUESTS_MAX);
 }
 
 #[test]
-fn reads_of_clients_that_stay_undecided_leave_room_for_the_question_of_a_peer() {
+fn pending_client_reads_do_not_crowd_out_peer_requests() {
     let folder = tempfile::tempdir().unwrap();
     let mut host = Host::leading(folder.path());
-    // Each in a turn of its own, which makes it a question of its own.
-    (0..QUESTIONS_MAX).for_each(|token| host.get_within(token, 500));
-    host.take(said(PeerMessage::ReadIndex { id: 1 }));
-    assert_eq!(questions_kept(host), 1);
+    // Each read arrives in its own turn, so each gets its own read index request.
+    (0..READ_INDEX_REQUESTS_MAX).for_each(|token| host.get_within(token, 500));
+    host.deliver(from_peer(PeerMessage::ReadIndex { id: 1 }));
+    assert_eq!(held_read_index_requests(host), 1);
 }
 
 #[test]
-fn forwarded_commands_of_few_bytes_are_refused_beyond_a_number() {
+fn small_forwarded_commands_are_limited_by_count() {
     let folder = tempfile::tempdir().unwrap();
     let mut host = Host::leading(folder.path());
-    // What is noted of each takes far more than its bytes.
+    // The bookkeeping for an empty command is far larger than the command, so a byte limit alone would not do.
     let command = Command::Plain { body: "".into() }.encode();
-    (0..=OPEN_MAX).for_each(|id| host.take(said(PeerMessage::Forward { id, command: command.clone() })));
+    (0..=PENDING_COMMANDS_MAX)
+        .for_each(|id| host.deliver(from_peer(PeerMessage::Forward { id, command: command.clone() })));
     host.turn();
     host.sent.retain(|message| matches!(message, PeerMessage::ForwardReply { .. }));
-    assert_eq!(host.sent, [PeerMessage::ForwardReply { id: OPEN_MAX, result: ForwardResult::Overloaded }]);
+    assert_eq!(host.sent, [PeerMessage::ForwardReply { id: PENDING_COMMANDS_MAX, result: ForwardResult::Overloaded }]);
 }

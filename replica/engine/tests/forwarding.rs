@@ -1,13 +1,13 @@
-//! Requests that a follower has asked its leader: none is stranded, refused too early or done twice. The leader is played by the
-//! test.
+//! Tests of requests that a follower forwards to its leader. None may be left unanswered, refused too early or executed
+//! twice.
 
-mod played;
+mod scripted;
 
 use lockstep_engine::{Answer, Event, ForwardResult, PeerMessage, Refusal, Token};
 use lockstep_types::{Outcome, block};
-use played::{Host, PEER, heartbeat, said, view};
+use scripted::{Host, PEER, from_peer, heartbeat, view};
 
-fn questions(host: &Host) -> usize {
+fn read_index_requests(host: &Host) -> usize {
     host.sent.iter().filter(|message| matches!(message, PeerMessage::ReadIndex { .. })).count()
 }
 
@@ -20,48 +20,48 @@ fn forwards(host: &Host) -> Vec<u64> {
 }
 
 #[test]
-fn read_behind_a_lost_question_is_asked_though_the_first_one_gave_up() {
+fn read_queued_behind_lost_request_is_still_sent() {
     let folder = tempfile::tempdir().unwrap();
     let mut host = Host::following(folder.path());
     host.get_within(1, 500);
-    // The question is lost. This one waits for its answer, to be asked next.
+    // The first read index request is lost. The second read queues behind it.
     host.get_within(2, 60_000);
-    assert_eq!(questions(&host), 1);
+    assert_eq!(read_index_requests(&host), 1);
     host.follow_for(1_300);
     assert_eq!(host.replies, [(Token(1), Answer::Refused(Refusal::Deadline { never_proposed: true }))]);
-    assert_eq!(questions(&host), 2, "the second read is asked once the first question is given up");
+    assert_eq!(read_index_requests(&host), 2, "the second request is sent once the first has timed out");
 }
 
 #[test]
-fn outcome_of_a_forward_counts_though_the_leader_was_parted_from_meanwhile() {
+fn forward_reply_is_accepted_after_reconnect() {
     let folder = tempfile::tempdir().unwrap();
     let mut host = Host::following(folder.path());
     host.put(1);
     let id = forwards(&host)[0];
-    host.take(Event::Parted(PEER));
+    host.deliver(Event::Parted(PEER));
     host.turn();
-    // Its next stream begins with a word of the leader and the answer, before the engine is polled.
-    host.take(said(PeerMessage::Consensus(heartbeat())));
+    // The new connection delivers a heartbeat and the reply before the engine is polled again.
+    host.deliver(from_peer(PeerMessage::Consensus(heartbeat())));
     let outcome = Outcome::Replied { reply: "done".into() };
-    host.take(said(PeerMessage::ForwardReply { id, result: ForwardResult::Outcome(outcome.clone()) }));
+    host.deliver(from_peer(PeerMessage::ForwardReply { id, result: ForwardResult::Outcome(outcome.clone()) }));
     host.turn();
     assert_eq!(host.replies, [(Token(1), Answer::Outcome(outcome))]);
-    assert_eq!(forwards(&host).len(), 1, "what is answered is not forwarded again");
+    assert_eq!(forwards(&host).len(), 1, "an answered request is not forwarded again");
 }
 
 #[test]
-fn request_that_waited_long_survives_a_moment_without_a_leader() {
+fn old_request_survives_brief_loss_of_leader() {
     let folder = tempfile::tempdir().unwrap();
     let mut host = Host::following(folder.path());
     host.open_session(1);
     host.follow_for(4_000);
-    host.take(Event::Parted(PEER));
+    host.deliver(Event::Parted(PEER));
     for _ in 0..4 {
         host.now = host.now.plus(100_000);
         host.turn();
     }
     assert_eq!(host.replies, []);
-    // Three seconds without any leader are another matter.
+    // After three seconds without a leader, the request is refused.
     for _ in 0..30 {
         host.now = host.now.plus(100_000);
         host.turn();
@@ -70,7 +70,7 @@ fn request_that_waited_long_survives_a_moment_without_a_leader() {
 }
 
 #[test]
-fn command_without_an_answer_is_sent_again_if_its_session_knows_it() {
+fn unanswered_session_command_is_forwarded_again() {
     let folder = tempfile::tempdir().unwrap();
     let mut host = Host::following(folder.path());
     host.open_session(1);
@@ -79,7 +79,7 @@ fn command_without_an_answer_is_sent_again_if_its_session_knows_it() {
 }
 
 #[test]
-fn write_without_a_session_is_sent_once_and_given_up_when_its_leader_says_nothing() {
+fn sessionless_write_is_sent_once_then_times_out() {
     let folder = tempfile::tempdir().unwrap();
     let mut host = Host::following(folder.path());
     host.put(1);
@@ -91,16 +91,16 @@ fn write_without_a_session_is_sent_once_and_given_up_when_its_leader_says_nothin
 }
 
 #[test]
-fn write_without_a_session_is_given_up_sooner_when_its_leader_is_gone() {
+fn sessionless_write_fails_sooner_after_disconnect() {
     let folder = tempfile::tempdir().unwrap();
     let mut host = Host::following(folder.path());
     let began = host.now;
     host.put(1);
-    host.take(Event::Parted(PEER));
+    host.deliver(Event::Parted(PEER));
     for _ in 0..12 {
         assert!(
             host.replies.is_empty() || host.now >= began.plus(1_000_000),
-            "its answer may come on the next connection"
+            "the reply may still arrive on the next connection"
         );
         host.now = host.now.plus(100_000);
         host.turn();
@@ -109,21 +109,21 @@ fn write_without_a_session_is_given_up_sooner_when_its_leader_is_gone() {
 }
 
 #[test]
-fn write_without_a_session_that_could_not_be_sent_is_sent_later() {
+fn sessionless_write_is_retried_if_never_sent() {
     let folder = tempfile::tempdir().unwrap();
     let mut host = Host::following(folder.path());
     host.put(1);
-    host.take(Event::Unsent(PEER, forwards(&host)[0]));
+    host.deliver(Event::Unsent(PEER, forwards(&host)[0]));
     host.follow_for(1_300);
     assert_eq!((forwards(&host).len(), host.replies.len()), (2, 0));
 }
 
 #[test]
-fn request_that_its_client_gave_up_is_proposed_no_more() {
+fn expired_request_is_not_proposed() {
     let folder = tempfile::tempdir().unwrap();
     let mut host = Host::leading(folder.path());
     let first = host.proposed.len();
-    // Nobody acknowledges: the window fills, and what comes then waits.
+    // Without acknowledgements the window fills, and later requests queue.
     for token in 0..2_000 {
         host.open_session_within(token, 100);
     }
@@ -136,36 +136,36 @@ fn request_that_its_client_gave_up_is_proposed_no_more() {
     host.acknowledge(view(1, 1));
     let later: usize =
         host.proposed[proposed..].iter().map(|block| block::decode_body(&**block.body()).unwrap().len()).sum();
-    assert_eq!(later, 1, "only what somebody still waits for");
+    assert_eq!(later, 1, "only the request that has not expired is proposed");
 }
 
 #[test]
-fn write_without_a_session_is_sent_again_if_it_was_not_proposed() {
+fn sessionless_write_is_retried_if_never_proposed() {
     let folder = tempfile::tempdir().unwrap();
     let mut host = Host::following(folder.path());
     host.put(1);
     let id = forwards(&host)[0];
-    host.take(said(PeerMessage::ForwardReply { id, result: ForwardResult::NotLeader }));
+    host.deliver(from_peer(PeerMessage::ForwardReply { id, result: ForwardResult::NotLeader }));
     host.follow_for(1_300);
     assert_eq!((forwards(&host).len(), host.replies.len()), (2, 0));
 }
 
 #[test]
-fn write_without_a_session_is_given_up_if_its_leader_lost_the_answer() {
+fn sessionless_write_fails_if_outcome_is_unknown() {
     let folder = tempfile::tempdir().unwrap();
     let mut host = Host::following(folder.path());
     host.put(1);
     host.open_session(2);
     for id in forwards(&host) {
-        host.take(said(PeerMessage::ForwardReply { id, result: ForwardResult::Unknown }));
+        host.deliver(from_peer(PeerMessage::ForwardReply { id, result: ForwardResult::Unknown }));
     }
     host.turn();
     assert_eq!(host.replies, [(Token(1), Answer::Refused(Refusal::LeaderLost))]);
-    assert_eq!(forwards(&host).len(), 3, "a session knows whether it was executed");
+    assert_eq!(forwards(&host).len(), 3, "the session command is safe to forward again");
 }
 
 #[test]
-fn read_that_the_leader_cannot_decide_is_asked_again_ten_times_a_second_and_no_more() {
+fn declined_read_is_retried_at_most_ten_times_a_second() {
     let folder = tempfile::tempdir().unwrap();
     let mut host = Host::following(folder.path());
     host.get_within(1, 60_000);
@@ -175,10 +175,13 @@ fn read_that_the_leader_cannot_decide_is_asked_again_ten_times_a_second_and_no_m
             PeerMessage::ReadIndex { id } => Some(*id),
             _ => None,
         });
-        // It leads, and its state is in doubt.
-        host.take(said(PeerMessage::ReadIndexReply { id: asked.expect("a question"), height: None }));
+        // A leader with suspected divergence replies without a height.
+        host.deliver(from_peer(PeerMessage::ReadIndexReply {
+            id: asked.expect("a read index request was sent"),
+            height: None,
+        }));
         host.turn();
     }
-    let asked = questions(&host);
+    let asked = read_index_requests(&host);
     assert!((10..=21).contains(&asked), "{asked} times in two seconds");
 }

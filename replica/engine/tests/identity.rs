@@ -1,4 +1,5 @@
-//! Who a data directory is: minted once, never another, never a fresh start where something was lost.
+//! Tests of the replica identity. It is generated once and never changes, and a directory that lost files is never
+//! treated as a new one.
 
 use std::fs;
 
@@ -24,7 +25,7 @@ fn start(folder: &tempfile::TempDir, random: u8) -> Result<Identity, IdentityErr
 }
 
 #[test]
-fn identity_of_a_used_directory_stays_and_counts_its_starts() {
+fn restart_keeps_identity_and_increments_boot_count() {
     let folder = tempfile::tempdir().unwrap();
     let first = start(&folder, 1).unwrap();
     let second = start(&folder, 2).unwrap();
@@ -33,7 +34,7 @@ fn identity_of_a_used_directory_stays_and_counts_its_starts() {
 }
 
 #[test]
-fn identity_whose_count_of_starts_would_wrap_is_refused() {
+fn boot_count_overflow_is_refused() {
     let folder = tempfile::tempdir().unwrap();
     let mut identity = start(&folder, 1).unwrap();
     identity.boot = u64::MAX;
@@ -48,24 +49,24 @@ fn identity_of_another_directory_differs() {
 }
 
 #[test]
-fn genesis_once_adopted_is_the_only_one() {
+fn adopted_genesis_cannot_be_replaced() {
     let folder = tempfile::tempdir().unwrap();
     let mut identity = start(&folder, 1).unwrap();
     let disk = FileDisk::open(folder.path()).unwrap();
-    let ours = genesis(5, identity.replica);
-    assert!(identity.adopt(ours.clone(), &disk).unwrap());
-    assert!(!identity.adopt(ours.clone(), &disk).unwrap(), "the same genesis again changes nothing");
+    let original = genesis(5, identity.replica);
+    assert!(identity.adopt(original.clone(), &disk).unwrap());
+    assert!(!identity.adopt(original.clone(), &disk).unwrap(), "the same genesis again changes nothing");
 
     let other = identity.adopt(genesis(6, identity.replica), &disk).unwrap_err();
     assert!(matches!(other, IdentityError::OtherGenesis { .. }), "{other}");
-    let differs = identity.adopt(Genesis { sessions_max: 7, ..ours.clone() }, &disk).unwrap_err();
+    let differs = identity.adopt(Genesis { sessions_max: 7, ..original.clone() }, &disk).unwrap_err();
     assert!(matches!(differs, IdentityError::Differs { .. }), "{differs}");
     drop(disk);
-    assert_eq!(start(&folder, 9).unwrap().genesis, Some(ours));
+    assert_eq!(start(&folder, 9).unwrap().genesis, Some(original));
 }
 
 #[test]
-fn genesis_that_names_others_is_refused() {
+fn foreign_or_invalid_genesis_is_refused() {
     let folder = tempfile::tempdir().unwrap();
     let mut identity = start(&folder, 1).unwrap();
     let disk = FileDisk::open(folder.path()).unwrap();
@@ -83,37 +84,37 @@ fn replica_that_joined_keeps_its_genesis_and_its_slot() {
     let folder = tempfile::tempdir().unwrap();
     let mut identity = start(&folder, 1).unwrap();
     let disk = FileDisk::open(folder.path()).unwrap();
-    // Born without this replica.
-    let theirs = genesis(5, ReplicaId::from_bytes([9; 16]));
-    assert!(identity.join(theirs.clone(), Slot::new(4), &disk).unwrap());
-    assert!(!identity.join(theirs.clone(), Slot::new(4), &disk).unwrap(), "the same again changes nothing");
-    assert!(!identity.adopt(theirs.clone(), &disk).unwrap(), "it has this genesis");
+    // The service was bootstrapped without this replica.
+    let joined = genesis(5, ReplicaId::from_bytes([9; 16]));
+    assert!(identity.join(joined.clone(), Slot::new(4), &disk).unwrap());
+    assert!(!identity.join(joined.clone(), Slot::new(4), &disk).unwrap(), "the same again changes nothing");
+    assert!(!identity.adopt(joined.clone(), &disk).unwrap(), "the replica already has this genesis");
 
-    let slot = identity.join(theirs.clone(), Slot::new(5), &disk).unwrap_err();
+    let slot = identity.join(joined.clone(), Slot::new(5), &disk).unwrap_err();
     assert_eq!(slot.to_string(), format!("replica {} is r4 of its service; it refuses to become r5", identity.replica));
     let other = identity.join(genesis(6, ReplicaId::from_bytes([9; 16])), Slot::new(4), &disk).unwrap_err();
     assert!(matches!(other, IdentityError::OtherGenesis { .. }), "{other}");
-    let differs = identity.join(Genesis { sessions_max: 7, ..theirs.clone() }, Slot::new(4), &disk).unwrap_err();
+    let differs = identity.join(Genesis { sessions_max: 7, ..joined.clone() }, Slot::new(4), &disk).unwrap_err();
     assert!(matches!(differs, IdentityError::Differs { .. }), "{differs}");
     drop(disk);
     let again = start(&folder, 2).unwrap();
-    assert_eq!((again.replica, again.genesis, again.slot), (identity.replica, Some(theirs), Some(Slot::new(4))));
+    assert_eq!((again.replica, again.genesis, again.slot), (identity.replica, Some(joined), Some(Slot::new(4))));
 }
 
 #[test]
-fn replica_that_was_born_with_the_service_joins_in_its_own_slot_only() {
+fn genesis_voter_joins_only_in_its_own_slot() {
     let folder = tempfile::tempdir().unwrap();
     let mut identity = start(&folder, 1).unwrap();
     let disk = FileDisk::open(folder.path()).unwrap();
-    let ours = genesis(5, identity.replica);
-    assert!(identity.adopt(ours.clone(), &disk).unwrap());
-    assert!(!identity.join(ours.clone(), Slot::new(1), &disk).unwrap());
-    let slot = identity.join(ours, Slot::new(2), &disk).unwrap_err();
+    let original = genesis(5, identity.replica);
+    assert!(identity.adopt(original.clone(), &disk).unwrap());
+    assert!(!identity.join(original.clone(), Slot::new(1), &disk).unwrap());
+    let slot = identity.join(original, Slot::new(2), &disk).unwrap_err();
     assert!(matches!(slot, IdentityError::OtherSlot { .. }), "{slot}");
 }
 
 #[test]
-fn replica_that_joins_with_a_genesis_that_is_not_valid_is_refused() {
+fn join_with_invalid_genesis_is_refused() {
     let folder = tempfile::tempdir().unwrap();
     let mut identity = start(&folder, 1).unwrap();
     let disk = FileDisk::open(folder.path()).unwrap();
@@ -124,7 +125,7 @@ fn replica_that_joins_with_a_genesis_that_is_not_valid_is_refused() {
 }
 
 #[test]
-fn identity_with_any_flipped_bit_is_read_from_its_copy_or_refused() {
+fn corrupt_identity_is_read_from_its_copy_or_refused() {
     let folder = tempfile::tempdir().unwrap();
     start(&folder, 1).unwrap();
     let (path, copy) = (folder.path().join(FILE), folder.path().join(format!("{FILE}.copy")));
@@ -162,7 +163,7 @@ fn log_and_identity_without_each_other_are_refused() {
     assert!(matches!(error, IdentityError::Lost { .. }), "{error}");
     assert!(error.to_string().contains("give this replica an empty directory"), "{error}");
 
-    // The other way round: the identity is there, and its log is not.
+    // The opposite case: the identity exists, but the log is missing.
     fs::write(folder.path().join(FILE), identity_file).unwrap();
     for entry in fs::read_dir(folder.path()).unwrap() {
         let entry = entry.unwrap();
@@ -170,13 +171,13 @@ fn log_and_identity_without_each_other_are_refused() {
             fs::remove_file(entry.path()).unwrap();
         }
     }
-    // However often it is started.
+    // Repeated starts must all fail.
     for _ in 0..3 {
         let identity = start(&folder, 2).unwrap();
         let disk = std::sync::Arc::new(FileDisk::open(folder.path()).unwrap());
         let options = lockstep_engine::EngineOptions::default();
         let started = lockstep_engine::Engine::start(disk, &identity, options, lockstep_consensus::Moment::default());
-        let error = started.map(|_| ()).expect_err("nobody else has it").to_string();
+        let error = started.map(|_| ()).expect_err("the log is the only copy").to_string();
         assert!(error.contains("is gone from the data directory") && error.contains("empty directory"), "{error}");
     }
 }

@@ -1,16 +1,16 @@
-//! What becomes of a leader's requests when it loses its lead, and of a follower's promises when it leaves. The peers are played by
-//! the test.
+//! Tests of view changes: the requests of a leader that is deposed, and the message order of a follower that votes to
+//! leave its view.
 
-mod played;
+mod scripted;
 
 use lockstep_consensus::{Message, RoleName};
 use lockstep_engine::{Operation, PeerMessage};
 use lockstep_types::block::encode_body;
 use lockstep_types::kv::KvRequest;
 use lockstep_types::{Block, BlockHeader, BlockRef, Digest, Epoch, LogTime, View};
-use played::{Host, SERVICE, said, view};
+use scripted::{Host, SERVICE, from_peer, view};
 
-/// On top of this one.
+/// Returns an empty block on top of `parent`.
 fn empty_block(view: View, parent: BlockRef) -> Block {
     let header = BlockHeader {
         service: SERVICE,
@@ -26,35 +26,40 @@ fn empty_block(view: View, parent: BlockRef) -> Block {
 }
 
 #[test]
-fn acknowledgement_that_waited_for_the_disk_leaves_before_a_timeout_that_is_repeated() {
+fn delayed_ack_is_sent_before_retransmitted_timeout() {
     let folder = tempfile::tempdir().unwrap();
     let mut host = Host::following(folder.path());
     let block = empty_block(view(1, 2), BlockRef::GENESIS);
     let rank = block.reference();
-    // So long that the Timeout is repeated in the very step in which it is durable.
-    host.write_takes = 1_000_000;
-    host.take(said(PeerMessage::Consensus(Message::Propose { view: view(1, 2), block, committed: BlockRef::GENESIS })));
-    host.hear(Message::Timeout { view: view(2, 3), rank, faults: Vec::new(), fenced: false });
+    // The write is so slow that the Timeout is due for retransmission in the same step in which it becomes durable.
+    host.write_latency = 1_000_000;
+    host.deliver(from_peer(PeerMessage::Consensus(Message::Propose {
+        view: view(1, 2),
+        block,
+        committed: BlockRef::GENESIS,
+    })));
+    host.receive(Message::Timeout { view: view(2, 3), rank, faults: Vec::new(), fenced: false });
     let is_ack = |message: &PeerMessage| matches!(message, PeerMessage::Consensus(Message::Ack { .. }));
     let is_timeout = |message: &PeerMessage| matches!(message, PeerMessage::Consensus(Message::Timeout { .. }));
-    let left = host.sent.iter().position(is_timeout).expect("it left with the others");
-    let last = host.sent.iter().rposition(is_ack).expect("it acknowledged the block");
-    assert!(last < left, "acknowledged after it had left: {:?}", host.sent);
+    let vote = host.sent.iter().position(is_timeout).expect("the replica voted");
+    let last = host.sent.iter().rposition(is_ack).expect("the replica acknowledged the block");
+    assert!(last < vote, "acknowledged after voting to leave the view: {:?}", host.sent);
 }
 
 #[test]
-fn request_whose_height_is_proposed_again_is_not_forgotten() {
+fn request_at_reused_height_is_not_leaked() {
     let folder = tempfile::tempdir().unwrap();
     let mut host = Host::leading(folder.path());
     for token in 1..=3 {
         host.put(token);
     }
     let no_op = host.proposed[0].reference();
-    // r2 leads 2.2, replaces all three, and hands over to r1, who proposes at the same heights again.
+    // r2 leads view 2.2, replaces all three blocks and transfers leadership back to r1, which proposes at the same
+    // heights again.
     let other = empty_block(view(2, 2), no_op);
-    host.hear(Message::Propose { view: view(2, 2), block: other.clone(), committed: no_op });
-    host.hear(Message::HandOver { view: view(2, 2), next: view(3, 1) });
-    host.hear(Message::Timeout { view: view(3, 1), rank: other.reference(), faults: Vec::new(), fenced: false });
+    host.receive(Message::Propose { view: view(2, 2), block: other.clone(), committed: no_op });
+    host.receive(Message::HandOver { view: view(2, 2), next: view(3, 1) });
+    host.receive(Message::Timeout { view: view(3, 1), rank: other.reference(), faults: Vec::new(), fenced: false });
     host.acknowledge(view(3, 1));
     host.put(4);
     for _ in 0..20 {
@@ -68,19 +73,19 @@ fn request_whose_height_is_proposed_again_is_not_forgotten() {
 }
 
 #[test]
-fn read_that_arrives_in_the_step_that_steps_down_is_asked_again() {
+fn read_during_step_down_goes_to_new_leader() {
     let folder = tempfile::tempdir().unwrap();
     let mut host = Host::leading(folder.path());
-    // The process stood still for longer than the election time.
+    // The process was paused for longer than the election timeout.
     host.now = host.now.plus(1_000_000);
     host.ask(9, Operation::Read(KvRequest::Get { key: "k".into() }.encode()));
     assert_eq!(host.engine.status(host.now).role, RoleName::Candidate);
 
     let head = host.proposed[0].reference();
     let heartbeat = Message::Heartbeat { view: view(3, 2), round: 1, head, committed: head, acknowledged: head.height };
-    host.hear(heartbeat);
+    host.receive(heartbeat);
     assert!(
         host.sent.iter().any(|message| matches!(message, PeerMessage::ReadIndex { .. })),
-        "asked of the new leader"
+        "the read is sent to the new leader"
     );
 }

@@ -1,4 +1,4 @@
-//! The log under a snapshot of a peer: what a start finds at each moment of an installation.
+//! Tests of the log during a snapshot installation, and of what a restart finds at each stage of one.
 
 use std::sync::Arc;
 
@@ -39,7 +39,7 @@ fn block(view: u64, below: BlockRef) -> Block {
     Block::new(header, encode_body(&[]))
 }
 
-/// A snapshot's block of another chain.
+/// Returns the block of a snapshot that is not on the log's chain.
 fn snapshot(view: u64, height: u64) -> BlockRef {
     BlockRef { view: View::new(view, Slot::new(1)), height: Height::new(height), hash: Digest::of(b"elsewhere") }
 }
@@ -60,14 +60,14 @@ impl Disk {
 
     fn open_from(
         &self,
-        beginnings: impl IntoIterator<Item = Recovered>,
+        bases: impl IntoIterator<Item = Recovered>,
         newest: Option<BlockRef>,
     ) -> Result<(Log<FileDisk>, Recovered), LogError> {
-        let disk = Arc::new(FileDisk::open(self.folder.path()).expect("a folder of our own"));
+        let disk = Arc::new(FileDisk::open(self.folder.path()).expect("the temporary directory is usable"));
         let options = Options { segment_bytes: 64 << 10 };
         let newest = newest.unwrap_or(BlockRef::GENESIS);
-        let beginnings = beginnings.into_iter().collect();
-        let (mut log, recovered, _) = Log::open(disk, &genesis(), REPLICA, options, beginnings, newest, None)?;
+        let bases = bases.into_iter().collect();
+        let (mut log, recovered, _) = Log::open(disk, &genesis(), REPLICA, options, bases, newest, None)?;
         log.first_rounds(true);
         Ok((log, recovered))
     }
@@ -79,12 +79,12 @@ impl Disk {
 }
 
 fn commit(log: &mut Log<FileDisk>, writer: &mut Writer<FileDisk>) {
-    let batch = log.next_batch(&Default::default(), || true).expect("something waits");
-    writer.commit(&batch).expect("a disk of our own");
+    let batch = log.next_batch(&Default::default(), || true).expect("records are queued");
+    writer.commit(&batch).expect("the commit succeeds");
     log.written(batch.seq());
 }
 
-/// Blocks of these views, one above the other, more than one segment of them.
+/// Appends a chain with one block for each entry of `views`, each in its own batch. Returns its head.
 fn grow(disk: &mut Disk, log: &mut Log<FileDisk>, writer: &mut Writer<FileDisk>, views: &[u64]) -> BlockRef {
     let mut head = BlockRef::GENESIS;
     for view in views {
@@ -98,25 +98,25 @@ fn grow(disk: &mut Disk, log: &mut Log<FileDisk>, writer: &mut Writer<FileDisk>,
 
 #[test]
 fn log_is_not_cut_before_the_disk_says_what_it_stands_on() {
-    let mut disk = Disk { folder: TempDir::new().expect("a folder"), seq: RecordSeq::ZERO };
-    let (mut log, _) = disk.open(None).expect("an empty folder");
+    let mut disk = Disk { folder: TempDir::new().expect("the temporary directory is usable"), seq: RecordSeq::ZERO };
+    let (mut log, _) = disk.open(None).expect("the log opens");
     let mut writer = log.writer();
     let head = grow(&mut disk, &mut log, &mut writer, &[1; 40]);
     assert!(disk.folder.path().join("wal-000000000002.log").exists(), "several segments");
-    // A batch is under way when the snapshot comes.
+    // The snapshot arrives while a batch is being synced.
     disk.push(&mut log, Record::Block(block(1, head)));
-    let under_way = log.next_batch(&Default::default(), || true).expect("a block waits");
+    let in_flight = log.next_batch(&Default::default(), || true).expect("a block is queued");
     log.start_above(Height::new(100));
     disk.push(&mut log, Record::Base(snapshot(2, 100)));
     assert!(log.next_cut().is_none() && !log.stands());
-    writer.commit(&under_way).expect("a disk of our own");
-    log.written(under_way.seq());
-    assert!(log.next_cut().is_none() && !log.stands(), "the batch under way was made before");
+    writer.commit(&in_flight).expect("the commit succeeds");
+    log.written(in_flight.seq());
+    assert!(log.next_cut().is_none() && !log.stands(), "the first batch does not contain the base record");
     commit(&mut log, &mut writer);
     assert!(log.stands() && log.next_cut().is_some());
 }
 
-/// `make planted` runs it: that the test above sees this bug, which seeds seldom do.
+/// Checks that the test above catches this planted bug, which the simulator rarely triggers. Run by `make planted`.
 #[cfg(planted)]
 #[test]
 #[should_panic(expected = "log.next_cut().is_none()")]
@@ -126,59 +126,60 @@ fn planted_log_cut_early_is_seen() {
 }
 
 #[test]
-fn installation_cut_short_over_a_dead_suffix_of_a_later_view_is_told_from_a_gap() {
-    let mut disk = Disk { folder: TempDir::new().expect("a folder"), seq: RecordSeq::ZERO };
-    let (mut log, _) = disk.open(None).expect("an empty folder");
+fn interrupted_installation_over_stale_suffix_is_not_a_gap() {
+    let mut disk = Disk { folder: TempDir::new().expect("the temporary directory is usable"), seq: RecordSeq::ZERO };
+    let (mut log, _) = disk.open(None).expect("the log opens");
     let mut writer = log.writer();
-    // The suffix of view 4 never committed; view 5 went on from view 3, and the snapshot holds that.
+    // The blocks of view 4 were never committed. View 5 continued from view 3, and the snapshot is on that chain.
     let head = grow(&mut disk, &mut log, &mut writer, &[1, 1, 4, 4]);
     drop((log, writer));
     let fetched = snapshot(3, 3);
     assert!(matches!(disk.open(Some(fetched)), Err(LogError::Beside { snapshot }) if snapshot == fetched));
-    let (_, recovered) = disk.open(None).expect("without it the log stands as before");
+    let (_, recovered) = disk.open(None).expect("the log opens without the snapshot");
     assert_eq!(recovered.chain().head(), head);
-    // Once the log stands on it there is no way back.
-    let (mut log, _) = disk.open(None).expect("as before");
+    // Once the base record is durable, the log cannot be opened without the snapshot.
+    let (mut log, _) = disk.open(None).expect("the log still opens");
     let mut writer = log.writer();
     disk.push(&mut log, Record::Base(fetched));
     commit(&mut log, &mut writer);
     drop((log, writer));
-    let (_, recovered) = disk.open(Some(fetched)).expect("it stands on the snapshot");
+    let (_, recovered) = disk.open(Some(fetched)).expect("the log opens on the snapshot");
     assert_eq!(recovered.chain().head(), fetched);
-    assert!(matches!(disk.open(None), Err(LogError::Gap { .. })), "what was acknowledged is missing");
+    assert!(matches!(disk.open(None), Err(LogError::Gap { .. })), "acknowledged blocks are missing");
 }
 
 #[test]
-fn installation_cut_short_far_above_the_log_is_left_out() {
-    let mut disk = Disk { folder: TempDir::new().expect("a folder"), seq: RecordSeq::ZERO };
+fn interrupted_installation_far_above_log_is_skipped() {
+    let mut disk = Disk { folder: TempDir::new().expect("the temporary directory is usable"), seq: RecordSeq::ZERO };
     let fetched = snapshot(1, 100);
     assert!(matches!(disk.open(Some(fetched)), Err(LogError::Beside { .. })), "the log is empty");
-    let (mut log, _) = disk.open(None).expect("an empty folder");
+    let (mut log, _) = disk.open(None).expect("the log opens");
     let mut writer = log.writer();
     let head = grow(&mut disk, &mut log, &mut writer, &[1, 1]);
     drop((log, writer));
     assert!(matches!(disk.open(Some(fetched)), Err(LogError::Beside { snapshot }) if snapshot == fetched));
-    let (log, recovered) = disk.open(None).expect("without it the log stands as before");
+    let (log, recovered) = disk.open(None).expect("the log opens without the snapshot");
     assert_eq!((recovered.chain().head(), log.mark().rank), (head, head.rank()));
 }
 
 #[test]
-fn log_of_which_only_a_snapshot_is_left_reaches_as_far_as_that() {
-    // The snapshot before it rotted: a start goes on from this one or from none, and what is said of it is remembered.
-    let mut disk = Disk { folder: TempDir::new().expect("a folder"), seq: RecordSeq::ZERO };
-    let (mut log, _) = disk.open(None).expect("an empty folder");
+fn sole_remaining_snapshot_becomes_base_and_watermark() {
+    // The previous snapshot is corrupt, so this one is the only possible base. The watermark must cover it, because
+    // peers will remember what the replica reports.
+    let mut disk = Disk { folder: TempDir::new().expect("the temporary directory is usable"), seq: RecordSeq::ZERO };
+    let (mut log, _) = disk.open(None).expect("the log opens");
     let mut writer = log.writer();
     grow(&mut disk, &mut log, &mut writer, &[1, 1]);
     drop((log, writer));
     let fetched = snapshot(1, 100);
-    let (mut log, recovered) = disk.open_from([above(fetched)], Some(fetched)).expect("there is nothing else");
+    let (mut log, recovered) = disk.open_from([above(fetched)], Some(fetched)).expect("the only base is accepted");
     assert_eq!((recovered.chain().head(), log.mark().rank), (fetched, fetched.rank()));
     let mut writer = log.writer();
     let next = block(1, fetched);
     disk.push(&mut log, Record::Block(next.clone()));
     commit(&mut log, &mut writer);
     drop((log, writer));
-    let (_, recovered) = disk.open_from([above(fetched)], Some(fetched)).expect("it goes on above");
+    let (_, recovered) = disk.open_from([above(fetched)], Some(fetched)).expect("the log continues above the snapshot");
     assert_eq!(recovered.chain().head(), next.reference());
-    assert!(matches!(disk.open(None), Err(LogError::Gap { .. })), "what was acknowledged is missing");
+    assert!(matches!(disk.open(None), Err(LogError::Gap { .. })), "acknowledged blocks are missing");
 }

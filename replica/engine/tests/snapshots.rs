@@ -1,5 +1,5 @@
-//! Snapshots of a few voters on real disks, without threads: taken at the same heights, restarted from, served to one that
-//! lags; and what a broken or full disk does to them.
+//! Tests of snapshots: taking them at the same heights, restarting from them, transferring them to a lagging replica,
+//! and coping with corrupt or full disks.
 
 mod group;
 
@@ -15,17 +15,17 @@ use lockstep_types::{Epoch, Height, LogTime};
 use lockstep_wal::FileDisk;
 
 #[test]
-fn snapshot_points_of_all_replicas_give_equal_snapshots_and_the_log_is_cut() {
+fn replicas_take_equal_snapshots_and_compact() {
     let mut group = Group::start(3);
     group.write(60);
-    group.quiet();
-    let newest = group.status(1).snapshots.newest.expect("one was taken");
+    group.until_quiescent();
+    let newest = group.status(1).snapshots.newest.expect("a snapshot was taken");
     for number in 1..=3 {
         let snapshots = group.status(number).snapshots;
         assert_eq!((snapshots.newest, snapshots.agreed), (Some(newest), Some(newest)), "r{number}");
         assert!(snapshots.log_begins_above > Height::ZERO && snapshots.log_begins_above < newest, "r{number}");
-        assert_eq!(group.files(number, is_manifest).len(), 2, "two are kept");
-        // Equal names, equal states, once what was before them is gone.
+        assert_eq!(group.files(number, is_manifest).len(), 2, "two snapshots are kept");
+        // Chunks are named by content, so equal states have equal file names once older snapshots are removed.
         let files = |group: &Group, number| group.files(number, is_snapshot_file);
         group.until("they have the same files", |group| files(group, number) == files(group, 1));
     }
@@ -41,210 +41,217 @@ fn restart_from_a_snapshot_finds_the_same_state() {
     group.up(1);
     let after = group.status(1);
     assert_eq!(Some(after.applied), before.snapshots.newest, "the log below was not applied again");
-    assert_eq!(after.snapshots.log_begins_above, Height::ZERO, "and is all there: it fits in one segment");
-    group.until("it applied all again", |group| group.status(1).applied > before.applied);
+    assert_eq!(after.snapshots.log_begins_above, Height::ZERO, "the whole log remains, because it fits in one segment");
+    group.until("the log is replayed", |group| group.status(1).applied > before.applied);
     assert_eq!(group.get(1, "key 7"), value);
 }
 
 #[test]
 fn laggard_below_the_log_installs_a_snapshot_and_follows() {
-    let (mut group, away) = with_laggard();
-    group.up(away);
+    let (mut group, laggard) = with_laggard();
+    group.up(laggard);
     group.write(1);
-    group.quiet();
-    let status = group.status(away);
+    group.until_quiescent();
+    let status = group.status(laggard);
     assert_eq!(status.snapshots.counters.installed, 1);
     assert_eq!(status.snapshots.fetching, None);
-    // What it installed is durable: it restarts from there.
-    group.down(away);
-    group.up(away);
-    assert!(group.status(away).applied > Height::new(3));
-    group.quiet();
+    // The installed snapshot is durable, so a restart begins from it.
+    group.down(laggard);
+    group.up(laggard);
+    assert!(group.status(laggard).applied > Height::new(3));
+    group.until_quiescent();
 }
 
 #[test]
-fn laggard_that_answers_is_served_from_the_log_that_the_leader_keeps() {
+fn leader_retains_log_for_recently_active_laggard() {
     let mut group = Group::start(3);
     group.write(3);
-    group.quiet();
+    group.until_quiescent();
     let slow = group.follower();
-    let (leader, other) = group.beside(slow);
+    let (leader, other) = group.leader_and_other(slow);
     let has = group.status(slow).head;
     group.down(slow);
     group.write(60);
-    group.until("the other follower lets go of it", |group| group.status(other).snapshots.log_begins_above > has);
-    assert!(group.status(leader).snapshots.log_begins_above <= has, "it answered just now");
+    group.until("the other follower compacts the missing blocks", |group| {
+        group.status(other).snapshots.log_begins_above > has
+    });
+    assert!(
+        group.status(leader).snapshots.log_begins_above <= has,
+        "the leader retains its log for a recently active follower"
+    );
     group.up(slow);
-    group.until("it is there", |group| group.status(slow).applied == group.status(leader).applied);
+    group.until("the follower has caught up", |group| group.status(slow).applied == group.status(leader).applied);
     assert_eq!(group.status(slow).snapshots.counters.installed, 0);
     group.write(20);
-    group.quiet();
+    group.until_quiescent();
     assert_eq!(group.status(leader).snapshots.log_begins_above, group.status(other).snapshots.log_begins_above);
 }
 
 #[test]
-fn transfer_cut_short_by_a_restart_fetches_only_the_rest() {
-    let (mut group, away) = with_laggard();
-    group.up(away);
-    group.until("one chunk is here", |group| {
-        group.status(away).snapshots.fetching.is_some_and(|(_, have, of)| have > 0 && have < of)
+fn transfer_resumes_after_restart() {
+    let (mut group, laggard) = with_laggard();
+    group.up(laggard);
+    group.until("a chunk has arrived", |group| {
+        group.status(laggard).snapshots.fetching.is_some_and(|(_, have, of)| have > 0 && have < of)
     });
-    group.down(away);
+    group.down(laggard);
     let served = |group: &Group| -> u64 {
-        let up = (1..=3).filter(|number| *number != away);
+        let up = (1..=3).filter(|number| *number != laggard);
         up.map(|number| group.status(number).snapshots.counters.served).sum()
     };
-    // What it asked for before is answered to nobody.
+    // Let the responses to its earlier requests drain.
     (0..50).for_each(|_| group.turn());
     let before = served(&group);
-    group.up(away);
-    group.quiet();
-    assert_eq!(group.status(away).snapshots.counters.installed, 1);
-    let chunks = group.files(away, |file| file.starts_with("chunk-")).len() as u64;
+    group.up(laggard);
+    group.until_quiescent();
+    assert_eq!(group.status(laggard).snapshots.counters.installed, 1);
+    let chunks = group.files(laggard, |file| file.starts_with("chunk-")).len() as u64;
     assert!(served(&group) - before < 1 + chunks, "the manifest and all {chunks} chunks were served again");
 }
 
 #[test]
-fn transfer_whose_only_source_is_cut_goes_on_with_another_within_seconds() {
-    let (mut group, away) = with_laggard();
-    let (leader, other) = group.beside(away);
+fn transfer_switches_source_after_partition() {
+    let (mut group, laggard) = with_laggard();
+    let (leader, other) = group.leader_and_other(laggard);
     (0..40).for_each(|number| group.put(leader, format!("large {number}"), 1 << 17));
     group.write(20);
-    // Only the leader is heard, until a part is here.
-    group.cut.insert((slot(away), slot(other)));
-    group.up(away);
-    group.until("one chunk is here", |group| {
-        group.status(away).snapshots.fetching.is_some_and(|(_, have, of)| have > 0 && have + 4 < of)
+    // The replica can reach only the leader until it has part of the snapshot.
+    group.partitions.insert((slot(laggard), slot(other)));
+    group.up(laggard);
+    group.until("a chunk has arrived", |group| {
+        group.status(laggard).snapshots.fetching.is_some_and(|(_, have, of)| have > 0 && have + 4 < of)
     });
-    group.cut = BTreeSet::from([(slot(away), slot(leader))]);
+    group.partitions = BTreeSet::from([(slot(laggard), slot(leader))]);
     let since = group.now;
-    group.until("it installs", |group| group.status(away).snapshots.counters.installed == 1);
-    // A second until the leader counts as silent, and as long until the other one says again what it has.
+    group.until("a snapshot is installed", |group| group.status(laggard).snapshots.counters.installed == 1);
+    // It takes a second for the leader to count as silent, and another until the other follower announces its snapshots
+    // again.
     let took = group.now.since(since);
     assert!(took < 2_500_000, "it took {took} us");
-    assert_eq!(group.status(away).snapshots.counters.not_installed, 0, "it is the same transfer");
+    assert_eq!(group.status(laggard).snapshots.counters.not_installed, 0, "the transfer was not restarted");
 }
 
 #[test]
-fn snapshot_that_a_slow_peer_fetches_stays_until_it_has_it() {
+fn snapshot_is_retained_while_slow_peer_fetches_it() {
     let snapshots = SnapshotOptions { serve_bytes_per_second: 2 << 20, ..SnapshotOptions::default() };
     let mut group = Group::start_with(3, EngineOptions { snapshots, ..EngineOptions::default() });
     group.write(3);
-    group.quiet();
-    let away = (1..=3).find(|number| Some(*number) != group.leader()).unwrap();
-    group.down(away);
-    // The leader waits for it no more.
+    group.until_quiescent();
+    let laggard = (1..=3).find(|number| Some(*number) != group.leader()).unwrap();
+    group.down(laggard);
+    // Wait until the leader stops retaining its log for this follower.
     (0..1_000).for_each(|_| group.turn());
     let leader = group.leader().unwrap();
     (0..40).for_each(|number| group.put(leader, format!("large {number}"), 1 << 17));
     group.write(20);
-    group.up(away);
-    group.until("one chunk is here", |group| {
-        group.status(away).snapshots.fetching.is_some_and(|(_, have, of)| have > 0 && have + 2 < of)
+    group.up(laggard);
+    group.until("a chunk has arrived", |group| {
+        group.status(laggard).snapshots.fetching.is_some_and(|(_, have, of)| have > 0 && have + 2 < of)
     });
-    let (first, _, _) = group.status(away).snapshots.fetching.expect("just looked at");
-    // Two newer ones are agreed on before it has it.
+    let (first, _, _) = group.status(laggard).snapshots.fetching.expect("a transfer is in progress");
+    // Two newer snapshots are agreed on before the transfer ends.
     let mut newer = BTreeSet::new();
     while newer.len() < 2 {
         group.write(1);
         newer.extend(group.status(leader).snapshots.agreed.filter(|agreed| *agreed > first));
     }
-    assert_eq!(group.status(away).snapshots.fetching.map(|(height, _, _)| height), Some(first));
-    group.until("it installs", |group| group.status(away).snapshots.counters.installed == 1);
-    assert_eq!(group.status(away).snapshots.log_begins_above, first);
-    assert_eq!(group.status(away).snapshots.counters.not_installed, 0);
-    // It is let go once nobody fetches it any more, though nothing is written.
-    group.until("two are kept", |group| group.files(leader, is_manifest).len() == 2);
+    assert_eq!(group.status(laggard).snapshots.fetching.map(|(height, _, _)| height), Some(first));
+    group.until("a snapshot is installed", |group| group.status(laggard).snapshots.counters.installed == 1);
+    assert_eq!(group.status(laggard).snapshots.log_begins_above, first);
+    assert_eq!(group.status(laggard).snapshots.counters.not_installed, 0);
+    // The snapshot is removed once no peer fetches it, even without new writes.
+    group.until("two snapshots remain", |group| group.files(leader, is_manifest).len() == 2);
 }
 
 #[test]
-fn transfer_whose_snapshot_is_swept_meanwhile_begins_again_with_a_newer_one_and_keeps_what_it_has() {
-    let (mut group, away) = with_laggard();
+fn transfer_moves_to_newer_snapshot_and_reuses_chunks() {
+    let (mut group, laggard) = with_laggard();
     let leader = group.leader().unwrap();
-    // The leader waits for it no more, and lets go of what it lacks.
+    // Wait until the leader stops retaining its log for this follower and compacts it.
     (0..5_000).for_each(|_| group.turn());
     (0..80).for_each(|number| group.put(leader, format!("large {number}"), 1 << 17));
     group.write(20);
-    group.up(away);
-    group.until("some chunks are here", |group| {
-        group.status(away).snapshots.fetching.is_some_and(|(_, have, of)| have > 2 && have + 4 < of)
+    group.up(laggard);
+    group.until("some chunks have arrived", |group| {
+        group.status(laggard).snapshots.fetching.is_some_and(|(_, have, of)| have > 2 && have + 4 < of)
     });
-    let fetching = |group: &Group| group.status(away).snapshots.fetching.map(|(height, _, _)| height);
-    let first = fetching(&group).expect("just looked at");
-    let others: Vec<u32> = (1..=3).filter(|number| *number != away).collect();
-    group.cut = others.iter().map(|other| (slot(away), slot(*other))).collect();
+    let fetching = |group: &Group| group.status(laggard).snapshots.fetching.map(|(height, _, _)| height);
+    let first = fetching(&group).expect("a transfer is in progress");
+    let others: Vec<u32> = (1..=3).filter(|number| *number != laggard).collect();
+    group.partitions = others.iter().map(|other| (slot(laggard), slot(*other))).collect();
     let swept = |group: &Group| {
         let name = format!("snapshot-{:020}", first.get());
         others.iter().all(|other| group.files(*other, |file| file == name).is_empty())
     };
-    // It stays for a while for who fetches it, and no longer. After the large values the next points are far from each other.
+    // A snapshot is kept only for a limited time for a peer that fetches it. After the large values, snapshots are far
+    // apart, so many writes are needed.
     group.write(500);
-    group.until("it is swept", swept);
-    // A file that is written again is another one.
+    group.until("the snapshot is removed", swept);
+    // A rewritten file has a new inode.
     let files = |group: &Group| -> BTreeSet<(String, u64)> {
-        let names = group.files(away, |file| file.starts_with("chunk-")).into_iter();
-        let inode = |name: &String| fs::metadata(group.folder(away).join(name)).unwrap().ino();
+        let names = group.files(laggard, |file| file.starts_with("chunk-")).into_iter();
+        let inode = |name: &String| fs::metadata(group.folder(laggard).join(name)).unwrap().ino();
         names.map(|name| (name.clone(), inode(&name))).collect()
     };
     let before = files(&group);
-    group.cut.clear();
-    group.until("it installs", |group| group.status(away).snapshots.counters.installed == 1);
-    let newest = group.status(away).snapshots.newest.expect("it has one");
+    group.partitions.clear();
+    group.until("a snapshot is installed", |group| group.status(laggard).snapshots.counters.installed == 1);
+    let newest = group.status(laggard).snapshots.newest.expect("a snapshot is installed");
     assert!(newest > first, "{newest} after {first}");
     let kept = files(&group).into_iter().filter(|file| before.contains(file)).count();
     assert!(kept > 0, "of {before:?} nothing is left in {:?}", files(&group));
     let state = |number: u32, group: &Group| (group.status(number).applied, group.status(number).digest);
-    group.until("it is as the others", |group| state(away, group) == state(leader, group));
+    group.until("the follower has the leader's state", |group| state(laggard, group) == state(leader, group));
 }
 
 #[test]
-fn peers_that_fall_silent_while_files_are_swept_keep_nobody_awake() {
-    let (mut group, away) = with_laggard();
-    group.up(away);
+fn silent_peers_during_sweep_cause_no_busy_loop() {
+    let (mut group, laggard) = with_laggard();
+    group.up(laggard);
     let sweeps = |group: &Group| {
-        let jobs = &group.hosts[&slot(away)].up.as_ref().unwrap().jobs;
-        let fetches = group.status(away).snapshots.fetching.is_some_and(|(_, have, of)| have < of);
+        let jobs = &group.hosts[&slot(laggard)].up.as_ref().unwrap().jobs;
+        let fetches = group.status(laggard).snapshots.fetching.is_some_and(|(_, have, of)| have < of);
         fetches && jobs.iter().any(|job| matches!(job, Job::Sweep(_)))
     };
-    // A job waits for its turn, and is seen before it is done.
-    group.hosts.get_mut(&slot(away)).unwrap().pace = 10;
-    group.until("it fetches and sweeps", sweeps);
-    group.hosts.get_mut(&slot(away)).unwrap().busy = true;
-    group.cut = (1..=3).filter(|other| *other != away).map(|other| (slot(away), slot(other))).collect();
+    // Slow the jobs down, so that the test sees the sweep before it runs.
+    group.hosts.get_mut(&slot(laggard)).unwrap().job_interval = 10;
+    group.until("a sweep is queued during the transfer", sweeps);
+    group.hosts.get_mut(&slot(laggard)).unwrap().jobs_paused = true;
+    group.partitions = (1..=3).filter(|other| *other != laggard).map(|other| (slot(laggard), slot(other))).collect();
     (0..2_000).for_each(|_| group.turn());
-    assert!(sweeps(&group), "it still waits");
+    assert!(sweeps(&group), "the sweep is still queued");
     let now = group.now;
-    let up = group.hosts.get_mut(&slot(away)).unwrap().up.as_mut().unwrap();
+    let up = group.hosts.get_mut(&slot(laggard)).unwrap().up.as_mut().unwrap();
     let mut next = || up.engine.poll(now, LogTime::from_millis(1_700_000_000_000)).unwrap().wake_at;
     next();
-    assert!(next() > now, "there is nothing to do");
+    assert!(next() > now, "the engine must not ask for an immediate wake-up");
 }
 
 #[test]
-fn restart_beside_a_lost_replica_still_serves_the_laggard() {
-    // Two of three agreed on the snapshots; one of them is lost for good and the other restarts. It alone must still be able
-    // to offer what its log rests on: else the two that are left could never go on.
-    let (mut group, away) = with_laggard();
-    let (leader, other) = group.beside(away);
+fn restarted_sole_source_still_serves_laggard() {
+    // Two replicas agreed on the snapshots. One is lost permanently and the other restarts. The survivor must still
+    // offer its log base on its own, or the two remaining replicas could never make progress.
+    let (mut group, laggard) = with_laggard();
+    let (leader, other) = group.leader_and_other(laggard);
     assert!(group.status(leader).snapshots.log_begins_above > Height::new(3));
     group.down(other);
     group.down(leader);
     group.up(leader);
-    group.up(away);
-    group.until("the two of them lead", |group| group.leader().is_some());
+    group.up(laggard);
+    group.until("the two replicas have a leader", |group| group.leader().is_some());
     group.write(1);
 }
 
 #[test]
-fn logs_are_cut_though_one_replica_writes_its_snapshots_slowly() {
-    // Of the two that are up one is done with a snapshot when the other has taken the next ones, and let go of those before.
+fn logs_are_compacted_despite_slow_snapshot_writer() {
+    // By the time the slow replica finishes a snapshot, the leader has taken newer ones and removed the older ones.
     let mut group = Group::start(3);
     group.write(3);
-    group.quiet();
+    group.until_quiescent();
     let leader = group.leader().unwrap();
     let followers: Vec<u32> = (1..=3).filter(|number| *number != leader).collect();
     group.down(followers[0]);
-    group.hosts.get_mut(&slot(followers[1])).unwrap().pace = 40;
+    group.hosts.get_mut(&slot(followers[1])).unwrap().job_interval = 40;
     group.write(1_500);
     for number in [leader, followers[1]] {
         let status = group.status(number);
@@ -254,7 +261,7 @@ fn logs_are_cut_though_one_replica_writes_its_snapshots_slowly() {
 }
 
 #[test]
-fn damaged_snapshot_is_passed_over_for_the_older_one() {
+fn damaged_snapshot_falls_back_to_older_one() {
     let mut group = Group::start(1);
     group.write(60);
     let kept = group.files(1, is_manifest);
@@ -265,8 +272,8 @@ fn damaged_snapshot_is_passed_over_for_the_older_one() {
     let after = group.status(1);
     let older: u64 = kept[0].rsplit('-').next().unwrap().parse().unwrap();
     assert_eq!(after.applied, Height::new(older));
-    assert!(after.snapshots.trouble.is_some_and(|trouble| trouble.contains(&kept[1])));
-    group.until("it applied all again", |group| group.status(1).applied > before.applied);
+    assert!(after.snapshots.trouble.is_some_and(|error| error.contains(&kept[1])));
+    group.until("the log is replayed", |group| group.status(1).applied > before.applied);
 }
 
 #[test]
@@ -274,12 +281,12 @@ fn damaged_snapshots_without_the_log_below_refuse_to_start() {
     let wal = lockstep_wal::Options { segment_bytes: 4 << 20 };
     let mut group = Group::start_with(1, EngineOptions { wal, ..EngineOptions::default() });
     group.write_values(30, 1 << 19);
-    assert!(!group.folder(1).join("wal-000000000001.log").exists(), "the first segment is cut");
-    // The state and what follows it are there after a restart.
+    assert!(!group.folder(1).join("wal-000000000001.log").exists(), "the first segment is compacted");
+    // A restart recovers the snapshot and the log above it.
     let before = group.status(1);
     group.down(1);
     group.up(1);
-    group.until("it applied all again", |group| group.status(1).applied > before.applied);
+    group.until("the log is replayed", |group| group.status(1).applied > before.applied);
     group.down(1);
     for file in group.files(1, is_manifest) {
         fs::write(group.folder(1).join(file), b"rot").unwrap();
@@ -287,12 +294,12 @@ fn damaged_snapshots_without_the_log_below_refuse_to_start() {
     let disk = Arc::new(FileDisk::open(group.folder(1)).unwrap());
     let identity = Identity::start(&*disk, [1; 16]).unwrap();
     let refused = Engine::start(disk, &identity, group.options.clone(), group.now);
-    let why = refused.err().expect("a state out of thin air").to_string();
-    assert!(why.contains("no snapshot stands for them"), "{why}");
+    let reason = refused.err().expect("there is no state to start from").to_string();
+    assert!(reason.contains("no snapshot covers them"), "{reason}");
 }
 
 #[test]
-fn full_disk_leaves_a_snapshot_point_out_and_loses_nothing() {
+fn full_disk_skips_snapshot_and_loses_nothing() {
     let mut group = Group::start(3);
     group.hosts.get_mut(&slot(1)).unwrap().full = true;
     group.write(60);
@@ -300,19 +307,19 @@ fn full_disk_leaves_a_snapshot_point_out_and_loses_nothing() {
     let snapshots = group.status(1).snapshots;
     assert_eq!((snapshots.newest, snapshots.counters.taken), (None, 0));
     assert!(snapshots.counters.left_out > 0);
-    let trouble = snapshots.trouble.expect("it says why");
-    assert!(trouble.starts_with("failed to write a chunk: "), "{trouble}");
-    assert!(trouble.ends_with("; free space or grow the volume, the next snapshot is tried anyway"), "{trouble}");
+    let error = snapshots.trouble.expect("the error is reported");
+    assert!(error.starts_with("failed to write a chunk: "), "{error}");
+    assert!(error.ends_with("; free space or grow the volume, the next snapshot is tried anyway"), "{error}");
     assert_eq!(group.files(1, is_snapshot_file), Vec::<String>::new());
     group.hosts.get_mut(&slot(1)).unwrap().full = false;
     group.write(60);
-    group.quiet();
+    group.until_quiescent();
     let snapshots = group.status(1).snapshots;
     assert!(snapshots.agreed.is_some() && snapshots.trouble.is_none(), "{snapshots:?}");
 }
 
 #[test]
-fn replica_that_lost_its_identity_beside_a_snapshot_is_refused() {
+fn snapshot_without_identity_is_refused() {
     let mut group = Group::start(1);
     group.write(60);
     group.down(1);
@@ -321,49 +328,49 @@ fn replica_that_lost_its_identity_beside_a_snapshot_is_refused() {
         fs::remove_file(group.folder(1).join(file)).unwrap();
     }
     let disk = FileDisk::open(group.folder(1)).unwrap();
-    assert!(Identity::start(&disk, [9; 16]).is_err(), "a fresh start would forget a promise");
+    assert!(Identity::start(&disk, [9; 16]).is_err(), "a new identity would discard the replica's votes");
 }
 
 #[test]
 fn damaged_chunk_on_the_laggard_is_fetched_again() {
-    // Its name is in a snapshot that the laggard keeps, and in the one that it fetches.
+    // The damaged chunks belong both to a snapshot that the replica has and to the one that it fetches.
     let mut group = Group::start(3);
     group.write(60);
-    group.quiet();
-    let away = (1..=3).find(|number| Some(*number) != group.leader()).unwrap();
-    group.down(away);
-    let head = group.files(away, |file| file.starts_with("chunk-"));
+    group.until_quiescent();
+    let laggard = (1..=3).find(|number| Some(*number) != group.leader()).unwrap();
+    group.down(laggard);
+    let head = group.files(laggard, |file| file.starts_with("chunk-"));
     for file in &head {
-        fs::write(group.folder(away).join(file), b"rot").unwrap();
+        fs::write(group.folder(laggard).join(file), b"rot").unwrap();
     }
-    // None of its snapshots loads any more, and all of its log is there: it starts from the log.
-    group.up(away);
-    group.until("it follows", |group| group.status(away).not_ready.is_none());
+    // None of its snapshots loads, but its log is complete, so it replays the log.
+    group.up(laggard);
+    group.until("the replica is ready", |group| group.status(laggard).not_ready.is_none());
     group.write(60);
-    group.quiet();
-    assert_eq!(group.status(away).snapshots.trouble, None);
-    for file in group.files(away, |file| file.starts_with("chunk-")) {
-        assert_ne!(fs::read(group.folder(away).join(&file)).unwrap(), b"rot", "{file} is believed in");
+    group.until_quiescent();
+    assert_eq!(group.status(laggard).snapshots.trouble, None);
+    for file in group.files(laggard, |file| file.starts_with("chunk-")) {
+        assert_ne!(fs::read(group.folder(laggard).join(&file)).unwrap(), b"rot", "{file} is still corrupt");
     }
 }
 
 #[test]
-fn chunk_found_damaged_while_a_snapshot_is_written_is_written_by_the_next() {
+fn chunk_damaged_during_snapshot_is_rewritten_by_the_next() {
     let mut group = Group::start(3);
-    // Several chunks of state.
-    let leader = group.leader().expect("someone leads");
+    // Make the state span several chunks.
+    let leader = group.leader().expect("there is a leader");
     (0..20).for_each(|number| group.put(leader, format!("large {number}"), 1 << 17));
     group.write(60);
-    group.quiet();
+    group.until_quiescent();
     let shared = group.files(1, |file| file.starts_with("chunk-"));
     let taken = group.status(1).snapshots.counters.taken;
-    // New values of one key: most chunks stay as they are, so the next snapshots share them with those that are kept.
+    // Only one key changes, so the next snapshots share most chunks with the existing ones.
     let writing = |group: &Group| {
-        let up = group.hosts[&slot(1)].up.as_ref().expect("it is up");
+        let up = group.hosts[&slot(1)].up.as_ref().expect("the replica is running");
         up.jobs.iter().any(|job| matches!(job, Job::Write(_)))
     };
-    let leader = group.leader().expect("someone leads");
-    group.hosts.get_mut(&slot(1)).unwrap().busy = true;
+    let leader = group.leader().expect("there is a leader");
+    group.hosts.get_mut(&slot(1)).unwrap().jobs_paused = true;
     while !writing(&group) {
         group.put(leader, "key 1".to_owned(), 256);
     }
@@ -373,39 +380,41 @@ fn chunk_found_damaged_while_a_snapshot_is_written_is_written_by_the_next() {
         let up = group.hosts.get_mut(&slot(1)).unwrap().up.as_mut().unwrap();
         up.engine.handle(group.now, Event::Peer { from: slot(2), epoch: Epoch::FIRST, message });
     }
-    // The peer's questions come before the rest of it.
-    let waiting = |group: &Group| group.hosts[&slot(1)].up.as_ref().expect("it is up").jobs.len();
-    group.until("all are asked for", |group| waiting(group) == shared.len() + 1);
+    // Serve the peer's requests before the rest of the snapshot is written.
+    let waiting = |group: &Group| group.hosts[&slot(1)].up.as_ref().expect("the replica is running").jobs.len();
+    group.until("all chunk reads are queued", |group| waiting(group) == shared.len() + 1);
     let host = group.hosts.get_mut(&slot(1)).unwrap();
     host.up.as_mut().unwrap().jobs.rotate_left(1);
-    host.busy = false;
-    group.until("it is written", |group| group.status(1).snapshots.counters.taken > taken);
-    // The two that are kept then are younger.
+    host.jobs_paused = false;
+    group.until("the snapshot is written", |group| group.status(1).snapshots.counters.taken > taken);
+    // Take more snapshots, so that both retained ones postdate the discovery of the damage.
     let taken = group.status(1).snapshots.counters.taken;
     while group.status(1).snapshots.counters.taken < taken + 3 {
         group.put(leader, "key 1".to_owned(), 256);
     }
-    // What the peer asked for stays for a while.
+    // A snapshot that a peer has requested is retained for a while.
     (0..35_000).for_each(|_| group.turn());
     for file in group.files(1, |file| file.starts_with("chunk-")) {
-        assert_ne!(fs::read(group.folder(1).join(&file)).unwrap(), b"rot", "{file} is believed in");
+        assert_ne!(fs::read(group.folder(1).join(&file)).unwrap(), b"rot", "{file} is still corrupt");
     }
 }
 
 #[test]
-fn installed_snapshot_that_is_lost_before_the_next_block_is_missed() {
-    // It was acknowledged. What the log held before it is all there, and must not be taken for the whole.
-    let (mut group, away) = with_laggard();
-    group.up(away);
-    group.until("it installs", |group| group.status(away).snapshots.counters.installed == 1);
+fn loss_of_installed_snapshot_starts_log_recovery() {
+    // The replica has acknowledged the snapshot. Its earlier log is intact but must not be mistaken for all that it
+    // had.
+    let (mut group, laggard) = with_laggard();
+    group.up(laggard);
+    group.until("a snapshot is installed", |group| group.status(laggard).snapshots.counters.installed == 1);
     (0..3).for_each(|_| group.turn());
-    group.down(away);
-    for file in group.files(away, is_manifest) {
-        fs::write(group.folder(away).join(file), b"rot").unwrap();
+    group.down(laggard);
+    for file in group.files(laggard, is_manifest) {
+        fs::write(group.folder(laggard).join(file), b"rot").unwrap();
     }
-    group.up(away);
-    let owes = |group: &Group| group.hosts[&slot(away)].up.as_ref().expect("it is up").engine.owes();
-    assert!(owes(&group), "it would forget what it acknowledged");
-    group.until("it has it again", |group| !owes(group));
+    group.up(laggard);
+    let is_recovering =
+        |group: &Group| group.hosts[&slot(laggard)].up.as_ref().expect("the replica is running").engine.owes();
+    assert!(is_recovering(&group), "the replica must not ignore what it acknowledged");
+    group.until("recovery ends", |group| !is_recovering(group));
     group.until_equal();
 }

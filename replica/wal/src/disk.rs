@@ -1,16 +1,16 @@
-//! What the log needs of a disk: plain files in one flat directory, positioned writes, and honest syncs.
+//! The [`Disk`] trait: a flat directory of files with positioned writes and reliable syncs.
 
 use std::io;
 
 use rustix::io::Errno;
 
-/// Bytes that the device reads at once.
+/// The unit in which a device reads.
 const BLOCK: usize = 4096;
-/// In place of what cannot be read. Zeros would look like what was never written.
+/// The filler for unreadable blocks. Zeros would look like space that was never written.
 const UNREADABLE: u8 = 0xbd;
 
-/// Whether the device cannot read what is stored there, as a sector that went bad or does not match its checksum. The file system says so
-/// in several ways.
+/// Returns true if `error` means that the device cannot read the stored data, for example because of a bad sector or a
+/// checksum mismatch. File systems report this with several error codes.
 pub fn is_unreadable(error: &io::Error) -> bool {
     let errors = [Errno::IO, Errno::NODATA, Errno::ILSEQ, Errno::BADMSG];
     errors.iter().any(|errno| error.raw_os_error() == Some(errno.raw_os_error()))
@@ -18,51 +18,55 @@ pub fn is_unreadable(error: &io::Error) -> bool {
 
 /// A flat directory of files.
 ///
-/// - Names are plain file names, chosen by the log (`wal-000000000001.log`) and the engine; never a path.
-/// - What was written is durable only after [`Disk::sync`] returned; until then it may survive in any subset of sectors.
-/// - An error from a writing method leaves the file's contents unknown. The log then writes no more.
+/// - Names are plain file names such as `wal-000000000001.log`, never paths.
+/// - A write is durable only after [`Disk::sync`] has returned. Until then, any subset of its sectors may survive a
+///   power cut.
+/// - After a failed write, the contents of the file are unknown. The log then stops writing.
 ///
 /// Implemented by [`crate::FileDisk`] and by the simulator.
 pub trait Disk: Send + Sync + 'static {
-    /// Names of all files. The directory is synced first: a file that is listed survives a power cut.
+    /// Lists all files. Syncs the directory first, so that every listed file survives a power cut.
     fn list(&self) -> io::Result<Vec<String>>;
 
-    /// Size of a file in bytes.
+    /// Returns the size of a file in bytes.
     fn len(&self, name: &str) -> io::Result<u64>;
 
-    /// Fills `buf` from `offset`; [`io::ErrorKind::UnexpectedEof`] if the file ends before.
+    /// Fills `buf` from `offset`. Fails with [`io::ErrorKind::UnexpectedEof`] if the file is too short.
     fn read_at(&self, name: &str, offset: u64, buf: &mut [u8]) -> io::Result<()>;
 
-    /// The same for a caller that checks what it gets: a block that the device cannot read for good is as good as one that holds something
-    /// else. Returns whether there was one.
+    /// Like [`Disk::read_at`], but replaces permanently unreadable blocks with filler bytes, so that a caller that
+    /// verifies checksums treats them as corrupt. Returns true if there was such a block.
+    // RENAME: read_lossy
     fn read_damaged(&self, name: &str, offset: u64, buf: &mut [u8]) -> io::Result<bool> {
         match self.read_at(name, offset, buf) {
             Err(error) if is_unreadable(&error) => {}
             read => return read.map(|()| false),
         }
-        let mut worn = false;
+        let mut found_bad_block = false;
         for (at, block) in (offset..).step_by(BLOCK).zip(buf.chunks_mut(BLOCK)) {
             match self.read_at(name, at, block) {
                 Err(error) if is_unreadable(&error) && self.is_worn(name, at, block.len())? => {
                     block.fill(UNREADABLE);
-                    worn = true;
+                    found_bad_block = true;
                 }
                 Err(error) if is_unreadable(&error) => self.read_at(name, at, block)?,
                 read => read?,
             }
         }
-        Ok(worn)
+        Ok(found_bad_block)
     }
 
-    /// Whether it is these bytes that cannot be read, and not the device that fails for now: a sound log must not be taken for damaged.
+    /// Returns true if this range is permanently unreadable. A temporary failure of the whole device must not make an
+    /// intact log look corrupt.
     ///
     /// # Errors
-    /// Other files cannot be read either.
+    /// Fails if no other file can be read either.
+    // RENAME: is_bad_block
     fn is_worn(&self, name: &str, offset: u64, len: usize) -> io::Result<bool> {
-        is_alone_unreadable(self, name, offset, len)
+        is_isolated_read_error(self, name, offset, len)
     }
 
-    /// The whole of a small file.
+    /// Reads a whole small file.
     fn read(&self, name: &str) -> io::Result<Vec<u8>> {
         let length = usize::try_from(self.len(name)?).map_err(io::Error::other)?;
         let mut bytes = vec![0; length];
@@ -70,41 +74,44 @@ pub trait Disk: Send + Sync + 'static {
         Ok(bytes)
     }
 
-    /// Bytes that may still be written, now; without bound, as far as a disk knows that has none.
+    /// Returns the free space in bytes. The default implementation reports no limit.
     fn free(&self) -> io::Result<u64> {
         Ok(u64::MAX)
     }
 
-    /// Makes a file of `len` zero bytes, with its blocks allocated; file and directory are synced. The name is free.
+    /// Creates a file of `len` zero bytes with its blocks allocated, and syncs the file and the directory. The file
+    /// must not exist.
     fn allocate(&self, name: &str, len: u64) -> io::Result<()>;
 
-    /// One or more positioned vectored writes within the file's size, in order: (offset, slices one after the other).
+    /// Performs positioned vectored writes in order. Each part is an offset and the slices to write there. All parts
+    /// must lie within the file.
     fn write_at(&self, name: &str, parts: &[(u64, &[&[u8]])]) -> io::Result<()>;
 
-    /// Makes durable what was written to the file (fdatasync).
+    /// Makes all writes to the file durable (`fdatasync`).
     fn sync(&self, name: &str) -> io::Result<()>;
 
-    /// Writes a small file so that after a crash there is the old content or the new: temporary file, sync, rename, sync of
-    /// the directory.
+    /// Replaces a small file atomically and durably: writes a temporary file, syncs it, renames it and syncs the
+    /// directory.
     fn replace(&self, name: &str, contents: &[u8]) -> io::Result<()>;
 
-    /// Gives a file another name, in place of what has that name, and syncs the directory: after a crash it has one of the two.
+    /// Renames a file atomically, replacing any file named `to`, and syncs the directory.
     fn rename(&self, from: &str, to: &str) -> io::Result<()>;
 
     /// Removes a file and syncs the directory.
     fn remove(&self, name: &str) -> io::Result<()>;
 
-    /// Removes many files, in no order, and syncs the directory once. After a crash in between some are left.
+    /// Removes several files in no particular order. An implementation may sync the directory only once, so a crash can
+    /// leave any of them behind.
     fn remove_all(&self, names: &[String]) -> io::Result<()> {
         names.iter().try_for_each(|name| self.remove(name))
     }
 
-    /// Makes later reads of the file come from the device: what a cache holds is written out first, then dropped.
+    /// Flushes and then drops the cached pages of a file, so that later reads come from the device.
     fn drop_cache(&self, name: &str) -> io::Result<()>;
 }
 
-/// Whether these bytes cannot be read while another file can, from the device and not from a cache.
-pub(crate) fn is_alone_unreadable(
+/// Returns true if this range is unreadable while the device can still read another file, bypassing the cache.
+pub(crate) fn is_isolated_read_error(
     disk: &(impl Disk + ?Sized),
     name: &str,
     offset: u64,
@@ -115,13 +122,13 @@ pub(crate) fn is_alone_unreadable(
         read => read.map(|()| None),
     };
     let Some(error) = read()? else { return Ok(false) };
-    let is_read = |other: &String| {
+    let is_readable = |other: &String| {
         let read = disk.len(other).is_ok_and(|len| len > 0) && disk.drop_cache(other).is_ok();
         read && disk.read_at(other, 0, &mut [0]).is_ok()
     };
-    if !disk.list()?.iter().any(|other| other != name && is_read(other)) {
+    if !disk.list()?.iter().any(|other| other != name && is_readable(other)) {
         return Err(error);
     }
-    // The device may have come back in between.
+    // The device may have recovered since the first read.
     Ok(read()?.is_some())
 }

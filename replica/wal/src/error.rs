@@ -1,4 +1,4 @@
-//! What can go wrong, each with the names in it and a way out.
+//! The errors of the log. Messages for operators name the file, the cause and the remedy.
 
 use std::fmt;
 use std::io;
@@ -8,57 +8,57 @@ use crate::disk::is_unreadable;
 use crate::format::segment_name;
 use crate::{BatchSeq, WalId};
 
-/// A disk operation that failed.
+/// A failed disk operation, classified by remedy.
 #[derive(Debug, thiserror::Error)]
 pub enum IoFailure {
-    /// ENOSPC or a quota.
+    /// The disk is full or a quota is exhausted.
     #[error("no space left for log segment {file}; free space or grow the volume, then restart the replica")]
     NoSpace {
-        /// The segment's file.
+        /// The segment file.
         file: String,
-        /// What the system said.
+        /// The operating system's error.
         error: io::Error,
     },
-    /// EROFS: commonly the kernel's answer to a failing device.
+    /// `EROFS`. The kernel commonly remounts a file system read-only when its device fails.
     #[error(
         "failed to {action} {file}: the file system is read-only; \
-         look for disk errors in the kernel log, mount it writable or replace the volume, then restart the replica"
+         check the kernel log for disk errors, remount the volume read-write or replace it, then restart the replica"
     )]
     ReadOnly {
-        /// What was tried.
+        /// The operation that failed.
         action: &'static str,
         /// The file.
         file: String,
-        /// What the system said.
+        /// The operating system's error.
         error: io::Error,
     },
-    /// EIO: what was written since the last sync is in doubt.
+    /// `EIO`. Writes since the last sync may be lost.
     #[error(
-        "failed to {action} {file}: {error}; the device is failing and unsynced writes are in doubt; \
-         restart the replica, and replace it and its volume if this comes again"
+        "failed to {action} {file}: {error}; the device is failing and unsynced writes may be lost; \
+         restart the replica, and if the error recurs, replace the replica and its volume"
     )]
     Device {
-        /// What was tried.
+        /// The operation that failed.
         action: &'static str,
         /// The file.
         file: String,
-        /// What the system said.
+        /// The operating system's error.
         error: io::Error,
     },
-    /// Anything else.
+    /// Any other error.
     #[error("failed to {action} {file}: {error}")]
     Other {
-        /// What was tried.
+        /// The operation that failed.
         action: &'static str,
         /// The file or directory.
         file: String,
-        /// What the system said.
+        /// The operating system's error.
         error: io::Error,
     },
 }
 
 impl IoFailure {
-    /// For use in `map_err`: sorts the error by what its reader can do.
+    /// Returns a closure for `map_err` that classifies an I/O error.
     pub(crate) fn of(action: &'static str, file: &str) -> impl FnOnce(io::Error) -> IoFailure {
         move |error| {
             let file = file.to_owned();
@@ -73,7 +73,7 @@ impl IoFailure {
         }
     }
 
-    /// Whether the device cannot read what is stored there.
+    /// Returns true if the device cannot read the stored data.
     pub fn is_unreadable(&self) -> bool {
         match self {
             IoFailure::Device { error, .. } | IoFailure::Other { error, .. } => is_unreadable(error),
@@ -81,186 +81,188 @@ impl IoFailure {
         }
     }
 
-    /// Whether the disk is full.
+    /// Returns true if the disk is full.
     pub fn is_no_space(&self) -> bool {
         matches!(self, IoFailure::NoSpace { .. })
     }
 }
 
-/// Why a log did not open. Nothing on disk was cut, except after [`OpenError::Io`] what was torn anyway.
+/// The reason why a log did not open. A failed open discards nothing, except that it may have zeroed a torn tail before
+/// an [`OpenError::Io`].
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
-    /// [`crate::Options`] out of range.
-    #[error(
-        "log segments of {segment_bytes} bytes are not possible; choose a multiple of 4096 in 32768 ..= 1073741824"
-    )]
+    /// The segment size in [`crate::Options`] is invalid.
+    #[error("invalid log segment size of {segment_bytes} bytes; choose a multiple of 4096 from 32768 to 1073741824")]
     SegmentBytes {
-        /// What was asked for.
+        /// The requested size.
         segment_bytes: u64,
     },
-    /// Written by a later release.
+    /// A newer release wrote the log.
     #[error(
         "log segment {file} has format version {version}, and this release reads up to {supported}; \
-         run the release that wrote it, or a later one"
+         run the release that wrote it, or a newer one"
     )]
     NewerFormat {
-        /// The segment's file.
+        /// The segment file.
         file: String,
-        /// Its version.
+        /// The format version of the file.
         version: u32,
-        /// The latest version that is understood.
+        /// The newest version that this release reads.
         supported: u32,
     },
-    /// The log of another service or replica.
+    /// The log belongs to another service or replica.
     #[error(
-        "log segment {file} belongs to {theirs}, and this is {ours}; \
+        "log segment {file} belongs to {found}, but this is {expected}; \
          give this replica its own data directory, or an empty one"
     )]
     Foreign {
-        /// The segment's file.
+        /// The segment file.
         file: String,
-        /// Whose log it is.
-        theirs: WalId,
-        /// Whose log was asked for.
-        ours: WalId,
+        /// The owner recorded in the file.
+        found: WalId,
+        /// The owner that the caller specified.
+        expected: WalId,
     },
-    /// A batch that was durable is damaged or missing. Nothing was changed.
+    /// A batch that was durable is corrupt or missing. The disk was not modified.
     #[error(
-        "log batch {sequence} at byte {offset} of {} is damaged: {fault}; this replica stops and its data is kept; \
-         if others serve, replace this one or its volume; if it is the only one, save its data first, then look at the disk",
+        "log batch {sequence} at byte {offset} of {} is damaged: {fault}; the replica stops and keeps its data; \
+         if other replicas are serving, replace this replica or its volume; \
+         if it is the only replica, back up its data directory first, then check the disk",
         segment_name(*.segment)
     )]
+    // RENAME: Corrupt
     Faulty {
-        /// Number of the segment.
+        /// The number of the segment.
         segment: u64,
-        /// Where in its file; 0 if it is the segment itself.
+        /// The offset in the segment file, or 0 if the segment as a whole is affected.
         offset: u64,
         /// The first batch that cannot be trusted.
         sequence: BatchSeq,
-        /// How one knows.
+        /// The evidence of corruption.
         fault: Fault,
     },
-    /// The disk failed.
+    /// A disk operation failed.
     #[error(transparent)]
     Io(#[from] IoFailure),
 }
 
-/// How one knows that a log is faulty and not torn.
+/// The evidence that a log is corrupt and not merely torn.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Fault {
-    /// The identifier of this batch is there, so that it and all before it were written.
-    Identified(BatchSeq),
-    /// The next segment was begun, with this batch; so all before it were durable.
+    /// This batch has a sync marker, so it and all earlier batches were durable.
+    SyncMarker(BatchSeq),
+    /// The next segment starts with this batch, so all earlier batches were durable.
     Continued(BatchSeq),
-    /// The segment's file is absent although its successor or its predecessor's seal says that it was in use.
+    /// The segment file is missing, although a later segment or the previous segment's seal shows that it was in use.
     SegmentMissing,
-    /// The segment's header does not check out, but others show that it was in use.
+    /// The segment header is invalid, although other evidence shows that the segment was in use.
     SegmentHeader,
-    /// The segment's file is shorter than its header says.
+    /// The segment file is shorter than its header says.
     SegmentShort {
-        /// Bytes that are there.
+        /// The actual size in bytes.
         len: u64,
-        /// Bytes that there should be.
+        /// The size according to the header.
         expected: u64,
     },
-    /// What vouches for the last batches cannot be read.
+    /// The seal or a sync marker is unreadable, so batches may be missing from the end of the log.
     Unreadable,
-    /// Two places that check out by themselves contradict each other.
+    /// Two structures are each valid but contradict each other.
     Contradiction(&'static str),
 }
 
 impl fmt::Display for Fault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Fault::Identified(seq) => write!(f, "the identifier of batch {seq} proves that it was written"),
-            Fault::Continued(seq) => write!(f, "the log goes on with batch {seq} in the next segment"),
+            Fault::SyncMarker(seq) => write!(f, "the sync marker of batch {seq} proves that it was durable"),
+            Fault::Continued(seq) => write!(f, "the log continues with batch {seq} in the next segment"),
             Fault::SegmentMissing => f.write_str("the segment is missing"),
-            Fault::SegmentHeader => f.write_str("the segment's header is damaged"),
-            Fault::SegmentShort { len, expected } => write!(f, "the segment has {len} bytes of {expected}"),
-            Fault::Unreadable => f.write_str("what vouches for the last batches cannot be read"),
+            Fault::SegmentHeader => f.write_str("the segment header is damaged"),
+            Fault::SegmentShort { len, expected } => write!(f, "the segment has only {len} of {expected} bytes"),
+            Fault::Unreadable => f.write_str("the seal or a sync marker is unreadable, so batches may be missing"),
             Fault::Contradiction(what) => f.write_str(what),
         }
     }
 }
 
-/// Why a batch could not be prepared. The log is as it was before.
+/// The reason why a batch could not be prepared. The log is unchanged.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PrepareError {
-    /// More than fits into a segment.
+    /// The records do not fit into one segment.
     #[error("batch of {bytes} bytes is too large; a batch has at most {max} bytes, framing included")]
     TooLarge {
-        /// What its records take, framing included.
+        /// The size of the records, including their frames.
         bytes: u64,
         /// [`crate::Wal::max_batch_bytes`].
         max: u64,
     },
-    /// A note of more than [`crate::MAX_NOTE`] bytes.
-    #[error("note of {bytes} bytes is too large; a note has at most {max} bytes")]
-    NoteTooLarge {
-        /// Its size.
+    /// The metadata exceeds [`crate::MAX_METADATA`] bytes.
+    #[error("batch metadata of {bytes} bytes is too large; the limit is {max} bytes")]
+    MetadataTooLarge {
+        /// The size of the metadata.
         bytes: usize,
-        /// [`crate::MAX_NOTE`].
+        /// [`crate::MAX_METADATA`].
         max: usize,
     },
 }
 
-/// Why a batch is not durable. The replica has to stop; only the next start can tell what is on disk.
+/// The reason why a batch may not be durable. The replica must stop, because only recovery can determine what reached
+/// the disk.
 #[derive(Debug, thiserror::Error)]
 pub enum CommitError {
-    /// The disk failed.
+    /// A disk operation failed.
     #[error(transparent)]
     Io(#[from] IoFailure),
-    /// The disk failed before.
+    /// An earlier disk operation failed, and the writer refuses all further work.
     #[error("log writer stopped after an earlier failure ({cause}); restart the replica")]
     Poisoned {
-        /// The first failure's text.
+        /// The message of the first failure.
         cause: String,
     },
 }
 
-/// Why a record could not be read back.
+/// The reason why a record could not be read.
 #[derive(Debug, thiserror::Error)]
 pub enum ReadError {
-    /// The disk failed.
+    /// A disk operation failed.
     #[error(transparent)]
     Io(#[from] IoFailure),
-    /// What is there is not the record that was written.
+    /// The stored record does not match its digest.
     #[error(
-        "log record at byte {offset} of {} is damaged; this replica stops; when it is started again it fetches what it lacks \
-         from the others",
+        "log record at byte {offset} of {} is damaged; the replica stops; \
+         restart it so that it fetches the missing data from the other replicas",
         segment_name(*.segment)
     )]
     Damaged {
-        /// Number of the segment.
+        /// The number of the segment.
         segment: u64,
-        /// Of the payload, in its file.
+        /// The offset of the payload in the segment file.
         offset: u64,
     },
 }
 
-/// Why a data directory cannot be used.
+/// The reason why a data directory cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum DiskError {
-    /// It does not exist and could not be made.
+    /// The directory does not exist and could not be created.
     #[error("failed to create data directory {path}: {error}; choose a directory that this user can create")]
     Create {
         /// The directory.
         path: PathBuf,
-        /// What the system said.
+        /// The operating system's error.
         error: io::Error,
     },
-    /// Another process has it.
+    /// Another process is using the directory.
     #[error("data directory lock {path} is held by another process; stop that one, or choose another data directory")]
     Locked {
         /// The lock file.
         path: PathBuf,
     },
-    /// Files cannot be made in it.
+    /// Files cannot be created in the directory.
     #[error("data directory {path} is not writable: {error}; make it writable for this user, or choose another one")]
     NotWritable {
         /// The directory.
         path: PathBuf,
-        /// What the system said.
+        /// The operating system's error.
         error: io::Error,
     },
 }

@@ -1,4 +1,5 @@
-//! A [`Disk`] over a directory, which one process has to itself. Linux first; elsewhere the cache is not dropped.
+//! [`FileDisk`]: a [`Disk`] backed by a directory that one process locks for itself. Dropping the page cache works only
+//! on Linux.
 
 use std::collections::HashMap;
 use std::fs::{self, File, OpenOptions, TryLockError};
@@ -10,44 +11,46 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use crate::Disk;
-use crate::disk::is_alone_unreadable;
+use crate::disk::is_isolated_read_error;
 use crate::error::DiskError;
 
-/// The lock file's name.
+/// The name of the lock file.
 const LOCK: &str = "LOCK";
-/// Ends the name of a file that is not finished. Removed at the next start.
+/// The suffix of incomplete files. They are removed at the next start.
 const TEMPORARY: &str = ".tmp";
-/// Slices that one pwritev takes on Linux.
+/// The maximum number of slices in one `pwritev` on Linux.
 const IOV_MAX: usize = 1024;
-/// Bytes of zeros written at once.
+/// The size of each write when a file is zero-filled.
 const ZEROS: usize = 1 << 20;
 
-/// How often bytes are tried before they are given up, and the pause in between.
-const WORN_ROUNDS: u32 = 11;
-const WORN_PAUSE: Duration = Duration::from_secs(3);
-/// For so long others are tried once.
-const WORN_FOR: Duration = Duration::from_secs(60);
+/// The number of attempts to read a range at startup before it counts as a bad block.
+const BAD_BLOCK_ATTEMPTS: u32 = 11;
+/// The pause between those attempts.
+const BAD_BLOCK_RETRY_DELAY: Duration = Duration::from_secs(3);
+/// For this long after a bad block was found, other unreadable ranges get a single attempt.
+const BAD_BLOCK_WINDOW: Duration = Duration::from_secs(60);
 
-/// Files in a directory, locked for this process until dropped. File handles stay open.
+/// A directory that stays locked until this value is dropped. File handles are cached.
 #[derive(Debug)]
 pub struct FileDisk {
     dir: PathBuf,
     files: Mutex<HashMap<String, Arc<File>>>,
-    /// Holds the flock. Made at the first start and never replaced.
+    /// Holds the `flock`. The file is created at the first start and never replaced.
     lock: File,
-    /// When something was last found to be unreadable for good.
-    worn: Mutex<Option<Instant>>,
-    /// Nobody waits for this process yet.
+    /// The time at which a bad block was last found.
+    last_bad_block: Mutex<Option<Instant>>,
+    /// True until [`FileDisk::started`] is called. Until then no peer or client is waiting for this process.
     starting: AtomicBool,
 }
 
 impl FileDisk {
-    /// The log is open. From now on others wait meanwhile: bytes that cannot be read are given up at the second try.
+    /// Marks the end of startup. From now on peers and clients would wait during retries, so an unreadable range counts
+    /// as a bad block after one immediate retry.
     pub fn started(&self) {
         self.starting.store(false, Ordering::Relaxed);
     }
 
-    /// Takes `dir`, making it if it does not exist. Removes what an interrupted start left unfinished.
+    /// Locks `dir`, creating it if necessary, and removes temporary files left by an earlier process.
     pub fn open(dir: impl AsRef<Path>) -> Result<FileDisk, DiskError> {
         let dir = dir.as_ref().to_owned();
         create_dir(&dir).map_err(|error| DiskError::Create { path: dir.clone(), error })?;
@@ -60,23 +63,29 @@ impl FileDisk {
             Err(TryLockError::WouldBlock) => return Err(DiskError::Locked { path }),
             Err(TryLockError::Error(error)) => return Err(not_writable(error)),
         }
-        // Empty, so that a replica with a full disk still starts and serves what it has.
+        // The probe is empty, so that a replica with a full disk can still start and serve its data.
         File::create(dir.join(format!("probe{TEMPORARY}"))).map_err(not_writable)?;
         remove_temporaries(&dir).map_err(not_writable)?;
-        Ok(FileDisk { dir, files: Mutex::default(), lock, worn: Mutex::default(), starting: AtomicBool::new(true) })
+        Ok(FileDisk {
+            dir,
+            files: Mutex::default(),
+            lock,
+            last_bad_block: Mutex::default(),
+            starting: AtomicBool::new(true),
+        })
     }
 
-    /// The directory.
+    /// Returns the path of the directory.
     pub fn dir(&self) -> &Path {
         &self.dir
     }
 
-    /// Whether the directory is not where it was taken: removed, emptied, moved away, or another one in its place. Its files are open, so
-    /// writes and syncs go on to succeed, and no start would find any of them.
+    /// Returns true if the directory was removed, emptied, moved or replaced since it was opened. Writes and syncs on
+    /// the open files still succeed in that case, but a restart would not find the data.
     pub fn is_gone(&self) -> bool {
-        let place = |file: fs::Metadata| (file.dev(), file.ino());
-        match (fs::metadata(self.path(LOCK)).map(place), self.lock.metadata().map(place)) {
-            (Ok(there), Ok(held)) => there != held,
+        let inode = |file: fs::Metadata| (file.dev(), file.ino());
+        match (fs::metadata(self.path(LOCK)).map(inode), self.lock.metadata().map(inode)) {
+            (Ok(on_disk), Ok(held)) => on_disk != held,
             (Err(error), _) => matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory),
             (Ok(_), Err(_)) => false,
         }
@@ -97,7 +106,7 @@ impl FileDisk {
         Ok(file)
     }
 
-    fn forget(&self, name: &str) {
+    fn close(&self, name: &str) {
         self.files.lock().unwrap_or_else(PoisonError::into_inner).remove(name);
     }
 
@@ -105,19 +114,19 @@ impl FileDisk {
         File::open(&self.dir)?.sync_all()
     }
 
-    /// Makes a file under a temporary name, and gives it its own once it is whole and synced.
-    fn make(&self, name: &str, fill: impl FnOnce(&mut File) -> io::Result<()>) -> io::Result<()> {
+    /// Writes and syncs a file under a temporary name, then renames it to `name`.
+    fn create_atomically(&self, name: &str, fill: impl FnOnce(&mut File) -> io::Result<()>) -> io::Result<()> {
         let path = self.path(name);
         let temporary = self.path(&format!("{name}{TEMPORARY}"));
-        let made = File::create(&temporary).and_then(|mut file| {
+        let result = File::create(&temporary).and_then(|mut file| {
             fill(&mut file)?;
             file.sync_all()
         });
-        if let Err(error) = made.and_then(|()| fs::rename(&temporary, &path)) {
+        if let Err(error) = result.and_then(|()| fs::rename(&temporary, &path)) {
             let _ = fs::remove_file(&temporary);
             return Err(error);
         }
-        self.forget(name);
+        self.close(name);
         self.sync_dir()
     }
 }
@@ -127,7 +136,7 @@ impl Disk for FileDisk {
         self.sync_dir()?;
         let mut names = Vec::new();
         for entry in fs::read_dir(&self.dir)? {
-            // What is not UTF-8 is not ours.
+            // Lockstep creates only UTF-8 file names.
             if let Ok(name) = entry?.file_name().into_string()
                 && name != LOCK
                 && !name.ends_with(TEMPORARY)
@@ -146,25 +155,26 @@ impl Disk for FileDisk {
         self.file(name)?.read_exact_at(buf, offset)
     }
 
-    // What passes within half a minute, as when a volume's path is switched, is no damage.
+    // An outage of less than half a minute, such as a storage path failover, must not count as corruption.
     fn is_worn(&self, name: &str, offset: u64, len: usize) -> io::Result<bool> {
-        let mut worn = self.worn.lock().unwrap_or_else(PoisonError::into_inner);
-        // One bad sector is seldom alone.
-        let patient = self.starting.load(Ordering::Relaxed) && worn.is_none_or(|at| at.elapsed() >= WORN_FOR);
-        let rounds = if patient { WORN_ROUNDS } else { 1 };
-        for round in 0..rounds {
-            if round > 0 {
-                std::thread::sleep(WORN_PAUSE);
+        let mut last_bad_block = self.last_bad_block.lock().unwrap_or_else(PoisonError::into_inner);
+        // Bad sectors come in clusters. Waiting half a minute for each would stall the start.
+        let retry_slowly =
+            self.starting.load(Ordering::Relaxed) && last_bad_block.is_none_or(|at| at.elapsed() >= BAD_BLOCK_WINDOW);
+        let attempts = if retry_slowly { BAD_BLOCK_ATTEMPTS } else { 1 };
+        for attempt in 0..attempts {
+            if attempt > 0 {
+                std::thread::sleep(BAD_BLOCK_RETRY_DELAY);
             }
-            if !is_alone_unreadable(self, name, offset, len)? {
+            if !is_isolated_read_error(self, name, offset, len)? {
                 return Ok(false);
             }
         }
-        *worn = Some(Instant::now());
+        *last_bad_block = Some(Instant::now());
         Ok(true)
     }
 
-    // Small files are many: none stays open.
+    // There are many small files, so their handles are not cached.
     fn read(&self, name: &str) -> io::Result<Vec<u8>> {
         fs::read(self.path(name))
     }
@@ -175,14 +185,14 @@ impl Disk for FileDisk {
     }
 
     fn allocate(&self, name: &str, len: u64) -> io::Result<()> {
-        self.make(name, |file| {
-            // Zeros, not only blocks: the first write into a block that is merely reserved makes its sync twice as slow.
+        self.create_atomically(name, |file| {
+            // Write real zeros. The first write to a block that is only reserved makes the sync twice as slow.
             let zeros = vec![0; ZEROS];
             let mut left = len;
             while left > 0 {
                 let now = left.min(ZEROS as u64);
                 file.write_all(&zeros[..now as usize])?;
-                // Piece by piece: a commit that is synced meanwhile waits for no more than one of them.
+                // Sync each piece, so that a concurrent commit waits for at most one of them.
                 file.sync_data()?;
                 left -= now;
             }
@@ -200,35 +210,35 @@ impl Disk for FileDisk {
     }
 
     fn replace(&self, name: &str, contents: &[u8]) -> io::Result<()> {
-        self.make(name, |file| file.write_all(contents))
+        self.create_atomically(name, |file| file.write_all(contents))
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
         fs::rename(self.path(from), self.path(to))?;
-        self.forget(from);
-        self.forget(to);
+        self.close(from);
+        self.close(to);
         self.sync_dir()
     }
 
     fn remove(&self, name: &str) -> io::Result<()> {
         fs::remove_file(self.path(name))?;
-        self.forget(name);
+        self.close(name);
         self.sync_dir()
     }
 
-    // A sync of the directory takes milliseconds, and a large snapshot has thousands of files.
+    // A directory sync takes milliseconds, and a large snapshot has thousands of files.
     fn remove_all(&self, names: &[String]) -> io::Result<()> {
         for name in names {
-            self.forget(name);
+            self.close(name);
             fs::remove_file(self.path(name))?;
         }
         self.sync_dir()
     }
 
     fn drop_cache(&self, name: &str) -> io::Result<()> {
-        // A handle of its own, or each file that is ever looked at would stay open.
+        // Bypass the handle cache, or every file that is ever scrubbed would stay open.
         let file = File::open(self.path(name))?;
-        // Only clean pages can be dropped. Those that a failed fsync left behind are clean, and go.
+        // Only clean pages can be dropped. Pages left behind by a failed fsync count as clean, so they are dropped too.
         file.sync_data()?;
         #[cfg(target_os = "linux")]
         rustix::fs::fadvise(&file, 0, None, rustix::fs::Advice::DontNeed)?;
@@ -236,7 +246,7 @@ impl Disk for FileDisk {
     }
 }
 
-/// Makes the directory, and those above it that do not exist, each with a durable entry.
+/// Creates a directory and any missing ancestors, and syncs each new directory entry.
 fn create_dir(dir: &Path) -> io::Result<()> {
     let parent = match dir.parent() {
         Some(parent) if !parent.as_os_str().is_empty() => parent,
@@ -247,9 +257,10 @@ fn create_dir(dir: &Path) -> io::Result<()> {
             create_dir(parent)?;
             fs::create_dir(dir)?;
         }
-        // It is there: as a rule, or because a replica that starts beside this one was faster. The lock decides then.
+        // The directory exists, possibly because a concurrently starting replica just created it. The lock decides
+        // which process gets it.
         Err(_) if dir.is_dir() => return Ok(()),
-        made => made?,
+        result => result?,
     }
     File::open(parent)?.sync_all()
 }
@@ -264,11 +275,12 @@ fn remove_temporaries(dir: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// pwritev until all is written: it may write less than asked, and takes [`IOV_MAX`] slices at most.
+/// Calls `pwritev` until everything is written. One call may write less than requested and accepts at most [`IOV_MAX`]
+/// slices.
 fn write_all_at(file: &File, mut offset: u64, slices: &[&[u8]]) -> io::Result<()> {
     let mut all: Vec<IoSlice<'_>> = slices.iter().map(|slice| IoSlice::new(slice)).collect();
     let mut left = &mut all[..];
-    // Leading empty slices would make a write of 0 bytes look like a full disk.
+    // Skip leading empty slices. A write of 0 bytes would be mistaken for a full disk.
     IoSlice::advance_slices(&mut left, 0);
     while !left.is_empty() {
         match rustix::io::pwritev(file, &left[..left.len().min(IOV_MAX)], offset) {

@@ -1,96 +1,99 @@
-//! The bytes of segment headers, identifiers, seals, batches and record frames; the tables are in the crate's documentation.
+//! Encoding and decoding of segment headers, sync markers, seals, batches and record frames. The crate documentation
+//! has the layout tables.
 //!
-//! Pure. Decoders return `None` for whatever does not check out; they never panic on what was read.
+//! This module does no I/O. Decoders reject invalid input and never panic on it.
 
 use blake3::Hasher;
 use bytes::Bytes;
 
-use crate::{BatchSeq, MAX_NOTE, WalId};
+use crate::{BatchSeq, MAX_METADATA, WalId};
 
-/// Unit of alignment in a segment.
+/// The unit of alignment in a segment.
 pub(crate) const BLOCK: u64 = 4096;
-/// Format version that is written and read.
+/// The format version that this release writes and reads.
 pub(crate) const VERSION: u32 = 1;
-/// Identifier slots of a segment, at its end: behind the batches, because write-back goes up the file. Two would do, as one batch at a time is unsynced; four survive a neighbour's loss.
+/// The number of sync marker slots in a segment. Two would suffice, since only one batch is unsynced at a time; four
+/// tolerate the loss of a neighbouring slot. The slots follow the batches because write-back proceeds in ascending file
+/// order.
 pub(crate) const SLOTS: u64 = 4;
-/// Where batches begin.
+/// The offset of the first batch.
 pub(crate) const DATA_AT: u64 = BLOCK;
-/// Bytes behind the batches: the seal, then the slots. The seal keeps a block between a last batch and the slots.
+/// The size of the trailer: the seal, then the slots.
 pub(crate) const TRAILER: u64 = (1 + SLOTS) * BLOCK;
-/// Bytes of a segment in which there are no batches.
-pub(crate) const AROUND: u64 = DATA_AT + TRAILER;
-/// Bytes of a segment header: one sector, so that a power cut rarely tears it.
+/// The bytes of a segment that are not available for batches.
+pub(crate) const SEGMENT_OVERHEAD: u64 = DATA_AT + TRAILER;
+/// The size of a segment header. It is one sector, so that a power cut is unlikely to tear it.
 pub(crate) const SEGMENT_HEADER: usize = 512;
-/// Bytes of an identifier before its note.
-pub(crate) const IDENTIFIER: usize = 136;
-/// Bytes of a seal.
+/// The size of a sync marker without its metadata.
+pub(crate) const MARKER: usize = 136;
+/// The size of a seal.
 pub(crate) const SEAL: usize = 120;
-/// Bytes of a batch before its note.
+/// The size of a batch header.
 pub(crate) const BATCH: usize = 144;
-/// Bytes of a record before its payload.
+/// The size of a record frame, which precedes the payload.
 pub(crate) const FRAME: usize = 48;
 
-/// Zeros to write and to compare with.
+/// A block of zeros, for padding and comparisons.
 pub(crate) static ZEROS: [u8; BLOCK as usize] = [0; BLOCK as usize];
 
 const SEGMENT_MAGIC: &[u8; 8] = b"LSTEPWAL";
-const IDENTIFIER_MAGIC: &[u8; 8] = b"LSTEPIDN";
+const MARKER_MAGIC: &[u8; 8] = b"LSTEPIDN";
 const SEAL_MAGIC: &[u8; 8] = b"LSTEPSEA";
 const BATCH_MAGIC: &[u8; 8] = b"LSTEPBAT";
 
-/// A BLAKE3 digest. Of the batch before the first: zeros.
+/// A BLAKE3 digest. The first batch uses all zeros as the digest of its predecessor.
 pub(crate) type Digest = [u8; 32];
 
-/// Name of a segment's file.
+/// Returns the file name of a segment.
 pub(crate) fn segment_name(segment: u64) -> String {
-    // Asked for with every read and write, and `{segment:012}` pads one character at a time.
+    // Every read and write calls this, and `{segment:012}` is slow because it pads one character at a time.
     let digits = segment.to_string();
     ["wal-", "000000000000".get(digits.len()..).unwrap_or_default(), &digits, ".log"].concat()
 }
 
-/// The segment with this file name, if it is one.
+/// Parses the file name of a segment.
 pub(crate) fn segment_number(name: &str) -> Option<u64> {
     let number = name.strip_prefix("wal-")?.strip_suffix(".log")?.parse().ok()?;
-    // The round trip leaves one spelling per number.
+    // The round trip accepts only the canonical spelling of each number.
     (number >= 1 && segment_name(number) == name).then_some(number)
 }
 
-/// Where a segment of this size has its seal, and its batches end.
+/// Returns the offset of the seal, which is also where the space for batches ends.
 pub(crate) fn seal_at(segment_bytes: u64) -> u64 {
     segment_bytes - TRAILER
 }
 
-/// Where the identifier of a batch is, in a segment with the seal at `seal_at`.
+/// Returns the offset of a batch's sync marker, given the offset of the seal.
 pub(crate) fn slot_at(seal_at: u64, seq: BatchSeq) -> u64 {
     seal_at + BLOCK + seq.0 % SLOTS * BLOCK
 }
 
-/// `len` rounded up to whole blocks.
+/// Rounds `len` up to whole blocks.
 pub(crate) fn padded(len: u64) -> u64 {
     len.next_multiple_of(BLOCK)
 }
 
-/// The head of a segment file.
+/// The header of a segment file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct SegmentHeader {
     pub id: WalId,
     pub segment: u64,
-    /// Sequence number of its first batch.
+    /// The sequence number of the segment's first batch.
     pub first: BatchSeq,
-    /// Size of the file.
+    /// The size of the file.
     pub segment_bytes: u64,
-    /// Digest of the batch before its first.
+    /// The digest of the last batch of the previous segment.
     pub previous: Digest,
 }
 
-/// What the first bytes of a segment file say.
-pub(crate) enum Head {
-    /// Nothing that checks out.
-    None,
-    /// A format of this later version.
+/// The result of decoding a segment header.
+pub(crate) enum DecodedHeader {
+    /// The bytes are not a valid header.
+    Invalid,
+    /// The header has this newer format version.
     Newer(u32),
-    /// A header, of whichever service and segment.
-    Ours(SegmentHeader),
+    /// The header is valid. It may still belong to another log or segment number.
+    Valid(SegmentHeader),
 }
 
 impl SegmentHeader {
@@ -109,95 +112,95 @@ impl SegmentHeader {
         out
     }
 
-    pub fn decode(bytes: &[u8; SEGMENT_HEADER]) -> Head {
+    pub fn decode(bytes: &[u8; SEGMENT_HEADER]) -> DecodedHeader {
         if &bytes[..8] != SEGMENT_MAGIC || bytes[480..] != blake3::hash(&bytes[..480]).as_bytes()[..] {
-            return Head::None;
+            return DecodedHeader::Invalid;
         }
         match u32_at(bytes, 8) {
-            0 => Head::None,
-            VERSION => Head::Ours(SegmentHeader {
+            0 => DecodedHeader::Invalid,
+            VERSION => DecodedHeader::Valid(SegmentHeader {
                 id: WalId { service: array_at(bytes, 16), replica: array_at(bytes, 32) },
                 segment: u64_at(bytes, 48),
                 first: BatchSeq(u64_at(bytes, 56)),
                 segment_bytes: u64_at(bytes, 64),
                 previous: array_at(bytes, 72),
             }),
-            newer => Head::Newer(newer),
+            newer => DecodedHeader::Newer(newer),
         }
     }
 }
 
-/// Proof that a batch was written, away from the batch.
+/// Proof that a batch was synced, stored apart from the batch.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Identifier {
+pub(crate) struct SyncMarker {
     pub seq: BatchSeq,
     pub segment: u64,
     pub offset: u64,
-    /// Bytes of the batch without padding.
+    /// The length of the batch without padding.
     pub len: u32,
-    /// Digest of the batch.
+    /// The digest of the batch.
     pub digest: Digest,
-    pub note: Bytes,
+    pub metadata: Bytes,
 }
 
-impl Identifier {
-    /// The bytes before the note.
-    pub fn encode(&self, id: &WalId) -> [u8; IDENTIFIER] {
-        let mut out = [0; IDENTIFIER];
-        put(&mut out, 0, IDENTIFIER_MAGIC);
+impl SyncMarker {
+    /// Encodes the fixed-size part, which precedes the metadata.
+    pub fn encode(&self, id: &WalId) -> [u8; MARKER] {
+        let mut out = [0; MARKER];
+        put(&mut out, 0, MARKER_MAGIC);
         put(&mut out, 8, &self.seq.0.to_le_bytes());
         put(&mut out, 16, &self.segment.to_le_bytes());
         put(&mut out, 24, &self.offset.to_le_bytes());
         put(&mut out, 32, &self.len.to_le_bytes());
-        put(&mut out, 36, &(self.note.len() as u32).to_le_bytes());
+        put(&mut out, 36, &(self.metadata.len() as u32).to_le_bytes());
         put(&mut out, 40, &id.service);
         put(&mut out, 56, &id.replica);
         put(&mut out, 72, &self.digest);
-        let digest = *Hasher::new().update(&out[..104]).update(&self.note).finalize().as_bytes();
+        let digest = *Hasher::new().update(&out[..104]).update(&self.metadata).finalize().as_bytes();
         put(&mut out, 104, &digest);
         out
     }
 
-    /// Whether these bytes begin like the identifier of this batch, whatever became of the rest.
+    /// Returns true if `bytes` start like the marker of batch `seq`. The rest is not verified.
     pub fn begins(bytes: &[u8], seq: BatchSeq) -> bool {
-        bytes.strip_prefix(IDENTIFIER_MAGIC).is_some_and(|rest| rest.starts_with(&seq.0.to_le_bytes()))
+        bytes.strip_prefix(MARKER_MAGIC).is_some_and(|rest| rest.starts_with(&seq.0.to_le_bytes()))
     }
 
-    /// The identifier in a slot of this log's `segment`, if there is one.
-    pub fn decode(bytes: &[u8], id: &WalId, segment: u64, slot: u64) -> Option<Identifier> {
-        Identifier::read(bytes, id).filter(|found| found.segment == segment && found.seq.0 % SLOTS == slot)
+    /// Decodes a marker and checks that it belongs in this `slot` of this `segment`.
+    pub fn decode(bytes: &[u8], id: &WalId, segment: u64, slot: u64) -> Option<SyncMarker> {
+        SyncMarker::read(bytes, id).filter(|found| found.segment == segment && found.seq.0 % SLOTS == slot)
     }
 
-    /// An identifier of this log, wherever it belongs.
-    pub fn read(bytes: &[u8], id: &WalId) -> Option<Identifier> {
-        let head: &[u8; IDENTIFIER] = bytes.first_chunk()?;
-        let note_len = u32_at(head, 36) as usize;
-        if &head[..8] != IDENTIFIER_MAGIC || note_len > MAX_NOTE {
+    /// Decodes a marker of this log, whichever segment and slot it belongs in.
+    pub fn read(bytes: &[u8], id: &WalId) -> Option<SyncMarker> {
+        let head: &[u8; MARKER] = bytes.first_chunk()?;
+        let metadata_len = u32_at(head, 36) as usize;
+        if &head[..8] != MARKER_MAGIC || metadata_len > MAX_METADATA {
             return None;
         }
-        let note = bytes.get(IDENTIFIER..IDENTIFIER + note_len)?;
-        let digest = Hasher::new().update(&head[..104]).update(note).finalize();
-        let identifier = Identifier {
+        let metadata = bytes.get(MARKER..MARKER + metadata_len)?;
+        let digest = Hasher::new().update(&head[..104]).update(metadata).finalize();
+        let marker = SyncMarker {
             seq: BatchSeq(u64_at(head, 8)),
             segment: u64_at(head, 16),
             offset: u64_at(head, 24),
             len: u32_at(head, 32),
             digest: array_at(head, 72),
-            note: Bytes::copy_from_slice(note),
+            metadata: Bytes::copy_from_slice(metadata),
         };
         let bound = array_at(head, 40) == id.service && array_at(head, 56) == id.replica;
-        (bound && head[104..] == digest.as_bytes()[..]).then_some(identifier)
+        (bound && head[104..] == digest.as_bytes()[..]).then_some(marker)
     }
 }
 
-/// Proof that the next segment was begun.
+/// Proof that the log continues in the next segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Seal {
-    /// The segment that it closes.
+    /// The sealed segment.
     pub segment: u64,
-    /// Sequence number of the next segment's first batch.
+    /// The sequence number of the next segment's first batch.
     pub next: BatchSeq,
-    /// Digest of the last batch of this one.
+    /// The digest of the sealed segment's last batch.
     pub last: Digest,
 }
 
@@ -215,7 +218,7 @@ impl Seal {
         out
     }
 
-    /// The seal of this log's `segment`, if there is one.
+    /// Decodes a seal and checks that it belongs to this `segment` of this log.
     pub fn decode(bytes: &[u8], id: &WalId, segment: u64) -> Option<Seal> {
         let head: &[u8; SEAL] = bytes.first_chunk()?;
         let seal = Seal { segment: u64_at(head, 8), next: BatchSeq(u64_at(head, 16)), last: array_at(head, 56) };
@@ -225,24 +228,24 @@ impl Seal {
     }
 }
 
-/// The head of a batch.
+/// The header of a batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct BatchHeader {
     pub id: WalId,
     pub seq: BatchSeq,
     pub segment: u64,
     pub offset: u64,
-    /// Bytes from the head to the end of the last record.
+    /// The length from the start of the header to the end of the last record.
     pub len: u32,
-    /// Number of records.
+    /// The number of records.
     pub records: u32,
-    pub note_len: u32,
-    /// Digest of the batch before.
+    pub metadata_len: u32,
+    /// The digest of the previous batch.
     pub previous: Digest,
 }
 
 impl BatchHeader {
-    /// The bytes, still without the digest of the batch.
+    /// Encodes the header, leaving the batch digest zero. [`set_batch_digest`] fills it in.
     pub fn encode(&self) -> [u8; BATCH] {
         let mut out = [0; BATCH];
         put(&mut out, 0, BATCH_MAGIC);
@@ -251,14 +254,14 @@ impl BatchHeader {
         put(&mut out, 24, &self.offset.to_le_bytes());
         put(&mut out, 32, &self.len.to_le_bytes());
         put(&mut out, 36, &self.records.to_le_bytes());
-        put(&mut out, 40, &self.note_len.to_le_bytes());
+        put(&mut out, 40, &self.metadata_len.to_le_bytes());
         put(&mut out, 48, &self.id.service);
         put(&mut out, 64, &self.id.replica);
         put(&mut out, 80, &self.previous);
         out
     }
 
-    /// The head of a batch at this place of this log, if it looks like one. Its digest is not checked yet.
+    /// Decodes a header and checks that it belongs at this position of this log. [`check_batch`] verifies the digest.
     pub fn decode(bytes: &[u8], id: &WalId, segment: u64, offset: u64) -> Option<BatchHeader> {
         let head: &[u8; BATCH] = bytes.first_chunk()?;
         let header = BatchHeader {
@@ -268,11 +271,12 @@ impl BatchHeader {
             offset: u64_at(head, 24),
             len: u32_at(head, 32),
             records: u32_at(head, 36),
-            note_len: u32_at(head, 40),
+            metadata_len: u32_at(head, 40),
             previous: array_at(head, 80),
         };
         let placed = header.id == *id && header.segment == segment && header.offset == offset;
-        let sized = header.note_len as usize <= MAX_NOTE && header.len as usize >= BATCH + header.note_len as usize;
+        let sized =
+            header.metadata_len as usize <= MAX_METADATA && header.len as usize >= BATCH + header.metadata_len as usize;
         (&head[..8] == BATCH_MAGIC && placed && sized).then_some(header)
     }
 }
@@ -282,14 +286,14 @@ pub(crate) fn set_batch_digest(header: &mut [u8; BATCH], digest: &Digest) {
     put(header, 112, digest);
 }
 
-/// A hasher for the digest of a batch: the note and all frames are to follow.
+/// Starts a batch digest. The caller adds the metadata and all frames.
 pub(crate) fn batch_hasher(header: &[u8; BATCH]) -> Hasher {
     let mut hasher = Hasher::new();
     hasher.update(&header[..112]);
     hasher
 }
 
-/// A hasher for the digest of a record whose frame is at `at`: the payload is to follow.
+/// Starts the digest of a record whose frame is at offset `at`. The caller adds the payload.
 pub(crate) fn record_hasher(id: &WalId, segment: u64, at: u64, seq: BatchSeq, len: u32, kind: u8) -> Hasher {
     let mut context = [0; 64];
     put(&mut context, 0, &id.service);
@@ -305,7 +309,7 @@ pub(crate) fn record_hasher(id: &WalId, segment: u64, at: u64, seq: BatchSeq, le
     hasher
 }
 
-/// What stands before a record's payload.
+/// The header of a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Frame {
     pub digest: Digest,
@@ -328,29 +332,29 @@ impl Frame {
         Frame { digest: array_at(bytes, 0), seq: BatchSeq(u64_at(bytes, 32)), len: u32_at(bytes, 40), kind: bytes[44] }
     }
 
-    /// Whether this frame, found at `at`, belongs there and to this payload.
+    /// Returns true if this frame, read at offset `at`, matches both that position and `payload`.
     pub fn covers(&self, id: &WalId, segment: u64, at: u64, payload: &[u8]) -> bool {
-        self.len as usize == payload.len()
-            && (planted!("torn-batch-read")
-                || *record_hasher(id, segment, at, self.seq, self.len, self.kind).update(payload).finalize().as_bytes()
-                    == self.digest)
+        let digest = record_hasher(id, segment, at, self.seq, self.len, self.kind).update(payload).finalize();
+        let intact = *digest.as_bytes() == self.digest || planted!("torn-batch-read");
+        intact && self.len as usize == payload.len()
     }
 }
 
-/// One record within the bytes of a batch.
+/// The position of a record within its batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Found {
+pub(crate) struct RecordSpan {
     pub kind: u8,
-    /// Of the payload's first byte, from the head of the batch.
+    /// The offset of the payload from the start of the batch.
     pub start: usize,
     pub len: u32,
 }
 
-/// Checks all of a batch, `bytes` being exactly `header.len` of them. Leaves its records in `found`; returns its digest.
-pub(crate) fn check_batch(header: &BatchHeader, bytes: &[u8], found: &mut Vec<Found>) -> Option<Digest> {
+/// Verifies a batch and returns its digest. `bytes` must be exactly `header.len` long. Stores the positions of the
+/// records in `found`.
+pub(crate) fn check_batch(header: &BatchHeader, bytes: &[u8], found: &mut Vec<RecordSpan>) -> Option<Digest> {
     found.clear();
     let head: &[u8; BATCH] = bytes.first_chunk()?;
-    let mut at = BATCH + header.note_len as usize;
+    let mut at = BATCH + header.metadata_len as usize;
     let mut hasher = batch_hasher(head);
     hasher.update(bytes.get(BATCH..at)?);
     for _ in 0..header.records {
@@ -362,7 +366,7 @@ pub(crate) fn check_batch(header: &BatchHeader, bytes: &[u8], found: &mut Vec<Fo
             return None;
         }
         hasher.update(raw);
-        found.push(Found { kind: frame.kind, start, len: frame.len });
+        found.push(RecordSpan { kind: frame.kind, start, len: frame.len });
         at = start + payload.len();
     }
     let digest = *hasher.finalize().as_bytes();
@@ -373,10 +377,10 @@ fn put(out: &mut [u8], at: usize, bytes: &[u8]) {
     out[at..at + bytes.len()].copy_from_slice(bytes);
 }
 
-// The three below are used on arrays of fixed size only, with offsets from the tables.
+// These helpers are used only on fixed-size headers with constant offsets, so they cannot go out of bounds.
 
 fn array_at<const N: usize>(bytes: &[u8], at: usize) -> [u8; N] {
-    *bytes[at..].first_chunk().expect("a field within its fixed-size head")
+    *bytes[at..].first_chunk().expect("the field lies within its fixed-size header")
 }
 
 fn u32_at(bytes: &[u8], at: usize) -> u32 {

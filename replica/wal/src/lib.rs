@@ -1,106 +1,128 @@
-//! The write-ahead log: framed, checksummed records on a [`Disk`] that is given to it.
+//! The write-ahead log (WAL): checksummed batches of records in preallocated segment files.
 //!
-//! It knows bytes, never views or blocks. Its one promise: after [`Writer::commit`] returned, [`Wal::open`] either brings
-//! that batch back or refuses to open; it never opens to less, and never to something that was not written
-//! (PROTOCOL §8). Not here: what the records mean (crate `engine`), snapshots, and so from where on the log is needed.
+//! The log gives one guarantee. Once [`Writer::commit`] has returned, [`Wal::open`] either recovers that batch or fails
+//! with an error. It does not silently return a shorter log, and it never returns data that was not written. (The one
+//! exception is described under "Torn writes and corruption".) Records are opaque bytes here. `lockstep-engine` gives
+//! them a meaning and decides which of them are still needed. See `docs/protocol.md#storage`.
 //!
-//! | type | who holds it | what it does |
+//! | Type | Used by | Purpose |
 //! |---|---|---|
-//! | [`Wal`] | engine thread | [`Wal::open`] recovers; [`Wal::prepare`] places, frames and chains a batch; no IO after `open` |
-//! | [`Writer`] | WAL thread | [`Writer::commit`]: one vectored write and one fdatasync per batch; [`Writer::cut`] |
-//! | [`Allocator`] | a thread of its own | [`Allocator::make_next`]: zero-fills the next segment before it is needed |
-//! | [`SegmentCheck`] | anyone | reads a full segment again, to find what has rotted |
-//! | [`Reader`] | anyone | [`Reader::read`]: one committed record, checked again |
-//! | [`Disk`], [`FileDisk`] | host | where the bytes go: a directory, or the simulator's disk |
+//! | [`Wal`] | engine thread | Recovers the log, then places and encodes batches without doing any I/O. |
+//! | [`Writer`] | WAL thread | Makes batches durable and deletes compacted segments. |
+//! | [`Allocator`] | a background thread | Zero-fills the next segment before the writer needs it. |
+//! | [`Reader`] | any thread | Reads one committed record and verifies its digest. |
+//! | [`SegmentCheck`] | any thread | Scrubs a full segment for latent corruption. |
+//! | [`Disk`] | all of the above | Abstracts the data directory: a [`FileDisk`], or the simulator's disk. |
 //!
-//! # A batch and its identifier
+//! # Group commit
 //!
-//! A *batch* is what one sync makes durable: several records and a note. The note is at most [`MAX_NOTE`] bytes, opaque
-//! here; the engine keeps its last acked block and its newest promise in it. Once that sync has returned, the batch's
-//! *identifier* goes to another place in the file: its sequence number, its digest, and the note again. It goes with the next
-//! batch, in one write and one sync, or alone when nothing is written for a while ([`Writer::vouch`]). At the first batch that
-//! does not check out, the identifiers decide:
+//! A *batch* is the unit of durability: any number of records, made durable by one vectored write and one `fdatasync`.
+//! The caller collects new records while a batch is being synced and submits them together as the next batch. Batches
+//! therefore grow with the load, and no timer is needed. In this crate, "committed" means durable on the local disk. It
+//! has nothing to do with a consensus commit.
 //!
-//! - no identifier of it or of a later batch: it is *torn*, its sync never returned. The whole batch is cut;
-//! - any such identifier: it is *faulty*. [`Wal::open`] fails with [`OpenError::Faulty`] and changes nothing on disk.
+//! Each batch also carries up to [`MAX_METADATA`] bytes of opaque *batch metadata*. The engine repeats its hard state
+//! and the head of its log there, so the last batch alone says how far the replica had come.
 //!
-//! A batch that checks out needs no identifier: the note in it is the newest one, and recovery writes the identifier anew.
-//! So one damaged place never takes the newest note: of the last batch, either the batch is intact (note there), or it is
-//! not and the log is faulty (note in the identifier, see [`last_note`]).
+//! # Torn writes and corruption
 //!
-//! A caller that can have its records back from elsewhere keeps that note, calls [`let_go`] for all behind the damage, and opens
-//! again.
+//! Recovery reads batches until one fails verification. That has two possible causes, which need opposite responses:
 //!
-//! The price: the last batch has no identifier for a while. Damage to it that a start finds within that time, a second in a
-//! replica, reads as torn. It takes two faults at once, a crash and damage to what was just written. An identifier in the same
-//! sync as its batch would not have that gap, but a *power cut* may let it through and lose the batch: nothing orders the two,
-//! and a disk with a volatile cache writes in any order. A log that nobody was promised anything of would read as faulty, and
-//! a power cut takes all replicas of a rack at once.
+//! - The batch is *torn*: the process or the machine stopped before the sync returned. Nothing was acknowledged on the
+//!   strength of the batch, so recovery discards it.
+//! - The batch is *corrupt*: it was durable and was damaged later. Discarding it could lose acknowledged data, so
+//!   [`Wal::open`] fails with [`OpenError::Faulty`] and leaves the disk unchanged.
 //!
-//! # On disk
+//! A checksum cannot distinguish the two. The log therefore writes a *sync marker* for each batch, in a different part
+//! of the file, after the sync of that batch has returned. The marker holds the sequence number, the digest and a
+//! second copy of the metadata. It normally shares the write and the sync of the next batch. If the log is idle, the
+//! host writes it separately with [`Writer::vouch`]. An invalid batch is corrupt if there is a marker for it or for a
+//! later batch. Otherwise it is torn.
 //!
-//! Segment files of a fixed size, zero-filled ahead, named `wal-000000000001.log` and so on, without gaps. All integers
-//! are little-endian, all digests BLAKE3 of 32 bytes, all blocks 4 KiB.
+//! A valid batch does not need its marker, and recovery rewrites a missing one. Damage to a single place therefore
+//! never destroys the latest metadata: either the last batch is intact or its marker is (see [`last_note`]).
 //!
-//! | segment, from byte | what |
+//! This design has a gap. The last batch has no marker for a short time, up to a second in a replica. If the process
+//! crashes in that window *and* the batch is damaged, recovery treats the batch as torn. Writing the marker in the same
+//! sync as its batch would close the gap but cause a worse problem. A disk with a volatile cache reorders writes, so a
+//! power cut could keep the marker and lose the batch. An ordinary torn write would then look like corruption, possibly
+//! on every replica of a rack at once.
+//!
+//! # On-disk layout
+//!
+//! The log is a series of fixed-size, zero-filled segment files with consecutive numbers: `wal-000000000001.log` and so
+//! on. Integers are little-endian and digests are 32 bytes of BLAKE3. In this crate, a *block* is 4 KiB of a file.
+//!
+//! | Offset in the segment | Contents |
 //! |---|---|
-//! | 0 | segment header, 512 bytes |
-//! | 4,096 | batches, each from a block boundary, padded with zeros to the next |
-//! | size − 20,480 | seal: written when the next segment is begun |
-//! | size − 16,384 | four identifier slots of 4 KiB; batch `n` uses slot `n % 4` |
+//! | 0 | Segment header, 512 bytes. |
+//! | 4,096 | Batches. Each starts on a block boundary and is padded with zeros to the next one. |
+//! | size − 20,480 | The *seal*, written when the log moves on to the next segment. |
+//! | size − 16,384 | Four sync marker slots of 4 KiB. Batch `n` uses slot `n % 4`. |
 //!
-//! The seal is the gap between the last batch of a full segment and its identifier. A size is in the segment's header; where
-//! that is damaged, the file's own size serves to find what proves that the segment was in use.
+//! The seal and the slots form the *trailer*. The seal also keeps the last batch of a full segment one block away from
+//! its marker. The header records the size of the segment. If the header is damaged, recovery uses the file size to
+//! find the trailer, which shows whether the segment was in use.
 //!
-//! | segment header | identifier | seal | batch | record frame |
+//! In the following table, each cell starts with the byte offset of its field.
+//!
+//! | Segment header | Sync marker | Seal | Batch | Record frame |
 //! |---|---|---|---|---|
-//! | 0 magic `LSTEPWAL` | 0 magic `LSTEPIDN` | 0 magic `LSTEPSEA` | 0 magic `LSTEPBAT` | 0 digest of the record |
+//! | 0 magic `LSTEPWAL` | 0 magic `LSTEPIDN` | 0 magic `LSTEPSEA` | 0 magic `LSTEPBAT` | 0 record digest |
 //! | 8 format version, u32 | 8 sequence, u64 | 8 segment, u64 | 8 sequence, u64 | 32 sequence, u64 |
-//! | 12 zero | 16 segment, u64 | 16 first sequence after, u64 | 16 segment, u64 | 40 payload length, u32 |
-//! | 16 service id | 24 offset of batch, u64 | 24 service id | 24 own offset, u64 | 44 kind, u8 |
-//! | 32 replica id | 32 length of batch, u32 | 40 replica id | 32 length, u32 | 45 zero |
-//! | 48 segment, u64 | 36 length of note, u32 | 56 digest of last batch | 36 number of records, u32 | 48 payload |
-//! | 56 first sequence, u64 | 40 service id | 88 digest of 0..88 | 40 length of note, u32 | |
-//! | 64 segment bytes, u64 | 56 replica id | | 44 zero | |
-//! | 72 digest of batch before | 72 digest of batch | | 48 service id | |
-//! | 104 zero | 104 digest of 0..104 + note | | 64 replica id | |
-//! | 480 digest of 0..480 | 136 note | | 80 digest of batch before | |
-//! | | | | 112 digest of batch | |
-//! | | | | 144 note, then framed records | |
+//! | 12 zero | 16 segment, u64 | 16 next sequence, u64 | 16 segment, u64 | 40 payload length, u32 |
+//! | 16 service id | 24 batch offset, u64 | 24 service id | 24 own offset, u64 | 44 kind, u8 |
+//! | 32 replica id | 32 batch length, u32 | 40 replica id | 32 length, u32 | 45 zero |
+//! | 48 segment, u64 | 36 metadata length, u32 | 56 last batch digest | 36 record count, u32 | 48 payload |
+//! | 56 first sequence, u64 | 40 service id | 88 digest of 0..88 | 40 metadata length, u32 | |
+//! | 64 segment size, u64 | 56 replica id | | 44 zero | |
+//! | 72 previous batch digest | 72 batch digest | | 48 service id | |
+//! | 104 zero | 104 digest of 0..104 and metadata | | 64 replica id | |
+//! | 480 digest of 0..480 | 136 metadata | | 80 previous batch digest | |
+//! | | | | 112 batch digest | |
+//! | | | | 144 metadata, then records | |
 //!
-//! The digest of a record is over service, replica, segment, offset of its frame, sequence, payload length, kind, `rec` and
-//! the payload. The digest of a batch is over its first 112 bytes, its note and its frames without their payloads (whose
-//! digests they hold), so that each byte is hashed once. Because everything names its place and its predecessor, nothing
-//! from a recycled segment's past can be taken for the present (M2).
+//! A record digest covers the service, the replica, the segment, the offset of the frame, the sequence number, the
+//! payload length, the kind, the string `rec` and the payload. A batch digest covers the first 112 bytes of the batch,
+//! its metadata and its record frames. The frames contain the record digests, so each payload byte is hashed only once.
 //!
-//! Magic, version, and a digest of 0..480 at 480 stay where they are in every later format: a newer one is told from damage.
+//! Every later format keeps the magic, the version and the header digest at the same offsets. This lets an older
+//! release tell a newer format from corruption.
 //!
-//! # Beginning the next segment
+//! # Starting a new segment
 //!
-//! Four syncs in order: zeros where the new segment's identifiers go; its header; the old one's seal; the batch. So a header proves
-//! that everything before it was durable, and a seal proves that the next segment must be there: a truncated or deleted last segment
-//! is faulty, not forgotten.
+//! The writer moves to a new segment in four steps and syncs after each: it zeroes the new trailer, writes the new
+//! header, seals the old segment and writes the batch. A header therefore proves that all earlier batches were durable,
+//! and a seal proves that the next segment must exist. A deleted or truncated last segment is reported as corruption.
 //!
-//! # Cutting the log from below
+//! # Compaction and segment recycling
 //!
-//! [`Wal::cut_below`] decides which segments go, [`Writer::cut`] lets them go in its place among the commits: the lowest
-//! first, each in one operation that is durable before the next, so that what is left has no gap whenever the process stops.
-//! Never the segment of the last batch: the newest note is there. A segment of today's size gets a number that comes next and
-//! is used again ([`SPARES`] are kept), without being zero-filled: what is in it names its old number and counts for nothing.
+//! [`Wal::compact_below`] selects the segments to drop, and [`Writer::cut`] drops them in order with the commits. It
+//! starts with the lowest and makes each step durable before the next, so a crash never leaves a gap. The segment of
+//! the last batch always stays, because it holds the latest metadata.
 //!
-//! Nothing in a log proves which segments were before its lowest. [`Recovery::first_segment`] says where it begins: unless
-//! that is 1, records are missing, and the caller has to know that a snapshot covers them. If [`Recovery::created`] is true
-//! and the replica has run before, its log is lost.
+//! Up to [`SPARES`] dropped segments of the configured size are recycled: they are renamed to upcoming segment numbers
+//! and reused without zero-filling. Their old contents cannot be mistaken for new data, because every structure records
+//! its segment number and every batch records the digest of its predecessor (counterexample "recycled-segment").
 //!
-//! # Starting again
+//! The log itself cannot tell compaction from the loss of its lowest segments. If [`Recovery::first_segment`] is above
+//! 1, the caller must check that a snapshot covers the missing records. Likewise, if [`Recovery::created`] is true for
+//! a replica that has run before, that replica has lost its log.
 //!
-//! A page cache is not a disk (S8). [`Wal::open`] drops the cache of every segment before it reads it, rewrites the last two
-//! batches and the identifiers that it keeps, zeroes what it cuts, and syncs, before it returns. After a failed write or
-//! sync the [`Writer`] refuses everything: the kernel may have marked the lost pages clean, so trying again proves nothing.
+//! # Recovery
 //!
-//! Padding, identifiers and seals that are damaged take no record: they are written anew, and told as a [`Blemish`].
+//! After a crash or a failed sync, the page cache may hold data that never reached the device (counterexample
+//! "unsynced-cache"). [`Wal::open`] therefore drops the cache of each segment before reading it. It then rewrites the
+//! last two batches and the latest sync markers, zeroes a torn tail and syncs. For the same reason, the [`Writer`]
+//! never retries a failed write or sync: the kernel may have marked the lost pages clean, so a successful retry would
+//! prove nothing.
+//!
+//! Damage to padding, sync markers or seals loses no record. Recovery repairs it and reports a [`MetadataCorruption`].
+//!
+//! If a batch is corrupt, a caller that can fetch its records from elsewhere saves the result of [`last_note`],
+//! truncates the log at the damage with [`let_go`] and opens it again.
 
-// This crate knows no other of ours, but in builds with planted bugs.
+// Normal builds depend on no other Lockstep crate, so they need their own `planted!`.
 #[cfg(planted)]
 #[macro_use(planted)]
 extern crate lockstep_types;
@@ -111,16 +133,16 @@ macro_rules! planted {
     };
 }
 
-mod blemish;
-mod check;
-mod damage;
 mod disk;
 mod error;
 mod file;
 mod format;
+mod metadata_corruption;
 mod reader;
 mod recover;
 mod repair;
+mod salvage;
+mod scrub;
 mod spares;
 mod wal;
 mod writer;
@@ -129,33 +151,33 @@ use std::fmt;
 
 use bytes::Bytes;
 
-pub use blemish::Blemish;
-pub use check::SegmentCheck;
-pub use damage::{forget_damaged, is_begun, last_note, let_go};
 pub use disk::{Disk, is_unreadable};
 pub use error::{CommitError, DiskError, Fault, IoFailure, OpenError, PrepareError, ReadError};
 pub use file::FileDisk;
+pub use metadata_corruption::MetadataCorruption;
 pub use reader::Reader;
 pub use recover::read;
+pub use salvage::{forget_damaged, is_begun, last_note, let_go};
+pub use scrub::SegmentCheck;
 pub use spares::Allocator;
 pub use wal::{Cut, Prepared, Wal};
-pub use writer::{Freed, Writer};
+pub use writer::{CompactionStats, Writer};
 
-/// Bytes that a note may have at most.
-pub const MAX_NOTE: usize = 2560;
+/// The maximum size of a batch's metadata, in bytes.
+pub const MAX_METADATA: usize = 2560;
 
-/// Bytes of framing that each record costs within [`Wal::max_batch_bytes`].
+/// The bytes of framing that each record counts against [`Wal::max_batch_bytes`].
 pub const RECORD_OVERHEAD: u64 = format::FRAME as u64;
 
-/// Segments that are kept ready behind the active one by [`Writer::cut`], at most. What is freed beyond them is removed.
+/// The maximum number of spare segments that [`Writer::cut`] keeps for reuse. It deletes the rest.
 pub const SPARES: usize = 2;
 
-/// Whose log this is. Written into every segment header, batch, record digest, identifier and seal.
+/// The owner of a log. Every segment header, batch, record digest, sync marker and seal is bound to it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct WalId {
-    /// Id of the service.
+    /// The id of the service.
     pub service: [u8; 16],
-    /// Identity of the replica within it.
+    /// The id of the replica.
     pub replica: [u8; 16],
 }
 
@@ -169,10 +191,10 @@ impl fmt::Display for WalId {
     }
 }
 
-/// How a log is laid out. May differ from one start to the next: existing segments keep their size.
+/// Layout options. They may change between starts; existing segments keep their size.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Options {
-    /// Size of a new segment file, in bytes. A multiple of 4 KiB in 32 KiB ..= 1 GiB; 64 MiB by default.
+    /// The size of a new segment file in bytes: a multiple of 4 KiB from 32 KiB to 1 GiB. The default is 64 MiB.
     pub segment_bytes: u64,
 }
 
@@ -183,37 +205,40 @@ impl Default for Options {
 }
 
 impl Options {
-    /// What the records of one batch may take: payloads, and [`RECORD_OVERHEAD`] for each. Does not count the note.
+    /// Returns the maximum size of the records in one batch: their payloads plus [`RECORD_OVERHEAD`] each. The batch
+    /// metadata does not count.
     pub fn max_batch_bytes(&self) -> u64 {
-        self.segment_bytes.saturating_sub(format::AROUND + wal::BATCH_OVERHEAD)
+        self.segment_bytes.saturating_sub(format::SEGMENT_OVERHEAD + wal::BATCH_OVERHEAD)
     }
 
-    /// Bytes of the smallest segment with such a [`Options::max_batch_bytes`]; it may be more than a segment can have.
+    /// Returns the smallest segment size whose [`Options::max_batch_bytes`] is at least `max_batch_bytes`. The result
+    /// may exceed the maximum segment size.
+    // RENAME: min_segment_bytes
     pub fn least_segment_bytes(max_batch_bytes: u64) -> u64 {
-        wal::MIN_SEGMENT.max(format::padded(max_batch_bytes + format::AROUND + wal::BATCH_OVERHEAD))
+        wal::MIN_SEGMENT.max(format::padded(max_batch_bytes + format::SEGMENT_OVERHEAD + wal::BATCH_OVERHEAD))
     }
 }
 
-/// One record to be written.
+/// A record to write.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Record {
-    /// What it is, to the caller.
+    /// A type tag chosen by the caller.
     pub kind: u8,
-    /// The payload's parts, one after the other on disk. Large ones are written from where they are, without a copy.
+    /// The parts of the payload, which are concatenated on disk. Large parts are written without being copied.
     pub payload: Vec<Bytes>,
 }
 
-/// Number of a batch. The first is 1; they have no gaps.
+/// The sequence number of a batch. Batches are numbered consecutively from 1.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct BatchSeq(u64);
 
 impl BatchSeq {
-    /// The sequence number with this value.
+    /// Creates a sequence number.
     pub const fn new(number: u64) -> Self {
         BatchSeq(number)
     }
 
-    /// The value: 1 for the first batch.
+    /// Returns the number.
     pub const fn get(self) -> u64 {
         self.0
     }
@@ -225,24 +250,23 @@ impl fmt::Display for BatchSeq {
     }
 }
 
-/// Where one record's payload is. Valid for [`Reader::read`] once its batch is committed.
+/// The position of a record's payload. Valid for [`Reader::read`] once the record's batch is committed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Location {
-    /// Number of the segment; the first is 1.
     pub(crate) segment: u64,
-    /// Of the payload's first byte in the segment file. Its frame lies right before.
+    /// The offset of the payload in the segment file. The record frame directly precedes it.
     pub(crate) offset: u64,
-    /// Bytes of the payload.
+    /// The length of the payload.
     pub(crate) len: u32,
 }
 
 impl Location {
-    /// Number of the segment that the record is in: what [`Wal::cut_below`] takes. The first is 1.
+    /// Returns the number of the record's segment, as accepted by [`Wal::compact_below`]. The first segment is 1.
     pub fn segment(&self) -> u64 {
         self.segment
     }
 
-    /// Bytes of the record's payload.
+    /// Returns the length of the payload in bytes.
     pub fn bytes(&self) -> u32 {
         self.len
     }
@@ -254,49 +278,51 @@ impl fmt::Display for Location {
     }
 }
 
-/// One record as [`Wal::open`] found it.
+/// A record that [`Wal::open`] read from the disk.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RecoveredRecord {
-    /// The batch that it was part of.
+    /// The batch that contains the record.
     pub seq: BatchSeq,
-    /// What it is, as its writer said.
+    /// The type tag that the record was written with.
     pub kind: u8,
-    /// Where it is.
+    /// The position of the payload.
     pub location: Location,
-    /// What was written. A view of its whole batch: copy what is kept for long.
+    /// The payload. It shares the buffer of its whole batch, so copy it before keeping it for long.
     pub payload: Bytes,
 }
 
-/// What [`Wal::open`] found and did.
+/// A summary of what [`Wal::open`] found and repaired.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Recovery {
-    /// The last batch in the log; `None` if it has none.
+    /// The last batch, or `None` if the log is empty.
     pub last: Option<BatchSeq>,
-    /// The note of that batch: the newest one.
+    /// The metadata of the last batch.
+    // RENAME: metadata
     pub note: Option<Bytes>,
-    /// What was cut behind the last batch: one whose sync never returned, or a recycled segment's past.
-    pub cut: Option<TornTail>,
-    /// What was damaged beside the records. What a crash explains is written anew without a word.
-    pub blemishes: Vec<Blemish>,
-    /// There was no log, and an empty one was made. A replica that has run before has then lost its log.
+    /// The data that was discarded after the last batch, if any.
+    pub torn_tail: Option<TornTail>,
+    /// Corrupt padding, sync markers and seals that were found and rewritten. Inconsistencies that a crash explains are
+    /// rewritten without being listed.
+    pub repaired: Vec<MetadataCorruption>,
+    /// True if there was no log and an empty one was created. A replica that has run before has then lost its log.
     pub created: bool,
-    /// Number of the segment that the log begins with. Above 1 the log was cut, or lost its beginning: only the caller, who
-    /// asked for cuts, can tell which. There are no gaps above it.
+    /// The number of the lowest segment. If it is above 1, the earlier segments were either compacted or lost, and only
+    /// the caller can know which. There are no gaps above it.
     pub first_segment: u64,
-    /// Segments in use, 1 or more.
+    /// The number of segments in use, at least 1.
     pub segments: u64,
 }
 
-/// The remains of a batch that was never synced, or of a recycled segment's past. Now zeroed.
+/// Data after the last valid batch that recovery zeroed: a torn batch, or old contents of a recycled segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TornTail {
-    /// Number of the segment.
+    /// The number of the segment.
     pub segment: u64,
-    /// Where the batch began, in the segment file.
+    /// The offset in the segment file at which the valid batches end.
     pub offset: u64,
-    /// The sequence number it would have had; the next batch gets it.
+    /// The sequence number of the torn batch. The next batch reuses it.
     pub sequence: BatchSeq,
-    /// From `offset` to the end of the last block that was not zero.
+    /// The distance from `offset` to the end of the last non-zero block.
     pub bytes: u64,
 }
 
@@ -307,18 +333,20 @@ impl fmt::Display for TornTail {
     }
 }
 
-/// Name of the file that holds a segment.
+/// Returns the file name of a segment.
 pub fn segment_file(segment: u64) -> String {
     format::segment_name(segment)
 }
 
-/// Whether a file of this name belongs to a log: for hosts that must not mistake a directory that lost something for a new one.
+/// Returns true if `name` is the name of a segment file. Hosts use this to tell a directory that lost files from a new
+/// one.
 pub fn is_segment(name: &str) -> bool {
     format::segment_number(name).is_some()
 }
 
-/// Whether a file of this name, which begins with these bytes, is a segment in use: a spare one may still have the header of its last life.
+/// Returns true if the file `name`, which starts with `bytes`, is a segment in use. A recycled spare still has a
+/// header, but with its old segment number.
 pub fn is_segment_in_use(name: &str, bytes: &[u8]) -> bool {
     let header = bytes.first_chunk().map(format::SegmentHeader::decode);
-    matches!(header, Some(format::Head::Ours(header)) if format::segment_number(name) == Some(header.segment))
+    matches!(header, Some(format::DecodedHeader::Valid(header)) if format::segment_number(name) == Some(header.segment))
 }

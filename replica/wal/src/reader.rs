@@ -1,4 +1,4 @@
-//! Reads single records of committed batches, from any thread.
+//! Random access to the records of committed batches, from any thread.
 
 use std::sync::Arc;
 
@@ -8,7 +8,7 @@ use crate::error::{IoFailure, ReadError};
 use crate::format::{FRAME, Frame, segment_name};
 use crate::{Disk, Location, WalId};
 
-/// Reads committed records back. Only for locations whose batch is committed; any other reads as damaged.
+/// Reads committed records. A location whose batch is not committed yet reads as damaged.
 pub struct Reader<D> {
     disk: Arc<D>,
     id: WalId,
@@ -19,7 +19,7 @@ impl<D: Disk> Reader<D> {
         Reader { disk, id }
     }
 
-    /// The payload at `location`, checked against its digest, which binds it to this place of this log.
+    /// Reads the payload at `location` and verifies its digest, which binds it to this position in this log.
     pub fn read(&self, location: Location) -> Result<Bytes, ReadError> {
         let name = segment_name(location.segment);
         let damaged = ReadError::Damaged { segment: location.segment, offset: location.offset };
@@ -27,7 +27,7 @@ impl<D: Disk> Reader<D> {
         let mut bytes = BytesMut::zeroed(FRAME + location.len as usize);
         self.disk.read_at(&name, at, &mut bytes).map_err(IoFailure::of("read", &name))?;
         let bytes = bytes.freeze();
-        let frame = Frame::decode(bytes.first_chunk().expect("FRAME bytes at least, by the line above"));
+        let frame = Frame::decode(bytes.first_chunk().expect("the buffer holds at least a frame"));
         let payload = bytes.slice(FRAME..);
         if frame.covers(&self.id, location.segment, at, &payload) { Ok(payload) } else { Err(damaged) }
     }

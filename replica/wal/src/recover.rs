@@ -1,108 +1,113 @@
-//! Finds out what a log holds, and tells torn from faulty. Changes nothing: that is `repair`'s, once all is judged.
+//! The reading half of recovery: verifies the log and distinguishes a torn tail from corruption.
 //!
-//! Everything read here may be damaged, from another log, or from a recycled segment's past: nothing is used before it
-//! checked out, and what contradicts is an error, never a panic.
+//! Recovery first reads the header and trailer of every segment and checks that no segment is missing. It then follows
+//! the chain of batches. Where the chain ends in a segment, it looks for evidence that more batches were durable. Only
+//! after the whole log has been verified does [`repair`] write anything.
+//!
+//! Any byte read here may be corrupt, belong to another log or be left over in a recycled segment. Nothing is used
+//! before it is verified, and a contradiction is an error, never a panic.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::{Bytes, BytesMut};
 
-use crate::blemish::Suspect;
 use crate::error::{Fault, IoFailure, OpenError};
 use crate::format::{
-    self, AROUND, BATCH, BLOCK, BatchHeader, DATA_AT, Digest, Found, Head, Identifier, SEGMENT_HEADER, SLOTS, Seal,
-    SegmentHeader, TRAILER, ZEROS, seal_at, segment_name, segment_number, slot_at,
+    self, BATCH, BLOCK, BatchHeader, DATA_AT, DecodedHeader, Digest, RecordSpan, SEGMENT_HEADER, SEGMENT_OVERHEAD,
+    SLOTS, Seal, SegmentHeader, SyncMarker, TRAILER, ZEROS, seal_at, segment_name, segment_number, slot_at,
 };
+use crate::metadata_corruption::Mismatch;
 use crate::repair::{self, Tail};
 use crate::wal::{Cursor, valid_segment_bytes};
 use crate::{BatchSeq, Disk, Location, Options, RecoveredRecord, Recovery, WalId};
 
-/// Batches at the end of the log that are rewritten.
+/// The number of batches at the end of the log that recovery rewrites.
 const REWRITTEN: usize = 2;
 
-/// A batch at the end of the log that checked out.
-pub(crate) struct Kept {
-    /// As it should be in its slot.
-    pub identifier: Identifier,
-    /// The batch without padding, for the last [`REWRITTEN`].
+/// A verified batch near the end of the log.
+pub(crate) struct RecentBatch {
+    /// The sync marker that the batch should have.
+    pub marker: SyncMarker,
+    /// The batch without padding. Empty except for the last [`REWRITTEN`] batches.
     pub bytes: Bytes,
 }
 
-/// The places of a segment that are not batches, as far as they check out.
+/// The header and trailer of a segment file.
 pub(crate) struct Segment {
     number: u64,
-    /// Size of the file.
+    /// The size of the file.
     len: u64,
-    /// `None`: a spare, never begun.
+    /// `None` for a spare segment.
     pub header: Option<SegmentHeader>,
     pub trailer: Trailer,
 }
 
-/// What stands behind the batches of a segment.
+/// The seal and the sync markers at the end of a segment.
 pub(crate) struct Trailer {
-    /// Those that check out.
-    pub identifiers: Vec<Identifier>,
+    /// The valid markers.
+    pub markers: Vec<SyncMarker>,
     pub seal: Option<Seal>,
-    /// A part of it cannot be read.
-    worn: bool,
-    /// All of it; nothing if the file is too short.
+    /// True if part of the trailer is unreadable.
+    unreadable: bool,
+    /// The raw trailer. Empty if the file is too short.
     bytes: Vec<u8>,
 }
 
 impl Trailer {
-    /// The block so many bytes behind the batches, of a segment that is in use.
+    /// Returns the block at offset `at` of the trailer. The segment must be in use.
     pub fn block(&self, at: u64) -> &[u8] {
         &self.bytes[at as usize..][..BLOCK as usize]
     }
 }
 
 impl Segment {
-    /// Whether anything was ever written to it, under this number.
+    /// Returns true if the segment has been written to under its current number.
     pub fn is_in_use(&self) -> bool {
         self.header.is_some()
     }
 }
 
-/// What [`recover`] hands to [`crate::Wal::open`].
+/// The result of [`recover`].
 pub(crate) struct Recovered {
-    /// Where the log ends.
+    /// The end of the log.
     pub cursor: Cursor,
     /// The segment of the last batch.
     pub last_segment: Option<u64>,
-    /// Numbers of the spare segments.
+    /// The numbers of the spare segments.
     pub spares: BTreeSet<u64>,
     pub recovery: Recovery,
 }
 
-/// A log that is sound.
-struct Sound {
+/// A log that passed verification.
+struct VerifiedLog {
     tail: Tail,
     first_segment: u64,
     segments: u64,
-    /// What is damaged beside its records.
-    damaged: Vec<Suspect>,
+    /// Blocks with corrupt padding, markers or seals.
+    damaged: Vec<Mismatch>,
 }
 
-/// See [`crate::Wal::open`].
+/// Verifies and repairs the log. See [`crate::Wal::open`].
 pub(crate) fn recover<D: Disk>(
     disk: &D,
     id: &WalId,
     options: &Options,
     visit: &mut dyn FnMut(RecoveredRecord),
 ) -> Result<Recovered, OpenError> {
-    let (sound, spares) = find(disk, id, visit)?;
-    let Some(Sound { tail, first_segment, segments, damaged }) = sound else {
+    let (verified, spares) = verify(disk, id, visit)?;
+    let Some(VerifiedLog { tail, first_segment, segments, damaged }) = verified else {
         return Ok(repair::create(disk, id, options, spares)?);
     };
-    let cut = repair::settle(disk, id, &tail)?;
-    let blemishes = damaged.into_iter().map(|block| block.mend(disk, tail.cursor.segment)).collect::<Result<_, _>>()?;
+    let torn_tail = repair::finalize_tail(disk, id, &tail)?;
+    let repaired =
+        damaged.into_iter().map(|block| block.repair(disk, tail.cursor.segment)).collect::<Result<_, _>>()?;
     let spares = repair::spares(disk, options, spares)?;
-    let last = tail.kept.back().map(|kept| &kept.identifier);
+    let last = tail.recent.back().map(|recent| &recent.marker);
     let recovery = Recovery {
         last: last.map(|last| last.seq),
-        note: last.map(|last| last.note.clone()),
-        cut,
-        blemishes,
+        note: last.map(|last| last.metadata.clone()),
+        torn_tail,
+        repaired,
         created: false,
         first_segment,
         segments,
@@ -110,112 +115,118 @@ pub(crate) fn recover<D: Disk>(
     Ok(Recovered { cursor: tail.cursor, last_segment: last.map(|last| last.segment), spares, recovery })
 }
 
-/// Calls `visit` for each record of the log on `disk`, in order, and changes nothing. Gives the note of its last batch.
+/// Calls `visit` for each record in order, without modifying the log. Returns the metadata of the last batch.
 ///
-/// For those who look into a log that is not theirs: what was visited may still be in a cache only.
+/// This is for tools that inspect a log. Unlike with [`Wal::open`](crate::Wal::open), the visited records are not
+/// guaranteed to be durable.
 ///
 /// # Errors
-/// Those of [`Wal::open`](crate::Wal::open); what was visited is then to be forgotten.
+/// The same as for [`Wal::open`](crate::Wal::open). The caller must then discard the visited records.
 pub fn read<D: Disk>(disk: &D, id: &WalId, visit: &mut dyn FnMut(RecoveredRecord)) -> Result<Option<Bytes>, OpenError> {
-    let (sound, _) = find(disk, id, visit)?;
-    Ok(sound.and_then(|sound| Some(sound.tail.kept.back()?.identifier.note.clone())))
+    let (verified, _) = verify(disk, id, visit)?;
+    Ok(verified.and_then(|verified| Some(verified.tail.recent.back()?.marker.metadata.clone())))
 }
 
-/// The log, if there is one, and number and size of the segments never begun.
-fn find<D: Disk>(
+/// Verifies the log without modifying it. Returns the log, if there is one, and the sizes of the spare segments by
+/// number.
+fn verify<D: Disk>(
     disk: &D,
     id: &WalId,
     visit: &mut dyn FnMut(RecoveredRecord),
-) -> Result<(Option<Sound>, BTreeMap<u64, u64>), OpenError> {
-    let mut segments = survey(disk, id)?;
-    let last_in_use = judge(&segments)?;
+) -> Result<(Option<VerifiedLog>, BTreeMap<u64, u64>), OpenError> {
+    let mut segments = inspect_segments(disk, id)?;
+    let last_in_use = check_segment_sequence(&segments)?;
     let spares = segments.split_off(&(last_in_use + 1)).into_values().map(|spare| (spare.number, spare.len)).collect();
     let Some(first) = segments.values().next().and_then(|segment| segment.header) else { return Ok((None, spares)) };
 
     let mut scan =
-        Scan { disk, id, segments: &segments, kept: VecDeque::new(), found: Vec::new(), suspects: Vec::new() };
-    // Below a cut there is nothing to compare with: its own header says how the log went on there.
+        Scan { disk, id, segments: &segments, recent: VecDeque::new(), found: Vec::new(), mismatches: Vec::new() };
+    // After compaction there is no predecessor to check against, so the chain starts from the lowest segment's header.
     let mut at = if first.segment == 1 { (BatchSeq(1), Digest::default()) } else { (first.first, first.previous) };
     let mut offset = DATA_AT;
     for segment in segments.values() {
         (at, offset) = scan.segment(segment, at, visit)?;
     }
     let (next, previous) = at;
-    if first.segment > 1 && scan.kept.is_empty() {
-        // A cut leaves the last batch: this one took it along.
+    if first.segment > 1 && scan.recent.is_empty() {
+        // Compaction always keeps the last batch, so the segment that held it was lost.
         let sequence = BatchSeq(first.first.0.saturating_sub(1).max(1));
-        return Err(scan.faulty(first.segment - 1, 0, sequence, Fault::SegmentMissing));
+        return Err(scan.corrupt(first.segment - 1, 0, sequence, Fault::SegmentMissing));
     }
     let synced = scan.synced();
-    let damaged = scan.suspects.into_iter().filter(|suspect| suspect.is_damage(synced)).collect();
-    let kept = scan.kept;
-    let active = segments.last_key_value().and_then(|(_, segment)| segment.header).expect("judged to be in use");
+    let damaged = scan.mismatches.into_iter().filter(|mismatch| mismatch.is_damage(synced)).collect();
+    let recent = scan.recent;
+    let active = segments.last_key_value().and_then(|(_, segment)| segment.header).expect("the segment is in use");
     let cursor = Cursor { segment: active.segment, offset, end: seal_at(active.segment_bytes), next, previous };
     let before = segments.get(&(active.segment - 1)).and_then(|segment| segment.header);
-    let tail = Tail { cursor, header: active, before, kept };
-    Ok((Some(Sound { tail, first_segment: first.segment, segments: segments.len() as u64, damaged }), spares))
+    let tail = Tail { cursor, header: active, before, recent };
+    Ok((Some(VerifiedLog { tail, first_segment: first.segment, segments: segments.len() as u64, damaged }), spares))
 }
 
-/// Reads what stands around the batches of each segment, from the device.
-pub(crate) fn survey<D: Disk>(disk: &D, id: &WalId) -> Result<BTreeMap<u64, Segment>, OpenError> {
+/// Reads the header and trailer of every segment from the device.
+pub(crate) fn inspect_segments<D: Disk>(disk: &D, id: &WalId) -> Result<BTreeMap<u64, Segment>, OpenError> {
     let names = disk.list().map_err(IoFailure::of("list", "the data directory"))?;
     let mut numbers: Vec<u64> = names.iter().filter_map(|name| segment_number(name)).collect();
     numbers.sort_unstable();
     let mut segments = BTreeMap::new();
     for number in numbers {
-        segments.insert(number, survey_segment(disk, id, number)?);
+        segments.insert(number, inspect_segment(disk, id, number)?);
     }
     Ok(segments)
 }
 
-pub(crate) fn survey_segment<D: Disk>(disk: &D, id: &WalId, number: u64) -> Result<Segment, OpenError> {
+/// Reads the header and trailer of one segment from the device, and checks that they are consistent.
+pub(crate) fn inspect_segment<D: Disk>(disk: &D, id: &WalId, number: u64) -> Result<Segment, OpenError> {
     let file = segment_name(number);
     if !planted!("cache-believed") {
         disk.drop_cache(&file).map_err(IoFailure::of("drop the cache of", &file))?;
     }
     let len = disk.len(&file).map_err(IoFailure::of("read the size of", &file))?;
     let mut head = [0; SEGMENT_HEADER];
-    let there = len.min(SEGMENT_HEADER as u64) as usize;
-    disk.read_damaged(&file, 0, &mut head[..there]).map_err(IoFailure::of("read", &file))?;
+    let available = len.min(SEGMENT_HEADER as u64) as usize;
+    disk.read_damaged(&file, 0, &mut head[..available]).map_err(IoFailure::of("read", &file))?;
     let header = match SegmentHeader::decode(&head) {
-        Head::Newer(version) => return Err(OpenError::NewerFormat { file, version, supported: format::VERSION }),
-        Head::Ours(header) if header.id != *id => {
-            return Err(OpenError::Foreign { file, theirs: header.id, ours: *id });
+        DecodedHeader::Newer(version) => {
+            return Err(OpenError::NewerFormat { file, version, supported: format::VERSION });
         }
-        // Another number: a recycled segment whose new life has not begun.
-        Head::Ours(header) => (header.segment == number || planted!("past-believed")).then_some(header),
-        Head::None => None,
+        DecodedHeader::Valid(header) if header.id != *id => {
+            return Err(OpenError::Foreign { file, found: header.id, expected: *id });
+        }
+        // A header with another number is left over in a recycled segment that is still a spare.
+        DecodedHeader::Valid(header) => (header.segment == number || planted!("past-believed")).then_some(header),
+        DecodedHeader::Invalid => None,
     };
-    let trailer = survey_trailer(disk, id, number, len, header.as_ref())?;
+    let trailer = read_trailer(disk, id, number, len, header.as_ref())?;
     let segment = Segment { number, len, header, trailer };
 
-    let faulty = |sequence, fault| Err(OpenError::Faulty { segment: number, offset: 0, sequence, fault });
+    let corrupt = |sequence, fault| Err(OpenError::Faulty { segment: number, offset: 0, sequence, fault });
     match &segment.header {
         Some(header) if !valid_segment_bytes(header.segment_bytes) => {
-            return faulty(header.first, Fault::Contradiction("the segment's header has an impossible size"));
+            return corrupt(header.first, Fault::Contradiction("the segment header has an invalid size"));
         }
         Some(header) if len < header.segment_bytes => {
-            return faulty(header.first, Fault::SegmentShort { len, expected: header.segment_bytes });
+            return corrupt(header.first, Fault::SegmentShort { len, expected: header.segment_bytes });
         }
         Some(_) => {}
-        // A header is durable before anything else in its segment: what stands here alone was robbed of it.
+        // A header is durable before anything else is written to its segment. If there is other valid data, the header
+        // was lost.
         None => {
-            let first = segment.trailer.identifiers.iter().map(|identifier| identifier.seq).min();
+            let first = segment.trailer.markers.iter().map(|marker| marker.seq).min();
             let first = first.or(segment.trailer.seal.as_ref().map(|seal| seal.next));
             let first = match first {
                 Some(first) => Some(first),
                 None => read_batch(disk, id, number, DATA_AT, len, None, &mut Vec::new())?.map(|read| read.header.seq),
             };
             if let Some(first) = first {
-                return faulty(first, Fault::SegmentHeader);
+                return corrupt(first, Fault::SegmentHeader);
             }
         }
     }
     Ok(segment)
 }
 
-/// Reads what stands behind the batches. A header says where that is; without one, the size of the file, `len`.
-pub(crate) fn survey_trailer<D: Disk>(
+/// Reads the trailer of a segment. Its position follows from the header or, without one, from the file size `len`.
+pub(crate) fn read_trailer<D: Disk>(
     disk: &D,
     id: &WalId,
     number: u64,
@@ -223,27 +234,28 @@ pub(crate) fn survey_trailer<D: Disk>(
     header: Option<&SegmentHeader>,
 ) -> Result<Trailer, IoFailure> {
     let size = header.map_or(len, |header| header.segment_bytes);
-    if !(AROUND..=len).contains(&size) {
-        return Ok(Trailer { identifiers: Vec::new(), seal: None, worn: false, bytes: Vec::new() });
+    if !(SEGMENT_OVERHEAD..=len).contains(&size) {
+        return Ok(Trailer { markers: Vec::new(), seal: None, unreadable: false, bytes: Vec::new() });
     }
     let file = segment_name(number);
     let mut bytes = vec![0; TRAILER as usize];
-    let worn = disk.read_damaged(&file, seal_at(size), &mut bytes).map_err(IoFailure::of("read", &file))?;
-    let slot = |slot| Identifier::decode(&bytes[slot_at(0, BatchSeq(slot)) as usize..], id, number, slot);
-    let identifiers = (0..SLOTS).filter_map(slot).collect();
-    Ok(Trailer { identifiers, seal: Seal::decode(&bytes, id, number), worn, bytes })
+    let unreadable = disk.read_damaged(&file, seal_at(size), &mut bytes).map_err(IoFailure::of("read", &file))?;
+    let slot = |slot| SyncMarker::decode(&bytes[slot_at(0, BatchSeq(slot)) as usize..], id, number, slot);
+    let markers = (0..SLOTS).filter_map(slot).collect();
+    Ok(Trailer { markers, seal: Seal::decode(&bytes, id, number), unreadable, bytes })
 }
 
-/// The last segment in use, or 0: all up to it are in use, from the lowest that is there, without gaps, or the log is faulty.
-fn judge(segments: &BTreeMap<u64, Segment>) -> Result<u64, OpenError> {
+/// Returns the number of the last segment in use, or 0 if there is none. Fails if a segment is missing or has lost its
+/// header.
+fn check_segment_sequence(segments: &BTreeMap<u64, Segment>) -> Result<u64, OpenError> {
     let Some((last, _)) = segments.iter().rfind(|(_, segment)| segment.header.is_some()) else { return Ok(0) };
     let mut sequence = BatchSeq(1);
-    // Spares have higher numbers than what is in use: a file below that has no header was robbed of it.
+    // Spares have higher numbers than the segments in use, so a lower file without a header has lost it.
     let first = segments.first_key_value().map_or(1, |(first, _)| *first);
     for number in first..=*last {
         let fault = match segments.get(&number) {
             Some(Segment { header: Some(header), trailer: Trailer { seal, .. }, .. }) => {
-                // Of use only if the next segment turns out not to be there.
+                // Needed only for the error message if the next segment is missing.
                 sequence = seal.as_ref().map_or(header.first, |seal| seal.next);
                 continue;
             }
@@ -260,140 +272,151 @@ fn judge(segments: &BTreeMap<u64, Segment>) -> Result<u64, OpenError> {
     Ok(*last)
 }
 
-/// The walk along the chain.
+/// A scan along the chain of batches.
 pub(crate) struct Scan<'a, D> {
     pub disk: &'a D,
     pub id: &'a WalId,
     pub segments: &'a BTreeMap<u64, Segment>,
-    /// The last batches so far, at most [`SLOTS`].
-    pub kept: VecDeque<Kept>,
-    /// Records of the batch at hand.
-    pub found: Vec<Found>,
-    /// Blocks so far that are wrong beside their records.
-    pub suspects: Vec<Suspect>,
+    /// The most recent batches, at most [`SLOTS`].
+    pub recent: VecDeque<RecentBatch>,
+    /// The records of the current batch.
+    pub found: Vec<RecordSpan>,
+    /// Blocks with unexpected padding, markers or seals.
+    pub mismatches: Vec<Mismatch>,
 }
 
-/// How far the walk has come in a segment.
+/// The position of a scan within a segment.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Step {
-    /// The sequence number that comes next.
+pub(crate) struct ScanPosition {
+    /// The expected sequence number.
     pub next: BatchSeq,
-    /// The digest before it.
+    /// The digest of the previous batch.
     pub previous: Digest,
-    /// Where it has to be.
+    /// The offset of the expected batch.
     pub offset: u64,
 }
 
 impl<D: Disk> Scan<'_, D> {
-    /// Visits the batches of a segment until the chain breaks, and judges the break.
+    /// Visits the batches of a segment and checks that none is missing at its end.
     ///
-    /// `at`: the sequence number that comes next, and the digest before it. Returned for the end, with its offset.
+    /// `at` is the expected sequence number and the previous digest. Returns the same pair for the end of the segment,
+    /// and the offset of that end.
     fn segment(
         &mut self,
         segment: &Segment,
         at: (BatchSeq, Digest),
         visit: &mut dyn FnMut(RecoveredRecord),
     ) -> Result<((BatchSeq, Digest), u64), OpenError> {
-        let (number, header) = (segment.number, segment.header.expect("judged to be in use"));
+        let (number, header) = (segment.number, segment.header.expect("the segment is in use"));
         if (header.first, header.previous) != at {
             let next = at.0;
             let fault = if header.first > next {
                 Fault::Continued(header.first)
             } else {
-                Fault::Contradiction("the segment's header does not continue the segment before")
+                Fault::Contradiction("the segment header does not match the end of the previous segment")
             };
-            return Err(self.faulty(number, 0, next, fault));
+            return Err(self.corrupt(number, 0, next, fault));
         }
-        let mut step = Step { next: at.0, previous: at.1, offset: DATA_AT };
-        while self.advance(&header, &mut step, visit)? {}
-        self.judge_break(segment, step.next, &step.previous, step.offset)?;
-        let last = self.kept.iter().map(|kept| &kept.identifier).filter(|identifier| identifier.segment == number);
-        self.suspects.extend(last.filter_map(|identifier| Suspect::identifier(&header, &segment.trailer, identifier)));
+        let mut position = ScanPosition { next: at.0, previous: at.1, offset: DATA_AT };
+        while self.advance(&header, &mut position, visit)? {}
+        self.check_chain_end(segment, position.next, &position.previous, position.offset)?;
+        let last = self.recent.iter().map(|recent| &recent.marker).filter(|marker| marker.segment == number);
+        self.mismatches.extend(last.filter_map(|marker| Mismatch::marker(&header, &segment.trailer, marker)));
         if self.segments.contains_key(&(number + 1)) {
-            let seal = Seal { segment: number, next: step.next, last: step.previous };
-            self.suspects.extend(Suspect::seal(&header, &segment.trailer, seal));
+            let seal = Seal { segment: number, next: position.next, last: position.previous };
+            self.mismatches.extend(Mismatch::seal(&header, &segment.trailer, seal));
         }
-        Ok(((step.next, step.previous), step.offset))
+        Ok(((position.next, position.previous), position.offset))
     }
 
-    /// The last batch whose sync is known to have returned: its identifier says so, or the batch behind it.
+    /// Returns the last batch whose sync is known to have returned. The proof is its own marker or the existence of a
+    /// later batch.
     fn synced(&self) -> BatchSeq {
-        let Some(Kept { identifier: last, .. }) = self.kept.back() else { return BatchSeq(0) };
-        let is_vouched = self.segments[&last.segment].trailer.identifiers.contains(last);
-        if is_vouched { last.seq } else { BatchSeq(last.seq.0.saturating_sub(1)) }
+        let Some(RecentBatch { marker: last, .. }) = self.recent.back() else { return BatchSeq(0) };
+        let has_marker = self.segments[&last.segment].trailer.markers.contains(last);
+        if has_marker { last.seq } else { BatchSeq(last.seq.0.saturating_sub(1)) }
     }
 
-    /// Goes on by a batch. Returns whether there was one.
+    /// Visits the next batch. Returns false if there is no valid batch at this position.
     pub fn advance(
         &mut self,
         header: &SegmentHeader,
-        step: &mut Step,
+        position: &mut ScanPosition,
         visit: &mut dyn FnMut(RecoveredRecord),
     ) -> Result<bool, IoFailure> {
-        let Step { next, previous, offset } = *step;
+        let ScanPosition { next, previous, offset } = *position;
         let (end, expected) = (seal_at(header.segment_bytes), Some((next, &previous)));
         let read = read_batch(self.disk, self.id, header.segment, offset, end, expected, &mut self.found)?;
         let Some(read) = read else { return Ok(false) };
         self.visit(&read, visit);
-        self.suspects.extend(Suspect::padding(&read));
+        self.mismatches.extend(Mismatch::padding(&read));
         let offset = offset + format::padded(read.bytes.len() as u64);
-        *step = Step { next: BatchSeq(next.0.saturating_add(1)), previous: read.digest, offset };
+        *position = ScanPosition { next: BatchSeq(next.0.saturating_add(1)), previous: read.digest, offset };
         self.keep(read);
         Ok(true)
     }
 
-    /// The chain ends before `next`: is that the end of what was durable?
-    pub fn judge_break(&self, segment: &Segment, next: BatchSeq, previous: &Digest, at: u64) -> Result<(), OpenError> {
+    /// Checks that a segment's chain of batches may end before batch `next`, at offset `at`. Fails if a sync marker,
+    /// the seal or the next segment's header shows that batch `next` was durable.
+    pub fn check_chain_end(
+        &self,
+        segment: &Segment,
+        next: BatchSeq,
+        previous: &Digest,
+        at: u64,
+    ) -> Result<(), OpenError> {
         let number = segment.number;
-        if let Some(later) =
-            segment.trailer.identifiers.iter().map(|identifier| identifier.seq).filter(|seq| *seq >= next).max()
-            && !planted!("damage-is-the-end")
-        {
-            return Err(self.faulty(number, at, next, Fault::Identified(later)));
+        let last_marked = segment.trailer.markers.iter().map(|marker| marker.seq).max();
+        let last_marked = last_marked.filter(|_| !planted!("damage-is-the-end"));
+        if let Some(later) = last_marked.filter(|seq| *seq >= next) {
+            return Err(self.corrupt(number, at, next, Fault::SyncMarker(later)));
         }
-        let contradicted = segment.trailer.identifiers.iter().any(|identifier| {
-            self.kept.iter().any(|kept| kept.identifier.seq == identifier.seq && kept.identifier != *identifier)
-        });
+        let contradicted =
+            segment.trailer.markers.iter().any(|marker| {
+                self.recent.iter().any(|recent| recent.marker.seq == marker.seq && recent.marker != *marker)
+            });
         if contradicted {
-            return Err(self.faulty(number, at, next, Fault::Contradiction("an identifier is of another batch")));
+            return Err(self.corrupt(number, at, next, Fault::Contradiction("a sync marker does not match its batch")));
         }
-        // A successor's header is compared when its turn comes; a seal without one was found before.
+        // `Scan::segment` compares the next segment's header in full. A seal without a next segment was rejected
+        // earlier.
         match &segment.trailer.seal {
-            Some(seal) if seal.next > next => Err(self.faulty(number, at, next, Fault::Continued(seal.next))),
+            Some(seal) if seal.next > next => Err(self.corrupt(number, at, next, Fault::Continued(seal.next))),
             Some(seal) if seal.next < next || seal.last != *previous => {
-                Err(self.faulty(number, at, next, Fault::Contradiction("the seal is of another batch")))
+                Err(self.corrupt(number, at, next, Fault::Contradiction("the seal does not match the last batch")))
             }
             Some(_) | None => match self.segments.get(&(number + 1)).and_then(|segment| segment.header) {
                 Some(header) if header.first > next => {
-                    Err(self.faulty(number, at, next, Fault::Continued(header.first)))
+                    Err(self.corrupt(number, at, next, Fault::Continued(header.first)))
                 }
-                // What vouches for the last batch may be what cannot be read, and that batch as well.
-                None if segment.trailer.worn && self.may_go_on(segment, at, next)? => {
-                    Err(self.faulty(number, at, next, Fault::Unreadable))
+                // The unreadable part of the trailer may hold the very evidence that more batches were durable.
+                None if segment.trailer.unreadable && self.may_continue(segment, at, next)? => {
+                    Err(self.corrupt(number, at, next, Fault::Unreadable))
                 }
                 Some(_) | None => Ok(()),
             },
         }
     }
 
-    /// Whether the log may go on behind its end `at`, as far as what cannot be read there would say. The seal vouches for the next segment;
-    /// for the next batch one slot does, and its own bytes.
-    fn may_go_on(&self, segment: &Segment, at: u64, next: BatchSeq) -> Result<bool, IoFailure> {
+    /// Returns true if unreadable blocks could hide a continuation of the log after offset `at`. An unreadable seal
+    /// could hide a next segment. An unreadable slot could hide batch `next`, unless the space for that batch is still
+    /// zero.
+    fn may_continue(&self, segment: &Segment, at: u64, next: BatchSeq) -> Result<bool, IoFailure> {
         let name = segment_name(segment.number);
         let end = segment.header.map_or(segment.len, |header| seal_at(header.segment_bytes));
         let read = |offset| {
             let mut bytes = vec![0; BLOCK as usize];
-            let worn = self.disk.read_damaged(&name, offset, &mut bytes).map_err(IoFailure::of("read", &name))?;
-            Ok::<_, IoFailure>((worn, bytes != ZEROS))
+            let unreadable = self.disk.read_damaged(&name, offset, &mut bytes).map_err(IoFailure::of("read", &name))?;
+            Ok::<_, IoFailure>((unreadable, bytes != ZEROS))
         };
-        let (seal_worn, _) = read(end)?;
-        let (slot_worn, _) = read(slot_at(end, next))?;
-        Ok(seal_worn || (slot_worn && at < end && read(at)?.1))
+        let (seal_unreadable, _) = read(end)?;
+        let (slot_unreadable, _) = read(slot_at(end, next))?;
+        Ok(seal_unreadable || (slot_unreadable && at < end && read(at)?.1))
     }
 
-    fn visit(&self, read: &ReadBatch, visit: &mut dyn FnMut(RecoveredRecord)) {
+    fn visit(&self, read: &VerifiedBatch, visit: &mut dyn FnMut(RecoveredRecord)) {
         let BatchHeader { seq, segment, offset, .. } = read.header;
-        for Found { kind, start, len } in &self.found {
+        for RecordSpan { kind, start, len } in &self.found {
             visit(RecoveredRecord {
                 seq,
                 kind: *kind,
@@ -403,36 +426,38 @@ impl<D: Disk> Scan<'_, D> {
         }
     }
 
-    fn keep(&mut self, read: ReadBatch) {
-        let ReadBatch { header, bytes, padding: _, digest } = read;
-        // A copy, or the note would hold on to the whole batch.
-        let note = Bytes::copy_from_slice(&bytes[BATCH..BATCH + header.note_len as usize]);
+    fn keep(&mut self, read: VerifiedBatch) {
+        let VerifiedBatch { header, bytes, padding: _, digest } = read;
+        // Copy the metadata, or it would keep the whole batch in memory.
+        let metadata = Bytes::copy_from_slice(&bytes[BATCH..BATCH + header.metadata_len as usize]);
         let BatchHeader { seq, segment, offset, len, .. } = header;
-        self.kept.push_back(Kept { identifier: Identifier { seq, segment, offset, len, digest, note }, bytes });
-        if self.kept.len() > SLOTS as usize {
-            self.kept.pop_front();
+        let marker = SyncMarker { seq, segment, offset, len, digest, metadata };
+        self.recent.push_back(RecentBatch { marker, bytes });
+        if self.recent.len() > SLOTS as usize {
+            self.recent.pop_front();
         }
-        if let Some(old) = self.kept.len().checked_sub(REWRITTEN + 1) {
-            self.kept[old].bytes = Bytes::new();
+        if let Some(old) = self.recent.len().checked_sub(REWRITTEN + 1) {
+            self.recent[old].bytes = Bytes::new();
         }
     }
 
-    fn faulty(&self, segment: u64, offset: u64, sequence: BatchSeq, fault: Fault) -> OpenError {
+    fn corrupt(&self, segment: u64, offset: u64, sequence: BatchSeq, fault: Fault) -> OpenError {
         OpenError::Faulty { segment, offset, sequence, fault }
     }
 }
 
-/// A batch that checks out.
-pub(crate) struct ReadBatch {
+/// A verified batch.
+pub(crate) struct VerifiedBatch {
     pub header: BatchHeader,
-    /// Without padding.
+    /// The batch without padding.
     pub bytes: Bytes,
-    /// The rest of its last block.
+    /// The rest of the batch's last block.
     pub padding: BytesMut,
     pub digest: Digest,
 }
 
-/// The batch at `offset` of a segment whose batches lie before `end`, if it checks out and is the `expected` one.
+/// Reads the batch at `offset`. Returns `None` unless it is valid, ends by offset `end`, and has the `expected`
+/// sequence number and previous digest.
 pub(crate) fn read_batch<D: Disk>(
     disk: &D,
     id: &WalId,
@@ -440,10 +465,10 @@ pub(crate) fn read_batch<D: Disk>(
     offset: u64,
     end: u64,
     expected: Option<(BatchSeq, &Digest)>,
-    found: &mut Vec<Found>,
-) -> Result<Option<ReadBatch>, IoFailure> {
-    let room = end.saturating_sub(offset);
-    if room < BLOCK {
+    found: &mut Vec<RecordSpan>,
+) -> Result<Option<VerifiedBatch>, IoFailure> {
+    let space = end.saturating_sub(offset);
+    if space < BLOCK {
         return Ok(None);
     }
     let name = segment_name(segment);
@@ -451,16 +476,17 @@ pub(crate) fn read_batch<D: Disk>(
     disk.read_damaged(&name, offset, &mut bytes).map_err(IoFailure::of("read", &name))?;
     let Some(header) = BatchHeader::decode(&bytes, id, segment, offset) else { return Ok(None) };
     let next = expected.is_none_or(|expected| expected == (header.seq, &header.previous));
-    if !next || format::padded(u64::from(header.len)) > room {
+    if !next || format::padded(u64::from(header.len)) > space {
         return Ok(None);
     }
     let len = header.len as usize;
-    let there = bytes.len();
+    let available = bytes.len();
     bytes.resize(format::padded(len as u64) as usize, 0);
-    if there < len {
-        disk.read_damaged(&name, offset + there as u64, &mut bytes[there..]).map_err(IoFailure::of("read", &name))?;
+    if available < len {
+        disk.read_damaged(&name, offset + available as u64, &mut bytes[available..])
+            .map_err(IoFailure::of("read", &name))?;
     }
     let padding = bytes.split_off(len);
     let digest = format::check_batch(&header, &bytes, found);
-    Ok(digest.map(|digest| ReadBatch { header, bytes: bytes.freeze(), padding, digest }))
+    Ok(digest.map(|digest| VerifiedBatch { header, bytes: bytes.freeze(), padding, digest }))
 }

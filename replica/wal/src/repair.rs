@@ -1,34 +1,36 @@
-//! Makes a log that was judged sound ready for more: rewrites its tail, zeroes what is cut, syncs; or begins an empty log.
+//! The writing half of recovery: makes the tail of a verified log durable and zeroes what follows it, or creates an
+//! empty log.
 //!
-//! Killed at any point it can run again: it writes over bytes only what they already are, or zeros where nothing counts.
+//! Every step can be repeated after a crash, because it only rewrites valid data with the same bytes or zeroes invalid
+//! data.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use crate::damage::allocate;
 use crate::error::IoFailure;
 use crate::format::{
-    self, BLOCK, DATA_AT, Digest, IDENTIFIER, Identifier, SEAL, SEGMENT_HEADER, SLOTS, Seal, SegmentHeader, ZEROS,
-    seal_at, segment_name, slot_at,
+    self, BLOCK, DATA_AT, Digest, MARKER, SEAL, SEGMENT_HEADER, SLOTS, Seal, SegmentHeader, SyncMarker, ZEROS, seal_at,
+    segment_name, slot_at,
 };
-use crate::recover::{Kept, Recovered};
+use crate::recover::{RecentBatch, Recovered};
+use crate::salvage::allocate;
 use crate::wal::Cursor;
 use crate::{BatchSeq, Disk, Options, Recovery, TornTail, WalId};
 
-/// Bytes read at once in search of remains.
+/// The size of each read when searching for data after the last batch.
 const CHUNK: u64 = 64 * BLOCK;
 
-/// The end of a sound log.
+/// The end of a verified log.
 pub(crate) struct Tail {
     pub cursor: Cursor,
-    /// Of the last segment.
+    /// The header of the last segment.
     pub header: SegmentHeader,
-    /// Of the segment before it.
+    /// The header of the segment before it.
     pub before: Option<SegmentHeader>,
     /// The last batches, oldest first.
-    pub kept: VecDeque<Kept>,
+    pub recent: VecDeque<RecentBatch>,
 }
 
-/// Begins an empty log with segment 1.
+/// Creates an empty log in segment 1. `found` maps the numbers of existing spare segments to their sizes.
 pub(crate) fn create<D: Disk>(
     disk: &D,
     id: &WalId,
@@ -43,12 +45,12 @@ pub(crate) fn create<D: Disk>(
     let (first, previous, segment_bytes) = (BatchSeq(1), Digest::default(), options.segment_bytes);
     let header = SegmentHeader { id: *id, segment: 1, first, segment_bytes, previous };
     let cursor = Cursor { segment: 1, offset: DATA_AT, end: seal_at(segment_bytes), next: first, previous };
-    settle(disk, id, &Tail { cursor, header, before: None, kept: VecDeque::new() })?;
+    finalize_tail(disk, id, &Tail { cursor, header, before: None, recent: VecDeque::new() })?;
     let recovery = Recovery {
         last: None,
         note: None,
-        cut: None,
-        blemishes: Vec::new(),
+        torn_tail: None,
+        repaired: Vec::new(),
         created: true,
         first_segment: 1,
         segments: 1,
@@ -56,7 +58,8 @@ pub(crate) fn create<D: Disk>(
     Ok(Recovered { cursor, last_segment: None, spares, recovery })
 }
 
-/// Of the segments never begun, keeps those that can be used as they are. `found`: number and size.
+/// Returns the spare segments that have the configured size and removes the others. `found` maps segment numbers to
+/// file sizes.
 pub(crate) fn spares<D: Disk>(
     disk: &D,
     options: &Options,
@@ -67,7 +70,7 @@ pub(crate) fn spares<D: Disk>(
         if len == options.segment_bytes {
             spares.insert(number);
         } else {
-            // Its allocation was interrupted, or the option has changed.
+            // The allocation was interrupted, or the configured size has changed.
             let name = segment_name(number);
             disk.remove(&name).map_err(IoFailure::of("remove", &name))?;
         }
@@ -75,84 +78,83 @@ pub(crate) fn spares<D: Disk>(
     Ok(spares)
 }
 
-/// Makes durable what is kept, and zeroes what is not.
-pub(crate) fn settle<D: Disk>(disk: &D, id: &WalId, tail: &Tail) -> Result<Option<TornTail>, IoFailure> {
+/// Rewrites and syncs the tail of the log, and zeroes everything after the last batch.
+pub(crate) fn finalize_tail<D: Disk>(disk: &D, id: &WalId, tail: &Tail) -> Result<Option<TornTail>, IoFailure> {
     let active = tail.cursor.segment;
-    // Batches before the last segment were synced before it was begun; rewriting them is for a cache that lied.
-    for kept in tail.kept.iter().filter(|kept| kept.identifier.segment != active && !kept.bytes.is_empty()) {
-        let name = segment_name(kept.identifier.segment);
-        write_batch(disk, &name, kept)?;
-        disk.sync(&name).map_err(IoFailure::of("sync", &name))?;
+    // These batches were synced before the last segment was started. They are rewritten in case they were read from a
+    // cache that could not be dropped.
+    for recent in tail.recent.iter().filter(|recent| recent.marker.segment != active && !recent.bytes.is_empty()) {
+        let name = segment_name(recent.marker.segment);
+        write_batch(disk, &name, recent)?;
+        sync(disk, &name)?;
     }
     if let Some(before) = tail.before {
-        // The process may have stopped between the header and the seal, which brings the identifier of the last batch.
+        // The process may have stopped after writing the new header, but before writing the seal and the last batch's
+        // marker.
         let (name, end) = (segment_name(before.segment), seal_at(before.segment_bytes));
         let seal = Seal { segment: before.segment, next: tail.header.first, last: tail.header.previous }.encode(id);
         let block: [&[u8]; 2] = [&seal, &ZEROS[SEAL..]];
         disk.write_at(&name, &[(end, &block)]).map_err(IoFailure::of("write", &name))?;
-        for kept in tail.kept.iter().filter(|kept| kept.identifier.segment == before.segment) {
-            write_identifier(disk, id, &name, end, &kept.identifier)?;
+        for recent in tail.recent.iter().filter(|recent| recent.marker.segment == before.segment) {
+            write_marker(disk, id, &name, end, &recent.marker)?;
         }
-        disk.sync(&name).map_err(IoFailure::of("sync", &name))?;
+        sync(disk, &name)?;
     }
 
     let name = segment_name(active);
     let header = tail.header.encode();
     let block: [&[u8]; 2] = [&header, &ZEROS[SEGMENT_HEADER..]];
     disk.write_at(&name, &[(0, &block)]).map_err(IoFailure::of("write", &name))?;
-    for kept in tail.kept.iter().filter(|kept| kept.identifier.segment == active && !kept.bytes.is_empty()) {
-        write_batch(disk, &name, kept)?;
+    for recent in tail.recent.iter().filter(|recent| recent.marker.segment == active && !recent.bytes.is_empty()) {
+        write_batch(disk, &name, recent)?;
     }
-    let sync =
-        || if planted!("cache-believed") { Ok(()) } else { disk.sync(&name).map_err(IoFailure::of("sync", &name)) };
-    // An identifier says that all of its batch is durable, the padding too.
-    sync()?;
+    let sync_active = || if planted!("cache-believed") { Ok(()) } else { sync(disk, &name) };
+    // A sync marker asserts that its whole batch is durable, including the padding, so sync the batches first.
+    sync_active()?;
     for slot in 0..SLOTS {
         write_slot(disk, id, &name, tail, slot)?;
     }
     disk.write_at(&name, &[(tail.cursor.end, &[&ZEROS])]).map_err(IoFailure::of("write", &name))?;
-    let cut = zero_rest(disk, &name, &tail.cursor)?;
-    sync()?;
-    Ok(cut)
+    let torn_tail = zero_rest(disk, &name, &tail.cursor)?;
+    sync_active()?;
+    Ok(torn_tail)
 }
 
-fn write_batch<D: Disk>(disk: &D, name: &str, kept: &Kept) -> Result<(), IoFailure> {
-    let len = kept.bytes.len() as u64;
+fn sync<D: Disk>(disk: &D, name: &str) -> Result<(), IoFailure> {
+    disk.sync(name).map_err(IoFailure::of("sync", name))
+}
+
+fn write_batch<D: Disk>(disk: &D, name: &str, recent: &RecentBatch) -> Result<(), IoFailure> {
+    let len = recent.bytes.len() as u64;
     let padding = (format::padded(len) - len) as usize;
-    let slices: [&[u8]; 2] = [&kept.bytes, &ZEROS[..padding]];
-    disk.write_at(name, &[(kept.identifier.offset, &slices)]).map_err(IoFailure::of("write", name))
+    let slices: [&[u8]; 2] = [&recent.bytes, &ZEROS[..padding]];
+    disk.write_at(name, &[(recent.marker.offset, &slices)]).map_err(IoFailure::of("write", name))
 }
 
-/// The identifier that belongs into a slot of the last segment, or zeros.
+/// Writes the marker that belongs in a slot of the last segment, or zeros if there is none.
 fn write_slot<D: Disk>(disk: &D, id: &WalId, name: &str, tail: &Tail, slot: u64) -> Result<(), IoFailure> {
-    let identifiers = tail.kept.iter().map(|kept| &kept.identifier);
-    let here = identifiers.rev().find(|found| found.segment == tail.cursor.segment && found.seq.0 % SLOTS == slot);
+    let markers = tail.recent.iter().map(|recent| &recent.marker);
+    let here = markers.rev().find(|found| found.segment == tail.cursor.segment && found.seq.0 % SLOTS == slot);
     match here {
-        Some(identifier) => write_identifier(disk, id, name, tail.cursor.end, identifier),
+        Some(marker) => write_marker(disk, id, name, tail.cursor.end, marker),
         None => disk
             .write_at(name, &[(slot_at(tail.cursor.end, BatchSeq(slot)), &[&ZEROS])])
             .map_err(IoFailure::of("write", name)),
     }
 }
 
-/// `end`: where the seal of its segment is.
-fn write_identifier<D: Disk>(
-    disk: &D,
-    id: &WalId,
-    name: &str,
-    end: u64,
-    identifier: &Identifier,
-) -> Result<(), IoFailure> {
-    let head = identifier.encode(id);
-    let padding = &ZEROS[IDENTIFIER + identifier.note.len()..];
-    disk.write_at(name, &[(slot_at(end, identifier.seq), &[&head, &identifier.note, padding])])
+/// Writes a marker to its slot. `end` is the offset of the segment's seal.
+fn write_marker<D: Disk>(disk: &D, id: &WalId, name: &str, end: u64, marker: &SyncMarker) -> Result<(), IoFailure> {
+    let head = marker.encode(id);
+    let padding = &ZEROS[MARKER + marker.metadata.len()..];
+    disk.write_at(name, &[(slot_at(end, marker.seq), &[&head, &marker.metadata, padding])])
         .map_err(IoFailure::of("write", name))
 }
 
-/// Zeroes whatever there is behind the last batch, block by block.
+/// Zeroes every non-zero block between the last batch and the trailer.
 fn zero_rest<D: Disk>(disk: &D, name: &str, cursor: &Cursor) -> Result<Option<TornTail>, IoFailure> {
     let mut buffer = vec![0; CHUNK.min(cursor.end - cursor.offset) as usize];
-    let mut remains_end = None;
+    let mut stale_end = None;
     let mut at = cursor.offset;
     while at < cursor.end {
         let chunk = &mut buffer[..CHUNK.min(cursor.end - at) as usize];
@@ -161,12 +163,12 @@ fn zero_rest<D: Disk>(disk: &D, name: &str, cursor: &Cursor) -> Result<Option<To
             let len = block.len();
             if block != &ZEROS[..len] {
                 disk.write_at(name, &[(at, &[&ZEROS[..len]])]).map_err(IoFailure::of("write", name))?;
-                remains_end = Some(at + len as u64);
+                stale_end = Some(at + len as u64);
             }
             at += len as u64;
         }
     }
-    Ok(remains_end.map(|end| TornTail {
+    Ok(stale_end.map(|end| TornTail {
         segment: cursor.segment,
         offset: cursor.offset,
         sequence: cursor.next,

@@ -1,32 +1,32 @@
-//! Segments made ready before they are needed: the writer takes them, and an [`Allocator`] in another thread makes them.
+//! Spare segments: files that are allocated or recycled before the writer needs them.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 
-use crate::damage::allocate;
 use crate::error::{CommitError, IoFailure};
 use crate::format::segment_name;
+use crate::salvage::allocate;
 use crate::{Disk, SPARES};
 
-/// What the writer and the allocators of one log share.
+/// The pool of spare segments, shared by the writer and the allocators of one log.
 pub(crate) struct Spares<D> {
     disk: Arc<D>,
-    /// Size of a new segment.
+    /// The size of a new segment.
     segment_bytes: u64,
     state: Mutex<State>,
-    /// A segment was made, or could not be.
-    made: Condvar,
+    /// Notified when an allocation has succeeded or failed.
+    allocated: Condvar,
 }
 
 struct State {
-    /// The segment that the writer is in.
+    /// The segment that the writer is using.
     active: u64,
-    /// Segments above it that exist with their full size.
+    /// The higher segments that exist at their full size.
     ready: BTreeSet<u64>,
-    /// Whether somebody is zero-filling the one after it: its number is nobody else's meanwhile. Files get other names only
+    /// True while a thread is zero-filling segment `active + 1`, which reserves that number. Files are renamed only
     /// while the lock is held.
-    making: bool,
-    /// The first failure's text, once there was one: whoever asks after that is refused.
+    allocating: bool,
+    /// The message of the first failure. Once it is set, every operation fails.
     poison: Option<String>,
 }
 
@@ -41,8 +41,8 @@ impl State {
 
 impl<D: Disk> Spares<D> {
     pub fn new(disk: Arc<D>, segment_bytes: u64, active: u64, ready: BTreeSet<u64>) -> Arc<Self> {
-        let state = State { active, ready, making: false, poison: None };
-        Arc::new(Spares { disk, segment_bytes, state: Mutex::new(state), made: Condvar::new() })
+        let state = State { active, ready, allocating: false, poison: None };
+        Arc::new(Spares { disk, segment_bytes, state: Mutex::new(state), allocated: Condvar::new() })
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -53,31 +53,31 @@ impl<D: Disk> Spares<D> {
         self.state().check_poison()
     }
 
-    /// Refuses everything from now on. Passes the failure on.
+    /// Makes all later operations fail, and returns `failure` as a [`CommitError`].
     pub fn poison(&self, failure: IoFailure) -> CommitError {
         self.state().poison.get_or_insert_with(|| failure.to_string());
         failure.into()
     }
 
-    /// Whether the segment after the active one is neither there nor being made.
+    /// Returns true if the next segment neither exists nor is being allocated.
     pub fn lacks_next(&self) -> bool {
         let state = self.state();
-        !state.making && !state.ready.contains(&(state.active + 1))
+        !state.allocating && !state.ready.contains(&(state.active + 1))
     }
 
-    /// Makes the segment after the active one, unless it is there. Waits if another thread is at it.
+    /// Ensures that the next segment exists. Waits if another thread is allocating it.
     ///
-    /// Any failure but a full disk poisons.
+    /// Any failure except a full disk poisons the log.
     pub fn make_next(&self) -> Result<(), CommitError> {
-        let made = |state: &mut State| state.making;
-        let mut state = self.made.wait_while(self.state(), made).unwrap_or_else(PoisonError::into_inner);
+        let is_allocating = |state: &mut State| state.allocating;
+        let mut state = self.allocated.wait_while(self.state(), is_allocating).unwrap_or_else(PoisonError::into_inner);
         state.check_poison()?;
         let next = state.active + 1;
         if state.ready.contains(&next) {
             return Ok(());
         }
         if let Some(other) = state.ready.first().copied() {
-            // One with a higher number was made while this one could not be, or before the process stopped.
+            // A segment was recycled under a higher number during an allocation that then failed or was interrupted.
             let renamed = self.rename(other, next);
             if renamed.is_ok() {
                 state.ready.remove(&other);
@@ -86,19 +86,19 @@ impl<D: Disk> Spares<D> {
             drop(state);
             return renamed.map_err(|failure| self.failed(failure));
         }
-        state.making = true;
+        state.allocating = true;
         drop(state);
         let name = segment_name(next);
-        let made = allocate(&*self.disk, &name, self.segment_bytes);
+        let result = allocate(&*self.disk, &name, self.segment_bytes);
         let mut state = self.state();
-        state.making = false;
-        if made.is_ok() {
+        state.allocating = false;
+        if result.is_ok() {
             state.ready.insert(next);
         }
         drop(state);
-        let made = made.map_err(|failure| self.failed(failure));
-        self.made.notify_all();
-        made
+        let result = result.map_err(|failure| self.failed(failure));
+        self.allocated.notify_all();
+        result
     }
 
     fn failed(&self, failure: IoFailure) -> CommitError {
@@ -110,43 +110,46 @@ impl<D: Disk> Spares<D> {
         self.disk.rename(&from, &segment_name(to)).map_err(IoFailure::of("rename", &from))
     }
 
-    /// The writer takes the segment after the active one, which is ready.
+    /// Makes the next segment the active one. It must be ready.
     pub fn take_next(&self) {
         let mut state = self.state();
         let next = state.active + 1;
-        assert!(state.ready.remove(&next), "segment {next} is begun before it was made");
+        assert!(state.ready.remove(&next), "segment {next} was started before it was allocated");
         state.active = next;
     }
 
-    /// Takes a segment that was let go for one of the next, if it fits and there are not enough. Returns whether it did.
+    /// Turns a compacted segment into a spare, if it has the right size and the pool is not full. Returns true if it
+    /// did.
     pub fn recycle(&self, segment: u64) -> Result<bool, IoFailure> {
         let name = segment_name(segment);
         let len = self.disk.len(&name).map_err(IoFailure::of("read the size of", &name))?;
         let mut state = self.state();
-        let made = state.active + u64::from(state.making);
-        if len != self.segment_bytes || state.ready.len() + usize::from(state.making) >= SPARES {
+        let reserved = state.active + u64::from(state.allocating);
+        if len != self.segment_bytes || state.ready.len() + usize::from(state.allocating) >= SPARES {
             return Ok(false);
         }
-        let number = state.ready.last().map_or(made, |last| made.max(*last)) + 1;
+        let number = state.ready.last().map_or(reserved, |last| reserved.max(*last)) + 1;
         self.rename(segment, number)?;
         state.ready.insert(number);
         Ok(true)
     }
 }
 
-/// Makes the next segment while the [`crate::Writer`] commits. For a thread of its own; from [`crate::Writer::allocator`].
+/// Allocates the next segment on a separate thread while the [`crate::Writer`] commits. Created by
+/// [`crate::Writer::allocator`].
 ///
-/// What it made and nobody took is found at the next start, and taken then. Holds on to the disk until dropped.
+/// An allocated segment that is not used before the process stops is used after the next start. The allocator keeps the
+/// disk open until it is dropped.
 pub struct Allocator<D> {
     pub(crate) spares: Arc<Spares<D>>,
 }
 
 impl<D: Disk> Allocator<D> {
-    /// Makes the next segment, if it is not there: zero-fills it, which takes as long as the disk takes for that many bytes.
+    /// Zero-fills the next segment unless it exists. This takes as long as writing a whole segment.
     ///
     /// # Errors
-    /// A full disk may be tried again: nothing was promised, and the segment that is written has room left. Any other failure
-    /// poisons the writer too.
+    /// The call may be retried if the disk is full, because no commit depends on the segment yet. Any other failure
+    /// also poisons the writer.
     pub fn make_next(&self) -> Result<(), CommitError> {
         self.spares.make_next()
     }

@@ -1,4 +1,4 @@
-//! Places batches, frames and chains them. Pure once the log is open: the disk is the [`Writer`]'s.
+//! [`Wal`]: assigns positions to batches and encodes them. After opening the log it does no I/O; the [`Writer`] does.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -9,60 +9,62 @@ use bytes::{BufMut, Bytes, BytesMut};
 
 use crate::error::{OpenError, PrepareError};
 use crate::format::{
-    self, AROUND, BATCH, BLOCK, BatchHeader, DATA_AT, Digest, FRAME, Frame, Identifier, Seal, SegmentHeader,
+    self, BATCH, BLOCK, BatchHeader, DATA_AT, Digest, FRAME, Frame, SEGMENT_OVERHEAD, Seal, SegmentHeader, SyncMarker,
 };
 use crate::recover::Recovered;
-use crate::{BatchSeq, Disk, Location, MAX_NOTE, Options, Reader, Record, RecoveredRecord, Recovery, WalId, Writer};
+use crate::{
+    BatchSeq, Disk, Location, MAX_METADATA, Options, Reader, Record, RecoveredRecord, Recovery, WalId, Writer,
+};
 
-/// Parts of a payload up to this size are copied next to their frame: cheaper than a slice of their own in the write.
+/// Payload parts up to this size are copied next to their frame, which is cheaper than a separate slice in the write.
 const COPY_UP_TO: usize = 512;
 
-/// Smallest segment: two blocks of batches.
-pub(crate) const MIN_SEGMENT: u64 = AROUND + 2 * BLOCK;
-/// Largest segment: lengths within it fit into u32 with room to spare.
+/// The minimum segment size, with two blocks for batches.
+pub(crate) const MIN_SEGMENT: u64 = SEGMENT_OVERHEAD + 2 * BLOCK;
+/// The maximum segment size. It keeps all lengths well within `u32`.
 const MAX_SEGMENT: u64 = 1 << 30;
 
-/// What a batch takes in its segment besides its records.
-pub(crate) const BATCH_OVERHEAD: u64 = (BATCH + MAX_NOTE) as u64;
+/// The maximum size of a batch's header and metadata.
+pub(crate) const BATCH_OVERHEAD: u64 = (BATCH + MAX_METADATA) as u64;
 
-/// Where the next batch goes.
+/// The position of the next batch.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Cursor {
     pub segment: u64,
     /// A block boundary in `DATA_AT ..= end`.
     pub offset: u64,
-    /// Where the room for batches ends: at the seal.
+    /// The offset of the seal, where the space for batches ends.
     pub end: u64,
     pub next: BatchSeq,
-    /// Digest of the batch before.
+    /// The digest of the previous batch.
     pub previous: Digest,
 }
 
-/// An open log: the end that the engine thread holds.
+/// An open log, as held by the engine thread.
 ///
-/// - Batches are prepared in the order in which they are to be committed, and may run ahead of the writer.
-/// - A batch that is prepared but not committed when the process stops was never there.
+/// Batches must be committed in the order in which they were prepared. Preparation may run ahead of the writer. A batch
+/// that is prepared but never passed to the writer leaves no trace.
 pub struct Wal<D> {
     disk: Arc<D>,
     id: WalId,
     options: Options,
     cursor: Cursor,
-    /// Where the log ended when it was opened: the writer begins there, however much was prepared since.
+    /// The end of the log when it was opened. The writer starts there, even if batches were prepared since.
     opened_at: Cursor,
-    /// The lowest segment that no cut was asked for.
+    /// The lowest segment that has not been selected for compaction.
     first_segment: u64,
-    /// The segment of the last batch, prepared or recovered: never cut.
+    /// The segment of the last prepared or recovered batch. It is never compacted.
     last_segment: Option<u64>,
-    /// The lowest segment, and the spare ones, when the log was opened.
+    /// The lowest segment and the spare segments when the log was opened.
     opened_with: (u64, BTreeSet<u64>),
     writer_taken: AtomicBool,
 }
 
 impl<D: Disk> Wal<D> {
-    /// Recovers the log on `disk`, or makes an empty one if there is none. Calls `visit` for each record, in order.
+    /// Recovers the log on `disk`, or creates an empty one. Calls `visit` for each record in order.
     ///
-    /// When it returns, everything visited is durable and not just cached, and a torn tail is gone. When it fails, what was
-    /// visited is to be forgotten. Memory: the largest batch, three times.
+    /// On success, every visited record is durable and any torn tail has been zeroed. On failure, the caller must
+    /// discard the visited records. Recovery needs memory for three times the largest batch.
     pub fn open(
         disk: Arc<D>,
         id: WalId,
@@ -88,14 +90,18 @@ impl<D: Disk> Wal<D> {
         Ok((wal, recovery))
     }
 
-    /// Gives the next sequence number and a place to a batch, and computes its bytes. No IO; nothing is durable yet.
+    /// Assigns the next sequence number and a position to a batch, and encodes it. Does no I/O.
     ///
-    /// The locations are those of `records`, in order. After an error the log is as before.
-    pub fn prepare(&mut self, records: Vec<Record>, note: Bytes) -> Result<(Prepared, Vec<Location>), PrepareError> {
-        if note.len() > MAX_NOTE {
-            return Err(PrepareError::NoteTooLarge { bytes: note.len(), max: MAX_NOTE });
+    /// Returns the batch and the locations of `records`, in order. After an error the log is unchanged.
+    pub fn prepare(
+        &mut self,
+        records: Vec<Record>,
+        metadata: Bytes,
+    ) -> Result<(Prepared, Vec<Location>), PrepareError> {
+        if metadata.len() > MAX_METADATA {
+            return Err(PrepareError::MetadataTooLarge { bytes: metadata.len(), max: MAX_METADATA });
         }
-        let (mut framed, mut copied) = (0_u64, note.len());
+        let (mut framed, mut copied) = (0_u64, metadata.len());
         for record in &records {
             framed += FRAME as u64;
             copied += FRAME;
@@ -108,8 +114,8 @@ impl<D: Disk> Wal<D> {
         if framed > max {
             return Err(PrepareError::TooLarge { bytes: framed, max });
         }
-        let len = BATCH as u64 + note.len() as u64 + framed;
-        let opening = self.make_room(format::padded(len));
+        let len = BATCH as u64 + metadata.len() as u64 + framed;
+        let switch = self.switch_segment_if_full(format::padded(len));
         let Cursor { segment, offset, next: seq, previous, .. } = self.cursor;
 
         let batch = BatchHeader {
@@ -117,21 +123,21 @@ impl<D: Disk> Wal<D> {
             seq,
             segment,
             offset,
-            len: u32::try_from(len).expect("a batch fits into a segment of 1 GiB at most"),
-            records: u32::try_from(records.len()).expect("each record takes FRAME bytes of a u32 length"),
-            note_len: note.len() as u32,
+            len: u32::try_from(len).expect("a batch fits into a segment, which is at most 1 GiB"),
+            records: u32::try_from(records.len()).expect("a batch has fewer records than bytes"),
+            metadata_len: metadata.len() as u32,
             previous,
         };
         let mut header = batch.encode();
         let mut hasher = format::batch_hasher(&header);
-        hasher.update(&note);
+        hasher.update(&metadata);
 
-        // One allocation for everything that is copied; `split` hands out pieces of it.
+        // All copied bytes share one allocation, which `split` divides into pieces.
         let mut copies = BytesMut::with_capacity(copied);
-        copies.put_slice(&note);
+        copies.put_slice(&metadata);
         let mut pieces = Vec::with_capacity(8);
         let mut locations = Vec::with_capacity(records.len());
-        let mut at = offset + (BATCH + note.len()) as u64;
+        let mut at = offset + (BATCH + metadata.len()) as u64;
         for record in records {
             let len = record.payload.iter().map(Bytes::len).sum::<usize>() as u32;
             let mut payload = format::record_hasher(&self.id, segment, at, seq, len, record.kind);
@@ -157,16 +163,16 @@ impl<D: Disk> Wal<D> {
 
         let digest = *hasher.finalize().as_bytes();
         format::set_batch_digest(&mut header, &digest);
-        let identifier = Identifier { seq, segment, offset, len: batch.len, digest, note };
+        let marker = SyncMarker { seq, segment, offset, len: batch.len, digest, metadata };
         self.last_segment = Some(segment);
-        let head = identifier.encode(&self.id);
+        let head = marker.encode(&self.id);
         self.cursor =
             Cursor { offset: offset + format::padded(len), next: BatchSeq(seq.0 + 1), previous: digest, ..self.cursor };
-        Ok((Prepared { header, pieces, identifier, identifier_head: head, opening }, locations))
+        Ok((Prepared { header, pieces, marker, marker_head: head, switch }, locations))
     }
 
-    /// Moves to the next segment if `bytes` do not fit into this one.
-    fn make_room(&mut self, bytes: u64) -> Option<Box<Opening>> {
+    /// Moves to the next segment if `bytes` do not fit into the current one.
+    fn switch_segment_if_full(&mut self, bytes: u64) -> Option<Box<SegmentSwitch>> {
         if self.cursor.end - self.cursor.offset >= bytes {
             return None;
         }
@@ -176,16 +182,17 @@ impl<D: Disk> Wal<D> {
         let seal = Seal { segment, next, last: previous };
         let end = format::seal_at(segment_bytes);
         self.cursor = Cursor { segment: segment + 1, offset: DATA_AT, end, next, previous };
-        assert!(DATA_AT + bytes <= end, "a batch of {bytes} bytes passed the check against {segment_bytes}");
-        Some(Box::new(Opening { header: header.encode(), seal: seal.encode(&self.id) }))
+        assert!(DATA_AT + bytes <= end, "a batch of {bytes} bytes does not fit into a segment of {segment_bytes}");
+        Some(Box::new(SegmentSwitch { header: header.encode(), seal: seal.encode(&self.id) }))
     }
 
-    /// Says that records before `segment` (of [`Location::segment`]) are needed no more. `None` if there is nothing to cut.
+    /// Selects all segments below `segment` (see [`Location::segment`]) for compaction. Returns `None` if there are
+    /// none. The segment of the last prepared batch, which holds the latest metadata, is always kept.
     ///
-    /// The cut goes to [`Writer::cut`] after the batches that were prepared before it, in the same queue. No record before
-    /// `segment` may be read any more from now on. Whatever is asked for, the segment of the last batch prepared stays, with
-    /// all behind it: so does the newest note. No IO; until the writer is done, a start finds what was cut, or a part of it.
-    pub fn cut_below(&mut self, segment: u64) -> Option<Cut> {
+    /// The caller must not read from the selected segments again. It must pass the result to [`Writer::cut`] after
+    /// committing all batches prepared so far. This call does no I/O, so until the writer has finished, a restart may
+    /// still find some or all of the segments.
+    pub fn compact_below(&mut self, segment: u64) -> Option<Cut> {
         let below = segment.min(self.last_segment?);
         if below <= self.first_segment {
             return None;
@@ -194,94 +201,99 @@ impl<D: Disk> Wal<D> {
         Some(Cut { below })
     }
 
-    /// Number of the lowest segment that holds records: what was cut is not counted, even if the writer is not done yet.
+    /// Returns the lowest segment that holds records. Segments selected for compaction do not count, even if they still
+    /// exist.
     pub fn first_segment(&self) -> u64 {
         self.first_segment
     }
 
-    /// Number of the segment that batches go to: all below it are full.
+    /// Returns the segment that new batches go to. All lower segments are full.
     pub fn active_segment(&self) -> u64 {
         self.cursor.segment
     }
 
-    /// [`Options::max_batch_bytes`] of this log.
+    /// Returns [`Options::max_batch_bytes`] for this log.
     pub fn max_batch_bytes(&self) -> u64 {
         self.options.max_batch_bytes()
     }
 
-    /// The sequence number that the next batch gets.
+    /// Returns the sequence number of the next batch.
     pub fn next_seq(&self) -> BatchSeq {
         self.cursor.next
     }
 
-    /// The end that writes, for the WAL thread. Panics if asked for twice: two writers would overwrite each other.
+    /// Returns the writer, for the WAL thread.
+    ///
+    /// # Panics
+    /// Panics on a second call, because two writers would overwrite each other's batches.
     pub fn writer(&self) -> Writer<D> {
         assert!(!self.writer_taken.swap(true, Ordering::Relaxed), "a log has one writer");
         let (first_segment, spares) = self.opened_with.clone();
         Writer::new(Arc::clone(&self.disk), self.options, self.opened_at, first_segment, spares)
     }
 
-    /// An end that reads.
+    /// Returns a reader.
     pub fn reader(&self) -> Reader<D> {
         Reader::new(Arc::clone(&self.disk), self.id)
     }
 }
 
-/// Whether segments may have this size.
+/// Returns true if `bytes` is a valid segment size.
 pub(crate) fn valid_segment_bytes(bytes: u64) -> bool {
     (MIN_SEGMENT..=MAX_SEGMENT).contains(&bytes) && bytes.is_multiple_of(BLOCK)
 }
 
-/// Segments to let go, ready for [`Writer::cut`].
+/// A request to drop the lowest segments, to be passed to [`Writer::cut`].
 #[derive(Debug, PartialEq, Eq)]
+// RENAME: Compaction
 pub struct Cut {
-    /// The lowest segment that stays.
+    /// The lowest segment to keep.
     pub(crate) below: u64,
 }
 
 impl Cut {
-    /// Number of the lowest segment that stays.
+    /// Returns the number of the lowest segment to keep.
     pub fn first_kept(&self) -> u64 {
         self.below
     }
 }
 
-/// A batch with its place and its bytes, ready for [`Writer::commit`].
+/// An encoded batch with its position, to be passed to [`Writer::commit`].
 pub struct Prepared {
-    /// The head of the batch, with its digest.
+    /// The batch header, including the digest.
     pub(crate) header: [u8; BATCH],
-    /// What follows it: note, frames, payloads.
+    /// The rest of the batch: metadata, frames and payloads.
     pub(crate) pieces: Vec<Bytes>,
-    pub(crate) identifier: Identifier,
-    /// The identifier's bytes before its note.
-    pub(crate) identifier_head: [u8; format::IDENTIFIER],
+    pub(crate) marker: SyncMarker,
+    /// The encoded sync marker without its metadata.
+    pub(crate) marker_head: [u8; format::MARKER],
     /// Set if this batch is the first of its segment.
-    pub(crate) opening: Option<Box<Opening>>,
+    pub(crate) switch: Option<Box<SegmentSwitch>>,
 }
 
-/// What has to be written before the first batch of a segment.
-pub(crate) struct Opening {
-    /// Of the segment that is begun.
+/// The structures to write before the first batch of a segment.
+pub(crate) struct SegmentSwitch {
+    /// The header of the new segment.
     pub header: [u8; format::SEGMENT_HEADER],
-    /// Of the segment before.
+    /// The seal of the previous segment.
     pub seal: [u8; format::SEAL],
 }
 
 impl Prepared {
-    /// The batch's sequence number.
+    /// Returns the sequence number of the batch.
     pub fn seq(&self) -> BatchSeq {
-        self.identifier.seq
+        self.marker.seq
     }
 
-    /// Bytes that it takes in the log: a multiple of 4 KiB.
+    /// Returns the size of the batch in the log, a multiple of 4 KiB.
     pub fn bytes(&self) -> u64 {
-        format::padded(u64::from(self.identifier.len))
+        format::padded(u64::from(self.marker.len))
     }
 }
 
 impl fmt::Debug for Prepared {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Identifier { seq, segment, offset, .. } = self.identifier;
+        let SyncMarker { seq, segment, offset, .. } = self.marker;
         write!(f, "batch {seq} at byte {offset} of segment {segment}, {} bytes", self.bytes())
     }
 }

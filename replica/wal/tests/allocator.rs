@@ -1,4 +1,4 @@
-//! Segments that another thread makes while the writer commits.
+//! Tests of segment allocation on a separate thread while the writer commits.
 #![allow(missing_docs)]
 
 mod common;
@@ -9,14 +9,14 @@ use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::Duration;
 
-use common::{Batch, ID, MemDisk, Opened, SMALL, Trouble, batch, log_of, open, open_with};
-use lockstep_wal::{Allocator, CommitError, Disk, Freed};
+use common::{Batch, DiskFault, ID, MemDisk, Opened, SMALL, batch, log_of, open, open_with};
+use lockstep_wal::{Allocator, CommitError, CompactionStats, Disk};
 
-fn ones(count: u8) -> Vec<Batch> {
+fn one_block_batches(count: u8) -> Vec<Batch> {
     (1..=count).map(batch).collect()
 }
 
-/// A disk whose `allocate` says that it was called, and goes on when it is told how it ends.
+/// A disk that can block `allocate` until the test decides its result.
 struct Gated {
     disk: Arc<MemDisk>,
     gate: Mutex<Option<Gate>>,
@@ -29,7 +29,7 @@ struct Gate {
 }
 
 impl Gated {
-    /// The test's side: hears of the call, and lets it end.
+    /// Blocks the next allocation. Returns a channel that signals the call and a channel that supplies its result.
     fn close(&self) -> (Receiver<()>, Sender<io::Result<()>>) {
         let (called, calls) = channel();
         let (end, ends) = channel();
@@ -84,25 +84,25 @@ impl Disk for Gated {
     }
 }
 
-/// A log of these batches on a gated disk.
+/// Opens a log of these batches on a gated disk.
 fn gated(batches: &[Batch]) -> (Arc<Gated>, Opened<Gated>) {
     let disk = Arc::new(Gated { disk: log_of(batches), gate: Mutex::default() });
     let opened = open_with(&disk, ID, SMALL).unwrap();
     (disk, opened)
 }
 
-fn in_a_thread(allocator: Allocator<Gated>) -> thread::JoinHandle<Result<(), CommitError>> {
+fn spawn_allocation(allocator: Allocator<Gated>) -> thread::JoinHandle<Result<(), CommitError>> {
     thread::spawn(move || allocator.make_next())
 }
 
 #[test]
-fn writer_commits_while_the_next_segment_is_made() {
-    let (disk, mut opened) = gated(&ones(1));
+fn writer_commits_during_allocation() {
+    let (disk, mut opened) = gated(&one_block_batches(1));
     assert!(opened.writer.lacks_next());
     let (calls, end) = disk.close();
-    let thread = in_a_thread(opened.writer.allocator());
+    let thread = spawn_allocation(opened.writer.allocator());
     calls.recv().unwrap();
-    assert!(!opened.writer.lacks_next(), "somebody is at it");
+    assert!(!opened.writer.lacks_next(), "the allocation is in progress");
     for number in 2..=4 {
         opened.append(&batch(number)).unwrap();
     }
@@ -111,53 +111,53 @@ fn writer_commits_while_the_next_segment_is_made() {
     assert!(!opened.writer.lacks_next());
     opened.append(&batch(5)).unwrap();
     assert!(opened.writer.lacks_next());
-    assert_eq!(open(&disk.disk).unwrap().assert_prefix(&ones(5)), 5);
+    assert_eq!(open(&disk.disk).unwrap().assert_prefix(&one_block_batches(5)), 5);
 }
 
 #[test]
-fn writer_that_needs_the_segment_waits_for_it_and_makes_none_itself() {
-    let (disk, mut opened) = gated(&ones(4));
+fn writer_waits_for_allocation_in_progress() {
+    let (disk, mut opened) = gated(&one_block_batches(4));
     let (calls, end) = disk.close();
-    let thread = in_a_thread(opened.writer.allocator());
+    let thread = spawn_allocation(opened.writer.allocator());
     calls.recv().unwrap();
     let writer = thread::spawn(move || opened.append(&batch(5)).map(|_| ()));
     thread::sleep(Duration::from_millis(50));
     assert!(!writer.is_finished(), "there is no segment yet");
     end.send(Ok(())).unwrap();
     thread.join().unwrap().unwrap();
-    // The disk refuses to make a file twice.
+    // `MemDisk` panics if a file is allocated twice.
     writer.join().unwrap().unwrap();
-    assert_eq!(open(&disk.disk).unwrap().assert_prefix(&ones(5)), 5);
+    assert_eq!(open(&disk.disk).unwrap().assert_prefix(&one_block_batches(5)), 5);
 }
 
 #[test]
-fn segment_made_and_not_taken_is_taken_after_the_next_start() {
-    let disk = log_of(&ones(3));
+fn unused_spare_is_used_after_restart() {
+    let disk = log_of(&one_block_batches(3));
     open(&disk).unwrap().writer.allocator().make_next().unwrap();
     let mut opened = open(&disk).unwrap();
     assert!(!opened.writer.lacks_next());
-    disk.set_trouble(Trouble::Full);
+    disk.inject(DiskFault::Full);
     for number in 4..=8 {
         opened.append(&batch(number)).unwrap();
     }
-    assert_eq!(open(&disk).unwrap().assert_prefix(&ones(8)), 8);
+    assert_eq!(open(&disk).unwrap().assert_prefix(&one_block_batches(8)), 8);
 }
 
 #[test]
-fn full_disk_while_a_segment_is_made_is_no_harm_until_the_writer_needs_it() {
+fn full_disk_is_fatal_only_when_writer_needs_segment() {
     let text =
         "no space left for log segment wal-000000000002.log; free space or grow the volume, then restart the replica";
     for freed in [true, false] {
-        let (disk, mut opened) = gated(&ones(3));
+        let (disk, mut opened) = gated(&one_block_batches(3));
         let (calls, end) = disk.close();
-        let thread = in_a_thread(opened.writer.allocator());
+        let thread = spawn_allocation(opened.writer.allocator());
         calls.recv().unwrap();
         end.send(Err(io::Error::from_raw_os_error(28))).unwrap();
         assert_eq!(thread.join().unwrap().unwrap_err().to_string(), text);
         opened.append(&batch(4)).unwrap();
-        // The writer tries for itself, and what it finds counts.
+        // The writer tries the allocation again, and only its own failure is fatal.
         if !freed {
-            disk.disk.set_trouble(Trouble::Full);
+            disk.disk.inject(DiskFault::Full);
             assert_eq!(opened.append(&batch(5)).unwrap_err().to_string(), text);
             assert!(matches!(opened.writer.allocator().make_next(), Err(CommitError::Poisoned { .. })));
         } else {
@@ -167,81 +167,81 @@ fn full_disk_while_a_segment_is_made_is_no_harm_until_the_writer_needs_it() {
 }
 
 #[test]
-fn failure_to_make_a_segment_poisons_the_writer() {
-    let disk = log_of(&ones(2));
+fn allocation_failure_poisons_writer() {
+    let disk = log_of(&one_block_batches(2));
     let mut opened = open(&disk).unwrap();
-    disk.set_trouble(Trouble::Allocations(5));
+    disk.inject(DiskFault::Allocations(5));
     let error = opened.writer.allocator().make_next().unwrap_err().to_string();
     assert!(error.starts_with("failed to allocate wal-000000000002.log: Input/output error (os error 5);"), "{error}");
-    disk.set_trouble(Trouble::None);
+    disk.inject(DiskFault::None);
     let error = opened.append(&batch(3)).unwrap_err().to_string();
     assert!(error.starts_with("log writer stopped after an earlier failure (failed to allocate wal-"), "{error}");
 }
 
 #[test]
-fn segment_recycled_while_another_could_not_be_made_takes_its_place() {
-    let (disk, mut opened) = gated(&ones(7));
+fn recycled_segment_replaces_failed_allocation() {
+    let (disk, mut opened) = gated(&one_block_batches(7));
     let (calls, end) = disk.close();
-    let thread = in_a_thread(opened.writer.allocator());
+    let thread = spawn_allocation(opened.writer.allocator());
     calls.recv().unwrap();
-    // Segment 3 is being made, so that the first becomes the fourth.
-    let cut = opened.wal.cut_below(2).unwrap();
-    assert_eq!(opened.writer.cut(&cut).unwrap(), Freed { recycled: 1, removed: 0 });
+    // Segment 3 is being allocated, so segment 1 is recycled as segment 4.
+    let compaction = opened.wal.compact_below(2).unwrap();
+    assert_eq!(opened.writer.cut(&compaction).unwrap(), CompactionStats { recycled: 1, removed: 0 });
     assert_eq!(disk.disk.files(), ["wal-000000000002.log", "wal-000000000004.log"]);
     end.send(Err(io::Error::from_raw_os_error(28))).unwrap();
     thread.join().unwrap().unwrap_err();
 
-    // So it is left if the process dies now, and it is used now as after the next start.
+    // Segment 4 must be usable as segment 3, both by this process and after a restart.
     let image = disk.disk.killed();
-    disk.disk.set_trouble(Trouble::Full);
+    disk.disk.inject(DiskFault::Full);
     for number in 8..=9 {
         opened.append(&batch(number)).unwrap();
     }
     assert_eq!(disk.disk.files(), ["wal-000000000002.log", "wal-000000000003.log"]);
-    assert_eq!(open(&disk.disk).unwrap().assert_prefix_without(&ones(9), 4), 9);
+    assert_eq!(open(&disk.disk).unwrap().assert_prefix_without(&one_block_batches(9), 4), 9);
 
     let disk = MemDisk::of(image);
-    disk.set_trouble(Trouble::Full);
+    disk.inject(DiskFault::Full);
     let mut opened = open(&disk).unwrap();
-    assert_eq!(opened.assert_prefix_without(&ones(7), 4), 7);
+    assert_eq!(opened.assert_prefix_without(&one_block_batches(7), 4), 7);
     opened.writer.allocate_ahead().unwrap();
     for number in 8..=9 {
         opened.append(&batch(number)).unwrap();
     }
-    assert_eq!(open(&disk).unwrap().assert_prefix_without(&ones(9), 4), 9);
+    assert_eq!(open(&disk).unwrap().assert_prefix_without(&one_block_batches(9), 4), 9);
 }
 
 #[test]
-fn segment_being_made_counts_among_those_that_are_kept() {
-    let (disk, mut opened) = gated(&ones(13));
+fn allocation_in_progress_counts_as_spare() {
+    let (disk, mut opened) = gated(&one_block_batches(13));
     let (calls, end) = disk.close();
-    let thread = in_a_thread(opened.writer.allocator());
+    let thread = spawn_allocation(opened.writer.allocator());
     calls.recv().unwrap();
-    let cut = opened.wal.cut_below(4).unwrap();
-    assert_eq!(opened.writer.cut(&cut).unwrap(), Freed { recycled: 1, removed: 2 });
+    let compaction = opened.wal.compact_below(4).unwrap();
+    assert_eq!(opened.writer.cut(&compaction).unwrap(), CompactionStats { recycled: 1, removed: 2 });
     end.send(Ok(())).unwrap();
     thread.join().unwrap().unwrap();
     assert_eq!(disk.disk.files().len(), 3);
     for number in 14..=30 {
         opened.append(&batch(number)).unwrap();
     }
-    assert_eq!(open(&disk.disk).unwrap().assert_prefix_without(&ones(30), 12), 30);
+    assert_eq!(open(&disk.disk).unwrap().assert_prefix_without(&one_block_batches(30), 12), 30);
 }
 
 #[test]
-fn spare_that_wore_out_before_it_was_used_leaves_a_log_that_opens() {
-    let disk = log_of(&ones(1));
+fn bad_blocks_in_spare_trailer_are_overwritten() {
+    let disk = log_of(&one_block_batches(1));
     let mut opened = open(&disk).unwrap();
     opened.writer.allocate_ahead().unwrap();
     let spare = "wal-000000000002.log";
-    // What vouches for its batches, four in turn.
+    // Make all four sync marker slots unreadable.
     let last = disk.len(spare).unwrap() as usize / 4096;
-    (last - 4..last).for_each(|block| disk.wear_out(spare, block));
+    (last - 4..last).for_each(|block| disk.make_unreadable(spare, block));
     let mut written = 1;
     while !disk.killed()[spare].starts_with(b"LSTEPWAL") {
         written += 1;
         opened.append(&batch(written)).unwrap();
     }
     drop(opened);
-    assert_eq!(open(&disk).unwrap().assert_prefix(&ones(written)), usize::from(written));
+    assert_eq!(open(&disk).unwrap().assert_prefix(&one_block_batches(written)), usize::from(written));
 }

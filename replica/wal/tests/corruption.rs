@@ -1,4 +1,5 @@
-//! What one damaged place may do to a log: nothing, or an error. Never a panic, never less than was committed.
+//! Tests of corrupt logs. After damage to one place, a log either opens with every committed batch or fails to open. It
+//! never panics.
 #![allow(missing_docs)]
 
 mod common;
@@ -12,7 +13,7 @@ use common::{
 use lockstep_wal::{Fault, OpenError, SegmentCheck, WalId, last_note, let_go};
 use proptest::prelude::*;
 
-/// The log opens to all that was committed, or not at all.
+/// Asserts that the log either opens with all `batches` or fails to open. Returns true if it opened.
 fn assert_all_or_error(disk: &Arc<MemDisk>, batches: &[Batch], what: &dyn Fn() -> String) -> bool {
     match open(disk) {
         Ok(opened) => {
@@ -24,7 +25,7 @@ fn assert_all_or_error(disk: &Arc<MemDisk>, batches: &[Batch], what: &dyn Fn() -
 }
 
 #[test]
-fn full_segment_with_any_bit_flipped_is_found_by_its_check_or_opens_to_all_of_it() {
+fn scrub_detects_every_harmful_bit_flip() {
     let (batches, image) = small_log();
     let (name, file) = image.first_key_value().unwrap();
     // Two batches at a time.
@@ -38,7 +39,9 @@ fn full_segment_with_any_bit_flipped_is_found_by_its_check_or_opens_to_all_of_it
     for at in near_content(file) {
         let disk = changed(&image, name, |file| file[at] ^= 1);
         match check(&disk) {
-            Ok(()) => assert!(assert_all_or_error(&disk, &batches, &|| format!("byte {at}")), "byte {at} is missed"),
+            Ok(()) => {
+                assert!(assert_all_or_error(&disk, &batches, &|| format!("byte {at}")), "byte {at} was not detected")
+            }
             Err(_) => found += 1,
         }
     }
@@ -46,7 +49,7 @@ fn full_segment_with_any_bit_flipped_is_found_by_its_check_or_opens_to_all_of_it
 }
 
 #[test]
-fn small_log_with_any_bit_flipped_opens_to_all_of_it_or_not_at_all() {
+fn bit_flip_never_loses_batches_silently() {
     let (batches, image) = small_log();
     let (mut opened, mut refused) = (0, 0);
     for (name, file) in &image {
@@ -58,46 +61,43 @@ fn small_log_with_any_bit_flipped_opens_to_all_of_it_or_not_at_all() {
             }
         }
     }
-    // Both kinds exist, in numbers that say that content was hit.
+    // The counts show that the flips hit real content and produced both outcomes.
     assert!(opened > 1000 && refused > 10_000, "{opened} opened, {refused} refused");
 }
 
 #[test]
-fn byte_changed_in_any_sector_that_is_in_use_is_refused_or_told_and_mended() {
+fn changed_byte_is_rejected_or_reported_and_repaired() {
     let (_, image) = small_log();
-    let mut told = 0;
+    let mut reported = 0;
     for (name, file) in &image {
         let is_used = |at: &usize| file[at - at % SECTOR..][..SECTOR].iter().any(|byte| *byte != 0);
         for at in (0..file.len()).filter(is_used) {
             let disk = changed(&image, name, |file| file[at] ^= 1);
             let Ok(opened) = open(&disk) else { continue };
-            let [blemish] = opened.recovery.blemishes[..] else { panic!("byte {at} of {name}: {:?}", opened.recovery) };
-            assert_eq!(
-                (&lockstep_wal::segment_file(blemish.segment), blemish.offset as usize),
-                (name, at - at % BLOCK)
-            );
+            let [block] = opened.recovery.repaired[..] else { panic!("byte {at} of {name}: {:?}", opened.recovery) };
+            assert_eq!((&lockstep_wal::segment_file(block.segment), block.offset as usize), (name, at - at % BLOCK));
             assert!(disk.power_cut(|_| false) == image, "byte {at} of {name} stays damaged");
-            told += 1;
+            reported += 1;
         }
     }
-    assert!(told > 1_000, "{told}");
+    assert!(reported > 1_000, "{reported}");
 }
 
 #[test]
-fn small_log_cut_at_any_length_opens_to_all_of_it_or_not_at_all() {
+fn truncated_file_never_loses_batches_silently() {
     let (batches, image) = small_log();
     for (name, file) in &image {
-        // Of the spare segment only its size counts.
+        // Only the size of the spare segment matters, so sample its lengths.
         let step = if name == "wal-000000000003.log" { 509 } else { 1 };
         for len in (0..file.len()).step_by(step) {
             let disk = changed(&image, name, |file| file.truncate(len));
-            assert_all_or_error(&disk, &batches, &|| format!("{name} cut to {len} bytes"));
+            assert_all_or_error(&disk, &batches, &|| format!("{name} truncated to {len} bytes"));
         }
     }
 }
 
 #[test]
-fn log_of_one_segment_cut_at_any_length_opens_to_nothing_only_without_its_header() {
+fn truncated_sole_segment_looks_new_only_without_header() {
     let batches: Vec<Batch> = (1..=3).map(batch).collect();
     let image = log_of(&batches).killed();
     for len in 0..image["wal-000000000001.log"].len() {
@@ -110,7 +110,7 @@ fn log_of_one_segment_cut_at_any_length_opens_to_nothing_only_without_its_header
 }
 
 #[test]
-fn any_sector_lost_or_misplaced_opens_to_all_of_it_or_not_at_all() {
+fn lost_or_misplaced_sector_never_loses_batches_silently() {
     let (batches, image) = small_log();
     for (name, file) in &image {
         for to in (0..file.len()).step_by(SECTOR) {
@@ -133,52 +133,52 @@ fn any_sector_lost_or_misplaced_opens_to_all_of_it_or_not_at_all() {
 }
 
 #[test]
-fn block_that_cannot_be_read_is_as_good_as_one_that_holds_something_else() {
+fn unreadable_block_is_treated_as_corrupt() {
     let (batches, image) = small_log();
-    // How many batches are left once all behind the damage was let go, and how often that was.
+    // Truncates at each corruption until the log opens. Returns the remaining batches and the number of truncations.
     let left = |disk: &Arc<MemDisk>| {
-        for gone in 0..4 {
+        for truncations in 0..4 {
             match open(disk) {
-                Ok(opened) => return (opened.assert_prefix(&batches), gone),
+                Ok(opened) => return (opened.assert_prefix(&batches), truncations),
                 Err(OpenError::Faulty { segment, offset, .. }) => let_go(&**disk, &ID, segment, offset).unwrap(),
                 Err(error) => panic!("{error}"),
             }
         }
-        panic!("there is no end to it");
+        panic!("the log still does not open after four truncations");
     };
     let mut repairs = 0;
     for (name, file) in &image {
         for block in 0..file.len() / BLOCK {
-            let worn = MemDisk::of(image.clone());
-            worn.wear_out(name, block);
+            let unreadable = MemDisk::of(image.clone());
+            unreadable.make_unreadable(name, block);
             let damaged = changed(&image, name, |file| file[block * BLOCK..][..BLOCK].fill(0xff));
-            let (batches, gone) = left(&worn);
+            let (batches, truncations) = left(&unreadable);
             assert_eq!(batches, left(&damaged).0, "block {block} of {name}");
-            repairs += gone;
+            repairs += truncations;
         }
     }
     assert!(repairs > 5, "{repairs}");
 }
 
 #[test]
-fn end_of_a_log_that_cannot_be_read_is_not_taken_for_one_that_was_never_written() {
+fn unreadable_tail_is_not_treated_as_torn() {
     let (_, image) = small_log();
     let (name, _) = image.iter().nth(1).unwrap();
     let disk = MemDisk::of(image.clone());
-    // Its last batch, and all that vouches for it.
-    disk.wear_out(name, DATA_AT / BLOCK + 1);
-    (SEAL_AT / BLOCK..SEAL_AT / BLOCK + 5).for_each(|block| disk.wear_out(name, block));
+    // Make the last batch and the whole trailer unreadable.
+    disk.make_unreadable(name, DATA_AT / BLOCK + 1);
+    (SEAL_AT / BLOCK..SEAL_AT / BLOCK + 5).for_each(|block| disk.make_unreadable(name, block));
     let error = open_err(&disk);
     assert!(matches!(error, OpenError::Faulty { segment: 2, fault: Fault::Unreadable, .. }), "{error}");
     assert_eq!(disk.killed(), image);
 }
 
 #[test]
-fn disk_that_reads_nothing_for_now_damages_nothing() {
+fn device_outage_is_not_treated_as_corruption() {
     let (batches, image) = small_log();
     let disk = MemDisk::of(image.clone());
     for (name, file) in &image {
-        (0..file.len() / BLOCK).for_each(|block| disk.wear_out(name, block));
+        (0..file.len() / BLOCK).for_each(|block| disk.make_unreadable(name, block));
     }
     assert!(matches!(open_err(&disk), OpenError::Io(_)));
     assert_eq!(disk.killed(), image);
@@ -186,7 +186,7 @@ fn disk_that_reads_nothing_for_now_damages_nothing() {
 }
 
 #[test]
-fn segment_missing_above_the_first_is_faulty() {
+fn missing_later_segment_is_corruption() {
     let image = log_of(&(1..=9).map(batch).collect::<Vec<_>>()).killed();
     assert_eq!(image.len(), 3);
     for (number, name) in [(2, "wal-000000000002.log"), (3, "wal-000000000003.log")] {
@@ -201,7 +201,7 @@ fn segment_missing_above_the_first_is_faulty() {
 }
 
 #[test]
-fn first_segment_missing_is_reported_as_where_the_log_begins() {
+fn missing_first_segment_is_reported_as_log_start() {
     let (batches, mut image) = small_log();
     image.remove("wal-000000000001.log");
     let opened = open(&MemDisk::of(image)).unwrap();
@@ -211,17 +211,17 @@ fn first_segment_missing_is_reported_as_where_the_log_begins() {
 }
 
 #[test]
-fn segment_below_all_others_without_its_header_is_faulty() {
+fn zeroed_lowest_segment_is_corruption() {
     let (_, image) = small_log();
-    // Nothing in it checks out: only that it is there says that it was in use.
+    // With all its contents gone, only its position below segment 2 shows that the segment was in use.
     let disk = changed(&image, "wal-000000000001.log", |file| file.fill(0));
     let error = open_err(&disk);
     assert!(matches!(error, OpenError::Faulty { segment: 1, fault: Fault::SegmentHeader, .. }), "{error}");
 }
 
 #[test]
-fn last_segment_missing_is_faulty_since_its_first_batch() {
-    // Nobody opened this log again: the writer's own seal has to say it, from the disk.
+fn missing_last_segment_is_detected_by_seal() {
+    // The log is never reopened, so the evidence must be the seal that the writer made durable.
     let disk = log_of(&(1..=5).map(batch).collect::<Vec<_>>());
     let mut image = disk.power_cut(|_| false);
     image.remove("wal-000000000002.log");
@@ -235,7 +235,7 @@ fn last_segment_missing_is_faulty_since_its_first_batch() {
 }
 
 #[test]
-fn seal_lost_is_written_anew() {
+fn lost_seal_is_rewritten() {
     let batches: Vec<Batch> = (1..=5).map(batch).collect();
     let image = log_of(&batches).killed();
     let disk = changed(&image, "wal-000000000001.log", |file| file[SEAL_AT..SEAL_AT + BLOCK].fill(0));
@@ -244,14 +244,14 @@ fn seal_lost_is_written_anew() {
 }
 
 #[test]
-fn header_of_the_only_segment_damaged_is_faulty() {
+fn damaged_header_of_sole_segment_is_corruption() {
     let image = log_of(&[batch(1), batch(2)]).killed();
     let name = "wal-000000000001.log";
     for at in (0..SECTOR).filter(|at| *at < 104 || *at >= 480) {
         let error = open_err(&changed(&image, name, |file| file[at] ^= 0x10));
         assert!(matches!(error, OpenError::Faulty { fault: Fault::SegmentHeader, .. }), "byte {at}: {error}");
     }
-    // Without identifiers, the first batch alone says that there was a log.
+    // Without sync markers, the first batch is the only evidence that there was a log.
     let error = open_err(&changed(&image, name, |file| {
         file[..DATA_AT].fill(0);
         file[SEAL_AT..].fill(0);
@@ -260,7 +260,7 @@ fn header_of_the_only_segment_damaged_is_faulty() {
 }
 
 #[test]
-fn batch_damaged_along_with_its_identifiers_is_known_by_the_next_segment() {
+fn damaged_batch_without_markers_is_detected_by_next_segment() {
     let (_, image) = small_log();
     let disk = changed(&image, "wal-000000000001.log", |file| {
         file[SEAL_AT + BLOCK..].fill(0);
@@ -269,15 +269,16 @@ fn batch_damaged_along_with_its_identifiers_is_known_by_the_next_segment() {
     let error = open_err(&disk);
     assert!(
         error.to_string().starts_with(
-            "log batch 4 at byte 16384 of wal-000000000001.log is damaged: the log goes on with batch 5 in the next segment;"
+            "log batch 4 at byte 16384 of wal-000000000001.log is damaged: \
+             the log continues with batch 5 in the next segment;"
         ),
         "{error}"
     );
 }
 
 #[test]
-fn last_batch_damaged_before_it_is_vouched_for_reads_as_torn() {
-    // The price of a power cut that never reads as damage; the next batch, or an idle moment, ends it.
+fn damaged_last_batch_without_marker_reads_as_torn() {
+    // This is the documented gap of delayed sync markers. The next batch or an idle flush closes it.
     let batches: Vec<Batch> = (1..=3).map(batch).collect();
     let disk = log_of(&batches[..1]);
     let mut opened = open(&disk).unwrap();
@@ -286,38 +287,38 @@ fn last_batch_damaged_before_it_is_vouched_for_reads_as_torn() {
     assert!(opened.writer.is_unvouched());
     assert_eq!(open(&damaged(1)).unwrap().assert_prefix(&batches), 1);
     opened.append(&batches[2]).unwrap();
-    assert!(matches!(open_err(&damaged(1)), OpenError::Faulty { .. }), "vouched for by the next one");
+    assert!(matches!(open_err(&damaged(1)), OpenError::Faulty { .. }), "the next batch wrote the marker");
     assert_eq!(open(&damaged(2)).unwrap().assert_prefix(&batches), 2);
     opened.writer.vouch().unwrap();
     assert!(!opened.writer.is_unvouched());
-    assert!(matches!(open_err(&damaged(2)), OpenError::Faulty { .. }), "vouched for when idle");
+    assert!(matches!(open_err(&damaged(2)), OpenError::Faulty { .. }), "the idle flush wrote the marker");
 }
 
 #[test]
-fn last_batch_damaged_is_faulty_and_nothing_is_changed() {
+fn corrupt_last_batch_fails_open_and_changes_nothing() {
     let (_, image) = small_log();
     let disk = changed(&image, "wal-000000000002.log", |file| file[DATA_AT + BLOCK + 200] ^= 1);
     let before = disk.killed();
     let error = open_err(&disk);
     assert_eq!(
         error.to_string(),
-        "log batch 6 at byte 8192 of wal-000000000002.log is damaged: the identifier of batch 6 proves that it was \
-         written; this replica stops and its data is kept; if others serve, replace this one or its volume; if it is the \
-         only one, save its data first, then look at the disk"
+        "log batch 6 at byte 8192 of wal-000000000002.log is damaged: the sync marker of batch 6 proves that it was \
+         durable; the replica stops and keeps its data; if other replicas are serving, replace this replica or its \
+         volume; if it is the only replica, back up its data directory first, then check the disk"
     );
-    let OpenError::Faulty { segment: 2, fault: Fault::Identified(seq), .. } = error else { panic!("{error}") };
-    let note = last_note(&*disk, &ID).unwrap();
-    assert_eq!((seq.get(), note.as_deref()), (6, Some(&b"note 6"[..])), "the newest note is in the identifier");
+    let OpenError::Faulty { segment: 2, fault: Fault::SyncMarker(seq), .. } = error else { panic!("{error}") };
+    let metadata = last_note(&*disk, &ID).unwrap();
+    assert_eq!((seq.get(), metadata.as_deref()), (6, Some(&b"meta 6"[..])), "the sync marker has the latest metadata");
     assert!(disk.killed() == before);
 }
 
 #[test]
-fn last_identifier_damaged_is_written_anew() {
+fn damaged_last_marker_is_rewritten() {
     let (batches, image) = small_log();
     let slot = SEAL_AT + BLOCK + 6 % 4 * BLOCK;
     let disk = changed(&image, "wal-000000000002.log", |file| file[slot + 80] ^= 1);
     assert_eq!(open(&disk).unwrap().assert_prefix(&batches), 6);
-    assert!(disk.killed() == image, "the identifier is back");
+    assert!(disk.killed() == image, "the sync marker is restored");
 }
 
 #[test]
@@ -331,7 +332,7 @@ fn segment_of_newer_format_is_refused() {
     assert_eq!(
         open_err(&disk).to_string(),
         "log segment wal-000000000002.log has format version 2, and this release reads up to 1; \
-         run the release that wrote it, or a later one"
+         run the release that wrote it, or a newer one"
     );
 }
 
@@ -346,7 +347,7 @@ fn log_of_foreign_service_or_replica_is_refused() {
         assert_eq!(
             error.to_string(),
             format!(
-                "log segment wal-000000000001.log belongs to {ID}, and this is {id}; \
+                "log segment wal-000000000001.log belongs to {ID}, but this is {id}; \
                  give this replica its own data directory, or an empty one"
             )
         );
@@ -356,7 +357,7 @@ fn log_of_foreign_service_or_replica_is_refused() {
 }
 
 #[test]
-fn record_damaged_after_open_is_not_read() {
+fn reader_detects_damage_after_open() {
     let disk = MemDisk::empty();
     let mut opened = open(&disk).unwrap();
     let locations = opened.append(&batch(7)).unwrap();
@@ -364,8 +365,8 @@ fn record_damaged_after_open_is_not_read() {
     let image = disk.killed();
     for at in DATA_AT..DATA_AT + 300 {
         let disk = changed(&image, "wal-000000000001.log", |file| file[at] ^= 4);
-        let Ok(opened) = open(&MemDisk::of(image.clone())) else { panic!("the log is sound") };
-        // A reader on the damaged disk: the log was opened before the damage.
+        let Ok(opened) = open(&MemDisk::of(image.clone())) else { panic!("the log is intact") };
+        // The log was opened before the damage, so only the reader can detect it.
         let healthy = opened.wal.reader().read(locations[0]).unwrap();
         let damaged = reader_on(&disk, &image).read(locations[0]);
         match damaged {
@@ -375,10 +376,10 @@ fn record_damaged_after_open_is_not_read() {
     }
 }
 
-/// A reader that was made while the disk still held `sound`, and now sees what `damaged` holds.
-fn reader_on(damaged: &Arc<MemDisk>, sound: &Image) -> lockstep_wal::Reader<MemDisk> {
+/// Returns a reader for a log that was opened as `intact` and then overwritten with `damaged`.
+fn reader_on(damaged: &Arc<MemDisk>, intact: &Image) -> lockstep_wal::Reader<MemDisk> {
     use lockstep_wal::Disk;
-    let disk = MemDisk::of(sound.clone());
+    let disk = MemDisk::of(intact.clone());
     let reader = open(&disk).unwrap().wal.reader();
     for (name, file) in damaged.killed() {
         disk.write_at(&name, &[(0, &[&file])]).unwrap();
@@ -390,7 +391,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(300))]
 
     #[test]
-    fn log_damaged_in_many_places_opens_to_a_prefix_or_not_at_all(
+    fn widespread_damage_yields_prefix_or_error(
         damage in prop::collection::vec((0..3_usize, 0..SEAL_AT + 5 * BLOCK, any::<u8>(), 1..9000_usize), 1..12)
     ) {
         let (batches, image) = small_log();
@@ -406,8 +407,12 @@ proptest! {
     }
 
     #[test]
-    fn files_of_noise_never_panic(
-        files in prop::collection::btree_map("wal-00000000000[1-3].log", prop::collection::vec(any::<u8>(), 0..40_000), 0..3)
+    fn random_files_never_panic(
+        files in prop::collection::btree_map(
+            "wal-00000000000[1-3].log",
+            prop::collection::vec(any::<u8>(), 0..40_000),
+            0..3,
+        )
     ) {
         let image = files.into_iter().map(|(name, bytes)| (name, Arc::new(bytes))).collect();
         if let Ok(opened) = open(&MemDisk::of(image)) {

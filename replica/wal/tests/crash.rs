@@ -1,23 +1,23 @@
-//! What dying at any moment may do to a log: take the batch whose commit did not return.
+//! Tests of crashes and disk failures. At worst, a crash loses the batch whose commit had not returned.
 #![allow(missing_docs)]
 
 mod common;
 
 use common::{
-    BLOCK, Batch, DATA_AT, ID, Image, MemDisk, SEAL_AT, SECTOR, Trouble, batch, changed, log_of, open, open_err,
+    BLOCK, Batch, DATA_AT, DiskFault, ID, Image, MemDisk, SEAL_AT, SECTOR, batch, changed, log_of, open, open_err,
     sized_batch,
 };
 use lockstep_wal::{CommitError, IoFailure, let_go};
 use proptest::prelude::*;
 
-/// Appends until the disk dies; returns how many commits returned.
-fn append_until_death(disk: &std::sync::Arc<MemDisk>, batches: &[Batch]) -> usize {
+/// Appends until an operation fails. Returns the number of commits that succeeded.
+fn append_until_crash(disk: &std::sync::Arc<MemDisk>, batches: &[Batch]) -> usize {
     let Ok(mut opened) = open(disk) else { return 0 };
     for (count, batch) in batches.iter().enumerate() {
         if opened.append(batch).is_err() {
             return count;
         }
-        // What an idle moment would do; errors show at the next batch.
+        // Allocate ahead, as an idle host would. The next commit reports any error.
         if count % 3 == 1 {
             let _ = opened.writer.allocate_ahead();
         }
@@ -25,13 +25,13 @@ fn append_until_death(disk: &std::sync::Arc<MemDisk>, batches: &[Batch]) -> usiz
     batches.len()
 }
 
-/// Opens what a death left, which must hold what was committed and perhaps one more, and goes on with it.
-fn assert_goes_on(image: Image, batches: &[Batch], committed: usize) {
+/// Asserts that a crash image holds the committed batches and at most one more, and that the log accepts new ones.
+fn assert_recovers(image: Image, batches: &[Batch], committed: usize) {
     let disk = MemDisk::of(image);
     let mut opened = open(&disk).unwrap_or_else(|error| panic!("{committed} committed: {error}"));
     let count = opened.assert_prefix(batches);
     assert!(count == committed || count == committed + 1, "{count} batches of {committed} committed");
-    assert_eq!(opened.recovery.blemishes, [], "a death is no damage");
+    assert_eq!(opened.recovery.repaired, [], "a crash must not be reported as corruption");
     let mut written = batches[..count].to_vec();
     for number in 100..106 {
         written.push(batch(number));
@@ -41,44 +41,44 @@ fn assert_goes_on(image: Image, batches: &[Batch], committed: usize) {
     assert_eq!(open(&disk).unwrap().assert_prefix(&written), written.len());
 }
 
-/// Small and large batches over several segments.
+/// Returns a mix of small and large batches that spans several segments.
 fn script() -> Vec<Batch> {
     (1..=9).map(|number| sized_batch(number, usize::from(number) % 3 * 3000)).collect()
 }
 
 #[test]
-fn process_killed_at_any_sector_loses_at_most_the_batch_under_way() {
+fn kill_at_any_sector_loses_at_most_the_current_batch() {
     let batches = script();
     let mut sectors = 0;
     loop {
         let disk = MemDisk::empty();
         disk.die_after(sectors);
-        let committed = append_until_death(&disk, &batches);
-        // The cache survives a kill; of the sectors that were not synced, a power cut may take all.
-        assert_goes_on(disk.killed(), &batches, committed);
-        assert_goes_on(disk.power_cut(|_| false), &batches, committed);
+        let committed = append_until_crash(&disk, &batches);
+        // The cache survives a kill, while a power cut may lose every unsynced sector.
+        assert_recovers(disk.killed(), &batches, committed);
+        assert_recovers(disk.power_cut(|_| false), &batches, committed);
         if committed == batches.len() {
             break;
         }
         sectors += 1;
     }
-    assert!(sectors > 200, "{sectors} sectors are not the whole script");
+    assert!(sectors > 200, "{sectors} sectors are too few for the whole script");
 }
 
 #[test]
-fn recovery_killed_at_any_sector_can_run_again() {
+fn interrupted_recovery_can_be_repeated() {
     let batches = script();
     for first in (60..400).step_by(23) {
         let disk = MemDisk::empty();
         disk.die_after(first);
-        let committed = append_until_death(&disk, &batches);
+        let committed = append_until_crash(&disk, &batches);
         let image = disk.killed();
         for second in 0.. {
             let disk = MemDisk::of(image.clone());
             disk.die_after(second);
             let recovered = open(&disk).is_ok();
-            assert_goes_on(disk.killed(), &batches, committed);
-            assert_goes_on(disk.power_cut(|sector| sector % 3 == 0), &batches, committed);
+            assert_recovers(disk.killed(), &batches, committed);
+            assert_recovers(disk.power_cut(|sector| sector % 3 == 0), &batches, committed);
             if recovered {
                 break;
             }
@@ -87,7 +87,7 @@ fn recovery_killed_at_any_sector_can_run_again() {
 }
 
 #[test]
-fn last_batch_torn_at_any_sector_is_cut_and_the_log_goes_on() {
+fn torn_last_batch_is_discarded() {
     let batches = [batch(1), batch(2), sized_batch(3, 5000)];
     let disk = log_of(&batches[..2]);
     let before = disk.killed();
@@ -105,14 +105,14 @@ fn last_batch_torn_at_any_sector_is_cut_and_the_log_goes_on() {
         let significant = 5000_usize.div_ceil(SECTOR);
         assert!(count == 2 || sectors >= significant, "{count} batches after {sectors} sectors");
         let torn = count == 2 && sectors > 0;
-        assert_eq!(opened.recovery.cut.is_some(), torn, "after {sectors} sectors");
-        if let Some(cut) = opened.recovery.cut {
+        assert_eq!(opened.recovery.torn_tail.is_some(), torn, "after {sectors} sectors");
+        if let Some(tail) = opened.recovery.torn_tail {
             assert_eq!(
-                cut.to_string(),
-                format!("batch 3 at byte 12288 of wal-000000000001.log, {} bytes, never synced", cut.bytes)
+                tail.to_string(),
+                format!("batch 3 at byte 12288 of wal-000000000001.log, {} bytes, never synced", tail.bytes)
             );
             let file = &disk.killed()["wal-000000000001.log"];
-            assert!(file[DATA_AT + 2 * BLOCK..SEAL_AT].iter().all(|byte| *byte == 0), "what was cut is zero");
+            assert!(file[DATA_AT + 2 * BLOCK..SEAL_AT].iter().all(|byte| *byte == 0), "the torn tail is zeroed");
         }
         let mut written = batches[..count].to_vec();
         written.push(batch(4));
@@ -123,10 +123,10 @@ fn last_batch_torn_at_any_sector_is_cut_and_the_log_goes_on() {
 }
 
 #[test]
-fn recycled_segment_does_not_bring_its_past_back() {
+fn old_contents_of_recycled_segment_are_ignored() {
     let first: Vec<Batch> = (1..=8).map(batch).collect();
     let disk = log_of(&first);
-    // Segment 3 is segment 1 over again, header, identifiers, batches and all.
+    // Segment 3 is a byte-for-byte copy of segment 1, as if it had been recycled.
     let mut image = disk.killed();
     image.insert("wal-000000000003.log".to_owned(), image["wal-000000000001.log"].clone());
     let disk = MemDisk::of(image);
@@ -142,8 +142,8 @@ fn recycled_segment_does_not_bring_its_past_back() {
 }
 
 #[test]
-fn batch_cut_earlier_does_not_come_back_behind_a_shorter_one() {
-    // Batch 2 of two blocks is torn in its first sector and cut; its other sectors reach the disk late.
+fn late_sectors_of_discarded_batch_are_ignored() {
+    // A two-block batch 2 is torn in its first sector and discarded. Its second block reaches the disk late.
     let disk = log_of(&[batch(1)]);
     let mut opened = open(&disk).unwrap();
     let (prepared, _) = opened.wal.prepare(common::records(&sized_batch(2, 5000)), "".into()).unwrap();
@@ -156,16 +156,17 @@ fn batch_cut_earlier_does_not_come_back_behind_a_shorter_one() {
     file[late.clone()].copy_from_slice(&with_second["wal-000000000001.log"][late]);
     let opened = open(&MemDisk::of(image)).unwrap();
     assert_eq!(opened.assert_prefix(&[batch(1), batch(9)]), 2);
-    assert_eq!(opened.recovery.cut.map(|cut| cut.bytes), Some(BLOCK as u64));
+    assert_eq!(opened.recovery.torn_tail.map(|tail| tail.bytes), Some(BLOCK as u64));
 }
 
 #[test]
-fn batch_of_another_history_does_not_continue_this_one() {
+fn batch_from_another_history_is_discarded() {
     let name = "wal-000000000001.log";
     let other = log_of(&[batch(1), batch(2), batch(3), batch(4)]).killed();
     let written = [batch(1), batch(9)];
     let image = log_of(&written).killed();
-    // Batch 3, which followed batch 2 and not batch 9, where batch 3 belongs; then batch 4 there, which belongs nowhere.
+    // Put a batch of the other log at the third position: first its batch 3, which has the wrong predecessor, then its
+    // batch 4, which also has the wrong number and offset.
     for (from, to) in [(2, 2), (3, 2)] {
         let (from, to) = (DATA_AT + from * BLOCK, DATA_AT + to * BLOCK);
         let disk = common::changed(&image, name, |file| {
@@ -173,12 +174,12 @@ fn batch_of_another_history_does_not_continue_this_one() {
         });
         let opened = open(&disk).unwrap();
         assert_eq!(opened.assert_prefix(&written), 2);
-        assert!(opened.recovery.cut.is_some());
+        assert!(opened.recovery.torn_tail.is_some());
     }
 }
 
 #[test]
-fn note_torn_is_cut_with_its_batch() {
+fn torn_metadata_discards_its_batch() {
     let written = [batch(1), Batch { records: Vec::new(), note: vec![7; 1000] }];
     for sectors in 1..3 {
         let disk = log_of(&written[..1]);
@@ -190,8 +191,8 @@ fn note_torn_is_cut_with_its_batch() {
 }
 
 #[test]
-fn cache_that_cannot_be_dropped_is_written_out() {
-    // Batch 4 is the last of segment 1, batch 5 the first of segment 2. The cache has both; the disk has neither.
+fn recovery_rewrites_batches_read_from_stale_cache() {
+    // Batch 4 is the last of segment 1 and batch 5 the first of segment 2. Both are only in the cache.
     let batches: Vec<Batch> = (1..=5).map(batch).collect();
     let cache = log_of(&batches).killed();
     let mut durable = cache.clone();
@@ -199,33 +200,33 @@ fn cache_that_cannot_be_dropped_is_written_out() {
         let at = DATA_AT + block * BLOCK;
         std::sync::Arc::make_mut(durable.get_mut(name).unwrap())[at..at + BLOCK].fill(0);
     }
-    let disk = MemDisk::lying(cache, durable);
-    disk.set_trouble(Trouble::StickyCache);
+    let disk = MemDisk::with_stale_cache(cache, durable);
+    disk.inject(DiskFault::StickyCache);
     assert_eq!(open(&disk).unwrap().assert_prefix(&batches), 5);
     assert_eq!(open(&MemDisk::of(disk.power_cut(|_| false))).unwrap().assert_prefix(&batches), 5);
 }
 
 #[test]
-fn failed_sync_poisons_the_writer_and_the_next_start_reads_around_the_cache() {
+fn failed_sync_poisons_writer_and_restart_bypasses_cache() {
     let disk = log_of(&[batch(1)]);
     let mut opened = open(&disk).unwrap();
-    disk.set_trouble(Trouble::FailedSync);
+    disk.inject(DiskFault::FailedSync);
     let error = opened.append(&batch(2)).unwrap_err();
     assert_eq!(
         error.to_string(),
         "failed to sync wal-000000000001.log: Input/output error (os error 5); the device is failing and unsynced \
-         writes are in doubt; restart the replica, and replace it and its volume if this comes again"
+         writes may be lost; restart the replica, and if the error recurs, replace the replica and its volume"
     );
     assert!(matches!(error, CommitError::Io(IoFailure::Device { .. })));
 
-    // The disk is well again, and the writer still refuses.
+    // The disk works again, but the writer stays poisoned.
     let error = opened.writer.allocate_ahead().unwrap_err();
     assert!(error.to_string().starts_with("log writer stopped after an earlier failure (failed to sync"), "{error}");
     let (prepared, _) = opened.wal.prepare(Vec::new(), "".into()).unwrap();
     assert!(matches!(opened.writer.commit(&prepared), Err(CommitError::Poisoned { .. })));
     drop(opened);
 
-    // The cache still shows batch 2, whole and valid. It is not on the disk.
+    // The cache holds a valid batch 2 that is not on the device.
     assert_eq!(open(&MemDisk::of(disk.killed())).unwrap().assert_prefix(&[batch(1), batch(2)]), 2);
     assert_eq!(open(&disk).unwrap().assert_prefix(&[batch(1), batch(2)]), 1);
 }
@@ -235,8 +236,8 @@ fn failed_write_poisons_the_writer() {
     for (number, text) in [
         (
             30,
-            "failed to write wal-000000000001.log: the file system is read-only; look for disk errors in the kernel \
-             log, mount it writable or replace the volume, then restart the replica",
+            "failed to write wal-000000000001.log: the file system is read-only; check the kernel log for disk errors, \
+             remount the volume read-write or replace it, then restart the replica",
         ),
         (
             28,
@@ -247,23 +248,23 @@ fn failed_write_poisons_the_writer() {
     ] {
         let disk = log_of(&[batch(1)]);
         let mut opened = open(&disk).unwrap();
-        disk.set_trouble(Trouble::Writes(number));
+        disk.inject(DiskFault::Writes(number));
         assert_eq!(opened.append(&batch(2)).unwrap_err().to_string(), text);
-        disk.set_trouble(Trouble::None);
+        disk.inject(DiskFault::None);
         assert!(matches!(opened.writer.allocate_ahead(), Err(CommitError::Poisoned { .. })));
         assert_eq!(open(&disk).unwrap().assert_prefix(&[batch(1)]), 1);
     }
 }
 
 #[test]
-fn full_disk_refuses_the_next_segment_and_keeps_what_was_committed() {
+fn full_disk_stops_writer_and_keeps_committed_batches() {
     let mut written: Vec<Batch> = (1..=3).map(batch).collect();
     let disk = log_of(&written);
     let mut opened = open(&disk).unwrap();
-    disk.set_trouble(Trouble::Full);
+    disk.inject(DiskFault::Full);
     let text =
         "no space left for log segment wal-000000000002.log; free space or grow the volume, then restart the replica";
-    // Ahead of need it is only said: the fourth block of this segment is there.
+    // A failed allocation ahead of time is not fatal: the active segment still has space for a fourth batch.
     assert_eq!(opened.writer.allocate_ahead().unwrap_err().to_string(), text);
     written.push(batch(4));
     opened.append(&batch(4)).unwrap();
@@ -274,10 +275,10 @@ fn full_disk_refuses_the_next_segment_and_keeps_what_was_committed() {
     assert!(matches!(opened.writer.allocate_ahead(), Err(CommitError::Poisoned { .. })));
     drop(opened);
 
-    // Still full: it opens, and reads.
+    // The log can be opened and read while the disk is still full.
     let mut opened = open(&disk).unwrap();
     assert_eq!(opened.assert_prefix(&written), 4);
-    disk.set_trouble(Trouble::None);
+    disk.inject(DiskFault::None);
     opened.writer.allocate_ahead().unwrap();
     written.push(batch(5));
     opened.append(&batch(5)).unwrap();
@@ -285,26 +286,26 @@ fn full_disk_refuses_the_next_segment_and_keeps_what_was_committed() {
 }
 
 #[test]
-fn full_disk_gets_room_from_what_was_set_aside() {
+fn full_disk_reclaims_quarantined_segments() {
     let written: Vec<Batch> = (1..=10).map(batch).collect();
     let image = log_of(&written).killed();
     let disk = changed(&image, "wal-000000000001.log", |file| file[DATA_AT + 2 * BLOCK + 150] ^= 1);
-    disk.set_trouble(Trouble::Room(image.values().map(|file| file.len()).sum()));
-    let set_aside = || disk.files().into_iter().filter(|file| file.starts_with("damaged-")).collect::<Vec<_>>();
-    // There is no room for a copy of the segment that is cut.
+    disk.inject(DiskFault::Capacity(image.values().map(|file| file.len()).sum()));
+    let quarantined = || disk.files().into_iter().filter(|file| file.starts_with("damaged-")).collect::<Vec<_>>();
+    // There is no space to quarantine a copy of the truncated segment.
     let_go(&*disk, &ID, 1, (DATA_AT + 2 * BLOCK) as u64).unwrap();
-    assert!(!set_aside().is_empty() && !set_aside().contains(&"damaged-wal-000000000001.log".to_owned()));
+    assert!(!quarantined().is_empty() && !quarantined().contains(&"damaged-wal-000000000001.log".to_owned()));
     let mut opened = open(&disk).unwrap();
     assert_eq!(opened.assert_prefix(&written), 2);
     written[2..].iter().for_each(|batch| drop(opened.append(batch).unwrap()));
-    assert_eq!(set_aside(), [""; 0]);
+    assert_eq!(quarantined(), [""; 0]);
     assert_eq!(open(&disk).unwrap().assert_prefix(&written), 10);
 }
 
 #[test]
-fn full_disk_cannot_begin_a_log() {
+fn full_disk_cannot_create_log() {
     let disk = MemDisk::empty();
-    disk.set_trouble(Trouble::Full);
+    disk.inject(DiskFault::Full);
     assert_eq!(
         open_err(&disk).to_string(),
         "no space left for log segment wal-000000000001.log; free space or grow the volume, then restart the replica"
@@ -315,29 +316,29 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(400))]
 
     #[test]
-    fn power_cut_in_any_subset_of_sectors_keeps_what_was_committed(
+    fn power_cut_keeps_committed_batches(
         sectors in 30..420_usize,
         survives in prop::collection::vec(any::<bool>(), 64),
     ) {
         let batches = script();
         let disk = MemDisk::empty();
         disk.die_after(sectors);
-        let committed = append_until_death(&disk, &batches);
+        let committed = append_until_crash(&disk, &batches);
         let image = disk.power_cut(|sector| survives[sector % 64]);
-        assert_goes_on(image, &batches, committed);
+        assert_recovers(image, &batches, committed);
     }
 }
 
 #[test]
-fn identifier_of_several_sectors_that_a_death_tears_is_no_damage() {
-    let noted = |number: u8| Batch { note: vec![number; 300 + usize::from(number) % 3 * 500], ..batch(number) };
-    let batches: Vec<Batch> = (1..=7).map(noted).collect();
+fn torn_multi_sector_marker_is_not_corruption() {
+    let with_metadata = |number: u8| Batch { note: vec![number; 300 + usize::from(number) % 3 * 500], ..batch(number) };
+    let batches: Vec<Batch> = (1..=7).map(with_metadata).collect();
     for sectors in 0.. {
         let disk = MemDisk::empty();
         disk.die_after(sectors);
-        let committed = append_until_death(&disk, &batches);
+        let committed = append_until_crash(&disk, &batches);
         for half in 0..2 {
-            assert_goes_on(disk.power_cut(|sector| sector % 2 == half), &batches, committed);
+            assert_recovers(disk.power_cut(|sector| sector % 2 == half), &batches, committed);
         }
         if committed == batches.len() {
             break;

@@ -1,4 +1,4 @@
-//! The directory on a real file system.
+//! Tests of [`FileDisk`] on a real file system.
 #![allow(missing_docs)]
 
 mod common;
@@ -12,7 +12,7 @@ use common::{Batch, ID, SMALL, open_with, sized_batch};
 use lockstep_wal::{Disk, DiskError, FileDisk, Record};
 
 #[test]
-fn log_in_a_directory_comes_back() {
+fn log_survives_reopening() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("new/data");
     let batches: Vec<Batch> = (1..=12).map(|number| sized_batch(number, usize::from(number) * 500)).collect();
@@ -30,12 +30,12 @@ fn log_in_a_directory_comes_back() {
 }
 
 #[test]
-fn batch_of_more_parts_than_one_write_takes_comes_back() {
+fn batch_with_more_slices_than_iov_max_round_trips() {
     let dir = tempfile::tempdir().unwrap();
     let disk = Arc::new(FileDisk::open(dir.path()).unwrap());
     let options = lockstep_wal::Options { segment_bytes: 4 << 20 };
     let mut opened = open_with(&disk, ID, options).unwrap();
-    // 1,500 records, each a slice of its own and its frame another.
+    // Each of the 1,500 records takes two slices, one for its frame and one for its payload.
     let records = (0..1500_usize).map(|number| Record { kind: 1, payload: vec![vec![number as u8; 600].into()] });
     let (prepared, locations) = opened.wal.prepare(records.collect(), Bytes::new()).unwrap();
     opened.writer.commit(&prepared).unwrap();
@@ -71,7 +71,8 @@ fn directory_under_a_file_is_refused() {
     assert_eq!(
         FileDisk::open(&path).unwrap_err().to_string(),
         format!(
-            "failed to create data directory {}: Not a directory (os error 20); choose a directory that this user can create",
+            "failed to create data directory {}: Not a directory (os error 20); \
+             choose a directory that this user can create",
             path.display()
         )
     );
@@ -80,7 +81,7 @@ fn directory_under_a_file_is_refused() {
 #[test]
 fn directory_that_cannot_be_written_is_refused() {
     let dir = tempfile::tempdir().unwrap();
-    // Permissions do not bind root, who runs the tests in containers; a directory in the lock file's place binds everyone.
+    // Tests may run as root, which ignores permissions. A directory in place of the lock file stops root too.
     fs::create_dir(dir.path().join("LOCK")).unwrap();
     let error = FileDisk::open(dir.path()).unwrap_err();
     assert!(matches!(error, DiskError::NotWritable { .. }));
@@ -95,7 +96,7 @@ fn directory_that_cannot_be_written_is_refused() {
 }
 
 #[test]
-fn files_are_read_back_around_the_cache() {
+fn writes_survive_dropping_the_cache() {
     let dir = tempfile::tempdir().unwrap();
     let disk = FileDisk::open(dir.path()).unwrap();
     disk.allocate("wal-000000000001.log", 3 << 20).unwrap();
@@ -132,7 +133,7 @@ fn small_files_are_replaced_and_leftovers_removed() {
 }
 
 #[test]
-fn many_files_removed_at_once_are_gone_and_no_others() {
+fn remove_all_removes_only_the_named_files() {
     let dir = tempfile::tempdir().unwrap();
     let disk = FileDisk::open(dir.path()).unwrap();
     let names: Vec<String> = (0..20).map(|number| format!("chunk-{number:02}")).collect();
@@ -140,13 +141,13 @@ fn many_files_removed_at_once_are_gone_and_no_others() {
     assert_eq!(disk.read(&names[3]).unwrap(), b"chunk-03");
     disk.remove_all(&names[1..]).unwrap();
     assert_eq!(disk.list().unwrap(), ["chunk-00"]);
-    assert!(disk.read(&names[3]).is_err(), "what was read before must not stay");
+    assert!(disk.read(&names[3]).is_err(), "a removed file must not be served from a cached handle");
     disk.remove_all(&[]).unwrap();
-    assert!(disk.remove_all(&names[1..2]).is_err(), "what is not there cannot be removed");
+    assert!(disk.remove_all(&names[1..2]).is_err(), "removing a missing file must fail");
 }
 
 #[test]
-fn room_on_the_disk_is_that_of_its_file_system() {
+fn free_space_comes_from_the_file_system() {
     let dir = tempfile::tempdir().unwrap();
     let disk = FileDisk::open(dir.path()).unwrap();
     let whole = rustix::fs::statvfs(dir.path()).unwrap();
@@ -155,7 +156,7 @@ fn room_on_the_disk_is_that_of_its_file_system() {
 }
 
 #[test]
-fn data_directory_is_gone_once_it_is_removed_emptied_moved_or_replaced() {
+fn loss_of_data_directory_is_detected() {
     type Loss = fn(&Path);
     let root = tempfile::tempdir().unwrap();
     let dir = root.path().join("data");
@@ -170,7 +171,7 @@ fn data_directory_is_gone_once_it_is_removed_emptied_moved_or_replaced() {
     ];
     for (how, lose) in lost {
         let disk = FileDisk::open(&dir).unwrap();
-        assert!(!disk.is_gone(), "nobody touched it");
+        assert!(!disk.is_gone(), "the directory is untouched");
         lose(&dir);
         assert!(disk.is_gone(), "{how}");
         let _ = fs::remove_dir_all(&dir);

@@ -1,4 +1,4 @@
-//! What a log gives back when nothing goes wrong.
+//! Tests of normal operation: appending, reading and reopening.
 #![allow(missing_docs)]
 
 mod common;
@@ -7,7 +7,7 @@ use bytes::Bytes;
 use common::{
     BLOCK, Batch, DATA_AT, ID, MemDisk, SMALL, TRAILER, batch, log_of, open, open_with, records, sized_batch,
 };
-use lockstep_wal::{Disk, MAX_NOTE, OpenError, Options, PrepareError, RECORD_OVERHEAD, Record, Wal};
+use lockstep_wal::{Disk, MAX_METADATA, OpenError, Options, PrepareError, RECORD_OVERHEAD, Record, Wal};
 use proptest::prelude::*;
 
 #[test]
@@ -15,7 +15,7 @@ fn empty_directory_becomes_an_empty_log() {
     let disk = MemDisk::empty();
     let opened = open(&disk).unwrap();
     let recovery = &opened.recovery;
-    assert!(recovery.created && recovery.last.is_none() && recovery.note.is_none() && recovery.cut.is_none());
+    assert!(recovery.created && recovery.last.is_none() && recovery.note.is_none() && recovery.torn_tail.is_none());
     assert_eq!(opened.wal.next_seq().get(), 1);
     drop(opened);
     let opened = open(&disk).unwrap();
@@ -23,7 +23,7 @@ fn empty_directory_becomes_an_empty_log() {
 }
 
 #[test]
-fn batches_prepared_ahead_come_back_in_order_over_segments() {
+fn batches_prepared_ahead_are_recovered_in_order() {
     let batches: Vec<Batch> = (1..=20).map(|number| sized_batch(number, usize::from(number) * 300)).collect();
     let disk = MemDisk::empty();
     let mut opened = open(&disk).unwrap();
@@ -57,25 +57,25 @@ fn recovered_locations_can_be_read() {
 }
 
 #[test]
-fn log_read_from_outside_gives_all_and_is_left_as_it_was() {
+fn read_visits_all_records_without_modifying_the_log() {
     let empty = MemDisk::empty();
-    assert_eq!(lockstep_wal::read(&*empty, &ID, &mut |_| unreachable!("nothing is there")).unwrap(), None);
-    assert!(empty.files().is_empty(), "no log is begun");
+    assert_eq!(lockstep_wal::read(&*empty, &ID, &mut |_| unreachable!("the disk is empty")).unwrap(), None);
+    assert!(empty.files().is_empty(), "reading must not create a log");
 
-    // The last batch is torn: whoever opens the log zeroes it.
+    // Tear the last batch. `Wal::open` would zero it.
     let disk = log_of(&[batch(1)]);
     let mut opened = open(&disk).unwrap();
     disk.die_after(3);
     opened.append(&sized_batch(2, 3000)).unwrap_err();
     let disk = MemDisk::of(disk.killed());
     let (before, mut found) = (disk.killed(), Vec::new());
-    let note = lockstep_wal::read(&*disk, &ID, &mut |record| found.push(record)).unwrap();
-    assert_eq!(note.as_deref(), Some(&batch(1).note[..]));
-    assert!(disk.killed() == before, "it was written to");
+    let metadata = lockstep_wal::read(&*disk, &ID, &mut |record| found.push(record)).unwrap();
+    assert_eq!(metadata.as_deref(), Some(&batch(1).note[..]));
+    assert!(disk.killed() == before, "reading modified the log");
 
     let mut recovered = Vec::new();
     let (_, recovery) = Wal::open(disk, ID, SMALL, &mut |record| recovered.push(record)).unwrap();
-    assert!(recovery.cut.is_some(), "nothing was torn");
+    assert!(recovery.torn_tail.is_some(), "nothing was torn");
     assert_eq!(found, recovered);
 }
 
@@ -86,36 +86,36 @@ fn largest_batch_fits_and_one_byte_more_does_not() {
     opened.append(&batch(1)).unwrap();
     let payload = usize::try_from(opened.wal.max_batch_bytes() - RECORD_OVERHEAD).unwrap();
     let record = |len: usize| vec![Record { kind: 1, payload: vec![Bytes::from(vec![7; len])] }];
-    let note = Bytes::from(vec![8; MAX_NOTE]);
+    let metadata = Bytes::from(vec![8; MAX_METADATA]);
 
-    let error = opened.wal.prepare(record(payload + 1), note.clone()).map(|_| ()).unwrap_err();
+    let error = opened.wal.prepare(record(payload + 1), metadata.clone()).map(|_| ()).unwrap_err();
     let max = opened.wal.max_batch_bytes();
     assert_eq!(error, PrepareError::TooLarge { bytes: max + 1, max });
     assert_eq!(
         error.to_string(),
         "batch of 13681 bytes is too large; a batch has at most 13680 bytes, framing included"
     );
-    let error = opened.wal.prepare(Vec::new(), vec![8; MAX_NOTE + 1].into()).map(|_| ()).unwrap_err();
-    assert_eq!(error.to_string(), "note of 2561 bytes is too large; a note has at most 2560 bytes");
+    let error = opened.wal.prepare(Vec::new(), vec![8; MAX_METADATA + 1].into()).map(|_| ()).unwrap_err();
+    assert_eq!(error.to_string(), "batch metadata of 2561 bytes is too large; the limit is 2560 bytes");
 
-    // Neither left a trace: the next one is batch 2.
-    let (prepared, _) = opened.wal.prepare(record(payload), note.clone()).unwrap();
+    // The rejected batches used no sequence number.
+    let (prepared, _) = opened.wal.prepare(record(payload), metadata.clone()).unwrap();
     assert_eq!((prepared.seq().get(), prepared.bytes()), (2, 4 * BLOCK as u64));
     opened.writer.commit(&prepared).unwrap();
     let opened = open(&disk).unwrap();
     assert_eq!(opened.records.last().unwrap().2, vec![7; payload]);
-    assert_eq!(opened.recovery.note, Some(note));
+    assert_eq!(opened.recovery.note, Some(metadata));
 }
 
 #[test]
-fn batch_without_records_still_carries_its_note() {
+fn batch_without_records_keeps_its_metadata() {
     let disk = log_of(&[batch(1), Batch { records: Vec::new(), note: b"only this".to_vec() }]);
     let opened = open(&disk).unwrap();
     assert_eq!((opened.recovery.last.unwrap().get(), opened.recovery.note.as_deref()), (2, Some(&b"only this"[..])));
 }
 
 #[test]
-fn batch_prepared_but_not_committed_was_never_there() {
+fn uncommitted_batch_leaves_no_trace() {
     let disk = log_of(&[batch(1)]);
     let mut opened = open(&disk).unwrap();
     for number in 2..8 {
@@ -145,7 +145,7 @@ fn segment_size_may_change_between_starts() {
 }
 
 #[test]
-fn smallest_segment_for_a_batch_holds_it_and_a_block_less_does_not() {
+fn minimum_segment_size_is_tight() {
     for batch in [0, 1, 7024, 7025, 2 << 20, (2 << 20) + 1] {
         let segment_bytes = Options::least_segment_bytes(batch);
         assert!(Options { segment_bytes }.max_batch_bytes() >= batch, "{batch} in {segment_bytes}");
@@ -157,7 +157,7 @@ fn smallest_segment_for_a_batch_holds_it_and_a_block_less_does_not() {
 }
 
 #[test]
-fn impossible_segment_size_is_refused() {
+fn invalid_segment_size_is_refused() {
     for segment_bytes in [0, 4096, 28_672, 40_000, 2 << 30] {
         let error = open_with(&MemDisk::empty(), ID, Options { segment_bytes }).map(|_| ()).unwrap_err();
         assert!(matches!(error, OpenError::SegmentBytes { .. }), "{error}");
@@ -184,7 +184,7 @@ fn second_writer_panics() {
 }
 
 #[test]
-#[should_panic(expected = "batch 2 committed where 1 has to come")]
+#[should_panic(expected = "batch 2 committed out of sequence, expected 1")]
 fn batch_out_of_sequence_panics() {
     let mut opened = open(&MemDisk::empty()).unwrap();
     opened.wal.prepare(Vec::new(), Bytes::new()).unwrap();
@@ -198,15 +198,15 @@ fn any_batch() -> impl Strategy<Value = Batch> {
         (any::<u8>(), 0..6000_usize).prop_map(|(byte, len)| vec![byte; len]),
     ];
     let records = prop::collection::vec((any::<u8>(), payload), 0..3);
-    let note = (any::<u8>(), 0..=MAX_NOTE).prop_map(|(byte, len)| vec![byte; len]);
-    (records, note).prop_map(|(records, note)| Batch { records, note })
+    let metadata = (any::<u8>(), 0..=MAX_METADATA).prop_map(|(byte, len)| vec![byte; len]);
+    (records, metadata).prop_map(|(records, bytes)| Batch { records, note: bytes })
 }
 
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(100))]
 
     #[test]
-    fn random_batches_with_reopens_come_back(
+    fn random_batches_survive_reopening(
         steps in prop::collection::vec((any_batch(), 0..4_u8), 1..25)
     ) {
         let disk = MemDisk::empty();
@@ -222,7 +222,7 @@ proptest! {
                 0 => {
                     opened = open(&disk).unwrap();
                     prop_assert_eq!(opened.assert_prefix(&written), written.len());
-                    prop_assert!(opened.recovery.cut.is_none());
+                    prop_assert!(opened.recovery.torn_tail.is_none());
                 }
                 1 => opened.writer.allocate_ahead().unwrap(),
                 _ => {}
@@ -235,17 +235,17 @@ proptest! {
 }
 
 #[test]
-fn sound_log_opens_though_a_block_behind_its_end_cannot_be_read() {
+fn intact_log_opens_despite_unreadable_marker_slot() {
     let batches = [batch(1), batch(2)];
     let image = log_of(&batches).killed();
     let (name, file) = image.first_key_value().unwrap();
     let blocks = file.len() / 4096;
-    // The places of the identifiers.
+    // The four sync marker slots.
     for block in blocks - 4..blocks {
         let disk = MemDisk::of(image.clone());
-        // Where nothing else can be read either, it is the device that fails.
+        // A second, readable file shows that the device as a whole works.
         disk.replace("identity", b"mine").unwrap();
-        disk.wear_out(name, block);
+        disk.make_unreadable(name, block);
         assert_eq!(open(&disk).unwrap().assert_prefix(&batches), 2, "block {block} of {blocks}");
     }
 }

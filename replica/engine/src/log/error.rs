@@ -1,71 +1,75 @@
-//! Why a log does not open, or does not give a block back.
+//! Errors from opening the log and from reading blocks.
 
 use lockstep_types::{BlockRef, DecodeError, Height, ReplicaId};
 use thiserror::Error;
 
-use super::owed::OwedError;
+use super::recovery::OwedError;
 use crate::damage::{self, Damage};
 
-/// Why a log cannot be started from.
+/// The reason why a replica cannot start from its log.
 #[derive(Debug, Error)]
 pub enum LogError {
-    /// The write-ahead log refuses.
+    /// The WAL did not open.
     #[error(transparent)]
     Wal(#[from] lockstep_wal::OpenError),
-    /// What it owes since it was damaged is not known.
+    /// The recovery target or the round reservation could not be read or written.
     #[error(transparent)]
+    // RENAME: Recovery
     Owed(#[from] OwedError),
-    /// The log that this replica wrote is gone.
+    /// The replica has written a log before, but there is none now.
     #[error(
-        "the log of replica {replica} is gone from the data directory, and without it the replica would break promises that it \
-         made: restore nothing, give it an empty directory so that it joins as a new replica"
+        "the log of replica {replica} is gone from the data directory, and without it the replica could contradict its \
+         earlier votes; do not restore a backup; give this replica an empty directory so that it joins as a new replica"
     )]
     Gone {
         /// The replica.
         replica: ReplicaId,
     },
-    /// The log does not begin with its first segment, and no snapshot holds what was before.
+    /// The first segments are missing, and no snapshot covers them.
     #[error(
-        "log begins with {file}, the segments before it are missing, and no snapshot stands for them; the replica stops and keeps its data: \
-         put them back, or give this replica an empty directory so that it joins as a new one"
+        "log starts with {file}, the earlier segments are missing, and no snapshot covers them; \
+         the replica stops and keeps its data; put the segments back, \
+         or give this replica an empty directory so that it joins as a new replica"
     )]
+    // RENAME: MissingPrefix
     Beginning {
-        /// The lowest segment's file.
+        /// The file of the lowest segment.
         file: String,
     },
-    /// Blocks are missing between what the log could go on from and its end.
+    /// Blocks are missing between every possible base and the end of the log.
     #[error(
-        "log ends with block {head}, which does not chain from {base}: blocks are missing; the replica stops and keeps its data: \
-         give it an empty directory so that it joins as a new one"
+        "log ends with block {head}, but blocks between {base} and that block are missing; \
+         the replica stops and keeps its data; give this replica an empty directory so that it joins as a new replica"
     )]
     Gap {
-        /// The block that was written last.
+        /// The last block that was written.
         head: BlockRef,
-        /// The genesis, or the last snapshot that is there.
+        /// The highest base that was tried: the genesis or a snapshot.
         base: BlockRef,
     },
-    /// The log leads to its end, but not over the newest snapshot: the replica ended while it was about to stand on that, and
-    /// had said nothing of it. It must be left out.
-    #[error("the log does not lead over the newest snapshot, {snapshot}")]
+    /// The log is complete but does not contain the block of the newest snapshot. The replica stopped while installing
+    /// that snapshot and has not reported it to anyone. The caller must skip the snapshot and open the log again.
+    #[error("the log does not contain the block of the newest snapshot, {snapshot}")]
+    // RENAME: SnapshotNotInLog
     Beside {
-        /// Its block.
+        /// The block of the snapshot.
         snapshot: BlockRef,
     },
-    /// A record that the log vouches for makes no sense.
+    /// A record has a valid checksum but cannot be decoded.
     #[error(
-        "log record {record} is not what this release writes: {why}; the replica stops and keeps its data: \
-         run the release that wrote it, or give this replica an empty directory so that it joins as a new one"
+        "log record {record} cannot be decoded by this release: {reason}; the replica stops and keeps its data; \
+         run the release that wrote it, or give this replica an empty directory so that it joins as a new replica"
     )]
     Record {
-        /// Counted from the start of the log.
+        /// The position of the record, counted from the start of the log.
         record: u64,
-        /// What is wrong with it.
-        why: String,
+        /// The decoding error.
+        reason: String,
     },
 }
 
 impl LogError {
-    /// What is wrong with which file, if this says that something is.
+    /// Returns a damage report if this error means that a file is corrupt or missing.
     pub(crate) fn damage(&self) -> Option<Damage> {
         match self {
             LogError::Wal(lockstep_wal::OpenError::Faulty { segment, offset, fault, .. }) => {
@@ -73,25 +77,25 @@ impl LogError {
             }
             LogError::Gone { .. } => Some(Damage::missing(damage::LOG)),
             LogError::Beginning { .. } | LogError::Gap { .. } => {
-                Some(Damage::new(damage::LOG, "its beginning is missing, or the snapshot that stood for that"))
+                Some(Damage::new(damage::LOG, "the start of the log is missing, and no snapshot covers it"))
             }
             LogError::Wal(_) | LogError::Owed(_) | LogError::Beside { .. } | LogError::Record { .. } => None,
         }
     }
 }
 
-/// Why a block that was written cannot be read.
+/// The reason why a stored block could not be read.
 #[derive(Debug, Error)]
 pub enum ReadError {
-    /// The write-ahead log refuses.
+    /// The WAL could not read the record.
     #[error(transparent)]
     Wal(#[from] lockstep_wal::ReadError),
-    /// The record is no block.
-    #[error("failed to read block {height} back from the log: {source}; the replica stops, its data is kept")]
+    /// The record is not a valid block.
+    #[error("failed to read block {height} back from the log: {source}; the replica stops and keeps its data")]
     Block {
-        /// Its height.
+        /// The height of the block.
         height: Height,
-        /// What is wrong with it.
+        /// The decoding error.
         source: DecodeError,
     },
 }

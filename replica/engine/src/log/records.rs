@@ -1,17 +1,17 @@
-//! What the engine writes to its log, as records of the write-ahead log.
+//! The encoding of consensus records as WAL records.
 
 use bytes::Bytes;
 use lockstep_consensus::{Promise, Record};
 use lockstep_types::Block;
 use lockstep_types::codec::{Reader, Writer};
 
-/// Kinds of records.
+// The record kinds, as stored on disk.
 pub(super) const BLOCK: u8 = 1;
 pub(super) const TIMEOUT: u8 = 2;
 pub(super) const LEAD: u8 = 3;
 pub(super) const BASE: u8 = 4;
 
-/// How many commands a block holds: what its body starts with.
+/// Returns the number of commands in a block, which is the first field of its body.
 pub(super) fn commands(block: &Block) -> usize {
     Reader::new(block.body().clone()).u32("command count").map_or(0, |count| count as usize)
 }

@@ -1,7 +1,8 @@
-//! A few voters on real disks, without threads: everything happens in the turns of one test.
-#![allow(dead_code, reason = "each test binary uses its part")]
+//! A test harness that runs a group of engines on real directories. It has no threads and a simulated clock: each
+//! [`Group::turn`] advances all engines by one millisecond.
+#![allow(dead_code, reason = "each test binary uses only some of the helpers")]
 
-pub mod doubt;
+pub mod divergence;
 pub mod volume;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -24,36 +25,38 @@ use lockstep_wal::{FileDisk, Prepared, Writer};
 use tempfile::TempDir;
 use volume::{Condition, Volume};
 
-/// A block of one put is about 400 bytes: some ten of them between two snapshots.
+/// The snapshot interval. A block with one put takes about 400 bytes, so about ten lie between two snapshots.
 const SNAPSHOT_BYTES: u64 = 4096;
 
+/// One replica's host, which outlives restarts of the replica.
 pub struct Host {
     pub folder: PathBuf,
-    /// Survives restarts: what goes wrong once goes wrong once.
+    /// Kept across restarts, so that a one-time fault happens only once.
     pub machine: Arc<KeyValueWithFaults>,
-    /// None: it is down.
-    pub up: Option<Up>,
-    /// Jobs are refused as on a full disk.
+    /// `None` while the replica is down.
+    pub up: Option<Running>,
+    /// Makes snapshot writes fail as on a full disk.
     pub full: bool,
-    /// Of its disk. Survives restarts.
+    /// The condition of the disk.
     pub condition: Arc<Mutex<Condition>>,
-    /// Jobs wait.
-    pub busy: bool,
-    /// One job in so many turns.
-    pub pace: u64,
-    /// Its log's disk hangs: what was to be written waits.
+    /// Holds back all background jobs.
+    pub jobs_paused: bool,
+    /// The number of turns per background job.
+    pub job_interval: u64,
+    /// Holds back log writes, as a hung disk would.
     pub stalled: bool,
-    /// It forgot something.
+    /// The rollback that made the replica retire, if any.
     pub retired: Option<Amnesia>,
 }
 
-pub struct Up {
+/// A running replica.
+pub struct Running {
     pub disk: Arc<Volume>,
     pub engine: Engine<Volume>,
     pub writer: Writer<Volume>,
     pub writes: VecDeque<Prepared>,
     pub jobs: VecDeque<Job>,
-    /// What it has found since it started.
+    /// The damage reported since the replica started.
     pub damage: Vec<Damage>,
 }
 
@@ -65,17 +68,17 @@ pub struct Group {
     pub now: Moment,
     pub tokens: u64,
     pub answers: BTreeMap<Token, Answer>,
-    /// Messages with execution digests so far.
+    /// The number of messages with execution digests sent so far.
     pub sent_digests: usize,
-    /// Who does not hear whom, both ways.
-    pub cut: BTreeSet<(Slot, Slot)>,
+    /// The pairs of replicas that cannot reach each other, in either direction.
+    pub partitions: BTreeSet<(Slot, Slot)>,
 }
 
 pub fn slot(number: u32) -> Slot {
     Slot::new(number)
 }
 
-/// Of so many voters, numbered from 1.
+/// Returns a genesis with `count` voters, numbered from 1.
 pub fn genesis(count: u32) -> Genesis {
     Genesis {
         service: ServiceId::from_bytes([5; 16]),
@@ -88,17 +91,18 @@ pub fn genesis(count: u32) -> Genesis {
     }
 }
 
-/// Three of which one, a follower, is down while the log goes on so far that the others forget where it was.
+/// Returns a group of three and the number of a follower that is down. The others have compacted the blocks that it
+/// lacks, so it needs a snapshot.
 pub fn with_laggard() -> (Group, u32) {
     let mut group = Group::start(3);
     group.write(3);
-    group.quiet();
-    let away = group.follower();
-    group.down(away);
-    // The leader waits for it no more.
+    group.until_quiescent();
+    let laggard = group.follower();
+    group.down(laggard);
+    // Wait until the leader stops retaining its log for this follower.
     (0..1_000).for_each(|_| group.turn());
     group.write(80);
-    (group, away)
+    (group, laggard)
 }
 
 impl Group {
@@ -107,14 +111,14 @@ impl Group {
     }
 
     pub fn start_with(count: u32, options: EngineOptions) -> Group {
-        let mut group = Group::down_in(tempfile::tempdir().unwrap(), count, options);
+        let mut group = Group::stopped_in(tempfile::tempdir().unwrap(), count, options);
         (1..=count).for_each(|number| group.up(number));
-        group.until("someone leads", |group| group.leader().is_some());
+        group.until("there is a leader", |group| group.leader().is_some());
         group
     }
 
-    /// None is up yet. Their data is in the folders `1`, `2` and so on of this one.
-    pub fn down_in(root: TempDir, count: u32, options: EngineOptions) -> Group {
+    /// Creates a group with all replicas down. Their data directories are `1`, `2` and so on under `root`.
+    pub fn stopped_in(root: TempDir, count: u32, options: EngineOptions) -> Group {
         let genesis = genesis(count);
         let hosts = (1..=count)
             .map(|number| {
@@ -127,8 +131,8 @@ impl Group {
                         up: None,
                         full: false,
                         condition: Arc::default(),
-                        busy: false,
-                        pace: 1,
+                        jobs_paused: false,
+                        job_interval: 1,
                         stalled: false,
                         retired: None,
                     }
@@ -136,15 +140,15 @@ impl Group {
             })
             .collect();
         let now = Moment::from_micros(1_000_000);
-        let (answers, cut) = (BTreeMap::new(), BTreeSet::new());
-        Group { _root: root, genesis, options, hosts, now, tokens: 0, answers, sent_digests: 0, cut }
+        let (answers, partitions) = (BTreeMap::new(), BTreeSet::new());
+        Group { _root: root, genesis, options, hosts, now, tokens: 0, answers, sent_digests: 0, partitions }
     }
 
     pub fn up(&mut self, number: u32) {
-        self.try_up(number).unwrap_or_else(|why| panic!("r{number} does not start: {why}"));
+        self.try_up(number).unwrap_or_else(|reason| panic!("r{number} does not start: {reason}"));
     }
 
-    /// Starts one, or says why it refuses.
+    /// Starts a replica and exchanges boot reports with the running ones.
     pub fn try_up(&mut self, number: u32) -> Result<(), StartError> {
         let host = self.hosts.get_mut(&slot(number)).unwrap();
         let disk =
@@ -161,7 +165,7 @@ impl Group {
             engine.meet(self.now, id, other.engine.claim()).unwrap();
             other.engine.meet(self.now, me, claim).unwrap();
         }
-        let up = Up { disk, engine, writer, writes: VecDeque::new(), jobs: VecDeque::new(), damage: Vec::new() };
+        let up = Running { disk, engine, writer, writes: VecDeque::new(), jobs: VecDeque::new(), damage: Vec::new() };
         self.hosts.get_mut(&slot(number)).unwrap().up = Some(up);
         Ok(())
     }
@@ -179,13 +183,13 @@ impl Group {
     }
 
     pub fn status(&self, number: u32) -> Status {
-        self.hosts[&slot(number)].up.as_ref().expect("it is up").engine.status(self.now)
+        self.hosts[&slot(number)].up.as_ref().expect("the replica is running").engine.status(self.now)
     }
 
-    /// Asks a replica for a change of the members that it knows.
+    /// Asks a replica to propose a membership change, based on the newest configuration that it knows.
     pub fn change(&mut self, number: u32, change: Change) -> Result<Height, Reject> {
         let (now, epoch) = (self.now, self.status(number).membership.newest.epoch());
-        let up = self.hosts.get_mut(&slot(number)).unwrap().up.as_mut().expect("it is up");
+        let up = self.hosts.get_mut(&slot(number)).unwrap().up.as_mut().expect("the replica is running");
         up.engine.change(now, change, epoch)
     }
 
@@ -195,18 +199,19 @@ impl Group {
             .find(|number| self.status(*number).not_ready.is_none())
     }
 
-    /// One of three that does not lead.
+    /// Returns one of the first three replicas that is not the leader.
     pub fn follower(&self) -> u32 {
         (1..=3).find(|number| Some(*number) != self.leader()).unwrap()
     }
 
-    /// Of three, the leader and the other one beside this follower.
-    pub fn beside(&self, follower: u32) -> (u32, u32) {
-        let leader = self.leader().expect("someone leads");
-        (leader, (1..=3).find(|number| *number != leader && *number != follower).expect("a third"))
+    /// Returns the leader and the other follower of a group of three.
+    pub fn leader_and_other(&self, follower: u32) -> (u32, u32) {
+        let leader = self.leader().expect("there is a leader");
+        (leader, (1..=3).find(|number| *number != leader && *number != follower).expect("there is a third replica"))
     }
 
-    /// One millisecond: every engine is polled, every batch and job done, every message delivered.
+    /// Advances the clock by one millisecond. Polls every engine, runs one batch and one job on each, and delivers all
+    /// messages.
     pub fn turn(&mut self) {
         self.now = self.now.plus(1_000);
         let wall = LogTime::from_millis(1_700_000_000_000 + self.now.as_micros() / 1_000);
@@ -223,7 +228,7 @@ impl Group {
                 && let Some(batch) = up.writes.pop_front()
             {
                 up.writer.commit(&batch).unwrap();
-                // As a replica does that writes nothing for a second: tests damage what was written last.
+                // Write the sync marker at once, as an idle replica would, because tests corrupt the last batch.
                 up.writer.vouch().unwrap();
                 up.engine.handle(self.now, Event::Written(batch.seq()));
             }
@@ -231,8 +236,8 @@ impl Group {
                 up.writer.cut(&cut).unwrap();
             }
             up.jobs.extend(output.jobs);
-            if !host.busy
-                && (self.now.as_micros() / 1_000).is_multiple_of(host.pace)
+            if !host.jobs_paused
+                && (self.now.as_micros() / 1_000).is_multiple_of(host.job_interval)
                 && let Some(job) = up.jobs.pop_front()
             {
                 let done = match job {
@@ -248,13 +253,14 @@ impl Group {
         }
         for (from, to, epoch, message) in sent {
             self.sent_digests += usize::from(matches!(message, PeerMessage::Digests { .. }));
-            let cut = self.cut.contains(&(from, to)) || self.cut.contains(&(to, from));
-            if let Some(up) = self.hosts.get_mut(&to).and_then(|host| host.up.as_mut()).filter(|_| !cut) {
+            let partitioned = self.partitions.contains(&(from, to)) || self.partitions.contains(&(to, from));
+            if let Some(up) = self.hosts.get_mut(&to).and_then(|host| host.up.as_mut()).filter(|_| !partitioned) {
                 up.engine.handle(self.now, Event::Peer { from, epoch, message });
             }
         }
     }
 
+    /// Runs turns until `holds` is true. Panics after a simulated minute.
     pub fn until(&mut self, what: &str, holds: impl Fn(&Group) -> bool) {
         for _ in 0..60_000 {
             if holds(self) {
@@ -263,37 +269,48 @@ impl Group {
             self.turn();
         }
         let up: Vec<_> = self.hosts.iter().filter(|(_, host)| host.up.is_some()).map(|(slot, _)| slot.get()).collect();
-        panic!("{what} never holds: {:#?}", up.into_iter().map(|number| self.status(number)).collect::<Vec<_>>());
+        panic!(
+            "timed out waiting until {what}: {:#?}",
+            up.into_iter().map(|number| self.status(number)).collect::<Vec<_>>()
+        );
     }
 
-    /// Something happens to one of them.
-    pub fn take(&mut self, number: u32, event: Event) {
+    /// Delivers an event to a replica.
+    pub fn deliver(&mut self, number: u32, event: Event) {
         let now = self.now;
-        self.hosts.get_mut(&slot(number)).unwrap().up.as_mut().expect("it is up").engine.handle(now, event);
+        self.hosts
+            .get_mut(&slot(number))
+            .unwrap()
+            .up
+            .as_mut()
+            .expect("the replica is running")
+            .engine
+            .handle(now, event);
     }
 
-    /// Hands a request in; the answer comes in some later turn.
+    /// Submits a request without waiting for the answer.
     pub fn send(&mut self, number: u32, operation: Operation) -> Token {
         self.tokens += 1;
         let token = Token(self.tokens);
         let event = Event::Request { token, operation, deadline: self.now.plus(20_000_000) };
-        self.take(number, event);
+        self.deliver(number, event);
         token
     }
 
+    /// Submits a request and waits for the answer.
     pub fn ask(&mut self, number: u32, operation: Operation) -> Answer {
         let token = self.send(number, operation);
         self.until("the request is answered", |group| group.answers.contains_key(&token));
         self.answers.remove(&token).unwrap()
     }
 
-    /// Writes so many values of a quarter of a kilobyte.
+    /// Writes `count` values of 256 bytes.
     pub fn write(&mut self, count: u32) {
         self.write_values(count, 256);
     }
 
     pub fn write_values(&mut self, count: u32, bytes: usize) {
-        let at = self.leader().expect("someone leads");
+        let at = self.leader().expect("there is a leader");
         for number in 0..count {
             self.put(at, format!("key {}", (self.tokens + u64::from(number)) % 50), bytes);
         }
@@ -312,14 +329,15 @@ impl Group {
         }
     }
 
-    pub fn quiet(&mut self) {
-        self.quiet_but(0);
+    /// Waits until there is a leader and all running replicas have the same state and the same agreed snapshot.
+    pub fn until_quiescent(&mut self) {
+        self.until_quiescent_except(0);
     }
 
-    /// As [`Self::quiet`], whatever this one is.
-    pub fn quiet_but(&mut self, but: u32) {
-        self.until("all that are up are equal, and have equal snapshots", |group| {
-            let up = group.hosts.iter().filter(|(slot, host)| host.up.is_some() && slot.get() != but);
+    /// Like [`Self::until_quiescent`], but ignores replica `except`.
+    pub fn until_quiescent_except(&mut self, except: u32) {
+        self.until("the running replicas have the same state and snapshots", |group| {
+            let up = group.hosts.iter().filter(|(slot, host)| host.up.is_some() && slot.get() != except);
             let up = up.map(|(slot, _)| group.status(slot.get()));
             let snapshots = |status: &Status| (status.snapshots.newest, status.snapshots.agreed);
             let all: Vec<_> = up.map(|status| (status.applied, status.digest, snapshots(&status))).collect();
@@ -328,22 +346,22 @@ impl Group {
         });
     }
 
-    /// Waits until all that are up have executed the same, with the same result.
+    /// Waits until all running replicas have applied their whole log and have the same head and digest.
     pub fn until_equal(&mut self) {
-        self.until("all that are up are equal", |group| {
+        self.until("the running replicas have the same state", |group| {
             let up = group.hosts.iter().filter(|(_, host)| host.up.is_some()).map(|(slot, _)| group.status(slot.get()));
             let all: Vec<_> = up.map(|status| (status.applied, status.digest, status.head)).collect();
             all.windows(2).all(|two| two[0] == two[1]) && all.iter().all(|(applied, _, head)| applied == head)
         });
     }
 
-    /// The files that one has called damaged since it started.
+    /// Returns the files that a replica has reported as damaged since it started.
     pub fn reported(&self, number: u32) -> Vec<String> {
-        let up = self.hosts[&slot(number)].up.as_ref().expect("it is up");
+        let up = self.hosts[&slot(number)].up.as_ref().expect("the replica is running");
         up.damage.iter().map(|damage| damage.file.clone()).collect()
     }
 
-    /// Oldest first.
+    /// Returns a replica's snapshot manifests, oldest first.
     pub fn manifests(&self, number: u32) -> Vec<Manifest> {
         let read = |file: String| Manifest::from_file(fs::read(self.folder(number).join(file)).unwrap()).unwrap();
         self.files(number, is_manifest).into_iter().map(read).collect()

@@ -1,4 +1,4 @@
-//! A real directory that a test can make run out of room, or refuse some of its files.
+//! A real directory on which a test can simulate a full disk or failures of certain files.
 
 use std::io;
 use std::sync::{Arc, Mutex};
@@ -8,13 +8,13 @@ use lockstep_wal::{Disk, FileDisk};
 #[derive(Clone, Copy, Default)]
 pub enum Condition {
     #[default]
-    Well,
-    /// What room is left is kept for the log: small files fit, chunks may not take it.
-    Tight,
-    /// No new file fits as long as something is set aside of a damaged log.
-    Crowded,
-    /// These files can be neither made nor removed.
-    Refuses(fn(&str) -> bool),
+    Healthy,
+    /// The disk reports no free space. Small files can still be written, but the engine will not write snapshot chunks.
+    LowSpace,
+    /// No file can be created while quarantined log segments exist.
+    FullUntilQuarantineRemoved,
+    /// Creating or removing a matching file fails.
+    FailsOn(fn(&str) -> bool),
 }
 
 pub struct Volume {
@@ -22,7 +22,7 @@ pub struct Volume {
     pub condition: Arc<Mutex<Condition>>,
 }
 
-pub fn is_set_aside(file: &str) -> bool {
+pub fn is_quarantined(file: &str) -> bool {
     file.starts_with("damaged-")
 }
 
@@ -32,37 +32,38 @@ impl Volume {
     }
 
     fn is_full(&self) -> io::Result<bool> {
-        Ok(matches!(self.condition(), Condition::Crowded) && self.list()?.iter().any(|file| is_set_aside(file)))
+        Ok(matches!(self.condition(), Condition::FullUntilQuarantineRemoved)
+            && self.list()?.iter().any(|file| is_quarantined(file)))
     }
 
-    fn may_change(&self, name: &str) -> io::Result<()> {
-        let refused = matches!(self.condition(), Condition::Refuses(which) if which(name));
+    fn check_modify(&self, name: &str) -> io::Result<()> {
+        let refused = matches!(self.condition(), Condition::FailsOn(which) if which(name));
         if refused { Err(io::Error::other("the device failed")) } else { Ok(()) }
     }
 
-    fn may_make(&self, name: &str) -> io::Result<()> {
-        if self.is_full()? { Err(io::ErrorKind::StorageFull.into()) } else { self.may_change(name) }
+    fn check_create(&self, name: &str) -> io::Result<()> {
+        if self.is_full()? { Err(io::ErrorKind::StorageFull.into()) } else { self.check_modify(name) }
     }
 }
 
 impl Disk for Volume {
     fn free(&self) -> io::Result<u64> {
-        if matches!(self.condition(), Condition::Tight) || self.is_full()? { Ok(0) } else { self.inner.free() }
+        if matches!(self.condition(), Condition::LowSpace) || self.is_full()? { Ok(0) } else { self.inner.free() }
     }
     fn allocate(&self, name: &str, len: u64) -> io::Result<()> {
-        self.may_make(name)?;
+        self.check_create(name)?;
         self.inner.allocate(name, len)
     }
     fn replace(&self, name: &str, contents: &[u8]) -> io::Result<()> {
-        self.may_make(name)?;
+        self.check_create(name)?;
         self.inner.replace(name, contents)
     }
     fn remove(&self, name: &str) -> io::Result<()> {
-        self.may_change(name)?;
+        self.check_modify(name)?;
         self.inner.remove(name)
     }
     fn remove_all(&self, names: &[String]) -> io::Result<()> {
-        names.iter().try_for_each(|name| self.may_change(name))?;
+        names.iter().try_for_each(|name| self.check_modify(name))?;
         self.inner.remove_all(names)
     }
     fn list(&self) -> io::Result<Vec<String>> {
@@ -80,8 +81,8 @@ impl Disk for Volume {
     fn is_worn(&self, name: &str, offset: u64, len: usize) -> io::Result<bool> {
         self.inner.is_worn(name, offset, len)
     }
-    fn write_at(&self, name: &str, parts: &[(u64, &[&[u8]])]) -> io::Result<()> {
-        self.inner.write_at(name, parts)
+    fn write_at(&self, name: &str, difference: &[(u64, &[&[u8]])]) -> io::Result<()> {
+        self.inner.write_at(name, difference)
     }
     fn sync(&self, name: &str) -> io::Result<()> {
         self.inner.sync(name)

@@ -1,5 +1,5 @@
-//! A disk in memory that can die, and a few batches to put on it.
-#![allow(dead_code, missing_docs, reason = "each test binary uses its part")]
+//! Test support: an in-memory disk that can crash and fail, and helpers that build small logs on it.
+#![allow(dead_code, missing_docs, reason = "each test binary uses only some of the helpers")]
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -10,49 +10,51 @@ use lockstep_wal::{Disk, Location, OpenError, Options, Record, Recovery, Wal, Wa
 
 pub const BLOCK: usize = 4096;
 pub const SECTOR: usize = 512;
-/// Where batches begin in a segment.
+/// The offset of the first batch in a segment.
 pub const DATA_AT: usize = BLOCK;
-/// What stands behind them: the seal and four identifier slots.
+/// The size of the trailer: the seal and four sync marker slots.
 pub const TRAILER: usize = 5 * BLOCK;
 pub const ID: WalId = WalId { service: [0x5e; 16], replica: [0x4e; 16] };
 
-/// Segments with room for four blocks.
+/// Segments that hold four blocks of batches.
 pub const SMALL: Options = Options { segment_bytes: (DATA_AT + 4 * BLOCK + TRAILER) as u64 };
 
-/// Where the seal is in a segment of the size [`SMALL`]; the slots follow.
+/// The offset of the seal in a [`SMALL`] segment. The marker slots follow it.
 pub const SEAL_AT: usize = DATA_AT + 4 * BLOCK;
 
+/// The contents of a disk, by file name.
 pub type Image = BTreeMap<String, Arc<Vec<u8>>>;
 
-/// What the disk does next instead of what it is asked for.
+/// A fault to inject into the disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Trouble {
+pub enum DiskFault {
     None,
-    /// No file can be made; half of it is left lying about.
+    /// Allocation fails with `ENOSPC` and leaves a half-written file.
     Full,
-    /// There is room for so many bytes of files.
-    Room(usize),
+    /// The total size of all files is limited to this many bytes.
+    Capacity(usize),
     /// The cache cannot be dropped.
     StickyCache,
-    /// Syncs fail once; what was pending is gone, while the cache still has it.
+    /// The next sync fails. Its pending writes never become durable, but stay in the cache.
     FailedSync,
     /// Writes fail with this error number.
     Writes(i32),
     /// Renames fail with this error number.
     Renames(i32),
-    /// Files cannot be made, with this error number, and nothing is left of them.
+    /// Allocation fails with this error number and leaves no file.
     Allocations(i32),
 }
 
-/// Files as reads see them, as a power cut would leave them, and the sectors in between.
 #[derive(Clone)]
 struct State {
+    /// The files as reads see them.
     cache: Image,
+    /// The files as of their last sync.
     durable: Image,
-    /// (file, offset, up to a sector)
+    /// Unsynced writes as (file, offset, at most one sector).
     pending: Vec<(String, usize, Vec<u8>)>,
-    trouble: Trouble,
-    /// Sectors until the process is killed.
+    fault: DiskFault,
+    /// The number of operations until the process is killed. Each written sector counts as one.
     budget: Option<usize>,
     /// Blocks that cannot be read until they are written to.
     unreadable: BTreeSet<(String, usize)>,
@@ -66,13 +68,13 @@ impl MemDisk {
     }
 
     pub fn of(image: Image) -> Arc<MemDisk> {
-        MemDisk::lying(image.clone(), image)
+        MemDisk::with_stale_cache(image.clone(), image)
     }
 
-    /// A disk whose cache shows what is not there, and calls it clean.
-    pub fn lying(cache: Image, durable: Image) -> Arc<MemDisk> {
+    /// Returns a disk whose cache holds clean pages that differ from the device, as after a failed sync.
+    pub fn with_stale_cache(cache: Image, durable: Image) -> Arc<MemDisk> {
         let (pending, unreadable) = (Vec::new(), BTreeSet::new());
-        let state = State { cache, durable, pending, trouble: Trouble::None, budget: None, unreadable };
+        let state = State { cache, durable, pending, fault: DiskFault::None, budget: None, unreadable };
         Arc::new(MemDisk(Mutex::new(state)))
     }
 
@@ -80,12 +82,12 @@ impl MemDisk {
         self.0.lock().unwrap()
     }
 
-    /// What a killed process leaves behind.
+    /// Returns the files as the next process sees them after a kill, including unsynced writes.
     pub fn killed(&self) -> Image {
         self.state().cache.clone()
     }
 
-    /// What a power cut leaves behind, if of the pending sectors those survive that `survives` says.
+    /// Returns the files after a power cut. `survives` selects the unsynced sectors that reach the device.
     pub fn power_cut(&self, mut survives: impl FnMut(usize) -> bool) -> Image {
         let state = self.state();
         let mut image = state.durable.clone();
@@ -99,15 +101,16 @@ impl MemDisk {
         image
     }
 
-    pub fn set_trouble(&self, trouble: Trouble) {
-        self.state().trouble = trouble;
+    pub fn inject(&self, fault: DiskFault) {
+        self.state().fault = fault;
     }
 
-    /// The device cannot read this block any more.
-    pub fn wear_out(&self, name: &str, block: usize) {
+    /// Makes a block unreadable.
+    pub fn make_unreadable(&self, name: &str, block: usize) {
         self.state().unreadable.insert((name.to_owned(), block));
     }
 
+    /// Makes every modifying operation fail after this many more sectors or operations, as if the process was killed.
     pub fn die_after(&self, sectors: usize) {
         self.state().budget = Some(sectors);
     }
@@ -141,8 +144,8 @@ impl State {
         let (of_file, rest) = std::mem::take(&mut self.pending).into_iter().partition(|(file, _, _)| file == name);
         self.pending = rest;
         let of_file: Vec<_> = of_file;
-        if self.trouble == Trouble::FailedSync {
-            self.trouble = Trouble::None;
+        if self.fault == DiskFault::FailedSync {
+            self.fault = DiskFault::None;
             return Err(io::Error::from_raw_os_error(5));
         }
         let file = self.durable.get_mut(name).ok_or(io::ErrorKind::NotFound)?;
@@ -177,21 +180,21 @@ impl Disk for MemDisk {
     fn allocate(&self, name: &str, len: u64) -> io::Result<()> {
         let mut state = self.state();
         assert!(!state.cache.contains_key(name), "{name} allocated twice");
-        if let Trouble::Allocations(error) = state.trouble {
+        if let DiskFault::Allocations(error) = state.fault {
             return Err(io::Error::from_raw_os_error(error));
         }
-        if let Trouble::Room(room) = state.trouble
-            && state.cache.values().map(|file| file.len()).sum::<usize>() + len as usize > room
+        if let DiskFault::Capacity(capacity) = state.fault
+            && state.cache.values().map(|file| file.len()).sum::<usize>() + len as usize > capacity
         {
             return Err(io::Error::from_raw_os_error(28));
         }
-        if state.trouble == Trouble::Full {
+        if state.fault == DiskFault::Full {
             let half = Arc::new(vec![0; len as usize / 2]);
             state.cache.insert(name.to_owned(), Arc::clone(&half));
             state.durable.insert(name.to_owned(), half);
             return Err(io::Error::from_raw_os_error(28));
         }
-        // Killed before: no file. Killed between: a part of it.
+        // A kill can leave no file or a partial one.
         for len in [len / 2, len] {
             state.spend()?;
             let zeros = Arc::new(vec![0; len as usize]);
@@ -203,7 +206,7 @@ impl Disk for MemDisk {
 
     fn write_at(&self, name: &str, parts: &[(u64, &[&[u8]])]) -> io::Result<()> {
         let mut state = self.state();
-        if let Trouble::Writes(error) = state.trouble {
+        if let DiskFault::Writes(error) = state.fault {
             return Err(io::Error::from_raw_os_error(error));
         }
         for (offset, slices) in parts {
@@ -237,7 +240,7 @@ impl Disk for MemDisk {
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
         let mut state = self.state();
-        if let Trouble::Renames(error) = state.trouble {
+        if let DiskFault::Renames(error) = state.fault {
             return Err(io::Error::from_raw_os_error(error));
         }
         state.spend()?;
@@ -261,7 +264,7 @@ impl Disk for MemDisk {
 
     fn drop_cache(&self, name: &str) -> io::Result<()> {
         let mut state = self.state();
-        if state.trouble == Trouble::StickyCache {
+        if state.fault == DiskFault::StickyCache {
             return Ok(());
         }
         state.sync(name)?;
@@ -271,24 +274,25 @@ impl Disk for MemDisk {
     }
 }
 
-/// What goes into a batch.
+/// The contents of a batch.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Batch {
     pub records: Vec<(u8, Vec<u8>)>,
+    // RENAME: metadata
     pub note: Vec<u8>,
 }
 
-/// A batch of two records whose bytes tell which it is.
+/// Returns a batch of two records whose bytes identify it.
 pub fn batch(number: u8) -> Batch {
     sized_batch(number, 40)
 }
 
 pub fn sized_batch(number: u8, bytes: usize) -> Batch {
-    let note = format!("note {number}").into_bytes();
-    Batch { records: vec![(number, vec![number; bytes]), (200, vec![number, 1, 2, 3])], note }
+    let metadata = format!("meta {number}").into_bytes();
+    Batch { records: vec![(number, vec![number; bytes]), (200, vec![number, 1, 2, 3])], note: metadata }
 }
 
-/// The batch as records whose payload is in two parts.
+/// Converts a batch to records, splitting each payload into two parts.
 pub fn records(batch: &Batch) -> Vec<Record> {
     let split = |payload: &Vec<u8>| {
         let payload = Bytes::copy_from_slice(payload);
@@ -302,7 +306,7 @@ pub struct Opened<D> {
     pub wal: Wal<D>,
     pub writer: Writer<D>,
     pub recovery: Recovery,
-    /// (batch, kind, payload)
+    /// The recovered records as (batch, kind, payload).
     pub records: Vec<(u64, u8, Vec<u8>)>,
 }
 
@@ -319,42 +323,43 @@ pub fn open(disk: &Arc<MemDisk>) -> Result<Opened<MemDisk>, OpenError> {
     open_with(disk, ID, SMALL)
 }
 
-/// The error of an open that has to fail.
+/// Opens a log that must fail to open, and returns the error.
 pub fn open_err(disk: &Arc<MemDisk>) -> OpenError {
     open(disk).map(|_| ()).expect_err("this log must not open")
 }
 
 impl<D: Disk> Opened<D> {
     pub fn append(&mut self, batch: &Batch) -> Result<Vec<Location>, lockstep_wal::CommitError> {
-        let note = Bytes::copy_from_slice(&batch.note);
-        let (prepared, locations) = self.wal.prepare(records(batch), note).unwrap();
+        let metadata = Bytes::copy_from_slice(&batch.note);
+        let (prepared, locations) = self.wal.prepare(records(batch), metadata).unwrap();
         self.writer.commit(&prepared)?;
         Ok(locations)
     }
 
-    /// Asserts that the log holds exactly the first batches of `written`; returns how many.
+    /// Asserts that the log holds exactly a prefix of `written`, and returns its length.
     pub fn assert_prefix(&self, written: &[Batch]) -> usize {
         assert_eq!(self.recovery.first_segment, 1);
         self.assert_prefix_without(written, 0)
     }
 
-    /// Asserts that the log holds exactly the first batches of `written` but for `cut` ones; returns how many, with those.
-    pub fn assert_prefix_without(&self, written: &[Batch], cut: usize) -> usize {
+    /// Like [`Opened::assert_prefix`], but the first `compacted` batches must be absent. They count toward the returned
+    /// length.
+    pub fn assert_prefix_without(&self, written: &[Batch], compacted: usize) -> usize {
         let count = self.recovery.last.map_or(0, |seq| seq.get() as usize);
         assert!(count <= written.len(), "{count} batches, of {} written", written.len());
         let mut expected = Vec::new();
-        assert!(cut == 0 || count > cut, "{count} batches, {cut} of them cut: a cut leaves the last one");
-        for (index, batch) in written[..count].iter().enumerate().skip(cut) {
+        assert!(compacted == 0 || count > compacted, "{compacted} of {count} batches compacted; the last must remain");
+        for (index, batch) in written[..count].iter().enumerate().skip(compacted) {
             expected.extend(batch.records.iter().map(|(kind, bytes)| (index as u64 + 1, *kind, bytes.clone())));
         }
         assert!(self.records == expected, "records differ from what was written");
-        let note = count.checked_sub(1).map(|last| written[last].note.clone());
-        assert_eq!(self.recovery.note.as_deref(), note.as_deref());
+        let metadata = count.checked_sub(1).map(|last| written[last].note.clone());
+        assert_eq!(self.recovery.note.as_deref(), metadata.as_deref());
         count
     }
 }
 
-/// A log with these batches, each committed, some time ago.
+/// Returns a disk with a log of these batches, all committed and with sync markers.
 pub fn log_of(batches: &[Batch]) -> Arc<MemDisk> {
     let disk = MemDisk::empty();
     let mut opened = open(&disk).unwrap();
@@ -365,14 +370,14 @@ pub fn log_of(batches: &[Batch]) -> Arc<MemDisk> {
     disk
 }
 
-/// The image with one file changed.
+/// Returns a disk that holds `image` with one file modified.
 pub fn changed(image: &Image, name: &str, change: impl FnOnce(&mut Vec<u8>)) -> Arc<MemDisk> {
     let mut image = image.clone();
     change(Arc::make_mut(image.get_mut(name).unwrap()));
     MemDisk::of(image)
 }
 
-/// Two segments in use, four batches in the first and two in the second, and a spare one.
+/// Returns a log with four batches in the first segment, two in the second, and a spare third segment.
 pub fn small_log() -> (Vec<Batch>, Image) {
     let batches: Vec<Batch> = (1..=6).map(batch).collect();
     let disk = log_of(&batches[..5]);
@@ -385,7 +390,7 @@ pub fn small_log() -> (Vec<Batch>, Image) {
     (batches, image)
 }
 
-/// Runs of 32 bytes that are not zero, and one before and after each.
+/// Returns the offsets in every non-zero 32-byte run of `file` and in the runs on either side of it.
 pub fn near_content(file: &[u8]) -> Vec<usize> {
     let mut runs = BTreeSet::new();
     for (index, run) in file.chunks(32).enumerate() {

@@ -1,4 +1,4 @@
-//! What is left of a damaged log: its last note, and all that lies below the damage.
+//! Tests of salvaging a corrupt log: reading its latest metadata and truncating it at the damage.
 #![allow(missing_docs)]
 
 mod common;
@@ -11,8 +11,8 @@ use common::{
 };
 use lockstep_wal::{OpenError, last_note, let_go};
 
-/// Lets go of what lies behind each damage until the log opens; gives how many batches are left of it.
-fn opened_without_damage(disk: &Arc<MemDisk>, batches: &[Batch], what: &dyn Fn() -> String) -> usize {
+/// Truncates at each corruption until the log opens. Returns the number of remaining batches.
+fn truncate_until_open(disk: &Arc<MemDisk>, batches: &[Batch], what: &dyn Fn() -> String) -> usize {
     for _ in 0..4 {
         match open(disk) {
             Ok(opened) => return opened.assert_prefix(batches),
@@ -20,11 +20,11 @@ fn opened_without_damage(disk: &Arc<MemDisk>, batches: &[Batch], what: &dyn Fn()
             Err(error) => panic!("{}: {error}", what()),
         }
     }
-    panic!("{}: it never opens", what())
+    panic!("{}: the log still does not open after four truncations", what())
 }
 
 #[test]
-fn one_damaged_place_takes_neither_the_last_note_nor_what_is_below_it() {
+fn single_corruption_keeps_metadata_and_earlier_batches() {
     let (batches, image) = small_log();
     let mut left = BTreeSet::new();
     for (name, file) in &image {
@@ -33,24 +33,24 @@ fn one_damaged_place_takes_neither_the_last_note_nor_what_is_below_it() {
             let disk = changed(&image, name, |file| file[at] ^= 0x10);
             let Err(error) = open(&disk) else { continue };
             if matches!(error, OpenError::Faulty { .. }) {
-                let note = last_note(&*disk, &ID).unwrap();
-                assert_eq!(note.as_deref(), Some(&b"note 6"[..]), "{}: {error}", what());
-                left.insert(opened_without_damage(&disk, &batches, &what));
+                let metadata = last_note(&*disk, &ID).unwrap();
+                assert_eq!(metadata.as_deref(), Some(&b"meta 6"[..]), "{}: {error}", what());
+                left.insert(truncate_until_open(&disk, &batches, &what));
             }
         }
     }
-    assert_eq!(left, BTreeSet::from([0, 1, 2, 3, 4, 5]), "damage of each batch, and of each header");
+    assert_eq!(left, BTreeSet::from([0, 1, 2, 3, 4, 5]), "every batch and every header was damaged once");
 }
 
 #[test]
-fn log_that_died_anywhere_in_its_last_batch_has_two_places_for_its_note_once_it_was_opened() {
+fn recovery_restores_second_copy_of_last_metadata() {
     let batches: Vec<Batch> = (1..=5).map(batch).collect();
     let mut kept = BTreeSet::new();
     for budget in 0.. {
         let disk = log_of(&batches[..3]);
         let mut opened = open(&disk).unwrap();
         opened.append(&batches[3]).unwrap();
-        // It begins a segment, and brings the identifier of the one before after the first of three syncs.
+        // This batch starts a segment, so the previous batch's marker is written with the seal, in a separate sync.
         disk.die_after(budget);
         let done = opened.append(&batches[4]).is_ok();
         let disk = MemDisk::of(disk.killed());
@@ -58,8 +58,8 @@ fn log_that_died_anywhere_in_its_last_batch_has_two_places_for_its_note_once_it_
         let (name, at) = if count == 4 { ("wal-000000000001.log", 3) } else { ("wal-000000000002.log", 0) };
         let disk = changed(&disk.killed(), name, |file| file[DATA_AT + at * BLOCK + 200] ^= 1);
         assert!(matches!(open_err(&disk), OpenError::Faulty { .. }), "killed after {budget}");
-        let note = last_note(&*disk, &ID).unwrap();
-        assert_eq!(note.as_deref(), Some(&batches[count - 1].note[..]), "killed after {budget}");
+        let metadata = last_note(&*disk, &ID).unwrap();
+        assert_eq!(metadata.as_deref(), Some(&batches[count - 1].note[..]), "killed after {budget}");
         kept.insert(count);
         if done {
             break;
@@ -69,7 +69,7 @@ fn log_that_died_anywhere_in_its_last_batch_has_two_places_for_its_note_once_it_
 }
 
 #[test]
-fn last_note_is_not_guessed_where_both_of_its_places_or_its_segment_are_gone() {
+fn last_metadata_is_unknown_when_both_copies_are_lost() {
     let (_, image) = small_log();
     let both = changed(&image, "wal-000000000002.log", |file| {
         file[DATA_AT + BLOCK + 200] ^= 1;
@@ -83,7 +83,7 @@ fn last_note_is_not_guessed_where_both_of_its_places_or_its_segment_are_gone() {
 }
 
 #[test]
-fn letting_go_that_is_killed_anywhere_goes_on() {
+fn interrupted_truncation_can_be_repeated() {
     let (batches, image) = small_log();
     let damaged = || changed(&image, "wal-000000000001.log", |file| file[DATA_AT + 2 * BLOCK + 150] ^= 1);
     for budget in 0.. {
@@ -91,9 +91,9 @@ fn letting_go_that_is_killed_anywhere_goes_on() {
         disk.die_after(budget);
         let done = let_go(&*disk, &ID, 1, (DATA_AT + 2 * BLOCK) as u64).is_ok();
         let disk = MemDisk::of(disk.power_cut(|sector| sector % 2 == 0));
-        assert_eq!(opened_without_damage(&disk, &batches, &|| format!("killed after {budget}")), 2);
+        assert_eq!(truncate_until_open(&disk, &batches, &|| format!("killed after {budget}")), 2);
         if done {
-            assert!(budget > 3, "it was killed in between");
+            assert!(budget > 3, "the truncation was never interrupted");
             return;
         }
     }

@@ -1,4 +1,4 @@
-//! One voter, a real disk, no threads: the contract with the host in its smallest form.
+//! Tests of a single voter on a real directory. They show the smallest complete host for an engine.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -41,7 +41,7 @@ impl Host {
         Ok(Host { engine, writer, now, tokens: 0 })
     }
 
-    /// Runs until this request is answered.
+    /// Submits a request and runs the engine until it is answered.
     fn ask(&mut self, operation: Operation) -> Answer {
         self.tokens += 1;
         let token = Token(self.tokens);
@@ -49,7 +49,7 @@ impl Host {
         self.engine.handle(self.now, Event::Request { token, operation, deadline });
         for _ in 0..100_000 {
             let output = self.engine.poll(self.now, LogTime::from_millis(1_700_000_000_000)).unwrap();
-            assert!(output.send.is_empty(), "there is nobody to talk to");
+            assert!(output.send.is_empty(), "a single voter sends no messages");
             if let Some(batch) = output.write {
                 self.writer.commit(&batch).unwrap();
                 self.engine.handle(self.now, Event::Written(batch.seq()));
@@ -79,7 +79,7 @@ impl Host {
 }
 
 #[test]
-fn single_voter_writes_reads_and_finds_its_data_after_a_restart() {
+fn single_voter_keeps_its_data_across_restart() {
     let folder = tempfile::tempdir().unwrap();
     let mut host = Host::start(folder.path());
     assert_eq!(host.put(b"a", b"1"), KvReply::Written { version: 1 });
@@ -108,7 +108,7 @@ fn segments_too_small_for_the_largest_block_are_refused() {
     let error = Host::start_with(folder.path(), with(2_125_824 - 4096)).map(|_| ()).unwrap_err();
     assert!(matches!(error, StartError::SegmentBytes { least: 2_125_824, .. }), "{error}");
     assert!(Host::start_with(folder.path(), with(4096)).is_err_and(|error| error.to_string().contains("2125824")));
-    // What the error says will do does, also for the largest request.
+    // The size that the error suggests works, even for the largest request.
     let mut host = Host::start_with(folder.path(), with(2_125_824)).unwrap();
     let value = vec![7; lockstep_types::limits::REQUEST_BYTES_MAX - 100];
     assert_eq!(host.put(b"large", &value), KvReply::Written { version: 1 });
@@ -128,8 +128,9 @@ fn log_without_its_first_segment_is_refused() {
     let error = Host::start_with(folder.path(), options).map(|_| ()).unwrap_err();
     assert_eq!(
         error.to_string(),
-        "log begins with wal-000000000002.log, the segments before it are missing, and no snapshot stands for them; the replica stops and keeps its \
-         data: put them back, or give this replica an empty directory so that it joins as a new one"
+        "log starts with wal-000000000002.log, the earlier segments are missing, and no snapshot covers them; \
+         the replica stops and keeps its data; put the segments back, \
+         or give this replica an empty directory so that it joins as a new replica"
     );
 }
 
@@ -143,13 +144,13 @@ fn malformed_command_is_answered_and_changes_nothing() {
 }
 
 #[test]
-fn request_past_its_deadline_is_refused_as_unknown_or_never_proposed() {
+fn expired_request_is_refused_as_never_proposed() {
     let folder = tempfile::tempdir().unwrap();
     let mut host = Host::start(folder.path());
     let token = Token(1 << 30);
     let body = KvRequest::Put { key: "k".into(), value: "v".into() }.encode();
     let operation = Operation::Command(Command::Plain { body }.encode());
-    // No leader yet, and no time to find one.
+    // The deadline expires before there is a leader.
     host.engine.handle(host.now, Event::Request { token, operation, deadline: host.now.plus(1) });
     host.now = host.now.plus(400_000);
     let output = host.engine.poll(host.now, LogTime::default()).unwrap();

@@ -1,4 +1,5 @@
-//! A start that forgot what was promised: whoever hears of it believes nothing of it any more, also what it said before.
+//! Tests of rollback detection. Once a replica learns that a peer's data was rolled back, it stops trusting that peer,
+//! including the votes that it has already received.
 
 mod group;
 
@@ -17,38 +18,41 @@ fn id(number: u32) -> ReplicaId {
 }
 
 #[test]
-fn start_that_another_took_for_good_is_found_out_by_what_the_leader_heard() {
+fn leader_detects_rollback_that_a_follower_accepted() {
     let mut group = Group::start(3);
     group.write(3);
-    let leader = group.leader().expect("someone leads");
+    let leader = group.leader().expect("there is a leader");
     let [victim, other] = [1, 2, 3].into_iter().filter(|number| *number != leader).collect::<Vec<_>>()[..] else {
-        panic!("three")
+        panic!("there are two followers")
     };
     let remembers = |group: &Group| group.hosts[&slot(leader)].up.as_ref()?.engine.remembers(id(victim));
-    group.until("all told each other", |group| remembers(group).is_some_and(|known| known.heard != Mark::default()));
-    let holds = group.hosts[&slot(victim)].up.as_ref().expect("it is up").engine.mark();
+    group.until("the leader knows the victim's watermark", |group| {
+        remembers(group).is_some_and(|known| known.heard != Mark::default())
+    });
+    let holds = group.hosts[&slot(victim)].up.as_ref().expect("the replica is running").engine.mark();
     group.write(1);
-    // A copy of the volume from before that write starts; one that does not know yet tells of it first.
+    // The victim restarts from a copy of its volume taken before that write. A replica that cannot detect the rollback
+    // relays the boot report first.
     let claim = Claim { boot: 2, start: 7, holds };
-    let told = vec![(id(victim), Remembered { claim, heard: holds, found_out: None })];
-    let message = PeerMessage::Remembered(told);
-    group.take(leader, Event::Peer { from: slot(other), epoch: Epoch::FIRST, message });
+    let relayed = vec![(id(victim), Remembered { claim, heard: holds, found_out: None })];
+    let message = PeerMessage::Remembered(relayed);
+    group.deliver(leader, Event::Peer { from: slot(other), epoch: Epoch::FIRST, message });
     let now = group.now;
     let engine = &mut group.hosts.get_mut(&slot(leader)).unwrap().up.as_mut().unwrap().engine;
     assert!(engine.meet(now, id(victim), claim).is_err());
     assert!(engine.remembers(id(victim)).is_some_and(|known| known.claim.boot < 2));
 }
 
-/// One of three, whose peers are played by the test: it has left for a view that it leads if r3 has, which says so; whether its
-/// own word is durable is not known yet. Gives its role once that is so.
-fn leads(folder: &Path, between: impl FnOnce(&mut Engine<FileDisk>, Moment)) -> RoleName {
+/// Runs r2 as a candidate that holds r3's Timeout vote, while its own vote is not durable yet. Calls `between`, makes
+/// the vote durable, and returns the resulting role.
+fn role_after_election(folder: &Path, between: impl FnOnce(&mut Engine<FileDisk>, Moment)) -> RoleName {
     let disk = Arc::new(FileDisk::open(folder).unwrap());
     let mut identity = Identity::start(&*disk, [2; 16]).unwrap();
     identity.adopt(genesis(3), &*disk).unwrap();
     let now = Moment::from_micros(1_000_000);
     let mut engine = Engine::start(disk, &identity, EngineOptions::default(), now).unwrap();
     let mut writer = engine.take_writer();
-    engine.meet(now, id(3), Claim { boot: 2, start: 7, holds: Mark::default() }).expect("nothing speaks against it");
+    engine.meet(now, id(3), Claim { boot: 2, start: 7, holds: Mark::default() }).expect("the boot report is accepted");
     let now = now.plus(400_000);
     let timeout = Message::Timeout {
         view: View::new(1, Slot::new(2)),
@@ -59,7 +63,7 @@ fn leads(folder: &Path, between: impl FnOnce(&mut Engine<FileDisk>, Moment)) -> 
     let message = PeerMessage::Consensus(timeout);
     engine.handle(now, Event::Peer { from: Slot::new(3), epoch: Epoch::FIRST, message });
     let output = engine.poll(now, LogTime::from_millis(1_700_000_000_000)).unwrap();
-    let batch = output.write.expect("it leaves as well");
+    let batch = output.write.expect("r2 votes too");
     assert_eq!(engine.status(now).role, RoleName::Candidate);
     between(&mut engine, now);
     writer.commit(&batch).unwrap();
@@ -68,20 +72,21 @@ fn leads(folder: &Path, between: impl FnOnce(&mut Engine<FileDisk>, Moment)) -> 
 }
 
 #[test]
-fn certificate_with_the_word_of_one_that_forgot_is_none() {
+fn vote_of_rolled_back_replica_does_not_count() {
     let folder = tempfile::tempdir().unwrap();
-    assert_eq!(leads(folder.path(), |_, _| ()), RoleName::Leader, "its word alone would do");
+    assert_eq!(role_after_election(folder.path(), |_, _| ()), RoleName::Leader, "r3's vote completes the quorum");
     let heard = Mark { rank: (View::new(1, Slot::new(1)), Height::new(9)), promised: View::ZERO };
     let promised = Mark { promised: View::new(5, Slot::new(1)), ..Mark::default() };
-    // Of a start before it, of later ones, one of which covers all that it said, and of another one with its number.
+    // The relayed boot reports are from an earlier boot, from two later boots (one of which covers r3's vote), and from
+    // two other processes with the same boot count.
     for (boot, start, holds) in
         [(1, 3, Mark::default()), (3, 3, Mark::default()), (3, 3, promised), (2, 9, Mark::default()), (2, 5, heard)]
     {
         let folder = tempfile::tempdir().unwrap();
-        let role = leads(folder.path(), |engine, now| {
+        let role = role_after_election(folder.path(), |engine, now| {
             let claim = Claim { boot, start, holds };
-            let told = vec![(id(3), Remembered { claim, heard, found_out: None })];
-            let message = PeerMessage::Remembered(told);
+            let relayed = vec![(id(3), Remembered { claim, heard, found_out: None })];
+            let message = PeerMessage::Remembered(relayed);
             engine.handle(now, Event::Peer { from: Slot::new(1), epoch: Epoch::FIRST, message });
         });
         assert_eq!(role, RoleName::Candidate, "{boot} {start} {holds}");
@@ -89,25 +94,25 @@ fn certificate_with_the_word_of_one_that_forgot_is_none() {
 }
 
 #[test]
-fn what_is_told_and_noted_is_of_members_only() {
+fn boot_reports_are_kept_only_for_members() {
     let mut group = Group::start(3);
-    let leader = group.leader().expect("someone leads");
+    let leader = group.leader().expect("there is a leader");
     let now = group.now;
     let engine = &mut group.hosts.get_mut(&slot(leader)).unwrap().up.as_mut().unwrap().engine;
-    // They were members once, and call: for the note of a batch there would be too many.
+    // Former members connect. There are too many of them to fit into the batch metadata.
     for number in 100..140 {
         let claim = Claim { boot: 1, start: 7, holds: Mark::default() };
-        engine.meet(now, id(number), claim).expect("nothing speaks against it");
+        engine.meet(now, id(number), claim).expect("the boot report is accepted");
     }
-    let told = engine.poll(now, LogTime::from_millis(1_700_000_000_000)).unwrap().send.into_iter();
-    let told: Vec<ReplicaId> = told
+    let relayed = engine.poll(now, LogTime::from_millis(1_700_000_000_000)).unwrap().send.into_iter();
+    let relayed: Vec<ReplicaId> = relayed
         .filter_map(|outgoing| match outgoing.message {
             PeerMessage::Remembered(all) => Some(all.into_iter().map(|(replica, _)| replica)),
             _ => None,
         })
         .flatten()
         .collect();
-    assert_eq!(told.len(), 2 * 3, "of all members, to both others");
-    assert!(told.iter().all(|replica| (1..=3).map(id).any(|member| member == *replica)), "{told:?}");
+    assert_eq!(relayed.len(), 2 * 3, "a report for each member is sent to both peers");
+    assert!(relayed.iter().all(|replica| (1..=3).map(id).any(|member| member == *replica)), "{relayed:?}");
     assert!((100..140).all(|number| engine.remembers(id(number)).is_none()));
 }

@@ -1,5 +1,5 @@
-//! An older release on the data of a newer one, as after a rollback: it refuses to start, says which file has which format, and
-//! changes nothing. The data is the frozen one, with one version after the other made one higher.
+//! Tests of a downgrade: an older release finds data in a newer format. It must refuse to start, name the file and the
+//! format, and change nothing. Each test raises one version number in the version 1 fixtures.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -17,23 +17,23 @@ use lockstep_types::{Digest, Height};
 use lockstep_wal::{FileDisk, Options, Record, Wal, WalId};
 use tempfile::TempDir;
 
-/// As when the data was frozen.
+/// The options with which the fixtures were recorded.
 const WAL: Options = Options { segment_bytes: 48 << 10 };
-/// Bytes of a segment's header that its digest covers, and where that is.
+/// The number of bytes that the digest of a segment header covers, which is also the offset of that digest.
 const HEADER: usize = 480;
 
 fn thaw() -> TempDir {
-    let folder = tempfile::tempdir().expect("a folder of our own");
+    let folder = tempfile::tempdir().expect("the temporary directory is usable");
     Fixtures::of("v1", "data").thaw_folder("3", folder.path());
     folder
 }
 
-/// What a start says that must not succeed.
+/// Starts a replica that must fail, checks that it changed no file, and returns the error message.
 fn refusal(folder: &Path) -> String {
     let files = |folder: &Path| -> BTreeMap<String, Vec<u8>> {
         let entries = fs::read_dir(folder).unwrap().map(|entry| entry.unwrap());
         let named = entries.map(|entry| (entry.file_name().into_string().unwrap(), fs::read(entry.path()).unwrap()));
-        // A start is counted in the identity before anything else is looked at.
+        // The identity does change, because the boot count is incremented before anything else is read.
         named.filter(|(name, _)| !name.starts_with(FILE) && name != "LOCK").collect()
     };
     let before = files(folder);
@@ -44,7 +44,7 @@ fn refusal(folder: &Path) -> String {
             let options = EngineOptions { wal: WAL, block_bytes: 8 << 10, ..EngineOptions::default() };
             match Engine::start(disk, &identity, options, Moment::from_micros(1)) {
                 Err(error) => error.to_string(),
-                Ok(_) => panic!("it started"),
+                Ok(_) => panic!("the replica started"),
             }
         }
     };
@@ -52,7 +52,7 @@ fn refusal(folder: &Path) -> String {
     refusal
 }
 
-/// Changes a file whose last 32 bytes are the digest of the others.
+/// Modifies a sealed file and updates its trailing digest.
 fn rewrite_sealed(path: &Path, change: impl FnOnce(&mut [u8])) {
     let mut bytes = fs::read(path).unwrap();
     let split = bytes.len() - 32;
@@ -62,17 +62,17 @@ fn rewrite_sealed(path: &Path, change: impl FnOnce(&mut [u8])) {
     fs::write(path, bytes).unwrap();
 }
 
-/// Adds a batch to the log, as a later release would.
-fn add_batch(folder: &Path, records: Vec<Record>, note: Bytes) {
+/// Appends a batch to the log, as a newer release would.
+fn add_batch(folder: &Path, records: Vec<Record>, metadata: Bytes) {
     let disk = Arc::new(FileDisk::open(folder).unwrap());
     let identity = Identity::read(fs::read(folder.join(FILE)).unwrap()).unwrap();
-    let service = *identity.genesis.expect("it is a member").service.as_bytes();
+    let service = *identity.genesis.expect("the replica is a member").service.as_bytes();
     let id = WalId { service, replica: *identity.replica.as_bytes() };
     let (mut wal, _) = Wal::open(disk, id, WAL, &mut |_| {}).unwrap();
-    let (batch, _) = wal.prepare(records, note).unwrap();
+    let (batch, _) = wal.prepare(records, metadata).unwrap();
     let mut writer = wal.writer();
     writer.commit(&batch).unwrap();
-    // Else the next start would write the identifier, and so change a file.
+    // Otherwise the next start would write the sync marker and so change a file.
     writer.vouch().unwrap();
 }
 
@@ -121,12 +121,15 @@ fn log_segment_of_a_newer_format_is_refused() {
 }
 
 #[test]
-fn note_of_a_newer_format_is_refused() {
+fn batch_metadata_of_a_newer_format_is_refused() {
     let folder = thaw();
     add_batch(folder.path(), Vec::new(), Bytes::from_static(&[5, 1, 2, 3]));
     let refusal = refusal(folder.path());
-    assert!(refusal.contains("note has format version 5, this binary reads up to 4; run a newer release"), "{refusal}");
-    assert!(refusal.contains("the replica stops and keeps its data: run the release that wrote it"), "{refusal}");
+    assert!(
+        refusal.contains("batch metadata has format version 5, this binary reads up to 4; run a newer release"),
+        "{refusal}"
+    );
+    assert!(refusal.contains("the replica stops and keeps its data; run the release that wrote it"), "{refusal}");
 }
 
 #[test]
@@ -136,23 +139,23 @@ fn block_of_a_newer_format_is_refused() {
     add_batch(folder.path(), vec![block], Bytes::from_static(&[3]));
     let refusal = refusal(folder.path());
     assert!(refusal.contains("block has format version 2, this binary reads up to 1"), "{refusal}");
-    assert!(refusal.contains("the replica stops and keeps its data: run the release that wrote it"), "{refusal}");
+    assert!(refusal.contains("the replica stops and keeps its data; run the release that wrote it"), "{refusal}");
 }
 
 #[test]
-fn record_of_a_kind_that_came_later_is_refused() {
+fn record_of_unknown_kind_is_refused() {
     let folder = thaw();
     let record = Record { kind: 9, payload: vec![Bytes::from_static(b"later")] };
     add_batch(folder.path(), vec![record], Bytes::from_static(&[3]));
     let refusal = refusal(folder.path());
-    assert!(refusal.contains("is not what this release writes: unknown kind 9; "), "{refusal}");
+    assert!(refusal.contains("cannot be decoded by this release: unknown kind 9; "), "{refusal}");
 }
 
 #[test]
-fn manifest_of_a_newer_format_is_refused_and_not_taken_for_damage() {
+fn manifest_of_a_newer_format_is_refused() {
     let folder = thaw();
     let file = newest_manifest(folder.path());
-    // The frozen one was written without a digest.
+    // The fixture's manifest has no digest, so rewrite it with one.
     let manifest = Manifest::from_file(fs::read(folder.path().join(&file)).unwrap()).unwrap();
     fs::write(folder.path().join(&file), manifest.to_file()).unwrap();
     rewrite_sealed(&folder.path().join(&file), |bytes| bytes[0] = 2);
@@ -166,7 +169,7 @@ fn manifest_of_a_newer_format_is_refused_and_not_taken_for_damage() {
 }
 
 #[test]
-fn manifest_whose_version_rots_with_the_rest_is_damage_and_the_older_one_is_taken() {
+fn garbled_manifest_is_damage_not_a_newer_format() {
     let folder = thaw();
     let file = newest_manifest(folder.path());
     fs::write(folder.path().join(file), b"rotten through and through").unwrap();
@@ -176,11 +179,11 @@ fn manifest_whose_version_rots_with_the_rest_is_damage_and_the_older_one_is_take
     let engine = Engine::start(disk, &identity, options, Moment::from_micros(1)).unwrap();
     let snapshots = engine.status(Moment::from_micros(1)).snapshots;
     assert_eq!(snapshots.newest, Some(Height::new(53)));
-    assert!(snapshots.trouble.is_some_and(|trouble| trouble.contains("is no manifest of this service")));
+    assert!(snapshots.trouble.is_some_and(|error| error.contains("is no manifest of this service")));
 }
 
 #[test]
-fn state_of_a_newer_format_is_refused_and_not_taken_for_damage() {
+fn state_of_a_newer_format_is_refused() {
     let folder = thaw();
     let file = newest_manifest(folder.path());
     let mut manifest = Manifest::from_file(fs::read(folder.path().join(&file)).unwrap()).unwrap();

@@ -1,5 +1,5 @@
-//! One engine on a real disk whose peers are played by the test.
-#![allow(dead_code, reason = "each test uses a part of it")]
+//! A test harness for one engine on a real directory. The test scripts the messages of its two peers.
+#![allow(dead_code, reason = "each test binary uses only some of the helpers")]
 
 use std::path::Path;
 use std::sync::Arc;
@@ -19,8 +19,8 @@ pub struct Host {
     pub engine: Engine<FileDisk>,
     writer: Writer<FileDisk>,
     pub now: Moment,
-    /// Microseconds that a write to the disk takes.
-    pub write_takes: u64,
+    /// The simulated duration of a log write, in microseconds.
+    pub write_latency: u64,
     pub proposed: Vec<Block>,
     pub sent: Vec<PeerMessage>,
     pub replies: Vec<(Token, Answer)>,
@@ -31,7 +31,7 @@ pub fn view(round: u64, leader: u32) -> View {
 }
 
 impl Host {
-    /// In no view yet.
+    /// Starts a replica that has not entered any view.
     pub fn start(folder: &Path) -> Host {
         let disk = Arc::new(FileDisk::open(folder).unwrap());
         let mut identity = Identity::start(&*disk, [1; 16]).unwrap();
@@ -49,44 +49,45 @@ impl Host {
         let now = Moment::from_micros(1_000_000);
         let mut engine = Engine::start(disk, &identity, EngineOptions::default(), now).unwrap();
         let writer = engine.take_writer();
-        Host { engine, writer, now, write_takes: 0, proposed: Vec::new(), sent: Vec::new(), replies: Vec::new() }
+        Host { engine, writer, now, write_latency: 0, proposed: Vec::new(), sent: Vec::new(), replies: Vec::new() }
     }
 
-    /// Leads view 1.1, whose no-op is committed.
+    /// Starts a replica that leads view 1.1 and has committed the no-op of that view.
     pub fn leading(folder: &Path) -> Host {
         let mut host = Host::start(folder);
         host.now = host.now.plus(700_000);
         host.turn();
         let (current, head) = (View::ZERO, BlockRef::GENESIS);
         let (would_leave, fenced) = (true, false);
-        host.hear(Message::PreCheckReply { view: view(1, 1), would_leave, current, head, committed: head, fenced });
-        host.hear(Message::Timeout { view: view(1, 1), rank: head, faults: Vec::new(), fenced: false });
+        host.receive(Message::PreCheckReply { view: view(1, 1), would_leave, current, head, committed: head, fenced });
+        host.receive(Message::Timeout { view: view(1, 1), rank: head, faults: Vec::new(), fenced: false });
         host.acknowledge(view(1, 1));
         assert_eq!(host.engine.status(host.now).role, RoleName::Leader);
         host
     }
 
-    /// Follows [`PEER`] in view 1.2.
+    /// Starts a replica that follows [`PEER`] in view 1.2.
     pub fn following(folder: &Path) -> Host {
         let mut host = Host::start(folder);
-        host.hear(heartbeat());
+        host.receive(heartbeat());
         assert_eq!(host.engine.leader(host.now), Some(PEER));
         host
     }
 
-    /// Time passes, in which the leader is heard and the engine is polled.
+    /// Advances the clock, with a heartbeat from the leader every 50 ms.
     pub fn follow_for(&mut self, millis: u64) {
         for _ in 0..millis / 50 {
             self.now = self.now.plus(50_000);
-            self.hear(heartbeat());
+            self.receive(heartbeat());
         }
     }
 
-    /// Takes an event without a poll.
-    pub fn take(&mut self, event: Event) {
+    /// Delivers an event without polling the engine.
+    pub fn deliver(&mut self, event: Event) {
         self.engine.handle(self.now, event);
     }
 
+    /// Polls the engine and commits its batches until it has nothing more to write.
     pub fn turn(&mut self) {
         loop {
             let output = self.engine.poll(self.now, LogTime::from_millis(1_700_000_000_000)).unwrap();
@@ -101,20 +102,21 @@ impl Host {
             self.replies.extend(output.replies);
             let Some(batch) = output.write else { return };
             self.writer.commit(&batch).unwrap();
-            self.now = self.now.plus(self.write_takes);
+            self.now = self.now.plus(self.write_latency);
             self.engine.handle(self.now, Event::Written(batch.seq()));
         }
     }
 
-    pub fn hear(&mut self, message: Message) {
-        self.take(said(PeerMessage::Consensus(message)));
+    /// Delivers a consensus message from [`PEER`] and polls the engine.
+    pub fn receive(&mut self, message: Message) {
+        self.deliver(from_peer(PeerMessage::Consensus(message)));
         self.turn();
     }
 
     pub fn acknowledge(&mut self, view: View) {
         let block = self.proposed.last().expect("a block was proposed").reference();
         let (applied, digest) = (Height::ZERO, Digest::ZERO);
-        self.hear(Message::Ack { view, height: block.height, hash: block.hash, applied, digest });
+        self.receive(Message::Ack { view, height: block.height, hash: block.hash, applied, digest });
     }
 
     pub fn ask(&mut self, token: u64, operation: Operation) {
@@ -139,20 +141,20 @@ impl Host {
         self.ask_within(token, Operation::Command(Command::OpenSession { nonce: [1; 16] }.encode()), millis);
     }
 
-    /// Without a session.
+    /// Submits a put without a session.
     pub fn put(&mut self, token: u64) {
         let body = KvRequest::Put { key: "k".into(), value: "v".into() }.encode();
         self.ask(token, Operation::Command(Command::Plain { body }.encode()));
     }
 }
 
-/// What the leader of view 1.2 says, as a message of the rules.
+/// Returns a heartbeat from the leader of view 1.2.
 pub fn heartbeat() -> Message {
     let head = BlockRef::GENESIS;
     Message::Heartbeat { view: view(1, 2), round: 1, head, committed: head, acknowledged: head.height }
 }
 
-/// A message of [`PEER`].
-pub fn said(message: PeerMessage) -> Event {
+/// Wraps a message as an event from [`PEER`].
+pub fn from_peer(message: PeerMessage) -> Event {
     Event::Peer { from: PEER, epoch: Epoch::FIRST, message }
 }

@@ -1,5 +1,6 @@
-//! The data directories of three replicas as format version 1 left them: logs with blocks, promises and a base, snapshots,
-//! identities. Every later release starts from them and has the state that is written beside.
+//! Compatibility tests on three data directories written in format version 1. They hold identities, snapshots, and logs
+//! with blocks, hard state and a base record. Every later release must start from them and reach the state recorded
+//! next to them.
 
 mod group;
 
@@ -8,7 +9,7 @@ use std::fs;
 
 use bytes::Bytes;
 use group::{Group, slot};
-use lockstep_engine::log::rounds::{self, Rounds};
+use lockstep_engine::log::reservation::{self, Rounds};
 use lockstep_engine::snapshots::inventory;
 use lockstep_engine::{Answer, EngineOptions, Event, Operation};
 use lockstep_fixtures::{Fixtures, to_hex, updating};
@@ -22,7 +23,7 @@ fn frozen() -> Fixtures {
     Fixtures::of("v1", "data")
 }
 
-/// Small files: what is frozen lies in the repository.
+/// Returns options that keep the files small, because the fixtures are stored in the repository.
 fn options() -> EngineOptions {
     let wal = lockstep_wal::Options { segment_bytes: 48 << 10 };
     EngineOptions { wal, block_bytes: 8 << 10, ..EngineOptions::default() }
@@ -33,7 +34,7 @@ fn text(text: &'static str) -> Bytes {
 }
 
 fn command(group: &mut Group, command: &Command) -> Outcome {
-    let at = group.leader().expect("someone leads");
+    let at = group.leader().expect("there is a leader");
     match group.ask(at, Operation::Command(command.encode())) {
         Answer::Outcome(outcome) => outcome,
         other => panic!("unexpected answer {other:?}"),
@@ -49,7 +50,7 @@ fn execute(group: &mut Group, session: SessionId, sequence: u64, request: &KvReq
     }
 }
 
-/// What the session asked: asked again, it is answered from the table.
+/// Returns the requests of the recorded session. When repeated, they are answered from the session table.
 fn requests() -> [KvRequest; 2] {
     let put = KvRequest::Put { key: text("session"), value: text("first") };
     let transaction = Transaction {
@@ -61,103 +62,109 @@ fn requests() -> [KvRequest; 2] {
 }
 
 fn change(group: &mut Group, change: Change) {
-    let at = group.leader().expect("someone leads");
+    let at = group.leader().expect("there is a leader");
     let expected = group.status(at).epoch;
     let now = group.now;
-    let up = group.hosts.get_mut(&slot(at)).unwrap().up.as_mut().expect("it is up");
-    up.engine.change(now, change, expected).expect("a change that can be made");
+    let up = group.hosts.get_mut(&slot(at)).unwrap().up.as_mut().expect("the replica is running");
+    up.engine.change(now, change, expected).expect("the change is valid");
     group.until("the change is settled everywhere", |group| {
         let settled = |number| group.status(number).membership;
         (1..=3).all(|number| settled(number).settled && settled(number).committed.epoch() > expected)
     });
 }
 
-/// A life in which everything comes up that a data directory may hold, but for the fence.
-fn live() -> Group {
+/// Runs a group through everything that can leave a trace in a data directory, except a fence.
+fn generate_history() -> Group {
     let mut group = Group::start_with(3, options());
     let Outcome::SessionOpened { session } = command(&mut group, &Command::OpenSession { nonce: NONCE }) else {
         panic!("no session");
     };
     let requests = requests();
     (1..).zip(&requests).for_each(|(sequence, request)| drop(execute(&mut group, session, sequence, request)));
-    let away = (1..=3).find(|number| Some(*number) != group.leader()).unwrap();
-    group.quiet();
-    group.down(away);
+    let laggard = (1..=3).find(|number| Some(*number) != group.leader()).unwrap();
+    group.until_quiescent();
+    group.down(laggard);
     (0..1_000).for_each(|_| group.turn());
     group.write(60);
-    group.up(away);
+    group.up(laggard);
     group.write(1);
-    group.quiet();
-    assert_eq!(group.status(away).snapshots.counters.installed, 1, "its log says that it stands on a snapshot");
+    group.until_quiescent();
+    assert_eq!(group.status(laggard).snapshots.counters.installed, 1, "the log has a base record");
     change(&mut group, Change::AddStandby { replica: ReplicaId::from_bytes([4; 16]) });
     change(&mut group, Change::Remove { slot: slot(4) });
-    let (before, target) = (group.leader().unwrap(), away);
-    group.take(before, Event::HandOver(Some(slot(target))));
-    group.until("another one leads", |group| group.leader() == Some(target));
+    let (before, target) = (group.leader().unwrap(), laggard);
+    group.deliver(before, Event::HandOver(Some(slot(target))));
+    group.until("another replica leads", |group| group.leader() == Some(target));
     group.write(2);
-    group.quiet();
+    group.until_quiescent();
     group
 }
 
-/// What the replicas find on their disks, each for itself; then what they agree on.
+/// Waits until all replicas are ready, then describes their membership, keys and session.
 fn describe(group: &mut Group) -> String {
-    let mut words = String::new();
-    group.until("they agree", |group| {
+    let mut description = String::new();
+    group.until("all replicas are ready", |group| {
         group.leader().is_some() && (1..=3).all(|number| group.status(number).not_ready.is_none())
     });
-    let at = group.leader().expect("someone leads");
+    let at = group.leader().expect("there is a leader");
     let membership = group.status(at).membership;
     let configuration = to_hex(&membership.committed.encode());
-    writeln!(words, "members {}, changed at height {}:", membership.committed.epoch(), membership.height).unwrap();
-    words += &configuration;
+    writeln!(description, "members {}, changed at height {}:", membership.committed.epoch(), membership.height)
+        .unwrap();
+    description += &configuration;
     let scan = KvRequest::Scan(Scan { limit: 1_000, ..Scan::all() });
     let Answer::Read(page) = group.ask(at, Operation::Read(scan.encode())) else { panic!("no answer") };
     let Ok(KvReply::Scanned(page)) = KvReply::decode(page) else { panic!("no page") };
     for entry in page.entries {
         let key = String::from_utf8_lossy(&entry.key).into_owned();
         let (value, version) = (&entry.found.value, entry.found.version);
-        writeln!(words, "key {key:?}: version {version}, {} bytes, the first {:?}", value.len(), value[0]).unwrap();
+        writeln!(description, "key {key:?}: version {version}, {} bytes, the first {:?}", value.len(), value[0])
+            .unwrap();
     }
     let opened = command(group, &Command::OpenSession { nonce: NONCE });
-    writeln!(words, "session {opened}").unwrap();
+    writeln!(description, "session {opened}").unwrap();
     let Outcome::SessionOpened { session } = opened else { panic!("no session") };
     for (sequence, request) in (1..).zip(&requests()) {
         let reply = execute(group, session, sequence, request);
-        writeln!(words, "request {sequence} asked again: {reply:?}").unwrap();
+        writeln!(description, "request {sequence} asked again: {reply:?}").unwrap();
     }
-    words
+    description
 }
 
-/// What each of them is right after its start.
+/// Describes each replica directly after its start.
 fn describe_starts(group: &Group) -> String {
-    let mut words = String::new();
+    let mut description = String::new();
     for number in 1..=3 {
         let status = group.status(number);
         let (snapshots, machine) = (&status.snapshots, status.machine);
-        writeln!(words, "r{number}: head {}, epoch {}, view {}", status.head, status.epoch, status.view).unwrap();
+        writeln!(description, "r{number}: head {}, epoch {}, view {}", status.head, status.epoch, status.view).unwrap();
         let (newest, above) = (snapshots.newest.expect("a snapshot"), snapshots.log_begins_above);
-        writeln!(words, "    newest snapshot {newest}, log begins above {above}").unwrap();
-        write!(words, "    applied {} with digest {}", status.applied, to_hex(status.digest.as_bytes())).unwrap();
-        writeln!(words, "    {} sessions, {} keys, {} executed", machine.sessions, machine.keys, machine.executed)
-            .unwrap();
+        writeln!(description, "    newest snapshot {newest}, log begins above {above}").unwrap();
+        write!(description, "    applied {} with digest {}", status.applied, to_hex(status.digest.as_bytes())).unwrap();
+        writeln!(
+            description,
+            "    {} sessions, {} keys, {} executed",
+            machine.sessions, machine.keys, machine.executed
+        )
+        .unwrap();
     }
-    words
+    description
 }
 
-/// The three with their frozen data, down.
+/// Returns a stopped group with the fixture data. Records the fixture first if it is missing and updates are enabled.
 fn thaw() -> Group {
     let frozen = frozen();
     if updating() && !frozen.folder().exists() {
-        let mut group = live();
+        let mut group = generate_history();
         for number in 1..=3 {
             group.down(number);
-            fs::remove_file(group.folder(number).join("LOCK")).expect("nobody holds it");
+            fs::remove_file(group.folder(number).join("LOCK")).expect("the lock file can be removed");
             frozen.freeze_folder(&number.to_string(), group.folder(number));
         }
     }
-    let root = tempfile::tempdir().expect("a folder of our own");
+    let root = tempfile::tempdir().expect("the temporary directory is usable");
     (1..=3).for_each(|number| frozen.thaw_folder(&number.to_string(), &root.path().join(number.to_string())));
-    Group::down_in(root, 3, options())
+    Group::stopped_in(root, 3, options())
 }
 
 #[test]
@@ -170,18 +177,18 @@ fn replicas_of_version_1_start_and_have_their_state() {
     assert!((1..=3).all(|number| group.status(number).applied > Height::ZERO), "they start from their snapshots");
     let state = describe(&mut group);
     assert_eq!(state, frozen.read_or_write("state.txt", || state.clone()));
-    // They go on from there.
+    // The group keeps working.
     group.write(20);
-    group.quiet();
+    group.until_quiescent();
 }
 
 #[test]
-fn rounds_of_version_1_are_read() {
+fn round_reservation_of_version_1_is_read() {
     let frozen = Fixtures::of("v1", "rounds");
     let mut group = Group::start(3);
     group.down(1);
-    let file = group.folder(1).join(rounds::FILE);
-    let read = || Rounds::load(&FileDisk::open(group.folder(1)).unwrap()).unwrap().expect("it is there");
+    let file = group.folder(1).join(reservation::FILE);
+    let read = || Rounds::load(&FileDisk::open(group.folder(1)).unwrap()).unwrap().expect("the reservation is intact");
     let written = |_: &Rounds| fs::read(&file).unwrap();
     let decode = |bytes: Vec<u8>| {
         fs::write(&file, bytes).unwrap();
@@ -196,7 +203,7 @@ fn inventory_of_version_1_is_read() {
     let frozen = Fixtures::of("v1", "inventory");
     let mut group = Group::start(1);
     group.write(15);
-    group.quiet();
+    group.until_quiescent();
     group.down(1);
     let file = group.folder(1).join(inventory::FILE);
     let read = || inventory::load(&FileDisk::open(group.folder(1)).unwrap()).unwrap();

@@ -1,0 +1,104 @@
+//! Replay of the log against each possible base: the genesis or a snapshot.
+//!
+//! The WAL is read only once, so every record is applied to all candidates. [`Log::open`](super::Log::open) then
+//! chooses among them.
+
+use std::collections::VecDeque;
+
+use bytes::Bytes;
+use lockstep_consensus::{Promise, Recovered};
+use lockstep_types::codec::Reader;
+use lockstep_types::{Block, BlockRef, DecodeError, Genesis, View};
+use lockstep_wal::{Location, RecoveredRecord};
+
+use super::records::{BASE, BLOCK, LEAD, TIMEOUT};
+
+/// The relation between a log and its base.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+// RENAME: BaseKind
+pub enum Beginning {
+    /// The base is the genesis, so the log is complete.
+    // RENAME: Genesis
+    Whole,
+    /// A base record says that a peer's snapshot was installed at the base.
+    Installed,
+    /// The blocks up to the base are gone, and the head recorded in the log is on the base's chain.
+    // RENAME: Compacted
+    Cut,
+    /// The blocks up to the base are gone, and nothing in the log refers to the base.
+    // RENAME: Unreferenced
+    Unnamed,
+}
+
+/// The result of replaying the log on top of one base.
+pub(super) struct Candidate {
+    pub recovered: Recovered,
+    /// True if the log has a base record for this base.
+    pub installed: bool,
+    pub locations: VecDeque<Option<Location>>,
+}
+
+impl Candidate {
+    pub fn new(base: Recovered) -> Self {
+        Candidate { recovered: base, installed: false, locations: VecDeque::new() }
+    }
+
+    fn replay_block(&mut self, block: &Block, location: Location) {
+        if self.recovered.block(block.header(), block.hash()) {
+            let below = block.height().above(self.recovered.chain().base().height) - 1;
+            self.locations.truncate(usize::try_from(below).expect("a log fits in memory"));
+            self.locations.push_back(Some(location));
+        }
+    }
+
+    /// Returns a block that the chain from this base fails to reach: the last block in the log, or `head` from the
+    /// batch metadata. Returns `None` if there is no gap.
+    pub fn missing_block(&self, head: Option<BlockRef>) -> Option<BlockRef> {
+        self.recovered.missing().or(head.filter(|head| !self.recovered.accounts_for(*head)))
+    }
+}
+
+/// Decodes a record and applies it to every candidate.
+pub(super) fn replay_record(
+    record: &RecoveredRecord,
+    genesis: &Genesis,
+    candidates: &mut [Candidate],
+) -> Result<(), String> {
+    let view = || {
+        let mut reader = Reader::new(record.payload.clone());
+        let view = reader.view("hard state").map_err(|error| error.to_string())?;
+        reader.finish("hard state").map_err(|error| error.to_string())?;
+        Ok::<View, String>(view)
+    };
+    match record.kind {
+        BLOCK => {
+            let block = Block::decode(record.payload.clone()).map_err(|error| error.to_string())?;
+            if block.header().service != genesis.service {
+                return Err(format!("block {block} belongs to service {}", block.header().service));
+            }
+            candidates.iter_mut().for_each(|candidate| candidate.replay_block(&block, record.location));
+        }
+        kind @ (TIMEOUT | LEAD) => {
+            let view = view()?;
+            let hard_state = if kind == TIMEOUT { Promise::Timeout(view) } else { Promise::Lead(view) };
+            candidates.iter_mut().for_each(|candidate| candidate.recovered.promise(hard_state));
+        }
+        BASE => {
+            let block = read_base(record.payload.clone()).map_err(|error| error.to_string())?;
+            for candidate in candidates {
+                candidate.installed |= candidate.recovered.chain().base() == block;
+                candidate.recovered.base(block);
+            }
+        }
+        kind => return Err(format!("unknown kind {kind}")),
+    }
+    Ok(())
+}
+
+fn read_base(payload: Bytes) -> Result<BlockRef, DecodeError> {
+    let mut reader = Reader::new(payload);
+    let (view, height) = (reader.view("base")?, reader.height("base")?);
+    let block = BlockRef { view, height, hash: reader.digest("base")? };
+    reader.finish("base")?;
+    Ok(block)
+}

@@ -1,0 +1,148 @@
+//! Tests of restarts after a crash during snapshot work, and after the loss of a manifest.
+
+mod group;
+
+use std::fs;
+
+use group::{Group, slot};
+use lockstep_engine::snapshots::manifest::is_manifest;
+use lockstep_engine::{EngineOptions, Event, Job, JobDone};
+use lockstep_types::Height;
+
+/// Runs a replica's jobs until the next one matches `is_target`. Leaves that job queued and the job runner paused.
+fn until_job(group: &mut Group, number: u32, what: &str, is_target: impl Fn(&Job) -> bool) {
+    group.hosts.get_mut(&slot(number)).unwrap().jobs_paused = true;
+    for _ in 0..30_000 {
+        group.turn();
+        let up = group.hosts.get_mut(&slot(number)).unwrap().up.as_mut().expect("the replica is running");
+        match up.jobs.front() {
+            Some(job) if is_target(job) => return,
+            Some(_) => {
+                let done = up.jobs.pop_front().expect("the queue is not empty").run(&*up.disk);
+                group.deliver(number, Event::Job(done));
+            }
+            None => {}
+        }
+    }
+    panic!("{what} was never scheduled");
+}
+
+/// Crashes a replica after a fetched snapshot has reached its disk, but before its log has the base record.
+fn crash_during_installation(group: &mut Group, laggard: u32) {
+    group.up(laggard);
+    until_job(group, laggard, "the installation", |job| matches!(job, Job::Install(..)));
+    let host = group.hosts.get_mut(&slot(laggard)).unwrap();
+    let mut up = host.up.take().expect("the replica is running");
+    let installed = up.jobs.pop_front().expect("the installation").run(&*up.disk);
+    assert!(matches!(installed, JobDone::Installed(..)), "{installed:?}");
+    host.jobs_paused = false;
+}
+
+#[test]
+fn interrupted_installation_completes_in_idle_service() {
+    let mut group = Group::start(3);
+    group.write(3);
+    group.until_quiescent();
+    let laggard = group.follower();
+    group.down(laggard);
+    // Wait until the leader stops retaining its log for this follower.
+    (0..1_000).for_each(|_| group.turn());
+    group.write(80);
+    // Make the snapshot cover the last block, so that no later block is written above it.
+    let leader = group.leader().expect("there is a leader");
+    while group.status(leader).snapshots.agreed != Some(group.status(leader).head) {
+        group.write(1);
+        group.until_quiescent();
+    }
+    crash_during_installation(&mut group, laggard);
+    let others: Vec<u32> = (1..=3).filter(|number| *number != laggard).collect();
+    let served = |group: &Group| others.iter().map(|other| group.status(*other).snapshots.counters.served).sum::<u64>();
+    let before = served(&group);
+    for _ in 0..2 {
+        group.up(laggard);
+        (0..2_000).for_each(|_| group.turn());
+        assert_eq!(group.hosts[&slot(laggard)].retired, None);
+        assert_eq!(group.status(laggard).head, group.status(leader).head);
+        group.down(laggard);
+    }
+    assert_eq!(served(&group), before, "no chunk is fetched again");
+    group.up(laggard);
+    group.write(1);
+    group.until_quiescent();
+    assert_eq!(group.get(laggard, "key 7"), group.get(leader, "key 7"));
+}
+
+#[test]
+fn snapshot_waits_until_its_block_is_durable() {
+    let mut group = Group::start(3);
+    group.write(3);
+    group.until_quiescent();
+    let slow = group.follower();
+    let durable = group.status(slow).head;
+    group.hosts.get_mut(&slot(slow)).unwrap().stalled = true;
+    let leader = group.leader().unwrap();
+    // Stop at one snapshot, so that the others do not compact their logs.
+    while group.status(leader).snapshots.agreed.is_none() {
+        group.write(1);
+        (0..100).for_each(|_| group.turn());
+    }
+    let agreed = group.status(leader).snapshots.agreed;
+    group.until("the block is applied", |group| Some(group.status(slow).applied) >= agreed);
+    (0..2_000).for_each(|_| group.turn());
+    // With a snapshot ahead of its log, the replica would report more at its next start than the log holds.
+    assert_eq!(group.files(slow, is_manifest), Vec::<String>::new());
+    group.down(slow);
+    group.up(slow);
+    let status = group.status(slow);
+    assert_eq!((status.head, status.snapshots.newest, status.snapshots.agreed), (durable, None, None));
+    group.until("the block is applied again", |group| Some(group.status(slow).applied) >= agreed);
+    assert_eq!(group.files(slow, is_manifest), Vec::<String>::new());
+    group.hosts.get_mut(&slot(slow)).unwrap().stalled = false;
+    group.until("the snapshot is written", |group| group.status(slow).snapshots.newest.is_some());
+    group.write(30);
+    group.until_quiescent();
+}
+
+#[test]
+fn snapshot_above_corrupt_manifest_needs_new_agreement() {
+    check_loss_of_oldest_manifest(|file| fs::write(file, b"rot"));
+}
+
+#[test]
+fn snapshot_above_deleted_manifest_needs_new_agreement() {
+    check_loss_of_oldest_manifest(fs::remove_file);
+}
+
+/// Returns a stopped group with compacted logs, and the heights of r1's newest snapshot and log base.
+fn stopped_with_compacted_log() -> (Group, Option<Height>, Height) {
+    let wal = lockstep_wal::Options { segment_bytes: 4 << 20 };
+    let mut group = Group::start_with(3, EngineOptions { wal, ..EngineOptions::default() });
+    group.write_values(30, 1 << 19);
+    group.until_quiescent();
+    assert!(!group.folder(1).join("wal-000000000001.log").exists(), "the first segment is compacted");
+    let (newest, base) = (group.status(1).snapshots.newest, group.status(1).snapshots.log_begins_above);
+    (1..=3).for_each(|number| group.down(number));
+    (group, newest, base)
+}
+
+fn check_loss_of_oldest_manifest(lose: fn(std::path::PathBuf) -> std::io::Result<()>) {
+    let (mut group, newest, base) = stopped_with_compacted_log();
+    // The log was compacted up to this snapshot, which implies that a quorum agreed on it.
+    group.up(1);
+    assert_eq!(group.status(1).snapshots.agreed, Some(base));
+    group.down(1);
+    lose(group.folder(1).join(&group.files(1, is_manifest)[0])).unwrap();
+    group.up(1);
+    let snapshots = group.status(1).snapshots;
+    assert_eq!((snapshots.newest, snapshots.agreed, Some(snapshots.log_begins_above)), (newest, None, newest));
+    (2..=3).for_each(|number| group.up(number));
+    group.until("a quorum agrees", |group| group.status(1).snapshots.agreed == newest);
+}
+
+#[test]
+fn base_snapshot_stays_agreed_when_newer_manifest_is_lost() {
+    let (mut group, _, base) = stopped_with_compacted_log();
+    fs::remove_file(group.folder(1).join(group.files(1, is_manifest).pop().unwrap())).unwrap();
+    group.up(1);
+    assert_eq!(group.status(1).snapshots.agreed, Some(base));
+}

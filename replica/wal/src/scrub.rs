@@ -1,0 +1,73 @@
+//! Scrubbing: rereads a full segment in small steps while the log is in use, to find latent corruption.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::fmt;
+
+use crate::error::{Fault, OpenError};
+use crate::format::{DATA_AT, SegmentHeader};
+use crate::recover::{RecentBatch, Scan, ScanPosition, Segment, inspect_segment};
+use crate::{BatchSeq, Disk, WalId};
+
+/// An incremental check of one segment. The segment must be full, that is, the log must continue in the next one.
+pub struct SegmentCheck {
+    /// Contains only the segment being checked, in the form that [`Scan`] expects.
+    segments: BTreeMap<u64, Segment>,
+    header: SegmentHeader,
+    position: ScanPosition,
+    recent: VecDeque<RecentBatch>,
+}
+
+impl SegmentCheck {
+    /// Starts a check. Verifies the header and the seal, and drops the segment's cache so that later reads reach the
+    /// device.
+    ///
+    /// # Errors
+    /// Fails if the segment is corrupt or unreadable.
+    pub fn begin<D: Disk>(disk: &D, id: &WalId, segment: u64) -> Result<Self, OpenError> {
+        let found = inspect_segment(disk, id, segment)?;
+        let corrupt = |fault| OpenError::Faulty { segment, offset: 0, sequence: BatchSeq(0), fault };
+        let header = found.header.ok_or_else(|| corrupt(Fault::SegmentHeader))?;
+        if found.trailer.seal.is_none() {
+            // Without a seal, the loss of the last batches could go unnoticed.
+            return Err(corrupt(Fault::Contradiction("the segment is full but has no seal")));
+        }
+        let position = ScanPosition { next: header.first, previous: header.previous, offset: DATA_AT };
+        Ok(SegmentCheck { segments: BTreeMap::from([(segment, found)]), header, position, recent: VecDeque::new() })
+    }
+
+    /// Verifies about `bytes` more bytes. Returns true once the whole segment has been verified.
+    ///
+    /// # Errors
+    /// Fails if the data is corrupt or unreadable.
+    // RENAME: advance
+    pub fn go_on<D: Disk>(&mut self, disk: &D, id: &WalId, bytes: u64) -> Result<bool, OpenError> {
+        let recent = std::mem::take(&mut self.recent);
+        let mut scan = Scan { disk, id, segments: &self.segments, recent, found: Vec::new(), mismatches: Vec::new() };
+        let until = self.position.offset + bytes;
+        while self.position.offset < until {
+            if !scan.advance(&self.header, &mut self.position, &mut |_| {})? {
+                let ScanPosition { next, previous, offset } = &self.position;
+                scan.check_chain_end(&self.segments[&self.header.segment], *next, previous, *offset)?;
+                return Ok(true);
+            }
+        }
+        self.recent = scan.recent;
+        Ok(false)
+    }
+
+    /// Returns the number of the segment.
+    pub fn segment(&self) -> u64 {
+        self.header.segment
+    }
+
+    /// Returns the number of bytes verified so far.
+    pub fn bytes(&self) -> u64 {
+        self.position.offset
+    }
+}
+
+impl fmt::Debug for SegmentCheck {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "segment {} up to byte {}", self.header.segment, self.position.offset)
+    }
+}
