@@ -1,21 +1,21 @@
-//! What must hold, checked from outside: by what leaves the replicas, what their disks hold and what clients are told.
+//! The safety checkers. They observe replicas from outside: through their messages, their disks and their replies.
 //!
-//! Nothing here asks the code under test whether it is right: the log is replayed from the synced layer, requests are
-//! executed again by a model of the key-value machine, and reads are compared with the model's history.
+//! The checkers do not rely on the code under test to judge itself. They decode log records from the synced layer of a
+//! disk, count quorums themselves, and execute every request again on a model of the key-value machine.
 //!
-//! | module | what it checks |
+//! | Module | Checks |
 //! |---|---|
-//! | here | messages, blocks and states of replicas |
-//! | `disks` | what their disks hold |
-//! | `clients`, `model` | outcomes and reads |
-//! | `flips` | states with a flipped bit |
-//! | `members` | who belongs to the service |
-//! | `quorums` | who had said what before a view began, a block was committed or a read answered |
+//! | this one | messages, applied blocks and the progress that replicas report |
+//! | `disks` | the contents of logs and snapshots |
+//! | `clients`, `model` | request outcomes and linearizability |
+//! | `divergence` | execution digests, and replicas with a corrupted state |
+//! | `membership` | the committed configuration |
+//! | `quorums` | the quorum behind each new view, commit and read |
 
 mod clients;
 mod disks;
-mod flips;
-mod members;
+mod divergence;
+mod membership;
 mod model;
 mod quorums;
 
@@ -33,16 +33,16 @@ use crate::counters::{Counters, Kind};
 use crate::disk::{Contents, SimDisk};
 use clients::{Execution, Sequence};
 use disks::Decoded;
-pub use disks::{Durable, Promised};
+pub use disks::{DurableLog, Obligation};
 use model::Model;
-use quorums::Said;
+use quorums::QuorumEvidence;
 
 /// A property that did not hold.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Violation {
-    /// Its name.
+    /// The name of the property.
     pub property: &'static str,
-    /// What was seen.
+    /// A description of what was observed.
     pub detail: String,
 }
 
@@ -52,7 +52,7 @@ impl fmt::Display for Violation {
     }
 }
 
-/// Fails with this property unless a condition holds.
+/// Returns a [`Violation`] of the given property from the enclosing function unless the condition holds.
 macro_rules! require {
     ($condition:expr, $property:expr, $($detail:tt)+) => {
         if !$condition {
@@ -62,89 +62,99 @@ macro_rules! require {
 }
 pub(crate) use require;
 
-/// All that the checkers remember of a run.
+/// The history of a run, as far as the checkers need it.
 pub struct Checkers {
+    /// The log identity of each replica.
     ids: Vec<WalId>,
-    /// Blocks in the order in which they were first applied anywhere: height h at index h − 1.
-    log: Vec<Entry>,
-    /// Commit pointers heard beyond that.
-    claimed: BTreeMap<Height, BlockRef>,
+    /// The blocks that any replica has applied. The block at height h is at index h − 1.
+    log: Vec<AppliedEntry>,
+    /// The commit pointers that replicas have sent for heights above `log`.
+    commit_pointers: BTreeMap<Height, BlockRef>,
+    /// Every block seen in a message, by hash, with its parent's hash and its log time.
     blocks: BTreeMap<Digest, (BlockRef, Digest, LogTime)>,
+    /// The hash of the block that each view proposed at each height.
     proposed: BTreeMap<(View, Height), Digest>,
+    /// The replica and the process number of each view's leader.
     leaders: BTreeMap<View, (usize, u64)>,
-    /// Changes of members that were proposed, by their blocks.
+    /// The proposed membership changes, by the height and view of their blocks.
     changes: BTreeMap<(Height, View), Change>,
-    replicas: Vec<Memory>,
-    said: Said,
-    /// What each one's disk held when its log was last read, and what was read.
-    replayed: Vec<Option<(Contents, Durable)>>,
+    replicas: Vec<ReplicaHistory>,
+    evidence: QuorumEvidence,
+    /// For each replica, the disk contents at the last replay and the result of that replay.
+    replayed: Vec<Option<(Contents, DurableLog)>>,
     decoded: Decoded,
 
+    /// The body of each request that a client has sent.
     sent: BTreeMap<Sequence, Bytes>,
+    /// The sequence number of each request whose body is unique.
     by_body: BTreeMap<Bytes, Sequence>,
+    /// The bodies of the requests that clients saw rejected.
     rejected: BTreeSet<Bytes>,
     executed: BTreeMap<Sequence, Execution>,
     cancelled: BTreeSet<Sequence>,
+    /// The nonce that opened each session.
     opened: BTreeMap<SessionId, [u8; 16]>,
     model: Model,
-    /// The highest position that a client has seen.
+    /// The highest model position that any client has observed.
     floor: u64,
 }
 
-struct Entry {
+/// A block that at least one replica has applied.
+struct AppliedEntry {
     block: BlockRef,
-    /// The digest of those whose state no bit flips in; none as long as only others applied it.
+    /// The correct execution digest. It is `None` while only tainted replicas have applied the block.
     digest: Option<Digest>,
-    /// What others had before.
-    claims: Vec<(usize, Digest)>,
+    /// The digests that tainted replicas computed before the correct one was known.
+    tainted_digests: Vec<(usize, Digest)>,
     executed: Vec<(SessionId, u64)>,
 }
 
-/// What one replica showed.
+/// What the checkers have observed of one replica.
 #[derive(Clone, Debug, Default)]
-struct Memory {
-    /// Its disk is gone. This was its last block.
+struct ReplicaHistory {
+    /// The last block in its log, if its disk was lost or rolled back.
     lost: Option<BlockRef>,
-    /// Its log rotted, and lacks some of what it held: this was the last block.
-    rotten: Option<BlockRef>,
-    /// This file of a snapshot rotted, and it has not got over that, when its disk held this.
-    rotten_chunk: Option<(String, Option<Contents>)>,
-    /// A bit of its state flips, or is about to.
-    suspect: bool,
-    /// One did.
-    suspected: bool,
-    /// The height of the log when its state was found sound again.
-    sound_from: Height,
-    /// In this block.
+    /// The last block in its log before the log was corrupted. Cleared when the log has recovered.
+    corrupt_log: Option<BlockRef>,
+    /// The name of a corrupted snapshot chunk, and the disk contents when the chunk was last examined. Cleared when the
+    /// chunk is repaired or removed.
+    corrupt_chunk: Option<(String, Option<Contents>)>,
+    /// Whether the simulator has requested a bit flip in its state and the replica has not yet reported the repair.
+    tainted: bool,
+    /// Whether it has ever been tainted.
+    ever_tainted: bool,
+    /// The height of the log when it reported its state as repaired.
+    repaired_at: Height,
+    /// The first height at which its digest was wrong.
     flipped: Option<Height>,
-    /// Of this process.
+    /// The applied height, commit height and view of the current process.
     applied: Height,
     committed: Height,
     view: View,
-    /// The highest view in a promise that left, over all processes.
-    promised: View,
-    /// The highest Timeout that left.
-    left: View,
-    /// The highest block of each view that it acknowledged.
+    /// The highest view of any vote, proposal or acknowledged block that any of its processes has sent.
+    sent_view: View,
+    /// The highest view for which it has sent a Timeout vote.
+    voted_view: View,
+    /// The highest block of each view that it has acknowledged.
     acknowledged: BTreeMap<View, (Height, Digest)>,
     /// The last hash acknowledged at each height.
     at_height: BTreeMap<Height, Digest>,
 }
 
 impl Checkers {
-    /// For replicas with these logs.
+    /// Creates checkers for replicas with the given log identities.
     pub fn new(ids: Vec<WalId>) -> Self {
         let count = ids.len();
         Checkers {
             ids,
             log: Vec::new(),
-            claimed: BTreeMap::new(),
+            commit_pointers: BTreeMap::new(),
             blocks: BTreeMap::new(),
             proposed: BTreeMap::new(),
             leaders: BTreeMap::new(),
             changes: BTreeMap::new(),
-            replicas: vec![Memory::default(); count],
-            said: Said::default(),
+            replicas: vec![ReplicaHistory::default(); count],
+            evidence: QuorumEvidence::default(),
             replayed: vec![None; count],
             decoded: Decoded::new(),
             sent: BTreeMap::new(),
@@ -158,20 +168,18 @@ impl Checkers {
         }
     }
 
-    // Replicas.
-
-    /// Another replica, with an empty disk.
-    pub fn joins(&mut self, id: WalId) {
+    /// Registers a new replica with an empty disk.
+    pub fn on_join(&mut self, id: WalId) {
         self.ids.push(id);
-        self.replicas.push(Memory::default());
+        self.replicas.push(ReplicaHistory::default());
         self.replayed.push(None);
     }
 
-    /// A replica's disk is gone for good, or was put back to what it held long ago. What it had held counts as if it still did:
-    /// its identity is never heard again.
-    pub fn loses(&mut self, replica: usize, disk: &SimDisk, counters: &mut Counters) -> Result<(), Violation> {
-        let Memory { lost, rotten, .. } = self.replicas[replica];
-        let last = match lost.or(rotten) {
+    /// Records that a replica's disk is about to be lost or rolled back. The disk still counts as holding its blocks,
+    /// because no replica accepts messages from this identity again.
+    pub fn on_disk_lost(&mut self, replica: usize, disk: &SimDisk, counters: &mut Counters) -> Result<(), Violation> {
+        let ReplicaHistory { lost, corrupt_log, .. } = self.replicas[replica];
+        let last = match lost.or(corrupt_log) {
             Some(last) => last,
             None => self.replay(replica, disk.synced_copy(), counters)?.head(),
         };
@@ -179,16 +187,16 @@ impl Checkers {
         Ok(())
     }
 
-    /// A message leaves a replica. Returns what its disk must hold by now.
-    pub fn sends(
+    /// Checks a message that a replica sends. Returns what must be durable on the sender's disk by now, if anything.
+    pub fn on_send(
         &mut self,
         replica: usize,
         boot: u64,
         message: &PeerMessage,
         counters: &mut Counters,
-    ) -> Result<Option<Promised>, Violation> {
+    ) -> Result<Option<Obligation>, Violation> {
         let PeerMessage::Consensus(message) = message else { return Ok(None) };
-        // Nobody hears it, which is checked where it would arrive.
+        // Receivers must ignore a rolled-back replica. That is checked on delivery.
         if self.replicas[replica].lost.is_some() {
             return Ok(None);
         }
@@ -201,87 +209,87 @@ impl Checkers {
                 require!(
                     leader == (replica, boot),
                     "one leader per view",
-                    "{me} proposes {block} in view {view}, after a restart: its start {} led it",
+                    "{me} proposes {block} in view {view} after a restart; its process {} led that view",
                     leader.1
                 );
-                self.sees_block(block)?;
+                self.record_block(block)?;
                 let hash = *self.proposed.entry((*view, block.height())).or_insert(block.hash());
                 require!(hash == block.hash(), "one chain per view", "two blocks at {block}");
-                self.claims(replica, *committed)?;
-                self.promises(replica, *view);
+                self.check_commit_pointer(replica, *committed)?;
+                self.record_view(replica, *view);
                 if fresh {
                     counters.add(Kind::ViewChange);
                 }
-                Ok(fresh.then_some(Promised::Lead(*view)))
+                Ok(fresh.then_some(Obligation::Lead(*view)))
             }
             Message::Heartbeat { committed, .. } | Message::PreCheckReply { committed, .. } => {
-                self.claims(replica, *committed)?;
+                self.check_commit_pointer(replica, *committed)?;
                 Ok(None)
             }
             Message::Fetched { blocks, committed, .. } => {
                 match blocks {
                     Ok(blocks) => {
                         counters.add(Kind::Fetched);
-                        blocks.iter().try_for_each(|block| self.sees_block(block))?;
+                        blocks.iter().try_for_each(|block| self.record_block(block))?;
                     }
                     Err(lockstep_consensus::FetchRefusal::Diverged) => counters.add(Kind::Diverged),
                     Err(lockstep_consensus::FetchRefusal::Forgotten { snapshot }) => {
-                        counters.add(Kind::Forgotten);
-                        self.claims(replica, snapshot.block)?;
+                        counters.add(Kind::SnapshotOffered);
+                        self.check_commit_pointer(replica, snapshot.block)?;
                     }
                     Err(lockstep_consensus::FetchRefusal::Nothing) => {}
                 }
-                self.claims(replica, *committed)?;
+                self.check_commit_pointer(replica, *committed)?;
                 Ok(None)
             }
             Message::Ack { view, height, hash, applied, digest } => {
-                // One whose bit flipped may have queued it before its state was built anew.
-                let memory = &self.replicas[replica];
-                let excused = memory.suspect || (memory.suspected && *applied <= memory.sound_from);
+                // A replica may have queued this message with a wrong digest before it rebuilt its state.
+                let history = &self.replicas[replica];
+                let excused = history.tainted || (history.ever_tainted && *applied <= history.repaired_at);
                 require!(
                     excused || self.agrees(replica, *applied, *digest),
                     "equal digest at equal height",
                     "{me} acknowledges digest {digest} at {applied}"
                 );
-                let memory = &mut self.replicas[replica];
+                let history = &mut self.replicas[replica];
                 require!(
-                    *view >= memory.left,
-                    "no acknowledgement after leaving",
+                    *view >= history.voted_view,
+                    "no acknowledgement after a view change vote",
                     "{me} acknowledges {height} in view {view} after its Timeout for {}",
-                    memory.left
+                    history.voted_view
                 );
-                if memory.at_height.insert(*height, *hash).is_some_and(|before| before != *hash) {
+                if history.at_height.insert(*height, *hash).is_some_and(|before| before != *hash) {
                     counters.add(Kind::Replaced);
                 }
-                // Only blocks of its own view count for a leader: what is promised is the block's view, not the one that the
-                // acknowledgement is said in, which nothing on the disk may show yet.
+                // A leader counts only blocks of its own view. The acknowledgement therefore binds the sender to the
+                // block's view. The view in the message may not be on its disk yet.
                 if let Some((block, _, _)) = self.blocks.get(hash) {
-                    let highest = memory.acknowledged.entry(block.view).or_insert((*height, *hash));
+                    let highest = history.acknowledged.entry(block.view).or_insert((*height, *hash));
                     if *height > highest.0 {
                         *highest = (*height, *hash);
                     }
-                    memory.promised = memory.promised.max(block.view);
+                    history.sent_view = history.sent_view.max(block.view);
                     if block.view == *view {
-                        self.said.acknowledges(me, *view, *height);
+                        self.evidence.record_ack(me, *view, *height);
                     }
                 }
-                Ok(Some(Promised::Block(*height, *hash)))
+                Ok(Some(Obligation::Block(*height, *hash)))
             }
-            // For a view that nobody leads: it is in no certificate.
+            // A vote for a leaderless view is exempt, because it is never part of a certificate.
             Message::Timeout { view, rank, .. } => {
                 for (block_view, (height, _)) in &self.replicas[replica].acknowledged {
                     require!(
                         rank.rank() >= (*block_view, *height) || block_view >= view || view.is_nobodys(),
                         "a Timeout covers every acknowledgement",
-                        "{me} leaves for {view} with rank {rank}, after acknowledging {height}@{block_view}"
+                        "{me} votes for view {view} with rank {rank} after acknowledging {height}@{block_view}"
                     );
                 }
-                let memory = &mut self.replicas[replica];
-                self.said.leaves(me, *view);
-                let fresh = *view > memory.left;
-                memory.left = memory.left.max(*view);
-                self.promises(replica, *view);
-                Ok(fresh.then_some(Promised::Timeout(*view, *rank)))
+                let history = &mut self.replicas[replica];
+                self.evidence.record_timeout(me, *view);
+                let fresh = *view > history.voted_view;
+                history.voted_view = history.voted_view.max(*view);
+                self.record_view(replica, *view);
+                Ok(fresh.then_some(Obligation::Timeout(*view, *rank)))
             }
             Message::HeartbeatReply { .. }
             | Message::PreCheck { .. }
@@ -290,17 +298,18 @@ impl Checkers {
         }
     }
 
-    fn promises(&mut self, replica: usize, view: View) {
-        let promised = &mut self.replicas[replica].promised;
-        *promised = view.max(*promised);
+    fn record_view(&mut self, replica: usize, view: View) {
+        let sent_view = &mut self.replicas[replica].sent_view;
+        *sent_view = view.max(*sent_view);
     }
 
-    fn sees_block(&mut self, block: &Block) -> Result<(), Violation> {
+    /// Records a block and checks that its height, view and log time are consistent with its parent's.
+    fn record_block(&mut self, block: &Block) -> Result<(), Violation> {
         let header = block.header();
         if let Some((parent, _, log_time)) = self.blocks.get(&header.parent) {
             require!(
                 parent.height.next() == header.height && parent.view <= header.view && *log_time <= header.log_time,
-                "blocks chain",
+                "blocks form a chain",
                 "{block} at {} on top of {parent} at {log_time}",
                 header.log_time
             );
@@ -309,16 +318,17 @@ impl Checkers {
         Ok(())
     }
 
-    fn claims(&mut self, replica: usize, committed: BlockRef) -> Result<(), Violation> {
+    /// Checks that a block which a replica reports as committed is the only committed block at its height.
+    fn check_commit_pointer(&mut self, replica: usize, committed: BlockRef) -> Result<(), Violation> {
         let Some(index) = index(committed.height) else { return Ok(()) };
         let known = match self.log.get(index) {
             Some(entry) => entry.block,
-            None => *self.claimed.entry(committed.height).or_insert(committed),
+            None => *self.commit_pointers.entry(committed.height).or_insert(committed),
         };
         require!(
             known == committed,
             "one block per height",
-            "{} says that {committed} ({}) is committed, and {known} ({}) was",
+            "{} reports {committed} ({}) as committed, but {known} ({}) was committed",
             slot(replica),
             committed.hash,
             known.hash
@@ -326,37 +336,38 @@ impl Checkers {
         Ok(())
     }
 
-    /// A replica applied a block.
-    pub fn applies(&mut self, replica: usize, block: &AppliedBlock, counters: &mut Counters) -> Result<(), Violation> {
+    /// Checks a block that a replica has applied.
+    pub fn on_apply(&mut self, replica: usize, block: &AppliedBlock, counters: &mut Counters) -> Result<(), Violation> {
         let me = slot(replica);
         let AppliedBlock { block, digest, executed, answered_from_table } = block;
-        let memory = &mut self.replicas[replica];
+        let history = &mut self.replicas[replica];
         require!(
-            block.height == memory.applied.next(),
+            block.height == history.applied.next(),
             "applied in order",
             "{me} applies {block} after {}",
-            memory.applied
+            history.applied
         );
-        memory.applied = block.height;
-        let suspect = memory.suspect;
-        self.claims(replica, *block)?;
+        history.applied = block.height;
+        let tainted = history.tainted;
+        self.check_commit_pointer(replica, *block)?;
         if let Some(entry) = self.log.get(block.height.get() as usize - 1) {
             require!(
                 entry.executed == *executed,
                 "executed at most once",
-                "{me} executes other requests in {block} than the first replica that did"
+                "{me} executes different requests in {block} than the first replica that applied it"
             );
-            return self.executed_with(replica, *block, *digest, counters);
+            return self.record_digest(replica, *block, *digest, counters);
         }
         require!(
             block.height.get() as usize == self.log.len() + 1,
             "applied in order",
-            "{me} is the first to apply {block}, and only {} blocks were",
+            "{me} is the first to apply {block}, but only {} blocks have been applied",
             self.log.len()
         );
-        self.claimed.remove(&block.height);
-        let (digest, claims) = if suspect { (None, vec![(replica, *digest)]) } else { (Some(*digest), Vec::new()) };
-        self.log.push(Entry { block: *block, digest, claims, executed: executed.clone() });
+        self.commit_pointers.remove(&block.height);
+        let (digest, tainted_digests) =
+            if tainted { (None, vec![(replica, *digest)]) } else { (Some(*digest), Vec::new()) };
+        self.log.push(AppliedEntry { block: *block, digest, tainted_digests, executed: executed.clone() });
         counters.add(Kind::Commit);
         counters.add_many(Kind::Executed, executed.len() as u64);
         counters.add_many(Kind::AnsweredFromTable, u64::from(*answered_from_table));
@@ -364,13 +375,13 @@ impl Checkers {
             counters.add(Kind::NoOp);
         }
         for (session, number) in executed {
-            self.executes(Sequence { session: *session, number: *number }, *block)?;
+            self.on_execute(Sequence { session: *session, number: *number }, *block)?;
         }
         Ok(())
     }
 
-    /// What a replica says of itself after a step. `fenced`: it knows that its state is wrong.
-    pub fn progresses(&mut self, replica: usize, progress: &Progress, fenced: bool) -> Result<(), Violation> {
+    /// Checks the progress that a replica reports after a step. The digest of a `fenced` replica is not checked.
+    pub fn on_progress(&mut self, replica: usize, progress: &Progress, fenced: bool) -> Result<(), Violation> {
         if self.replicas[replica].lost.is_some() {
             return Ok(());
         }
@@ -383,56 +394,56 @@ impl Checkers {
             "{me}: {applied} {committed} {head}"
         );
         require!(*role != RoleName::Leader || view.leader == me, "one leader per view", "{me} leads view {view}");
-        let memory = &mut self.replicas[replica];
-        require!(*applied == memory.applied, "applied in order", "{me} is at {applied}, not {}", memory.applied);
+        let history = &mut self.replicas[replica];
+        require!(*applied == history.applied, "applied in order", "{me} is at {applied}, not {}", history.applied);
         require!(
-            *committed >= memory.committed,
-            "committed never shrinks",
+            *committed >= history.committed,
+            "commit height never decreases",
             "{me} has {committed} after {}",
-            memory.committed
+            history.committed
         );
         require!(
-            *view >= memory.view && *view >= memory.promised,
+            *view >= history.view && *view >= history.sent_view,
             "views never decrease",
-            "{me} is in view {view} after {}, its promises name {}",
-            memory.view,
-            memory.promised
+            "{me} is in view {view} after view {}, and has sent messages for view {}",
+            history.view,
+            history.sent_view
         );
-        memory.committed = *committed;
-        memory.view = *view;
+        history.committed = *committed;
+        history.view = *view;
         require!(
-            fenced || self.replicas[replica].suspect || self.agrees(replica, *applied, *digest),
+            fenced || self.replicas[replica].tainted || self.agrees(replica, *applied, *digest),
             "equal digest at equal height",
             "{me} has {digest} at {applied}"
         );
         Ok(())
     }
 
-    /// A replica's state is that of a snapshot: blocks are applied from there on.
-    pub fn starts_at(&mut self, replica: usize, height: Height) {
+    /// Records that a replica has loaded the state at `height` and applies blocks from there.
+    pub fn on_state_loaded(&mut self, replica: usize, height: Height) {
         self.replicas[replica].applied = height;
     }
 
-    /// The process of a replica ended.
-    pub fn stopped(&mut self, replica: usize) {
-        let memory = &mut self.replicas[replica];
-        memory.applied = Height::ZERO;
-        memory.committed = Height::ZERO;
-        memory.view = View::ZERO;
+    /// Records that a replica's process has ended.
+    pub fn on_stop(&mut self, replica: usize) {
+        let history = &mut self.replicas[replica];
+        history.applied = Height::ZERO;
+        history.committed = Height::ZERO;
+        history.view = View::ZERO;
     }
 
-    /// The last block that any replica applied.
+    /// Returns the last block that any replica has applied.
     pub fn last_applied(&self) -> Option<BlockRef> {
         self.log.last().map(|entry| entry.block)
     }
 
-    /// Blocks committed.
+    /// Returns the highest height that any replica has applied.
     pub fn height(&self) -> Height {
         Height::new(self.log.len() as u64)
     }
 }
 
-/// The slot of a replica by its index.
+/// Returns the slot of the replica with the given index.
 pub fn slot(replica: usize) -> Slot {
     Slot::new(replica as u32 + 1)
 }

@@ -1,4 +1,4 @@
-//! A client: the release's session state machine, the requests it was given, and what it was told.
+//! A simulated client: the production session state machine and its outstanding requests.
 
 use std::collections::BTreeMap;
 
@@ -9,36 +9,36 @@ use lockstep_types::kv::KvRequest;
 use crate::Micros;
 use crate::plan::Clients;
 
-/// One client process; a new generation after it died or closed its session.
+/// One client process. After it crashes or closes its session, a client with the next generation replaces it.
 pub(crate) struct Client {
     pub session: Session,
     pub generation: u64,
-    /// Requests whose final outcome is not known.
+    /// The requests whose final outcome is not known yet.
     pub open: BTreeMap<Ticket, Request>,
     pub next_ticket: u64,
-    /// When the session wants to be stepped; a wake-up for another time is void.
+    /// The time of the session's next tick. Wake-up events for any other time are stale and are ignored.
     pub wake_at: Micros,
     pub closing: bool,
-    /// The reads of the final check are submitted.
+    /// Whether the client has submitted the reads of the liveness probe.
     pub probed: bool,
 }
 
-/// What was asked.
+/// An outstanding request.
 #[derive(Clone, Debug)]
 pub(crate) struct Request {
-    pub what: What,
-    /// What had been answered to anyone when it was submitted.
+    pub kind: RequestKind,
+    /// The highest model position that any client had observed when this request was submitted.
     pub floor: u64,
-    /// When it completes at the latest; moves when it is asked for again.
+    /// The time by which the request must complete. Resolving an unknown outcome sets a new deadline.
     pub deadline: Micros,
-    /// The client was told that the outcome is unknown, and asks again.
-    pub asked_again: bool,
-    /// Belongs to the final check: must be committed.
+    /// Whether the outcome was unknown and the client is resolving it.
+    pub resolving: bool,
+    /// Whether the request is part of the liveness probe. A probe is retried until it commits.
     pub probe: bool,
 }
 
 #[derive(Clone, Debug)]
-pub(crate) enum What {
+pub(crate) enum RequestKind {
     Write {
         body: Bytes,
     },
@@ -67,8 +67,8 @@ impl Client {
         Ticket(self.next_ticket)
     }
 
-    /// Requests that the application waits for.
+    /// Returns the number of outstanding requests, excluding those that are being resolved.
     pub fn waiting(&self) -> usize {
-        self.open.values().filter(|request| !request.asked_again).count()
+        self.open.values().filter(|request| !request.resolving).count()
     }
 }

@@ -1,16 +1,19 @@
-//! What a run caused. A campaign in which a kind never happened proves nothing about it, and fails.
+//! Coverage counters: how often each kind of event occurred.
+//!
+//! A batch of seeds says nothing about an event that never occurred in it, so a large batch fails if any counter is
+//! zero.
 
 use std::fmt;
 
 macro_rules! kinds {
     ($($(#[$doc:meta])* $group:ident { $($name:ident $text:literal,)* })*) => {
-        /// A kind of event worth causing.
+        /// A kind of event that the simulator is expected to cause.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-        #[allow(missing_docs, reason = "each one's text says it")]
+        #[allow(missing_docs, reason = "the display text describes each variant")]
         pub enum Kind { $($($name,)*)* }
 
         impl Kind {
-            /// All of them.
+            /// All kinds.
             pub const ALL: &[Kind] = &[$($(Kind::$name,)*)*];
             $($(#[$doc])* pub const $group: &[Kind] = &[$(Kind::$name),*];)*
         }
@@ -24,149 +27,149 @@ macro_rules! kinds {
 }
 
 kinds! {
-    /// What a service does every day.
+    /// Events of normal operation.
     ORDINARY {
         Commit "blocks committed",
         Executed "requests executed",
         NoOp "no-ops committed",
         ViewChange "views begun by a leader",
-        PreCheck "views left after a pre-check",
-        HandOver "hand-overs",
+        PreVote "Timeout votes after a pre-vote",
+        HandOver "leadership transfers",
         StepDown "leaders that stepped down",
         PowerCutLost "power cuts that lost unsynced writes",
         Restart "restarts",
-        Segment "log segments begun",
-        CutOff "messages lost to a cut",
-        Fetched "catch-up answers with blocks",
+        Segment "log segments allocated",
+        LostToPartition "messages lost to a partition or broken stream",
+        Fetched "catch-up responses with blocks",
         SnapshotTaken "snapshots taken",
         SnapshotRestart "restarts from a snapshot",
-        ChunkServed "chunks of snapshots served",
-        LogCut "logs cut from below",
+        ChunkServed "snapshot chunks served",
+        LogCompacted "log compactions",
         Forwarded "requests forwarded to the leader",
         SessionOpened "sessions opened",
         SessionClosed "sessions closed",
-        ReadLeader "reads by the leader",
-        ReadFollower "reads by a follower",
+        ReadLeader "reads served by the leader",
+        ReadFollower "reads served by a follower",
         Scan "scans answered",
-        Transaction "transactions that did what they were for",
-        TransactionRefused "transactions whose compares did not hold",
-        ReadMonitor "reads from outside all sessions",
-        SingleWrite "writes without a session",
+        Transaction "transactions whose comparisons held",
+        TransactionRefused "transactions whose comparisons failed",
+        ReadMonitor "monitor reads",
+        SessionlessWrite "writes without a session",
         RefusedNoLeader "requests refused without a leader",
         RefusedDeadline "requests refused at their deadline",
         Committed "outcomes: committed",
         Rejected "outcomes: rejected",
         Unknown "outcomes: unknown",
-        Disconnected "connections broken",
+        Disconnected "client connections broken",
         StandbyAdded "standbys added",
         Promoted "standbys promoted",
         Removed "members removed",
-        Scrubbed "files read again though nobody needs them",
+        Scrubbed "files scrubbed",
         LogChecked "logs replayed by the checker",
     }
-    /// What is done to it.
+    /// Injected faults. Their texts are also the keys in `docs/tallies/campaign.tsv`; rename them in both places.
     FAULTS {
         Kill "processes killed",
         PowerCut "power cuts",
-        Blackout "power cuts of all at once",
+        Blackout "power cuts of all replicas",
         DiskHang "disks hung",
-        DiskFailed "processes stopped by an error of their disk",
+        DiskFailed "processes stopped by a disk error",
         Pause "processes paused",
         Partition "partitions",
-        OneWayCut "one-way cuts",
-        Parted "streams of replicas that broke",
+        OneWayCut "one-way partitions",
+        PeerDisconnected "peer connections broken",
         Lost "messages lost",
         Duplicated "messages duplicated",
         Reordered "messages reordered",
-        Late "messages delayed",
+        Delayed "messages delayed",
         VeryOld "very old messages replayed",
         ClientCrash "clients crashed",
-        ClientCut "clients cut from a replica",
-        DiskLost "disks lost for good",
+        ClientCut "clients partitioned from a replica",
+        DiskLost "disks lost permanently",
         Restored "volumes restored from an old copy",
-        WallJump "wall clocks that jumped",
+        WallJump "wall clock jumps",
         BitFlip "states with a flipped bit",
-        Rotten "logs that rotted",
-        RottenChunk "chunks of snapshots that rotted",
-        StartFailed "starts that failed with their disk",
-        Slow "messages that took long for their size",
-        WornOut "logs that wore out below their replica",
-        Misread "reads that went astray",
-        LostEnd "logs that lost a segment or its end",
-        Beyond "disks damaged though no quorum was left whole",
-        AwayDown "down while the others served all",
-        AwayDeaf "deaf while the others served all",
-        AwayMute "mute while the others served all",
-        AwayOneFriend "nearly cut off while the others served",
-        AwayHung "with a disk that hung while the others served",
-        AwayFull "with a full disk while the others served",
+        LogCorrupted "logs corrupted",
+        ChunkCorrupted "snapshot chunks corrupted",
+        StartFailed "starts failed by a disk error",
+        Slow "large messages on slow links",
+        BadSector "unreadable log sectors",
+        Misread "misdirected reads",
+        SegmentTruncated "log segments truncated or deleted",
+        QuorumDamaged "disks damaged beyond the fault tolerance",
+        MinorityDown "faulty minority: down",
+        MinorityInboundCut "faulty minority: inbound partition",
+        MinorityOutboundCut "faulty minority: outbound partition",
+        MinorityOnePeer "faulty minority: reaches one peer",
+        MinorityHungDisk "faulty minority: hung disk",
+        MinorityFullDisk "faulty minority: full disk",
     }
-    /// Paths that only a fault leads to, and what seldom comes together.
+    /// Code paths that only a fault reaches, and rare combinations of events.
     RARE {
-        HandOverSlowDisk "hand-overs of a hung disk",
-        Unmute "views begun for a muted voter",
-        Scattered "power cuts that left a later sector only",
-        TornTail "torn tails cut",
-        DiedSending "crashes between two messages",
-        NewLeaderCrash "new leaders crashed",
-        ChangerCrash "leaders crashed with a change of members under way",
-        InstallerCrash "replicas crashed with a snapshot just installed",
-        Forgotten "catch-up answers with a snapshot",
-        SnapshotLeftOut "snapshot points left out",
-        SnapshotInstalled "snapshots of peers installed",
-        SnapshotNotInstalled "snapshots of peers that did not come",
+        HandOverSlowDisk "leadership transfers because of a hung disk",
+        ViewForRejoin "view changes to let a lone voter rejoin",
+        Scattered "power cuts that persisted sectors out of order",
+        TornTail "torn log tails truncated",
+        CrashWhileSending "crashes between two messages",
+        NewLeaderCrash "crashes of a new leader",
+        CrashAfterChange "leader crashes during a membership change",
+        CrashAfterInstall "crashes right after a snapshot install",
+        SnapshotOffered "catch-up responses with a snapshot",
+        SnapshotSkipped "snapshot points skipped",
+        SnapshotInstalled "snapshots installed",
+        SnapshotNotInstalled "snapshot installs that failed",
         Diverged "catch-up from a diverged suffix",
         Replaced "diverged suffixes replaced",
-        AnsweredFromTable "retries answered from the table",
-        Gap "gaps refused",
-        ResolveExecuted "resolves: executed before",
+        AnsweredFromTable "retries answered from the session table",
+        Gap "requests refused for a sequence gap",
+        ResolveExecuted "resolves: already executed",
         ResolveCancelled "resolves: cancelled",
-        Evicted "answers from evicted sessions",
-        SingleWriteLost "writes without a session whose answer was lost",
+        Evicted "requests of evicted sessions",
+        SessionlessReplyLost "lost replies to writes without a session",
         RefusedFenced "reads refused by a fenced replica",
-        Retired "identities that forgot, found out",
+        Retired "rollbacks detected",
         LeaderRemoved "leaders that removed themselves",
-        ChangeRefused "changes of membership refused",
-        MendedChunk "rotten chunks written anew or gone",
-        Mended "logs made whole by the others",
-        Doubted "states that somebody differed from, without a quorum",
-        Fenced "states that a quorum was against",
-        Rebuilt "states built anew",
-        KeyNamed "keys named that differed",
+        ChangeRefused "membership changes refused",
+        ChunkRepaired "corrupt chunks rewritten or removed",
+        LogRecovered "logs recovered from peers",
+        DivergenceSuspected "divergences suspected without a quorum",
+        Fenced "replicas fenced",
+        Rebuilt "states rebuilt",
+        KeyNamed "divergent keys identified",
         Unsent "requests that could not be forwarded",
-        SecondCopy "starts with a promise in its second copy only",
-        MisreadAtStart "reads that went astray during a start",
-        LeaderInChange "views begun while members changed",
-        LeaderBesideDamage "views begun beside a damaged log",
-        LeaderBesideFence "views begun beside a fenced replica",
-        HandOverInChange "hand-overs while members changed",
-        InstalledInChange "snapshots installed while members changed",
-        RebuiltInChange "states built anew while members changed",
-        CutInWrite "power cuts in the middle of a write",
-        CrashInJob "crashes in the middle of a snapshot",
-        MissedChanges "replicas that missed changes of members",
-        TwoHung "disks hung beside another one",
-        SourceCrash "crashes of who served a snapshot",
-        ReceiverCrash "crashes of who fetched a snapshot",
-        TransferCut "cuts in the middle of a transfer",
-        CrashOwing "crashes before a damaged log was whole again",
+        SecondCopy "starts with hard state only in batch metadata",
+        MisreadAtStart "misdirected reads during a start",
+        LeaderInChange "views begun during a membership change",
+        LeaderWithDamage "views begun while a log was damaged",
+        LeaderWithFence "views begun while a replica was fenced",
+        HandOverInChange "leadership transfers during a membership change",
+        InstalledInChange "snapshots installed during a membership change",
+        RebuiltInChange "states rebuilt during a membership change",
+        PowerCutInWrite "power cuts during a log write",
+        CrashInJob "crashes during a background job",
+        MissedChanges "starts after several missed membership changes",
+        TwoHung "disks hung while another one was hung",
+        SourceCrash "crashes of a snapshot sender",
+        ReceiverCrash "crashes of a snapshot receiver",
+        TransferCut "partitions during a snapshot transfer",
+        CrashRecovering "crashes during log recovery",
         CrashFenced "crashes of a fenced replica",
-        CrashStarting "crashes in the middle of a start",
-        CrashCandidate "crashes of who was about to lead",
+        CrashStarting "crashes during a start",
+        CrashCandidate "crashes of a candidate",
         CrashStandby "crashes of a standby",
-        LeaderBesideLeader "views begun while another still led",
-        LeaderBesideHung "views begun beside a disk that hung",
-        LeaderNewcomer "views begun by who had joined later",
-        InstalledOwing "snapshots installed for a damaged log",
+        LeaderWithOldLeader "views begun while an old leader still led",
+        LeaderWithHungDisk "views begun while a disk was hung",
+        LeaderNewcomer "views led by a member that joined later",
+        InstalledRecovering "snapshots installed during log recovery",
         InstalledFenced "snapshots installed by a fenced replica",
         InstalledStandby "snapshots installed by a standby",
-        StartRemoved "starts of a member that was removed",
-        BeyondServed "services that came back from a damaged quorum",
-        BeyondHalted "services that halted with a damaged quorum",
+        StartRemoved "starts of a removed member",
+        QuorumDamageRecovered "services that recovered from a damaged quorum",
+        QuorumDamageHalted "services that halted with a damaged quorum",
     }
 }
 
-/// How often each kind happened, in their order.
+/// One count for each [`Kind`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Counters([u64; Kind::ALL.len()]);
 
@@ -177,32 +180,32 @@ impl Default for Counters {
 }
 
 impl Counters {
-    /// Once more.
+    /// Counts one event.
     pub fn add(&mut self, kind: Kind) {
         self.add_many(kind, 1);
     }
 
-    /// So often more.
+    /// Counts `count` events.
     pub fn add_many(&mut self, kind: Kind, count: u64) {
         self.0[kind as usize] += count;
     }
 
-    /// How often.
+    /// Returns the count of a kind.
     pub fn get(&self, kind: Kind) -> u64 {
         self.0[kind as usize]
     }
 
-    /// Takes in what another run caused.
+    /// Adds the counts of another run.
     pub fn merge(&mut self, other: &Counters) {
-        self.0.iter_mut().zip(other.0).for_each(|(mine, theirs)| *mine += theirs);
+        self.0.iter_mut().zip(other.0).for_each(|(count, other)| *count += other);
     }
 
-    /// The faults, each with how often it happened.
+    /// Returns each kind of fault with its count.
     pub fn faults(&self) -> impl Iterator<Item = (Kind, u64)> {
         Kind::FAULTS.iter().map(|kind| (*kind, self.get(*kind)))
     }
 
-    /// Kinds that never happened.
+    /// Returns the kinds that never occurred.
     pub fn missing(&self) -> Vec<Kind> {
         Kind::ALL.iter().copied().filter(|kind| self.get(*kind) == 0).collect()
     }

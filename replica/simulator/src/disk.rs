@@ -1,19 +1,29 @@
-//! A disk in memory with three layers: what is synced, what is written and not synced, and the cache that reads see.
+//! A simulated disk in memory that models what survives a crash.
 //!
-//! A call returns at once, while the host lets time pass before it believes it: every change goes to the cache and to a
-//! journal, and [`SimDisk::complete`] is the moment at which the calls made so far return, [`SimDisk::complete_of`] that of the calls
-//! of one thread. A crash before that keeps a prefix of what each thread did: a killed process ([`SimDisk::kill`]) leaves whole
-//! writes in the cache, a power cut ([`SimDisk::cut_power`]) loses unsynced ones and tears one at a sector of 512 bytes. Of what was
-//! written and not synced, every other time, any sectors are left: a later one without an earlier one. What is written may rot
-//! ([`SimDisk::rot`]), calls may fail ([`SimDisk::fail`]), and a read may give what stands elsewhere ([`SimDisk::misread`]).
+//! The disk has three layers:
 //!
-//! A copy of a disk shares all that neither of the two has changed since: checkers take one for each look.
+//! - The *synced* layer is what the device holds. It survives a power cut.
+//! - The *journal* lists the operations that are in progress or not yet synced.
+//! - The *cache* is what reads see. It is the synced layer with the journal applied.
+//!
+//! A call to the disk updates the cache and the journal and returns at once. The simulated host then lets time pass,
+//! and calls [`SimDisk::complete`] or [`SimDisk::complete_of`] at the moment when the real call would have returned. A
+//! crash before that moment keeps a random prefix of each thread's operations:
+//!
+//! - [`SimDisk::kill`] ends the process. The writes in the prefix stay in the cache, complete but unsynced.
+//! - [`SimDisk::cut_power`] also discards the cache and can tear a write at a 512-byte sector boundary. In half of the
+//!   power cuts, a random subset of the unsynced sectors survives, so a later sector can exist without an earlier one.
+//!
+//! The disk can also corrupt stored data ([`SimDisk::corrupt_sector`]), return errors ([`SimDisk::fail`]) and return
+//! data from the wrong location ([`SimDisk::misread`]).
+//!
+//! Copies of a disk are copy-on-write, so the checkers can take one for every check.
 
+mod corruption;
 mod crash;
-mod failing;
+mod errors;
 mod file;
 mod misread;
-mod rot;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -23,13 +33,13 @@ use lockstep_wal::Disk;
 
 use crate::random::Random;
 pub use crash::Lost;
-pub use failing::Failing;
+pub use errors::DiskFailure;
 use file::{Data, File, pieces};
 use misread::Misread;
 
-/// What Linux says of a sector that cannot be read.
+/// The error number that Linux returns for an unreadable sector.
 const EIO: i32 = 5;
-/// What a power cut keeps whole or not at all.
+/// The unit that a power cut keeps or loses atomically.
 const SECTOR: u64 = 512;
 
 /// One replica's disk.
@@ -38,30 +48,31 @@ pub struct SimDisk(Mutex<Layers>);
 
 type Files = BTreeMap<Arc<str>, File>;
 
-/// What a disk held at some moment, to be compared at no cost. Equal ones hold the same; different ones may.
+/// The contents of a disk at one moment, comparable in constant time. Equal values imply equal contents, but unequal
+/// values do not imply different contents.
 #[derive(Clone, Debug)]
 pub struct Contents(Arc<Files>);
 
 impl PartialEq for Contents {
     fn eq(&self, other: &Self) -> bool {
-        // Whoever changes files that somebody else still has changes a copy of them.
+        // Any change to a shared file map makes a copy of it first.
         Arc::ptr_eq(&self.0, &other.0)
     }
 }
 
-/// Who calls. What one thread does says nothing of how far the other one is.
+/// The thread that calls the disk. The operations of the two threads complete independently.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Thread {
-    /// A start, and later whoever writes the log.
+    /// The thread that starts the replica and then writes the log.
     #[default]
     Log,
-    /// Work on snapshots and all other files.
+    /// The thread that runs background jobs on snapshots and other files.
     Jobs,
 }
 
-/// A change that is not synced yet, or under way.
+/// An operation that is in progress or not yet synced.
 #[derive(Clone, Debug)]
-struct Entry {
+struct JournalEntry {
     thread: Thread,
     returned: bool,
     op: Op,
@@ -71,25 +82,26 @@ struct Entry {
 struct Layers {
     synced: Arc<Files>,
     cache: Arc<Files>,
-    /// In order.
-    journal: Vec<Entry>,
-    /// Who calls now.
+    /// The operations in the order in which they were issued.
+    journal: Vec<JournalEntry>,
+    /// The thread that is currently calling.
     thread: Thread,
     allocated: u64,
-    /// Reads that went astray, of all processes.
+    /// The number of misdirected reads over all processes.
     misreads: u64,
-    /// What will go wrong, and whether something did since the process began.
-    failing: Option<(Failing, Random)>,
+    /// The pending error, and the generator that decides its effects.
+    failure: Option<(DiskFailure, Random)>,
+    /// Whether a call of the current process has failed for a reason other than a full disk.
     failed: bool,
-    /// It was no read.
-    wrote_badly: bool,
-    /// There was no room for a file.
+    /// Whether such a failed call was a modification.
+    write_failed: bool,
+    /// Whether a call of the current process has failed because the disk was full.
     was_full: bool,
-    /// Of this process.
+    /// The misdirected read of the current process.
     misread: Misread,
-    /// A page of this file that only checkers can read.
-    worn: Option<(Arc<str>, usize)>,
-    /// Files of which the cache shows what the device does not have.
+    /// The file and offset of an unreadable sector. Copies of the disk can still read it.
+    bad_sector: Option<(Arc<str>, usize)>,
+    /// The files for which the cache differs from the device.
     stale: BTreeSet<Arc<str>>,
 }
 
@@ -103,7 +115,7 @@ enum Op {
     Sync {
         name: Arc<str>,
     },
-    /// A new file, or another in the place of one.
+    /// Creates or replaces a file.
     Put {
         name: Arc<str>,
         file: File,
@@ -118,7 +130,7 @@ enum Op {
 }
 
 impl Op {
-    /// The files that it changes.
+    /// Returns the names of the files that the operation affects.
     fn names(&self) -> impl Iterator<Item = &Arc<str>> {
         let (name, other) = match self {
             Op::Write { name, .. } | Op::Sync { name } | Op::Put { name, .. } | Op::Remove { name } => (name, None),
@@ -134,14 +146,14 @@ impl Op {
         let files = Arc::make_mut(files);
         match self {
             Op::Write { name, offset, data } => {
-                files.get_mut(name).expect("a write goes to a file that exists").put(*offset, data);
+                files.get_mut(name).expect("the written file exists").put(*offset, data);
             }
             Op::Sync { .. } => {}
             Op::Put { name, file } => {
                 files.insert(name.clone(), file.clone());
             }
             Op::Rename { from, to } => {
-                let file = files.remove(from).expect("a file that exists is renamed");
+                let file = files.remove(from).expect("the renamed file exists");
                 files.insert(to.clone(), file);
             }
             Op::Remove { name } => {
@@ -152,13 +164,15 @@ impl Op {
 }
 
 impl Layers {
+    /// Applies an operation to the cache and appends it to the journal.
     fn run(&mut self, op: Op) {
-        let is_over = |(worn, at): &(Arc<str>, usize)| match &op {
-            Op::Write { name, offset, data } => name == worn && (*offset..*offset + data.len()).contains(at),
+        // Overwriting a bad sector, or replacing its file, repairs it.
+        let applies_to = |(bad_sector, at): &(Arc<str>, usize)| match &op {
+            Op::Write { name, offset, data } => name == bad_sector && (*offset..*offset + data.len()).contains(at),
             Op::Sync { .. } => false,
-            Op::Put { .. } | Op::Rename { .. } | Op::Remove { .. } => op.names().any(|name| name == worn),
+            Op::Put { .. } | Op::Rename { .. } | Op::Remove { .. } => op.names().any(|name| name == bad_sector),
         };
-        self.worn.take_if(|worn| is_over(worn));
+        self.bad_sector.take_if(|bad_sector| applies_to(bad_sector));
         match &op {
             Op::Put { name, .. } | Op::Remove { name } => {
                 self.stale.remove(name);
@@ -172,20 +186,21 @@ impl Layers {
             Op::Write { .. } | Op::Sync { .. } => {}
         }
         op.apply(&mut self.cache);
-        self.journal.push(Entry { thread: self.thread, returned: false, op });
+        self.journal.push(JournalEntry { thread: self.thread, returned: false, op });
     }
 
-    /// Carries out what this thread did, or both, before anything else in the journal.
+    /// Completes the operations of one thread, or of both, ahead of the other operations in the journal.
     fn complete(&mut self, thread: Option<Thread>) {
-        let is_over = |entry: &mut Entry| entry.returned || thread.is_none_or(|thread| thread == entry.thread);
-        let ops = self.journal.extract_if(.., is_over).map(|entry| entry.op).collect();
-        let under_way = std::mem::take(&mut self.journal);
-        self.settle(ops);
-        self.journal.extend(under_way);
+        let applies_to =
+            |entry: &mut JournalEntry| entry.returned || thread.is_none_or(|thread| thread == entry.thread);
+        let ops = self.journal.extract_if(.., applies_to).map(|entry| entry.op).collect();
+        let in_progress = std::mem::take(&mut self.journal);
+        self.persist(ops);
+        self.journal.extend(in_progress);
     }
 
-    /// Carries out `ops`; writes without a sync after them stay in the journal.
-    fn settle(&mut self, ops: Vec<Op>) {
+    /// Applies `ops` to the synced layer. Writes that no sync follows become the new journal.
+    fn persist(&mut self, ops: Vec<Op>) {
         let mut unsynced: Vec<Op> = Vec::new();
         for op in ops {
             match &op {
@@ -212,12 +227,13 @@ impl Layers {
                 }
             }
         }
-        self.journal = unsynced.into_iter().map(|op| Entry { thread: Thread::Log, returned: true, op }).collect();
+        self.journal =
+            unsynced.into_iter().map(|op| JournalEntry { thread: Thread::Log, returned: true, op }).collect();
     }
 
-    /// The cache of these files as it is after what the journal holds.
+    /// Recomputes the cached contents of the named files from the synced layer and the journal.
     fn rebuild_cache(&mut self, mut names: BTreeSet<Arc<str>>) {
-        // What gets another name is made of the file that had it.
+        // A renamed file depends on its old name, so include all names that renames connect.
         loop {
             let before = names.len();
             for entry in &self.journal {
@@ -247,31 +263,31 @@ impl SimDisk {
         self.0.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
     }
 
-    /// Everything called so far has returned.
+    /// Completes all calls made so far.
     pub fn complete(&self) {
         self.layers().complete(None);
     }
 
-    /// Everything that this thread called so far has returned.
+    /// Completes all calls that one thread has made so far.
     pub fn complete_of(&self, thread: Thread) {
         self.layers().complete(Some(thread));
     }
 
-    /// Does something in the other thread.
-    pub fn beside<T>(&self, work: impl FnOnce(&Self) -> T) -> T {
+    /// Runs `work` as the jobs thread.
+    pub fn on_jobs_thread<T>(&self, work: impl FnOnce(&Self) -> T) -> T {
         self.layers().thread = Thread::Jobs;
         let done = work(self);
         self.layers().thread = Thread::Log;
         done
     }
 
-    /// A disk that holds what this one would after a power cut that loses all it may.
+    /// Returns a disk with the contents that would remain if all unsynced data were lost.
     pub fn synced_copy(&self) -> SimDisk {
         let synced = Arc::clone(&self.layers().synced);
         SimDisk(Mutex::new(Layers { cache: Arc::clone(&synced), synced, ..Layers::default() }))
     }
 
-    /// A disk that holds what the next process sees.
+    /// Returns a disk with the contents that the next process would see.
     pub fn cached_copy(&self) -> SimDisk {
         let layers = self.layers();
         let mut seen = Layers { cache: Arc::clone(&layers.cache), ..Layers::default() };
@@ -283,18 +299,18 @@ impl SimDisk {
         SimDisk(Mutex::new(Layers { synced: Arc::clone(&cache), cache, ..Layers::default() }))
     }
 
-    /// What reads see now: equal to what it is later, or on a copy, as long as nobody has changed anything.
+    /// Returns a token for the cached contents. It compares equal, also between copies, until the contents change.
     pub fn contents(&self) -> Contents {
         Contents(Arc::clone(&self.layers().cache))
     }
 
-    /// Files that were made so far.
+    /// Returns the number of files allocated so far.
     pub fn allocated(&self) -> u64 {
         self.layers().allocated
     }
 }
 
-/// A write in pieces, none of which reaches over the edge of a sector: each with its offset.
+/// Splits a write at sector boundaries and returns each piece with its offset.
 fn sectors(offset: usize, data: &Data) -> impl Iterator<Item = (usize, Data)> {
     pieces::<{ SECTOR as usize }>(offset, data.len())
         .map(move |(_, _, bytes)| (offset + bytes.start, data.slice(bytes)))
@@ -316,10 +332,10 @@ impl Disk for SimDisk {
     fn read_at(&self, name: &str, offset: u64, buf: &mut [u8]) -> io::Result<()> {
         let mut layers = self.layers();
         layers.call(false).map_err(|(error, _)| error)?;
-        let is_worn = |(worn, at): &(Arc<str>, usize)| {
-            &**worn == name && (offset..offset + buf.len() as u64).contains(&(*at as u64))
+        let is_bad = |(bad_sector, at): &(Arc<str>, usize)| {
+            &**bad_sector == name && (offset..offset + buf.len() as u64).contains(&(*at as u64))
         };
-        if layers.worn.as_ref().is_some_and(is_worn) {
+        if layers.bad_sector.as_ref().is_some_and(is_bad) {
             layers.failed = true;
             return Err(io::Error::from_raw_os_error(EIO));
         }
@@ -393,7 +409,7 @@ impl Disk for SimDisk {
 mod tests {
     use super::*;
 
-    /// A file of 4096 bytes, of which so many are ones.
+    /// Returns a disk with a synced file `a` of 4096 bytes, whose first `written` bytes are ones.
     pub(super) fn disk(written: usize) -> SimDisk {
         let disk = SimDisk::default();
         disk.allocate("a", 4096).unwrap();

@@ -1,4 +1,4 @@
-//! The hunt: each planted bug is brought to life, and seeds are run until a checker sees it.
+//! `simulate --hunt`: activates one planted bug at a time and runs seeds until a checker finds it.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
@@ -6,28 +6,29 @@ use std::time::Instant;
 use lockstep_simulator::{Scenario, Violation, try_without};
 use lockstep_types::planted::{BUGS, Bug, plant};
 
-/// Seeds after which those that still live are left for later: most die at once, and nobody waits for the others meanwhile.
+/// The seed limits of successive rounds. Most bugs are found within a few seeds, so the hard ones wait for a later
+/// round and do not delay the others.
 const ROUNDS: [u64; 5] = [10, 100, 1_000, 3_000, 10_000];
 
-/// Seeds after which one is left to its directed test.
+/// The number of seeds after which a bug that has a directed test is left to that test.
 const DIRECTED: u64 = 1_000;
 
-/// Hunts all bugs whose name contains `part`, with so many threads and at most so many seeds each. Prints them as a table.
-/// Returns whether none survives that no directed test sees either.
-pub fn hunt(part: &str, scenario: Scenario, most: u64, jobs: usize) -> bool {
+/// Searches for each bug whose name contains `part`, with `jobs` threads and at most `max_seeds` seeds per bug, and
+/// prints the results as a table.
+///
+/// Returns true if at least one bug matches and each was either found or has a directed test.
+pub fn hunt(part: &str, scenario: Scenario, max_seeds: u64, jobs: usize) -> bool {
     let began = Instant::now();
-    let mut alive: Vec<&Bug> = BUGS.iter().filter(|bug| bug.name.contains(part)).collect();
-    let count = alive.len();
-    println!(
-        "| planted bug | what is wrong | where it comes from | seeds until found | what was violated |\n|---|---|---|---|---|"
-    );
+    let mut remaining: Vec<&Bug> = BUGS.iter().filter(|bug| bug.name.contains(part)).collect();
+    let count = remaining.len();
+    println!("| planted bug | defect | origin | seeds until found | violated property |\n|---|---|---|---|---|");
     let mut from = 0;
-    for round in ROUNDS.into_iter().filter(|round| *round < most).chain([most]) {
-        alive.retain(|bug| {
+    for round in ROUNDS.into_iter().filter(|round| *round < max_seeds).chain([max_seeds]) {
+        remaining.retain(|bug| {
             if bug.directed.is_some() && from >= DIRECTED {
                 return true;
             }
-            assert!(plant(bug.name), "it is in the list");
+            assert!(plant(bug.name), "the name comes from the list of bugs");
             let Some((seed, violation)) = first_violation(scenario, from, round, jobs) else { return true };
             let Bug { name, wrong, origin, directed: _ } = bug;
             println!("| `{name}` | {wrong} | {origin} | {} | {} |", seed + 1, violation.property);
@@ -36,20 +37,22 @@ pub fn hunt(part: &str, scenario: Scenario, most: u64, jobs: usize) -> bool {
         });
         from = round;
     }
-    let found = count - alive.len();
-    for Bug { name, wrong, origin, directed } in &alive {
+    let found = count - remaining.len();
+    for Bug { name, wrong, origin, directed } in &remaining {
         match directed {
-            Some(test) => println!("| `{name}` | {wrong} | {origin} | more than {} | `{test}` |", most.min(DIRECTED)),
-            None => println!("| `{name}` | {wrong} | {origin} | more than {most} | nobody |"),
+            Some(test) => {
+                println!("| `{name}` | {wrong} | {origin} | more than {} | `{test}` |", max_seeds.min(DIRECTED))
+            }
+            None => println!("| `{name}` | {wrong} | {origin} | more than {max_seeds} | not found |"),
         }
     }
     println!("\n{found} of {count} found in {:.0} s", began.elapsed().as_secs_f64());
-    count > 0 && alive.iter().all(|bug| bug.directed.is_some())
+    count > 0 && remaining.iter().all(|bug| bug.directed.is_some())
 }
 
-/// The lowest of these seeds that fails.
+/// Returns the lowest seed in `from..to` that fails, and its violation.
 fn first_violation(scenario: Scenario, from: u64, to: u64, jobs: usize) -> Option<(u64, Violation)> {
-    // Seeds are taken in order, and each that was begun is ended: so none below the lowest failure is left out.
+    // Seeds are taken in order and every started seed runs to its end, so no seed below the lowest failure is skipped.
     let (next, lowest) = (AtomicU64::new(from), AtomicU64::new(to));
     let work = || {
         let mut found = None;
@@ -66,7 +69,7 @@ fn first_violation(scenario: Scenario, from: u64, to: u64, jobs: usize) -> Optio
     };
     std::thread::scope(|scope| {
         let workers: Vec<_> = (0..jobs).map(|_| scope.spawn(work)).collect();
-        let found = workers.into_iter().filter_map(|worker| worker.join().expect("a failed run is a result"));
+        let found = workers.into_iter().filter_map(|worker| worker.join().expect("a run catches its own panics"));
         found.min_by_key(|(seed, _)| *seed)
     })
 }

@@ -1,43 +1,70 @@
-//! Many replicas and clients in one thread, driven by one seed: a hostile network, disks that lose what was not synced,
-//! clocks that disagree; and checkers that look at every step.
+//! A deterministic simulator that runs a whole Lockstep service in one thread and injects faults into it.
 //!
-//! What runs is the release's own code: engine, rules, write-ahead log, state machine and client session. Only network, disk
-//! and clock are replaced. The same seed gives the same run to the last line, whose digest proves it.
+//! The simulator runs the production code of the engine, the consensus core, the write-ahead log, the state machine and
+//! the client session. None of that code opens a socket or reads a clock, and all of its storage goes through the
+//! `Disk` trait. The simulator supplies the network, the disks and the clocks.
 //!
-//! | module | what it does |
-//! |---|---|
-//! | [`plan`] | what a seed draws: sizes, times, kinds of faults |
-//! | `world` | replicas, clients, network, clocks; one queue of events; faults; the end, when all is healed |
-//! | [`disk`] | a disk with synced, written and cached layers |
-//! | [`checkers`] | what must hold, judged from outside |
-//! | [`counters`] | what was caused; a kind that never happens fails a campaign |
-//! | [`shrink`] | leaves out of a failing run what the failure does not need |
-//! | [`trace`] | every event as a line, and their digest |
+//! # Determinism
 //!
-//! What is checked, after every step unless said otherwise:
+//! A run is a discrete-event simulation. One queue holds all future events, such as "a message arrives" or "a sync
+//! completes", ordered by simulated time. The main loop takes the earliest event, advances the clock to it and passes
+//! it to a replica or a client. Whatever that one does in response becomes new events. Waiting costs nothing, so
+//! seconds of simulated time take milliseconds.
 //!
-//! - one block per height, applied in order; equal digest at equal height; committed never shrinks;
-//! - one leader process per view, one chain per view; views never decrease; no acknowledgement after leaving a view, and
-//!   every Timeout covers all acknowledgements before it;
-//! - a view begins once a quorum left for it; a block is committed once a quorum acknowledged it in its own view, or one above it
-//!   in that one's; a read is answered once a quorum was still in its view after it came;
-//! - there is one membership per epoch, and each replica has the one that the committed changes give;
-//! - acknowledged is durable: the synced layer is replayed for one in some hundred acknowledgements, for a third of the first
-//!   Timeouts and proposals of each view, and at each start, where all promises ever made count; at the end, and at each power
-//!   cut that takes it from a disk, the last committed block is on the disks of a quorum;
-//! - each (session, sequence) is executed at most once, and so is each request; its reply is that of a model, every time;
-//! - what clients are told is true: committed, rejected or cancelled; writes and reads are linearizable, and so are the reads
-//!   of a monitor, which asks any replica at any time, above all one that believes to lead;
-//! - a state with a flipped bit is noticed at the very block, its key named, and built anew; nothing is read from a state in doubt,
-//!   who is fenced leads only if another one lacks too much, and never more are fenced than may fail;
-//! - what a replica holds back for a disk that hangs does not grow with the time;
-//! - after the faults have ended: every client is served, also by a quorum that is left while the others stay away; and all
-//!   replicas become equal, in bounded time.
+//! Every choice comes from one [random number generator](random), which is initialized with the run's seed. The same
+//! seed and the same source code therefore give the same events, and a failure can be replayed exactly. The [`trace`]
+//! hashes all events, so that two runs can be compared. A change that adds, removes or reorders a random draw changes
+//! what every seed does.
 //!
-//! Processes are killed, lose power, stand still; clocks drift; clients die; links fail in one direction or both; disks give errors,
-//! are full or lost, logs and chunks rot, volumes are restored; members come and go. What is not simulated: `docs/reliability.md`.
+//! # The phases of a run
 //!
-//! Whether all this would find a bug is tried on planted ones: `hunt`, in builds with `--cfg planted`.
+//! 1. The seed selects a [`plan`]: the number of replicas and clients, timeouts, buffer sizes, and which kinds of
+//!    faults occur how often.
+//! 2. Clients read and write while faults are injected. Processes are killed, paused or lose power. Links lose, delay,
+//!    duplicate and reorder messages, or fail in one or both directions. [Disks](disk) hang, fill up, return errors,
+//!    corrupt data, are lost or are restored from an old copy. Clocks drift and jump, clients crash, and members are
+//!    added and removed.
+//! 3. The faults stop, and every client must be served before a deadline. In some runs a minority of the voters stays
+//!    faulty during this phase.
+//! 4. All replicas must converge on the same log and state before a deadline.
+//!
+//! # What is checked
+//!
+//! The [`checkers`] observe the messages that replicas send, the contents of their disks and the replies that clients
+//! receive. Unless stated otherwise, they run after every step. The first violation ends the run.
+//!
+//! - **Agreement.** One block is committed per height, and blocks are applied in order. Replicas have equal digests at
+//!   equal heights. A replica's commit height never decreases.
+//! - **Views.** A view has one leader process and one chain, and a replica's view never decreases. A replica
+//!   acknowledges nothing in a view that it has voted to leave, and its Timeout vote covers all of its earlier
+//!   acknowledgements.
+//! - **Quorums.** A view begins only after a quorum has voted for it. A block commits only after a quorum has
+//!   acknowledged it, or a block above it, in the view that proposed that block. A read is answered only after a quorum
+//!   has confirmed the view since the read arrived.
+//! - **Membership.** Each epoch has one configuration, and each replica has the one that follows from the committed
+//!   changes.
+//! - **Durability.** What a replica has acknowledged or voted for is on its disk. Reading a log is slow, so this is
+//!   checked for a sample of the messages, and for all earlier messages at each restart. The last committed block must
+//!   be on the disks of a quorum. That is checked for a sample of the commits, after each power cut that leaves a disk
+//!   without the block, and at the end of the run (in short runs, of every fourth).
+//! - **Exactly-once execution.** Each request is executed at most once, and every reply equals that of an independent
+//!   model.
+//! - **Linearizability.** The outcomes that clients receive are true, and reads and writes are linearizable. A monitor
+//!   sends extra reads to arbitrary replicas, mostly to those that believe they lead.
+//! - **Divergence.** A replica whose state was corrupted reports the block and the key and rebuilds its state. It
+//!   answers no reads from a suspect state. A fenced replica leads only as a last resort, and at most a minority is
+//!   fenced.
+//! - **Bounded queues.** The output that a replica holds back for a hung disk does not grow over time.
+//! - **Liveness.** Phases 3 and 4 finish before their deadlines.
+//!
+//! # Testing the simulator
+//!
+//! A run that passes proves little if it never reached the interesting states. [`counters`] records which faults and
+//! rare states occurred, and a large batch of seeds fails if any of them never did. Builds with `--cfg planted` contain
+//! deliberate bugs, which `make planted` requires the checkers to find.
+//!
+//! When a seed fails, [`shrink`] removes the faults that the failure does not need. `docs/testing.md` lists the
+//! commands and describes what is not simulated.
 
 pub mod checkers;
 mod client;
@@ -59,73 +86,74 @@ pub use counters::{Counters, Kind};
 pub use plan::Scenario;
 use trace::Lines;
 
-/// Simulated microseconds.
+/// A time or duration in simulated microseconds.
 pub type Micros = u64;
 
 pub(crate) const SECOND: Micros = 1_000_000;
 
-/// What came of a run.
+/// The result of a run.
 #[derive(Clone, Debug)]
 pub struct Report {
-    /// Its seed.
+    /// The seed.
     pub seed: u64,
-    /// Digest of all its events, but for [`try_without`].
+    /// The digest of all events. [`try_without`] computes it only for a run that fails.
     pub digest: String,
     /// The last block that was committed and applied. Its hash covers the whole chain.
     pub last_block: Option<lockstep_types::BlockRef>,
-    /// Lines in its trace.
+    /// The number of lines in the trace.
     pub lines: u64,
-    /// How long it took, in simulated time.
+    /// The simulated time at the end of the run.
     pub simulated: Micros,
-    /// What it caused.
+    /// How often each kind of event occurred.
     pub counters: Counters,
-    /// What went wrong, with the plan and the last lines of the trace.
+    /// The failure, if a property was violated.
     pub failure: Option<Failure>,
 }
 
-/// A run that failed.
+/// A violation, with the context needed to debug it.
 #[derive(Clone, Debug)]
 pub struct Failure {
     /// The property that did not hold.
     pub violation: Violation,
-    /// What the seed drew.
+    /// A description of the run's plan.
     pub plan: String,
     /// The last events.
     pub tail: Vec<String>,
-    /// What everyone was, at the end.
+    /// The final state of every replica and client.
     pub state: String,
 }
 
-/// Runs one seed. `print`: every event goes to standard output.
+/// Runs one seed. If `print` is set, prints every event to standard output.
 pub fn run(seed: u64, scenario: Scenario, print: bool) -> Report {
     run_without(seed, scenario, &[], print)
 }
 
-/// The same without some of what [`shrink`] may leave out, by name.
+/// Like [`run`], but removes the named features from the plan. [`shrink::SIMPLIFICATIONS`] defines the names.
 pub fn run_without(seed: u64, scenario: Scenario, without: &[String], print: bool) -> Report {
     run_with(seed, scenario, without, if print { Lines::Printed } else { Lines::Hashed })
 }
 
-/// The same, faster, without a digest: nobody reads the trace of a run that holds all, and one that fails is run again for it.
+/// Like [`run_without`], but faster, because it does not format the trace. If the run fails, repeats it to obtain the
+/// trace.
 pub fn try_without(seed: u64, scenario: Scenario, without: &[String]) -> Report {
     let report = run_with(seed, scenario, without, Lines::Counted);
     if report.failure.is_none() {
         return report;
     }
     let again = run_with(seed, scenario, without, Lines::Hashed);
-    // One that does not come again is worse than one that does.
+    // If the failure does not reproduce, the run is not deterministic. Report the original failure in that case.
     if again.failure.is_some() { again } else { report }
 }
 
 fn run_with(seed: u64, scenario: Scenario, without: &[String], lines: Lines) -> Report {
-    catch_quietly();
+    install_panic_hook();
     let mut world = world::World::new(seed, scenario, without, lines);
     let plan = world.plan.to_string();
     let result = catch_unwind(AssertUnwindSafe(|| world.run()));
     let violation = match result {
         Ok(Ok(())) => None,
         Ok(Err(violation)) => Some(violation),
-        Err(panic) => Some(Violation { property: "no assertion fails", detail: describe(&*panic) }),
+        Err(panic) => Some(Violation { property: "no panic", detail: describe(&*panic) }),
     };
     if let Some(violation) = &violation {
         world.trace.line(world.now, format_args!("{violation}"));
@@ -151,18 +179,19 @@ thread_local! {
     static PANICKED_AT: RefCell<Option<String>> = const { RefCell::new(None) };
 }
 
-/// A failed assertion is a result here: its place is kept, nothing is printed.
-fn catch_quietly() {
+/// Installs a panic hook that records the location of a panic and prints nothing, because a run reports a panic as a
+/// violation. Panics in the simulator's integration tests still reach the default hook.
+fn install_panic_hook() {
     static ONCE: Once = Once::new();
     ONCE.call_once(|| {
-        let usual = std::panic::take_hook();
+        let default_hook = std::panic::take_hook();
         std::panic::set_hook(Box::new(move |info| {
-            let ours = info.location().is_some_and(|location| !location.file().contains("simulator/tests"));
-            if ours {
-                let place = info.location().map(ToString::to_string);
-                PANICKED_AT.with(|at| *at.borrow_mut() = place);
+            let in_run = info.location().is_some_and(|location| !location.file().contains("simulator/tests"));
+            if in_run {
+                let location = info.location().map(ToString::to_string);
+                PANICKED_AT.with(|at| *at.borrow_mut() = location);
             } else {
-                usual(info);
+                default_hook(info);
             }
         }));
     });
@@ -170,6 +199,6 @@ fn catch_quietly() {
 
 fn describe(panic: &(dyn Any + Send)) -> String {
     let text = panic.downcast_ref::<String>().map(String::as_str).or_else(|| panic.downcast_ref::<&str>().copied());
-    let place = PANICKED_AT.with(|at| at.borrow_mut().take()).unwrap_or_default();
-    format!("{} at {place}", text.unwrap_or("a panic"))
+    let location = PANICKED_AT.with(|at| at.borrow_mut().take()).unwrap_or_default();
+    format!("{} at {location}", text.unwrap_or("a panic"))
 }

@@ -1,4 +1,5 @@
-//! `simulate`: runs seeds, prints what they caused, and on a failure the one command that replays it.
+//! The `simulate` command. It runs seeds and prints their event counts. On a failure it prints the command that replays
+//! it.
 
 #[cfg(planted)]
 mod hunt;
@@ -9,37 +10,38 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use lockstep_simulator::shrink::{SIMPLER, shrink};
+use lockstep_simulator::shrink::{SIMPLIFICATIONS, shrink};
 use lockstep_simulator::{Counters, Report, Scenario, run_without, try_without};
 use lockstep_tally::{Ledger, Origin, Run, machine};
 
-/// A sixth faster than the system's, whose work is a good part of a run.
+/// Allocation is a large part of a run, and mimalloc makes runs about a sixth faster than the system allocator.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-const USAGE: &str =
-    "usage: simulate [--seed N [--trace | --shrink]] [--seeds A..B] [--life | --short] [--check-determinism K] [--jobs J]
+const USAGE: &str = "\
+usage: simulate [--seed N [--trace | --shrink]] [--seeds A..B] [--life | --short] [--check-determinism K] [--jobs J]
        simulate --campaign N [--seeds A..B] [--jobs J]
        simulate --hunt PART [--seeds 0..B] [--short] | --planted NAME …      (built with --cfg planted)
 
-  --seed N               run one seed; on a failure print the end of its trace
+  --seed N               run one seed; if it fails, print the end of its trace
   --trace                print every event
   --chains               print the last committed block of each seed, to compare two versions of the source
-  --shrink               look for a smaller run that fails in the same way, and print the end of that one
-  --without NAME,…       leave that out of what the seed draws, as --shrink says
-  --seeds A..B           run the seeds from A up to, not including, B (default 0..200); B alone: from 0
-  --life                 a long life each: thousands of commits, every replica replaced
-  --short                as few events as the faults need: milliseconds each
-  --check-determinism K  run every Kth seed twice and compare the digests of their events
-  --campaign N           up to so many short seeds in a row that have not passed yet, from A on; added up in docs/reliability.md
-  --jobs J               seeds at once (default: one for each core)
-  --planted NAME         with this planted bug
-  --hunt PART            with each planted bug whose name contains this, until a checker sees it: make planted";
+  --shrink               search for a simpler run that violates the same property, and print the end of its trace
+  --without NAME,…       remove these faults or features from the plan; --shrink prints the names
+  --seeds A..B           run seeds A to B, excluding B (default 0..200); B alone means 0..B
+  --life                 use long runs: thousands of commits, and every replica is replaced
+  --short                use short runs: about a thousand events each
+  --check-determinism K  run every Kth seed twice and compare the digests of the two traces
+  --campaign N           run up to N consecutive short seeds that have not passed yet, starting at A or later,
+                         and add them to the totals in docs/testing.md
+  --jobs J               number of seeds to run in parallel (default: one per core)
+  --planted NAME         activate this planted bug
+  --hunt PART            for each planted bug whose name contains PART, run seeds until a checker finds it";
 
-/// From this many seeds on, every kind of event must have happened.
-const CAMPAIGN: u64 = 200;
-/// The same for short seeds: some of them cause hardly anything.
-const SHORT_CAMPAIGN: u64 = 20_000;
+/// A batch of at least this many seeds fails unless every kind of event occurs in it.
+const COVERAGE_SEEDS: u64 = 200;
+/// The same threshold for short seeds, each of which causes far fewer events.
+const SHORT_COVERAGE_SEEDS: u64 = 20_000;
 
 struct Arguments {
     seeds: Range<u64>,
@@ -57,7 +59,7 @@ struct Arguments {
 }
 
 impl Arguments {
-    /// The command that runs a seed again, as these arguments do and without some of what it draws.
+    /// Returns the command that replays `seed` with these arguments and without the named features.
     fn replay(&self, seed: u64, without: &[String]) -> String {
         let kind = match self.scenario {
             Scenario::Chaos => "",
@@ -77,8 +79,8 @@ fn main() -> ExitCode {
     }
     let mut arguments = match parse(std::env::args().skip(1)) {
         Ok(arguments) => arguments,
-        Err(why) => {
-            eprintln!("{why}\n{USAGE}");
+        Err(message) => {
+            eprintln!("{message}\n{USAGE}");
             return ExitCode::from(2);
         }
     };
@@ -86,19 +88,19 @@ fn main() -> ExitCode {
         return hunt_planted(part, &arguments);
     }
     if arguments.shrink {
-        return print_smallest(&arguments);
+        return print_shrunk(&arguments);
     }
-    let origin = match arguments.campaign.map(|count| go_on(&mut arguments, count)).transpose() {
+    let origin = match arguments.campaign.map(|count| prepare_campaign(&mut arguments, count)).transpose() {
         Ok(origin) => origin,
-        Err(why) => {
-            eprintln!("{why}");
+        Err(message) => {
+            eprintln!("{message}");
             return ExitCode::from(2);
         }
     };
-    let began = Instant::now();
-    let (counters, stats) = campaign(&arguments);
+    let started = Instant::now();
+    let (counters, stats) = run_seeds(&arguments);
     println!("{counters}");
-    let seconds = began.elapsed().as_secs_f64();
+    let seconds = started.elapsed().as_secs_f64();
     println!(
         "{} seeds, {} events, {:.0} s of simulated time in {seconds:.1} s",
         stats.seeds,
@@ -109,13 +111,13 @@ fn main() -> ExitCode {
         println!("seed {} digest {}", arguments.seeds.start, stats.digest);
     }
     if stats.core_time >= Duration::from_secs(1) {
-        println!("{:.1} seeds per second and core", stats.seeds as f64 / stats.core_time.as_secs_f64());
+        println!("{:.1} seeds per second per core", stats.seeds as f64 / stats.core_time.as_secs_f64());
     }
     let failure = failure(arguments.scenario, &counters, &stats);
     if let Some(origin) = origin {
         let run = Run {
             origin,
-            // They are taken in order, and each that was begun is ended.
+            // Seeds are taken in order and every started seed runs to its end, so the range has no gaps.
             seeds: arguments.seeds.start..arguments.seeds.start + stats.seeds,
             seconds: seconds as u64,
             figures: stats.figures().into_iter().map(|(name, count)| (name.to_owned(), count)).collect(),
@@ -124,31 +126,31 @@ fn main() -> ExitCode {
             silent: Default::default(),
             failure: failure.clone(),
         };
-        if let Err(why) = Ledger::CAMPAIGN.append(&run) {
-            eprintln!("{why}");
+        if let Err(message) = Ledger::CAMPAIGN.append(&run) {
+            eprintln!("{message}");
             return ExitCode::FAILURE;
         }
     }
-    if let Some(why) = failure {
-        eprintln!("{why}");
+    if let Some(message) = failure {
+        eprintln!("{message}");
         return ExitCode::FAILURE;
     }
     println!("no violation");
     ExitCode::SUCCESS
 }
 
-/// Why a campaign failed, if it did.
+/// Returns the reason why a batch of seeds failed, or `None` if it passed.
 fn failure(scenario: Scenario, counters: &Counters, stats: &Stats) -> Option<String> {
     if !stats.violations.is_empty() {
         return Some(stats.violations.join("; "));
     }
     let enough = match scenario {
-        Scenario::Chaos | Scenario::Life => CAMPAIGN,
-        Scenario::Short => SHORT_CAMPAIGN,
+        Scenario::Chaos | Scenario::Life => COVERAGE_SEEDS,
+        Scenario::Short => SHORT_COVERAGE_SEEDS,
     };
     let missing: Vec<String> = counters.missing().iter().map(ToString::to_string).collect();
     (stats.seeds >= enough && !missing.is_empty())
-        .then(|| format!("nothing is proved of what never happened: {}", missing.join("; ")))
+        .then(|| format!("these events never occurred, so they were not tested: {}", missing.join("; ")))
 }
 
 fn parse(mut arguments: impl Iterator<Item = String>) -> Result<Arguments, String> {
@@ -167,49 +169,52 @@ fn parse(mut arguments: impl Iterator<Item = String>) -> Result<Arguments, Strin
         planted: None,
     };
     while let Some(argument) = arguments.next() {
-        let mut number =
+        let mut value =
             || -> Result<String, String> { arguments.next().ok_or_else(|| format!("{argument} needs a value")) };
-        let parse = |text: &str| text.parse::<u64>().map_err(|_| format!("{text:?} is no number"));
+        let parse = |text: &str| text.parse::<u64>().map_err(|_| format!("{text:?} is not a number"));
         match argument.as_str() {
             "--seed" => {
-                let seed = parse(&number()?)?;
+                let seed = parse(&value()?)?;
                 parsed.seeds = seed..seed.saturating_add(1);
                 parsed.one = true;
             }
             "--seeds" => {
-                let text = number()?;
+                let text = value()?;
                 let (from, to) = text.split_once("..").unwrap_or(("0", &text));
                 parsed.seeds = parse(from)?..parse(to)?;
                 if parsed.seeds.is_empty() {
-                    return Err(format!("there is no seed in {text}"));
+                    return Err(format!("the seed range {text} is empty"));
                 }
             }
             "--trace" => parsed.trace = true,
             "--chains" => parsed.chains = true,
             "--shrink" => parsed.shrink = true,
-            "--without" => parsed.without = number()?.split(',').map(dispensable).collect::<Result<_, _>>()?,
+            "--without" => parsed.without = value()?.split(',').map(parse_feature).collect::<Result<_, _>>()?,
             "--life" => parsed.scenario = Scenario::Life,
             "--short" => parsed.scenario = Scenario::Short,
-            "--check-determinism" => parsed.twice_every = parse(&number()?)?.max(1),
-            "--jobs" => parsed.jobs = parse(&number()?)?.max(1) as usize,
-            "--campaign" => parsed.campaign = Some(parse(&number()?)?),
-            "--planted" => plant(parsed.planted.insert(number()?))?,
-            "--hunt" => parsed.hunt = Some(number()?),
+            "--check-determinism" => parsed.twice_every = parse(&value()?)?.max(1),
+            "--jobs" => parsed.jobs = parse(&value()?)?.max(1) as usize,
+            "--campaign" => parsed.campaign = Some(parse(&value()?)?),
+            "--planted" => plant(parsed.planted.insert(value()?))?,
+            "--hunt" => parsed.hunt = Some(value()?),
             other => return Err(format!("unknown argument {other:?}")),
         }
     }
     Ok(parsed)
 }
 
-/// The name of something that a run can do without.
-fn dispensable(name: &str) -> Result<String, String> {
-    let names: Vec<&str> = SIMPLER.iter().map(|(name, _)| *name).collect();
-    names.contains(&name).then(|| name.to_owned()).ok_or_else(|| format!("{name:?} is none of {}", names.join(", ")))
+/// Validates a name that was passed to `--without`.
+fn parse_feature(name: &str) -> Result<String, String> {
+    let names: Vec<&str> = SIMPLIFICATIONS.iter().map(|(name, _)| *name).collect();
+    names
+        .contains(&name)
+        .then(|| name.to_owned())
+        .ok_or_else(|| format!("unknown name {name:?}; expected one of {}", names.join(", ")))
 }
 
 #[cfg(planted)]
 fn plant(name: &str) -> Result<(), String> {
-    lockstep_types::planted::plant(name).then_some(()).ok_or_else(|| format!("there is no planted bug {name:?}"))
+    lockstep_types::planted::plant(name).then_some(()).ok_or_else(|| format!("unknown planted bug {name:?}"))
 }
 
 #[cfg(not(planted))]
@@ -228,18 +233,19 @@ fn hunt_planted(part: &str, arguments: &Arguments) -> ExitCode {
 
 #[cfg(not(planted))]
 fn hunt_planted(part: &str, _: &Arguments) -> ExitCode {
-    eprintln!("this build has no planted bugs to hunt for {part:?}; see make planted");
+    eprintln!("cannot hunt for {part:?}: this build has no planted bugs; use make planted");
     ExitCode::from(2)
 }
 
-/// Turns to so many short seeds that have not passed yet.
-fn go_on(arguments: &mut Arguments, count: u64) -> Result<Origin, String> {
+/// Configures `arguments` to run up to `count` short seeds that no recorded campaign has passed.
+fn prepare_campaign(arguments: &mut Arguments, count: u64) -> Result<Origin, String> {
     if cfg!(planted) || !arguments.without.is_empty() {
-        return Err("a campaign counts whole seeds of the ordinary build; use --seeds with --without or planted bugs"
-            .to_owned());
+        return Err(
+            "--campaign needs a normal build and complete plans; use --seeds with --without or planted bugs".to_owned()
+        );
     }
     let origin = Ledger::CAMPAIGN.origin(machine::describe(".".as_ref()))?;
-    arguments.seeds = Ledger::CAMPAIGN.next_seeds(&origin.source, arguments.seeds.start, count)?;
+    arguments.seeds = Ledger::CAMPAIGN.next_seeds(arguments.seeds.start, count)?;
     arguments.scenario = Scenario::Short;
     arguments.twice_every = 100;
     Ok(origin)
@@ -248,32 +254,33 @@ fn go_on(arguments: &mut Arguments, count: u64) -> Result<Origin, String> {
 #[derive(Default)]
 struct Stats {
     seeds: u64,
-    /// Of these, run twice.
+    /// The number of seeds that ran twice to check determinism.
     twice: u64,
-    /// Seeds that failed, and how.
+    /// One message for each seed that failed.
     violations: Vec<String>,
-    /// That all seeds had a core.
+    /// The CPU time of all worker threads.
     core_time: Duration,
     lines: u64,
     simulated: u64,
-    /// Of the one seed that was asked for.
+    /// The trace digest, if a single seed was requested.
     digest: String,
 }
 
 impl Stats {
     fn figures(&self) -> [(&'static str, u64); 6] {
         [
-            ("seeds", self.seeds),
+            ("seeds run", self.seeds),
             ("violations", self.violations.len() as u64),
-            ("seeds run twice and compared", self.twice),
+            ("seeds run twice", self.twice),
             ("events", self.lines),
             ("simulated seconds", self.simulated / 1_000_000),
-            ("seconds of a core", self.core_time.as_secs()),
+            ("CPU seconds", self.core_time.as_secs()),
         ]
     }
 }
 
-fn campaign(arguments: &Arguments) -> (Counters, Stats) {
+/// Runs the requested seeds in parallel. No further seed starts after a failure.
+fn run_seeds(arguments: &Arguments) -> (Counters, Stats) {
     let next = AtomicU64::new(arguments.seeds.start);
     let failed = AtomicBool::new(false);
     let total = Mutex::new((Counters::default(), Stats::default()));
@@ -293,7 +300,7 @@ fn campaign(arguments: &Arguments) -> (Counters, Stats) {
                         try_without(seed, arguments.scenario, &arguments.without)
                     };
                     let again = twice.then(|| run(false));
-                    let mut total = total.lock().expect("nobody panics here");
+                    let mut total = total.lock().expect("no thread panics while it holds the lock");
                     if arguments.chains {
                         let block = report
                             .last_block
@@ -310,7 +317,7 @@ fn campaign(arguments: &Arguments) -> (Counters, Stats) {
                     {
                         total.1.violations.push(format!("seed {seed} is not deterministic"));
                         failed.store(true, Ordering::Relaxed);
-                        eprintln!("seed {seed} gave two runs: digests {} and {}", report.digest, again.digest);
+                        eprintln!("seed {seed} is not deterministic: digests {} and {}", report.digest, again.digest);
                     }
                     if let Some(failure) = &report.failure {
                         total.1.violations.push(format!("seed {seed} violates: {}", failure.violation.property));
@@ -321,24 +328,25 @@ fn campaign(arguments: &Arguments) -> (Counters, Stats) {
                         total.1.digest = report.digest;
                     }
                 }
-                total.lock().expect("nobody panics here").1.core_time += machine::core_time().unwrap_or_default();
+                total.lock().expect("no thread panics while it holds the lock").1.core_time +=
+                    machine::core_time().unwrap_or_default();
             });
         }
     });
-    total.into_inner().expect("nobody panics here")
+    total.into_inner().expect("no thread panics while it holds the lock")
 }
 
-/// Prints the smallest run that fails like that of the seed, and how to have all of it.
-fn print_smallest(arguments: &Arguments) -> ExitCode {
+/// Shrinks a failing seed, then prints the simplest failing run and the command that replays it.
+fn print_shrunk(arguments: &Arguments) -> ExitCode {
     let shrunk = match shrink(arguments.seeds.start, arguments.scenario) {
         Ok(shrunk) => shrunk,
-        Err(why) => {
-            eprintln!("{why}");
+        Err(message) => {
+            eprintln!("{message}");
             return ExitCode::from(2);
         }
     };
     print_failure(&shrunk.report, &arguments.replay(shrunk.report.seed, &shrunk.without));
-    eprintln!("with TRACE=1 it prints all {} events", shrunk.report.lines);
+    eprintln!("add TRACE=1 to print all {} events", shrunk.report.lines);
     ExitCode::FAILURE
 }
 

@@ -1,5 +1,7 @@
-//! What a seed draws before its run begins: sizes, times and which faults there are. Swarm testing: a run with few kinds of
-//! faults reaches states that a run with all of them never does (Groce et al. 2012).
+//! The plan of a run: its sizes, timeouts and fault rates, all drawn from the seed before the run starts.
+//!
+//! Each plan enables only some kinds of faults. This is swarm testing (Groce et al. 2012): a run with few kinds of
+//! faults reaches states that a run with all of them never does.
 
 use std::fmt;
 
@@ -9,250 +11,255 @@ use lockstep_machine::ChunkSizes;
 
 use crate::Micros;
 use crate::random::Random;
-use crate::shrink::SIMPLER;
+use crate::shrink::SIMPLIFICATIONS;
 
 const MILLISECOND: Micros = 1_000;
 const SECOND: Micros = 1_000_000;
 
-/// Which kind of run a seed draws.
+/// The length and intensity of a run.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Scenario {
-    /// Seconds full of faults.
+    /// The default: 8 to 20 simulated seconds of faults.
     #[default]
     Chaos,
-    /// A long life, compressed: thousands of commits, tens of snapshots, and nobody left of those who began.
+    /// A long run with thousands of commits and tens of snapshots, in which every original voter is replaced.
     Life,
-    /// As few events as the faults need, in milliseconds: to be run by the million.
+    /// The same faults in about a thousand events. A run takes milliseconds, so campaigns can run millions.
     Short,
 }
 
-/// One run, as drawn.
+/// The parameters of one run.
 #[derive(Clone, Debug)]
 pub struct Plan {
     /// The kind of run.
     pub scenario: Scenario,
-    /// Voters.
+    /// The initial number of voters.
     pub replicas: usize,
-    /// Times and bounds of the rules.
-    pub rules: Options,
-    /// Size of a log segment.
+    /// The timeouts and limits of the consensus core.
+    pub consensus: Options,
+    /// The size of a log segment.
     pub segment_bytes: u64,
-    /// Bytes of one block: far more than the clients' requests fill, and less than a segment holds.
+    /// The maximum size of a block. It is far larger than the clients' requests and smaller than a segment.
     pub block_bytes: usize,
-    /// Bytes of blocks between two snapshots.
+    /// The bytes of blocks between two snapshots.
     pub snapshot_bytes: u64,
-    /// How they are served and announced.
+    /// The options for serving and announcing snapshots.
     pub snapshots: SnapshotOptions,
-    /// How they are cut.
+    /// The sizes of snapshot chunks.
     pub chunks: ChunkSizes,
-    /// Blocks that are served and applied at once.
+    /// The number of blocks that are served and applied at a time.
     pub portions: Portions,
-    /// Microseconds between two messages with execution digests.
+    /// The interval between two messages with execution digests.
     pub compare: Micros,
-    /// Limits of the session table.
+    /// The maximum number of sessions.
     pub sessions_max: u32,
-    /// Limits of the session table.
+    /// The maximum bytes of replies in the session table.
     pub reply_bytes_max: u64,
-    /// How long faults go on.
+    /// The duration of the fault phase.
     pub chaos: Micros,
-    /// What a second is to those who hurt, ask and mend: how long a disk hangs, when somebody looks again.
+    /// The unit for fault durations and polling intervals. It is one second, or a quarter of one in short runs.
     pub second: Micros,
-    /// Mean time between two reads from outside all sessions.
+    /// The mean interval between two requests of the monitor.
     pub monitor: Micros,
-    /// Between replicas.
-    pub peers: Link,
-    /// Between clients and replicas.
-    pub doors: Link,
-    /// How long a link between replicas takes for each KiB of blocks and snapshots, after the faults too; what follows waits.
-    pub slowness: Micros,
-    /// Clients go on for a while after the faults.
-    pub goes_on: bool,
-    /// In a thousand messages between replicas: delivered again, seconds later.
+    /// The links between replicas.
+    pub peer_links: Link,
+    /// The links between clients and replicas.
+    pub client_links: Link,
+    /// The transmission time per KiB of blocks and snapshots between replicas. Later messages queue behind a slow one.
+    /// This also applies after the fault phase.
+    pub micros_per_kib: Micros,
+    /// Whether clients keep sending load for a while after the fault phase.
+    pub load_after_faults: bool,
+    /// The probability, per mille, that a peer message is delivered again seconds later.
     pub very_old: u64,
-    /// From write to sync: least and most.
+    /// The minimum and maximum latency of a write and its sync.
     pub disk: (Micros, Micros),
-    /// In a thousand: how far monotonic clocks run too fast or too slowly.
+    /// The maximum rate error of a monotonic clock, per mille.
     pub drift: u64,
-    /// How long several events gather before the engine is polled; 0: polled after each.
+    /// The maximum time for which events accumulate before the engine is polled. With 0 it is polled after each event.
     pub poll_delay: Micros,
-    /// The engine's host allocates the next segment ahead.
+    /// Whether the host preallocates the next log segment.
     pub allocate_ahead: bool,
-    /// Mean time between two faults of a kind; none: the kind does not happen.
+    /// The mean intervals between faults.
     pub faults: Faults,
-    /// Faults seek the leader, in percent.
-    pub aim: u64,
-    /// Crashes that are power cuts, in percent.
+    /// The percentage of faults that target the leader.
+    pub target_leader: u64,
+    /// The percentage of crashes that are power cuts.
     pub power: u64,
-    /// How long a crashed replica stays down, on average.
+    /// The mean time for which a crashed replica stays down.
     pub downtime: Micros,
-    /// How long a partition lasts, on average.
+    /// The mean duration of a partition.
     pub cut_time: Micros,
-    /// In percent: a new leader crashes within milliseconds.
+    /// The percentage of new leaders that crash within milliseconds.
     pub crash_new_leader: u64,
-    /// In percent: a leader crashes within milliseconds after it proposed a change of members.
-    pub crash_changer: u64,
-    /// In percent: a replica crashes within milliseconds after it installed a snapshot.
-    pub crash_installer: u64,
-    /// In percent: one end of a transfer crashes or is cut off, while a part of the snapshot is on its way.
+    /// The percentage of membership changes after which the proposing leader crashes within milliseconds.
+    pub crash_after_change: u64,
+    /// The percentage of snapshot installs after which the replica crashes within milliseconds.
+    pub crash_after_install: u64,
+    /// The percentage of snapshot chunks during which the sender or the receiver crashes, or the two are partitioned.
     pub break_transfer: u64,
-    /// Disks are damaged though no quorum is left whole. The service may halt then, and must not go wrong.
-    pub beyond: bool,
-    /// In a thousand outputs with messages: the process dies while it sends them.
+    /// Whether disks may be damaged even if that leaves no intact quorum. The service may then halt, but must stay
+    /// safe.
+    pub quorum_damage: bool,
+    /// The probability, per mille, that a process crashes partway through sending the messages of one poll.
     pub crash_while_sending: u64,
-    /// After the faults a minority stays away for a while, if the others can do without it.
-    pub minority_away: bool,
-    /// The clients.
+    /// Whether a minority of the voters stays faulty for a while after the fault phase, if the others form a quorum.
+    pub faulty_minority: bool,
+    /// The client workload.
     pub clients: Clients,
 }
 
-/// How messages travel.
+/// The behaviour of a network link.
 #[derive(Clone, Debug)]
 pub struct Link {
-    /// Least and most time on the way.
+    /// The minimum and maximum latency.
     pub latency: (Micros, Micros),
-    /// In a thousand: lost.
+    /// The probability, per mille, that a message is lost.
     pub loss: u64,
-    /// In a thousand: delivered twice.
+    /// The probability, per mille, that a message is delivered twice.
     pub duplicate: u64,
-    /// In a thousand: overtaken by later ones.
+    /// The probability, per mille, that later messages may overtake a message.
     pub reorder: u64,
-    /// In a thousand: delayed by up to a second.
+    /// The probability, per mille, that a message is delayed by up to a second.
     pub late: u64,
 }
 
-/// Mean times between faults.
+/// The mean interval between two faults of each kind. `None` disables the kind.
 #[derive(Clone, Debug, Default)]
 pub struct Faults {
-    /// Links between replicas are cut, in one direction or both.
+    /// Links between replicas fail in one or both directions.
     pub partition: Option<Micros>,
-    /// One process is killed, or loses power.
+    /// A process is killed or loses power.
     pub crash: Option<Micros>,
-    /// All lose power at once.
+    /// All replicas lose power at once.
     pub blackout: Option<Micros>,
-    /// A replica is asked to hand over.
+    /// A replica is asked to transfer leadership.
     pub hand_over: Option<Micros>,
     /// A disk hangs for seconds.
     pub hang: Option<Micros>,
-    /// A process stands still for a while, as by SIGSTOP: what arrives meanwhile waits.
+    /// A process is paused, as by SIGSTOP. Its events wait until it resumes.
     pub pause: Option<Micros>,
     /// A wall clock jumps.
     pub wall_jump: Option<Micros>,
-    /// A client process dies; its session is abandoned.
+    /// A client crashes and abandons its session.
     pub client_crash: Option<Micros>,
-    /// A client is cut off from a replica without a word.
+    /// A client is silently partitioned from a replica.
     pub client_cut: Option<Micros>,
-    /// A disk is lost for good; another replica takes its place.
+    /// A disk is lost permanently, and a new replica replaces its owner.
     pub disk_loss: Option<Micros>,
-    /// A volume is copied, or an old copy put back.
+    /// A volume is copied, or restored from an earlier copy.
     pub restore: Option<Micros>,
     /// A member is replaced, added or removed.
-    pub reshape: Option<Micros>,
+    pub reconfigure: Option<Micros>,
     /// A bit of a replica's state flips.
     pub bit_flip: Option<Micros>,
-    /// Logs that rot.
-    pub rot: Option<Micros>,
-    /// Disks that give errors, or are full.
-    pub failing: Option<Micros>,
-    /// Reads that give what stands elsewhere.
+    /// A log segment or a snapshot chunk is corrupted.
+    pub corruption: Option<Micros>,
+    /// A disk returns errors or fills up.
+    pub disk_errors: Option<Micros>,
+    /// A read returns data from the wrong location.
     pub misread: Option<Micros>,
 }
 
 impl Faults {
-    /// Those that keep replicas or links from their work for a while.
+    /// Returns the intervals of the faults that take replicas or links out of service for a while.
     fn outages(&mut self) -> [&mut Option<Micros>; 6] {
         let Faults { partition, crash, blackout, hand_over, hang, pause, .. } = self;
         [partition, crash, blackout, hand_over, hang, pause]
     }
 }
 
-/// What clients do.
+/// The client workload.
 #[derive(Clone, Debug)]
 pub struct Clients {
-    /// How many.
+    /// The number of clients.
     pub count: usize,
-    /// Keys that they share.
+    /// The number of keys that the clients share.
     pub keys: u64,
-    /// Requests submitted at once, at most.
+    /// The maximum number of requests in a burst.
     pub burst: u64,
-    /// Requests of one client that are not answered, at most.
+    /// The maximum number of outstanding requests per client.
     pub in_flight: usize,
-    /// Mean time between two bursts.
+    /// The mean interval between two bursts.
     pub think: Micros,
-    /// Bytes of a value beyond those that make it unique, one of these.
+    /// The padding sizes. Each value is padded with one of them, chosen at random.
     pub padding: [usize; 4],
-    /// Requests that are reads, in percent.
+    /// The percentage of requests that are reads.
     pub reads: u64,
-    /// Least and most time until a request's deadline.
+    /// The minimum and maximum timeout of a request.
     pub deadline: (Micros, Micros),
-    /// How long a session waits for an answer before it asks elsewhere.
+    /// The time that a session waits for an answer before it tries another replica.
     pub attempt_timeout: Micros,
-    /// After this long a session asks whether it still lives.
+    /// The idle time after which a session checks that it has not been evicted.
     pub idle: Micros,
-    /// The first replica asked is told by whoever answers, in percent of answers.
+    /// The percentage of a follower's answers that carry a leader hint.
     pub follow_hints: u64,
-    /// A client closes its session and opens another, in percent of its bursts.
+    /// The percentage of bursts after which a client closes its session and opens a new one.
     pub close: u64,
 }
 
 impl Plan {
-    /// The same without some of what [`shrink`](crate::shrink) may leave out, by name.
+    /// Removes the named features. [`SIMPLIFICATIONS`] defines the names.
     pub fn without(mut self, names: &[String]) -> Self {
-        SIMPLER
+        SIMPLIFICATIONS
             .iter()
-            .filter(|(name, _)| names.iter().any(|left| left == name))
-            .for_each(|(_, leave)| leave(&mut self));
+            .filter(|(name, _)| names.iter().any(|removed| removed == name))
+            .for_each(|(_, remove)| remove(&mut self));
         self
     }
 
-    /// The plan of a seed.
+    /// Draws a plan for a scenario.
     pub fn draw(scenario: Scenario, random: &mut Random) -> Self {
         let plan = Plan::draw_chaos(random);
         match scenario {
             Scenario::Chaos => plan,
-            Scenario::Life => plan.prolonged(random),
-            Scenario::Short => plan.shortened(random),
+            Scenario::Life => plan.into_life(random),
+            Scenario::Short => plan.into_short(random),
         }
     }
 
-    /// A life: the same faults, further apart, so that work gets done in between; small snapshots, and disks that wear out.
-    fn prolonged(mut self, random: &mut Random) -> Self {
+    /// Converts the plan for [`Scenario::Life`]. Outages are further apart, so that the service makes progress between
+    /// them. Snapshots are frequent, and disks are lost and restored.
+    fn into_life(mut self, random: &mut Random) -> Self {
         let faults = &mut self.faults;
         faults.outages().into_iter().flatten().for_each(|mean| *mean *= 3);
         faults.disk_loss = Some(10 * SECOND).filter(|_| self.replicas > 1);
         faults.restore = Some(4 * SECOND).filter(|_| self.replicas > 1);
-        faults.reshape = Some(15 * SECOND);
+        faults.reconfigure = Some(15 * SECOND);
         self.chaos = random.between(60, 120) * SECOND;
         self.snapshot_bytes = random.pick(&[4096, 8192]);
         self.clients.burst = self.clients.burst.max(4);
         self.clients.think = self.clients.think.min(100 * MILLISECOND);
-        // Who comes anew catches up while others write, all the time.
+        // A new member must be able to catch up under continuous writes.
         self.portions.serve = self.portions.serve.max(100);
-        self.rules.lead_lag = self.rules.lead_lag.max(64);
-        self.slowness = self.slowness.min(MILLISECOND);
-        // Snapshots follow each other faster than one travels: who comes anew would for ever be sent another one.
+        self.consensus.lead_lag = self.consensus.lead_lag.max(64);
+        self.micros_per_kib = self.micros_per_kib.min(MILLISECOND);
+        // Snapshots are taken faster than one can be transferred. Without retained log, a new member would never
+        // finish.
         self.snapshots.retain_bytes = self.snapshots.retain_bytes.max(8 << 20);
-        // It has to get work done: who comes anew needs hundreds of chunks.
-        (self.beyond, self.break_transfer) = (false, self.break_transfer.min(1));
+        // A long run must make progress, and a new member needs hundreds of chunks.
+        (self.quorum_damage, self.break_transfer) = (false, self.break_transfer.min(1));
         self.scenario = Scenario::Life;
         self
     }
 
-    /// The same faults, close together, and little else: few heartbeats between elections, few requests, small files.
-    fn shortened(mut self, random: &mut Random) -> Self {
+    /// Converts the plan for [`Scenario::Short`]. Faults are closer together, and there are fewer heartbeats, fewer
+    /// requests and smaller files.
+    fn into_short(mut self, random: &mut Random) -> Self {
         self.scenario = Scenario::Short;
-        // What grows with the square of the members is dear.
+        // The cost of a run grows with the square of the number of members.
         self.replicas = if random.percent(50) { self.replicas.min(3) } else { self.replicas };
         self.chaos = random.between(10, 30) * 100 * MILLISECOND;
         if self.faults.restore.is_some() {
-            // Only then is a copy of a volume old.
+            // A copy of a volume must age before it can be restored.
             self.chaos += 3 * SECOND / 2;
         }
         self.second = SECOND / 4;
-        self.goes_on &= random.percent(10);
-        self.rules.heartbeat = 50 * MILLISECOND;
-        self.rules.election = self.rules.heartbeat * random.between(4, 6);
-        self.rules.slow_disk = random.pick(&[250, 1_000]) * MILLISECOND;
-        self.monitor = 2 * self.rules.heartbeat;
+        self.load_after_faults &= random.percent(10);
+        self.consensus.heartbeat = 50 * MILLISECOND;
+        self.consensus.election = self.consensus.heartbeat * random.between(4, 6);
+        self.consensus.slow_disk = random.pick(&[250, 1_000]) * MILLISECOND;
+        self.monitor = 2 * self.consensus.heartbeat;
         self.compare = random.pick(&[200, 1_000]) * MILLISECOND;
         let faults = &mut self.faults;
         let others = [
@@ -261,10 +268,10 @@ impl Plan {
             &mut faults.client_cut,
             &mut faults.disk_loss,
             &mut faults.restore,
-            &mut faults.reshape,
+            &mut faults.reconfigure,
             &mut faults.bit_flip,
-            &mut faults.rot,
-            &mut faults.failing,
+            &mut faults.corruption,
+            &mut faults.disk_errors,
             &mut faults.misread,
         ];
         others.into_iter().flatten().for_each(|mean| *mean /= 7);
@@ -290,7 +297,7 @@ impl Plan {
         };
         let heartbeat = random.pick(&[20, 50, 50, 100]) * MILLISECOND;
         let election = heartbeat * random.between(4, 10);
-        let rules = Options {
+        let consensus = Options {
             heartbeat,
             election,
             window: random.pick(&[1, 2, 4, 16, 16]),
@@ -299,29 +306,30 @@ impl Plan {
             slew_ms: random.pick(&[10, 1_000]),
         };
         let quiet = random.percent(20);
-        let peers = Link {
+        let peer_links = Link {
             latency: random.pick(&[(100, 500), (200, 5_000), (1_000, 30_000)]),
             loss: if quiet { 0 } else { random.pick(&[0, 5, 50, 200]) },
             duplicate: if quiet { 0 } else { random.pick(&[0, 20, 200]) },
             reorder: if quiet { 0 } else { random.pick(&[0, 20, 300]) },
             late: if quiet { 0 } else { random.pick(&[0, 2, 20]) },
         };
-        let doors = Link {
+        let client_links = Link {
             latency: random.pick(&[(100, 500), (200, 5_000), (1_000, 30_000)]),
             loss: random.pick(&[0, 5, 50]),
             duplicate: 0,
             reorder: random.pick(&[0, 0, 20, 200]),
             late: random.pick(&[0, 2, 20]),
         };
-        // An answer may take longer than an election.
-        let slowness = random.pick(&[0, 0, 0, 1, 5]) * MILLISECOND;
+        // On a slow link, a response can take longer than the election timeout.
+        let micros_per_kib = random.pick(&[0, 0, 0, 1, 5]) * MILLISECOND;
         let portions = match random.below(4) {
             0 => Portions { serve: 20, apply: 5 },
             1 => Portions { serve: 4, apply: 1 },
             _ => Portions::default(),
         };
-        // Without what is drawn apart, a seed that once found something still has the events that it had then.
-        let mut apart = Random::new(random.clone().number());
+        // Some parameters come from a forked generator, which does not advance the main one. With those features
+        // disabled, the regression seeds in `tests/seeds.rs` draw the same numbers as when they failed.
+        let mut forked = Random::new(random.clone().number());
         let mut sometimes =
             |percent: u64, means: &[Micros]| random.percent(percent).then(|| random.pick(means) * SECOND);
         let faults = Faults {
@@ -336,11 +344,11 @@ impl Plan {
             client_cut: sometimes(30, &[3]),
             disk_loss: sometimes(30, &[3, 6]).filter(|_| replicas > 1),
             restore: sometimes(25, &[1, 2]).filter(|_| replicas > 1),
-            reshape: sometimes(35, &[2, 5]),
+            reconfigure: sometimes(35, &[2, 5]),
             bit_flip: sometimes(40, &[2, 4]).filter(|_| replicas > 1),
-            rot: sometimes(30, &[2, 5]).filter(|_| replicas > 1),
-            failing: sometimes(40, &[2, 4]),
-            misread: apart.percent(30).then_some(2 * SECOND),
+            corruption: sometimes(30, &[2, 5]).filter(|_| replicas > 1),
+            disk_errors: sometimes(40, &[2, 4]),
+            misread: forked.percent(30).then_some(2 * SECOND),
         };
         let clients = Clients {
             count: random.between(1, 5) as usize,
@@ -359,7 +367,7 @@ impl Plan {
         Plan {
             scenario: Scenario::Chaos,
             replicas,
-            rules,
+            consensus,
             block_bytes: 256 << 10,
             segment_bytes: random.pick(&[512, 512, 1024, 2048]) << 10,
             snapshot_bytes: random.pick(&[4096, 4096, 20_000, 1 << 40]),
@@ -380,27 +388,27 @@ impl Plan {
             chaos: random.between(8, 20) * SECOND,
             second: SECOND,
             monitor: heartbeat,
-            peers,
-            doors,
-            slowness,
-            goes_on: random.percent(15),
+            peer_links,
+            client_links,
+            micros_per_kib,
+            load_after_faults: random.percent(15),
             very_old: if quiet { 0 } else { random.pick(&[0, 5]) },
             disk: random.pick(&[(100, 300), (500, 5_000), (2_000, 40_000)]),
             drift: random.pick(&[0, 0, 1, 300]),
             poll_delay: random.pick(&[0, 0, 100, 2_000]),
             allocate_ahead: random.percent(50),
             faults,
-            aim: random.pick(&[0, 50, 90]),
+            target_leader: random.pick(&[0, 50, 90]),
             power: random.pick(&[0, 50, 100]),
             downtime: random.pick(&[50, 500, 3_000]) * MILLISECOND,
             cut_time: random.pick(&[200, 1_000, 3_000]) * MILLISECOND,
             crash_new_leader: random.pick(&[0, 0, 30]),
-            crash_changer: random.pick(&[0, 0, 30]),
-            crash_installer: random.pick(&[0, 0, 30]),
-            break_transfer: apart.pick(&[0, 10]),
-            beyond: apart.percent(20),
+            crash_after_change: random.pick(&[0, 0, 30]),
+            crash_after_install: random.pick(&[0, 0, 30]),
+            break_transfer: forked.pick(&[0, 10]),
+            quorum_damage: forked.percent(20),
             crash_while_sending: random.pick(&[0, 0, 2]),
-            minority_away: random.percent(25),
+            faulty_minority: random.percent(25),
             clients,
         }
     }
@@ -410,13 +418,13 @@ impl fmt::Display for Plan {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             f,
-            "{} replicas, {} clients, heartbeat {} ms, election {} ms, window {}, segments {} KiB, snapshots every {} bytes, \
-             {} sessions, {} reply bytes, chaos {} s; faults every (µs):",
+            "{} replicas, {} clients, heartbeat {} ms, election {} ms, window {}, segments {} KiB, \
+             snapshots every {} bytes, {} sessions, {} reply bytes, chaos {} s; mean fault intervals (µs):",
             self.replicas,
             self.clients.count,
-            self.rules.heartbeat / MILLISECOND,
-            self.rules.election / MILLISECOND,
-            self.rules.window,
+            self.consensus.heartbeat / MILLISECOND,
+            self.consensus.election / MILLISECOND,
+            self.consensus.window,
             self.segment_bytes >> 10,
             self.snapshot_bytes,
             self.sessions_max,
@@ -435,38 +443,38 @@ impl fmt::Display for Plan {
             client_cut,
             disk_loss,
             restore,
-            reshape,
+            reconfigure,
             bit_flip,
-            rot,
-            failing,
+            corruption,
+            disk_errors,
             misread,
         } = &self.faults;
         let faults = [
             ("partition", partition),
             ("crash", crash),
             ("blackout", blackout),
-            ("hand-over", hand_over),
+            ("leadership transfer", hand_over),
             ("hang", hang),
             ("pause", pause),
-            ("wall jump", wall_jump),
+            ("clock jump", wall_jump),
             ("client crash", client_crash),
-            ("client cut", client_cut),
+            ("client partition", client_cut),
             ("disk loss", disk_loss),
             ("restore", restore),
-            ("reshape", reshape),
+            ("membership change", reconfigure),
             ("bit flip", bit_flip),
-            ("rot", rot),
-            ("failing disk", failing),
-            ("misread", misread),
+            ("corruption", corruption),
+            ("disk errors", disk_errors),
+            ("misdirected read", misread),
         ];
         faults
             .iter()
             .filter_map(|(name, mean)| mean.map(|mean| (name, mean)))
             .try_for_each(|(name, mean)| write!(f, " {name} {mean}"))?;
         if self.break_transfer > 0 {
-            write!(f, "; {} % of the parts of snapshots break their transfer", self.break_transfer)?;
+            write!(f, "; {} % of snapshot chunks interrupt their transfer", self.break_transfer)?;
         }
-        if self.beyond {
+        if self.quorum_damage {
             f.write_str("; a quorum of disks may be damaged")?;
         }
         Ok(())

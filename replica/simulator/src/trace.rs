@@ -1,22 +1,24 @@
-//! Every event as a line: hashed, so that two runs can be compared, and the last ones kept, so that a failure can be read.
-//! A run that nobody reads only counts them.
+//! The trace of a run, with one line per event.
+//!
+//! The lines are hashed, so that two runs can be compared, and the last ones are kept for a failure report. A run whose
+//! trace is not needed only counts them.
 
 use std::collections::VecDeque;
 use std::fmt::{Arguments, Write};
 
 use crate::Micros;
 
-/// Lines kept for a failure.
+/// The number of recent lines to keep.
 const TAIL: usize = 400;
 
-/// What becomes of the lines.
+/// How a trace processes its lines.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Lines {
-    /// They are counted, which takes no time.
+    /// Lines are counted but not formatted. This is the fastest mode.
     Counted,
-    /// They are hashed, and the last ones kept.
+    /// Lines are hashed, and the last ones are kept.
     Hashed,
-    /// All of them go to standard output as well.
+    /// Like `Hashed`, and lines are also printed to standard output.
     Printed,
 }
 
@@ -30,20 +32,21 @@ pub struct Trace {
 }
 
 impl Trace {
-    /// An empty one.
+    /// Creates an empty trace.
     pub fn new(mode: Lines) -> Self {
         Trace { hasher: blake3::Hasher::new(), tail: VecDeque::new(), lines: 0, mode }
     }
 
-    /// One event.
+    /// Records an event.
     pub fn line(&mut self, now: Micros, event: Arguments<'_>) {
         self.lines += 1;
         if self.mode == Lines::Counted {
             return;
         }
-        let mut line = if self.tail.len() == TAIL { self.tail.pop_front().expect("it is full") } else { String::new() };
+        let mut line =
+            if self.tail.len() == TAIL { self.tail.pop_front().expect("the tail is full") } else { String::new() };
         line.clear();
-        write!(line, "{:4}.{:06} {event}", now / 1_000_000, now % 1_000_000).expect("a string takes everything");
+        write!(line, "{:4}.{:06} {event}", now / 1_000_000, now % 1_000_000).expect("writing to a string cannot fail");
         self.hasher.update(line.as_bytes()).update(b"\n");
         if self.mode == Lines::Printed {
             println!("{line}");
@@ -51,17 +54,17 @@ impl Trace {
         self.tail.push_back(line);
     }
 
-    /// Digest of all lines, if they were hashed.
+    /// Returns the digest of all lines. It is meaningless in the mode [`Lines::Counted`].
     pub fn digest(&self) -> String {
         self.hasher.finalize().to_hex()[..16].to_owned()
     }
 
-    /// How many lines there were.
+    /// Returns the number of lines.
     pub fn lines(&self) -> u64 {
         self.lines
     }
 
-    /// The last lines.
+    /// Returns the last `count` lines.
     pub fn tail(&self, count: usize) -> Vec<String> {
         self.tail.iter().skip(self.tail.len().saturating_sub(count)).cloned().collect()
     }

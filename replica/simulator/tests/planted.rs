@@ -1,52 +1,55 @@
-//! The canary: a build with a bug in it, which the ordinary run must find, else what it says of a build without one is worth
-//! nothing. All planted bugs are hunted by `make planted`.
+//! The canary: the simulator must find one planted bug in every test run.
+//!
+//! If it cannot find a known bug, its passing runs mean nothing. `make planted` tests all planted bugs.
 
 use std::path::Path;
 use std::process::Command;
 
-/// Seeds within which the bug must show. It shows in most of them.
+/// The seeds within which the bug must be found. Most of them find it.
 const SEEDS: &str = "0..10";
 
-/// Runs the command of a failure as it is printed, in a debug build. It must fail; gives what it says.
+/// Runs a replay command in a debug build, asserts that it reports a violation, and returns its standard error.
 fn failure(command: &str) -> String {
     let workspace = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
-    let mut words = command.split_whitespace();
-    let mut make = Command::new(words.next().expect("a program"));
-    // Nothing of what the make that runs this test was told.
+    let mut arguments = command.split_whitespace();
+    let mut make = Command::new(arguments.next().expect("the command is not empty"));
+    // Do not inherit settings from the `make` that runs this test.
     for inherited in ["CARGO_ENCODED_RUSTFLAGS", "MAKEFLAGS", "LIFE", "SHRINK", "TRACE", "WITHOUT"] {
         make.env_remove(inherited);
     }
     let output =
-        make.args(words).arg("PROFILE=dev").env("LC_ALL", "C").current_dir(workspace).output().expect("make runs");
+        make.args(arguments).arg("PROFILE=dev").env("LC_ALL", "C").current_dir(workspace).output().expect("make runs");
     let text = String::from_utf8_lossy(&output.stderr).into_owned();
-    assert!(!output.status.success(), "{command} finds nothing; it said:\n{text}");
-    // The exit code of make is the same for all that fails, also a build or a panic.
-    assert!(text.trim_end().ends_with("Error 1"), "{command} does not end as a violation does:\n{text}");
+    assert!(!output.status.success(), "{command} found no violation; its output was:\n{text}");
+    // `make` has one exit code for every failure, including a build error or a panic. Its last line gives the
+    // simulator's own code.
+    assert!(text.trim_end().ends_with("Error 1"), "{command} failed, but not with a violation:\n{text}");
     text
 }
 
-/// What a run says of the seed that failed: which it is, what it violates, and how it is run again.
+/// Extracts the failing seed, the violation and the replay command from the output of a run.
 fn verdict(text: &str) -> (&str, &str, &str) {
-    let said = text.lines().find_map(|line| line.strip_prefix("seed ")?.split_once(" violates: "));
+    let reported = text.lines().find_map(|line| line.strip_prefix("seed ")?.split_once(" violates: "));
     let replay = text.lines().find_map(|line| line.strip_prefix("replay: "));
-    let ((seed, violation), replay) = said.zip(replay).unwrap_or_else(|| panic!("no verdict in:\n{text}"));
+    let ((seed, violation), replay) =
+        reported.zip(replay).unwrap_or_else(|| panic!("no violation is reported in:\n{text}"));
     (seed, violation, replay)
 }
 
 fn property(violation: &str) -> &str {
-    violation.split(':').next().expect("a property")
+    violation.split(':').next().expect("a violation starts with its property")
 }
 
 #[test]
-fn planted_ack_before_sync_is_caught_and_its_run_made_smaller() {
+fn planted_ack_before_sync_is_found_and_shrunk() {
     let text = failure(&format!("make simulate SEEDS={SEEDS} SHORT=1 PLANTED=ack-before-sync"));
     let (_, violation, replay) = verdict(&text);
-    let expected = ["acknowledged is durable", "promised is durable"];
-    assert!(expected.contains(&property(violation)), "another one was caught:\n{text}");
+    let expected = ["acknowledged blocks are durable", "votes are durable"];
+    assert!(expected.contains(&property(violation)), "an unexpected property was violated:\n{text}");
 
     let smaller = failure(&format!("{replay} SHRINK=1"));
     let (_, again, replay) = verdict(&smaller);
-    assert_eq!(property(again), property(violation), "it fails in the same way");
-    assert!(replay.split(',').count() > 5, "most of what happened is not needed: {replay}");
-    assert_eq!(verdict(&failure(replay)), verdict(&smaller), "the command gives that very run");
+    assert_eq!(property(again), property(violation), "the shrunk run violates the same property");
+    assert!(replay.split(',').count() > 5, "shrinking removes more than five features: {replay}");
+    assert_eq!(verdict(&failure(replay)), verdict(&smaller), "the replay command reproduces the shrunk run");
 }

@@ -1,18 +1,18 @@
-//! The first seeds, in every test run. The campaign of hundreds is `make simulate`.
+//! A small set of seeds that runs with the unit tests. `make simulate` runs larger sets.
 
 use lockstep_simulator::{Counters, Kind, Scenario, run, try_without};
 
-/// Each takes about a second in a debug build.
+/// The number of default seeds. Each takes about a second in a debug build.
 const SEEDS: u64 = 24;
 
-/// Each takes some twentieth of that.
+/// The number of short seeds. Each takes about a twentieth of a second.
 const SHORT_SEEDS: u64 = 100;
 
-/// What these few must have caused already.
+/// The events that even these few seeds must cause.
 const EXPECTED: &[Kind] = &[
     Kind::Commit,
     Kind::ViewChange,
-    Kind::PreCheck,
+    Kind::PreVote,
     Kind::HandOver,
     Kind::StepDown,
     Kind::Kill,
@@ -23,11 +23,11 @@ const EXPECTED: &[Kind] = &[
     Kind::Segment,
     Kind::Partition,
     Kind::OneWayCut,
-    Kind::Parted,
+    Kind::PeerDisconnected,
     Kind::Lost,
     Kind::Duplicated,
     Kind::Reordered,
-    Kind::Late,
+    Kind::Delayed,
     Kind::VeryOld,
     Kind::Fetched,
     Kind::SnapshotTaken,
@@ -67,23 +67,25 @@ fn run_all(seeds: impl IntoIterator<Item = u64>, scenario: Scenario, without: &[
 }
 
 #[test]
-fn seeds_short_ones_hold_every_property() {
+fn short_seeds_pass() {
     let counters = run_all(0..SHORT_SEEDS, Scenario::Short, &[]);
     let missing: Vec<String> =
         counters.missing().iter().filter(|kind| EXPECTED.contains(kind)).map(ToString::to_string).collect();
     assert!(missing.is_empty(), "{SHORT_SEEDS} short seeds never caused: {}", missing.join(", "));
 }
 
-/// While the source gives them the same events; `docs/found.md` says what each was.
+/// Seeds that have failed in a campaign (see `docs/tallies/campaign.tsv`). They reproduce those situations only as long
+/// as the source gives them the same events.
 #[test]
-fn seeds_that_failed_once_hold_every_property() {
-    let later = ["misreads", "broken-transfers", "damaged-quorums"].map(str::to_owned);
-    run_all([72_098, 97_968, 114_076, 129_251, 246_549, 499_310, 955_117], Scenario::Short, &later);
+fn regression_seeds_pass() {
+    // The first group of seeds reaches its situations only without these faults.
+    let disabled = ["misreads", "broken-transfers", "damaged-quorums"].map(str::to_owned);
+    run_all([72_098, 97_968, 114_076, 129_251, 246_549, 499_310, 955_117], Scenario::Short, &disabled);
     run_all([73_558, 335_167, 404_012, 833_207], Scenario::Short, &[]);
 }
 
 #[test]
-fn seeds_first_ones_hold_every_property() {
+fn default_seeds_pass() {
     let counters = run_all(0..SEEDS, Scenario::Chaos, &[]);
     let missing: Vec<String> =
         EXPECTED.iter().filter(|kind| counters.get(**kind) == 0).map(ToString::to_string).collect();
@@ -91,11 +93,15 @@ fn seeds_first_ones_hold_every_property() {
 }
 
 #[test]
-fn seed_run_twice_gives_the_same_trace() {
+fn same_seed_gives_the_same_trace() {
     for seed in [3, 7, 11] {
         let (first, second) = (run(seed, Scenario::Chaos, false), run(seed, Scenario::Chaos, false));
         assert_eq!((&first.digest, first.lines), (&second.digest, second.lines), "seed {seed}");
         let counted = try_without(seed, Scenario::Chaos, &[]);
-        assert_eq!((counted.lines, counted.simulated), (first.lines, first.simulated), "seed {seed}, only counted");
+        assert_eq!(
+            (counted.lines, counted.simulated),
+            (first.lines, first.simulated),
+            "seed {seed}, without a formatted trace"
+        );
     }
 }

@@ -1,14 +1,14 @@
-//! How often each of some things happened, as one cell of a table: `power cuts=3; partitions=7`.
+//! Named counts that are stored in one cell of a table, such as `power cuts=3; partitions=7`.
 
 use std::fmt;
 use std::str::FromStr;
 
-/// Counts, in the order in which their keys first came. A key prints without `;` and tabs.
+/// Counts by key, in the order in which the keys first appeared. A key's text must not contain `;` or a tab.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Counts<K = String>(pub(crate) Vec<(K, u64)>);
 
 impl<K: PartialEq> Counts<K> {
-    /// So often more.
+    /// Adds `count` to a key.
     fn add(&mut self, key: K, count: u64) {
         match self.0.iter_mut().find(|(known, _)| *known == key) {
             Some((_, sum)) => *sum += count,
@@ -16,6 +16,12 @@ impl<K: PartialEq> Counts<K> {
         }
     }
 
+    /// Returns the count of a key, or 0 if the key is missing.
+    pub(crate) fn get(&self, key: &K) -> u64 {
+        self.0.iter().find(|(known, _)| known == key).map_or(0, |(_, count)| *count)
+    }
+
+    /// Returns the sum of all counts.
     pub(crate) fn total(&self) -> u64 {
         self.0.iter().map(|(_, count)| count).sum()
     }
@@ -32,7 +38,7 @@ impl<K: PartialEq + FromStr> Counts<K> {
 }
 
 impl Counts<u64> {
-    /// Of a histogram: the value that so many of a hundred do not exceed (nearest rank). None if it is empty.
+    /// Treats the counts as a histogram and returns a percentile by the nearest-rank method, or `None` if it is empty.
     pub fn percentile(&self, percent: u64) -> Option<u64> {
         let mut sorted = self.0.clone();
         sorted.sort_unstable();

@@ -1,7 +1,10 @@
-//! Bounded runs that add up. Each appends a row to a table in `docs/tallies`; `docs/reliability.md` gets the sum of those that ran
-//! the same source as the last one. Paths are from the root of the repository.
+//! Ledgers of long test runs.
 //!
-//! No dependencies: the simulator is built with this, and anew for planted bugs.
+//! Each simulator campaign and each torture run appends one row to a table in `docs/tallies`. The row states the commit
+//! that was tested. The totals in `docs/testing.md` are generated from all rows, across commits. Paths are relative to
+//! the root of the repository.
+//!
+//! This crate has no dependencies, because it is rebuilt with the simulator for planted bugs.
 
 mod counts;
 pub mod machine;
@@ -16,10 +19,10 @@ use std::process::Command;
 pub use counts::Counts;
 pub use run::{Origin, Run};
 
-/// Where the sums stand.
-const DOCUMENT: &str = "docs/reliability.md";
+/// The page that shows the totals.
+const DOCUMENT: &str = "docs/testing.md";
 
-/// What both the simulator and real replicas run.
+/// The source directories that both the simulator and real replicas run.
 const SHARED: [&str; 6] = [
     "client/session/src",
     "replica/consensus/src",
@@ -29,32 +32,32 @@ const SHARED: [&str; 6] = [
     "replica/wal/src",
 ];
 
-/// Says in eight digits what the files in these folders hold, whether they are committed or not.
+/// A script that prints an eight-digit digest of the files in some directories, including uncommitted changes.
 const DIGEST: &str = r#"set -o pipefail
 find "$@" -type f -print0 | LC_ALL=C sort -z | xargs -0 sha256sum | sha256sum | cut -c 1-8"#;
 
-/// The table of one kind of run.
+/// The table that records one kind of run.
 #[derive(Clone, Copy, Debug)]
 pub struct Ledger {
-    /// Its target in the Makefile.
+    /// The Makefile target that starts such a run. It is also the name of the table.
     target: &'static str,
-    /// What it runs beside [`SHARED`].
+    /// The source directories that it tests in addition to [`SHARED`].
     sources: &'static [&'static str],
-    /// A seed decides all that happens. So one that failed and passes now, with the same source, was misjudged.
-    replays: bool,
+    /// Whether a seed determines the whole run. Only then does it make sense to track which seeds have passed.
+    deterministic: bool,
 }
 
 impl Ledger {
-    /// Short seeds of the simulator.
-    pub const CAMPAIGN: Ledger = Ledger { target: "campaign", sources: &[], replays: true };
-    /// Real processes.
+    /// Campaigns of short simulator seeds.
+    pub const CAMPAIGN: Ledger = Ledger { target: "campaign", sources: &[], deterministic: true };
+    /// Torture runs with real processes.
     pub const TORTURE: Ledger = Ledger {
         target: "torture",
         sources: &["client/src", "replica/src", "replica/wire", "tests/torture/src"],
-        replays: false,
+        deterministic: false,
     };
 
-    /// Of a run that begins now.
+    /// Returns the origin of a run that starts now.
     ///
     /// # Errors
     /// The current directory is not the root of the repository.
@@ -71,26 +74,23 @@ impl Ledger {
         })
     }
 
-    /// Up to `count` seeds in a row, the first ones from `from` on that have not passed with this source.
+    /// Returns up to `count` consecutive seeds, starting at or after `from`, that have not passed at any commit.
     ///
     /// # Errors
     /// The table cannot be read.
-    pub fn next_seeds(&self, source: &str, from: u64, count: u64) -> Result<Range<u64>, String> {
-        Ok(run::next_seeds(&self.runs()?, source, from, count))
+    pub fn next_seeds(&self, from: u64, count: u64) -> Result<Range<u64>, String> {
+        Ok(run::next_seeds(&self.runs()?, from, count))
     }
 
-    /// Adds a run to the table, and brings the document up to date.
+    /// Appends a run to the table and updates the totals in the documentation.
     ///
     /// # Errors
-    /// One of the two cannot be read or written; seeds would be counted twice.
+    /// A file cannot be read or written, or a concurrent campaign has already recorded some of the run's seeds.
     pub fn append(&self, run: &Run) -> Result<(), String> {
         let file = self.file();
         let Range { start, end } = run.seeds;
-        if self.replays
-            && run.failure.is_none()
-            && self.next_seeds(&run.origin.source, start, end - start)? != run.seeds
-        {
-            return Err(format!("{file} has some of the seeds {start}..{end} by now; run one campaign at a time"));
+        if self.deterministic && run.failure.is_none() && self.next_seeds(start, end - start)? != run.seeds {
+            return Err(format!("{file} already records some of the seeds {start}..{end}; run one campaign at a time"));
         }
         let table = fs::OpenOptions::new().append(true).open(&file);
         let appended = table.and_then(|mut table| table.write_all(format!("{run}\n").as_bytes()));
@@ -104,15 +104,15 @@ impl Ledger {
 
     fn runs(&self) -> Result<Vec<Run>, String> {
         let file = self.file();
-        let parse = |(row, line)| Run::parse(row).ok_or_else(|| format!("line {line} of {file} is no run; restore it"));
+        let parse = |(row, line)| Run::parse(row).ok_or_else(|| format!("line {line} of {file} is not a valid row"));
         read(&file)?.lines().zip(1..).skip(1).map(parse).collect()
     }
 
-    /// The document as it should be.
+    /// Returns the documentation page with this ledger's current totals.
     fn document(&self) -> Result<String, String> {
         let [begin, end] = ["begin", "end"].map(|edge| format!("<!-- make {}: {edge} -->", self.target));
-        placed(&read(DOCUMENT)?, (&begin, &end), &summary::of(&self.runs()?, self.replays))
-            .map_err(|why| format!("failed to write {DOCUMENT}: {why}"))
+        placed(&read(DOCUMENT)?, (&begin, &end), &summary::of(&self.runs()?, self.deterministic))
+            .map_err(|reason| format!("failed to write {DOCUMENT}: {reason}"))
     }
 }
 
@@ -120,12 +120,13 @@ fn read(file: &str) -> Result<String, String> {
     fs::read_to_string(file).map_err(|error| format!("failed to read {file}: {error}"))
 }
 
-/// The document with `text` between two lines that mark a part of it.
+/// Returns `document` with the text between the markers `begin` and `end` replaced by `text`.
 ///
 /// # Errors
-/// The marks are not there, or not in order.
+/// The markers are missing or in the wrong order.
+// RENAME: replace_section
 pub fn placed(document: &str, (begin, end): (&str, &str), text: &str) -> Result<String, String> {
-    let missing = || format!("it has no line {begin:?} and below it {end:?}");
+    let missing = || format!("the marker {begin:?}, followed by {end:?}, is missing");
     let (before, rest) = document.split_once(begin).ok_or_else(missing)?;
     let (_, after) = rest.split_once(end).ok_or_else(missing)?;
     Ok(format!("{before}{begin}\n\n{}\n\n{end}{after}", text.trim_end()))
@@ -136,12 +137,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn document_says_what_the_tables_add_up_to() {
+    fn documented_totals_match_the_tables() {
         std::env::set_current_dir("../..").expect("cargo runs tests in their crate");
         for ledger in [Ledger::CAMPAIGN, Ledger::TORTURE] {
             assert_eq!(ledger.origin(String::new()).map(|origin| origin.source.len()), Ok(8));
-            let sum = summary::of(&ledger.runs().unwrap(), ledger.replays);
-            assert!(ledger.document() == read(DOCUMENT), "{DOCUMENT} should say of make {}:\n{sum}", ledger.target);
+            let sum = summary::of(&ledger.runs().unwrap(), ledger.deterministic);
+            assert!(
+                ledger.document() == read(DOCUMENT),
+                "{DOCUMENT} must show these totals for make {}:\n{sum}",
+                ledger.target
+            );
         }
     }
 }

@@ -1,11 +1,11 @@
-//! Where figures were measured.
+//! Information about the machine on which a measurement runs.
 
 use std::fs;
 use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-/// The machine in a few words: processors, memory, kernel, file system.
+/// Describes the machine in one line: processors, memory, kernel, and the file system of `folder`.
 pub fn describe(folder: &Path) -> String {
     let read = |path: &str| fs::read_to_string(path).unwrap_or_default();
     let cpus = read("/proc/cpuinfo");
@@ -24,14 +24,15 @@ pub fn describe(folder: &Path) -> String {
     )
 }
 
-/// The first line of what a program says, or that it says nothing.
+/// Runs a program and returns the first line of its output, or "unknown" if there is none.
+// RENAME: first_output_line
 pub fn said_by(program: impl AsRef<std::ffi::OsStr>, arguments: &[&str]) -> String {
     let output = Command::new(program).args(arguments).output();
     let text = output.map(|output| String::from_utf8_lossy(&output.stdout).into_owned()).unwrap_or_default();
     text.lines().next().map_or_else(|| "unknown".to_owned(), |line| line.trim().to_owned())
 }
 
-/// How long the calling thread has had a core, whatever else the machine did meanwhile. None where the kernel does not say.
+/// Returns the CPU time of the calling thread, or `None` if the kernel does not report it.
 pub fn core_time() -> Option<Duration> {
     let stat = fs::read_to_string("/proc/thread-self/stat").ok()?;
     // proc_pid_stat(5): utime and stime, in hundredths of a second.
@@ -44,7 +45,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn program_that_is_not_there_says_unknown() {
+    fn missing_program_yields_unknown() {
         assert_eq!(said_by("no-such-program-here", &[]), "unknown");
         assert_eq!(said_by("echo", &["one"]), "one");
     }

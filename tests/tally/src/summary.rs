@@ -1,67 +1,89 @@
-//! What the runs of one source come to, in Markdown.
+//! The totals of a ledger, as Markdown.
+//!
+//! Passed and failed runs are summed in separate columns. The first column alone would always show zero violations,
+//! because a run with a violation fails.
 
 use std::collections::BTreeSet;
 
-use crate::run::next_seeds;
-use crate::{Counts, Origin, Run};
+use crate::run::{distinct_seeds, next_seeds};
+use crate::{Counts, Run};
 
-/// Of the runs that have the source of the last one. `replays`: as in [`Ledger`](crate::Ledger).
-pub(crate) fn of(all: &[Run], replays: bool) -> String {
-    let Some(Run { origin: Origin { source, date, commit, .. }, .. }) = all.last() else {
-        return "Nothing is counted yet.".to_owned();
-    };
-    let is_replayed = |run: &&Run| replays && was_misjudged(run, all);
-    let (replayed, runs): (Vec<&Run>, Vec<&Run>) =
-        all.iter().filter(|run| run.origin.source == *source).partition(is_replayed);
-    let machines: BTreeSet<&str> = runs.iter().map(|run| run.origin.machine.as_str()).collect();
-    let machines = Vec::from_iter(machines).join("; ");
-    let failed = runs.iter().filter(|run| run.failure.is_some()).count();
-    let minutes = runs.iter().map(|run| run.seconds).sum::<u64>() / 60;
+/// Summarizes the runs of all commits. `deterministic` is the field of the same name in [`Ledger`](crate::Ledger).
+pub(crate) fn of(runs: &[Run], deterministic: bool) -> String {
+    let Some(last) = runs.last() else { return "No runs are recorded.".to_owned() };
+    let commits: BTreeSet<&str> = runs.iter().map(|run| run.origin.commit.as_str()).collect();
+    let (passed, failed): (Vec<&Run>, Vec<&Run>) = runs.iter().partition(|run| run.failure.is_none());
     let mut lines = vec![
-        format!("Source `{source}`, last run on {date} at commit {commit}. Machine: {machines}.\n"),
-        "| all runs of this source | |\n|---|--:|".to_owned(),
-        format!("| runs; of which failed | {}; {failed} |", runs.len()),
+        format!(
+            "Commits tested: {}. Last run: commit {} on {}.\n",
+            commits.len(),
+            last.origin.commit,
+            last.origin.machine
+        ),
+        "| Total | Passed runs | Failed runs |\n|---|--:|--:|".to_owned(),
     ];
-    if !replayed.is_empty() {
+    let mut row = |name: &str, total: &dyn Fn(&[&Run]) -> u64| {
+        lines.push(format!("| {name} | {} | {} |", grouped(total(&passed)), grouped(total(&failed))));
+    };
+    row("runs", &|runs| runs.len() as u64);
+    row("minutes", &|runs| runs.iter().map(|run| run.seconds).sum::<u64>() / 60);
+    for (name, _) in &sum(runs, |run| &run.figures).0 {
+        row(name, &|runs| runs.iter().map(|run| run.figures.get(name)).sum());
+    }
+    row("faults injected", &|runs| runs.iter().map(|run| run.faults.total()).sum());
+    if deterministic {
+        let unresolved = (0..runs.len()).filter(|index| is_unresolved(&runs[*index], &runs[index + 1..])).count();
         lines.push(format!(
-            "| not counted: runs that failed, and passed once the simulator was corrected | {} |",
-            replayed.len()
+            "\nDistinct seeds passed: {}. Failed runs whose seeds have not all passed at a later commit: {unresolved}.",
+            grouped(distinct_seeds(runs))
         ));
     }
-    lines.push(format!("| minutes | {} |", grouped(minutes)));
-    lines.extend(sum(&runs, |run| &run.figures).0.iter().map(|figure| format!("{}|", cells(figure))));
-    lines.extend(recovery("killed, which its peers see at once", &sum(&runs, |run| &run.killed)));
-    lines.extend(recovery("paused or cut off, and nobody told", &sum(&runs, |run| &run.silent)));
-    lines.push("\n| fault | times | fault | times |\n|---|--:|---|--:|".to_owned());
-    let faults = sum(&runs, |run| &run.faults).0;
-    let (left, right) = faults.split_at(faults.len().div_ceil(2));
-    for (row, fault) in left.iter().enumerate() {
-        lines.push(format!("{}{}|", cells(fault), right.get(row).map_or_else(|| "| | ".to_owned(), cells)));
-    }
+    lines.extend(failover(&passed));
     lines.join("\n")
 }
 
-/// Whether all seeds of a run that failed have passed with another commit. Luck with the same one proves nothing.
-fn was_misjudged(run: &Run, all: &[Run]) -> bool {
-    let others: Vec<Run> = all.iter().filter(|other| other.origin.commit != run.origin.commit).cloned().collect();
-    run.failure.is_some() && next_seeds(&others, &run.origin.source, run.seeds.start, 1).start >= run.seeds.end
+/// Returns whether a run failed and some of its seeds have not passed since. A pass at the same commit does not
+/// count, because nothing was fixed in between.
+fn is_unresolved(run: &Run, later: &[Run]) -> bool {
+    if run.failure.is_none() {
+        return false;
+    }
+    let others: Vec<Run> = later.iter().filter(|other| other.origin.commit != run.origin.commit).cloned().collect();
+    next_seeds(&others, run.seeds.start, 1).start < run.seeds.end
 }
 
-fn recovery(how: &str, histogram: &Counts<u64>) -> Option<String> {
-    let [p50, p99, longest] = [50, 99, 100].map(|percent| histogram.percentile(percent).map(grouped));
-    let what = format!("leader {how} ({} times) → next acknowledged write", grouped(histogram.total()));
-    Some(format!("| {what}: p50; p99; longest | {}; {}; {} ms |", p50?, p99?, longest?))
+/// Returns a table of failover times, or `None` if no times were recorded.
+///
+/// Unlike counts, latencies of different code cannot be combined. The table therefore covers only the passed runs that
+/// have the same source digest as the last one.
+fn failover(passed: &[&Run]) -> Option<String> {
+    let origin = &passed.last()?.origin;
+    let runs = || passed.iter().copied().filter(|run| run.origin.source == origin.source);
+    let row = |fault: &str, histogram: Counts<u64>| {
+        let [p50, p99, max] = [50, 99, 100].map(|percent| histogram.percentile(percent).map(grouped));
+        Some(format!("\n| leader {fault} | {} | {} | {} | {} |", grouped(histogram.total()), p50?, p99?, max?))
+    };
+    let killed = row("killed", sum(runs(), |run| &run.killed));
+    let silent = row("paused or partitioned", sum(runs(), |run| &run.silent));
+    let rows: String = killed.into_iter().chain(silent).collect();
+    (!rows.is_empty()).then(|| {
+        format!(
+            "\nMilliseconds until the next acknowledged write, for the source code of commit {}:\n\n\
+             | Fault | Count | p50 | p99 | Max |\n|---|--:|--:|--:|--:|{rows}",
+            origin.commit
+        )
+    })
 }
 
-fn sum<K: Clone + PartialEq>(runs: &[&Run], part: impl Fn(&Run) -> &Counts<K>) -> Counts<K> {
-    runs.iter().flat_map(|run| part(run).0.iter().cloned()).collect()
+/// Adds up one cell of several runs.
+fn sum<'a, K: Clone + PartialEq + 'a>(
+    runs: impl IntoIterator<Item = &'a Run>,
+    cell: impl Fn(&Run) -> &Counts<K>,
+) -> Counts<K> {
+    runs.into_iter().flat_map(|run| cell(run).0.iter().cloned()).collect()
 }
 
-fn cells((name, count): &(String, u64)) -> String {
-    format!("| {name} | {} ", grouped(*count))
-}
-
-/// `1,002,003`.
+/// Formats a number with thousands separators, as in `1,002,003`.
 fn grouped(number: u64) -> String {
     match number / 1000 {
         0 => number.to_string(),
@@ -73,41 +95,58 @@ fn grouped(number: u64) -> String {
 mod tests {
     use super::*;
 
+    fn campaign((commit, seeds, result): (&str, &str, &str)) -> Run {
+        Run::parse(&format!("d\t{commit}\tsource {commit}\tm\t{seeds}\t1\tseeds run=10\t\t\t\t{result}")).unwrap()
+    }
+
     #[test]
-    fn summary_adds_up_the_newest_source_and_takes_percentiles_over_all_of_its_runs() {
+    fn totals_span_all_sources_and_latencies_the_newest() {
         let runs = [
             "d1\tc1\told\tm\t0..1\t600\tkills=9\tcut=9\t999=500\t\tpassed",
             "d2\tc2\tnew\tm\t0..1\t90\tkills=1000; lost=0\tcut=1; full=2\t30=38; 20=60\t\tpassed",
-            "d3\tc3\tnew\tm\t1..2\t30\tkills=2; lost=1\tslow=5; cut=3\t500=1; 40=1\t\t1 lost",
+            "d3\tc3\tnew\tm\t1..2\t30\tkills=2; lost=0\tslow=5; cut=3\t500=1; 40=1\t\tpassed",
+            "d4\tc3\tnew\tm\t2..3\t60\tkills=4; lost=1\tcut=7\t9000=1\t\t1 lost",
         ];
-        let expected = "Source `new`, last run on d3 at commit c3. Machine: m.
+        let expected = "Commits tested: 3. Last run: commit c3 on m.
 
-| all runs of this source | |
-|---|--:|
-| runs; of which failed | 2; 1 |
-| minutes | 2 |
-| kills | 1,002 |
-| lost | 1 |
-| leader killed, which its peers see at once (100 times) → next acknowledged write: p50; p99; longest | 20; 40; 500 ms |
+| Total | Passed runs | Failed runs |
+|---|--:|--:|
+| runs | 3 | 1 |
+| minutes | 12 | 1 |
+| kills | 1,011 | 4 |
+| lost | 0 | 1 |
+| faults injected | 20 | 7 |
 
-| fault | times | fault | times |
-|---|--:|---|--:|
-| cut | 4 | slow | 5 |
-| full | 2 | | |";
+Milliseconds until the next acknowledged write, for the source code of commit c3:
+
+| Fault | Count | p50 | p99 | Max |
+|---|--:|--:|--:|--:|
+| leader killed | 100 | 20 | 40 | 500 |";
         assert_eq!(of(&runs.map(|row| Run::parse(row).unwrap()), false), expected);
     }
 
     #[test]
-    fn failed_run_counts_until_all_of_its_seeds_have_passed() {
-        let run =
-            |(commit, seeds, ended)| Run::parse(&format!("d\t{commit}\ts\tm\t{seeds}\t1\t\t\t\t\t{ended}")).unwrap();
-        let runs = [("a", "0..10", "seed 9"), ("b", "0..9", "passed"), ("b", "9..20", "passed")].map(run);
-        assert!(
-            of(&[runs[0].clone(), run(("a", "0..10", "passed"))], true).contains("failed | 2; 1 |"),
-            "nothing was corrected"
-        );
-        assert!(of(&runs[..2], true).contains("failed | 2; 1 |"));
-        assert!(of(&runs, true).contains("failed | 2; 0 |") && of(&runs, true).contains("corrected | 1 |"));
-        assert!(of(&runs, false).contains("failed | 3; 1 |"), "real processes never do the same twice");
+    fn repeated_seeds_count_once_as_distinct() {
+        let summary = of(&[("a", "0..10", "passed"), ("b", "5..15", "passed")].map(campaign), true);
+        assert!(summary.contains("| seeds run | 20 | 0 |"), "{summary}");
+        assert!(summary.contains("Distinct seeds passed: 15."), "{summary}");
+    }
+
+    #[test]
+    fn failed_run_is_unresolved_until_all_its_seeds_pass_later() {
+        let failed = ("a", "0..10", "seed 9");
+        let (first, second) = (("b", "0..9", "passed"), ("b", "9..20", "passed"));
+        for (rows, unresolved) in [
+            (vec![failed, ("a", "0..10", "passed")], 1),
+            (vec![failed, first], 1),
+            (vec![first, second, failed], 1),
+            (vec![failed, first, second], 0),
+        ] {
+            let runs: Vec<Run> = rows.iter().copied().map(campaign).collect();
+            let summary = of(&runs, true);
+            assert!(summary.contains(&format!("at a later commit: {unresolved}.")), "{rows:?}\n{summary}");
+            assert!(summary.contains(&format!("| runs | {} | 1 |", runs.len() - 1)), "a failed run is always shown");
+            assert!(!of(&runs, false).contains("seeds passed"), "a seed does not determine a torture run");
+        }
     }
 }

@@ -1,4 +1,5 @@
-//! One group's way through the faults: rounds of load, in each some faults, one after the other, and a verdict at its end.
+//! The fault loop of one group. A run consists of rounds. Each round applies load, injects faults one at a time, and
+//! ends with a check of its history.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -10,20 +11,21 @@ use lockstep_bench::BenchError;
 use rustix::process::Signal;
 use tokio::time::sleep;
 
-use crate::clients::{Clients, Past};
+use crate::clients::{Clients, FinishedRounds};
 use crate::count::{Count, count};
 use crate::group::{Group, REPLICAS};
 use crate::history::{self, Operation, Outcome};
 use crate::linearizable::{self, Flaw};
-use crate::plan::{Fault, Plan, Whom};
+use crate::plan::{Fault, Plan, Target};
 use crate::tally::Tally;
 
-/// Faults of a round: its history ends with it.
+/// The number of faults in a round.
 const FAULTS: u32 = 20;
-/// An outage of one replica that is to last so long does not end before the others serve. Shorter ones end at any point of an election.
-const LASTING: Duration = Duration::from_millis(800);
+/// An outage of at least this length continues until the other replicas have acknowledged a write. A shorter one may
+/// end at any point of an election.
+const LONG_OUTAGE: Duration = Duration::from_millis(800);
 
-/// One group and its orders.
+/// The settings for one group's run.
 pub(crate) struct Campaign {
     pub(crate) replica: PathBuf,
     pub(crate) folder: PathBuf,
@@ -33,69 +35,75 @@ pub(crate) struct Campaign {
 }
 
 impl Campaign {
-    /// Goes on until `is_over`, asked after each fault. What was found so far is in `tally`, whatever happens.
+    /// Injects faults until `is_over` returns true, which is checked after each fault. `tally` holds the results so
+    /// far, even if the run fails.
     pub(crate) async fn run(&self, is_over: impl Fn() -> bool, tally: &mut Tally) -> Result<(), BenchError> {
         let mut group = Group::start(&self.replica, &self.folder, self.group, self.own_namespaces).await?;
-        let ended = self.harm(&mut group, is_over, tally).await.and_then(|()| group.check_for_panics());
-        if ended.is_err()
-            && let Err(unsaved) = group.save()
+        let result = self.inject_faults(&mut group, is_over, tally).await.and_then(|()| group.check_for_panics());
+        if result.is_err()
+            && let Err(error) = group.save()
         {
-            eprintln!("the disks of group {} are not kept: {unsaved}", self.group);
+            eprintln!("failed to save the disks of group {}: {error}", self.group);
         }
-        ended
+        result
     }
 
-    async fn harm(&self, group: &mut Group, is_over: impl Fn() -> bool, tally: &mut Tally) -> Result<(), BenchError> {
+    async fn inject_faults(
+        &self,
+        group: &mut Group,
+        is_over: impl Fn() -> bool,
+        tally: &mut Tally,
+    ) -> Result<(), BenchError> {
         let mut plan = Plan::new(self.seed, self.group, self.own_namespaces);
-        let mut said = File::create(self.folder.join("faults.log")).map_err(unwritable)?;
-        let (began, mut past) = (Instant::now(), Past::default());
+        let mut fault_log = File::create(self.folder.join("faults.log")).map_err(write_error)?;
+        let (began, mut finished) = (Instant::now(), FinishedRounds::default());
         for round in 1.. {
             let mut clients = Clients::start(group.clients(), round)?;
-            let mut caused = Vec::new();
+            let mut injected = Vec::new();
             let done = async {
                 for fault in plan.by_ref().take(FAULTS as usize) {
-                    let (leader, after) = (group.settled().await?, began.elapsed().as_secs_f64());
-                    writeln!(said, "{after:>9.3} s  round {round}  r{} leads  {fault}", leader + 1)
-                        .map_err(unwritable)?;
+                    let (leader, after) = (group.wait_until_ready().await?, began.elapsed().as_secs_f64());
+                    writeln!(fault_log, "{after:>9.3} s  round {round}  r{} leads  {fault}", leader + 1)
+                        .map_err(write_error)?;
                     clients.written_after(Instant::now()).await?;
                     group.check()?;
-                    inflict(fault, leader, group, &mut clients, tally).await?;
-                    caused.push(fault);
+                    inject(fault, leader, group, &mut clients, tally).await?;
+                    injected.push(fault);
                     if is_over() {
                         break;
                     }
                 }
-                group.settled().await
+                group.wait_until_ready().await
             };
             if let Err(error) = done.await {
-                // What was seen until then counts as well, unless a part of it is missing.
-                let (history, whole) = clients.stop().await;
-                if let Err(also) = whole {
-                    return Err(BenchError::Failed(format!("{error}\n{also}")));
+                // Check the partial history too, unless a client's part of it is missing.
+                let (history, complete) = clients.stop().await;
+                if let Err(client_error) = complete {
+                    return Err(BenchError::Failed(format!("{error}\n{client_error}")));
                 }
-                return Err(match self.judge(&history, &BTreeMap::new(), round, tally) {
+                return Err(match self.check_round(&history, &BTreeMap::new(), round, tally) {
                     Ok(()) => error,
-                    Err(worse) => BenchError::Failed(format!("{worse}\n{error}")),
+                    Err(violation) => BenchError::Failed(format!("{violation}\n{error}")),
                 });
             }
-            let (history, last) = clients.end(&mut past).await?;
-            caused.into_iter().for_each(|fault| tally.caused(fault));
-            self.judge(&history, &last, round, tally)?;
+            let (history, last) = clients.end(&mut finished).await?;
+            injected.into_iter().for_each(|fault| tally.injected(fault));
+            self.check_round(&history, &last, round, tally)?;
             if is_over() {
                 break;
             }
         }
-        match past.changed(group.clients()).await? {
+        match finished.changed(group.clients()).await? {
             0 => Ok(()),
             changed => {
                 tally.lost += changed;
-                Err(BenchError::Failed(format!("{changed} keys are not as they were at the end of their round")))
+                Err(BenchError::Failed(format!("{changed} keys have changed since the end of their round")))
             }
         }
     }
 
-    /// Judges what the clients of a round saw.
-    fn judge(
+    /// Saves and checks the history of a round. `last` holds the final version of each key.
+    fn check_round(
         &self,
         history: &[Operation],
         last: &BTreeMap<u32, u64>,
@@ -103,7 +111,7 @@ impl Campaign {
         tally: &mut Tally,
     ) -> Result<(), BenchError> {
         let file = self.folder.join(format!("history-{round}.jsonl"));
-        history::write(&file, history).map_err(unwritable)?;
+        history::write(&file, history).map_err(write_error)?;
         let Count { lost, duplicated } = count(history, last);
         let flaws = linearizable::check(history);
         tally.operations += history.iter().filter(|operation| operation.outcome != Outcome::Rejected).count() as u64;
@@ -132,108 +140,108 @@ impl Campaign {
     }
 }
 
-fn unwritable(error: std::io::Error) -> BenchError {
-    BenchError::Failed(format!("failed to write down what happens: {error}"))
+fn write_error(error: std::io::Error) -> BenchError {
+    BenchError::Failed(format!("failed to write a log or history file: {error}"))
 }
 
-/// Does it, ends it, and waits until a write is acknowledged that began after that.
-async fn inflict(
+/// Injects a fault, ends it, and waits until a write that began afterwards is acknowledged.
+async fn inject(
     fault: Fault,
     leader: usize,
     group: &mut Group,
     clients: &mut Clients,
     tally: &mut Tally,
 ) -> Result<(), BenchError> {
-    let number = |whom| match whom {
-        Whom::Leader => leader,
-        Whom::Follower(which) => (leader + 1 + which) % REPLICAS,
+    let number = |target| match target {
+        Target::Leader => leader,
+        Target::Follower(which) => (leader + 1 + which) % REPLICAS,
     };
-    let mut outage = async |lasts: Duration, silences_leader: bool| {
+    let mut outage = async |lasts: Duration, hits_leader: bool| {
         let began = Instant::now();
-        if lasts >= LASTING {
+        if lasts >= LONG_OUTAGE {
             let again = clients.written_after(began).await?;
-            tally.silent.extend(silences_leader.then(|| again - began));
+            tally.silent.extend(hits_leader.then(|| again - began));
         }
         sleep(lasts.saturating_sub(began.elapsed())).await;
         Ok(())
     };
     match fault {
-        Fault::Kill(whom) => {
+        Fault::Kill(target) => {
             let began = Instant::now();
-            group.signal(number(whom), Signal::KILL)?;
-            if whom == Whom::Leader {
+            group.signal(number(target), Signal::KILL)?;
+            if target == Target::Leader {
                 let again = clients.written_after(began).await?;
                 tally.killed.push(again - began);
             }
-            group.start_again(number(whom)).await?;
+            group.restart(number(target)).await?;
         }
-        Fault::KillTwice(whom, after) => {
-            group.signal(number(whom), Signal::KILL)?;
-            group.start_again(number(whom)).await?;
+        Fault::KillTwice(target, after) => {
+            group.signal(number(target), Signal::KILL)?;
+            group.restart(number(target)).await?;
             sleep(after).await;
-            // One that refused to start would take the signal all the same.
+            // A replica that failed to start would accept the signal too, so check first.
             group.check()?;
-            group.signal(number(whom), Signal::KILL)?;
-            group.start_again(number(whom)).await?;
+            group.signal(number(target), Signal::KILL)?;
+            group.restart(number(target)).await?;
         }
         Fault::KillAll => {
             (0..REPLICAS).try_for_each(|replica| group.signal(replica, Signal::KILL))?;
             for replica in 0..REPLICAS {
-                group.start_again(replica).await?;
+                group.restart(replica).await?;
             }
         }
-        Fault::Pause(whom, lasts) => {
-            group.signal(number(whom), Signal::STOP)?;
-            outage(lasts, whom == Whom::Leader).await?;
-            group.signal(number(whom), Signal::CONT)?;
+        Fault::Pause(target, lasts) => {
+            group.signal(number(target), Signal::STOP)?;
+            outage(lasts, target == Target::Leader).await?;
+            group.signal(number(target), Signal::CONT)?;
         }
-        Fault::Isolate(whom, lasts) => {
-            cut(group, |from, to| [from, to].contains(&number(whom)), outage(lasts, whom == Whom::Leader)).await?
+        Fault::Isolate(target, lasts) => {
+            cut(group, |from, to| [from, to].contains(&number(target)), outage(lasts, target == Target::Leader)).await?
         }
-        Fault::Deafen(whom, lasts) => {
-            cut(group, |_, to| to == number(whom), outage(lasts, whom == Whom::Leader)).await?
+        Fault::BlockInbound(target, lasts) => {
+            cut(group, |_, to| to == number(target), outage(lasts, target == Target::Leader)).await?
         }
-        Fault::Mute(whom, lasts) => {
-            cut(group, |from, _| from == number(whom), outage(lasts, whom == Whom::Leader)).await?
+        Fault::BlockOutbound(target, lasts) => {
+            cut(group, |from, _| from == number(target), outage(lasts, target == Target::Leader)).await?
         }
-        Fault::Part(which, lasts) => {
-            let parted = [leader, number(Whom::Follower(which))];
-            cut(group, |from, to| parted.contains(&from) && parted.contains(&to), outage(lasts, false)).await?;
+        Fault::CutLink(which, lasts) => {
+            let ends = [leader, number(Target::Follower(which))];
+            cut(group, |from, to| ends.contains(&from) && ends.contains(&to), outage(lasts, false)).await?;
         }
         Fault::Delay { by, lasts } => {
-            group.network.change(|_| true, |weather| weather.delay = by);
+            group.network.change(|_| true, |faults| faults.delay = by);
             sleep(lasts).await;
             group.network.heal();
         }
-        Fault::Reset => group.network.change(|_| true, |weather| weather.resets += 1),
+        Fault::Reset => group.network.change(|_| true, |faults| faults.resets += 1),
         Fault::Garble(how) => {
-            group.network.change(|_| true, |weather| (weather.garble, weather.garbled) = (how, weather.garbled + 1))
+            group.network.change(|_| true, |faults| (faults.garble, faults.garbled) = (how, faults.garbled + 1))
         }
-        Fault::FillDisk(whom, lasts) => group.fill_disk(number(whom), sleep(lasts)).await?,
-        Fault::BreakDisk(whom) => group.break_disk(number(whom)).await?,
-        Fault::CutPower(whom) => {
+        Fault::FillDisk(target, lasts) => group.fill_disk(number(target), sleep(lasts)).await?,
+        Fault::BreakDisk(target) => group.break_disk(number(target)).await?,
+        Fault::CutPower(target) => {
             let began = Instant::now();
             let others = async { clients.written_after(began).await.map(drop) };
-            group.cut_power(&[number(whom)], others).await?;
+            group.cut_power(&[number(target)], others).await?;
         }
         Fault::CutAllPower => {
             let all: [usize; REPLICAS] = std::array::from_fn(|replica| replica);
             group.cut_power(&all, async { Ok(()) }).await?;
         }
-        Fault::Unplug(whom, lasts) => group.unplug(number(whom), outage(lasts, whom == Whom::Leader)).await?,
-        Fault::Rot(whom) => {
-            group.signal(number(whom), Signal::KILL)?;
-            group.damage_a_file(number(whom)).await?;
-            group.start_again(number(whom)).await?;
+        Fault::Unplug(target, lasts) => group.unplug(number(target), outage(lasts, target == Target::Leader)).await?,
+        Fault::CorruptFile(target) => {
+            group.signal(number(target), Signal::KILL)?;
+            group.corrupt_a_file(number(target)).await?;
+            group.restart(number(target)).await?;
         }
     }
     clients.written_after(Instant::now()).await?;
     Ok(())
 }
 
-/// Cuts these directions for as long as `meanwhile` takes.
+/// Blocks the selected directions until `meanwhile` completes.
 async fn cut<T>(group: &Group, which: impl Fn(usize, usize) -> bool, meanwhile: impl Future<Output = T>) -> T {
-    group.network.change(|(from, to)| which(from, to), |weather| weather.cut = true);
+    group.network.change(|(from, to)| which(from, to), |faults| faults.cut = true);
     let seen = meanwhile.await;
     group.network.heal();
     seen

@@ -1,5 +1,5 @@
-//! The load: clients with sessions of their own that put, get, and compare and set the same few keys, and write down what they
-//! asked for and what they were told.
+//! The workload. Several clients, each with its own session, run put, get and compare-and-set on the same few keys.
+//! They record every call and its outcome.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -14,21 +14,21 @@ use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-use crate::group::PATIENCE;
+use crate::group::RECOVERY_TIMEOUT;
 use crate::history::{Call, Operation, Outcome};
 
-/// Clients at a time.
+/// The number of concurrent clients.
 const CLIENTS: u32 = 6;
-/// Keys that they collide on.
+/// The number of keys that they contend for.
 const KEYS: u32 = 4;
-/// Longest pause between two calls of a client: a group must leave the machine to others.
+/// The longest pause between two calls of a client. The pauses leave CPU time for the other groups.
 const PAUSE_MICROS: u64 = 6000;
-/// How long a call waits: short enough that some outcomes stay unknown.
-const CALL: Duration = Duration::from_millis(700);
-/// How long somebody asks what became of such a call.
-const ASK: Duration = Duration::from_secs(5);
+/// The timeout of a call. It is short enough that some outcomes are unknown.
+const CALL_TIMEOUT: Duration = Duration::from_millis(700);
+/// The timeout for resolving an unknown outcome.
+const RESOLVE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// What values are filled up with, so that logs grow and snapshots are taken.
+/// The length to which values are padded, so that logs grow and snapshots are taken.
 const PADDING: usize = 1024;
 
 /// An acknowledged write.
@@ -37,27 +37,29 @@ struct Acknowledged {
     end: Instant,
 }
 
-/// The keys of the rounds that are over.
+/// The final state of the keys of all finished rounds.
 #[derive(Default)]
-pub(crate) struct Past(BTreeMap<String, Left>);
+pub(crate) struct FinishedRounds(BTreeMap<String, FinalState>);
 
-/// How a key was left.
-struct Left {
-    /// The last version that was read, and one more for each write that may still come.
+/// The state of a key at the end of its round.
+struct FinalState {
+    /// The possible versions: the last one read, plus one for each write with an unknown outcome.
     versions: RangeInclusive<u64>,
-    /// The value of the first of these.
+    /// The value at the lowest of those versions.
     value: u64,
 }
 
-impl Past {
-    /// Reads all of them again; gives how many are not as they were left.
+impl FinishedRounds {
+    /// Reads all keys again and returns the number that have changed unexpectedly.
     pub(crate) async fn changed(&self, endpoints: Vec<String>) -> Result<u64, BenchError> {
-        let client = connect(endpoints, PATIENCE)?;
+        let client = connect(endpoints, RECOVERY_TIMEOUT)?;
         let mut changed = 0;
-        for (key, Left { versions, value }) in &self.0 {
+        for (key, FinalState { versions, value }) in &self.0 {
             let found = client.kv().get(key.clone()).await;
             let found = found.map_err(|error| BenchError::Failed(format!("failed to read {key} again: {error}")))?;
-            let Outcome::Found { version, found } = found_of(found)? else { unreachable!("it was read") };
+            let Outcome::Found { version, found } = found_of(found)? else {
+                unreachable!("found_of returns only Found")
+            };
             let same = versions.contains(&version) && (version > *versions.start() || found == *value);
             changed += u64::from(!same);
         }
@@ -73,21 +75,21 @@ pub(crate) struct Clients {
     tasks: JoinSet<Result<Vec<Operation>, BenchError>>,
 }
 
-/// What clients of a round share.
+/// The state that the clients of a round share.
 struct Round {
     number: u32,
     endpoints: Vec<String>,
-    /// Time zero of the history.
+    /// The start of the history's clock.
     zero: Instant,
-    /// The last version that anybody saw, by key.
+    /// The highest version of each key that any client has seen.
     versions: [AtomicU64; KEYS as usize],
-    /// The next value: each is written once.
+    /// The next value to write. Each value is written once.
     values: AtomicU64,
     stop: AtomicBool,
 }
 
 impl Clients {
-    /// Starts clients of these replicas on keys that no other round has.
+    /// Starts the clients of round `number`. Each round uses its own keys.
     pub(crate) fn start(endpoints: Vec<String>, number: u32) -> Result<Self, BenchError> {
         let round = Arc::new(Round {
             number,
@@ -101,14 +103,14 @@ impl Clients {
         let mut tasks = JoinSet::new();
         for number in 0..CLIENTS {
             tasks.spawn(call(
-                Caller { number, client: connect(round.endpoints.clone(), CALL)?, round: Arc::clone(&round) },
+                Caller { number, client: connect(round.endpoints.clone(), CALL_TIMEOUT)?, round: Arc::clone(&round) },
                 sender.clone(),
             ));
         }
         Ok(Clients { round, acknowledged, tasks })
     }
 
-    /// Waits for a write that was begun after this moment and acknowledged; gives when that was.
+    /// Waits until a write that began after `moment` is acknowledged, and returns the time of the acknowledgement.
     pub(crate) async fn written_after(&mut self, moment: Instant) -> Result<Instant, BenchError> {
         let next = async {
             loop {
@@ -119,44 +121,48 @@ impl Clients {
                 }
             }
         };
-        match timeout(PATIENCE, next).await {
+        match timeout(RECOVERY_TIMEOUT, next).await {
             Ok(Some(end)) => Ok(end),
-            Ok(None) => Err(self.why_ended().await),
-            Err(_) => Err(BenchError::Failed(format!("no write was acknowledged for {PATIENCE:?}"))),
+            Ok(None) => Err(self.exit_error().await),
+            Err(_) => Err(BenchError::Failed(format!("no write was acknowledged for {RECOVERY_TIMEOUT:?}"))),
         }
     }
 
-    async fn why_ended(&mut self) -> BenchError {
-        while let Some(ended) = self.tasks.join_next().await {
-            if let Ok(Err(error)) = ended {
+    async fn exit_error(&mut self) -> BenchError {
+        while let Some(result) = self.tasks.join_next().await {
+            if let Ok(Err(error)) = result {
                 return error;
             }
         }
-        BenchError::Failed("the clients ended".to_owned())
+        BenchError::Failed("all clients have exited".to_owned())
     }
 
-    /// Lets all calls come to their end. Gives what the clients saw, and the first error of one, whose calls are missing.
+    /// Stops the clients after their current calls. Returns the history and the first client error. The calls of a
+    /// client that failed are missing from the history.
     pub(crate) async fn stop(&mut self) -> (Vec<Operation>, Result<(), BenchError>) {
         self.round.stop.store(true, Ordering::Relaxed);
-        let (mut history, mut ended) = (Vec::new(), Ok(()));
+        let (mut history, mut result) = (Vec::new(), Ok(()));
         while let Some(one) = self.tasks.join_next().await {
             match one.unwrap_or_else(|error| Err(BenchError::Failed(error.to_string()))) {
                 Ok(seen) => history.extend(seen),
-                Err(error) => ended = ended.and(Err(error)),
+                Err(error) => result = result.and(Err(error)),
             }
         }
         history.sort_by_key(|operation| operation.begin);
-        (history, ended)
+        (history, result)
     }
 
-    /// Ends the round: all calls come to their end, then all keys are read, and go to `past`. Gives the history and the last
-    /// version of each key.
-    pub(crate) async fn end(mut self, past: &mut Past) -> Result<(Vec<Operation>, BTreeMap<u32, u64>), BenchError> {
-        let (mut history, ended) = self.stop().await;
-        ended?;
+    /// Ends the round: stops the clients, reads all keys and records them in `finished`. Returns the history and the
+    /// final version of each key.
+    pub(crate) async fn end(
+        mut self,
+        finished: &mut FinishedRounds,
+    ) -> Result<(Vec<Operation>, BTreeMap<u32, u64>), BenchError> {
+        let (mut history, result) = self.stop().await;
+        result?;
         let reader = Caller {
             number: CLIENTS,
-            client: connect(self.round.endpoints.clone(), PATIENCE)?,
+            client: connect(self.round.endpoints.clone(), RECOVERY_TIMEOUT)?,
             round: Arc::clone(&self.round),
         };
         let mut last = BTreeMap::new();
@@ -167,9 +173,9 @@ impl Clients {
             let outcome = found_of(found)?;
             if let Outcome::Found { version, found: value } = outcome {
                 last.insert(key, version);
-                let may_come = |one: &&Operation| one.key == key && one.outcome == Outcome::Unknown;
-                let later = history.iter().filter(may_come).count() as u64;
-                past.0.insert(self.round.key(key), Left { versions: version..=version + later, value });
+                let is_unknown = |one: &&Operation| one.key == key && one.outcome == Outcome::Unknown;
+                let later = history.iter().filter(is_unknown).count() as u64;
+                finished.0.insert(self.round.key(key), FinalState { versions: version..=version + later, value });
             }
             history.push(reader.operation(key, begin, Call::Get, outcome));
         }
@@ -184,7 +190,7 @@ impl Round {
     }
 
     fn now(&self) -> u64 {
-        u64::try_from(self.zero.elapsed().as_micros()).expect("no run takes so long")
+        u64::try_from(self.zero.elapsed().as_micros()).expect("a run's microseconds fit in 64 bits")
     }
 }
 
@@ -200,7 +206,7 @@ struct Caller {
     round: Arc<Round>,
 }
 
-/// Calls until the round ends; gives what happened.
+/// Makes random calls until the round ends, and returns them with their outcomes.
 async fn call(caller: Caller, acknowledged: UnboundedSender<Acknowledged>) -> Result<Vec<Operation>, BenchError> {
     let mut history = Vec::new();
     while !caller.round.stop.load(Ordering::Relaxed) {
@@ -212,12 +218,12 @@ async fn call(caller: Caller, acknowledged: UnboundedSender<Acknowledged>) -> Re
             _ => Call::CompareAndSet { expected: seen.load(Ordering::Relaxed), value: caller.value() },
         };
         let (moment, begin) = (Instant::now(), caller.round.now());
-        if let Some(outcome) = caller.ask(key, &call).await? {
+        if let Some(outcome) = caller.request(key, &call).await? {
             if let Outcome::Written { version } | Outcome::Found { version, .. } = outcome {
                 seen.fetch_max(version, Ordering::Relaxed);
             }
             if matches!(outcome, Outcome::Written { .. }) {
-                // Nobody listens any more: the round ends.
+                // The receiver is gone only when the round is ending.
                 let _ = acknowledged.send(Acknowledged { begin: moment, end: Instant::now() });
             }
             history.push(caller.operation(key, begin, call, outcome));
@@ -237,10 +243,10 @@ impl Caller {
         Operation { client: self.number, key, begin, end: self.round.now(), call, outcome }
     }
 
-    /// Makes a call. None: a read without an answer, which tells nothing.
-    async fn ask(&self, key: u32, call: &Call) -> Result<Option<Outcome>, BenchError> {
+    /// Makes one call. Returns `None` for an unanswered read, which carries no information.
+    async fn request(&self, key: u32, call: &Call) -> Result<Option<Outcome>, BenchError> {
         let (kv, key) = (self.client.kv(), self.round.key(key));
-        let told = match call {
+        let result = match call {
             Call::Get => match kv.get(key).await {
                 Ok(found) => return found_of(found).map(Some),
                 Err(ClientError::Unanswered { .. } | ClientError::NeverSent { .. }) => return Ok(None),
@@ -255,21 +261,21 @@ impl Caller {
                 }
             }
         };
-        match told {
+        match result {
             Ok(outcome) => Ok(Some(outcome)),
             Err(ClientError::NeverSent { .. } | ClientError::Rejected { .. }) => Ok(Some(Outcome::Rejected)),
-            // Some never ask again: then it may still be executed at any time.
+            // Leave a quarter of the unknown outcomes unresolved. Those writes may still execute at any time.
             Err(ClientError::Unknown { ticket, .. }) if rand::random_ratio(3, 4) => {
                 self.resolve(ticket).await.map(Some)
             }
             Err(ClientError::Unknown { .. }) => Ok(Some(Outcome::Unknown)),
-            Err(error) => Err(BenchError::Failed(format!("a client was told nonsense: {error}"))),
+            Err(error) => Err(BenchError::Failed(format!("a client received an unexpected error: {error}"))),
         }
     }
 
-    /// Asks what became of a call.
+    /// Resolves the unknown outcome of a write.
     async fn resolve(&self, ticket: Ticket) -> Result<Outcome, BenchError> {
-        match self.client.with_timeout(ASK).resolve(ticket).await {
+        match self.client.with_timeout(RESOLVE_TIMEOUT).resolve(ticket).await {
             Ok(Resolution::Cancelled) => Ok(Outcome::Rejected),
             Ok(Resolution::Executed(reply)) => match KvReply::decode(reply) {
                 Ok(KvReply::Written { version }) => Ok(Outcome::Written { version }),
@@ -277,15 +283,14 @@ impl Caller {
                 other => Err(BenchError::Failed(format!("a resolved write was answered by {other:?}"))),
             },
             Err(ClientError::Unknown { .. }) => Ok(Outcome::Unknown),
-            // There are far fewer clients than sessions, and each waits for its answers: nothing is forgotten.
-            Err(error) => {
-                Err(BenchError::Failed(format!("a client asked what became of a write, and was told: {error}")))
-            }
+            // No session or reply is ever evicted here: there are far fewer clients than sessions, and each waits for
+            // its answers.
+            Err(error) => Err(BenchError::Failed(format!("failed to resolve the outcome of a write: {error}"))),
         }
     }
 }
 
-/// A value as it is written.
+/// Formats a value with padding.
 fn padded(value: u64) -> String {
     format!("{value:<PADDING$}")
 }
@@ -293,6 +298,6 @@ fn padded(value: u64) -> String {
 fn found_of(found: Option<Versioned>) -> Result<Outcome, BenchError> {
     let Some(Versioned { value, version }) = found else { return Ok(Outcome::Found { version: 0, found: 0 }) };
     let number = std::str::from_utf8(&value).ok().and_then(|text| text.trim_end().parse().ok());
-    let found = number.ok_or_else(|| BenchError::Failed(format!("a value that nobody wrote was read: {value:?}")))?;
+    let found = number.ok_or_else(|| BenchError::Failed(format!("read a value that no client wrote: {value:?}")))?;
     Ok(Outcome::Found { version, found })
 }

@@ -1,20 +1,20 @@
-//! Programs of the system that do one thing and end.
+//! Runs system commands.
 
 use std::ffi::OsStr;
 use std::process::Command;
 
 use lockstep_bench::BenchError;
 
-/// Runs one to its end.
+/// Runs a command to completion.
 ///
 /// # Errors
-/// It cannot be started, or fails: the whole command, and what it said about that.
+/// The command cannot be started or fails. The error contains the command line and its standard error.
 pub(crate) fn run(command: &mut Command) -> Result<(), BenchError> {
     let output = command.output();
-    let failed = |why: String| {
-        let words: Vec<_> =
+    let failed = |reason: String| {
+        let arguments: Vec<_> =
             [command.get_program()].into_iter().chain(command.get_args()).map(OsStr::to_string_lossy).collect();
-        BenchError::Failed(format!("{}: {why}", words.join(" ")))
+        BenchError::Failed(format!("{}: {reason}", arguments.join(" ")))
     };
     let output = output.map_err(|error| failed(error.to_string()))?;
     if output.status.success() {

@@ -1,19 +1,19 @@
-//! Were all acknowledged writes done, and once? Counted by the versions of keys, without any search for an order.
+//! Counts lost and duplicated writes from the versions of keys, independently of the linearizability checker.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::history::{Operation, Outcome};
 
-/// What became of writes.
+/// The numbers of lost and duplicated writes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Count {
-    /// Acknowledged, and not there.
+    /// Writes that were acknowledged but are missing.
     pub(crate) lost: u64,
-    /// Done more often than asked for.
+    /// Executions beyond those that clients requested.
     pub(crate) duplicated: u64,
 }
 
-/// Compares the acknowledged writes of a history with the last versions of its keys, read after everything else.
+/// Compares the acknowledged writes of a history with `last`, the final version of each key.
 pub(crate) fn count(history: &[Operation], last: &BTreeMap<u32, u64>) -> Count {
     let mut sum = Count::default();
     for (&key, &last) in last {
@@ -25,10 +25,10 @@ pub(crate) fn count(history: &[Operation], last: &BTreeMap<u32, u64>) -> Count {
             })
             .collect();
         let unknown = writes().filter(|operation| operation.outcome == Outcome::Unknown).count() as u64;
-        // Each version is of one write.
-        let there = acknowledged.iter().filter(|&&version| version <= last).collect::<BTreeSet<_>>().len() as u64;
-        sum.lost += acknowledged.len() as u64 - there;
-        sum.duplicated += last.saturating_sub(there + unknown);
+        // Each version belongs to exactly one write.
+        let present = acknowledged.iter().filter(|&&version| version <= last).collect::<BTreeSet<_>>().len() as u64;
+        sum.lost += acknowledged.len() as u64 - present;
+        sum.duplicated += last.saturating_sub(present + unknown);
     }
     sum
 }
@@ -53,7 +53,7 @@ mod tests {
     }
 
     #[test]
-    fn writes_that_are_there_once_are_neither_lost_nor_duplicated() {
+    fn writes_applied_once_are_not_counted() {
         let written = |version| Outcome::Written { version };
         assert_eq!(counted(&[written(1), written(2)], 2), (0, 0));
         assert_eq!(counted(&[written(1), Outcome::Unknown], 1), (0, 0));
@@ -63,8 +63,8 @@ mod tests {
     #[test]
     fn lost_and_duplicated_writes_are_counted() {
         let written = |version| Outcome::Written { version };
-        assert_eq!(counted(&[written(1), written(2)], 1), (1, 0), "the last one is gone");
-        assert_eq!(counted(&[written(1), written(1)], 1), (1, 0), "one took the place of another");
+        assert_eq!(counted(&[written(1), written(2)], 1), (1, 0), "the last write is missing");
+        assert_eq!(counted(&[written(1), written(1)], 1), (1, 0), "two writes got the same version");
         assert_eq!(counted(&[written(1), written(3)], 3), (0, 1));
         assert_eq!(counted(&[Outcome::Unknown, Outcome::Rejected], 2), (0, 1));
     }

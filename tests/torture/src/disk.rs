@@ -1,6 +1,8 @@
-//! A disk for each replica, with a file system of its own: it can be filled, break, and lose its power with all that the kernel had not
-//! written to it yet. The file system is a real one, and finds its way back by its own journal. The disk is a file in memory, so one that
-//! loses what it had said to be written is not among the faults.
+//! A separate ext4 file system for each replica, which can be filled, made to fail, or lose power.
+//!
+//! A power cut is emulated by shutting the file system down without a flush. Data that the kernel has not written is
+//! lost, and ext4 recovers from its journal at the next mount. The device is a file in memory, so it never loses data
+//! that it has reported as written.
 
 use std::fs::{self, File};
 use std::os::unix::fs::MetadataExt;
@@ -13,73 +15,73 @@ use rustix::ioctl::{self, Opcode, Setter, opcode};
 
 use crate::command::run;
 
-/// Room on it: some segments, some snapshots.
+/// The size of a disk, enough for several segments and snapshots.
 const BYTES: u64 = 192 << 20;
-/// How often a file system that is still in use is tried again, and after how long.
+/// The number of attempts to unmount a busy file system, and the pause between them.
 const UNMOUNT_TRIES: u32 = 50;
 const UNMOUNT_PAUSE: Duration = Duration::from_millis(100);
-/// `EXT4_IOC_SHUTDOWN`: the file system takes nothing more,
+/// `EXT4_IOC_SHUTDOWN`, after which the file system fails all operations.
 const SHUT_DOWN: Opcode = opcode::read::<u32>(b'X', 125);
-/// and writes nothing more, not even its journal.
-const WITHOUT_A_FLUSH: u32 = 2;
+/// `EXT4_GOING_FLAGS_NOLOGFLUSH`: shut down without flushing data or the journal.
+const NO_FLUSH: u32 = 2;
 
-/// A disk in use. Dropped, it is gone.
+/// A mounted disk. Dropping it unmounts and deletes it.
 pub(crate) struct Disk {
     image: PathBuf,
-    place: PathBuf,
+    mount_point: PathBuf,
 }
 
 impl Disk {
-    /// An empty one, by a name that no other has, mounted at `place`.
-    pub(crate) fn new(name: &str, place: &Path) -> Result<Self, BenchError> {
-        let disk = Disk { image: PathBuf::from(format!("/run/{name}.disk")), place: place.to_owned() };
-        let failed = |error: std::io::Error| BenchError::Failed(format!("failed to make a disk: {error}"));
-        fs::create_dir_all(place).map_err(failed)?;
+    /// Creates an empty disk with a unique `name` and mounts it at `mount_point`.
+    pub(crate) fn new(name: &str, mount_point: &Path) -> Result<Self, BenchError> {
+        let disk = Disk { image: PathBuf::from(format!("/run/{name}.disk")), mount_point: mount_point.to_owned() };
+        let failed = |error: std::io::Error| BenchError::Failed(format!("failed to create a disk: {error}"));
+        fs::create_dir_all(mount_point).map_err(failed)?;
         File::create(&disk.image).and_then(|image| image.set_len(BYTES)).map_err(failed)?;
         run(Command::new("mkfs.ext4").args(["-q", "-m", "0"]).arg(&disk.image))?;
         disk.mount()?;
         Ok(disk)
     }
 
-    /// Takes all that is left of its room.
+    /// Fills all free space with a ballast file.
     pub(crate) fn fill(&self) -> std::io::Result<()> {
         let mut ballast = File::create(self.ballast())?;
-        // Until there is no room: that error is the aim.
+        // The copy ends with the intended error when the disk is full.
         let _ = std::io::copy(&mut std::io::repeat(1), &mut ballast);
         Ok(())
     }
 
-    /// Gives it back.
+    /// Removes the ballast file.
     pub(crate) fn empty(&self) -> std::io::Result<()> {
         fs::remove_file(self.ballast())
     }
 
     fn ballast(&self) -> PathBuf {
-        self.place.join("ballast")
+        self.mount_point.join("ballast")
     }
 
-    /// From now on it fails whoever writes, and what it had not written is gone.
+    /// Shuts the file system down. Later writes fail, and unwritten data is lost.
     pub(crate) fn fail(&self) -> Result<(), BenchError> {
-        let failed = |why: String| BenchError::Failed(format!("failed to cut a disk off: {why}"));
-        let place = File::open(&self.place).map_err(|error| failed(error.to_string()))?;
+        let failed = |reason: String| BenchError::Failed(format!("failed to shut down a file system: {reason}"));
+        let mount_point = File::open(&self.mount_point).map_err(|error| failed(error.to_string()))?;
         let device = |metadata: std::io::Result<fs::Metadata>| metadata.map(|metadata| metadata.dev()).ok();
-        let beside = self.place.parent().map(fs::metadata);
-        if device(place.metadata()) == beside.and_then(device) {
-            return Err(failed(format!("nothing is mounted at {}", self.place.display())));
+        let parent = self.mount_point.parent().map(fs::metadata);
+        if device(mount_point.metadata()) == parent.and_then(device) {
+            return Err(failed(format!("nothing is mounted at {}", self.mount_point.display())));
         }
-        // SAFETY: this call of ext4 reads one u32, as its opcode says, and changes nothing in this process.
-        #[allow(unsafe_code, reason = "no safe function does this")]
-        let shut_down = unsafe { ioctl::ioctl(place, Setter::<SHUT_DOWN, u32>::new(WITHOUT_A_FLUSH)) };
+        // SAFETY: this ext4 ioctl reads one u32, as its opcode states, and does not write to this process's memory.
+        #[allow(unsafe_code, reason = "there is no safe wrapper for this ioctl")]
+        let shut_down = unsafe { ioctl::ioctl(mount_point, Setter::<SHUT_DOWN, u32>::new(NO_FLUSH)) };
         shut_down.map_err(|error| failed(error.to_string()))
     }
 
-    /// Gives one that has failed its power again. Nobody uses it.
-    pub(crate) fn start_again(&self) -> Result<(), BenchError> {
-        let mut again = 0;
-        // A program that is just being started holds, for a moment, what this one had open.
-        while let Err(error) = run(Command::new("umount").arg(&self.place)) {
-            again += 1;
-            if again == UNMOUNT_TRIES {
+    /// Remounts the file system after a failure. No replica may be using it.
+    pub(crate) fn remount(&self) -> Result<(), BenchError> {
+        let mut attempts = 0;
+        // A child process that is being spawned briefly holds this process's open files, so retry.
+        while let Err(error) = run(Command::new("umount").arg(&self.mount_point)) {
+            attempts += 1;
+            if attempts == UNMOUNT_TRIES {
                 return Err(error);
             }
             std::thread::sleep(UNMOUNT_PAUSE);
@@ -87,21 +89,22 @@ impl Disk {
         self.mount()
     }
 
-    /// Copies what is on it to a folder that stays.
+    /// Copies the contents of the disk to a permanent directory.
     pub(crate) fn save(&self, to: &Path) -> Result<(), BenchError> {
-        run(Command::new("cp").arg("--archive").arg(self.place.join(".")).arg(to))
+        run(Command::new("cp").arg("--archive").arg(self.mount_point.join(".")).arg(to))
     }
 
     fn mount(&self) -> Result<(), BenchError> {
-        // What is removed there gives its memory back.
-        run(Command::new("mount").args(["-o", "loop,discard"]).arg(&self.image).arg(&self.place))
+        // With `discard`, deleting a file frees its memory.
+        run(Command::new("mount").args(["-o", "loop,discard"]).arg(&self.image).arg(&self.mount_point))
     }
 }
 
 impl Drop for Disk {
     fn drop(&mut self) {
-        // Lazily, for the process may still be on its way out. What fails here goes with the mount namespace of the run.
-        let _ = Command::new("umount").arg("--lazy").arg(&self.place).output();
+        // Unmount lazily, because the replica may still be exiting. If this fails, the mount disappears with the run's
+        // mount namespace.
+        let _ = Command::new("umount").arg("--lazy").arg(&self.mount_point).output();
         let _ = fs::remove_file(&self.image);
     }
 }

@@ -1,4 +1,4 @@
-//! Three replicas of one service as processes, each on an address of its own, with a network that can be harmed in between.
+//! A group: three replica processes of one service, each with its own address, connected through faultable proxies.
 
 use std::fs;
 use std::io;
@@ -21,25 +21,25 @@ use crate::disk::Disk;
 use crate::network::Network;
 use crate::switch::{self, Cable};
 
-/// Replicas of a group.
+/// The number of replicas in a group.
 pub(crate) const REPLICAS: usize = 3;
-/// How long a group may take to be well again once nothing harms it. A busy machine is slow; one that hangs is found all the
-/// same.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(120);
-/// Between two looks.
-const LOOK: Duration = Duration::from_millis(20);
-/// How long a replica may take to say how it is.
-const STATUS: Duration = Duration::from_secs(2);
-/// Small, so that snapshots, and logs that are cut, are part of every run, and who was away for a second needs one.
+/// The time that a group may take to recover after a fault. It is generous for busy machines, and still detects a hang.
+pub(crate) const RECOVERY_TIMEOUT: Duration = Duration::from_secs(120);
+/// The interval between two status polls.
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// The timeout of a status call.
+const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
+/// The snapshot interval and the retained log are small. Every run therefore takes snapshots and compacts its logs, and
+/// a replica that is down for a second needs a snapshot.
 const SNAPSHOT_BYTES: u64 = 64 << 10;
 const RETAIN_BYTES: u64 = 64 << 10;
 const SEGMENT_BYTES: u64 = 8 << 20;
-/// How long a replica goes on with a full disk before it starts again there.
-const FULL: Duration = Duration::from_millis(500);
-/// How long a replica with a broken disk has for ending before it is asked why it does not.
-const ENDING: Duration = Duration::from_secs(2);
+/// The time for which a replica runs on a full disk before it is restarted on that disk.
+const FULL_DISK_TIME: Duration = Duration::from_millis(500);
+/// The time to wait for a replica with a failed disk to exit before its status is queried.
+const EXIT_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// A group, running. Dropped, its processes end.
+/// A running group. Dropping it ends its processes.
 pub(crate) struct Group {
     replicas: Vec<Replica>,
     pub(crate) network: Network,
@@ -54,14 +54,14 @@ struct Replica {
     client: SocketAddr,
     admin: AdminClient,
     data: PathBuf,
-    /// In namespaces of its own, each replica has a disk for itself,
+    /// Its own disk. `None` without `--own-namespaces`.
     disk: Option<Disk>,
-    /// and a cable.
+    /// Its network cable. `None` without `--own-namespaces`.
     cable: Option<Cable>,
 }
 
 impl Group {
-    /// Starts a new service below `folder`, which is made. `number` tells groups of this program apart, from 0.
+    /// Creates `folder` and starts a new service in it. `number` is the zero-based index of the group in this run.
     pub(crate) async fn start(
         program: &Path,
         folder: &Path,
@@ -69,7 +69,7 @@ impl Group {
         own_namespaces: bool,
     ) -> Result<Self, BenchError> {
         let failed = |what: &str, error: io::Error| BenchError::Failed(format!("failed to {what}: {error}"));
-        fs::create_dir_all(folder).map_err(|error| failed("make the folder of a group", error))?;
+        fs::create_dir_all(folder).map_err(|error| failed("create the group's directory", error))?;
         let token = format!("{:032x}", rand::random::<u128>());
         let token_file = folder.join("admin-token");
         fs::write(&token_file, &token).map_err(|error| failed("write the admin token", error))?;
@@ -78,15 +78,15 @@ impl Group {
             let own = if own_namespaces { [10, 53, number, replica].into() } else { loopback(number * 8 + replica) };
             SocketAddr::from((own, port))
         };
-        // Each dials the others at ports of its own, which nobody else has on the machine at the switch.
+        // Each directed link has its own proxy port, which is unique across all groups.
         let entrance = |(from, to): (usize, usize)| {
             let link = (usize::from(number) * REPLICAS + from) * REPLICAS + to;
-            let host = if own_namespaces { switch::HERE } else { address(to, 0).ip() };
+            let host = if own_namespaces { switch::ADDRESS } else { address(to, 0).ip() };
             SocketAddr::from((host, limits::PEER_PORT + 100 + u16::try_from(link).expect("there are few groups")))
         };
         let network = Network::start(REPLICAS, entrance, |to| address(to, limits::PEER_PORT))
             .await
-            .map_err(|error| failed("listen between the replicas", error))?;
+            .map_err(|error| failed("start the proxies between the replicas", error))?;
         let mut replicas = Vec::new();
         for replica in 0..REPLICAS {
             let name = format!("r{}", replica + 1);
@@ -95,7 +95,7 @@ impl Group {
             let peers: Vec<String> =
                 (0..REPLICAS).filter(|&to| to != replica).map(|to| entrance((replica, to)).to_string()).collect();
             let client = address(replica, limits::CLIENT_PORT);
-            let cable = own_namespaces.then(|| Cable::lay(number, replica, client.ip())).transpose()?;
+            let cable = own_namespaces.then(|| Cable::create(number, replica, client.ip())).transpose()?;
             let data = data.join("data");
             let mut options = vec![
                 format!("--data-dir={}", data.display()),
@@ -117,7 +117,7 @@ impl Group {
             let process = Process::start(&name, &program, &options, &log)?;
             let admin = AdminClient::connect(&client.to_string(), None)
                 .map_err(|error| BenchError::Failed(error.to_string()))?
-                .with_timeout(STATUS);
+                .with_timeout(STATUS_TIMEOUT);
             replicas.push(Replica { name, program, options, log, process, client, admin, data, disk, cable });
         }
         let mut group = Group { replicas, network };
@@ -127,61 +127,63 @@ impl Group {
         Ok(group)
     }
 
-    /// Where the replicas take requests.
+    /// Returns the client addresses of the replicas.
     pub(crate) fn clients(&self) -> Vec<String> {
         self.replicas.iter().map(|replica| replica.client.to_string()).collect()
     }
 
-    /// An error if a replica ended by itself.
+    /// Returns an error if a replica has exited unexpectedly.
     pub(crate) fn check(&mut self) -> Result<(), BenchError> {
         self.replicas.iter_mut().try_for_each(|replica| replica.process.check())
     }
 
-    /// An error if a thread or task of a replica panicked, whatever became of its process.
+    /// Returns an error if any replica's log contains a panic, even one that its process survived.
     pub(crate) fn check_for_panics(&self) -> Result<(), BenchError> {
         for Replica { name, log, .. } in &self.replicas {
-            let said = fs::read(log).map_err(|error| BenchError::Failed(format!("failed to read a log: {error}")))?;
-            let said = String::from_utf8_lossy(&said);
-            if let Some(line) = said.lines().find(|line| line.contains("panicked at")) {
+            let text = fs::read(log).map_err(|error| BenchError::Failed(format!("failed to read a log: {error}")))?;
+            let text = String::from_utf8_lossy(&text);
+            if let Some(line) = text.lines().find(|line| line.contains("panicked at")) {
                 return Err(BenchError::Failed(format!("{name}: {line}")));
             }
         }
         Ok(())
     }
 
-    /// Waits until all replicas are ready; gives the number of the leader.
-    pub(crate) async fn settled(&mut self) -> Result<usize, BenchError> {
+    /// Waits until all replicas are ready, and returns the index of the leader.
+    pub(crate) async fn wait_until_ready(&mut self) -> Result<usize, BenchError> {
         let began = Instant::now();
         loop {
             self.check()?;
-            let said = join_all(self.replicas.iter().map(|replica| replica.admin.status())).await;
-            let trouble: Vec<String> = self
+            let statuses = join_all(self.replicas.iter().map(|replica| replica.admin.status())).await;
+            let problems: Vec<String> = self
                 .replicas
                 .iter()
-                .zip(&said)
-                .filter_map(|(replica, said)| {
-                    let why = match said {
+                .zip(&statuses)
+                .filter_map(|(replica, status)| {
+                    let reason = match status {
                         Ok(status) => status.not_ready.clone()?,
                         Err(error) => error.to_string(),
                     };
-                    Some(format!("{}: {why}", replica.name))
+                    Some(format!("{}: {reason}", replica.name))
                 })
                 .collect();
-            for (replica, status) in self.replicas.iter().zip(&said) {
-                if let Some(why) = status.as_ref().ok().and_then(harmed) {
-                    return Err(BenchError::Failed(format!("{} {why}", replica.name)));
+            for (replica, status) in self.replicas.iter().zip(&statuses) {
+                if let Some(reason) = status.as_ref().ok().and_then(forbidden_state) {
+                    return Err(BenchError::Failed(format!("{} {reason}", replica.name)));
                 }
             }
             let leads = |status: &ReplicaStatus| status.role == Role::Leader;
-            let leader = said.iter().position(|status| status.as_ref().is_ok_and(leads));
-            if let (true, Some(leader)) = (trouble.is_empty(), leader) {
+            let leader = statuses.iter().position(|status| status.as_ref().is_ok_and(leads));
+            if let (true, Some(leader)) = (problems.is_empty(), leader) {
                 return Ok(leader);
             }
-            if began.elapsed() > PATIENCE {
-                let trouble = if trouble.is_empty() { "nobody leads".to_owned() } else { trouble.join("; ") };
-                return Err(BenchError::Failed(format!("not well again {PATIENCE:?} after all faults: {trouble}")));
+            if began.elapsed() > RECOVERY_TIMEOUT {
+                let problems = if problems.is_empty() { "there is no leader".to_owned() } else { problems.join("; ") };
+                return Err(BenchError::Failed(format!(
+                    "not ready {RECOVERY_TIMEOUT:?} after the last fault: {problems}"
+                )));
             }
-            sleep(LOOK).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -190,25 +192,27 @@ impl Group {
         self.replicas[replica].process.signal(signal)
     }
 
-    /// Starts a replica again that was killed, once it is gone.
-    pub(crate) async fn start_again(&mut self, replica: usize) -> Result<(), BenchError> {
+    /// Waits for a killed replica to exit, then restarts it.
+    pub(crate) async fn restart(&mut self, replica: usize) -> Result<(), BenchError> {
         let replica = &mut self.replicas[replica];
-        replica.ended().await?;
+        replica.wait_for_exit().await?;
         replica.process = Process::start(&replica.name, &replica.program, &replica.options, &replica.log)?;
         Ok(())
     }
 
-    /// Flips one bit in one file of a replica that was killed, once it is gone, where something is written. Not in the segment that its
-    /// log ends with: damage to its very last batch is taken for a write that was never done, and is one fault too many (crate `wal`).
-    pub(crate) async fn damage_a_file(&mut self, replica: usize) -> Result<(), BenchError> {
+    /// Waits for a killed replica to exit, then flips one bit of a nonzero byte in one of its files.
+    ///
+    /// The last log segment is excluded. Damage to its last batch looks like a torn write, which is outside the fault
+    /// model (see `lockstep_wal`).
+    pub(crate) async fn corrupt_a_file(&mut self, replica: usize) -> Result<(), BenchError> {
         let replica = &mut self.replicas[replica];
-        replica.ended().await?;
+        replica.wait_for_exit().await?;
         let failed = |error: io::Error| BenchError::Failed(format!("failed to damage a file: {error}"));
         let mut written = Vec::new();
         for file in fs::read_dir(&replica.data).map_err(failed)? {
             let file = file.map_err(failed)?.path();
             let bytes = fs::read(&file).map_err(failed)?;
-            // Neither a lock, nor a segment that was never used.
+            // Skip the lock file and unused segments.
             if bytes.iter().any(|byte| *byte != 0) {
                 written.push((file, bytes));
             }
@@ -219,12 +223,12 @@ impl Group {
         let last = written.iter().filter(|(file, bytes)| is_in_use(file, bytes)).map(|(file, _)| file).max().cloned();
         written.retain(|(file, _)| Some(file) != last.as_ref());
         let (file, mut bytes) = written.swap_remove(rand::random_range(0..written.len()));
-        let places: Vec<usize> = (0..bytes.len()).filter(|at| bytes[*at] != 0).collect();
-        bytes[places[rand::random_range(0..places.len())]] ^= 1 << rand::random_range(0..8);
+        let offsets: Vec<usize> = (0..bytes.len()).filter(|at| bytes[*at] != 0).collect();
+        bytes[offsets[rand::random_range(0..offsets.len())]] ^= 1 << rand::random_range(0..8);
         fs::write(file, bytes).map_err(failed)
     }
 
-    /// Pulls the cable of a replica for as long as `meanwhile` takes, and sees that it is not reached.
+    /// Pulls a replica's cable until `meanwhile` completes, and verifies that the replica is unreachable in that time.
     pub(crate) async fn unplug(
         &self,
         replica: usize,
@@ -235,98 +239,102 @@ impl Group {
         tokio::select! {
             done = meanwhile => done?,
             Ok(_) = TcpStream::connect(client) => {
-                return Err(BenchError::Failed(format!("{name} is reached though its cable is pulled")));
+                return Err(BenchError::Failed(format!("{name} is reachable although its cable is pulled")));
             }
         }
         cable.plug()
     }
 
-    /// Copies the disks, which go with the group, to where they stay: beside the places of the replicas' data.
+    /// Copies each disk to a permanent directory next to its replica's log, because the disks disappear with the group.
     pub(crate) fn save(&mut self) -> Result<(), BenchError> {
         for replica in &mut self.replicas {
             let Some(disk) = &replica.disk else { continue };
             replica.process.kill()?;
-            // It may be the broken one.
-            disk.start_again()?;
+            // The disk may have been shut down.
+            disk.remount()?;
             disk.save(&replica.log.with_extension("data"))?;
         }
         Ok(())
     }
 
-    /// Cuts the power of replicas, and starts them again after `meanwhile`: what the kernel had not written to their disks is gone.
+    /// Cuts the power of some replicas and restarts them after `meanwhile`. Data that the kernel had not written is
+    /// lost.
     pub(crate) async fn cut_power(
         &mut self,
-        of: &[usize],
+        targets: &[usize],
         meanwhile: impl Future<Output = Result<(), BenchError>>,
     ) -> Result<(), BenchError> {
-        // The disks first: a process that is killed waits for the sync that it is in, and that one would succeed.
-        of.iter().filter_map(|replica| self.replicas[*replica].disk.as_ref()).try_for_each(Disk::fail)?;
-        for &replica in of {
+        // Fail the disks first. A killed process finishes a sync that is in progress, and that sync would succeed.
+        targets.iter().filter_map(|replica| self.replicas[*replica].disk.as_ref()).try_for_each(Disk::fail)?;
+        for &replica in targets {
             self.signal(replica, Signal::KILL)?;
         }
-        for &replica in of {
-            self.replicas[replica].ended().await?;
+        for &replica in targets {
+            self.replicas[replica].wait_for_exit().await?;
         }
         meanwhile.await?;
-        of.iter().filter_map(|replica| self.replicas[*replica].disk.as_ref()).try_for_each(Disk::start_again)?;
-        for &replica in of {
-            self.start_again(replica).await?;
+        targets.iter().filter_map(|replica| self.replicas[*replica].disk.as_ref()).try_for_each(Disk::remount)?;
+        for &replica in targets {
+            self.restart(replica).await?;
         }
         Ok(())
     }
 
-    /// Has the disk of a running replica fail. It must end by itself, unless it has nothing to write to its log, and is started again on the
-    /// disk as that then is.
+    /// Fails the disk of a running replica, then restarts the replica on what the disk kept. The replica must exit by
+    /// itself, unless it has nothing to write to its log.
     pub(crate) async fn break_disk(&mut self, number: usize) -> Result<(), BenchError> {
         let replica = &mut self.replicas[number];
         let Some(disk) = &replica.disk else { return Ok(()) };
         disk.fail()?;
-        match timeout(PATIENCE, replica.given_up()).await {
-            Ok(ended) => ended?,
-            Err(_) => return Err(BenchError::Failed(format!("{} goes on without its disk", replica.name))),
+        match timeout(RECOVERY_TIMEOUT, replica.wait_for_failure()).await {
+            Ok(exited) => exited?,
+            Err(_) => return Err(BenchError::Failed(format!("{} keeps running after its disk failed", replica.name))),
         }
-        replica.disk.iter().try_for_each(Disk::start_again)?;
-        self.start_again(number).await
+        replica.disk.iter().try_for_each(Disk::remount)?;
+        self.restart(number).await
     }
 
-    /// Leaves no room on the disk of a replica, and has it start again there, for as long as `meanwhile` takes. It may end by itself.
+    /// Fills a replica's disk and restarts the replica on it. Frees the space when `meanwhile` completes. The replica
+    /// is allowed to exit in that time.
     pub(crate) async fn fill_disk(
         &mut self,
         replica: usize,
         meanwhile: impl Future<Output = ()>,
     ) -> Result<(), BenchError> {
-        let failed = |error: io::Error| BenchError::Failed(format!("failed to fill a disk, or to empty it: {error}"));
+        let failed = |error: io::Error| BenchError::Failed(format!("failed to fill or empty a disk: {error}"));
         let Some(disk) = &self.replicas[replica].disk else { return Ok(()) };
         disk.fill().map_err(failed)?;
-        sleep(FULL).await;
+        sleep(FULL_DISK_TIME).await;
         self.replicas[replica].process.kill()?;
-        self.start_again(replica).await?;
+        self.restart(replica).await?;
         meanwhile.await;
         self.replicas[replica].disk.iter().try_for_each(Disk::empty).map_err(failed)?;
-        // One that met the full disk may be on its way out.
+        // The replica may be about to exit because of the full disk, so restart it in any case.
         self.replicas[replica].process.kill()?;
-        self.start_again(replica).await
+        self.restart(replica).await
     }
 }
 
 impl Replica {
-    /// Waits until its process, which has a reason to end, is gone.
-    async fn ended(&mut self) -> Result<(), BenchError> {
+    /// Waits until the process has exited.
+    async fn wait_for_exit(&mut self) -> Result<(), BenchError> {
         while !self.process.has_ended()? {
             sleep(Duration::from_millis(1)).await;
         }
         Ok(())
     }
 
-    /// Waits until one whose disk is broken has ended. Only an error of its log ends it, and one that needs a snapshot first writes none:
-    /// that one is killed, once it says that it is not ready and cannot store what it fetches.
-    async fn given_up(&mut self) -> Result<(), BenchError> {
+    /// Waits until a replica with a failed disk has exited.
+    ///
+    /// Only a log error ends a replica, and one that is waiting for a snapshot does not write to its log. Such a
+    /// replica is killed once it reports that it is not ready and cannot store the snapshot.
+    async fn wait_for_failure(&mut self) -> Result<(), BenchError> {
         let cannot_fetch = |status: ReplicaStatus| {
             !status.is_ready() && status.snapshots.trouble.is_some() && status.snapshots.install_failures > 0
         };
         loop {
-            if let Ok(ended) = timeout(ENDING, self.ended()).await {
-                return ended;
+            if let Ok(exited) = timeout(EXIT_TIMEOUT, self.wait_for_exit()).await {
+                return exited;
             }
             if self.admin.status().await.is_ok_and(cannot_fetch) {
                 return self.process.kill();
@@ -335,9 +343,10 @@ impl Replica {
     }
 }
 
-/// What no fault of this program may do to a replica. A state whose file was damaged is built anew; nobody differs from it.
-fn harmed(status: &ReplicaStatus) -> Option<String> {
-    let retired = status.retired.as_ref().map(|why| format!("retired: {why}"));
+/// Describes a state that no injected fault may cause: a retired identity, or a divergence from a peer. A state with a
+/// corrupted file is rebuilt and never differs from a peer's.
+fn forbidden_state(status: &ReplicaStatus) -> Option<String> {
+    let retired = status.retired.as_ref().map(|reason| format!("retired: {reason}"));
     let differs = status.divergence.as_ref().filter(|found| found.witness.is_some());
-    retired.or_else(|| differs.map(|found| format!("executed something else: {found:?}")))
+    retired.or_else(|| differs.map(|found| format!("diverged: {found:?}")))
 }

@@ -1,4 +1,4 @@
-//! What clients asked for and what they were told: one operation a line, in JSON, so that other programs can judge it too.
+//! Client histories. A history file has one operation per line in JSON, so that other checkers can read it.
 
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, BufWriter, Write};
@@ -6,14 +6,14 @@ use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 
-/// One call of one client, to one key.
+/// One call by one client on one key.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Operation {
     pub(crate) client: u32,
     pub(crate) key: u32,
-    /// Microseconds on the clock of its group.
+    /// The start time, in microseconds since the start of the round.
     pub(crate) begin: u64,
-    /// When its outcome was known. Without meaning for [`Outcome::Unknown`]: it may be executed later.
+    /// The time at which the outcome was known. It is meaningless for [`Outcome::Unknown`], which may execute later.
     pub(crate) end: u64,
     #[serde(flatten)]
     pub(crate) call: Call,
@@ -21,7 +21,7 @@ pub(crate) struct Operation {
     pub(crate) outcome: Outcome,
 }
 
-/// What was asked for. No value is written twice in a run.
+/// A request. No value is written twice in a history.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "call", rename_all = "kebab-case")]
 pub(crate) enum Call {
@@ -29,28 +29,28 @@ pub(crate) enum Call {
     Put {
         value: u64,
     },
-    /// Writes if the key has this version; 0: if it does not exist.
+    /// Writes `value` if the key has version `expected`. Version 0 means that the key does not exist.
     CompareAndSet {
         expected: u64,
         value: u64,
     },
 }
 
-/// What the client was told.
+/// The outcome that the client observed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "outcome", rename_all = "kebab-case")]
 pub(crate) enum Outcome {
-    /// It was written, and the key has this version now.
+    /// The value was written, and the key now has this version.
     Written { version: u64 },
-    /// Nothing was written; this is what stands there. Version 0: nothing.
+    /// Nothing was written, and the key has this version and value. Version 0 means that the key does not exist.
     Found { version: u64, found: u64 },
-    /// Not executed, and never will be.
+    /// The call was not executed and never will be.
     Rejected,
-    /// It may have been executed, may be later, or never.
+    /// The call may have been executed, may be executed later, or may never be.
     Unknown,
 }
 
-/// Writes a history down.
+/// Writes a history file.
 pub(crate) fn write(file: &Path, history: &[Operation]) -> io::Result<()> {
     let mut writer = BufWriter::new(File::create(file)?);
     for operation in history {
@@ -60,7 +60,7 @@ pub(crate) fn write(file: &Path, history: &[Operation]) -> io::Result<()> {
     writer.flush()
 }
 
-/// Reads a history that was written down.
+/// Reads a history file.
 pub(crate) fn read(file: &Path) -> io::Result<Vec<Operation>> {
     let lines = BufReader::new(File::open(file)?).lines();
     lines.map(|line| Ok(serde_json::from_str(&line?)?)).collect()
@@ -71,7 +71,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn history_is_read_as_it_was_written() {
+    fn history_round_trips() {
         let of = |call, outcome| Operation { client: 1, key: 2, begin: 3, end: 4, call, outcome };
         let history = [
             of(Call::Get, Outcome::Found { version: 5, found: u64::MAX }),
@@ -79,9 +79,9 @@ mod tests {
             of(Call::CompareAndSet { expected: 6, value: 8 }, Outcome::Unknown),
             of(Call::Put { value: 9 }, Outcome::Rejected),
         ];
-        let folder = tempfile::tempdir().expect("a folder");
+        let folder = tempfile::tempdir().expect("create a temporary directory");
         let file = folder.path().join("history");
-        write(&file, &history).expect("it is written");
-        assert_eq!(read(&file).expect("it is read"), history);
+        write(&file, &history).expect("write the history");
+        assert_eq!(read(&file).expect("read the history"), history);
     }
 }

@@ -1,41 +1,46 @@
-//! Whether a history is linearizable: is there one order of all operations in which each does what its client was told, at one
-//! moment between its begin and its end? After Wing & Gong and Lowe: the history is walked through in time, with all states that
-//! the key may be in and, for each, which of the operations under way have had their moment. Only an end asks for a choice.
+//! A linearizability checker for histories of versioned keys.
 //!
-//! Versions make this fast: a key's version counts its writes, and nearly every answer names one.
+//! A history is linearizable if each operation can be given a point in time between its start and its end, such that
+//! executing the operations in that order gives the observed outcomes.
+//!
+//! The algorithm follows Wing and Gong, and Lowe. It walks through the history in time order and keeps a set of
+//! candidates. A candidate is a state of the key, together with the pending operations that have already taken effect.
+//! The search branches only when an operation ends, because that operation must have taken effect by then.
+//!
+//! Versions keep the set small: a key's version counts its writes, and nearly every outcome includes one.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 
 use crate::history::{Call, Operation, Outcome};
 
-/// Possibilities at one end of an operation beyond which nobody waits for a verdict.
-const POSSIBILITIES_MAX: usize = 1 << 17;
+/// The number of candidates at which the checker gives up.
+const CANDIDATES_MAX: usize = 1 << 17;
 
-/// What is wrong with a history.
+/// The reason why a history did not pass.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Flaw {
-    /// There is no order in which this operation, and all that ended before it, is as its client was told.
+    /// No order explains this operation together with all that ended before it.
     Illegal(Operation),
-    /// There are too many orders, by the end of this operation.
+    /// There were too many candidates when this operation ended.
     Undecided(Operation),
 }
 
-/// A key: how often it was written, and its value.
+/// The state of a key.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 struct State {
     version: u64,
     value: u64,
 }
 
-/// A state that the key may be in.
+/// One way to linearize the history so far.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-struct Possibility {
+struct Candidate {
     state: State,
-    /// Operations under way that have had their moment, ascending.
+    /// The pending operations that have taken effect, in ascending order.
     done: Vec<usize>,
 }
 
-/// Judges every key of a history by itself, which is enough: linearizable keys make a linearizable service.
+/// Checks each key of a history separately. That is sufficient, because linearizability is compositional.
 pub(crate) fn check(history: &[Operation]) -> Vec<Flaw> {
     let mut keys: BTreeMap<u32, Vec<&Operation>> = BTreeMap::new();
     for operation in history.iter().filter(|operation| operation.outcome != Outcome::Rejected) {
@@ -45,7 +50,7 @@ pub(crate) fn check(history: &[Operation]) -> Vec<Flaw> {
 }
 
 fn check_key(operations: &[&Operation]) -> Result<(), Flaw> {
-    // At the same microsecond a begin comes first: the two operations may have been at the same time.
+    // Within one microsecond, starts sort before ends, because the two operations may have overlapped.
     let mut events: Vec<(u64, bool, usize)> = Vec::new();
     for (index, operation) in operations.iter().enumerate() {
         events.push((operation.begin, false, index));
@@ -54,62 +59,63 @@ fn check_key(operations: &[&Operation]) -> Result<(), Flaw> {
         }
     }
     events.sort_unstable();
-    let mut under_way = BTreeSet::new();
-    let mut possible = HashSet::from([Possibility::default()]);
+    let mut pending = BTreeSet::new();
+    let mut candidates = HashSet::from([Candidate::default()]);
     for (_, is_end, index) in events {
         if !is_end {
-            under_way.insert(index);
+            pending.insert(index);
             continue;
         }
         let ending = operations[index];
-        possible = after(possible, index, operations, &under_way).ok_or_else(|| Flaw::Undecided(ending.clone()))?;
-        if possible.is_empty() {
+        candidates =
+            candidates_after(candidates, index, operations, &pending).ok_or_else(|| Flaw::Undecided(ending.clone()))?;
+        if candidates.is_empty() {
             return Err(Flaw::Illegal(ending.clone()));
         }
-        under_way.remove(&index);
+        pending.remove(&index);
     }
     Ok(())
 }
 
-/// What is possible once an operation has ended. None: too much.
-fn after(
-    possible: HashSet<Possibility>,
+/// Returns the candidates that remain after operation `ending` has ended, or `None` if there are too many.
+fn candidates_after(
+    candidates: HashSet<Candidate>,
     ending: usize,
     operations: &[&Operation],
-    under_way: &BTreeSet<usize>,
-) -> Option<HashSet<Possibility>> {
-    let mut left: Vec<Possibility> = possible.iter().cloned().collect();
-    let mut seen = possible;
+    pending: &BTreeSet<usize>,
+) -> Option<HashSet<Candidate>> {
+    let mut stack: Vec<Candidate> = candidates.iter().cloned().collect();
+    let mut seen = candidates;
     let mut next = HashSet::new();
-    while let Some(mut one) = left.pop() {
-        if let Ok(place) = one.done.binary_search(&ending) {
-            one.done.remove(place);
-            next.insert(one);
+    while let Some(mut candidate) = stack.pop() {
+        if let Ok(position) = candidate.done.binary_search(&ending) {
+            candidate.done.remove(position);
+            next.insert(candidate);
             continue;
         }
-        // Versions never fall.
-        if before(operations[ending]).is_some_and(|version| one.state.version > version) {
+        // Versions never decrease, so this candidate can no longer explain the operation.
+        if version_before(operations[ending]).is_some_and(|version| candidate.state.version > version) {
             continue;
         }
-        for &index in under_way {
-            let Err(place) = one.done.binary_search(&index) else { continue };
-            let Some(state) = step(one.state, operations[index]) else { continue };
-            let mut done = one.done.clone();
-            done.insert(place, index);
-            let further = Possibility { state, done };
+        for &index in pending {
+            let Err(position) = candidate.done.binary_search(&index) else { continue };
+            let Some(state) = step(candidate.state, operations[index]) else { continue };
+            let mut done = candidate.done.clone();
+            done.insert(position, index);
+            let further = Candidate { state, done };
             if seen.insert(further.clone()) {
-                left.push(further);
+                stack.push(further);
             }
         }
-        if seen.len() > POSSIBILITIES_MAX {
+        if seen.len() > CANDIDATES_MAX {
             return None;
         }
     }
     Some(next)
 }
 
-/// The version that an operation met, by its answer.
-fn before(operation: &Operation) -> Option<u64> {
+/// Returns the version that the key had just before an operation, according to its outcome.
+fn version_before(operation: &Operation) -> Option<u64> {
     match operation.outcome {
         Outcome::Written { version } => version.checked_sub(1),
         Outcome::Found { version, .. } => Some(version),
@@ -117,7 +123,7 @@ fn before(operation: &Operation) -> Option<u64> {
     }
 }
 
-/// What an operation makes of a state; none: its client would have been told something else.
+/// Applies an operation to a state. Returns `None` if the operation would have had a different outcome.
 fn step(state: State, operation: &Operation) -> Option<State> {
     let written = |value| State { version: state.version + 1, value };
     let next = match operation.call {
@@ -130,7 +136,7 @@ fn step(state: State, operation: &Operation) -> Option<State> {
         Outcome::Found { version, found } => {
             (next.is_none() && state == State { version, value: found }).then_some(state)
         }
-        // One that changes nothing is as good as one that is never executed.
+        // An unknown operation that changes nothing is equivalent to one that never executes.
         Outcome::Unknown => next,
         Outcome::Rejected => None,
     }
@@ -148,7 +154,7 @@ mod tests {
         at(begin, end, Call::Put { value }, Outcome::Written { version })
     }
 
-    fn lost_sight_of(begin: u64, value: u64) -> Operation {
+    fn unknown_put(begin: u64, value: u64) -> Operation {
         at(begin, begin, Call::Put { value }, Outcome::Unknown)
     }
 
@@ -171,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn operations_at_the_same_time_may_have_either_order() {
+    fn concurrent_operations_may_take_either_order() {
         legal(&[get(0, 9, 0, 0), put(1, 5, 7, 1), get(2, 8, 1, 7), get(6, 7, 1, 7)]);
         legal(&[put(0, 9, 7, 2), put(0, 9, 8, 1), get(10, 11, 2, 7)]);
         legal(&[put(0, 5, 7, 1), get(5, 6, 0, 0)]);
@@ -195,28 +201,28 @@ mod tests {
     }
 
     #[test]
-    fn write_that_was_done_twice_is_illegal() {
+    fn duplicated_write_is_illegal() {
         illegal(&[put(0, 1, 7, 1), get(2, 3, 2, 7)], 1);
         illegal(&[put(0, 1, 7, 1), put(2, 3, 8, 3)], 1);
     }
 
     #[test]
-    fn write_that_was_rejected_and_is_there_is_illegal() {
+    fn visible_rejected_write_is_illegal() {
         illegal(&[at(0, 1, Call::Put { value: 7 }, Outcome::Rejected), get(2, 3, 1, 7)], 1);
         legal(&[at(0, 1, Call::Put { value: 7 }, Outcome::Rejected), get(2, 3, 0, 0)]);
     }
 
     #[test]
-    fn write_of_unknown_outcome_may_happen_late_or_never_but_once() {
-        legal(&[lost_sight_of(0, 7), get(5, 6, 0, 0), get(7, 8, 1, 7)]);
-        legal(&[lost_sight_of(0, 7), put(5, 6, 8, 1), get(7, 8, 1, 8)]);
-        legal(&[lost_sight_of(0, 7), lost_sight_of(0, 9), put(5, 6, 8, 3), get(7, 8, 3, 8)]);
-        illegal(&[lost_sight_of(0, 7), get(5, 6, 1, 7), put(7, 8, 8, 2), get(9, 10, 3, 7)], 3);
-        illegal(&[get(0, 1, 1, 7), lost_sight_of(2, 7)], 0);
+    fn unknown_write_applies_at_most_once_at_any_time() {
+        legal(&[unknown_put(0, 7), get(5, 6, 0, 0), get(7, 8, 1, 7)]);
+        legal(&[unknown_put(0, 7), put(5, 6, 8, 1), get(7, 8, 1, 8)]);
+        legal(&[unknown_put(0, 7), unknown_put(0, 9), put(5, 6, 8, 3), get(7, 8, 3, 8)]);
+        illegal(&[unknown_put(0, 7), get(5, 6, 1, 7), put(7, 8, 8, 2), get(9, 10, 3, 7)], 3);
+        illegal(&[get(0, 1, 1, 7), unknown_put(2, 7)], 0);
     }
 
     #[test]
-    fn compare_and_set_must_have_met_what_it_says() {
+    fn compare_and_set_outcome_must_match_the_state() {
         legal(&[
             cas(0, 1, 0, 7, Outcome::Written { version: 1 }),
             cas(2, 3, 0, 8, Outcome::Found { version: 1, found: 7 }),
@@ -224,20 +230,20 @@ mod tests {
         illegal(&[put(0, 1, 7, 1), cas(2, 3, 0, 8, Outcome::Written { version: 2 })], 1);
         illegal(&[put(0, 1, 7, 1), cas(2, 3, 1, 8, Outcome::Found { version: 1, found: 7 })], 1);
         let both = [1, 2].map(|value| cas(0, 9, 0, value, Outcome::Written { version: 1 }));
-        assert_eq!(check(&both).len(), 1, "only one of them can have found nothing");
+        assert_eq!(check(&both).len(), 1, "only one of them can have found the key missing");
         legal(&[cas(0, 1, 4, 7, Outcome::Unknown), get(2, 3, 0, 0)]);
     }
 
     #[test]
-    fn keys_are_judged_by_themselves() {
+    fn keys_are_checked_independently() {
         let mut other = put(2, 3, 8, 1);
         other.key = 1;
         legal(&[put(0, 1, 7, 1), other]);
     }
 
     #[test]
-    fn history_that_allows_too_many_orders_is_said_to_be_undecided() {
-        let mut history: Vec<Operation> = (0..40).map(|value| lost_sight_of(0, value + 1)).collect();
+    fn history_with_too_many_orders_is_undecided() {
+        let mut history: Vec<Operation> = (0..40).map(|value| unknown_put(0, value + 1)).collect();
         history.push(put(1, 2, 99, 21));
         assert!(matches!(check(&history)[..], [Flaw::Undecided(_)]));
     }

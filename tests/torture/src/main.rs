@@ -1,19 +1,20 @@
-//! Real replicas on this machine under load and faults, and a verdict on everything that their clients saw.
+//! The torture test. It runs real replica processes on this machine, injects faults under load, and checks that the
+//! clients' histories are linearizable and that no write is lost or duplicated.
 //!
-//! | module | what it does |
+//! | Module | Subject |
 //! |---|---|
-//! | [`plan`] | draws the faults of a group from a seed |
-//! | [`campaign`] | inflicts them, one after the other, and judges each round |
-//! | [`group`] | three replicas as processes |
-//! | [`disk`] | a disk for each |
-//! | [`network`] | the proxy between them |
-//! | [`switch`] | a network namespace for each |
-//! | [`command`] | programs that set both up |
-//! | [`clients`] | the load, and what it saw |
-//! | [`history`] | that, as a file |
-//! | [`count`] | lost and duplicated writes |
-//! | [`linearizable`] | is there an order that explains it all? |
-//! | [`tally`] | the figures |
+//! | [`plan`] | draws a group's faults from a seed |
+//! | [`campaign`] | injects the faults one at a time and checks each round |
+//! | [`group`] | three replica processes |
+//! | [`disk`] | a file system for each replica |
+//! | [`network`] | the proxies between replicas |
+//! | [`switch`] | a network namespace for each replica |
+//! | [`command`] | runs the system commands that set up disks and namespaces |
+//! | [`clients`] | the workload |
+//! | [`history`] | the recorded operations and their file format |
+//! | [`count`] | counts lost and duplicated writes |
+//! | [`linearizable`] | the linearizability checker |
+//! | [`tally`] | the results of a run |
 
 mod campaign;
 mod clients;
@@ -42,14 +43,14 @@ use lockstep_tally::{Ledger, Origin};
 use crate::campaign::Campaign;
 use crate::tally::Tally;
 
-/// Groups that have addresses.
+/// The number of groups for which there are addresses.
 const GROUPS_MAX: i64 = 30;
 
-/// Starts replicas, harms them under load, and judges what their clients saw. `make torture` builds all and runs this.
+/// Starts replicas, injects faults under load, and checks the client histories. `make torture` builds and runs this.
 #[derive(Parser)]
 #[command(name = "lockstep-torture", version)]
 struct Cli {
-    /// Judge these histories again, and do nothing else
+    /// Only check these history files
     #[arg(long, value_name = "FILE", num_args = 1.., exclusive = true)]
     check: Vec<PathBuf>,
 
@@ -57,39 +58,40 @@ struct Cli {
     #[arg(long, value_name = "FILE", default_value = "target/release/lockstep-replica")]
     replica: PathBuf,
 
-    /// Folder for the replicas' data; removed at the end unless something is wrong
+    /// Directory for the replicas' data; removed at the end unless the run fails
     #[arg(long, value_name = "DIR", default_value = "target/torture")]
     dir: PathBuf,
 
-    /// What the faults are drawn from; random unless given
+    /// Seed that selects the faults; random by default
     #[arg(long, value_name = "NUMBER")]
     seed: Option<u64>,
 
-    /// Groups of three replicas at the same time
-    #[arg(long, value_name = "COUNT", default_value_t = 3, value_parser = clap::value_parser!(u8).range(1..=GROUPS_MAX))]
+    /// Number of three-replica groups to run in parallel
+    #[arg(long, value_name = "COUNT", default_value_t = 3)]
+    #[arg(value_parser = clap::value_parser!(u8).range(1..=GROUPS_MAX))]
     groups: u8,
 
-    /// How long no further fault comes after
+    /// Time after which no further fault is injected
     #[arg(long, value_name = "SECONDS", default_value_t = 60)]
     seconds: u64,
 
-    /// Harm disks, cut power and pull cables as well: needs root, in mount and network namespaces of its own
+    /// Also inject disk faults, power cuts and pulled cables; needs root and private mount and network namespaces
     #[arg(long)]
     own_namespaces: bool,
 
-    /// Program that judges the same histories with Porcupine
+    /// Program that checks the same histories with Porcupine
     #[arg(long, value_name = "FILE")]
     porcupine: Option<PathBuf>,
 
-    /// Add this run to docs/tallies and docs/reliability.md
+    /// Record this run in docs/tallies and update the totals in docs/testing.md
     #[arg(long)]
     report: bool,
 }
 
 fn main() -> ExitCode {
     let cli = Cli::parse();
-    let ended = if cli.check.is_empty() { run(&cli) } else { check(&cli.check) };
-    match ended {
+    let result = if cli.check.is_empty() { run(&cli) } else { check(&cli.check) };
+    match result {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             eprintln!("lockstep-torture: {error}");
@@ -98,7 +100,7 @@ fn main() -> ExitCode {
     }
 }
 
-/// Judges histories that were kept.
+/// Checks saved history files.
 fn check(files: &[PathBuf]) -> Result<(), BenchError> {
     let mut flaws = 0;
     for file in files {
@@ -125,22 +127,22 @@ fn run(cli: &Cli) -> Result<(), BenchError> {
     println!("seed {seed}, {} groups, {} s", cli.groups, cli.seconds);
     let origin = cli.report.then(|| origin(cli, folder.path())).transpose()?;
     let began = Instant::now();
-    let (tally, ended) = all_groups(cli, seed, folder.path(), &interrupted);
+    let (tally, result) = all_groups(cli, seed, folder.path(), &interrupted);
     let took = began.elapsed();
     print!("{}", tally.text());
-    if ended == Err(BenchError::Interrupted) {
-        return ended;
+    if result == Err(BenchError::Interrupted) {
+        return result;
     }
-    // Also what was seen before something went wrong.
-    let ended = ended.and(cross_check(cli, folder.path())).and(tally.check());
-    // What went wrong counts as well.
-    let failure = ended.as_ref().err().map(|error| error.to_string().replace(&*folder.path().to_string_lossy(), "."));
-    let noted = origin.map_or(Ok(()), |origin| Ledger::TORTURE.append(&tally.row(origin, seed, took, failure)));
-    let ended = ended.and(noted.map_err(BenchError::Failed));
-    if let Err(error) = ended {
+    // Run the cross-check even after a failure, on the histories recorded until then.
+    let result = result.and(cross_check(cli, folder.path())).and(tally.check());
+    // Failed runs are recorded too.
+    let failure = result.as_ref().err().map(|error| error.to_string().replace(&*folder.path().to_string_lossy(), "."));
+    let recorded = origin.map_or(Ok(()), |origin| Ledger::TORTURE.append(&tally.row(origin, seed, took, failure)));
+    let result = result.and(recorded.map_err(BenchError::Failed));
+    if let Err(error) = result {
         let kept = folder.keep();
         return Err(BenchError::Failed(format!(
-            "{error}\nlogs, faults and histories: {}\nthe same faults again: make torture SEED={seed} GROUPS={}",
+            "{error}\nlogs, faults and histories: {}\nrepeat the same faults: make torture SEED={seed} GROUPS={}",
             kept.display(),
             cli.groups
         )));
@@ -148,9 +150,9 @@ fn run(cli: &Cli) -> Result<(), BenchError> {
     Ok(())
 }
 
-/// Runs all groups, each on a thread of its own, until time is up or one of them finds something.
+/// Runs each group on its own thread until the time is up or one of them fails.
 fn all_groups(cli: &Cli, seed: u64, folder: &Path, interrupted: &AtomicBool) -> (Tally, Result<(), BenchError>) {
-    let (until, found) = (Instant::now() + Duration::from_secs(cli.seconds), AtomicBool::new(false));
+    let (until, failed) = (Instant::now() + Duration::from_secs(cli.seconds), AtomicBool::new(false));
     let one = |group: u8| {
         let campaign = Campaign {
             replica: cli.replica.clone(),
@@ -165,46 +167,46 @@ fn all_groups(cli: &Cli, seed: u64, folder: &Path, interrupted: &AtomicBool) -> 
             Ok(runtime) => runtime,
             Err(error) => return (tally, Err(BenchError::Failed(format!("failed to start a runtime: {error}")))),
         };
-        let is_over = || Instant::now() >= until || found.load(Ordering::Relaxed);
-        let ended = runtime.block_on(async {
+        let is_over = || Instant::now() >= until || failed.load(Ordering::Relaxed);
+        let result = runtime.block_on(async {
             tokio::select! {
-                ended = campaign.run(is_over, &mut tally) => ended,
-                () = raised(interrupted) => Err(BenchError::Interrupted),
+                result = campaign.run(is_over, &mut tally) => result,
+                () = wait_for_signal(interrupted) => Err(BenchError::Interrupted),
             }
         });
-        let ended = ended.map_err(|error| match error {
+        let result = result.map_err(|error| match error {
             BenchError::Interrupted => error,
-            BenchError::Failed(why) => BenchError::Failed(format!("group {}: {why}", group + 1)),
+            BenchError::Failed(reason) => BenchError::Failed(format!("group {}: {reason}", group + 1)),
         });
-        found.fetch_or(ended.is_err(), Ordering::Relaxed);
-        (tally, ended)
+        failed.fetch_or(result.is_err(), Ordering::Relaxed);
+        (tally, result)
     };
     std::thread::scope(|scope| {
         let one = &one;
         let groups: Vec<_> = (0..cli.groups).map(|group| scope.spawn(move || one(group))).collect();
         let mut all = (Tally::default(), Ok(()));
         for group in groups {
-            let (tally, ended) = group
+            let (tally, result) = group
                 .join()
                 .unwrap_or_else(|_| (Tally::default(), Err(BenchError::Failed("a group panicked".to_owned()))));
             all.0.add(tally);
-            // What one group found is kept though another one was interrupted.
-            if ended.is_err() && !matches!(all.1, Err(BenchError::Failed(_))) {
-                all.1 = ended;
+            // A failure takes precedence over an interruption of another group.
+            if result.is_err() && !matches!(all.1, Err(BenchError::Failed(_))) {
+                all.1 = result;
             }
         }
         all
     })
 }
 
-/// Waits for a signal.
-async fn raised(interrupted: &AtomicBool) {
+/// Waits until the process has received a termination signal.
+async fn wait_for_signal(interrupted: &AtomicBool) {
     while !interrupted.load(Ordering::Relaxed) {
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
 }
 
-/// Has all histories judged by a checker that others wrote.
+/// Checks all histories with Porcupine, an independent checker.
 fn cross_check(cli: &Cli, folder: &Path) -> Result<(), BenchError> {
     let Some(porcupine) = &cli.porcupine else { return Ok(()) };
     let status = Command::new(porcupine).arg(folder).status();
@@ -213,6 +215,6 @@ fn cross_check(cli: &Cli, folder: &Path) -> Result<(), BenchError> {
 }
 
 fn origin(cli: &Cli, folder: &Path) -> Result<Origin, BenchError> {
-    let disks = if cli.own_namespaces { "disks in memory" } else { "no disk harmed" };
+    let disks = if cli.own_namespaces { "disks in memory" } else { "no disk faults" };
     Ledger::TORTURE.origin(format!("{}, {disks}, {} groups", describe(folder), cli.groups)).map_err(BenchError::Failed)
 }

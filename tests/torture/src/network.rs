@@ -1,5 +1,6 @@
-//! The network between the replicas of a group: a proxy on every link, and the weather in each direction. A replica dials the
-//! others through it and is not told their own addresses. Clients reach the replicas without it.
+//! The network between the replicas of a group: a TCP proxy on every link, with separate faults for each direction.
+//!
+//! Replicas know only the proxy addresses of their peers. Clients connect to replicas directly.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -13,36 +14,37 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
-/// Bytes that are passed on at a time.
+/// The number of bytes that are forwarded at a time.
 const CHUNK: usize = 64 << 10;
 
-/// From one replica to another, by their numbers.
+/// The indexes of the sending and the receiving replica.
 pub(crate) type Direction = (usize, usize);
 
-/// What happens to the bytes that one replica sends to another.
+/// The faults in one direction of a link.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Weather {
-    /// Nothing arrives, not even that a connection was closed. What was sent comes later, as TCP sends it again.
+pub(crate) struct LinkFaults {
+    /// Whether all data is held back, including the end of the stream. It arrives after the cut, as with TCP
+    /// retransmission.
     pub(crate) cut: bool,
-    /// Each chunk takes so long.
+    /// The delay of each chunk.
     pub(crate) delay: Duration,
-    /// Connections that carry such bytes are reset whenever this changes.
+    /// Incrementing this resets all connections that carry this direction.
     pub(crate) resets: u64,
-    /// The next chunk is garbled whenever this changes.
+    /// Incrementing this corrupts the next chunk.
     pub(crate) garbled: u64,
-    /// How.
+    /// The kind of that corruption.
     pub(crate) garble: Garble,
 }
 
-/// What TCP promises not to do, and a box in between does all the same.
+/// A corruption of the byte stream, as a faulty middlebox can cause in spite of TCP.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Garble {
-    /// One bit is another one.
+    /// One bit is flipped.
     #[default]
     Flip,
-    /// From some byte on the chunk never comes; every other time all of it, and so most often whole frames.
+    /// The end of the chunk is dropped. Half of the time the whole chunk is, which usually removes whole frames.
     Lose,
-    /// It comes twice.
+    /// The chunk is sent twice.
     Repeat,
 }
 
@@ -57,15 +59,15 @@ impl Garble {
     }
 }
 
-/// All links of a group. Dropped, they are gone.
+/// All links of a group. Dropping it stops the proxies.
 pub(crate) struct Network {
-    weather: BTreeMap<Direction, watch::Sender<Weather>>,
+    faults: BTreeMap<Direction, watch::Sender<LinkFaults>>,
     _links: JoinSet<()>,
 }
 
 impl Network {
-    /// Links between so many replicas: `entrance` is where the first one of a direction dials the second, which listens at
-    /// `exit`. Must be called within a Tokio runtime.
+    /// Starts a proxy for each ordered pair of replicas. `entrance` gives the address at which the first dials the
+    /// second, and `exit` gives the address on which a replica listens. Must be called within a Tokio runtime.
     pub(crate) async fn start(
         replicas: usize,
         entrance: impl Fn(Direction) -> SocketAddr,
@@ -73,43 +75,43 @@ impl Network {
     ) -> io::Result<Self> {
         let pairs = (0..replicas).flat_map(|from| (0..replicas).map(move |to| (from, to)));
         let directions: Vec<Direction> = pairs.filter(|(from, to)| from != to).collect();
-        let weather: BTreeMap<_, _> =
-            directions.iter().map(|direction| (*direction, watch::Sender::new(Weather::default()))).collect();
+        let faults: BTreeMap<_, _> =
+            directions.iter().map(|direction| (*direction, watch::Sender::new(LinkFaults::default()))).collect();
         let mut links = JoinSet::new();
         for (from, to) in directions {
             let listener = TcpListener::bind(entrance((from, to))).await?;
-            links.spawn(serve(listener, exit(to), weather[&(from, to)].subscribe(), weather[&(to, from)].subscribe()));
+            links.spawn(serve(listener, exit(to), faults[&(from, to)].subscribe(), faults[&(to, from)].subscribe()));
         }
-        Ok(Network { weather, _links: links })
+        Ok(Network { faults, _links: links })
     }
 
-    /// Changes the weather in some directions.
-    pub(crate) fn change(&self, which: impl Fn(Direction) -> bool, change: impl Fn(&mut Weather)) {
-        for (_, weather) in self.weather.iter().filter(|(direction, _)| which(**direction)) {
-            weather.send_modify(&change);
+    /// Changes the faults of the selected directions.
+    pub(crate) fn change(&self, which: impl Fn(Direction) -> bool, change: impl Fn(&mut LinkFaults)) {
+        for (_, faults) in self.faults.iter().filter(|(direction, _)| which(**direction)) {
+            faults.send_modify(&change);
         }
     }
 
     /// Ends all cuts and delays.
     pub(crate) fn heal(&self) {
-        self.change(|_| true, |weather| *weather = Weather { cut: false, delay: Duration::ZERO, ..*weather });
+        self.change(|_| true, |faults| *faults = LinkFaults { cut: false, delay: Duration::ZERO, ..*faults });
     }
 }
 
-/// Takes connections of one link for ever.
+/// Accepts and proxies the connections of one link.
 async fn serve(
     listener: TcpListener,
     exit: SocketAddr,
-    there: watch::Receiver<Weather>,
-    back: watch::Receiver<Weather>,
+    outbound: watch::Receiver<LinkFaults>,
+    inbound: watch::Receiver<LinkFaults>,
 ) {
     let mut connections = JoinSet::new();
     loop {
         tokio::select! {
             accepted = listener.accept() => {
-                // One that is gone again, or too many open files: the caller tries again.
+                // Ignore accept errors, such as an aborted connection or too many open files. The replica redials.
                 if let Ok((stream, _)) = accepted {
-                    connections.spawn(connect(stream, exit, there.clone(), back.clone()));
+                    connections.spawn(connect(stream, exit, outbound.clone(), inbound.clone()));
                 }
             }
             Some(_) = connections.join_next() => {}
@@ -117,35 +119,40 @@ async fn serve(
     }
 }
 
-/// One connection, until either end closes it or it is reset.
-async fn connect(near: TcpStream, exit: SocketAddr, there: watch::Receiver<Weather>, back: watch::Receiver<Weather>) {
-    // What changes from here on is meant for this connection too.
-    let since = (*there.borrow(), *back.borrow());
-    // Who does not listen now refuses: the caller's connection is closed.
+/// Proxies one connection until either end closes it or it is reset.
+async fn connect(
+    near: TcpStream,
+    exit: SocketAddr,
+    outbound: watch::Receiver<LinkFaults>,
+    inbound: watch::Receiver<LinkFaults>,
+) {
+    // Faults that are injected from now on apply to this connection.
+    let since = (*outbound.borrow(), *inbound.borrow());
+    // If the target is not listening, close the dialler's connection.
     let Ok(far) = TcpStream::connect(exit).await else { return };
     let _ = (near.set_nodelay(true), far.set_nodelay(true));
     let ((near_reads, near_writes), (far_reads, far_writes)) = (near.into_split(), far.into_split());
-    // Dropped, both connections are closed.
+    // Returning drops and closes both connections.
     let _ = tokio::select! {
-        ended = pass(near_reads, far_writes, there.clone(), since.0.garbled) => ended,
-        ended = pass(far_reads, near_writes, back.clone(), since.1.garbled) => ended,
-        () = reset(there, since.0.resets) => Ok(()),
-        () = reset(back, since.1.resets) => Ok(()),
+        result = forward(near_reads, far_writes, outbound.clone(), since.0.garbled) => result,
+        result = forward(far_reads, near_writes, inbound.clone(), since.1.garbled) => result,
+        () = reset(outbound, since.0.resets) => Ok(()),
+        () = reset(inbound, since.1.resets) => Ok(()),
     };
 }
 
-/// Passes bytes on, as the weather lets it.
-async fn pass(
+/// Forwards the bytes of one direction and applies its faults.
+async fn forward(
     mut from: OwnedReadHalf,
     mut to: OwnedWriteHalf,
-    mut weather: watch::Receiver<Weather>,
+    mut faults: watch::Receiver<LinkFaults>,
     mut garbled: u64,
 ) -> io::Result<()> {
     let mut chunk = Vec::with_capacity(CHUNK);
     loop {
         chunk.clear();
         let length = from.read_buf(&mut chunk).await?;
-        let Ok(now) = weather.wait_for(|weather| !weather.cut).await.map(|now| *now) else { return Ok(()) };
+        let Ok(now) = faults.wait_for(|faults| !faults.cut).await.map(|now| *now) else { return Ok(()) };
         if length == 0 {
             return Ok(());
         }
@@ -160,10 +167,10 @@ async fn pass(
     }
 }
 
-/// Waits until connections are to be reset.
-async fn reset(mut weather: watch::Receiver<Weather>, resets: u64) {
-    // An error: the network is gone.
-    let _ = weather.wait_for(|weather| weather.resets != resets).await;
+/// Waits until a reset is requested.
+async fn reset(mut faults: watch::Receiver<LinkFaults>, resets: u64) {
+    // An error means that the network was dropped.
+    let _ = faults.wait_for(|faults| faults.resets != resets).await;
 }
 
 #[cfg(test)]
@@ -174,7 +181,7 @@ mod tests {
 
     const LONG: Duration = Duration::from_secs(30);
 
-    /// A link from replica 0 to replica 1: the network, what 0 has of a connection, and what 1 has.
+    /// Returns a network and the two ends of a connection from replica 0 to replica 1.
     async fn link() -> (Network, TcpStream, TcpStream) {
         let free = || std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
         let listener = free();
@@ -183,27 +190,30 @@ mod tests {
         let exit = listener.local_addr().expect("an address");
         let entrances = [free(), free()].map(|listener| listener.local_addr().expect("an address"));
         let network = Network::start(2, |(from, _)| entrances[from], |_| exit).await.expect("free ports");
-        let near = TcpStream::connect(entrances[0]).await.expect("it listens");
-        let (far, _) = listener.accept().await.expect("it is passed on");
+        let near = TcpStream::connect(entrances[0]).await.expect("the proxy listens");
+        let (far, _) = listener.accept().await.expect("the proxy connects");
         (network, near, far)
     }
 
     async fn received(stream: &mut TcpStream) -> [u8; 4] {
         let mut bytes = [0; 4];
-        timeout(LONG, stream.read_exact(&mut bytes)).await.expect("they come").expect("it is open");
+        timeout(LONG, stream.read_exact(&mut bytes))
+            .await
+            .expect("the bytes arrive in time")
+            .expect("the connection is open");
         bytes
     }
 
     #[tokio::test]
-    async fn cut_direction_holds_bytes_back_until_it_is_healed_and_the_other_one_does_not() {
+    async fn cut_holds_back_one_direction_until_healed() {
         let (network, mut near, mut far) = link().await;
-        network.change(|direction| direction == (0, 1), |weather| weather.cut = true);
-        near.write_all(b"held").await.expect("it is taken");
-        far.write_all(b"back").await.expect("it is taken");
+        network.change(|direction| direction == (0, 1), |faults| faults.cut = true);
+        near.write_all(b"held").await.expect("the write succeeds");
+        far.write_all(b"back").await.expect("the write succeeds");
         assert_eq!(&received(&mut near).await, b"back");
         let mut byte = [0];
         let early = timeout(Duration::from_millis(50), far.read(&mut byte)).await;
-        assert!(early.is_err(), "nothing comes through a cut");
+        assert!(early.is_err(), "no bytes pass a cut");
         network.heal();
         assert_eq!(&received(&mut far).await, b"held");
     }
@@ -211,18 +221,18 @@ mod tests {
     #[tokio::test]
     async fn flip_changes_one_bit_of_one_chunk() {
         let (network, mut near, mut far) = link().await;
-        near.write_all(&[0; 4]).await.expect("it is taken");
+        near.write_all(&[0; 4]).await.expect("the write succeeds");
         assert_eq!(received(&mut far).await, [0; 4]);
-        network.change(|direction| direction == (0, 1), |weather| weather.garbled += 1);
-        near.write_all(&[0; 4]).await.expect("it is taken");
+        network.change(|direction| direction == (0, 1), |faults| faults.garbled += 1);
+        near.write_all(&[0; 4]).await.expect("the write succeeds");
         let bits: u32 = received(&mut far).await.iter().map(|byte| byte.count_ones()).sum();
         assert_eq!(bits, 1);
-        near.write_all(&[0; 4]).await.expect("it is taken");
+        near.write_all(&[0; 4]).await.expect("the write succeeds");
         assert_eq!(received(&mut far).await, [0; 4]);
     }
 
     #[test]
-    fn chunk_is_cut_short_or_comes_twice() {
+    fn garble_repeats_or_truncates_a_chunk() {
         let mut chunk = b"abc".to_vec();
         Garble::Repeat.apply(&mut chunk);
         assert_eq!(chunk, b"abcabc");
@@ -233,10 +243,10 @@ mod tests {
     #[tokio::test]
     async fn reset_closes_the_connection_at_both_ends() {
         let (network, mut near, mut far) = link().await;
-        network.change(|direction| direction == (1, 0), |weather| weather.resets += 1);
+        network.change(|direction| direction == (1, 0), |faults| faults.resets += 1);
         for stream in [&mut near, &mut far] {
-            let ended = timeout(LONG, stream.read(&mut [0])).await.expect("it is closed");
-            assert!(matches!(ended, Ok(0) | Err(_)));
+            let result = timeout(LONG, stream.read(&mut [0])).await.expect("the connection closes in time");
+            assert!(matches!(result, Ok(0) | Err(_)));
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Which faults come, one after the other: drawn from a seed alone, so that the same seed brings the same ones.
+//! The sequence of faults. It depends only on the seed, so the same seed gives the same faults.
 
 use std::fmt;
 use std::time::Duration;
@@ -8,81 +8,81 @@ use rand::{RngExt, SeedableRng};
 
 use crate::network::Garble;
 
-/// Whom a fault is aimed at: what a replica is when it comes.
+/// The target of a fault, by its role at the time of the fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Whom {
+pub(crate) enum Target {
     Leader,
-    /// The first or the second one that follows.
+    /// The first or the second follower.
     Follower(usize),
 }
 
-/// What is done to a group.
+/// A fault to inject into a group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Fault {
     /// SIGKILL.
-    Kill(Whom),
-    /// SIGKILL, and once more so long after the next start: in the middle of reading its log, perhaps.
-    KillTwice(Whom, Duration),
-    /// SIGKILL to all at once.
+    Kill(Target),
+    /// SIGKILL, and another one this long after the restart, possibly while the replica reads its log.
+    KillTwice(Target, Duration),
+    /// SIGKILL to all replicas at once.
     KillAll,
     /// SIGSTOP, and SIGCONT after this time.
-    Pause(Whom, Duration),
-    /// Nothing passes between it and the others.
-    Isolate(Whom, Duration),
-    /// It hears nobody, and is heard.
-    Deafen(Whom, Duration),
-    /// Nobody hears it, and it hears all.
-    Mute(Whom, Duration),
-    /// The leader and one follower are parted; the third one reaches both.
-    Part(usize, Duration),
-    /// All that replicas send each other is late.
+    Pause(Target, Duration),
+    /// The replica is partitioned from its peers in both directions.
+    Isolate(Target, Duration),
+    /// The replica's inbound peer traffic is blocked.
+    BlockInbound(Target, Duration),
+    /// The replica's outbound peer traffic is blocked.
+    BlockOutbound(Target, Duration),
+    /// The link between the leader and one follower is cut. The third replica reaches both.
+    CutLink(usize, Duration),
+    /// All peer traffic is delayed.
     Delay { by: Duration, lasts: Duration },
     /// All connections between replicas are reset.
     Reset,
-    /// In each direction between two replicas, what is sent next is garbled.
+    /// The next chunk in each direction of each link is corrupted.
     Garble(Garble),
-    /// Its disk has no room left.
-    FillDisk(Whom, Duration),
-    /// Its disk fails; it ends by itself, and starts again on what was written.
-    BreakDisk(Whom),
-    /// Its power is cut: what the kernel had not written to its disk is gone.
-    CutPower(Whom),
-    /// The power of all is cut at once.
+    /// The replica's disk is full.
+    FillDisk(Target, Duration),
+    /// The replica's disk fails. The replica exits by itself and restarts on what the disk kept.
+    BreakDisk(Target),
+    /// The replica loses power, and with it the data that the kernel had not written.
+    CutPower(Target),
+    /// All replicas lose power at once.
     CutAllPower,
-    /// Its cable is pulled: neither replicas nor clients reach it, and nobody is told.
-    Unplug(Whom, Duration),
-    /// SIGKILL, and one bit of its files is another one at the next start.
-    Rot(Whom),
+    /// The replica's cable is pulled, so that packets of peers and clients are dropped silently.
+    Unplug(Target, Duration),
+    /// SIGKILL, and one bit of the replica's files is flipped before the restart.
+    CorruptFile(Target),
 }
 
 impl Fault {
-    /// What it is counted as.
+    /// Returns the name under which the fault is counted. It is also the key in `docs/tallies/torture.tsv`.
     pub(crate) fn kind(self) -> &'static str {
         match self {
-            Fault::Kill(Whom::Leader) => "leader killed",
-            Fault::Kill(Whom::Follower(_)) => "follower killed",
+            Fault::Kill(Target::Leader) => "leader killed",
+            Fault::Kill(Target::Follower(_)) => "follower killed",
             Fault::KillTwice(..) => "killed again while starting",
             Fault::KillAll => "all killed",
-            Fault::Pause(Whom::Leader, _) => "leader paused",
-            Fault::Pause(Whom::Follower(_), _) => "follower paused",
-            Fault::Isolate(..) => "isolated",
-            Fault::Deafen(..) | Fault::Mute(..) => "cut one way",
-            Fault::Part(..) => "one link cut",
+            Fault::Pause(Target::Leader, _) => "leader paused",
+            Fault::Pause(Target::Follower(_), _) => "follower paused",
+            Fault::Isolate(..) => "replica isolated",
+            Fault::BlockInbound(..) | Fault::BlockOutbound(..) => "one-way partition",
+            Fault::CutLink(..) => "one link partitioned",
             Fault::Delay { .. } => "links slow",
             Fault::Reset => "links reset",
             Fault::Garble(Garble::Flip) => "bits flipped on all links",
             Fault::Garble(Garble::Lose) => "bytes lost on all links",
             Fault::Garble(Garble::Repeat) => "bytes repeated on all links",
             Fault::FillDisk(..) => "disk full",
-            Fault::BreakDisk(_) => "disk broken",
+            Fault::BreakDisk(_) => "disk failed",
             Fault::CutPower(_) => "power cut",
-            Fault::CutAllPower => "power of all cut",
+            Fault::CutAllPower => "power cut of all replicas",
             Fault::Unplug(..) => "cable pulled",
-            Fault::Rot(_) => "killed, a file damaged",
+            Fault::CorruptFile(_) => "killed and a file corrupted",
         }
     }
 
-    /// Whether replicas are killed: such a cycle is one of those that are counted.
+    /// Returns whether the fault kills a replica, and so counts as a kill cycle.
     pub(crate) fn kills(self) -> bool {
         match self {
             Fault::Kill(_)
@@ -90,12 +90,12 @@ impl Fault {
             | Fault::KillAll
             | Fault::CutPower(_)
             | Fault::CutAllPower
-            | Fault::Rot(_) => true,
+            | Fault::CorruptFile(_) => true,
             Fault::Pause(..)
             | Fault::Isolate(..)
-            | Fault::Deafen(..)
-            | Fault::Mute(..)
-            | Fault::Part(..)
+            | Fault::BlockInbound(..)
+            | Fault::BlockOutbound(..)
+            | Fault::CutLink(..)
             | Fault::Delay { .. }
             | Fault::Reset
             | Fault::Garble(_)
@@ -112,26 +112,26 @@ impl fmt::Display for Fault {
     }
 }
 
-/// The faults of one group, without end.
+/// The endless sequence of faults for one group.
 pub(crate) struct Plan {
     random: StdRng,
-    /// Whether there are disks that may be harmed, and cables.
+    /// Whether disk faults and pulled cables are available.
     own_namespaces: bool,
 }
 
 impl Plan {
-    /// The plan of a group, by its number, in the run of this seed.
+    /// Creates the plan for one group of the run with this seed.
     pub(crate) fn new(seed: u64, group: u8, own_namespaces: bool) -> Self {
-        // Far apart, so that a run of the next seed has other groups.
+        // Spread the seeds, so that consecutive seeds do not share group plans.
         let random = StdRng::seed_from_u64(seed.wrapping_mul(0x9E37_79B9_7F4A_7C15).wrapping_add(u64::from(group)));
         Plan { random, own_namespaces }
     }
 
-    fn whom(&mut self) -> Whom {
+    fn target(&mut self) -> Target {
         match self.random.random_range(0..4) {
-            0 => Whom::Follower(0),
-            1 => Whom::Follower(1),
-            _ => Whom::Leader,
+            0 => Target::Follower(0),
+            1 => Target::Follower(1),
+            _ => Target::Leader,
         }
     }
 
@@ -144,28 +144,28 @@ impl Iterator for Plan {
     type Item = Fault;
 
     fn next(&mut self) -> Option<Fault> {
-        // Each draw is made whether it is used or not: what one fault needs changes none of the next.
-        let (kind, whom, short, long) =
-            (self.random.random_range(0..100), self.whom(), self.millis(0, 300), self.millis(100, 1500));
+        // Draw every parameter even if it is unused, so that one fault's kind does not affect the later faults.
+        let (kind, target, short, long) =
+            (self.random.random_range(0..100), self.target(), self.millis(0, 300), self.millis(100, 1500));
         Some(match kind {
-            0..10 if self.own_namespaces => Fault::CutPower(whom),
-            0..40 => Fault::Kill(Whom::Leader),
-            40..50 => Fault::Kill(Whom::Follower(kind % 2)),
-            50..60 => Fault::KillTwice(whom, short),
+            0..10 if self.own_namespaces => Fault::CutPower(target),
+            0..40 => Fault::Kill(Target::Leader),
+            40..50 => Fault::Kill(Target::Follower(kind % 2)),
+            50..60 => Fault::KillTwice(target, short),
             60..64 if self.own_namespaces => Fault::CutAllPower,
             60..67 => Fault::KillAll,
-            67..70 => Fault::Rot(whom),
-            70..75 => Fault::Pause(whom, long),
-            75..79 if self.own_namespaces => Fault::Unplug(whom, long),
-            75..82 => Fault::Isolate(whom, long),
-            82..84 => Fault::Deafen(whom, long),
-            84..86 => Fault::Mute(whom, long),
-            86..89 => Fault::Part(kind % 2, long),
+            67..70 => Fault::CorruptFile(target),
+            70..75 => Fault::Pause(target, long),
+            75..79 if self.own_namespaces => Fault::Unplug(target, long),
+            75..82 => Fault::Isolate(target, long),
+            82..84 => Fault::BlockInbound(target, long),
+            84..86 => Fault::BlockOutbound(target, long),
+            86..89 => Fault::CutLink(kind % 2, long),
             89..92 => Fault::Delay { by: short / 10, lasts: long },
             92..94 => Fault::Reset,
             94..97 => Fault::Garble([Garble::Flip, Garble::Lose, Garble::Repeat][kind % 3]),
-            97 if self.own_namespaces => Fault::BreakDisk(whom),
-            _ if self.own_namespaces => Fault::FillDisk(whom, long),
+            97 if self.own_namespaces => Fault::BreakDisk(target),
+            _ if self.own_namespaces => Fault::FillDisk(target, long),
             _ => Fault::KillAll,
         })
     }
@@ -182,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn same_seed_brings_the_same_faults_and_another_one_others() {
+    fn faults_depend_only_on_seed_and_group() {
         assert_eq!(drawn(7, 1), drawn(7, 1));
         assert_ne!(drawn(7, 1), drawn(8, 1));
         assert_ne!(drawn(7, 1), drawn(7, 2));

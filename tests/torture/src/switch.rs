@@ -1,6 +1,8 @@
-//! A network namespace for each replica, at the end of a cable to one switch. Who pulls the cable leaves both sides without a word: the
-//! kernel of neither learns of it, as with a broken switch, while the proxy of [`crate::network`] takes what it holds back.
-//! Clients and proxies stand at the switch. All of it goes with the last process of this program's own namespaces.
+//! A network namespace for each replica, connected to one bridge (the switch) by a virtual cable.
+//!
+//! Pulling a cable drops packets silently, as a broken switch does, and neither kernel is notified. In contrast, a
+//! proxy of [`crate::network`] still acknowledges at the TCP level the bytes that it holds back. Clients and proxies
+//! use the switch's address. Everything here disappears with the last process in this program's namespaces.
 
 use std::fs;
 use std::net::{IpAddr, Ipv4Addr};
@@ -10,36 +12,36 @@ use lockstep_bench::BenchError;
 
 use crate::command;
 
-/// Where clients and proxies are.
-pub(crate) const HERE: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 53, 255, 254));
+/// The address of the switch, where clients and proxies run.
+pub(crate) const ADDRESS: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 53, 255, 254));
 
-/// Sets up the switch.
+/// Creates the switch.
 ///
 /// # Errors
-/// This program has no network and mount namespaces of its own, or no right to use them.
+/// This program is not in private network and mount namespaces, or lacks the privileges to configure them.
 pub(crate) fn start() -> Result<(), BenchError> {
     for kind in ["mnt", "net"] {
         let of = |process: &str| fs::read_link(format!("/proc/{process}/ns/{kind}")).ok();
         if of("self") == of("1") {
-            let way_out = "start it with tests/torture/run, or with unshare --mount --net";
-            return Err(BenchError::Failed(format!("--own-namespaces harms those of the machine: {way_out}")));
+            let remedy = "start it with tests/torture/run, or with unshare --mount --net";
+            return Err(BenchError::Failed(format!("--own-namespaces would modify the host's namespaces: {remedy}")));
         }
     }
-    // The names of namespaces are files there, which nobody else is to see.
+    // Namespace names are files under /run. A private /run hides them from the host.
     run("mount", "-t tmpfs tmpfs /run")?;
     run("ip", "link set lo up")?;
-    // An address of its own: it would take that of a cable, and another one with each that is pulled.
+    // Set a fixed MAC address. Otherwise the bridge takes that of a port, and changes it when that cable is pulled.
     run("ip", "link add switch address 02:00:00:00:00:01 type bridge")?;
-    run("ip", &format!("address add {HERE}/16 dev switch"))?;
+    run("ip", &format!("address add {ADDRESS}/16 dev switch"))?;
     run("ip", "link set switch up")
 }
 
-/// The cable of a replica, and the namespace at its end.
+/// A replica's network namespace and its link to the switch.
 pub(crate) struct Cable(String);
 
 impl Cable {
-    /// Lays it: the replica has this address.
-    pub(crate) fn lay(group: u8, replica: usize, address: IpAddr) -> Result<Self, BenchError> {
+    /// Creates the namespace and its link, and assigns `address` to it.
+    pub(crate) fn create(group: u8, replica: usize, address: IpAddr) -> Result<Self, BenchError> {
         let name = format!("g{group}r{replica}");
         run("ip", &format!("netns add {name}"))?;
         run("ip", &format!("link add {name} type veth peer name eth0 netns {name}"))?;
@@ -51,19 +53,20 @@ impl Cable {
         Ok(Cable(name))
     }
 
-    /// What a program is started with so that it runs at the end of the cable.
+    /// Returns the command prefix that runs a program in this namespace.
     pub(crate) fn enter(&self) -> [String; 3] {
         ["nsenter".to_owned(), format!("--net=/run/netns/{}", self.0), "--".to_owned()]
     }
 
-    /// Plugs it in again.
+    /// Reconnects the cable.
     pub(crate) fn plug(&self) -> Result<(), BenchError> {
         run("bridge", &format!("link set dev {} state forwarding", self.0))
     }
 
-    /// From now on nothing passes.
+    /// Disconnects the cable, so that all packets are dropped.
     pub(crate) fn pull(&self) -> Result<(), BenchError> {
-        // Not `ip link set … type bridge_slave`: that announces a change of the link, upon which the switch lets it through again.
+        // Do not use `ip link set … type bridge_slave`. It emits a link change event, on which the bridge enables the
+        // port again.
         run("bridge", &format!("link set dev {} state disabled", self.0))
     }
 }

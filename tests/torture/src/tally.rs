@@ -1,4 +1,4 @@
-//! What a run did and saw, as a table for people and as a row of its ledger.
+//! The results of a run, as text for the terminal and as a row for `docs/tallies/torture.tsv`.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -9,13 +9,13 @@ use lockstep_tally::{Counts, Origin, Run};
 
 use crate::plan::Fault;
 
-/// No silent leader is replaced so soon: half of the election time.
-const UNMISSED: Duration = Duration::from_millis(250);
+/// Half of the election timeout. An unresponsive leader cannot be replaced faster than this.
+const FAILOVER_MIN: Duration = Duration::from_millis(250);
 
-/// What happened, in one group or in all.
+/// The results of one group or of a whole run.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Tally {
-    /// Cycles in which replicas were killed.
+    /// The number of faults that killed a replica.
     pub(crate) kills: u64,
     pub(crate) faults: BTreeMap<&'static str, u64>,
     pub(crate) histories: u64,
@@ -25,20 +25,20 @@ pub(crate) struct Tally {
     pub(crate) duplicated: u64,
     pub(crate) illegal: u64,
     pub(crate) undecided: u64,
-    /// From the leader's death to the next acknowledged write that began after it.
+    /// For each killed leader, the time until a write that began after the kill was acknowledged.
     pub(crate) killed: Vec<Duration>,
-    /// The same of a leader that was paused or cut off.
+    /// The same times for leaders that were paused or partitioned.
     pub(crate) silent: Vec<Duration>,
 }
 
 impl Tally {
-    /// Counts a fault, once what came of it is judged.
-    pub(crate) fn caused(&mut self, fault: Fault) {
+    /// Counts a fault whose round has completed.
+    pub(crate) fn injected(&mut self, fault: Fault) {
         self.kills += u64::from(fault.kills());
         *self.faults.entry(fault.kind()).or_default() += 1;
     }
 
-    /// Adds what another group did.
+    /// Adds the results of another group.
     pub(crate) fn add(&mut self, other: Tally) {
         self.kills += other.kills;
         for (kind, count) in other.faults {
@@ -55,11 +55,14 @@ impl Tally {
         self.silent.extend(other.silent);
     }
 
-    /// An error if the faults that silence a leader do not: what does no harm proves nothing. Now and then the lead has moved on just before.
+    /// Fails if too many leader outages had no visible effect, which means that the fault injection is not working. A
+    /// few are expected, because leadership sometimes moves just before the fault.
     pub(crate) fn check(&self) -> Result<(), BenchError> {
-        let (unmissed, all) = (self.silent.iter().filter(|time| **time < UNMISSED).count(), self.silent.len());
-        if unmissed > 2 + all / 20 {
-            return Err(BenchError::Failed(format!("{unmissed} of {all} leaders that were silenced were not missed")));
+        let (too_fast, all) = (self.silent.iter().filter(|time| **time < FAILOVER_MIN).count(), self.silent.len());
+        if too_fast > 2 + all / 20 {
+            return Err(BenchError::Failed(format!(
+                "{too_fast} of {all} leader outages did not interrupt writes; the fault injection is not working"
+            )));
         }
         Ok(())
     }
@@ -70,10 +73,10 @@ impl Tally {
             ("operations", self.operations),
             ("writes lost", self.lost),
             ("writes duplicated", self.duplicated),
-            ("writes whose outcome stayed unknown", self.unknown),
+            ("writes with an unknown outcome", self.unknown),
             ("histories", self.histories),
             ("histories not linearizable", self.illegal),
-            ("keys that the checker could not decide", self.undecided),
+            ("keys undecided", self.undecided),
         ]
     }
 
@@ -81,24 +84,25 @@ impl Tally {
         self.faults.iter().map(|(kind, count)| (kind.to_string(), *count)).collect()
     }
 
-    /// What is printed at the end of a run.
+    /// Returns the summary that is printed at the end of a run.
     pub(crate) fn text(&self) -> String {
         let mut text = String::new();
-        let mut line = |what: &str, value: String| writeln!(text, "{what:<48} {value}").expect("a string takes all");
+        let mut line =
+            |name: &str, value: String| writeln!(text, "{name:<52} {value}").expect("writing to a string cannot fail");
         line("faults", self.faults().to_string());
-        self.figures().into_iter().for_each(|(what, count)| line(what, count.to_string()));
+        self.figures().into_iter().for_each(|(name, count)| line(name, count.to_string()));
         line("leader killed to next write: p50; p99; longest", percentiles(&self.killed));
-        line("leader silent to next write: p50; p99; longest", percentiles(&self.silent));
+        line("leader unresponsive to next write: p50; p99; longest", percentiles(&self.silent));
         text
     }
 
-    /// What is kept of a run.
+    /// Returns the row that records this run.
     pub(crate) fn row(&self, origin: Origin, seed: u64, took: Duration, failure: Option<String>) -> Run {
         Run {
             origin,
             seeds: seed..seed.saturating_add(1),
             seconds: took.as_secs(),
-            figures: self.figures().into_iter().map(|(what, count)| (what.to_owned(), count)).collect(),
+            figures: self.figures().into_iter().map(|(name, count)| (name.to_owned(), count)).collect(),
             faults: self.faults(),
             killed: histogram(&self.killed),
             silent: histogram(&self.silent),
@@ -107,7 +111,7 @@ impl Tally {
     }
 }
 
-/// How often each number of milliseconds was seen, rounded up.
+/// Returns a histogram of durations, rounded up to milliseconds.
 fn histogram(times: &[Duration]) -> Counts<u64> {
     let mut sorted = times.to_vec();
     sorted.sort_unstable();
@@ -116,19 +120,19 @@ fn histogram(times: &[Duration]) -> Counts<u64> {
 
 fn percentiles(times: &[Duration]) -> String {
     let histogram = histogram(times);
-    let said = |percent| histogram.percentile(percent).map_or_else(|| "none".to_owned(), |time| format!("{time} ms"));
-    [50, 99, 100].map(said).join("; ")
+    let format = |percent| histogram.percentile(percent).map_or_else(|| "none".to_owned(), |time| format!("{time} ms"));
+    [50, 99, 100].map(format).join("; ")
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::plan::Whom;
+    use crate::plan::Target;
 
     #[test]
-    fn run_whose_silent_leaders_are_not_missed_fails() {
-        let of = |unmissed| {
-            let silent = (0..100).map(|number| Duration::from_millis(if number < unmissed { 5 } else { 700 }));
+    fn run_fails_if_leader_outages_have_no_effect() {
+        let of = |too_fast| {
+            let silent = (0..100).map(|number| Duration::from_millis(if number < too_fast { 5 } else { 700 }));
             Tally { silent: silent.collect(), ..Tally::default() }.check()
         };
         assert_eq!(of(2), Ok(()));
@@ -141,8 +145,8 @@ mod tests {
         for milliseconds in [30, 10, 20] {
             let mut one =
                 Tally { operations: 5, killed: vec![Duration::from_millis(milliseconds)], ..Tally::default() };
-            one.caused(Fault::Kill(Whom::Leader));
-            one.caused(Fault::Reset);
+            one.injected(Fault::Kill(Target::Leader));
+            one.injected(Fault::Reset);
             all.add(one);
         }
         assert_eq!(

@@ -1,4 +1,8 @@
-//! What clients send, what becomes of it in the log, and what they are told.
+//! Checks of client requests: exactly-once execution, truthful outcomes and linearizability.
+//!
+//! The log gives all executed requests one order, so no search is needed to check linearizability. The *floor* is the
+//! highest position in that order that any client has observed. A write must be executed after the floor at which it
+//! began, and a read must return the state at or after that floor.
 
 use std::fmt;
 
@@ -9,7 +13,7 @@ use lockstep_types::{BlockRef, Command, Outcome, SessionId};
 use super::{Checkers, Violation, require};
 use crate::counters::{Counters, Kind};
 
-/// What a client's request became in the log.
+/// The identity of a request in the log: its session and sequence number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Sequence {
     pub(super) session: SessionId,
@@ -22,28 +26,30 @@ impl fmt::Display for Sequence {
     }
 }
 
+/// The position and the reply of a request, according to the model.
 pub(super) struct Execution {
     position: u64,
     reply: Bytes,
 }
 
 impl Checkers {
-    pub(super) fn executes(&mut self, sequence: Sequence, block: BlockRef) -> Result<(), Violation> {
+    /// Checks the first execution of a request on any replica, and executes it on the model.
+    pub(super) fn on_execute(&mut self, sequence: Sequence, block: BlockRef) -> Result<(), Violation> {
         let Some(body) = self.sent.get(&sequence).cloned() else {
             return Err(Violation {
                 property: "executed at most once",
-                detail: format!("{sequence} in {block} was sent by no client"),
+                detail: format!("{sequence} in {block} was not sent by any client"),
             });
         };
         require!(!self.executed.contains_key(&sequence), "executed at most once", "{sequence} again in {block}");
         require!(
             !self.cancelled.contains(&sequence),
-            "honest outcomes",
+            "outcomes are truthful",
             "{sequence} in {block} is executed after it was answered as cancelled"
         );
         require!(
             !self.rejected.contains(&body),
-            "honest outcomes",
+            "outcomes are truthful",
             "{sequence} in {block} is executed after its rejection"
         );
         if is_unique(&body) {
@@ -55,8 +61,8 @@ impl Checkers {
         Ok(())
     }
 
-    /// A client sends a command.
-    pub fn submits(&mut self, command: &Command) -> Result<(), Violation> {
+    /// Records a command that a client sends.
+    pub fn on_submit(&mut self, command: &Command) -> Result<(), Violation> {
         let Command::Execute { session, sequence, body, .. } = command else { return Ok(()) };
         let sequence = Sequence { session: *session, number: *sequence };
         let known = self.sent.entry(sequence).or_insert_with(|| body.clone());
@@ -73,8 +79,13 @@ impl Checkers {
         Ok(())
     }
 
-    /// The log's answer to a command leaves a replica.
-    pub fn answers(&mut self, command: &Command, outcome: &Outcome, counters: &mut Counters) -> Result<(), Violation> {
+    /// Checks the outcome that a replica returns for a command.
+    pub fn on_outcome(
+        &mut self,
+        command: &Command,
+        outcome: &Outcome,
+        counters: &mut Counters,
+    ) -> Result<(), Violation> {
         let (session, number, resolves) = match command {
             Command::Execute { session, sequence, .. } => (*session, *sequence, false),
             Command::Resolve { session, sequence } => (*session, *sequence, true),
@@ -97,14 +108,14 @@ impl Checkers {
             Outcome::Replied { reply } => {
                 let Some(execution) = self.executed.get(&sequence) else {
                     return Err(Violation {
-                        property: "stable reply",
-                        detail: format!("{sequence} has a reply and was not executed"),
+                        property: "replies match the model",
+                        detail: format!("{sequence} has a reply but was not executed"),
                     });
                 };
                 require!(
                     execution.reply == *reply,
-                    "stable reply",
-                    "{sequence} is answered {:?}, and its execution gave {:?}",
+                    "replies match the model",
+                    "{sequence} is answered with {:?}, but the model gave {:?}",
                     KvReply::decode(reply.clone()),
                     KvReply::decode(execution.reply.clone())
                 );
@@ -115,8 +126,8 @@ impl Checkers {
             Outcome::Cancelled => {
                 require!(
                     !self.executed.contains_key(&sequence),
-                    "honest outcomes",
-                    "{sequence} is answered as cancelled, and was executed"
+                    "outcomes are truthful",
+                    "{sequence} is answered as cancelled but was executed"
                 );
                 self.cancelled.insert(sequence);
                 if resolves {
@@ -135,12 +146,12 @@ impl Checkers {
         Ok(())
     }
 
-    /// What a request that begins now must see.
+    /// Returns the model position that a request which begins now must observe.
     pub fn floor(&self) -> u64 {
         self.floor
     }
 
-    /// A client is told that its write is committed.
+    /// Checks a write that a client sees as committed. `floor` is the floor at which the write began.
     pub fn write_committed(&mut self, body: &Bytes, reply: &Bytes, floor: u64) -> Result<(), Violation> {
         if !is_unique(body) {
             return Ok(());
@@ -148,33 +159,37 @@ impl Checkers {
         let execution = self.by_body.get(body).and_then(|sequence| self.executed.get(sequence));
         let Some(execution) = execution else {
             return Err(Violation {
-                property: "honest outcomes",
-                detail: "a client is told that a request is committed, and it was not executed".to_owned(),
+                property: "outcomes are truthful",
+                detail: "a client sees a request as committed that was not executed".to_owned(),
             });
         };
-        require!(execution.reply == *reply, "stable reply", "a client is told another reply than the execution gave");
+        require!(
+            execution.reply == *reply,
+            "replies match the model",
+            "a client receives a different reply than the model gave"
+        );
         require!(
             execution.position > floor,
             "linearizable",
-            "a write is executed at {}, before the one at {floor} that had been answered when it began",
+            "a write is executed at position {}, but position {floor} had been observed before it began",
             execution.position
         );
         self.floor = self.floor.max(execution.position);
         Ok(())
     }
 
-    /// A client is told that its request was not executed and never will be.
+    /// Checks a write that a client sees as rejected. It must never be executed.
     pub fn write_rejected(&mut self, body: &Bytes) -> Result<(), Violation> {
         if !is_unique(body) {
             return Ok(());
         }
         let executed = self.by_body.get(body).is_some_and(|sequence| self.executed.contains_key(sequence));
-        require!(!executed, "honest outcomes", "a client is told that a request is rejected, and it was executed");
+        require!(!executed, "outcomes are truthful", "a client sees a request as rejected that was executed");
         self.rejected.insert(body.clone());
         Ok(())
     }
 
-    /// A client is told the answer to a read.
+    /// Checks the reply to a read. `floor` is the floor at which the read began.
     pub fn read_answered(&mut self, request: &KvRequest, reply: &Bytes, floor: u64) -> Result<(), Violation> {
         let reply = KvReply::decode(reply.clone()).map_err(|error| Violation {
             property: "linearizable",
@@ -183,20 +198,21 @@ impl Checkers {
         let Some(seen) = self.model.seen_at(request, &reply, floor) else {
             return Err(Violation {
                 property: "linearizable",
-                detail: format!("{request:?} that began when {floor} had been answered is answered {reply:?}"),
+                detail: format!("{request:?} returns {reply:?}, which matches no state at or after position {floor}"),
             });
         };
         self.floor = self.floor.max(seen);
         Ok(())
     }
 
-    /// The version of a key in the model.
+    /// Returns the current version of a key in the model.
     pub fn version(&self, key: &Bytes) -> u64 {
         self.model.version(key)
     }
 }
 
-/// Clients write values that no other request has; only those tell which request a body is.
+/// Returns whether a body identifies its request. This holds for bodies with a value, because clients never write the
+/// same value twice.
 fn is_unique(body: &Bytes) -> bool {
     match KvRequest::decode(body.clone()) {
         Ok(KvRequest::Put { .. } | KvRequest::CompareAndSet { .. } | KvRequest::Transaction(_)) => true,

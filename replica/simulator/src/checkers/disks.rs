@@ -1,4 +1,6 @@
-//! What a replica's disk holds, read by code of our own, and what it must hold.
+//! Durability checks: what a replica's disk must hold, given the messages that the replica has sent.
+//!
+//! The checker decodes the engine's log records itself, so that a bug in the engine's recovery code cannot hide a loss.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
@@ -10,37 +12,39 @@ use lockstep_types::{Block, BlockRef, Configuration, Digest, Height, View, codec
 use lockstep_wal::Disk as _;
 
 use super::quorums::is_majority;
-use super::{Checkers, Memory, Violation, index, require, slot};
+use super::{Checkers, ReplicaHistory, Violation, index, require, slot};
 use crate::counters::{Counters, Kind};
 use crate::disk::SimDisk;
 
-/// What a log holds, as the checker reads it.
+/// The contents of a log, as the checker decodes them.
 #[derive(Clone, Debug, Default)]
-pub struct Durable {
-    /// Block of height h at index h − 1.
+pub struct DurableLog {
+    /// The chain. The block at height h is at index h − 1.
     pub blocks: Vec<BlockRef>,
-    /// Blocks in the log, below the snapshot, that are not of its chain. A log that lost all behind one ends with it again.
+    /// Blocks at or below the snapshot's height that are in the log but not on the snapshot's chain. If the log loses
+    /// everything after such a block, that block is its head again.
     pub replaced: Vec<BlockRef>,
-    /// The highest Timeout.
+    /// The highest view in a Timeout record.
     pub timeout: View,
-    /// The highest Lead.
+    /// The highest view in a Lead record.
     pub lead: View,
-    /// The highest Timeout of a log that was damaged, as long as this one does not hold again all that was lost.
-    pub owed: Option<View>,
-    /// A promise stands in its second copy only.
+    /// The Timeout view in the recovery file. It is `Some` while log recovery is in progress.
+    pub recovery_timeout: Option<View>,
+    /// Whether the newest hard state exists only in the batch metadata and not in a record.
     pub second_copy: bool,
-    /// The last batch says that the others are a quorum: what is lost of the log can be had from them.
-    pub is_dispensable: bool,
+    /// Whether the last batch states that the other voters form a quorum, which allows this log to be recovered from
+    /// them.
+    pub others_form_quorum: bool,
 }
 
-impl Durable {
+impl DurableLog {
     fn holds(&self, height: Height, hash: Digest) -> bool {
         height == Height::ZERO || self.blocks.get(height.get() as usize - 1).is_some_and(|block| block.hash == hash)
     }
 
-    /// The highest Timeout, wherever it stands.
-    fn promised(&self) -> View {
-        self.timeout.max(self.owed.unwrap_or(View::ZERO))
+    /// Returns the highest Timeout view in the log or the recovery file.
+    fn voted_view(&self) -> View {
+        self.timeout.max(self.recovery_timeout.unwrap_or(View::ZERO))
     }
 
     pub(super) fn head(&self) -> BlockRef {
@@ -48,24 +52,24 @@ impl Durable {
     }
 }
 
-/// Records of blocks that were read before, each with its block and that one's parent. Logs are read again and again, and comparing
-/// takes less than hashing.
+/// A cache from a block record to its block and its parent's hash. Logs are replayed many times, and comparing a record
+/// is faster than hashing it.
 pub(super) type Decoded = BTreeMap<Bytes, (BlockRef, Digest)>;
 
-/// What is to be looked up on the sender's disk.
+/// What a replica must have on its disk before it sends a certain message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Promised {
-    /// This block.
+pub enum Obligation {
+    /// The acknowledged block.
     Block(Height, Digest),
-    /// A Timeout of this view, and this block as its rank.
+    /// A Timeout record for this view, and the block that the vote names as its rank.
     Timeout(View, BlockRef),
-    /// A Lead of this view.
+    /// A Lead record for this view.
     Lead(View),
 }
 
 impl Checkers {
-    /// Reads a log from a copy of a disk. One that was not written to since the last time is not read again.
-    pub fn replay(&mut self, replica: usize, copy: SimDisk, counters: &mut Counters) -> Result<Durable, Violation> {
+    /// Decodes the log on a copy of a disk. Reuses the previous result if the disk has not changed.
+    pub fn replay(&mut self, replica: usize, copy: SimDisk, counters: &mut Counters) -> Result<DurableLog, Violation> {
         counters.add(Kind::LogChecked);
         let contents = copy.contents();
         if let Some((read, durable)) = &self.replayed[replica]
@@ -78,101 +82,112 @@ impl Checkers {
         Ok(durable)
     }
 
-    fn read_log(&mut self, replica: usize, copy: SimDisk) -> Result<Durable, Violation> {
-        let mut durable = Durable { blocks: self.snapshot(replica, &copy)?, ..Durable::default() };
+    fn read_log(&mut self, replica: usize, copy: SimDisk) -> Result<DurableLog, Violation> {
+        let mut durable = DurableLog { blocks: self.snapshot(replica, &copy)?, ..DurableLog::default() };
         let base = durable.head();
-        let mut wrong = None;
+        let mut failure = None;
         if let Ok(file) = copy.read(owed::FILE) {
-            wrong = take_owed(&mut durable, file.into()).err();
+            failure = decode_recovery_file(&mut durable, file.into()).err();
         }
         let read = lockstep_wal::read(&copy, &self.ids[replica], &mut |record| {
-            if let Err(why) = take_record(&mut durable, &mut self.decoded, base, record.kind, record.payload) {
-                wrong.get_or_insert(why);
+            if let Err(reason) = decode_record(&mut durable, &mut self.decoded, base, record.kind, record.payload) {
+                failure.get_or_insert(reason);
             }
         });
         match read {
-            Ok(note) => {
-                if let Some(why) = note.and_then(|note| take_note(&mut durable, note).err()) {
-                    wrong.get_or_insert(why);
+            Ok(metadata) => {
+                if let Some(reason) = metadata.and_then(|metadata| decode_batch_metadata(&mut durable, metadata).err())
+                {
+                    failure.get_or_insert(reason);
                 }
             }
-            Err(error) => wrong = Some(error.to_string()),
+            Err(error) => failure = Some(error.to_string()),
         }
-        match wrong {
+        match failure {
             None => Ok(durable),
-            Some(why) => Err(Violation {
-                property: "a crash leaves a log that opens",
-                detail: format!("log of {}: {why}", slot(replica)),
+            Some(reason) => Err(Violation {
+                property: "the log is readable after a crash",
+                detail: format!("log of {}: {reason}", slot(replica)),
             }),
         }
     }
 
-    /// The blocks that the newest snapshot on the disk stands for. It is whole, and of committed blocks. Of one that a fenced replica's log
-    /// begins with there is nothing but the manifest.
+    /// Checks that the newest snapshot on the disk is complete and belongs to a committed block, and returns the blocks
+    /// that it covers. The log base of a fenced replica has a manifest but no chunks.
     fn snapshot(&self, replica: usize, disk: &SimDisk) -> Result<Vec<BlockRef>, Violation> {
         let me = slot(replica);
         let files = disk.list().expect("the simulated disk lists its files");
         let manifests = files.iter().filter(|file| is_manifest(file) || is_beginning(file));
-        // Their names end with the height.
+        // The file names end with the height.
         let Some(file) = manifests.max_by_key(|file| file.rsplit('-').next()) else { return Ok(Vec::new()) };
         let manifest = disk.read(file).ok().and_then(|bytes| Manifest::from_file(bytes).ok());
         let Some(manifest) = manifest else {
-            return Err(Violation { property: "a snapshot is whole", detail: format!("{me}: {file} does not decode") });
+            return Err(Violation {
+                property: "snapshots are complete",
+                detail: format!("{me}: {file} does not decode"),
+            });
         };
         let chunks = if is_beginning(file) { &[] } else { &manifest.chunks[..] };
         for chunk in chunks {
-            let file_of_chunk = chunk_file(chunk.digest);
+            let chunk_name = chunk_file(chunk.digest);
             require!(
-                holds_chunk(disk, &file_of_chunk) || self.rotten_chunk(replica) == Some(&file_of_chunk),
-                "a snapshot is whole",
-                "{me}: {file} names chunk {}, which is not there",
+                holds_chunk(disk, &chunk_name) || self.corrupt_chunk(replica) == Some(&chunk_name),
+                "snapshots are complete",
+                "{me}: {file} refers to chunk {}, which is missing or corrupt",
                 chunk.digest
             );
         }
         let height = manifest.block.height.get() as usize;
         let known = self.log.get(height - 1).map(|entry| (entry.block, entry.digest));
-        // What an old copy holds may be from a time when a bit had flipped.
-        let Memory { suspect, lost, .. } = self.replicas[replica];
+        // A restored copy may date from a time when the state was tainted.
+        let ReplicaHistory { tainted, lost, .. } = self.replicas[replica];
         require!(
             known.is_some_and(|(block, digest)| {
                 block == manifest.block
-                    && (suspect || lost.is_some() || digest.is_none_or(|digest| digest == manifest.digest))
+                    && (tainted || lost.is_some() || digest.is_none_or(|digest| digest == manifest.digest))
             }),
-            "a snapshot is of a committed block",
-            "{me} has one of {} with digest {}, and {known:?} is known",
+            "snapshots match a committed block",
+            "{me} has a snapshot of {} with digest {}, but the log has {known:?}",
             manifest.block,
             manifest.digest
         );
         Ok(self.log[..height].iter().map(|entry| entry.block).collect())
     }
 
-    /// Whether the log holds what was just promised.
-    pub fn check_promise(&self, replica: usize, promised: Promised, durable: &Durable) -> Result<(), Violation> {
+    /// Checks that a log holds what the message just sent requires.
+    pub fn check_obligation(
+        &self,
+        replica: usize,
+        obligation: Obligation,
+        durable: &DurableLog,
+    ) -> Result<(), Violation> {
         let me = slot(replica);
         let head = durable.head();
-        match promised {
-            // By the time that it leaves, a later view's chain may have replaced the block in the very same batch. That is
-            // harmless: a quorum left for that view, so its chain holds whatever acknowledgements of an earlier one can commit.
-            Promised::Block(height, hash) => require!(
+        match obligation {
+            // A later view's chain may have replaced the block in the same batch, before the acknowledgement is sent.
+            // That is safe: a quorum voted for the later view, so its chain holds every block that an earlier view can
+            // commit.
+            Obligation::Block(height, hash) => require!(
                 durable.holds(height, hash)
                     || durable.replaced.iter().any(|block| (block.height, block.hash) == (height, hash))
                     || self.blocks.get(&hash).is_some_and(|(block, _, _)| self.is_replaced(block, head)),
-                "acknowledged is durable",
-                "{me} acknowledges {height} ({hash}), and its synced log ends with {head}"
+                "acknowledged blocks are durable",
+                "{me} acknowledges {height} ({hash}), but its synced log ends with {head}"
             ),
-            // By the time that it leaves, a higher chain may have replaced the rank.
-            Promised::Timeout(view, rank) => require!(
-                durable.promised() >= view && (durable.holds(rank.height, rank.hash) || head.rank() > rank.rank()),
-                "promised is durable",
-                "{me} leaves for {view} with rank {rank}, and its synced log has Timeout {} and ends with {head}",
+            // A higher chain may have replaced the ranked block before the vote is sent.
+            Obligation::Timeout(view, rank) => require!(
+                durable.voted_view() >= view && (durable.holds(rank.height, rank.hash) || head.rank() > rank.rank()),
+                "votes are durable",
+                "{me} votes for view {view} with rank {rank}, but its synced log has Timeout {} and ends with {head}",
                 durable.timeout
             ),
-            // Its own Timeout for a view that it leads serves as well: after a restart it never leads that one (schedule S1).
-            // A follower that heard a heartbeat may fetch the first block before Lead is durable.
-            Promised::Lead(view) => require!(
+            // A follower that received a heartbeat may fetch the first block before the Lead record is durable. The
+            // leader's own Timeout record for the view is enough, because it also keeps the replica from leading that
+            // view again after a restart (counterexample "restarted-leader").
+            Obligation::Lead(view) => require!(
                 durable.lead >= view || durable.timeout >= view,
-                "promised is durable",
-                "{me} proposes in view {view}, and its synced log has Lead {} and Timeout {}",
+                "votes are durable",
+                "{me} proposes in view {view}, but its synced log has Lead {} and Timeout {}",
                 durable.lead,
                 durable.timeout
             ),
@@ -180,113 +195,126 @@ impl Checkers {
         Ok(())
     }
 
-    /// Whether a log that ends with `head` may lack this block: a later view's chain took its place. That of a committed one only
-    /// if a view later still committed it (Raft, figure 8).
+    /// Returns whether a log that ends with `head` may lack `block` because a later view's chain replaced it. For a
+    /// committed block this is allowed only if a view after the head's committed it (Raft, figure 8).
     fn is_replaced(&self, block: &BlockRef, head: BlockRef) -> bool {
         let committed = index(block.height).and_then(|index| self.log.get(index));
-        let came_back = self.decided_in(block.height).is_some_and(|view| view > head.view);
-        head.view > block.view && (came_back || committed.is_none_or(|committed| committed.block != *block))
+        let recommitted = self.decided_in(block.height).is_some_and(|view| view > head.view);
+        head.view > block.view && (recommitted || committed.is_none_or(|committed| committed.block != *block))
     }
 
-    /// What a replica finds after a crash holds all that it ever promised, unless a higher view replaced it.
-    pub fn check_restart(&self, replica: usize, durable: &Durable) -> Result<(), Violation> {
+    /// Checks that a log holds every vote and acknowledged block of its replica, except blocks that a later view
+    /// replaced.
+    pub fn check_restart(&self, replica: usize, durable: &DurableLog) -> Result<(), Violation> {
         let me = slot(replica);
-        let memory = &self.replicas[replica];
-        if memory.lost.is_some() {
+        let history = &self.replicas[replica];
+        if history.lost.is_some() {
             return Ok(());
         }
         let head = durable.head();
-        for (view, (height, hash)) in &memory.acknowledged {
+        for (view, (height, hash)) in &history.acknowledged {
             let block = BlockRef { view: *view, height: *height, hash: *hash };
             require!(
                 durable.holds(*height, *hash) || self.is_replaced(&block, head),
-                "acknowledged is durable",
-                "{me} acknowledged {height}@{view} ({hash}), and after the crash its log ends with {head}"
+                "acknowledged blocks are durable",
+                "{me} acknowledged {height}@{view} ({hash}), but after the crash its log ends with {head}"
             );
         }
         require!(
-            durable.promised() >= memory.left,
-            "promised is durable",
-            "{me} left for {}, and after the crash its log has Timeout {}",
-            memory.left,
+            durable.voted_view() >= history.voted_view,
+            "votes are durable",
+            "{me} voted for view {}, but after the crash its log has Timeout {}",
+            history.voted_view,
             durable.timeout
         );
         Ok(())
     }
 
-    /// Whether a replica's disk says that the others can do without what it holds. Who has not heard of the last change may know better.
-    pub fn is_dispensable(
+    /// Returns whether a replica's log states that the other voters form a quorum. A replica that has missed the last
+    /// membership change can disagree with the current configuration.
+    pub fn others_form_quorum(
         &mut self,
         replica: usize,
         disk: &SimDisk,
         counters: &mut Counters,
     ) -> Result<bool, Violation> {
-        Ok(self.replay(replica, disk.synced_copy(), counters)?.is_dispensable)
+        Ok(self.replay(replica, disk.synced_copy(), counters)?.others_form_quorum)
     }
 
-    /// A replica's log is about to rot.
-    pub fn rots(&mut self, replica: usize, disk: &SimDisk, counters: &mut Counters) -> Result<(), Violation> {
+    /// Records that a replica's log is being corrupted. `disk` holds the log before the corruption.
+    pub fn on_log_corrupted(
+        &mut self,
+        replica: usize,
+        disk: &SimDisk,
+        counters: &mut Counters,
+    ) -> Result<(), Violation> {
         let durable = self.replay(replica, disk.synced_copy(), counters)?;
-        self.replicas[replica].rotten = Some(durable.head());
+        self.replicas[replica].corrupt_log = Some(durable.head());
         Ok(())
     }
 
-    /// Whether a replica's log rotted, and does not hold all again that it had held.
-    pub fn is_rotten(&self, replica: usize) -> bool {
-        self.replicas[replica].rotten.is_some()
+    /// Returns whether a replica's log was corrupted and has not recovered yet.
+    pub fn has_corrupt_log(&self, replica: usize) -> bool {
+        self.replicas[replica].corrupt_log.is_some()
     }
 
-    /// A chunk of a snapshot rots.
-    pub fn chunk_rots(&mut self, replica: usize, file: String) {
-        self.replicas[replica].rotten_chunk = Some((file, None));
+    /// Records that a snapshot chunk was corrupted.
+    pub fn on_chunk_corrupted(&mut self, replica: usize, file: String) {
+        self.replicas[replica].corrupt_chunk = Some((file, None));
     }
 
-    /// The chunk that rotted on this replica's disk, until it has got over that.
-    pub fn rotten_chunk(&self, replica: usize) -> Option<&String> {
-        self.replicas[replica].rotten_chunk.as_ref().map(|(file, _)| file)
+    /// Returns the name of a replica's corrupted chunk, until that chunk is repaired or removed.
+    pub fn corrupt_chunk(&self, replica: usize) -> Option<&String> {
+        self.replicas[replica].corrupt_chunk.as_ref().map(|(file, _)| file)
     }
 
-    /// Whether a chunk that rotted is one of a snapshot: others are left over, and nobody reads them.
+    /// Returns whether a snapshot on the disk needs the corrupted chunk. No replica reads an unreferenced chunk.
     pub fn lacks_chunk(&self, replica: usize, disk: &SimDisk) -> bool {
-        self.rotten_chunk(replica).is_some_and(|file| is_needed(&disk.synced_copy(), file))
+        self.corrupt_chunk(replica).is_some_and(|file| is_needed(&disk.synced_copy(), file))
     }
 
-    /// Whether a chunk that rotted is now gone, or whole again.
-    pub fn gets_over_chunk(&mut self, replica: usize, disk: &SimDisk) -> bool {
-        let Some((file, seen)) = &mut self.replicas[replica].rotten_chunk else { return false };
+    /// Clears the record of a corrupted chunk that has been rewritten or removed. Returns whether it did.
+    pub fn check_chunk_repaired(&mut self, replica: usize, disk: &SimDisk) -> bool {
+        let Some((file, seen)) = &mut self.replicas[replica].corrupt_chunk else { return false };
         let disk = disk.synced_copy();
         let contents = disk.contents();
         if seen.replace(contents.clone()) == Some(contents) {
             return false;
         }
-        let over = disk.len(file).is_err() || holds_chunk(&disk, file);
-        if over {
-            self.replicas[replica].rotten_chunk = None;
+        let repaired = disk.len(file).is_err() || holds_chunk(&disk, file);
+        if repaired {
+            self.replicas[replica].corrupt_chunk = None;
         }
-        over
+        repaired
     }
 
-    /// Whether a log that rotted holds all again that it had held: what it acknowledged to others, and what it wrote as a leader.
-    pub fn mends(&mut self, replica: usize, disk: &SimDisk, counters: &mut Counters) -> Result<bool, Violation> {
-        let Some(last) = self.replicas[replica].rotten else { return Ok(false) };
+    /// Checks a corrupted log whose replica reports that recovery is over. The log must again hold the blocks that the
+    /// replica acknowledged or wrote as leader. Returns whether the recovery is durable.
+    pub fn check_log_recovered(
+        &mut self,
+        replica: usize,
+        disk: &SimDisk,
+        counters: &mut Counters,
+    ) -> Result<bool, Violation> {
+        let Some(last) = self.replicas[replica].corrupt_log else { return Ok(false) };
         let durable = self.replay(replica, disk.synced_copy(), counters)?;
-        if durable.owed.is_some() {
-            // The next start would wait for the others again.
+        if durable.recovery_timeout.is_some() {
+            // The recovery file still exists, so the next start would resume recovery.
             return Ok(false);
         }
         let head = durable.head();
         require!(
             durable.holds(last.height, last.hash) || self.is_replaced(&last, head),
-            "a damaged log is made whole",
-            "{} owes nothing, and its log ends with {head}: it had ended with {last}",
+            "log recovery is complete",
+            "{} has finished log recovery and its log ends with {head}, but it ended with {last} before the damage",
             slot(replica)
         );
         self.check_restart(replica, &durable)?;
-        self.replicas[replica].rotten = None;
+        self.replicas[replica].corrupt_log = None;
         Ok(true)
     }
 
-    /// Whether the last committed block is on this disk, or was when that was lost or rotted.
+    /// Returns whether a disk holds the last committed block, or held it when it was lost or corrupted.
     pub fn holds_committed(
         &mut self,
         replica: usize,
@@ -294,22 +322,23 @@ impl Checkers {
         counters: &mut Counters,
     ) -> Result<bool, Violation> {
         let Some(last) = self.log.last().map(|entry| entry.block) else { return Ok(true) };
-        let Memory { lost, rotten, .. } = self.replicas[replica];
-        if lost.or(rotten).is_some_and(|held| held.rank() >= last.rank()) {
+        let ReplicaHistory { lost, corrupt_log, .. } = self.replicas[replica];
+        if lost.or(corrupt_log).is_some_and(|held| held.rank() >= last.rank()) {
             return Ok(true);
         }
         if lost.is_some() {
             return Ok(false);
         }
-        match (self.replay(replica, disk.synced_copy(), counters), rotten) {
+        match (self.replay(replica, disk.synced_copy(), counters), corrupt_log) {
             (Ok(durable), _) => Ok(durable.holds(last.height, last.hash)),
-            // It cannot be read before the replica starts.
+            // A corrupted log is unreadable until the replica starts and repairs it.
             (Err(_), Some(_)) => Ok(false),
             (Err(violation), None) => Err(violation),
         }
     }
 
-    /// The last committed block is on the disks of a quorum of the configuration that decided it.
+    /// Checks that the last committed block is on the disks of a quorum of `config`, the configuration that committed
+    /// it.
     pub fn check_committed<'a>(
         &mut self,
         config: &Configuration,
@@ -326,13 +355,13 @@ impl Checkers {
             }
         }
         Err(Violation {
-            property: "committed is durable at a quorum",
-            detail: format!("{last} is committed, and the synced logs of {holders:?} hold it, of {config}"),
+            property: "committed blocks are durable on a quorum",
+            detail: format!("{last} is committed in {config}, but only the synced logs of {holders:?} hold it"),
         })
     }
 }
 
-/// Whether a snapshot on the disk has this chunk.
+/// Returns whether any manifest on the disk refers to a chunk.
 fn is_needed(disk: &SimDisk, file: &str) -> bool {
     let files = disk.list().expect("the simulated disk lists its files");
     let manifests = files.iter().filter(|file| is_manifest(file));
@@ -341,23 +370,23 @@ fn is_needed(disk: &SimDisk, file: &str) -> bool {
     chunks.any(|chunk| chunk_file(chunk.digest) == file)
 }
 
-/// Whether a chunk is what its name says.
+/// Returns whether a chunk exists and matches the digest in its name.
 fn holds_chunk(disk: &SimDisk, file: &str) -> bool {
     disk.read(file).is_ok_and(|bytes| chunk_digest(file) == Some(Digest::of(&bytes)))
 }
 
-/// The engine's records, read by code of our own: 1 block, 2 Timeout, 3 Lead, 4 base.
-fn take_record(
-    durable: &mut Durable,
+/// Decodes one of the engine's log records into `durable`. The kinds are 1 (block), 2 (Timeout), 3 (Lead) and 4 (base).
+fn decode_record(
+    durable: &mut DurableLog,
     decoded: &mut Decoded,
     base: BlockRef,
     kind: u8,
     payload: Bytes,
 ) -> Result<(), String> {
-    let view = |payload| codec::Reader::new(payload).view("promise").map_err(|error| error.to_string());
+    let view = |payload| codec::Reader::new(payload).view("hard state").map_err(|error| error.to_string());
     match kind {
         1 => {
-            let (block, names) = match decoded.entry(payload) {
+            let (block, parent_hash) = match decoded.entry(payload) {
                 Entry::Occupied(known) => *known.get(),
                 Entry::Vacant(new) => {
                     let block = Block::decode(new.key().clone()).map_err(|error| error.to_string())?;
@@ -373,25 +402,25 @@ fn take_record(
                 durable.replaced.extend((durable.blocks[below] != block).then_some(block));
                 return Ok(());
             }
-            if parent != Some(names) {
-                // Above a snapshot, what hangs in the air was replaced, or never committed.
+            if parent != Some(parent_hash) {
+                // Above a snapshot, a block without a parent was replaced or never committed.
                 if base != BlockRef::GENESIS {
                     return Ok(());
                 }
-                return Err(format!("block {block} does not chain from what is below"));
+                return Err(format!("block {block} does not extend the block below it"));
             }
             durable.blocks.truncate(below);
             durable.blocks.push(block);
         }
         2 => durable.timeout = durable.timeout.max(view(payload)?),
         3 => durable.lead = durable.lead.max(view(payload)?),
-        // A snapshot took the place of the log: it is on this disk, or a later one.
+        // A snapshot replaced the log. That snapshot or a later one must be on this disk.
         4 => {
             let mut reader = codec::Reader::new(payload);
             let place = reader.view("base").and_then(|view| Ok((view, reader.height("base")?)));
             let (view, height) = place.map_err(|error| error.to_string())?;
             if height > base.height {
-                return Err(format!("the log goes on from {height}@{view}, and no snapshot stands for it"));
+                return Err(format!("the log continues from {height}@{view}, but no snapshot covers that block"));
             }
         }
         kind => return Err(format!("unknown kind {kind}")),
@@ -399,28 +428,30 @@ fn take_record(
     Ok(())
 }
 
-/// What a damaged log had promised: version, its last note.
-fn take_owed(durable: &mut Durable, file: Bytes) -> Result<(), String> {
+/// Decodes the recovery file, which holds a version and the last batch metadata of the damaged log.
+fn decode_recovery_file(durable: &mut DurableLog, file: Bytes) -> Result<(), String> {
     let mut reader = codec::Reader::new(file);
-    let note = reader.u16("version").and_then(|_| reader.bytes("note")).map_err(|error| error.to_string())?;
-    durable.owed = Some(promises(note)?.0);
+    let metadata =
+        reader.u16("version").and_then(|_| reader.bytes("batch metadata")).map_err(|error| error.to_string())?;
+    durable.recovery_timeout = Some(decode_hard_state(metadata)?.0);
     Ok(())
 }
 
-/// The second copy of promises, which stands in each batch. A log that was cut has the first copies no more.
-fn take_note(durable: &mut Durable, note: Bytes) -> Result<(), String> {
-    durable.is_dispensable = note.last() == Some(&1);
-    let (timeout, lead) = promises(note)?;
+/// Decodes batch metadata, which holds a second copy of the hard state. Compaction may have removed the first copy.
+fn decode_batch_metadata(durable: &mut DurableLog, metadata: Bytes) -> Result<(), String> {
+    durable.others_form_quorum = metadata.last() == Some(&1);
+    let (timeout, lead) = decode_hard_state(metadata)?;
     durable.second_copy = timeout > durable.timeout || lead > durable.lead;
     durable.timeout = durable.timeout.max(timeout);
     durable.lead = durable.lead.max(lead);
     Ok(())
 }
 
-/// What a note says: version, head, rank of the highest block, Timeout, Lead. The last two.
-fn promises(note: Bytes) -> Result<(View, View), String> {
-    let mut reader = codec::Reader::new(note);
-    let mut promises = || {
+/// Returns the Timeout and Lead views from batch metadata. Its fields are version, head, highest rank, Timeout and
+/// Lead.
+fn decode_hard_state(metadata: Bytes) -> Result<(View, View), String> {
+    let mut reader = codec::Reader::new(metadata);
+    let mut decode_hard_state = || {
         reader.u8("version")?;
         reader.view("head")?;
         reader.height("head")?;
@@ -429,5 +460,5 @@ fn promises(note: Bytes) -> Result<(View, View), String> {
         reader.height("rank")?;
         Ok::<_, lockstep_types::DecodeError>((reader.view("Timeout")?, reader.view("Lead")?))
     };
-    promises().map_err(|error| format!("the note does not decode: {error}"))
+    decode_hard_state().map_err(|error| format!("the batch metadata does not decode: {error}"))
 }

@@ -1,5 +1,6 @@
-//! A model of the key-value machine that forgets nothing: what each key held from which position on, and what a request
-//! is answered at any of them.
+//! A reference model of the key-value machine that keeps every version of every key.
+//!
+//! A *position* is the number of requests executed so far. The model can evaluate a read at any past position.
 
 use std::collections::BTreeMap;
 
@@ -9,15 +10,15 @@ use lockstep_types::kv::{
     TransactionReply, Versioned,
 };
 
-/// All that was ever executed.
+/// The history of all keys.
 #[derive(Debug, Default)]
 pub(super) struct Model {
     keys: BTreeMap<Bytes, Vec<State>>,
-    /// Requests executed so far: the position of the last one.
+    /// The position of the last executed request.
     position: u64,
 }
 
-/// A key from one position on.
+/// The value of a key from a position onwards.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct State {
     from: u64,
@@ -25,7 +26,7 @@ struct State {
 }
 
 impl Model {
-    /// Executes a request: its position, and the reply.
+    /// Executes a request and returns its position and its reply.
     pub fn execute(&mut self, body: &Bytes) -> (u64, KvReply) {
         self.position += 1;
         let reply = match KvRequest::decode(body.clone()) {
@@ -58,7 +59,7 @@ impl Model {
         KvReply::Transaction(TransactionReply { held, replies: operations.into_iter().map(done).collect() })
     }
 
-    /// The position at or after `floor` from which on a read was answered so: the first such.
+    /// Returns the first position at or after `floor` at which a read would return `reply`.
     pub fn seen_at(&self, request: &KvRequest, reply: &KvReply, floor: u64) -> Option<u64> {
         let states: Vec<&Vec<State>> = match request {
             KvRequest::Get { key } => self.keys.get(key).into_iter().collect(),
@@ -68,7 +69,7 @@ impl Model {
             KvRequest::Put { .. }
             | KvRequest::Delete { .. }
             | KvRequest::CompareAndSet { .. }
-            | KvRequest::Transaction(_) => unreachable!("no client asks for a write as a read"),
+            | KvRequest::Transaction(_) => unreachable!("clients never submit a write as a read"),
         };
         let mut positions: Vec<u64> =
             states.into_iter().flatten().map(|state| state.from).filter(|from| *from > floor).collect();
@@ -87,7 +88,7 @@ impl Model {
         })
     }
 
-    /// The newest version of a key; 0: it does not exist.
+    /// Returns the current version of a key, or 0 if the key does not exist.
     pub fn version(&self, key: &Bytes) -> u64 {
         self.value(key, self.position).map_or(0, |value| value.version)
     }
@@ -131,17 +132,17 @@ impl Model {
     }
 
     fn delete(&mut self, key: &Bytes) -> bool {
-        let there = self.value(key, self.position).is_some();
-        if there {
+        let exists = self.value(key, self.position).is_some();
+        if exists {
             self.set(key.clone(), None);
         }
-        there
+        exists
     }
 
     fn set(&mut self, key: Bytes, value: Option<Versioned>) {
         let from = self.position;
         let states = self.keys.entry(key).or_default();
-        // Nobody sees what stood there between two steps of one transaction.
+        // Intermediate values within a transaction are never visible.
         if states.last().is_some_and(|last| last.from == from) {
             states.pop();
         }
@@ -166,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn read_older_than_its_floor_is_not_seen() {
+    fn read_older_than_its_floor_is_rejected() {
         let mut model = Model::default();
         model.execute(&put("a", "1").encode());
         model.execute(&put("a", "2").encode());
@@ -182,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn scan_of_two_moments_is_not_seen() {
+    fn scan_that_mixes_two_states_is_rejected() {
         let mut model = Model::default();
         for request in [put("a", "1"), put("b", "1"), put("a", "2"), put("b", "2")] {
             model.execute(&request.encode());
@@ -197,12 +198,12 @@ mod tests {
         };
         assert_eq!(model.seen_at(&scan, &page(("2", 2), ("1", 1)), 0), Some(3));
         assert_eq!(model.seen_at(&scan, &page(("2", 2), ("2", 2)), 0), Some(4));
-        // The old value of one and the new one of the other, in the order in which they never were.
+        // The old value of `a` never coexisted with the new value of `b`.
         assert_eq!(model.seen_at(&scan, &page(("1", 1), ("2", 2)), 0), None);
     }
 
     #[test]
-    fn transaction_shows_nobody_what_stood_between_its_steps() {
+    fn transaction_hides_intermediate_values() {
         let mut model = Model::default();
         let then = ["1", "2"].map(|value| KvOperation::Put { key: "a".into(), value: value.into() }).to_vec();
         let transaction = Transaction { compares: vec![Compare::missing("a")], then, otherwise: vec![] };

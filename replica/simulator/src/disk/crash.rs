@@ -1,34 +1,36 @@
-//! What a crash leaves: a killed process what it wrote, a power cut what was synced, and some of the rest.
+//! The effects of crashes on a disk. A killed process keeps its completed writes. A power cut keeps synced data and a
+//! random part of the rest.
 
 use std::sync::Arc;
 
-use super::{Entry, Layers, Misread, Op, SECTOR, SimDisk, Thread, sectors};
+use super::{JournalEntry, Layers, Misread, Op, SECTOR, SimDisk, Thread, sectors};
 use crate::random::Random;
 
-/// What a power cut took.
+/// The data lost in a power cut.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Lost {
-    /// Bytes written and not synced that are gone.
+    /// The number of unsynced bytes that were lost.
     pub bytes: u64,
-    /// A write was torn in its middle.
+    /// Whether a write was torn.
     pub torn: bool,
-    /// A later sector is there without an earlier one.
+    /// Whether a sector survived although an earlier one was lost.
     pub scattered: bool,
 }
 
 impl Layers {
-    /// A process is gone, and what had failed for it.
-    fn forget_failures(&mut self) {
-        (self.failed, self.wrote_badly, self.was_full) = (false, false, false);
+    /// Clears the error state of a process that has ended.
+    fn clear_failures(&mut self) {
+        (self.failed, self.write_failed, self.was_full) = (false, false, false);
         self.misread = Misread::None;
     }
 
-    /// Splits off what is under way behind a random place in what each thread did. Of all that is not synced, if `even_returned`.
+    /// Splits each thread's journal entries at a random point, and returns the kept operations and each thread's
+    /// dropped ones. Calls that have returned are always kept, unless `even_returned` is set.
     fn interrupt(&mut self, even_returned: bool, random: &mut Random) -> (Vec<Op>, Vec<Vec<Op>>) {
         let mut kept = Vec::new();
         let mut dropped = Vec::new();
         for thread in [Thread::Log, Thread::Jobs] {
-            let mut entries: Vec<Entry> = self.journal.extract_if(.., |entry| entry.thread == thread).collect();
+            let mut entries: Vec<JournalEntry> = self.journal.extract_if(.., |entry| entry.thread == thread).collect();
             let returned = entries.iter().filter(|entry| entry.returned && !even_returned).count();
             let none = even_returned && random.percent(25);
             let keep = if none { 0 } else { random.between(returned as u64, entries.len() as u64) as usize };
@@ -40,17 +42,17 @@ impl Layers {
 }
 
 impl SimDisk {
-    /// The process is killed: what it wrote stays in the cache; of the call under way, some.
+    /// Simulates a killed process. Its completed writes stay in the cache, and so does a prefix of those in progress.
     pub fn kill(&self, random: &mut Random) {
         let mut layers = self.layers();
         let (kept, dropped) = layers.interrupt(false, random);
         let names = dropped.iter().flatten().flat_map(Op::names).cloned().collect();
-        layers.settle(kept);
+        layers.persist(kept);
         layers.rebuild_cache(names);
-        layers.forget_failures();
+        layers.clear_failures();
     }
 
-    /// The power fails: the cache is gone, and so is what was not synced, but for a prefix of what each thread did.
+    /// Simulates a power cut. The cache is lost, and only parts of a prefix of each thread's unsynced writes survive.
     pub fn cut_power(&self, random: &mut Random) -> Lost {
         let mut layers = self.layers();
         let (mut kept, mut dropped) = layers.interrupt(true, random);
@@ -71,8 +73,8 @@ impl SimDisk {
                 lost.bytes += data.len() as u64;
             }
         }
-        layers.settle(kept);
-        // What survived unsynced did reach the device, whole or in any of its sectors.
+        layers.persist(kept);
+        // The remaining unsynced writes reach the device, either completely or as a random subset of their sectors.
         let (scatters, mut gap) = (random.percent(50), false);
         for entry in std::mem::take(&mut layers.journal) {
             match entry.op {
@@ -90,10 +92,10 @@ impl SimDisk {
                 write => write.apply(&mut layers.synced),
             }
         }
-        // The same files, not equal ones: whoever has read them need not do so again.
+        // Share the file map, so that the checkers can reuse their last replay.
         layers.cache = Arc::clone(&layers.synced);
         layers.stale.clear();
-        layers.forget_failures();
+        layers.clear_failures();
         lost
     }
 }
@@ -106,7 +108,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn disk_killed_process_keeps_what_returned() {
+    fn kill_keeps_completed_writes_in_the_cache() {
         let disk = disk(1024);
         disk.write_at("a", &[(0, &[&[2; 1024]])]).unwrap();
         disk.complete();
@@ -116,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn disk_power_cut_leaves_a_renamed_file_with_one_name() {
+    fn power_cut_leaves_a_renamed_file_with_one_name() {
         let (mut old, mut new) = (0, 0);
         for seed in 0..50 {
             let disk = disk(1024);
@@ -136,7 +138,7 @@ mod tests {
     }
 
     #[test]
-    fn disk_power_cut_keeps_any_sectors_of_what_was_not_synced() {
+    fn power_cut_keeps_arbitrary_unsynced_sectors() {
         let (mut whole, mut none, mut torn, mut scattered) = (0, 0, 0, 0);
         for seed in 0..100 {
             let disk = disk(1024);
@@ -149,13 +151,13 @@ mod tests {
             assert_eq!(kept + lost.bytes, 2048);
             assert_eq!(bytes[3072..], [0; 1024]);
             let sectors = bytes.chunks(512).map(|sector| sector.iter().all(|byte| *byte == sector[0]));
-            assert!(sectors.into_iter().all(|whole| whole), "a sector is whole or not there");
+            assert!(sectors.into_iter().all(|whole| whole), "sectors are written atomically");
             match kept {
                 2048 => whole += 1,
                 0 => none += 1,
                 _ => torn += u32::from(lost.torn),
             }
-            // The second write without the first.
+            // The second write survived and the first did not.
             scattered += u32::from(bytes[..1024] == [1; 1024] && bytes[2048..3072] == [3; 1024]);
             assert!(lost.scattered || bytes[..1024] == [2; 1024] || bytes[2048..3072] == [0; 1024]);
         }

@@ -1,4 +1,4 @@
-//! A file's contents in pages, which copies share until one of them is written to. Zeros take no memory.
+//! The contents of a simulated file, stored in copy-on-write pages. Trailing zeros take no memory.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -6,21 +6,22 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-/// Bytes of a page.
+/// The page size in bytes.
 const PAGE: usize = 4096;
 
 static ZEROS: [u8; PAGE] = [0; PAGE];
 
-/// What is written. Journal, cache and device share it, and the zeros that pad it are not kept: they are most of what a log writes.
+/// The bytes of one write, shared by the journal, the cache and the device. Trailing zero padding is not stored,
+/// because it makes up most of what the log writes.
 #[derive(Clone, Debug)]
 pub(super) struct Data {
-    /// Its beginning; zeros follow.
+    /// The leading bytes. The rest are zeros.
     head: Bytes,
     len: usize,
 }
 
 impl Data {
-    /// These bytes, one after the other.
+    /// Concatenates `slices`.
     pub fn of(slices: &[&[u8]]) -> Self {
         let padding = slices.iter().rev().take_while(|slice| ZEROS.starts_with(slice)).count();
         let head = slices[..slices.len() - padding].concat().into();
@@ -31,30 +32,30 @@ impl Data {
         self.len
     }
 
-    /// Some of it.
+    /// Returns a subrange.
     pub fn slice(&self, bytes: Range<usize>) -> Data {
         let kept = self.head.len();
         Data { head: self.head.slice(bytes.start.min(kept)..bytes.end.min(kept)), len: bytes.len() }
     }
 }
 
-/// What a file holds.
+/// The contents of a file.
 #[derive(Clone, Debug)]
 pub(super) struct File {
     len: usize,
-    /// The beginning of each; zeros follow.
+    /// The leading bytes of each page. The rest are zeros.
     pages: Arc<[Option<Bytes>]>,
-    /// Pages that cannot be read until they are written to.
+    /// The pages that cannot be read until they are rewritten.
     unreadable: BTreeSet<usize>,
 }
 
 impl File {
-    /// So many zeros.
+    /// Creates a file of `len` zeros.
     pub fn zeros(len: usize) -> Self {
         File { len, pages: std::iter::repeat_n(None, len.div_ceil(PAGE)).collect(), unreadable: BTreeSet::new() }
     }
 
-    /// These bytes.
+    /// Creates a file with the given contents.
     pub fn of(bytes: &[u8]) -> Self {
         let mut file = File::zeros(bytes.len());
         file.write(0, bytes);
@@ -65,7 +66,7 @@ impl File {
         self.len
     }
 
-    /// Fills `buf` from `offset`. Panics beyond the end.
+    /// Fills `buf` from `offset`. Panics if the range extends past the end of the file.
     pub fn read(&self, offset: usize, buf: &mut [u8]) {
         assert!(offset + buf.len() <= self.len, "a read beyond the end of a file");
         for (page, start, bytes) in pieces::<PAGE>(offset, buf.len()) {
@@ -73,22 +74,22 @@ impl File {
         }
     }
 
-    /// The device cannot read the page with this byte any more.
-    pub fn wear_out(&mut self, offset: usize) {
+    /// Makes the page that contains `offset` unreadable.
+    pub fn make_unreadable(&mut self, offset: usize) {
         self.unreadable.insert(offset / PAGE);
     }
 
-    /// Whether these bytes can be read.
+    /// Returns whether all pages in the range are readable.
     pub fn is_readable(&self, offset: usize, len: usize) -> bool {
         self.unreadable.is_empty() || pieces::<PAGE>(offset, len).all(|(page, _, _)| !self.unreadable.contains(&page))
     }
 
-    /// Panics beyond the end.
+    /// Writes `bytes` at `offset`. Panics if the range extends past the end of the file.
     pub fn write(&mut self, offset: usize, bytes: &[u8]) {
         self.put(offset, &Data::of(&[bytes]));
     }
 
-    /// The same without a copy, for each page that is written whole.
+    /// Like [`Self::write`], but shares the data of completely overwritten pages without copying it.
     pub fn put(&mut self, offset: usize, data: &Data) {
         assert!(offset + data.len <= self.len, "a write beyond the end of a file");
         let pages = Arc::make_mut(&mut self.pages);
@@ -107,14 +108,15 @@ impl File {
     }
 }
 
-/// Fills `buf` with `head`, and with zeros where that ends.
+/// Copies `head` into `buf` and fills the rest with zeros.
 fn fill(buf: &mut [u8], head: &[u8]) {
     let (kept, zeros) = buf.split_at_mut(head.len().min(buf.len()));
     kept.copy_from_slice(&head[..kept.len()]);
     zeros.fill(0);
 }
 
-/// The pages, or sectors, of this size that so many bytes from an offset on lie in: which, from where on, and which of the bytes.
+/// Splits a byte range at multiples of `SIZE`. For each piece, yields the page number, the offset in that page, and the
+/// piece's range relative to `offset`.
 pub(super) fn pieces<const SIZE: usize>(
     offset: usize,
     len: usize,
@@ -139,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn file_written_across_pages_reads_the_same_and_zeros_around_it() {
+    fn write_across_pages_reads_back() {
         let data: Vec<u8> = (0..2 * PAGE).map(|at| at as u8 | 1).collect();
         let mut file = File::zeros(4 * PAGE + 100);
         file.write(PAGE - 7, &data);
@@ -150,7 +152,7 @@ mod tests {
     }
 
     #[test]
-    fn file_padding_takes_the_place_of_what_was_there() {
+    fn zero_padding_overwrites_old_data() {
         for offset in [0, 7] {
             let mut file = File::of(&[1; 3 * PAGE]);
             file.put(offset, &Data::of(&[&[0; 2], &[2; 3], &ZEROS, &[0; 100]]));
@@ -162,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn file_copy_keeps_what_it_held_when_the_other_is_written() {
+    fn copy_is_unaffected_by_later_writes() {
         let mut file = File::of(&[1; 2 * PAGE]);
         let copy = file.clone();
         file.write(10, &[2; 10]);

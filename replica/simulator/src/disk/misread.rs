@@ -1,57 +1,60 @@
-//! A read that goes astray: it gives what stands elsewhere on the disk, and no error. Unlike rot it is gone with the next read, so whoever
-//! judges by one read and acts on another sees two different disks.
+//! Misdirected reads, which return data from another location without an error.
+//!
+//! Unlike corruption, the fault is gone on the next read. It exposes code that validates one read and then uses
+//! another.
 
 use super::{Layers, SimDisk};
 use crate::random::Random;
 
-/// Bytes that a device has an address for.
+/// The size of an addressable device block.
 const BLOCK: usize = 4096;
 
-/// Where a process stands with it.
+/// The state of the misdirected read of one process.
 #[derive(Clone, Debug, Default)]
 pub(super) enum Misread {
     #[default]
     None,
-    /// After so many others.
-    Coming(u64, Random),
+    /// Scheduled to occur after this many correct reads.
+    Scheduled(u64, Random),
     Done,
 }
 
 impl SimDisk {
-    /// One read of this process, after so many others, gives other bytes than were asked for.
+    /// Misdirects one read of the current process, after `after` correct reads.
     pub fn misread(&self, after: u64, random: Random) {
-        self.layers().misread = Misread::Coming(after, random);
+        self.layers().misread = Misread::Scheduled(after, random);
     }
 
-    /// Whether that has happened to this process.
+    /// Returns whether the current process has had a misdirected read.
     pub fn has_misread(&self) -> bool {
         matches!(self.layers().misread, Misread::Done)
     }
 
-    /// How often it has happened, to all processes.
+    /// Returns the number of misdirected reads over all processes.
     pub fn misreads(&self) -> u64 {
         self.layers().misreads
     }
 }
 
 impl Layers {
-    /// Counts a read of `name` from `start` on. If it is the one, `bytes` are those of another file, of another block, or both.
+    /// Counts a read of file `name` at `start`. If this read is to be misdirected, replaces `bytes` with data from
+    /// another file, another block, or both.
     pub(super) fn misdirect(&mut self, name: &str, start: usize, bytes: &mut [u8]) {
-        let Misread::Coming(after, random) = &mut self.misread else { return };
+        let Misread::Scheduled(after, random) = &mut self.misread else { return };
         if *after > 0 {
             *after -= 1;
             return;
         }
-        // The same place of a file of the same kind looks most like what was asked for.
+        // Data at the same offset in a file of the same kind is the hardest to tell from the right data.
         let kind = |name: &str| name.split(['-', '.']).next().map(str::to_owned);
-        let alike = random.percent(70);
-        let files = self.cache.iter().filter(|(other, _)| !alike || kind(other) == kind(name));
+        let same_kind = random.percent(70);
+        let files = self.cache.iter().filter(|(other, _)| !same_kind || kind(other) == kind(name));
         let file = random.pick(&files.map(|(_, file)| file).collect::<Vec<_>>());
         let elsewhere = random.below(file.len() as u64) as usize / BLOCK * BLOCK + start % BLOCK;
         let from = random.pick(&[start, elsewhere]).min(file.len());
         let mut found = vec![0; bytes.len()];
         file.read(from, &mut found[..bytes.len().min(file.len() - from)]);
-        // Else the next one is tried.
+        // If the data happens to be identical, the fault stays scheduled for the next read.
         if found != bytes {
             bytes.copy_from_slice(&found);
             self.misread = Misread::Done;
@@ -68,7 +71,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn read_that_goes_astray_is_wrong_once_and_changes_nothing() {
+    fn misdirected_read_is_wrong_exactly_once() {
         let disk = disk(1024);
         disk.replace("b", &[2; 4096]).unwrap();
         let right = read(&disk);
@@ -77,6 +80,6 @@ mod tests {
         assert!(matches!(wrong[..], [read] if read >= 2), "{wrong:?}");
         assert!(disk.has_misread());
         disk.kill(&mut Random::new(1));
-        assert!(!disk.has_misread(), "it was of that process");
+        assert!(!disk.has_misread(), "the record ends with the process");
     }
 }

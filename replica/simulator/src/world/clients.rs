@@ -1,36 +1,38 @@
-//! Clients: the release's own sessions, what they ask for, and what their outcomes must be.
+//! The client workload. This module drives the production session code, generates requests and checks their outcomes.
 
 use super::*;
 
 impl World {
+    /// Passes an input to a client's session.
     pub(super) fn client_step(&mut self, client: usize, input: Input) -> Result<(), Violation> {
-        // An answer may lead to another input: that one waits until all that the first asks for is done.
+        // Handling an action can produce another input. That input waits until all actions of the current one are done.
         self.inputs.push_back((client, self.clients[client].generation, input));
         if self.inputs.len() > 1 {
             return Ok(());
         }
         while let Some((client, generation, input)) = self.inputs.front().cloned() {
             if self.clients[client].generation == generation {
-                self.client_takes(client, input)?;
+                self.step_session(client, input)?;
             }
             self.inputs.pop_front();
         }
         Ok(())
     }
 
-    pub(super) fn client_takes(&mut self, client: usize, input: Input) -> Result<(), Violation> {
+    /// Steps a client's session and carries out the resulting actions.
+    pub(super) fn step_session(&mut self, client: usize, input: Input) -> Result<(), Violation> {
         let generation = self.clients[client].generation;
         let actions = self.clients[client].session.step(self.now, input);
         for action in actions {
             match action {
                 Action::Send { target, id, timeout, operation } => {
                     if let ClientOperation::Command(command) = &operation {
-                        self.checkers.submits(command)?;
+                        self.checkers.on_submit(command)?;
                     }
                     let target = target.0 as usize;
-                    if let Some(at) = self.through_door(client, target, true) {
-                        let asker = Asker { client, generation, attempt: id, operation };
-                        self.at(at, Event::Request { asker, target, timeout });
+                    if let Some(at) = self.client_arrival(client, target, true) {
+                        let requester = Requester { client, generation, attempt: id, operation };
+                        self.at(at, Event::Request { requester, target, timeout });
                     }
                 }
                 Action::Complete { ticket, outcome } => self.complete(client, ticket, outcome)?,
@@ -48,7 +50,7 @@ impl World {
         Ok(())
     }
 
-    /// The next generation of a client: another session.
+    /// Replaces a client with its next generation, which has a new session.
     pub(super) fn new_client(&mut self, client: usize) -> Result<(), Violation> {
         let waiting = self.clients[client].waiting();
         require!(
@@ -62,6 +64,7 @@ impl World {
         self.client_step(client, Input::Targets(targets))
     }
 
+    /// Checks the outcome of a request. Resolves some unknown outcomes, and retries a probe that did not commit.
     pub(super) fn complete(&mut self, client: usize, ticket: Ticket, outcome: Outcome) -> Result<(), Violation> {
         let this = &mut self.clients[client];
         let Some(mut request) = this.open.remove(&ticket) else {
@@ -73,7 +76,7 @@ impl World {
         require!(
             self.now <= request.deadline + 1,
             "every request completes",
-            "{ticket} of c{client} completes at {}, its deadline was {}",
+            "{ticket} of c{client} completes at {}, after its deadline {}",
             self.now,
             request.deadline
         );
@@ -83,32 +86,32 @@ impl World {
             Outcome::Unknown { reason } => format!("unknown: {reason:?}"),
         };
         self.trace.line(self.now, format_args!("c{client} {ticket} {name}"));
-        match (&outcome, &request.what) {
-            (Outcome::Committed { reply }, What::Write { body }) => {
+        match (&outcome, &request.kind) {
+            (Outcome::Committed { reply }, RequestKind::Write { body }) => {
                 self.counters.add(Kind::Committed);
                 if let Ok(KvReply::Transaction(TransactionReply { held, .. })) = KvReply::decode(reply.clone()) {
                     self.counters.add(if held { Kind::Transaction } else { Kind::TransactionRefused });
                 }
                 self.checkers.write_committed(body, reply, request.floor)?;
             }
-            (Outcome::Committed { reply }, What::Read { request: read }) => {
+            (Outcome::Committed { reply }, RequestKind::Read { request: read }) => {
                 self.counters.add(Kind::Committed);
                 if let KvRequest::Scan(_) = read {
                     self.counters.add(Kind::Scan);
                 }
                 self.checkers.read_answered(read, reply, request.floor)?;
             }
-            (Outcome::Rejected { .. }, What::Write { body }) => {
+            (Outcome::Rejected { .. }, RequestKind::Write { body }) => {
                 self.counters.add(Kind::Rejected);
                 self.checkers.write_rejected(body)?;
             }
-            (Outcome::Rejected { .. }, What::Read { .. }) => self.counters.add(Kind::Rejected),
+            (Outcome::Rejected { .. }, RequestKind::Read { .. }) => self.counters.add(Kind::Rejected),
             (Outcome::Unknown { reason }, _) => {
                 self.counters.add(Kind::Unknown);
                 if reason.is_resolvable() && (request.probe || self.random.percent(50)) {
                     let deadline = self.now + self.random.between(self.plan.second / 2, 5 * self.plan.second);
                     request.deadline = deadline;
-                    request.asked_again = true;
+                    request.resolving = true;
                     self.clients[client].open.insert(ticket, request);
                     return self.client_step(client, Input::Resolve { ticket, deadline });
                 }
@@ -120,18 +123,19 @@ impl World {
         if request.probe {
             match outcome {
                 Outcome::Committed { .. } => return self.probe_answered(client),
-                Outcome::Rejected { .. } | Outcome::Unknown { .. } => self.submit(client, request.what, true)?,
+                Outcome::Rejected { .. } | Outcome::Unknown { .. } => self.submit(client, request.kind, true)?,
             }
         }
         Ok(())
     }
 
-    pub(super) fn client_works(&mut self, client: usize) -> Result<(), Violation> {
+    /// Submits a burst of requests and schedules the next one.
+    pub(super) fn client_burst(&mut self, client: usize) -> Result<(), Violation> {
         if self.phase != Phase::Chaos && self.now >= self.load_until {
             return Ok(());
         }
         let next = self.random.around(self.plan.clients.think);
-        self.after(next, Event::ClientWorks { client });
+        self.after(next, Event::ClientBurst { client });
         if self.clients[client].closing {
             return Ok(());
         }
@@ -141,12 +145,12 @@ impl World {
                 break;
             }
             let key = key(self.random.below(self.plan.clients.keys));
-            let what = if self.random.percent(self.plan.clients.reads) {
-                What::Read { request: self.read(key) }
+            let kind = if self.random.percent(self.plan.clients.reads) {
+                RequestKind::Read { request: self.read(key) }
             } else {
-                What::Write { body: self.write(client, key) }
+                RequestKind::Write { body: self.write(client, key) }
             };
-            self.submit(client, what, false)?;
+            self.submit(client, kind, false)?;
         }
         if self.phase == Phase::Chaos && self.random.percent(self.plan.clients.close) {
             self.clients[client].closing = true;
@@ -159,8 +163,8 @@ impl World {
         Ok(())
     }
 
-    /// A read or a write without a session, that any process may have to answer, also one that is cut off or has slept: a read must not
-    /// be stale, and a write that is sent once must not be executed twice.
+    /// Sends a read or a write without a session to an arbitrary replica, including one that is partitioned or was
+    /// paused. The read must not be stale, and the write must not be executed twice.
     pub(super) fn monitor(&mut self) {
         if self.phase != Phase::Chaos {
             return;
@@ -175,16 +179,16 @@ impl World {
         };
         let number = self.random.below(self.plan.clients.keys);
         let operation = if self.random.percent(10) {
-            // Nobody else writes to this key: executed a second time, it finds the first.
-            let key = format!("single {}", self.agenda.added()).into();
+            // No other request writes this key, so a second execution fails the comparison.
+            let key = format!("single {}", self.queue.added()).into();
             let body = KvRequest::CompareAndSet { key, expected: Expected::Version(0), value: "once".into() }.encode();
             ClientOperation::Command(Command::Plain { body })
         } else {
             ClientOperation::Read { body: KvRequest::Get { key: key(number) }.encode() }
         };
         let generation = self.checkers.floor();
-        let asker = Asker { client: MONITOR, generation, attempt: AttemptId(number), operation };
-        self.after(0, Event::Request { asker, target, timeout: 10 * SECOND });
+        let requester = Requester { client: MONITOR, generation, attempt: AttemptId(number), operation };
+        self.after(0, Event::Request { requester, target, timeout: 10 * SECOND });
     }
 
     fn read(&mut self, key: Bytes) -> KvRequest {
@@ -194,14 +198,15 @@ impl World {
         }
     }
 
-    /// Of clients' keys alone: those that tell the machine to flip a bit are what it flips it in.
+    /// Returns a scan over the clients' keys. It excludes the fault-injection keys, whose values the bit flips corrupt.
     fn scan(&mut self, from: Bytes) -> Scan {
         let limit = self.random.pick(&[1, 3, 100]);
         let start = if self.random.percent(50) { from } else { key(0) };
         Scan { start, limit, keys_only: self.random.percent(20), ..Scan::prefix("k") }
     }
 
-    /// Writes two keys at once, one of them anew, if they are as expected; else one of them.
+    /// Returns a transaction that writes one key and recreates another if its comparisons hold. Otherwise it writes
+    /// only the first key.
     fn transaction(&mut self, key: Bytes, value: Bytes) -> Transaction {
         let other = self::key(self.random.below(self.plan.clients.keys));
         let version = self.checkers.version(&key);
@@ -220,6 +225,7 @@ impl World {
         Transaction { compares, then, otherwise }
     }
 
+    /// Returns a random request to send through the log. Its value, if it has one, is unique.
     pub(super) fn write(&mut self, client: usize, key: Bytes) -> Bytes {
         let Client { generation, next_ticket, .. } = &self.clients[client];
         let padding = self.random.pick(&self.plan.clients.padding);
@@ -239,21 +245,21 @@ impl World {
         request.encode()
     }
 
-    pub(super) fn submit(&mut self, client: usize, what: What, probe: bool) -> Result<(), Violation> {
+    pub(super) fn submit(&mut self, client: usize, kind: RequestKind, probe: bool) -> Result<(), Violation> {
         let (least, most) = self.plan.clients.deadline;
         let deadline = self.now + self.random.between(least, most);
         let ticket = self.clients[client].ticket();
         let floor = self.checkers.floor();
-        // A probe that is submitted again is another request.
-        let what = match what {
-            What::Write { .. } if probe => What::Write { body: probe_body(client, ticket) },
-            what => what,
+        // A resubmitted probe is a new request, so it needs a new unique body.
+        let kind = match kind {
+            RequestKind::Write { .. } if probe => RequestKind::Write { body: probe_body(client, ticket) },
+            kind => kind,
         };
-        let input = match &what {
-            What::Write { body } => Input::Submit { ticket, body: body.clone(), deadline },
-            What::Read { request } => Input::SubmitRead { ticket, body: request.encode(), deadline },
+        let input = match &kind {
+            RequestKind::Write { body } => Input::Submit { ticket, body: body.clone(), deadline },
+            RequestKind::Read { request } => Input::SubmitRead { ticket, body: request.encode(), deadline },
         };
-        let request = Request { what, floor, deadline, asked_again: false, probe };
+        let request = Request { kind, floor, deadline, resolving: false, probe };
         self.clients[client].open.insert(ticket, request);
         self.client_step(client, input)
     }

@@ -1,64 +1,75 @@
-//! What happens at a moment of a run.
+//! The events of the simulation and the kinds of faults.
 
 use super::*;
 
+/// Something that happens at a point in simulated time. An event with a `process` or `generation` is ignored if that
+/// process or client has ended.
 pub(super) enum Event {
+    /// A peer message arrives.
     Deliver {
         from: usize,
         to: usize,
-        /// When it was sent; none: it comes from nowhere, as a very old message does, and no stream carries it.
+        /// The time at which it was sent. `None` marks a replayed old message, which a broken stream does not drop.
         sent: Option<Micros>,
         epoch: Epoch,
         message: Box<PeerMessage>,
     },
-    /// The connection of one replica to another broke.
-    Parted {
+    /// Replica `to` notices that the connection from `from` has broken.
+    PeerDisconnected {
         from: usize,
         to: usize,
     },
-    /// A request could not be forwarded: the replica that tried hears so.
+    /// Replica `from` learns that it could not forward a request.
     Unsent {
         from: usize,
         to: usize,
         id: u64,
         process: u64,
     },
+    /// The engine's timer fires.
     Wake {
         replica: usize,
         process: u64,
     },
+    /// The engine is polled for the events that have accumulated.
     Poll {
         replica: usize,
         process: u64,
     },
+    /// A log batch becomes durable.
     Written {
         replica: usize,
         process: u64,
         batch: BatchSeq,
     },
+    /// A job on the jobs thread finishes.
     JobDone {
         replica: usize,
         process: u64,
         done: Box<JobDone>,
     },
-    /// The same of what is done by whoever writes the log.
-    Noted {
+    /// A job on the log thread finishes.
+    LogJobDone {
         replica: usize,
         process: u64,
         done: Box<JobDone>,
     },
+    /// A process finishes starting.
     Started {
         replica: usize,
         process: u64,
     },
+    /// A replica starts, if it is down.
     Restart {
         replica: usize,
     },
+    /// A client request arrives at a replica.
     Request {
-        asker: Asker,
+        requester: Requester,
         target: usize,
         timeout: Micros,
     },
+    /// An answer arrives at a client.
     Answered {
         client: usize,
         generation: u64,
@@ -67,71 +78,84 @@ pub(super) enum Event {
         answer: ClientAnswer,
         leader: Option<Target>,
     },
+    /// A client notices that its connection to a replica has broken.
     Disconnected {
         client: usize,
         generation: u64,
         target: usize,
         unsent: Vec<AttemptId>,
     },
+    /// A session's timer fires.
     ClientWake {
         client: usize,
         generation: u64,
         at: Micros,
     },
-    ClientWorks {
+    /// A client submits its next burst of requests.
+    ClientBurst {
         client: usize,
     },
+    /// The monitor sends its next request.
     Monitor,
     Fault(Fault),
-    MendLinks,
+    /// The current partition ends.
+    RestoreLinks,
+    /// A targeted crash occurs.
     Crash {
         replica: usize,
         process: u64,
         power: bool,
     },
+    /// The simulated operator reconciles.
     Operate,
+    /// The fault phase ends.
     Heal,
-    /// The faults ended a while ago, and clients went on.
-    Settled {
+    /// Progress is checked halfway through, or at the end of, the load that follows the fault phase.
+    CheckProgress {
         half: bool,
     },
-    Watched,
+    /// The observation of a service with a damaged quorum ends.
+    EndObservation,
+    /// All clients are probed again while a minority is faulty.
     ProbeAgain,
-    Compare,
+    /// The replicas are checked for convergence.
+    CheckConvergence,
 }
 
 impl Event {
-    /// The replica whose process takes it, and from which of its sources.
+    /// Returns the replica that handles this event and the event's source: 0 for clients, 1 for peers, 2 for the
+    /// process itself. The event must wait while that replica is paused.
     pub(super) fn wakes(&self) -> Option<(usize, usize)> {
         match self {
             Event::Request { target: replica, .. } => Some((*replica, 0)),
-            Event::Deliver { to: replica, .. } | Event::Parted { to: replica, .. } => Some((*replica, 1)),
+            Event::Deliver { to: replica, .. } | Event::PeerDisconnected { to: replica, .. } => Some((*replica, 1)),
             Event::Unsent { from: replica, .. }
             | Event::Wake { replica, .. }
             | Event::Poll { replica, .. }
             | Event::Written { replica, .. }
             | Event::JobDone { replica, .. }
-            | Event::Noted { replica, .. }
+            | Event::LogJobDone { replica, .. }
             | Event::Started { replica, .. } => Some((*replica, 2)),
             Event::Restart { .. }
             | Event::Answered { .. }
             | Event::Disconnected { .. }
             | Event::ClientWake { .. }
-            | Event::ClientWorks { .. }
+            | Event::ClientBurst { .. }
             | Event::Monitor
             | Event::Fault(_)
-            | Event::MendLinks
+            | Event::RestoreLinks
             | Event::Crash { .. }
             | Event::Operate
             | Event::Heal
-            | Event::Settled { .. }
-            | Event::Watched
+            | Event::CheckProgress { .. }
+            | Event::EndObservation
             | Event::ProbeAgain
-            | Event::Compare => None,
+            | Event::CheckConvergence => None,
         }
     }
 }
 
+/// A kind of fault. [`Faults`](crate::plan::Faults) describes each.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Fault {
     Partition,
@@ -145,9 +169,9 @@ pub(super) enum Fault {
     ClientCut,
     DiskLoss,
     Restore,
-    Reshape,
+    Reconfigure,
     BitFlip,
-    Rot,
-    Failing,
+    Corruption,
+    DiskErrors,
     Misread,
 }

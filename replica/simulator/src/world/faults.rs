@@ -1,8 +1,9 @@
-//! What goes wrong, when and where, as the plan says.
+//! Fault injection: chooses when each planned fault occurs and which replica it hits.
 
 use super::*;
 
 impl World {
+    /// Injects a fault and schedules the next one of its kind.
     pub(super) fn fault(&mut self, fault: Fault) -> Result<(), Violation> {
         if self.phase != Phase::Chaos {
             return Ok(());
@@ -20,17 +21,18 @@ impl World {
             Fault::ClientCut => faults.client_cut,
             Fault::DiskLoss => faults.disk_loss,
             Fault::Restore => faults.restore,
-            Fault::Reshape => faults.reshape,
+            Fault::Reconfigure => faults.reconfigure,
             Fault::BitFlip => faults.bit_flip,
-            Fault::Rot => faults.rot,
-            Fault::Failing => faults.failing,
+            Fault::Corruption => faults.corruption,
+            Fault::DiskErrors => faults.disk_errors,
             Fault::Misread => faults.misread,
         };
         let next = self.random.around(mean.expect("only planned faults happen"));
         self.after(next, Event::Fault(fault));
         let victim = self.victim();
         match fault {
-            // Every other one outlasts the next, or few would last long enough for an election.
+            // Half of the time, leave an existing partition in place. Otherwise few would last long enough for an
+            // election.
             Fault::Partition if self.now < self.cut_until && self.random.percent(50) => {}
             Fault::Partition => self.partition(victim),
             Fault::Crash => {
@@ -46,7 +48,7 @@ impl World {
             Fault::HandOver if self.hosts[victim].paused_until[0] > self.now => {}
             Fault::HandOver => {
                 let target = self.random.percent(70).then(|| slot(self.random.below(self.hosts.len() as u64) as usize));
-                self.trace.line(self.now, format_args!("{} is asked to hand over", slot(victim)));
+                self.trace.line(self.now, format_args!("{} is asked to transfer leadership", slot(victim)));
                 self.handle(victim, EngineEvent::HandOver(target))?;
             }
             Fault::Hang => {
@@ -60,11 +62,11 @@ impl World {
             Fault::Pause => {
                 self.counters.add(Kind::Pause);
                 let until = self.now + self.random.between(self.plan.second / 10, 4 * self.plan.second);
-                self.trace.line(self.now, format_args!("{} stands still until {until}", slot(victim)));
-                let looked = self.local(victim);
+                self.trace.line(self.now, format_args!("{} is paused until {until}", slot(victim)));
+                let stale_clock = self.local(victim);
                 let paused_until = std::array::from_fn(|_| until + self.random.below(1_000));
-                let goes_on = *paused_until.iter().min().expect("there are sources");
-                self.hosts[victim].looked = (goes_on, looked);
+                let resumes_at = *paused_until.iter().min().expect("there is at least one event source");
+                self.hosts[victim].stale_clock = (resumes_at, stale_clock);
                 self.hosts[victim].paused_until = paused_until;
             }
             Fault::WallJump => {
@@ -73,10 +75,10 @@ impl World {
             }
             Fault::DiskLoss => self.lose_disk(victim)?,
             Fault::Restore => self.restore(victim)?,
-            Fault::Reshape => self.reshape(victim),
+            Fault::Reconfigure => self.reconfigure(victim),
             Fault::BitFlip => self.flip_bit(victim)?,
-            Fault::Rot => self.rot(victim)?,
-            Fault::Failing => {
+            Fault::Corruption => self.corrupt(victim)?,
+            Fault::DiskErrors => {
                 if let State::Up { .. } = self.hosts[victim].state {
                     self.fail_disk(victim, CALLS);
                 }
@@ -85,21 +87,21 @@ impl World {
             Fault::ClientCrash => {
                 let client = self.random.below(self.clients.len() as u64) as usize;
                 self.counters.add(Kind::ClientCrash);
-                self.trace.line(self.now, format_args!("c{client} dies"));
+                self.trace.line(self.now, format_args!("c{client} crashes"));
                 self.clients[client].open.clear();
                 self.new_client(client)?;
             }
             Fault::ClientCut => {
                 let client = self.random.below(self.clients.len() as u64) as usize;
                 self.counters.add(Kind::ClientCut);
-                self.trace.line(self.now, format_args!("c{client} is cut from {}", slot(victim)));
-                self.doors_cut[client][victim] = self.now + self.random.around(self.plan.cut_time);
+                self.trace.line(self.now, format_args!("c{client} is partitioned from {}", slot(victim)));
+                self.client_cut_until[client][victim] = self.now + self.random.around(self.plan.cut_time);
             }
         }
         Ok(())
     }
 
-    /// A part of a snapshot is sent. At times one end crashes before the next one can be asked for, or the two are cut apart.
+    /// Called for each snapshot chunk that is sent. Sometimes crashes one end of the transfer, or partitions the two.
     pub(super) fn break_transfer(&mut self, source: usize, receiver: usize) {
         let percent = self.plan.break_transfer;
         if self.phase != Phase::Chaos || percent == 0 || !self.random.percent(percent) {
@@ -110,33 +112,34 @@ impl World {
             1 => self.crash_soon(receiver, 100, Kind::ReceiverCrash),
             _ => {
                 self.counters.add(Kind::TransferCut);
-                self.trace.line(self.now, format_args!("{} is cut from {}", slot(receiver), slot(source)));
+                self.trace.line(self.now, format_args!("{} is partitioned from {}", slot(receiver), slot(source)));
                 (self.cut[source][receiver], self.cut[receiver][source]) = (true, true);
-                self.mend_later(self.cut_until);
+                self.restore_links_later(self.cut_until);
             }
         }
     }
 
-    /// A replica to hurt: the leader, or any that has a disk and runs at times.
+    /// Chooses the target of a fault: the leader, or any replica that has joined and still has its disk.
     pub(super) fn victim(&mut self) -> usize {
         let leader = (0..self.hosts.len())
             .filter(|replica| self.hosts[*replica].role == RoleName::Leader)
             .max_by_key(|replica| self.hosts[*replica].view);
         match leader {
-            Some(leader) if self.random.percent(self.plan.aim) => leader,
+            Some(leader) if self.random.percent(self.plan.target_leader) => leader,
             _ => {
-                let lives = |replica: &usize| matches!(self.hosts[*replica].life, Life::Member | Life::Removed);
+                let lives = |replica: &usize| matches!(self.hosts[*replica].stage, Stage::Member | Stage::Removed);
                 let living: Vec<usize> = (0..self.hosts.len()).filter(lives).collect();
                 self.random.pick(&living)
             }
         }
     }
 
+    /// Replaces the current partition with a random one around `victim`.
     pub(super) fn partition(&mut self, victim: usize) {
         let count = self.hosts.len();
-        self.mend();
+        self.restore_links();
         let others: Vec<usize> = (0..count).filter(|replica| *replica != victim).collect();
-        let friend = self.random.pick(&others);
+        let peer = self.random.pick(&others);
         let kind = self.random.below(8);
         let mut cut = |from: usize, to: usize| self.cut[from][to] = from != to;
         match kind {
@@ -146,25 +149,25 @@ impl World {
             }),
             1 => others.iter().for_each(|other| cut(victim, *other)),
             2 => others.iter().for_each(|other| cut(*other, victim)),
-            3 => cut(victim, friend),
-            4 => cut(friend, victim),
+            3 => cut(victim, peer),
+            4 => cut(peer, victim),
             5 => {
-                // All links but those of one replica: nobody else sees anybody.
+                // Only the victim's links work, so the other replicas cannot reach each other.
                 for from in &others {
                     others.iter().for_each(|to| cut(*from, *to));
                 }
             }
             6 => {
-                // It keeps one friend.
-                for other in others.iter().filter(|other| **other != friend) {
+                // The victim reaches one peer only.
+                for other in others.iter().filter(|other| **other != peer) {
                     cut(victim, *other);
                     cut(*other, victim);
                 }
             }
             _ => {
-                // Two and the rest.
-                for other in others.iter().filter(|other| **other != friend) {
-                    for inside in [victim, friend] {
+                // The victim and one peer are separated from the rest.
+                for other in others.iter().filter(|other| **other != peer) {
+                    for inside in [victim, peer] {
                         cut(inside, *other);
                         cut(*other, inside);
                     }
@@ -173,12 +176,12 @@ impl World {
         }
         self.counters.add(if matches!(kind, 1..=4) { Kind::OneWayCut } else { Kind::Partition });
         self.trace.line(self.now, format_args!("partition {kind} around {}", slot(victim)));
-        self.mend_later(self.now);
+        self.restore_links_later(self.now);
     }
 
-    /// All links are mended when a cut that begins now has had its time, and not before `earliest`.
-    fn mend_later(&mut self, earliest: Micros) {
+    /// Schedules the end of a partition that begins now, no sooner than `earliest`.
+    fn restore_links_later(&mut self, earliest: Micros) {
         self.cut_until = earliest.max(self.now + self.random.around(self.plan.cut_time));
-        self.at(self.cut_until, Event::MendLinks);
+        self.at(self.cut_until, Event::RestoreLinks);
     }
 }

@@ -1,66 +1,68 @@
-//! A machine with its disk, its clocks and the process on it.
+//! A simulated machine: its disk, its clocks and the replica process that runs on it.
 
 use super::*;
 
 pub(super) struct Host {
     pub(super) id: ReplicaId,
-    pub(super) life: Life,
+    pub(super) stage: Stage,
     pub(super) disk: Arc<SimDisk>,
-    /// Its monotonic clock is ahead of the run's by this.
+    /// The offset of its monotonic clock from simulated time.
     pub(super) offset: Micros,
-    /// It counts so many microseconds in a thousand.
+    /// The rate of its monotonic clock: microseconds per thousand simulated microseconds.
     pub(super) rate: u64,
-    /// Its wall clock is ahead by this many milliseconds.
+    /// The offset of its wall clock, in milliseconds.
     pub(super) wall_ms: u64,
-    /// Number of starts; events of an earlier process are void.
+    /// Identifies the current process. It increases at each start and stop, which invalidates the events of earlier
+    /// processes.
     pub(super) process: u64,
     pub(super) state: State,
     pub(super) next_token: u64,
     pub(super) tokens: BTreeMap<Token, Waiting>,
     pub(super) wake_at: Micros,
     pub(super) poll_scheduled: bool,
-    /// What it was told since it was polled last.
+    /// The number of events that the engine has handled since it was last polled.
     pub(super) events: usize,
-    /// Work on snapshots, one after the other.
+    /// The background jobs that are waiting. They run one at a time.
     pub(super) jobs: VecDeque<Job>,
     pub(super) job_runs: bool,
-    /// The epochs that it named last.
+    /// The epochs that the engine reported last.
     pub(super) epochs: (Epoch, Epoch, bool),
-    /// What was counted of this process's snapshots.
+    /// The snapshot counters that the current process reported last.
     pub(super) snapshots: SnapshotCounters,
-    /// What was counted of the files that it read again.
+    /// The scrubbing counters that the current process reported last.
     pub(super) scrubbing: ScrubbingCounters,
-    /// A disk of it was ever made to rot or to fail.
-    pub(super) disk_harmed: bool,
-    /// The machine, whose faults happen once in the life of a disk.
+    /// Whether corruption or an error was ever injected into its disk.
+    pub(super) disk_faulted: bool,
+    /// The state machine. It outlives restarts, so that a bit flip occurs only once per disk.
     pub(super) machine: Arc<KeyValueWithFaults>,
-    /// What was counted of this process's divergences.
+    /// The divergence counters that the current process reported last.
     pub(super) divergences: DivergenceCounters,
-    /// How its state stood after the last step.
-    pub(super) doubt: Option<StateDoubt>,
+    /// Its divergence state after the last step.
+    pub(super) divergence_state: Option<StateDoubt>,
     pub(super) hangs_until: Micros,
-    /// A batch is on its way to its log.
+    /// Whether a log write is in progress.
     pub(super) writes: bool,
-    /// When it last wrote to its log.
+    /// The time at which the last log write began.
     pub(super) wrote: Micros,
-    /// When the last batch is on its disk.
+    /// The time at which the last log write is durable.
     pub(super) written_at: Micros,
-    /// Stands still until then, by source of events: after that they come in no particular order of sources.
+    /// The end of a pause, for each event source. The times differ slightly, so the sources resume in random order.
     pub(super) paused_until: [Micros; SOURCES],
-    /// It had looked at its clock before it stood still: up to the moment at which it goes on, that is its time.
-    pub(super) looked: (Micros, Moment),
+    /// The end of a pause, and the clock reading from before the pause. The process still uses that stale reading for
+    /// the first events after it resumes.
+    pub(super) stale_clock: (Micros, Moment),
     pub(super) role: RoleName,
     pub(super) view: View,
-    /// What this start of it says of itself.
-    pub(super) claim: Claim,
-    /// This start of it has acknowledged something.
+    /// The boot report of the current process.
+    pub(super) boot_report: Claim,
+    /// Whether the current process has sent an acknowledgement.
     pub(super) acknowledged: bool,
-    /// The starts of others that this start of it has met.
-    pub(super) met: BTreeMap<usize, u64>,
+    /// For each peer, the start of that peer with which the current process has completed a handshake.
+    pub(super) handshakes: BTreeMap<usize, u64>,
     /// An old copy of its volume.
-    pub(super) copy: Option<amnesia::Copy>,
-    /// It was given an old copy; these remember more than that.
-    pub(super) forgot: Option<Vec<usize>>,
+    pub(super) copy: Option<rollback::VolumeCopy>,
+    /// If its volume was rolled back, the replicas that are able to detect that.
+    pub(super) rolled_back: Option<Vec<usize>>,
 }
 
 impl Host {
@@ -68,13 +70,13 @@ impl Host {
         replica: usize,
         disk: Arc<SimDisk>,
         id: ReplicaId,
-        life: Life,
+        stage: Stage,
         drift: u64,
         random: &mut Random,
     ) -> Self {
         Host {
             id,
-            life,
+            stage,
             disk,
             offset: random.below(1 << 40),
             rate: random.between(1_000 - drift, 1_000 + drift),
@@ -91,67 +93,69 @@ impl Host {
             epochs: (Epoch::FIRST, Epoch::FIRST, false),
             snapshots: SnapshotCounters::default(),
             scrubbing: ScrubbingCounters::default(),
-            disk_harmed: false,
+            disk_faulted: false,
             machine: Arc::new(KeyValueWithFaults::named(slot(replica).to_string())),
             divergences: DivergenceCounters::default(),
-            doubt: None,
+            divergence_state: None,
             hangs_until: 0,
             writes: false,
             wrote: 0,
             written_at: 0,
             paused_until: [0; SOURCES],
-            looked: (0, Moment::default()),
+            stale_clock: (0, Moment::default()),
             role: RoleName::Follower,
             view: View::ZERO,
-            claim: Claim::default(),
+            boot_report: Claim::default(),
             acknowledged: false,
-            met: BTreeMap::new(),
+            handshakes: BTreeMap::new(),
             copy: None,
-            forgot: None,
+            rolled_back: None,
         }
     }
 }
 
 impl Host {
-    /// What the process takes for the time at a moment of the run: what its monotonic clock said when it last looked.
+    /// Converts simulated time to the time that the process sees on its monotonic clock.
     pub(super) fn local(&self, now: Micros) -> Moment {
-        let (until, looked) = self.looked;
+        let (until, stale_clock) = self.stale_clock;
         if now <= until {
-            return looked;
+            return stale_clock;
         }
         Moment::from_micros(self.offset + now * self.rate / 1_000)
     }
 
-    /// Whether a quorum is against its state, or nobody can read it.
+    /// Returns whether the replica is fenced, because a quorum disagrees with its state or the state is unreadable.
     pub(super) fn is_fenced(&self) -> bool {
-        matches!(self.doubt, Some(StateDoubt::Fenced | StateDoubt::FencedAgain))
+        matches!(self.divergence_state, Some(StateDoubt::Fenced | StateDoubt::FencedAgain))
     }
 
-    /// When its monotonic clock says so: the first moment of the run.
+    /// Returns the earliest simulated time at which the monotonic clock shows `at`.
     pub(super) fn global(&self, at: Moment) -> Micros {
         let since = u128::from(at.as_micros().saturating_sub(self.offset));
         Micros::try_from((since * 1_000).div_ceil(u128::from(self.rate))).unwrap_or(Micros::MAX)
     }
 }
 
+/// The state of a host's replica process.
 pub(super) enum State {
     Down,
     Starting(Box<Engine<SimDisk>>),
     Up { engine: Box<Engine<SimDisk>>, writer: Box<Writer<SimDisk>> },
 }
 
-/// A request that has no answer yet.
+/// A request that the replica has not answered yet.
 pub(super) struct Waiting {
-    pub(super) asker: Asker,
-    /// When it came.
+    pub(super) requester: Requester,
+    /// The time at which it arrived.
     pub(super) since: Micros,
-    /// The view that the replica was in then.
+    /// The replica's view at that time.
     pub(super) view: View,
 }
 
-/// Who waits for an answer. For the monitor the generation is what had been answered when it asked, the attempt the key.
+/// The sender of a request. For the monitor, `generation` holds the linearizability floor and `attempt` holds the key
+/// number.
 #[derive(Clone, Debug)]
-pub(super) struct Asker {
+pub(super) struct Requester {
     pub(super) client: usize,
     pub(super) generation: u64,
     pub(super) attempt: AttemptId,

@@ -1,152 +1,156 @@
-//! After the faults a minority may stay away: the others, all of whom reach each other, serve every client without it.
+//! Liveness with a faulty minority: after the fault phase, a connected quorum must serve every client on its own.
 //!
-//! Who is away is down, or reaches the others in one direction only, or one of them alone, or its disk hangs or is full. Such a one must
-//! not disturb those who agree (Raft §6; the Cloudflare outage of 2020-11-02). They come back before all replicas become equal.
+//! Each replica of the minority is down, partitioned in one direction, connected to one peer only, or has a hung or
+//! full disk. It must not disrupt the leader (Raft §6; the Cloudflare outage of 2020-11-02). The minority recovers
+//! before the convergence phase.
 
 use super::*;
-use crate::disk::Failing;
+use crate::disk::DiskFailure;
 
-/// For how many election times they stay away: who is cut off asks for another leader after one or two.
-const ABSENCE: Micros = 8;
+/// The number of election timeouts for which the minority stays faulty. A partitioned replica starts a pre-vote after
+/// one or two.
+const FAULTY_ELECTIONS: Micros = 8;
 
-/// Leaders that may follow each other meanwhile: somebody who left before is let back in, or the leader is on its way out.
+/// The number of new views allowed in that time. A leader may change views to let a lone voter rejoin, or because it is
+/// being removed.
 const CHANGES_MAX: usize = 2;
 
-/// How a replica is away.
+/// The fault of a replica in the minority.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Away {
+pub(super) enum MinorityFault {
     Down,
-    /// It hears nobody.
-    Deaf,
-    /// Nobody hears it.
-    Mute,
-    /// It and this one reach each other.
-    OneFriend(usize),
+    /// It receives no messages.
+    InboundCut,
+    /// Its messages are dropped.
+    OutboundCut,
+    /// It is connected to this peer only.
+    OnePeer(usize),
     /// Its disk hangs.
     Hung,
-    /// Its disk has no room for another file.
+    /// Its disk is full.
     Full,
 }
 
 impl World {
-    /// Sends away some voters that the others can do without.
-    pub(super) fn send_minority_away(&mut self) -> Result<(), Violation> {
-        // With a change of members under way another one may vote, or one fewer.
+    /// Makes a random set of healthy voters faulty, leaving a healthy quorum.
+    pub(super) fn start_minority_faults(&mut self) -> Result<(), Violation> {
+        // A membership change in progress may add a voter, so assume the larger quorum.
         let voters = self.config().voters().len() + usize::from(self.is_busy());
         let quorum = FaultModel::Crash.quorum(voters);
-        let mut sound: Vec<usize> = (0..self.hosts.len()).filter(|replica| self.is_sound(*replica)).collect();
-        let spare = sound.len().saturating_sub(quorum) as u64;
+        let mut healthy: Vec<usize> = (0..self.hosts.len()).filter(|replica| self.is_healthy(*replica)).collect();
+        let spare = healthy.len().saturating_sub(quorum) as u64;
         if spare == 0 {
             return Ok(());
         }
         let count = self.random.between(1, spare);
-        let leave: Vec<usize> =
-            (0..count).map(|_| sound.swap_remove(self.random.below(sound.len() as u64) as usize)).collect();
-        let absence = (ABSENCE * self.plan.rules.election).max(2 * self.plan.rules.slow_disk);
-        self.away_until = (self.now + absence).max(self.load_until);
-        for replica in leave {
-            let (away, kind) = match self.random.below(7) {
-                0 => (Away::Deaf, Kind::AwayDeaf),
-                1 => (Away::Mute, Kind::AwayMute),
-                2 => (Away::OneFriend(self.random.pick(&sound)), Kind::AwayOneFriend),
-                3 => (Away::Hung, Kind::AwayHung),
-                4 => (Away::Full, Kind::AwayFull),
-                _ => (Away::Down, Kind::AwayDown),
+        let faulty: Vec<usize> =
+            (0..count).map(|_| healthy.swap_remove(self.random.below(healthy.len() as u64) as usize)).collect();
+        let duration = (FAULTY_ELECTIONS * self.plan.consensus.election).max(2 * self.plan.consensus.slow_disk);
+        self.minority_until = (self.now + duration).max(self.load_until);
+        for replica in faulty {
+            let (minority, kind) = match self.random.below(7) {
+                0 => (MinorityFault::InboundCut, Kind::MinorityInboundCut),
+                1 => (MinorityFault::OutboundCut, Kind::MinorityOutboundCut),
+                2 => (MinorityFault::OnePeer(self.random.pick(&healthy)), Kind::MinorityOnePeer),
+                3 => (MinorityFault::Hung, Kind::MinorityHungDisk),
+                4 => (MinorityFault::Full, Kind::MinorityFullDisk),
+                _ => (MinorityFault::Down, Kind::MinorityDown),
             };
-            self.trace.line(self.now, format_args!("{} stays away: {away:?}", slot(replica)));
+            self.trace.line(self.now, format_args!("{} stays faulty: {minority:?}", slot(replica)));
             self.counters.add(kind);
-            self.away.insert(replica, away);
-            match away {
-                Away::Down => {
+            self.minority.insert(replica, minority);
+            match minority {
+                MinorityFault::Down => {
                     let power = self.random.percent(50);
                     self.end(replica, power)?;
                 }
-                Away::Hung => self.hosts[replica].hangs_until = self.away_until,
-                Away::Full => {
-                    self.hosts[replica].disk_harmed = true;
-                    self.hosts[replica].disk.fail(Failing::Full, Random::new(0));
+                MinorityFault::Hung => self.hosts[replica].hangs_until = self.minority_until,
+                MinorityFault::Full => {
+                    self.hosts[replica].disk_faulted = true;
+                    self.hosts[replica].disk.fail(DiskFailure::Full, Random::new(0));
                 }
-                Away::Deaf | Away::Mute | Away::OneFriend(_) => {}
+                MinorityFault::InboundCut | MinorityFault::OutboundCut | MinorityFault::OnePeer(_) => {}
             }
         }
-        self.mend();
+        self.restore_links();
         Ok(())
     }
 
-    /// Every client was served without those who are away. Once what the faults left behind has settled, whoever leads goes on to
-    /// do so: nobody who is away disturbs it.
-    pub(super) fn serves_without_minority(&mut self) -> Result<(), Violation> {
+    /// Called each time all clients have been served. Checks that leadership stays stable once the effects of the fault
+    /// phase have worn off. Then repeats the probe, or ends the minority's faults.
+    pub(super) fn check_minority_phase(&mut self) -> Result<(), Violation> {
         let view = self.hosts.iter().filter(|host| host.role == RoleName::Leader).map(|host| host.view).max();
-        if self.calm.is_none() && view.is_some() {
-            // The time begins once all were served.
-            self.away_until = self.away_until.max(self.now + ABSENCE * self.plan.rules.election);
-            for (replica, _) in self.away.iter().filter(|(_, away)| **away == Away::Hung) {
-                self.hosts[*replica].hangs_until = self.away_until;
+        if self.stable_view.is_none() && view.is_some() {
+            // The observation period starts when all clients have first been served.
+            self.minority_until = self.minority_until.max(self.now + FAULTY_ELECTIONS * self.plan.consensus.election);
+            for (replica, _) in self.minority.iter().filter(|(_, minority)| **minority == MinorityFault::Hung) {
+                self.hosts[*replica].hangs_until = self.minority_until;
             }
         }
-        if self.now + ABSENCE / 2 * self.plan.rules.election < self.away_until {
-            self.calm = view;
+        if self.now + FAULTY_ELECTIONS / 2 * self.plan.consensus.election < self.minority_until {
+            self.stable_view = view;
         }
-        if let (Some(calm), Some(view)) = (self.calm, view) {
+        if let (Some(stable_view), Some(view)) = (self.stable_view, view) {
             require!(
-                // Not by their rounds: who is let back in may have left for one far ahead.
-                self.checkers.views_led_above(calm) <= CHANGES_MAX,
-                "who is away disturbs nobody",
-                "view {calm} was led, and soon after {view}, with {:?}",
-                self.away
+                // Count views that had a leader, not rounds. A voter that rejoins may have voted for a round far ahead.
+                self.checkers.views_led_above(stable_view) <= CHANGES_MAX,
+                "a faulty minority does not disrupt the leader",
+                "leadership moved from view {stable_view} to view {view} with the faulty minority {:?}",
+                self.minority
             );
         }
-        if self.now < self.away_until {
+        if self.now < self.minority_until {
             self.after(self.plan.second, Event::ProbeAgain);
             return Ok(());
         }
-        self.end_absences();
+        self.end_minority_faults();
         self.converge()
     }
 
-    /// All clients ask once more.
+    /// Repeats the liveness probe for all clients.
     pub(super) fn probe_again(&mut self) -> Result<(), Violation> {
         self.phase = Phase::Probing { client: 0, until: self.served_by() };
         self.clients.iter_mut().for_each(|client| client.probed = false);
         self.probe(0)
     }
 
-    /// Whether a voter can be counted on: it lacks nothing that it had, and its state is right.
-    pub(super) fn is_sound(&self, replica: usize) -> bool {
+    /// Returns whether a replica is a voter with intact data and a correct state.
+    pub(super) fn is_healthy(&self, replica: usize) -> bool {
         self.is_member(replica)
             && self.is_voter(replica)
-            && self.hosts[replica].forgot.is_none()
+            && self.hosts[replica].rolled_back.is_none()
             && !self.lacks_data(replica)
-            && (!self.checkers.is_suspect(replica) || self.is_right_again(replica))
+            && (!self.checkers.is_tainted(replica) || self.has_reconverged(replica))
     }
 
-    /// Whether nobody will find a flipped bit any more: a restart built that state anew before anyone looked.
-    fn is_right_again(&self, replica: usize) -> bool {
+    /// Returns whether a tainted replica's state is correct again because a restart rebuilt it before the flip was
+    /// detected.
+    fn has_reconverged(&self, replica: usize) -> bool {
         let State::Up { engine, .. } = &self.hosts[replica].state else { return false };
         let Progress { applied, digest, .. } = engine.progress();
-        engine.divergence().is_none() && self.checkers.is_right_again(replica, applied, digest)
+        engine.divergence().is_none() && self.checkers.has_reconverged(replica, applied, digest)
     }
 
-    /// Those who were away are back.
-    fn end_absences(&mut self) {
-        for replica in std::mem::take(&mut self.away).into_keys() {
-            self.trace.line(self.now, format_args!("{} is back", slot(replica)));
+    /// Ends the faults of the minority.
+    fn end_minority_faults(&mut self) {
+        for replica in std::mem::take(&mut self.minority).into_keys() {
+            self.trace.line(self.now, format_args!("{} recovers", slot(replica)));
             self.hosts[replica].disk.heal();
             self.after(1_000, Event::Restart { replica });
         }
-        self.mend();
+        self.restore_links();
     }
 
-    /// No link is cut any more, but for those of who is away.
-    pub(super) fn mend(&mut self) {
+    /// Restores all links except those that the minority's faults keep down.
+    pub(super) fn restore_links(&mut self) {
         self.cut.iter_mut().for_each(|row| row.fill(false));
-        for (replica, away) in &self.away {
+        for (replica, minority) in &self.minority {
             let others = (0..self.hosts.len()).filter(|other| other != replica);
-            match away {
-                Away::Down | Away::Hung | Away::Full => {}
-                Away::Deaf => others.for_each(|other| self.cut[other][*replica] = true),
-                Away::Mute => others.for_each(|other| self.cut[*replica][other] = true),
-                Away::OneFriend(friend) => others.filter(|other| other != friend).for_each(|other| {
+            match minority {
+                MinorityFault::Down | MinorityFault::Hung | MinorityFault::Full => {}
+                MinorityFault::InboundCut => others.for_each(|other| self.cut[other][*replica] = true),
+                MinorityFault::OutboundCut => others.for_each(|other| self.cut[*replica][other] = true),
+                MinorityFault::OnePeer(peer) => others.filter(|other| other != peer).for_each(|other| {
                     self.cut[*replica][other] = true;
                     self.cut[other][*replica] = true;
                 }),

@@ -1,43 +1,45 @@
-//! Replicas, clients, network, disks and clocks of one run, and the one queue of events that drives them.
+//! The simulated world: replicas, clients, network, disks and clocks, driven by one event queue.
 //!
-//! | module | what it holds |
+//! [`World::run`] is the main loop. The submodules add methods to [`World`]:
+//!
+//! | Module | Subject |
 //! |---|---|
-//! | `event`, `agenda` | what can happen, and when it will |
-//! | `host`, `replicas` | machines, and the processes on them |
-//! | `sending` | messages between them |
-//! | `requests`, `clients` | what clients ask, and what they are told |
-//! | `faults` | what goes wrong |
-//! | `amnesia` | volumes restored from an old copy |
-//! | `rot` | logs that rot, and must be made whole by the others |
-//! | `beyond` | the same where no quorum is left whole |
-//! | `failing` | disks that give errors |
-//! | `misreads` | reads that give what stands elsewhere |
-//! | `divergence` | states with a flipped bit, and what must become of them |
-//! | `members` | an operator that replaces, adds and removes members |
-//! | `rare` | what seldom comes together |
-//! | `healing` | what must hold once the faults are over |
-//! | `minority` | who stays away meanwhile |
-//! | `queues` | what may wait in a replica |
+//! | `event`, `event_queue` | events and their ordering |
+//! | `host`, `replicas` | machines and the replica processes on them |
+//! | `network` | messages between replicas |
+//! | `clients`, `requests` | the client workload, and its requests and replies in transit |
+//! | `faults` | fault scheduling, partitions and pauses |
+//! | `rollback` | volumes restored from an old copy |
+//! | `corruption` | corrupted logs and snapshot chunks |
+//! | `quorum_damage` | corruption that leaves no intact quorum |
+//! | `disk_errors` | I/O errors and full disks |
+//! | `misreads` | misdirected reads |
+//! | `divergence` | bit flips in a replica's state |
+//! | `membership` | the simulated operator |
+//! | `coverage` | counters for rare combinations of events |
+//! | `liveness` | the checks after the fault phase |
+//! | `minority` | liveness with a faulty minority |
+//! | `queues` | bounds on a replica's queues |
 
-mod agenda;
-mod amnesia;
-mod beyond;
 mod clients;
+mod corruption;
+mod coverage;
+mod disk_errors;
 mod divergence;
 mod event;
-mod failing;
+mod event_queue;
 mod faults;
-mod healing;
 mod host;
-mod members;
+mod liveness;
+mod membership;
 mod minority;
 mod misreads;
+mod network;
 mod queues;
-mod rare;
+mod quorum_damage;
 mod replicas;
 mod requests;
-mod rot;
-mod sending;
+mod rollback;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -63,114 +65,119 @@ use lockstep_types::{
 };
 use lockstep_wal::{BatchSeq, CommitError, Disk as _, WalId, Writer, is_segment};
 
-use crate::checkers::{Checkers, Durable, Promised, Violation, require, slot};
-use crate::client::{Client, Request, What};
+use crate::checkers::{Checkers, DurableLog, Obligation, Violation, require, slot};
+use crate::client::{Client, Request, RequestKind};
 use crate::counters::{Counters, Kind};
 use crate::disk::{SimDisk, Thread};
 use crate::plan::{Link, Plan, Scenario};
 use crate::random::Random;
 use crate::trace::{Lines, Trace};
 use crate::{Micros, SECOND};
-use agenda::Agenda;
+use disk_errors::CALLS;
 use event::{Event, Fault};
-use failing::CALLS;
-use host::{Asker, Host, State, Waiting};
-use members::{Known, Life, Operation as Members};
-use minority::Away;
-use replicas::{MAKES_ROOM, refusal};
-use sending::travel;
+use event_queue::EventQueue;
+use host::{Host, Requester, State, Waiting};
+use membership::{CommittedConfig, MembershipOperation, Stage};
+use minority::MinorityFault;
+use network::travel;
+use replicas::{DISK_REPAIR_PERCENT, refusal};
 
-/// Events at one moment after which time is taken to stand still.
+/// The number of events at one instant after which the run counts as livelocked.
 const EVENTS_AT_ONCE_MAX: u64 = 200_000;
 
-/// One of how many acknowledgements is looked up on the sender's disk.
+/// One in this many acknowledgements is checked against the sender's disk.
 const CHECK_ONE_IN: u64 = 200;
-/// The same of what is promised rarely: Timeouts, beginnings of views, and the first acknowledgement of a process.
+/// The sampling rate for rarer messages: Timeout votes, the first proposal of a view and the first acknowledgement of a
+/// process.
 const CHECK_RARE_ONE_IN: u64 = 3;
-/// And in short runs, of which there are many.
+/// The sampling rate for those messages in short runs, which make up for it in number.
 const CHECK_RARE_ONE_IN_SHORT: u64 = 10;
-/// One of how many commits is looked up on all disks.
+/// One in this many commits is checked against the disks of a quorum.
 const CHECK_COMMIT_ONE_IN: u64 = 200;
-/// One connection in so many messages breaks without a reason.
+/// One in this many peer messages breaks its connection.
 const BREAKS_ONE_IN: u64 = 5_000;
 
-/// In place of a client's number: a read from outside all sessions, sent to a replica of the run's choice, above all to one
-/// that believes to lead.
+/// The client number of the monitor, which sends requests without a session directly to replicas, mostly to those that
+/// believe they lead.
 const MONITOR: usize = usize::MAX;
 
-/// Where the events of a process come from: clients, peers, itself.
+/// The number of event sources of a process: clients, peers and the process itself.
 const SOURCES: usize = 3;
 
-/// A stream that broke: what was sent on it and had not come, and what was sent until the next one was there, is lost.
+/// The last break of a peer stream. Messages in flight at time `at` are lost, and so are those sent before `until`.
 #[derive(Clone, Copy, Default)]
-struct Broken {
+struct StreamBreak {
     at: Micros,
     until: Micros,
 }
 
-/// A run.
+/// The complete state of a run.
 pub(crate) struct World {
     pub now: Micros,
     pub plan: Plan,
     pub counters: Counters,
     pub trace: Trace,
     random: Random,
-    agenda: Agenda<Event>,
+    queue: EventQueue<Event>,
     hosts: Vec<Host>,
     clients: Vec<Client>,
     pub checkers: Checkers,
-    /// From, to: nothing passes.
+    /// `cut[from][to]` is true if that direction of a peer link is down.
     cut: Vec<Vec<bool>>,
-    /// When the last of these cuts ends.
+    /// The time at which the current partition ends.
     cut_until: Micros,
-    /// Client, replica: nothing passes before then.
-    doors_cut: Vec<Vec<Micros>>,
-    /// When the last message on a link arrives: later ones do not overtake it.
-    peers_busy: Vec<Vec<Micros>>,
-    /// When the stream of one replica to another broke last.
-    streams: Vec<Vec<Broken>>,
-    doors_busy: Vec<Vec<(Micros, Micros)>>,
+    /// For each client and replica, the time until which they are partitioned.
+    client_cut_until: Vec<Vec<Micros>>,
+    /// For each peer link, the arrival time of its last message. Later messages arrive after it unless they are
+    /// reordered.
+    peer_arrivals: Vec<Vec<Micros>>,
+    /// For each peer link, the last break of its stream.
+    streams: Vec<Vec<StreamBreak>>,
+    /// For each client and replica, the arrival times of the last request and the last answer.
+    client_arrivals: Vec<Vec<(Micros, Micros)>>,
     phase: Phase,
-    /// What clients still have to take: client, generation, input. The first is being taken.
+    /// The pending session inputs, as client, generation and input. The first one is being processed.
     inputs: VecDeque<(usize, u64, Input)>,
-    /// Rounds asked about in pre-checks, by replica.
-    asked: Vec<u64>,
+    /// For each replica, the round of its last pre-vote.
+    pre_vote_rounds: Vec<u64>,
     genesis: Genesis,
-    /// Committed configurations as they became known.
-    configs: Vec<Known>,
+    /// The committed configurations, in the order in which they became known.
+    configs: Vec<CommittedConfig>,
     /// The newest epoch that is settled.
     settled: Epoch,
-    /// The change of membership under way.
-    operation: Option<Members>,
-    /// Identities that retired and are still to be replaced.
+    /// The membership operation in progress.
+    operation: Option<MembershipOperation>,
+    /// The retired replicas that are waiting to be replaced.
     retired: VecDeque<usize>,
-    /// A disk was damaged that the others could not do without.
-    went_beyond: bool,
-    /// Until when clients go on after the faults, and the height at the end of these, or halfway to that time.
+    /// Whether a disk that the quorum depended on has been damaged.
+    quorum_damaged: bool,
+    /// The time until which clients keep sending load after the fault phase.
     load_until: Micros,
-    at_rest: Height,
-    /// Who stays away while the others serve every client.
-    away: BTreeMap<usize, Away>,
-    /// Not before then do they come back.
-    away_until: Micros,
-    /// The last view that was led in the first half of that time.
-    calm: Option<View>,
+    /// The applied height at the end of the fault phase, or at the last progress check.
+    checkpoint_height: Height,
+    /// The replicas that stay faulty while the others must serve all clients.
+    minority: BTreeMap<usize, MinorityFault>,
+    /// The earliest time at which they recover.
+    minority_until: Micros,
+    /// The last view that had a leader in the first half of that period.
+    stable_view: Option<View>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Phase {
+    /// Faults are being injected.
     Chaos,
-    /// All faults are gone; this client shows that it is served.
+    /// The faults have ended, and this client must be served before the deadline.
     Probing {
         client: usize,
         until: Micros,
     },
-    /// All clients were served; the replicas become equal.
+    /// All clients have been served, and the replicas must converge before the deadline.
     Converging {
         until: Micros,
     },
-    /// All faults are gone, and they were too many: the service may halt.
-    Watching,
+    /// The faults have ended but left no intact quorum, so the service may halt.
+    Observing,
     Done,
 }
 
@@ -196,10 +203,11 @@ impl World {
             .enumerate()
             .map(|(replica, id)| {
                 let disk = Arc::new(SimDisk::default());
-                let mut identity = Identity::start(&*disk, *id.as_bytes()).expect("an empty disk takes an identity");
-                identity.adopt(genesis.clone(), &*disk).expect("an identity without a genesis takes one");
+                let mut identity =
+                    Identity::start(&*disk, *id.as_bytes()).expect("an identity can be created on an empty disk");
+                identity.adopt(genesis.clone(), &*disk).expect("a new identity accepts a genesis");
                 disk.complete();
-                Host::new(replica, disk, *id, Life::Member, plan.drift, &mut random)
+                Host::new(replica, disk, *id, Stage::Member, plan.drift, &mut random)
             })
             .collect();
         let clients: Vec<Client> =
@@ -208,43 +216,43 @@ impl World {
             now: SECOND,
             counters: Counters::default(),
             trace: Trace::new(lines),
-            agenda: Agenda::new(),
+            queue: EventQueue::new(),
             hosts,
             checkers: Checkers::new(log_ids),
             cut: vec![vec![false; count]; count],
             cut_until: 0,
-            doors_cut: vec![vec![0; count]; clients.len()],
-            peers_busy: vec![vec![0; count]; count],
-            streams: vec![vec![Broken::default(); count]; count],
-            doors_busy: vec![vec![(0, 0); count]; clients.len()],
+            client_cut_until: vec![vec![0; count]; clients.len()],
+            peer_arrivals: vec![vec![0; count]; count],
+            streams: vec![vec![StreamBreak::default(); count]; count],
+            client_arrivals: vec![vec![(0, 0); count]; clients.len()],
             phase: Phase::Chaos,
             inputs: VecDeque::new(),
-            asked: vec![0; count],
-            configs: vec![Known { config: genesis.configuration(), change: Height::ZERO, since: View::ZERO }],
+            pre_vote_rounds: vec![0; count],
+            configs: vec![CommittedConfig { config: genesis.configuration(), change: Height::ZERO, since: View::ZERO }],
             genesis,
             settled: Epoch::FIRST,
             operation: None,
             retired: VecDeque::new(),
-            went_beyond: false,
+            quorum_damaged: false,
             load_until: 0,
-            at_rest: Height::ZERO,
-            away: BTreeMap::new(),
-            away_until: 0,
-            calm: None,
+            checkpoint_height: Height::ZERO,
+            minority: BTreeMap::new(),
+            minority_until: 0,
+            stable_view: None,
             clients,
             plan,
             random,
         }
     }
 
-    /// Runs to the end, or to the first violation.
+    /// Runs the simulation to its end or to the first violation.
     pub fn run(&mut self) -> Result<(), Violation> {
         self.trace.line(self.now, format_args!("{}", self.plan));
         for replica in 0..self.hosts.len() {
             self.after(self.plan.downtime.min(self.plan.second) / 2, Event::Restart { replica });
         }
         for client in 0..self.clients.len() {
-            self.after(1, Event::ClientWorks { client });
+            self.after(1, Event::ClientBurst { client });
             let targets = self.targets();
             self.client_step(client, Input::Targets(targets))?;
         }
@@ -260,10 +268,10 @@ impl World {
             (Fault::ClientCut, self.plan.faults.client_cut),
             (Fault::DiskLoss, self.plan.faults.disk_loss),
             (Fault::Restore, self.plan.faults.restore),
-            (Fault::Reshape, self.plan.faults.reshape),
+            (Fault::Reconfigure, self.plan.faults.reconfigure),
             (Fault::BitFlip, self.plan.faults.bit_flip),
-            (Fault::Rot, self.plan.faults.rot),
-            (Fault::Failing, self.plan.faults.failing),
+            (Fault::Corruption, self.plan.faults.corruption),
+            (Fault::DiskErrors, self.plan.faults.disk_errors),
             (Fault::Misread, self.plan.faults.misread),
         ];
         for (fault, mean) in faults {
@@ -276,8 +284,8 @@ impl World {
         self.after(self.plan.chaos, Event::Heal);
         let (mut moment, mut at_once) = (0, 0);
         while self.phase != Phase::Done {
-            let (at, event) = self.agenda.pop().expect("there is always something to come");
-            assert!(at >= self.now, "time runs back");
+            let (at, event) = self.queue.pop().expect("the event queue is never empty");
+            assert!(at >= self.now, "simulated time went backwards");
             self.now = at;
             at_once = if moment == at { at_once + 1 } else { 0 };
             moment = at;
@@ -297,9 +305,10 @@ impl World {
     }
 
     fn at(&mut self, at: Micros, event: Event) {
-        self.agenda.push(at.max(self.now), event);
+        self.queue.push(at.max(self.now), event);
     }
 
+    /// Handles an event, or postpones it if its replica is paused.
     fn take(&mut self, event: Event) -> Result<(), Violation> {
         if let Some((replica, source)) = event.wakes()
             && self.hosts[replica].paused_until[source] > self.now
@@ -317,18 +326,18 @@ impl World {
         match event {
             Event::Deliver { from, to, sent, epoch, message } => {
                 if self.cut[from][to] || sent.is_some_and(|sent| sent < self.streams[from][to].at) {
-                    self.counters.add(Kind::CutOff);
+                    self.counters.add(Kind::LostToPartition);
                     return Ok(());
                 }
-                if self.listens(to, from)? {
+                if self.accepts(to, from)? {
                     self.trace.line(self.now, format_args!("{}→{} {message}", slot(from), slot(to)));
                     self.handle(to, EngineEvent::Peer { from: slot(from), epoch, message: *message })?;
                 }
                 Ok(())
             }
-            Event::Parted { from, to } => {
-                self.counters.add(Kind::Parted);
-                self.trace.line(self.now, format_args!("{} parts from {}", slot(to), slot(from)));
+            Event::PeerDisconnected { from, to } => {
+                self.counters.add(Kind::PeerDisconnected);
+                self.trace.line(self.now, format_args!("{} is disconnected from {}", slot(to), slot(from)));
                 self.handle(to, EngineEvent::Parted(slot(from)))
             }
             Event::Unsent { from, to, id, process } => {
@@ -372,7 +381,7 @@ impl World {
                 self.next_job(replica);
                 Ok(())
             }
-            Event::Noted { replica, process, done } => {
+            Event::LogJobDone { replica, process, done } => {
                 if self.hosts[replica].process != process {
                     return Ok(());
                 }
@@ -387,9 +396,9 @@ impl World {
                 }
             }
             Event::Restart { replica } => self.restart(replica),
-            Event::Request { asker, target, timeout } => self.request(asker, target, timeout),
+            Event::Request { requester, target, timeout } => self.request(requester, target, timeout),
             Event::Answered { client, generation, target, id, answer, leader } => {
-                if self.clients[client].generation != generation || self.doors_cut[client][target] > self.now {
+                if self.clients[client].generation != generation || self.client_cut_until[client][target] > self.now {
                     return Ok(());
                 }
                 self.client_step(client, Input::Answered { id, answer })?;
@@ -399,7 +408,7 @@ impl World {
                 Ok(())
             }
             Event::Disconnected { client, generation, target, unsent } => {
-                if self.clients[client].generation != generation || self.doors_cut[client][target] > self.now {
+                if self.clients[client].generation != generation || self.client_cut_until[client][target] > self.now {
                     return Ok(());
                 }
                 self.counters.add(Kind::Disconnected);
@@ -413,17 +422,17 @@ impl World {
                 }
                 Ok(())
             }
-            Event::ClientWorks { client } => self.client_works(client),
+            Event::ClientBurst { client } => self.client_burst(client),
             Event::Monitor => {
                 self.monitor();
                 Ok(())
             }
             Event::Fault(fault) => self.fault(fault),
-            // One that was cut later is mended later.
-            Event::MendLinks if self.now < self.cut_until => Ok(()),
-            Event::MendLinks => {
-                self.trace.line(self.now, format_args!("links are mended"));
-                self.mend();
+            // A later partition has replaced the one that scheduled this event.
+            Event::RestoreLinks if self.now < self.cut_until => Ok(()),
+            Event::RestoreLinks => {
+                self.trace.line(self.now, format_args!("the partition ends"));
+                self.restore_links();
                 Ok(())
             }
             Event::Crash { replica, process, power } => {
@@ -434,10 +443,10 @@ impl World {
             }
             Event::Operate => self.operate(),
             Event::Heal => self.heal(),
-            Event::Settled { half } => self.settled(half),
-            Event::Watched => self.watched(),
+            Event::CheckProgress { half } => self.check_progress(half),
+            Event::EndObservation => self.end_observation(),
             Event::ProbeAgain => self.probe_again(),
-            Event::Compare => self.compare(),
+            Event::CheckConvergence => self.check_convergence(),
         }
     }
 }

@@ -1,43 +1,48 @@
-//! What a replica holds back, for a disk that hangs or a thread that is busy, must not grow with the time that this takes.
+//! Checks that a replica's queues stay bounded, however long a disk hangs or a thread is busy.
 
 use super::*;
 
-/// Messages of the rules that may leave at once for each member, beside the answers to what came.
+/// The number of consensus messages per member that one poll may release, in addition to replies.
 const HELD_MAX: usize = 16;
-/// The same of one Timeout: when it left its view, and for a block that came meanwhile.
+/// The number of copies of one Timeout vote that a poll may release: the original, and one for a block that arrived
+/// meanwhile.
 const TIMEOUTS_MAX: usize = 2;
-/// Work on snapshots that may wait at once, beside chunks that peers ask for.
+/// The number of background jobs that may be waiting, in addition to chunk reads for peers.
 const JOBS_MAX: usize = 8;
-/// Chunks that one peer asks for at once.
+/// The number of chunks that one peer requests at a time.
 const CHUNKS_MAX: usize = 4;
 
 impl World {
-    /// Looks at what a replica gives out after it was told `events` things.
+    /// Checks the output of a poll that follows `events` input events.
     pub(super) fn check_queues(&self, replica: usize, events: usize, output: &Output) -> Result<(), Violation> {
         let me = slot(replica);
-        let mut rules = 0;
+        let mut consensus_messages = 0;
         let mut timeouts: BTreeMap<(Slot, View), usize> = BTreeMap::new();
         for sent in &output.send {
             if let PeerMessage::Consensus(message) = &sent.message {
-                rules += 1;
+                consensus_messages += 1;
                 if let Message::Timeout { view, .. } = message {
                     *timeouts.entry((sent.to, *view)).or_default() += 1;
                 }
             }
         }
-        // A heartbeat is answered twice: that it came, and up to which block all is durable.
-        let most = 2 * events + HELD_MAX * self.config().members().count();
-        require!(rules <= most, "queues are bounded", "{me} sends {rules} messages after {events} events");
+        // A heartbeat gets two replies: one for its receipt and one that acknowledges the durable blocks.
+        let limit = 2 * events + HELD_MAX * self.config().members().count();
+        require!(
+            consensus_messages <= limit,
+            "queues are bounded",
+            "{me} sends {consensus_messages} messages after {events} events"
+        );
         let repeated = timeouts.into_iter().find(|(_, count)| *count > TIMEOUTS_MAX + events);
-        require!(repeated.is_none(), "queues are bounded", "{me} says a Timeout again and again: {repeated:?}");
+        require!(repeated.is_none(), "queues are bounded", "{me} repeats a Timeout too often: {repeated:?}");
         require!(
             output.write.is_none() || !self.hosts[replica].writes,
             "queues are bounded",
-            "{me} writes to its log while it does"
+            "{me} starts a log write while another is in progress"
         );
         let jobs = self.hosts[replica].jobs.len() + output.jobs.len();
-        let most = JOBS_MAX + CHUNKS_MAX * self.config().members().count();
-        require!(jobs <= most, "queues are bounded", "{jobs} jobs of {me} wait");
+        let limit = JOBS_MAX + CHUNKS_MAX * self.config().members().count();
+        require!(jobs <= limit, "queues are bounded", "{me} has {jobs} waiting jobs");
         Ok(())
     }
 }

@@ -1,26 +1,28 @@
-//! Processes of replicas: they start, are polled, write, send and die.
+//! The lifecycle of replica processes: starting, polling the engine, carrying out its output, and crashing.
 
 use super::*;
 
-/// In so many percent a replica starts from a disk that fails meanwhile, if disks fail.
-const FAILS_AT_START: u64 = 10;
-/// One of how many starts of a short run is looked at once more when it is over.
+/// The percentage of starts with a disk failure, if the plan includes disk errors.
+const FAIL_AT_START_PERCENT: u64 = 10;
+/// In short runs, one in this many starts is followed by a second check of the disk.
 const CHECK_START_ONE_IN: u64 = 4;
-/// The call that fails then is one of the next.
-const CALLS_OF_A_START: u64 = 80;
-/// In so many percent somebody makes room on a full disk, or mends it, when the process that used it has ended.
-pub(super) const MAKES_ROOM: u64 = 50;
+/// The disk failure of a start begins within this many calls.
+const CALLS_AT_START: u64 = 80;
+/// The percentage of process exits after which a full or failing disk is repaired.
+pub(super) const DISK_REPAIR_PERCENT: u64 = 50;
 
-/// A replica does not start, and nothing that was done to it is a reason.
+/// Returns the violation for a failed start that no injected fault explains.
 pub(super) fn refusal(replica: usize, error: &StartError) -> Violation {
     Violation { property: "a replica starts after a crash", detail: format!("{}: {error}", slot(replica)) }
 }
 
 impl World {
+    /// Returns the time on a replica's monotonic clock.
     pub(super) fn local(&self, replica: usize) -> Moment {
         self.hosts[replica].local(self.now)
     }
 
+    /// Passes an event to a running replica's engine, and polls the engine now or after a short delay.
     pub(super) fn handle(&mut self, replica: usize, event: EngineEvent) -> Result<(), Violation> {
         let now = self.local(replica);
         let State::Up { engine, .. } = &mut self.hosts[replica].state else { return Ok(()) };
@@ -38,8 +40,9 @@ impl World {
         Ok(())
     }
 
+    /// Polls a replica's engine, runs the checkers on its output, and carries out that output as the real host would.
     pub(super) fn poll(&mut self, replica: usize) -> Result<(), Violation> {
-        self.check_rotten(replica)?;
+        self.check_repairs(replica)?;
         let now = self.local(replica);
         let host = &mut self.hosts[replica];
         let wall = LogTime::from_millis(host.wall_ms + self.now / 1_000);
@@ -57,30 +60,30 @@ impl World {
         let installs = output.installed.is_some();
         if let Some(snapshot) = output.installed {
             self.trace.line(self.now, format_args!("{} installs {snapshot}", slot(replica)));
-            self.checkers.starts_at(replica, snapshot.block.height);
+            self.checkers.on_state_loaded(replica, snapshot.block.height);
             self.count_install(replica);
         }
         if let Some(height) = output.rebuilt {
             self.count_if(self.operation.is_some(), Kind::RebuiltInChange);
-            self.trace.line(self.now, format_args!("{} is built anew from {height}", slot(replica)));
-            self.checkers.starts_at(replica, height);
+            self.trace.line(self.now, format_args!("{} rebuilds its state from height {height}", slot(replica)));
+            self.checkers.on_state_loaded(replica, height);
         }
         let decided = match output.applied.last() {
             Some(last) => {
                 let config = self.config_at(last.block.height).clone();
-                self.checkers.decides(last.block, &config)?
+                self.checkers.check_commit_quorum(last.block, &config)?
             }
             None => false,
         };
         for block in &output.applied {
             self.trace.line(self.now, format_args!("{} applies {} {}", slot(replica), block.block, block.digest));
-            self.checkers.applies(replica, block, &mut self.counters)?;
+            self.checkers.on_apply(replica, block, &mut self.counters)?;
         }
-        // One that went down before it was on the disk that its state was built anew begins with the old one, fenced.
+        // A replica that crashed before its rebuild was durable starts fenced, with its old state.
         let fenced = divergence.as_ref().is_some_and(|found| {
-            matches!(found.state, StateDoubt::Fenced | StateDoubt::FencedAgain) && self.checkers.was_suspect(replica)
+            matches!(found.state, StateDoubt::Fenced | StateDoubt::FencedAgain) && self.checkers.was_tainted(replica)
         });
-        self.checkers.progresses(replica, &progress, fenced)?;
+        self.checkers.on_progress(replica, &progress, fenced)?;
         let host = &mut self.hosts[replica];
         let (before, view_before) = (host.role, host.view);
         (host.role, host.view) = (progress.role, progress.view);
@@ -93,15 +96,15 @@ impl World {
         self.check_damage(replica, &output.damage)?;
         if let Some(membership) = membership {
             self.checkers.check_members(replica, progress.applied, &self.genesis.voters, &membership)?;
-            self.note_membership(replica, &membership)?;
+            self.record_membership(replica, &membership)?;
         }
         if decided && self.random.below(CHECK_COMMIT_ONE_IN) == 0 {
             self.check_committed()?;
         }
-        self.check_doubt(replica, before, &progress, divergence, &output.replies)?;
+        self.check_divergence(replica, before, &progress, divergence, &output.replies)?;
         let Output { send, write, cut, jobs, replies, retired, wake_at, .. } = output;
-        if let Some(amnesia) = retired {
-            return self.retire(replica, amnesia);
+        if let Some(rollback) = retired {
+            return self.retire(replica, rollback);
         }
         let host = &mut self.hosts[replica];
 
@@ -113,32 +116,35 @@ impl World {
                 self.counters.add(if hung { Kind::HandOverSlowDisk } else { Kind::HandOver });
                 self.count_if(self.operation.is_some(), Kind::HandOverInChange);
             } else if progress.role != RoleName::Follower {
-                let unmutes = progress.view.leader == slot(replica);
-                self.counters.add(if unmutes { Kind::Unmute } else { Kind::StepDown });
+                let for_rejoin = progress.view.leader == slot(replica);
+                self.counters.add(if for_rejoin { Kind::ViewForRejoin } else { Kind::StepDown });
             }
         }
 
-        let dies =
+        // The process may crash after sending only some of its messages.
+        let crashes =
             !send.is_empty() && self.phase == Phase::Chaos && self.random.per_mille(self.plan.crash_while_sending);
-        let last = if dies { self.random.below(send.len() as u64) as usize } else { send.len() };
+        let last = if crashes { self.random.below(send.len() as u64) as usize } else { send.len() };
         for outgoing in send.into_iter().take(last) {
             self.send(replica, index(outgoing.to), outgoing.epoch, outgoing.message)?;
         }
-        if dies {
-            self.counters.add(Kind::DiedSending);
+        if crashes {
+            self.counters.add(Kind::CrashWhileSending);
             let power = self.random.percent(self.plan.power);
             return self.crash(replica, power);
         }
         if let Some(batch) = write {
             (self.hosts[replica].writes, self.hosts[replica].wrote) = (true, self.now);
-            let State::Up { writer, .. } = &mut self.hosts[replica].state else { unreachable!("it was just polled") };
+            let State::Up { writer, .. } = &mut self.hosts[replica].state else {
+                unreachable!("the replica was just polled")
+            };
             if let Err(error) = writer.commit(&batch) {
                 return self.stop(replica, &error);
             }
             if self.plan.allocate_ahead {
                 match writer.allocate_ahead() {
                     Ok(()) => {}
-                    // The next commit that needs it tries again.
+                    // The next commit that needs the segment retries the allocation.
                     Err(CommitError::Io(failure)) if failure.is_no_space() => {}
                     Err(error) => return self.stop(replica, &error),
                 }
@@ -156,15 +162,17 @@ impl World {
             return self.stop(replica, &error);
         }
         if let Some(cut) = cut {
-            self.counters.add(Kind::LogCut);
-            let State::Up { writer, .. } = &mut self.hosts[replica].state else { unreachable!("it was just polled") };
+            self.counters.add(Kind::LogCompacted);
+            let State::Up { writer, .. } = &mut self.hosts[replica].state else {
+                unreachable!("the replica was just polled")
+            };
             if let Err(error) = writer.cut(&cut) {
                 return self.stop(replica, &error);
             }
         }
         for job in jobs {
             match job {
-                Job::Note(_) => self.note(replica, job),
+                Job::Note(_) => self.run_on_log_thread(replica, job),
                 job => self.hosts[replica].jobs.push_back(job),
             }
         }
@@ -172,7 +180,7 @@ impl World {
         for (token, answer) in replies {
             self.reply(replica, token, answer)?;
         }
-        // Later than now, or one that had looked at its clock long ago would never go on.
+        // Wake strictly later than now. Otherwise a process with a stale clock reading would never advance.
         let wake_at = self.hosts[replica].global(wake_at).max(self.now + 1);
         if wake_at < self.now + 1_000 * SECOND && wake_at != self.hosts[replica].wake_at {
             self.hosts[replica].wake_at = wake_at;
@@ -184,32 +192,34 @@ impl World {
             self.crash_soon(replica, self.plan.crash_new_leader, Kind::NewLeaderCrash);
         }
         if installs {
-            self.crash_soon(replica, self.plan.crash_installer, Kind::InstallerCrash);
+            self.crash_soon(replica, self.plan.crash_after_install, Kind::CrashAfterInstall);
         }
         Ok(())
     }
 
-    /// In so many percent a replica crashes before what it has just begun can be over.
+    /// With a probability of `percent`, crashes a replica within about one round trip, to interrupt what it has just
+    /// begun.
     pub(super) fn crash_soon(&mut self, replica: usize, percent: u64, kind: Kind) {
         if self.phase == Phase::Chaos && self.random.percent(percent) {
             self.counters.add(kind);
             let (power, process) = (self.random.percent(self.plan.power), self.hosts[replica].process);
-            let delay = self.random.below(2 * self.plan.peers.latency.1 + 2 * self.plan.disk.1);
+            let delay = self.random.below(2 * self.plan.peer_links.latency.1 + 2 * self.plan.disk.1);
             self.after(delay, Event::Crash { replica, process, power });
         }
     }
 
-    /// Whoever writes the log does this in between, once what it was given before is written.
-    fn note(&mut self, replica: usize, job: Job) {
+    /// Runs a job on the log thread, after the writes that are already in progress.
+    fn run_on_log_thread(&mut self, replica: usize, job: Job) {
         let host = &self.hosts[replica];
         let done = Box::new(job.run(&*host.disk));
         let (low, high) = self.plan.disk;
         let at = host.written_at.max(host.hangs_until).max(self.now) + self.random.between(low, high);
         let process = host.process;
-        self.at(at, Event::Noted { replica, process, done });
+        self.at(at, Event::LogJobDone { replica, process, done });
     }
 
-    /// Starts the next job on snapshots, if none runs. What it does to the disk is believed when it is done.
+    /// Starts the next background job, unless one is running. Its disk operations complete when its `JobDone` event
+    /// fires.
     pub(super) fn next_job(&mut self, replica: usize) {
         let host = &mut self.hosts[replica];
         if host.job_runs {
@@ -217,7 +227,7 @@ impl World {
         }
         let Some(job) = host.jobs.pop_front() else { return };
         host.job_runs = true;
-        let done = Box::new(host.disk.beside(|disk| job.run(disk)));
+        let done = Box::new(host.disk.on_jobs_thread(|disk| job.run(disk)));
         let (low, high) = self.plan.disk;
         let latency = self.random.between(low, high).max(host.hangs_until.saturating_sub(self.now));
         let process = host.process;
@@ -228,52 +238,56 @@ impl World {
         let before = std::mem::replace(&mut self.hosts[replica].snapshots, *counters);
         let SnapshotCounters { taken, left_out, installed, not_installed, served } = *counters;
         self.counters.add_many(Kind::SnapshotTaken, taken - before.taken);
-        self.counters.add_many(Kind::SnapshotLeftOut, left_out - before.left_out);
+        self.counters.add_many(Kind::SnapshotSkipped, left_out - before.left_out);
         self.counters.add_many(Kind::SnapshotInstalled, installed - before.installed);
         self.counters.add_many(Kind::SnapshotNotInstalled, not_installed - before.not_installed);
         self.counters.add_many(Kind::ChunkServed, served - before.served);
     }
 
+    /// Starts a replica's process if it is down and allowed to run.
     pub(super) fn restart(&mut self, replica: usize) -> Result<(), Violation> {
         let State::Down = self.hosts[replica].state else { return Ok(()) };
-        let stays_down = self.away.get(&replica) == Some(&Away::Down);
-        if stays_down || matches!(self.hosts[replica].life, Life::Waiting | Life::Lost) {
+        let stays_down = self.minority.get(&replica) == Some(&MinorityFault::Down);
+        if stays_down || matches!(self.hosts[replica].stage, Stage::Waiting | Stage::Lost) {
             return Ok(());
         }
-        let second_copy = self.check_what_starts(replica)?.is_some_and(|durable| durable.second_copy);
+        let second_copy = self.check_disk_at_start(replica)?.is_some_and(|durable| durable.second_copy);
         self.count_if(second_copy, Kind::SecondCopy);
-        if self.hosts[replica].disk.is_worn_out() && !self.checkers.is_rotten(replica) {
-            self.counters.add(Kind::Rotten);
-            self.checkers.rots(replica, &self.hosts[replica].disk, &mut self.counters)?;
+        if self.hosts[replica].disk.has_bad_sector() && !self.checkers.has_corrupt_log(replica) {
+            self.counters.add(Kind::LogCorrupted);
+            self.checkers.on_log_corrupted(replica, &self.hosts[replica].disk, &mut self.counters)?;
         }
         let host = &mut self.hosts[replica];
         host.process += 1;
         if host.process > 1 {
             self.counters.add(Kind::Restart);
         }
-        self.trace.line(self.now, format_args!("{} starts, number {}", slot(replica), host.process));
+        self.trace.line(self.now, format_args!("{} starts as process {}", slot(replica), host.process));
         let disk = Arc::clone(&host.disk);
-        if self.plan.faults.failing.is_some() && self.phase == Phase::Chaos && self.random.percent(FAILS_AT_START) {
-            self.fail_disk(replica, CALLS_OF_A_START);
+        if self.plan.faults.disk_errors.is_some()
+            && self.phase == Phase::Chaos
+            && self.random.percent(FAIL_AT_START_PERCENT)
+        {
+            self.fail_disk(replica, CALLS_AT_START);
         }
         let started = self.start_engine(replica, disk);
         self.count_if(self.hosts[replica].disk.has_misread(), Kind::MisreadAtStart);
         let engine = match started {
-            // It may tell what it wanted to mend, and not what failed meanwhile.
+            // After a disk error, the start may report the damage that it was repairing and not the error itself.
             Err(error) if self.hosts[replica].disk.has_failed() || self.hosts[replica].disk.explains(&error) => {
                 self.start_failed(replica, &error);
                 return Ok(());
             }
-            Err(error) if self.rightly_refuses(replica, &error) => {
-                self.does_not_start(replica, &error);
+            Err(error) if self.may_refuse_to_start(replica, &error) => {
+                self.abort_start(replica, &error);
                 return Ok(());
             }
             started => started.map_err(|error| refusal(replica, &error))?,
         };
-        // Nor does the start itself take anything.
-        let looks = self.plan.scenario != Scenario::Short || self.random.below(CHECK_START_ONE_IN) == 0;
-        if looks {
-            self.check_what_starts(replica)?;
+        // Check that the start itself has not removed anything.
+        let check_again = self.plan.scenario != Scenario::Short || self.random.below(CHECK_START_ONE_IN) == 0;
+        if check_again {
+            self.check_disk_at_start(replica)?;
         }
         if engine.torn_tail().is_some() {
             self.counters.add(Kind::TornTail);
@@ -283,7 +297,7 @@ impl World {
         if applied > Height::ZERO {
             self.counters.add(Kind::SnapshotRestart);
         }
-        self.checkers.starts_at(replica, applied);
+        self.checkers.on_state_loaded(replica, applied);
         host.state = State::Starting(Box::new(engine));
         let (process, hangs_until) = (host.process, host.hangs_until);
         let delay = self.random.between(1_000, 100_000).max(hangs_until.saturating_sub(self.now));
@@ -291,15 +305,16 @@ impl World {
         Ok(())
     }
 
-    /// A process ends before it has started.
-    pub(super) fn does_not_start(&mut self, replica: usize, error: &StartError) {
-        self.trace.line(self.now, format_args!("{} does not start: {error}", slot(replica)));
+    /// Ends a process whose start has failed.
+    pub(super) fn abort_start(&mut self, replica: usize, error: &StartError) {
+        self.trace.line(self.now, format_args!("{} fails to start: {error}", slot(replica)));
         self.hosts[replica].disk.kill(&mut self.random);
     }
 
-    /// What a process finds on the disk holds all that it had promised, unless its log rotted: then nothing is looked at.
-    fn check_what_starts(&mut self, replica: usize) -> Result<Option<Durable>, Violation> {
-        if self.checkers.is_rotten(replica) {
+    /// Checks that the disk, as a new process sees it, holds all of the replica's votes and acknowledged blocks. Skips
+    /// the check and returns `None` if the log is corrupted.
+    fn check_disk_at_start(&mut self, replica: usize) -> Result<Option<DurableLog>, Violation> {
+        if self.checkers.has_corrupt_log(replica) {
             return Ok(None);
         }
         let copy = self.hosts[replica].disk.cached_copy();
@@ -307,12 +322,12 @@ impl World {
         self.checkers.check_restart(replica, &durable).map(|()| Some(durable))
     }
 
-    /// An engine from what a disk holds.
+    /// Starts an engine on a disk.
     pub(super) fn start_engine(&mut self, replica: usize, disk: Arc<SimDisk>) -> Result<Engine<SimDisk>, StartError> {
         let random = self.random.bytes();
         let identity = Identity::start(&*disk, random)?;
         let options = EngineOptions {
-            rules: self.plan.rules.clone(),
+            rules: self.plan.consensus.clone(),
             wal: lockstep_wal::Options { segment_bytes: self.plan.segment_bytes },
             snapshots: self.plan.snapshots.clone(),
             block_bytes: self.plan.block_bytes,
@@ -325,23 +340,25 @@ impl World {
         Engine::start(disk, &identity, options, self.local(replica))
     }
 
-    /// The last committed block is on the disks of a quorum, or was on those that are lost or rotted.
+    /// Checks that the last committed block is on the disks of a quorum. A lost or corrupted disk counts if it held the
+    /// block.
     pub(super) fn check_committed(&mut self) -> Result<(), Violation> {
         let config = self.config_at(self.checkers.height()).clone();
         let disks: Vec<Arc<SimDisk>> = self.hosts.iter().map(|host| Arc::clone(&host.disk)).collect();
         self.checkers.check_committed(&config, disks.iter().map(|disk| &**disk), &mut self.counters)
     }
 
+    /// Completes a start and polls the engine for the first time.
     pub(super) fn started(&mut self, replica: usize) -> Result<(), Violation> {
         let host = &mut self.hosts[replica];
         let State::Starting(mut engine) = std::mem::replace(&mut host.state, State::Down) else {
             unreachable!("a process starts once")
         };
         host.disk.complete();
-        // It says who it is once its count of starts is on the disk.
-        host.claim = engine.claim();
+        // A replica sends its boot report only after its boot count is durable.
+        host.boot_report = engine.claim();
         host.acknowledged = false;
-        host.met.clear();
+        host.handshakes.clear();
         let (known, _, _) = engine.epochs();
         let writer = Box::new(engine.take_writer());
         host.role = RoleName::Follower;
@@ -352,7 +369,7 @@ impl World {
         self.poll(replica)
     }
 
-    /// A process is killed, or its machine loses power.
+    /// Injects a crash: a power cut if `power` is set, otherwise a kill.
     pub(super) fn crash(&mut self, replica: usize, power: bool) -> Result<(), Violation> {
         if !matches!(self.hosts[replica].state, State::Down) {
             self.counters.add(if power { Kind::PowerCut } else { Kind::Kill });
@@ -360,15 +377,15 @@ impl World {
         self.end(replica, power)
     }
 
-    /// A process ends, whatever the reason.
+    /// Ends a replica's process for any reason, and schedules its restart.
     pub(super) fn end(&mut self, replica: usize, power: bool) -> Result<(), Violation> {
         if let State::Down = self.hosts[replica].state {
             return Ok(());
         }
         self.count_crash(replica, power);
-        let makes_room = self.random.percent(MAKES_ROOM);
+        let repairs_disk = self.random.percent(DISK_REPAIR_PERCENT);
         let host = &mut self.hosts[replica];
-        if makes_room {
+        if repairs_disk {
             host.disk.heal();
         }
         host.state = State::Down;
@@ -382,20 +399,20 @@ impl World {
         host.snapshots = SnapshotCounters::default();
         host.scrubbing = ScrubbingCounters::default();
         host.divergences = DivergenceCounters::default();
-        host.doubt = None;
+        host.divergence_state = None;
         host.paused_until = [0; SOURCES];
-        host.looked = (0, Moment::default());
+        host.stale_clock = (0, Moment::default());
         host.role = RoleName::Follower;
         let tokens = std::mem::take(&mut host.tokens);
-        // The next process counts from the beginning, as this one did.
+        // The next process reuses the same tokens, as a real one does.
         host.next_token = 0;
-        self.checkers.stopped(replica);
+        self.checkers.on_stop(replica);
         if power {
             let lost = host.disk.cut_power(&mut self.random);
             self.trace.line(
                 self.now,
                 format_args!(
-                    "{} loses power, and {} bytes{}",
+                    "{} loses power and {} unsynced bytes{}",
                     slot(replica),
                     lost.bytes,
                     if lost.torn { ", torn" } else { "" }
@@ -412,27 +429,30 @@ impl World {
             self.trace.line(self.now, format_args!("{} is killed", slot(replica)));
         }
         if power {
-            // The other disks are as before.
+            // Only this disk has changed, so the quorum needs checking only if this disk lacks the last committed
+            // block.
             let disk = Arc::clone(&self.hosts[replica].disk);
             if !self.checkers.holds_committed(replica, &disk, &mut self.counters)? {
                 self.check_committed()?;
             }
         } else {
-            // The system of a process that is killed closes its connections; one without power is just silent.
+            // The kernel closes the connections of a killed process. After a power cut, peers see only silence.
             for other in (0..self.hosts.len()).filter(|other| *other != replica) {
                 if !self.cut[replica][other] && self.random.percent(80) {
-                    self.part(replica, other);
+                    self.disconnect(replica, other);
                 }
             }
         }
-        let mut told = Vec::new();
-        for asker in tokens.into_values().map(|waiting| waiting.asker).filter(|asker| asker.client != MONITOR) {
-            if !told.contains(&(asker.client, asker.generation)) && self.random.percent(80) {
-                told.push((asker.client, asker.generation));
+        let mut notified = Vec::new();
+        for requester in
+            tokens.into_values().map(|waiting| waiting.requester).filter(|requester| requester.client != MONITOR)
+        {
+            if !notified.contains(&(requester.client, requester.generation)) && self.random.percent(80) {
+                notified.push((requester.client, requester.generation));
             }
         }
-        for (client, generation) in told {
-            let delay = self.door_delay();
+        for (client, generation) in notified {
+            let delay = self.client_latency();
             self.after(delay, Event::Disconnected { client, generation, target: replica, unsent: Vec::new() });
         }
         let downtime = self.random.around(self.plan.downtime);

@@ -1,36 +1,37 @@
-//! Requests of clients and their answers, on their way between a client and a replica's engine.
+//! Client requests and their answers in transit between a client and a replica's engine.
 
 use super::*;
 
 impl World {
-    pub(super) fn door_delay(&mut self) -> Micros {
-        let (low, high) = self.plan.doors.latency;
+    pub(super) fn client_latency(&mut self) -> Micros {
+        let (low, high) = self.plan.client_links.latency;
         self.random.between(low, high)
     }
 
-    pub(super) fn request(&mut self, asker: Asker, target: usize, timeout: Micros) -> Result<(), Violation> {
-        if asker.client != MONITOR && self.doors_cut[asker.client][target] > self.now {
+    /// Delivers a request to a replica. If the replica is down, the client usually sees a broken connection.
+    pub(super) fn request(&mut self, requester: Requester, target: usize, timeout: Micros) -> Result<(), Violation> {
+        if requester.client != MONITOR && self.client_cut_until[requester.client][target] > self.now {
             return Ok(());
         }
         let now = self.local(target);
         let host = &mut self.hosts[target];
         let State::Up { .. } = host.state else {
-            if asker.client != MONITOR && self.random.percent(80) {
-                let Asker { client, generation, attempt, .. } = asker;
-                let delay = self.door_delay();
+            if requester.client != MONITOR && self.random.percent(80) {
+                let Requester { client, generation, attempt, .. } = requester;
+                let delay = self.client_latency();
                 self.after(delay, Event::Disconnected { client, generation, target, unsent: vec![attempt] });
             }
             return Ok(());
         };
         host.next_token += 1;
         let token = Token(host.next_token);
-        let operation = match &asker.operation {
+        let operation = match &requester.operation {
             ClientOperation::Command(command) => {
-                self.trace.line(self.now, format_args!("c{}→{} {command}", asker.client, slot(target)));
+                self.trace.line(self.now, format_args!("c{}→{} {command}", requester.client, slot(target)));
                 Operation::Command(command.encode())
             }
             ClientOperation::Read { body } => {
-                match asker.client {
+                match requester.client {
                     MONITOR => self.trace.line(self.now, format_args!("monitor→{} read", slot(target))),
                     client => {
                         self.trace.line(self.now, format_args!("c{client}→{} read {}B", slot(target), body.len()))
@@ -39,45 +40,47 @@ impl World {
                 Operation::Read(body.clone())
             }
         };
-        let waiting = Waiting { asker, since: self.now, view: self.hosts[target].view };
+        let waiting = Waiting { requester, since: self.now, view: self.hosts[target].view };
         self.hosts[target].tokens.insert(token, waiting);
         let deadline = now.plus(timeout);
         self.handle(target, EngineEvent::Request { token, operation, deadline })
     }
 
+    /// Checks an engine's answer and sends it to the client.
     pub(super) fn reply(&mut self, replica: usize, token: Token, answer: Answer) -> Result<(), Violation> {
-        let Some(Waiting { asker, since, view }) = self.hosts[replica].tokens.remove(&token) else {
+        let Some(Waiting { requester, since, view }) = self.hosts[replica].tokens.remove(&token) else {
             return Err(Violation {
                 property: "one answer per request",
                 detail: format!("{} answers {token:?} twice", slot(replica)),
             });
         };
         if let Answer::Read(_) = answer {
-            self.checkers.confirms(since, view, self.configs_for(view))?;
+            self.checkers.check_read_quorum(since, view, self.configs_for(view))?;
         }
-        if asker.client == MONITOR {
-            return self.reply_to_monitor(replica, &asker, answer);
+        if requester.client == MONITOR {
+            return self.reply_to_monitor(replica, &requester, answer);
         }
         let now = self.local(replica);
-        let State::Up { engine, .. } = &self.hosts[replica].state else { unreachable!("it answers") };
+        let State::Up { engine, .. } = &self.hosts[replica].state else { unreachable!("a replica that answers is up") };
         let leader = engine.leader(now).map(|leader| Target(leader.get() - 1));
         let leads = leader == Some(Target(replica as u32));
         let hint = leader.filter(|_| !leads && self.random.percent(self.plan.clients.follow_hints));
         let refused =
             |kind, never_proposed| ClientAnswer::Refused(ClientRefusal { kind, never_proposed, leader: hint });
-        let answer = match (answer, &asker.operation) {
+        let answer = match (answer, &requester.operation) {
             (Answer::Outcome(outcome), ClientOperation::Command(command)) => {
-                self.checkers.answers(command, &outcome, &mut self.counters)?;
-                self.trace.line(self.now, format_args!("{}→c{} {command}: {outcome}", slot(replica), asker.client));
+                self.checkers.on_outcome(command, &outcome, &mut self.counters)?;
+                self.trace.line(self.now, format_args!("{}→c{} {command}: {outcome}", slot(replica), requester.client));
                 ClientAnswer::Outcome(outcome)
             }
             (Answer::Read(reply), ClientOperation::Read { .. }) => {
                 self.counters.add(if leads { Kind::ReadLeader } else { Kind::ReadFollower });
-                self.trace.line(self.now, format_args!("{}→c{} read {}B", slot(replica), asker.client, reply.len()));
+                self.trace
+                    .line(self.now, format_args!("{}→c{} read {}B", slot(replica), requester.client, reply.len()));
                 ClientAnswer::Outcome(LogOutcome::Replied { reply })
             }
             (Answer::Refused(refusal), _) => {
-                self.trace.line(self.now, format_args!("{}→c{} {refusal:?}", slot(replica), asker.client));
+                self.trace.line(self.now, format_args!("{}→c{} {refusal:?}", slot(replica), requester.client));
                 match refusal {
                     Refusal::Overloaded => refused(RefusalKind::Overloaded, true),
                     Refusal::NoLeader { never_proposed } => {
@@ -86,8 +89,8 @@ impl World {
                     }
                     Refusal::LeaderLost => {
                         return Err(Violation {
-                            property: "honest outcomes",
-                            detail: format!("{} gives up a request that may be repeated", slot(replica)),
+                            property: "outcomes are truthful",
+                            detail: format!("{} abandons a request that is safe to retry", slot(replica)),
                         });
                     }
                     Refusal::Fenced => {
@@ -107,63 +110,63 @@ impl World {
                 });
             }
         };
-        let Asker { client, generation, attempt, .. } = asker;
-        if let Some(at) = self.through_door(client, replica, false) {
+        let Requester { client, generation, attempt, .. } = requester;
+        if let Some(at) = self.client_arrival(client, replica, false) {
             self.at(at, Event::Answered { client, generation, target: replica, id: attempt, answer, leader: hint });
         }
         Ok(())
     }
 
-    fn reply_to_monitor(&mut self, replica: usize, asker: &Asker, answer: Answer) -> Result<(), Violation> {
+    fn reply_to_monitor(&mut self, replica: usize, requester: &Requester, answer: Answer) -> Result<(), Violation> {
         match answer {
             Answer::Read(reply) => {
                 self.counters.add(Kind::ReadMonitor);
                 self.trace.line(self.now, format_args!("{}→monitor read {}B", slot(replica), reply.len()));
-                let read = KvRequest::Get { key: key(asker.attempt.0) };
-                self.checkers.read_answered(&read, &reply, asker.generation)
+                let read = KvRequest::Get { key: key(requester.attempt.0) };
+                self.checkers.read_answered(&read, &reply, requester.generation)
             }
             Answer::Outcome(outcome) => {
-                self.counters.add(Kind::SingleWrite);
+                self.counters.add(Kind::SessionlessWrite);
                 self.trace.line(self.now, format_args!("{}→monitor {outcome}", slot(replica)));
                 let first = LogOutcome::Replied { reply: KvReply::Written { version: 1 }.encode() };
                 require!(
                     outcome == first,
                     "executed at most once",
-                    "a write without a session, sent once, is answered {outcome}: it was executed before"
+                    "a write without a session was sent once but is answered with {outcome}, so it was executed twice"
                 );
                 Ok(())
             }
             Answer::Refused(refusal) => {
-                self.count_if(refusal == Refusal::LeaderLost, Kind::SingleWriteLost);
+                self.count_if(refusal == Refusal::LeaderLost, Kind::SessionlessReplyLost);
                 Ok(())
             }
         }
     }
 
-    /// Whether a message is of a command that has no session, or of its answer. A connection repeats nothing, and such a command counts
-    /// on that.
-    pub(super) fn comes_once(&self, to: usize, message: &PeerMessage) -> bool {
+    /// Returns whether a message carries a command without a session, or its reply. Such a message must not be
+    /// duplicated: the command relies on the connection to deliver it at most once.
+    pub(super) fn is_at_most_once(&self, to: usize, message: &PeerMessage) -> bool {
         match message {
             PeerMessage::Forward { command, .. } => !is_repeatable(command),
             PeerMessage::ForwardReply { id, .. } => {
                 let waiting = self.hosts[to].tokens.get(&Token::of_forward(*id));
-                waiting.is_some_and(|Waiting { asker, .. }| {
-                    matches!(asker.operation, ClientOperation::Command(Command::Plain { .. }))
+                waiting.is_some_and(|Waiting { requester, .. }| {
+                    matches!(requester.operation, ClientOperation::Command(Command::Plain { .. }))
                 })
             }
             _ => false,
         }
     }
 
-    /// When a message between client and replica arrives, if it does.
-    pub(super) fn through_door(&mut self, client: usize, replica: usize, asks: bool) -> Option<Micros> {
-        let link = self.plan.doors.clone();
-        if self.doors_cut[client][replica] > self.now || self.random.per_mille(link.loss) {
+    /// Returns the arrival time of a message between a client and a replica, or `None` if the message is lost.
+    pub(super) fn client_arrival(&mut self, client: usize, replica: usize, is_request: bool) -> Option<Micros> {
+        let link = self.plan.client_links.clone();
+        if self.client_cut_until[client][replica] > self.now || self.random.per_mille(link.loss) {
             return None;
         }
         let (delay, overtaken) = travel(&link, &mut self.random, &mut self.counters);
-        let (asked, answered) = &mut self.doors_busy[client][replica];
-        let busy = if asks { asked } else { answered };
+        let (asked, answered) = &mut self.client_arrivals[client][replica];
+        let busy = if is_request { asked } else { answered };
         if overtaken {
             return Some(self.now + delay);
         }

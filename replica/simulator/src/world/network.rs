@@ -1,26 +1,27 @@
-//! Messages between replicas: what is looked up on the sender's disk, and what becomes of them on their way.
+//! The network between replicas. This module checks each outgoing message, then delivers, delays, duplicates or drops
+//! it.
 
 use lockstep_types::block::HEADER_BYTES_MAX;
 
 use super::*;
 
-/// A message that takes so long on its way, for its size alone, counts as slow.
+/// The transmission time from which a message counts as slow.
 const SLOW: Micros = 50_000;
 
 impl World {
-    /// A message leaves a replica.
+    /// Sends a message from one replica to another.
     pub(super) fn send(&mut self, from: usize, to: usize, epoch: Epoch, message: PeerMessage) -> Result<(), Violation> {
         let process = self.hosts[from].process;
-        let promised = self.checkers.sends(from, process, &message, &mut self.counters)?;
-        if let Some(Promised::Lead(view)) = promised {
-            self.checkers.begins(view, self.configs_for(view))?;
+        let obligation = self.checkers.on_send(from, process, &message, &mut self.counters)?;
+        if let Some(Obligation::Lead(view)) = obligation {
+            self.checkers.check_view_start(view, self.configs_for(view))?;
         }
-        let acknowledges = matches!(promised, Some(Promised::Block(..)));
-        let first = acknowledges && !std::mem::replace(&mut self.hosts[from].acknowledged, true);
-        if let Some(promised) = promised {
-            let one_in = match promised {
-                Promised::Block(..) if !first => CHECK_ONE_IN,
-                Promised::Block(..) | Promised::Timeout(..) | Promised::Lead(_) => match self.plan.scenario {
+        let is_ack = matches!(obligation, Some(Obligation::Block(..)));
+        let first = is_ack && !std::mem::replace(&mut self.hosts[from].acknowledged, true);
+        if let Some(obligation) = obligation {
+            let one_in = match obligation {
+                Obligation::Block(..) if !first => CHECK_ONE_IN,
+                Obligation::Block(..) | Obligation::Timeout(..) | Obligation::Lead(_) => match self.plan.scenario {
                     Scenario::Chaos | Scenario::Life => CHECK_RARE_ONE_IN,
                     Scenario::Short => CHECK_RARE_ONE_IN_SHORT,
                 },
@@ -28,33 +29,33 @@ impl World {
             if self.random.below(one_in) == 0 {
                 let copy = self.hosts[from].disk.synced_copy();
                 let durable = self.checkers.replay(from, copy, &mut self.counters)?;
-                self.checkers.check_promise(from, promised, &durable)?;
+                self.checkers.check_obligation(from, obligation, &durable)?;
             }
         }
         match &message {
             PeerMessage::Forward { .. } => self.counters.add(Kind::Forwarded),
             PeerMessage::Consensus(Message::HeartbeatReply { view, .. }) => {
-                self.checkers.stays(slot(from), *view, self.now);
+                self.checkers.on_heartbeat_reply(slot(from), *view, self.now);
             }
             PeerMessage::Chunk { bytes: Some(_), .. } => self.break_transfer(from, to),
-            PeerMessage::Consensus(Message::PreCheck { view }) => self.asked[from] = view.round,
-            PeerMessage::Consensus(Message::Timeout { view, .. }) if self.asked[from] == view.round => {
-                self.asked[from] = 0;
-                self.counters.add(Kind::PreCheck);
+            PeerMessage::Consensus(Message::PreCheck { view }) => self.pre_vote_rounds[from] = view.round,
+            PeerMessage::Consensus(Message::Timeout { view, .. }) if self.pre_vote_rounds[from] == view.round => {
+                self.pre_vote_rounds[from] = 0;
+                self.counters.add(Kind::PreVote);
             }
             _ => {}
         }
         if self.phase == Phase::Chaos && self.random.below(BREAKS_ONE_IN) == 0 {
             self.break_stream(from, to);
         }
-        let comes_once = self.comes_once(to, &message);
-        if self.phase == Phase::Chaos && !comes_once && self.random.per_mille(self.plan.very_old) {
+        let is_at_most_once = self.is_at_most_once(to, &message);
+        if self.phase == Phase::Chaos && !is_at_most_once && self.random.per_mille(self.plan.very_old) {
             self.counters.add(Kind::VeryOld);
             let delay = self.random.between(self.plan.second, 10 * self.plan.second);
             self.after(delay, Event::Deliver { from, to, sent: None, epoch, message: Box::new(message.clone()) });
         }
         if self.cut[from][to] || self.streams[from][to].until > self.now {
-            self.counters.add(Kind::CutOff);
+            self.counters.add(Kind::LostToPartition);
             if let PeerMessage::Forward { id, .. } = message
                 && self.random.percent(50)
             {
@@ -63,8 +64,8 @@ impl World {
             return Ok(());
         }
         let sent = Some(self.now);
-        let link = self.plan.peers.clone();
-        if !comes_once && self.random.per_mille(link.duplicate) {
+        let link = self.plan.peer_links.clone();
+        if !is_at_most_once && self.random.per_mille(link.duplicate) {
             self.counters.add(Kind::Duplicated);
             let at = self.now + travel(&link, &mut self.random, &mut self.counters).0;
             self.at(at, Event::Deliver { from, to, sent, epoch, message: Box::new(message.clone()) });
@@ -74,10 +75,10 @@ impl World {
             return Ok(());
         }
         let (delay, overtaken) = travel(&link, &mut self.random, &mut self.counters);
-        let takes = body_bytes(&message) * self.plan.slowness / 1024;
-        self.count_if(takes >= SLOW, Kind::Slow);
-        let busy = &mut self.peers_busy[from][to];
-        let at = if overtaken { self.now + delay } else { (self.now + delay).max(*busy) + takes };
+        let transmission = body_bytes(&message) * self.plan.micros_per_kib / 1024;
+        self.count_if(transmission >= SLOW, Kind::Slow);
+        let busy = &mut self.peer_arrivals[from][to];
+        let at = if overtaken { self.now + delay } else { (self.now + delay).max(*busy) + transmission };
         if !overtaken {
             *busy = at;
         }
@@ -85,22 +86,23 @@ impl World {
         Ok(())
     }
 
-    /// The stream of one replica to another breaks, with what is on it, and the next one is there a little later.
+    /// Breaks a peer stream. Messages in flight are lost, and the stream reconnects after a short delay.
     fn break_stream(&mut self, from: usize, to: usize) {
         let until = self.now + self.random.between(2_000, 60_000);
-        self.streams[from][to] = Broken { at: self.now, until };
-        self.part(from, to);
+        self.streams[from][to] = StreamBreak { at: self.now, until };
+        self.disconnect(from, to);
     }
 
-    /// The connection of one replica to another is gone, which that one notices a little later.
-    pub(super) fn part(&mut self, from: usize, to: usize) {
-        let (low, high) = self.plan.peers.latency;
+    /// Notifies `to`, after the link's latency, that its connection from `from` has closed.
+    pub(super) fn disconnect(&mut self, from: usize, to: usize) {
+        let (low, high) = self.plan.peer_links.latency;
         let delay = self.random.between(low, high);
-        self.after(delay, Event::Parted { from, to });
+        self.after(delay, Event::PeerDisconnected { from, to });
     }
 }
 
-/// Bytes of what a message brings along: blocks, or a part of a snapshot. Forwarded requests hold nothing up: all else goes first.
+/// Returns the size of the blocks or the snapshot chunk in a message. Forwarded requests do not count, because all
+/// other traffic has priority over them.
 fn body_bytes(message: &PeerMessage) -> u64 {
     let bytes = match message {
         PeerMessage::Consensus(Message::Propose { block, .. }) => block.body().len(),
@@ -113,12 +115,12 @@ fn body_bytes(message: &PeerMessage) -> u64 {
     bytes as u64
 }
 
-/// How long a message travels, and whether later ones may overtake it.
+/// Returns the delay of a message, and whether later messages may overtake it.
 pub(super) fn travel(link: &Link, random: &mut Random, counters: &mut Counters) -> (Micros, bool) {
     let (low, high) = link.latency;
     let delay = random.between(low, high);
     if random.per_mille(link.late) {
-        counters.add(Kind::Late);
+        counters.add(Kind::Delayed);
         return (delay + random.below(SECOND), true);
     }
     if random.per_mille(link.reorder) {

@@ -1,0 +1,219 @@
+//! Corruption of logs and snapshot chunks.
+//!
+//! A replica with a corrupted log must fetch the lost blocks from its peers. Until then, no leader may be elected that
+//! lacks a block which this replica acknowledged (counterexample "corrupt-tail" and
+//! counterexample "vote-after-log-loss"). A running replica must detect a corrupted snapshot chunk and repair or remove
+//! it.
+
+use lockstep_engine::Damage;
+use lockstep_engine::snapshots::manifest::chunk_digest;
+
+use super::*;
+
+/// The sizes of a segment's header and trailer. The batches lie between them.
+const HEADER: u64 = 4096;
+const TRAILER: u64 = 5 * 4096;
+/// The percentage of segment corruptions that truncate or delete the segment.
+const TRUNCATE_PERCENT: u64 = 25;
+/// The percentage of corruptions that hit a snapshot chunk and not the log.
+const CHUNK_PERCENT: u64 = 30;
+/// Draws from `CHUNK_PERCENT` up to this percentage make a log sector unreadable while the replica runs. The replica
+/// notices when a peer requests the block, or at its next start.
+const BAD_SECTOR_PERCENT: u64 = 60;
+/// The percentage of sector corruptions that may also hit a segment's header or trailer.
+const METADATA_PERCENT: u64 = 25;
+
+impl World {
+    /// Corrupts a voter's log or one of its snapshot chunks. The other voters must form a healthy quorum, unless the
+    /// plan allows quorum damage.
+    pub(super) fn corrupt(&mut self, victim: usize) -> Result<(), Violation> {
+        let keeps_quorum = self.has_quorum_without(victim);
+        if self.may_be_damaged(victim) && (keeps_quorum || self.may_damage_quorum()) {
+            self.damage(victim)?;
+            if !keeps_quorum && !self.is_healthy(victim) {
+                self.quorum_damaged = true;
+                self.counters.add(Kind::QuorumDamaged);
+            }
+        }
+        Ok(())
+    }
+
+    fn damage(&mut self, victim: usize) -> Result<(), Violation> {
+        self.hosts[victim].disk_faulted = true;
+        let kind = self.random.below(100);
+        if kind < CHUNK_PERCENT && self.corrupt_chunk(victim) {
+            return Ok(());
+        }
+        let disk = Arc::clone(&self.hosts[victim].disk);
+        if !self.checkers.others_form_quorum(victim, &disk, &mut self.counters)? {
+            return Ok(());
+        }
+        if kind < BAD_SECTOR_PERCENT && self.make_log_sector_unreadable(victim) {
+            return Ok(());
+        }
+        if !self.cut_power_at_rest(victim)? {
+            return Ok(());
+        }
+        // A tainted replica rebuilds its state from its log. If that log is lost while a third replica is down, no
+        // quorum can decide which state is correct.
+        let truncates = self.random.percent(TRUNCATE_PERCENT) && !self.checkers.is_tainted(victim);
+        let host = &mut self.hosts[victim];
+        let Some((segment, _)) = written_segment(&host.disk, 1, &mut self.random) else { return Ok(()) };
+        let metadata = self.random.percent(METADATA_PERCENT);
+        let (begin, end) =
+            if metadata { (0, self.plan.segment_bytes) } else { (HEADER, self.plan.segment_bytes - TRAILER) };
+        let intact = host.disk.synced_copy();
+        let (at, kind) = match truncates {
+            true => (host.disk.truncate_file(&segment, &mut self.random), Kind::SegmentTruncated),
+            false => (host.disk.corrupt_sector(&segment, begin, end, &mut self.random), Kind::LogCorrupted),
+        };
+        if let Some(at) = at {
+            self.checkers.on_log_corrupted(victim, &intact, &mut self.counters)?;
+            self.counters.add(kind);
+            let what =
+                if kind == Kind::SegmentTruncated { "is lost, with everything after it" } else { "is corrupted" };
+            self.trace.line(self.now, format_args!("{}: byte {at} of {segment} {what}", slot(victim)));
+        }
+        Ok(())
+    }
+
+    /// Returns whether damage to the victim is within the fault model: the victim can tell it from a crash, and no
+    /// rollback detection depends on its log.
+    pub(super) fn may_be_damaged(&self, victim: usize) -> bool {
+        // A killed process has unsynced writes in the cache, which are not corrupted. A starting process has not yet
+        // written the identifiers for the batches that it found.
+        let is_up = matches!(self.hosts[victim].state, State::Up { .. });
+        // The evidence against a rolled-back replica exists only in the logs of its peers.
+        let any_rolled_back = self.hosts.iter().any(|host| host.stage == Stage::Member && host.rolled_back.is_some());
+        is_up && !any_rolled_back && self.is_healthy(victim)
+    }
+
+    /// Cuts the power after the identifier of the last batch is written. Damage to a batch without an identifier looks
+    /// like a torn write, which is outside the fault model (see `lockstep_wal`). Returns false if a disk error stopped
+    /// the process first.
+    pub(super) fn cut_power_at_rest(&mut self, victim: usize) -> Result<bool, Violation> {
+        if let State::Up { writer, .. } = &mut self.hosts[victim].state
+            && let Err(error) = writer.vouch()
+        {
+            return self.stop(victim, &error).map(|()| false);
+        }
+        self.hosts[victim].disk.complete();
+        self.end(victim, true).map(|()| true)
+    }
+
+    /// Returns whether a replica has an unrepaired corrupted log or chunk. A chunk counts even if no manifest refers to
+    /// it, because a manifest may be about to, or may have been lost with the replica's only state.
+    pub(super) fn is_damaged(&self, replica: usize) -> bool {
+        self.checkers.has_corrupt_log(replica) || self.checkers.corrupt_chunk(replica).is_some()
+    }
+
+    /// Returns whether a replica is damaged or has an unreadable log sector that it has not read yet.
+    pub(super) fn lacks_data(&self, replica: usize) -> bool {
+        self.is_damaged(replica) || self.hosts[replica].disk.has_bad_sector()
+    }
+
+    /// Returns whether a replica's log and all chunks that its snapshots need are intact.
+    pub(super) fn is_intact(&self, replica: usize) -> bool {
+        !self.checkers.has_corrupt_log(replica) && !self.checkers.lacks_chunk(replica, &self.hosts[replica].disk)
+    }
+
+    /// Makes a sector of the victim's log unreadable. Returns false if there is no suitable batch.
+    fn make_log_sector_unreadable(&mut self, victim: usize) -> bool {
+        let disk = &self.hosts[victim].disk;
+        let Some((segment, last)) = written_segment(disk, 2, &mut self.random) else { return false };
+        // Spare the last batch. Damage there looks like a torn write after a power cut, which is outside the fault
+        // model.
+        let Some(at) = disk.add_bad_sector(&segment, HEADER, last, &mut self.random) else { return false };
+        self.counters.add(Kind::BadSector);
+        self.trace.line(self.now, format_args!("{}: byte {at} of {segment} becomes unreadable", slot(victim)));
+        true
+    }
+
+    /// Corrupts a random snapshot chunk of the victim. Returns false if there is no suitable chunk.
+    fn corrupt_chunk(&mut self, victim: usize) -> bool {
+        let disk = &self.hosts[victim].disk;
+        let files = disk.list().expect("the simulated disk lists its files");
+        let mut chunks: Vec<String> = files.into_iter().filter(|file| chunk_digest(file).is_some()).collect();
+        if chunks.is_empty() {
+            return false;
+        }
+        let file = chunks.swap_remove(self.random.below(chunks.len() as u64) as usize);
+        let corrupted = disk.corrupt_file(&file, &mut self.random);
+        if corrupted {
+            self.counters.add(Kind::ChunkCorrupted);
+            self.trace.line(self.now, format_args!("{}: {file} is corrupted", slot(victim)));
+            self.checkers.on_chunk_corrupted(victim, file);
+        }
+        corrupted
+    }
+
+    /// Checks that scrubbing reports damage only after an injected disk error, misdirected read or corruption.
+    pub(super) fn check_scrubbing(&mut self, replica: usize, counters: ScrubbingCounters) -> Result<(), Violation> {
+        let before = std::mem::replace(&mut self.hosts[replica].scrubbing, counters);
+        self.counters.add_many(Kind::Scrubbed, counters.checked - before.checked);
+        require!(
+            counters.damaged == before.damaged
+                || self.hosts[replica].disk.has_failed()
+                || (self.hosts[replica].disk.has_misread() && counters.damaged == 1)
+                || self.checkers.corrupt_chunk(replica).is_some(),
+            "no errors on a healthy disk",
+            "{} reports an intact file as damaged",
+            slot(replica)
+        );
+        Ok(())
+    }
+
+    /// Checks that kills and power cuts alone never cause a damage report, which would make an operator replace a
+    /// healthy disk.
+    pub(super) fn check_damage(&mut self, replica: usize, found: &[Damage]) -> Result<(), Violation> {
+        for damage in found {
+            self.trace.line(self.now, format_args!("{} reports a {damage}", slot(replica)));
+            require!(
+                self.hosts[replica].disk_faulted,
+                "no errors on a healthy disk",
+                "{} reports a {damage}",
+                slot(replica)
+            );
+        }
+        Ok(())
+    }
+
+    /// Checks for completed repairs. When log recovery ends, the disk must again hold all of the replica's votes and
+    /// acknowledged blocks.
+    pub(super) fn check_repairs(&mut self, replica: usize) -> Result<(), Violation> {
+        let State::Up { engine, .. } = &self.hosts[replica].state else { return Ok(()) };
+        let has_state = engine.divergence().is_none_or(|found| found.state == StateDoubt::Over);
+        if has_state && self.checkers.check_chunk_repaired(replica, &self.hosts[replica].disk) {
+            self.counters.add(Kind::ChunkRepaired);
+        }
+        if !self.checkers.has_corrupt_log(replica) || engine.owes() {
+            return Ok(());
+        }
+        if self.checkers.check_log_recovered(replica, &self.hosts[replica].disk, &mut self.counters)? {
+            self.counters.add(Kind::LogRecovered);
+            self.trace.line(self.now, format_args!("{} has recovered its log", slot(replica)));
+        }
+        Ok(())
+    }
+}
+
+/// Chooses a segment with at least `batches` synced batches. Returns its name and the offset of its last batch.
+fn written_segment(disk: &SimDisk, batches: usize, random: &mut Random) -> Option<(String, u64)> {
+    let disk = disk.synced_copy();
+    let segments = disk.list().expect("the simulated disk lists its files").into_iter().filter(|file| is_segment(file));
+    let written = segments.filter_map(|segment| {
+        let bytes = disk.read(&segment).ok()?;
+        // A recycled file can hold stale data, so match the segment number in the header and in each batch.
+        let number: u64 = segment.trim_matches(|digit: char| !digit.is_ascii_digit()).parse().ok()?;
+        let has_number = |bytes: &[u8], at: usize| bytes.get(at..at + 8) == Some(&number.to_le_bytes());
+        if !bytes.starts_with(b"LSTEPWAL") || !has_number(&bytes, 48) {
+            return None;
+        }
+        let is_batch_start = |block: &[u8]| block.starts_with(b"LSTEPBAT") && has_number(block, 16);
+        let blocks = bytes.chunks(HEADER as usize).enumerate().filter(|(_, block)| is_batch_start(block));
+        let last = blocks.map(|(number, _)| number as u64 * HEADER).skip(batches - 1).last()?;
+        Some((segment, last))
+    });
+    let mut written: Vec<(String, u64)> = written.collect();
+    (!written.is_empty()).then(|| written.swap_remove(random.below(written.len() as u64) as usize))
+}
