@@ -9,10 +9,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use lockstep_consensus::RoleName;
 use lockstep_engine::{self as engine, Cause, DivergenceStatus, IdentityError, SnapshotStatus};
-use lockstep_types::{Genesis, Height, Slot};
+use lockstep_types::{Genesis, Height, NotReadyCode, Slot};
 use lockstep_wire::convert::{id_bytes, optional_replica_id};
 use lockstep_wire::{
-    Divergence, MemberStatus, Membership, ReplicaStatus, Role, SnapshotFetch, SnapshotsStatus, StateDoubt, limits, v1,
+    Divergence, MemberStatus, Membership, ReplicaStatus, Role, SnapshotFetch, SnapshotsStatus, StateDoubt,
+    StatusReport, limits, v1,
 };
 use tokio::time::timeout;
 use tonic::{Request, Response, Status};
@@ -45,35 +46,43 @@ impl AdminService {
         }
     }
 
-    async fn current_status(&self) -> ReplicaStatus {
+    /// Returns the status of this replica, whether or not its engine is running.
+    async fn current_status(&self) -> StatusReport {
         let process = &self.process;
         let base = ReplicaStatus {
             uptime: process.clock.uptime(),
             retired: process.startup_identity.retired.clone(),
             ..ReplicaStatus::unborn(process.startup_identity.replica, process.startup_identity.boot)
         };
-        match process.running() {
-            Some(running) => self.status_of(running, base).await,
-            None => match process.genesis().await {
-                None => base,
-                Some(genesis) => ReplicaStatus {
-                    service: Some(genesis.service),
-                    not_ready: Some(match &process.startup_identity.retired {
-                        None => "is starting and still loading its data".to_owned(),
-                        Some(_) => "is retired because its data was rolled back".to_owned(),
-                    }),
-                    state_machine: genesis.machine.clone(),
-                    genesis: Some(genesis),
-                    ..base
-                },
-            },
+        if let Some(running) = process.running() {
+            return self.status_of(running, base).await;
         }
+        let Some(genesis) = process.genesis().await else {
+            return StatusReport::new(base, Some(NotReadyCode::NotBootstrapped));
+        };
+        let (code, reason) = match &process.startup_identity.retired {
+            None => (NotReadyCode::Starting, "is starting and still loading its data"),
+            Some(_) => (NotReadyCode::Retired, "is retired because its data was rolled back"),
+        };
+        let status = ReplicaStatus {
+            service: Some(genesis.service),
+            not_ready: Some(reason.to_owned()),
+            state_machine: genesis.machine.clone(),
+            genesis: Some(genesis),
+            ..base
+        };
+        StatusReport::new(status, Some(code))
     }
 
-    async fn status_of(&self, running: &Running, base: ReplicaStatus) -> ReplicaStatus {
+    /// Adds the running engine's status to `base`.
+    async fn status_of(&self, running: &Running, base: ReplicaStatus) -> StatusReport {
         let status = running.core.fresh_status().await;
-        let stopping = (self.process.stage() > Stage::Up).then(|| "is shutting down".to_owned());
-        ReplicaStatus {
+        let (code, not_ready) = if self.process.stage() > Stage::Up {
+            (Some(NotReadyCode::Stopping), Some("is shutting down".to_owned()))
+        } else {
+            (status.not_ready_code, status.not_ready)
+        };
+        let status = ReplicaStatus {
             service: Some(running.genesis.service),
             role: match status.role {
                 RoleName::Follower => Role::Follower,
@@ -89,7 +98,7 @@ impl AdminService {
             applied: status.applied,
             leader_head: status.leader_head,
             leader_heard: status.leader_silent_us.map(Duration::from_micros),
-            not_ready: stopping.or(status.not_ready),
+            not_ready,
             genesis: Some(running.genesis.clone()),
             members: status
                 .members
@@ -112,7 +121,8 @@ impl AdminService {
             snapshots: snapshots(status.snapshots),
             divergence: status.divergence.map(divergence),
             ..base
-        }
+        };
+        StatusReport::new(status, code)
     }
 
     async fn transfer_leadership(&self, running: &Running, target: &[u8]) -> Result<v1::HandOverResponse, Status> {

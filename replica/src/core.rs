@@ -8,6 +8,7 @@
 //! The loop also publishes the engine's [`Status`], which health checks, metrics and admin calls read.
 
 mod queues;
+mod rejections;
 mod response_budget;
 
 use std::collections::HashMap;
@@ -28,6 +29,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 
 pub(crate) use queues::{ClientRequest, Control, CoreHandle, ReplyTo, Sink};
 use queues::{EventBatch, FromPeer, PeerBatch, Queues};
+use rejections::RejectionLog;
 pub(crate) use response_budget::ResponseBudget;
 
 use crate::clock::Clock;
@@ -140,6 +142,7 @@ pub(crate) fn start<D: Disk>(parts: CoreParts<D>, runtime: &Handle) -> io::Resul
         retire,
         wake_at: clock.now(),
         trace: Trace::default(),
+        rejections: RejectionLog::default(),
     };
     runtime.spawn(async move {
         let _guard = ExitOnPanic;
@@ -171,10 +174,12 @@ struct Core<D: Disk> {
     /// The engine's membership epochs when `peers` was last updated.
     epochs: (Epoch, Epoch, bool),
     retire: mpsc::UnboundedSender<String>,
+    /// The time at which the engine must be polled again, even without an event.
     wake_at: Moment,
     /// Whether log recovery was still in progress at the last status update.
     recovering: bool,
     trace: Trace,
+    rejections: RejectionLog,
 }
 
 struct Caller {
@@ -292,10 +297,11 @@ impl<D: Disk> Core<D> {
             replies,
             installed,
             rebuilt,
+            applied: _,
             damage,
+            rejected,
             retired,
             wake_at,
-            ..
         } = output;
         if let Some(rollback) = retired {
             // The receiver is gone only if the process is already exiting.
@@ -308,12 +314,17 @@ impl<D: Disk> Core<D> {
                 "found a damaged file; check the disk for errors and that nothing else modifies the data directory"
             );
         }
+        for rejected in rejected {
+            self.metrics.observe_rejection(&rejected.reject);
+            self.rejections.record(now, rejected);
+        }
         if let Some(snapshot) = installed {
             tracing::info!(%snapshot, "installed a snapshot from a peer");
         }
         if let Some(height) = rebuilt {
             tracing::info!(%height, "rebuilding the state");
         }
+        self.wake_at = wake_at;
         let traced = trace::is_on();
         for outgoing in send {
             if traced {
@@ -327,6 +338,8 @@ impl<D: Disk> Core<D> {
                 && let Some(unsent) = forward
             {
                 self.engine.handle(now, unsent);
+                // `wake_at` predates this event, so poll again before sleeping.
+                self.wake_at = now;
             }
         }
         if let Some(prepared) = write {
@@ -344,7 +357,6 @@ impl<D: Disk> Core<D> {
             }
         }
         self.answer(now, replies);
-        self.wake_at = wake_at;
     }
 
     /// Delivers responses, in one batch per client stream and one batch for all unary calls.

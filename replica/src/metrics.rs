@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
-use lockstep_consensus::RoleName;
+use lockstep_consensus::{Reject, RoleName};
 use lockstep_engine::{Answer, Refusal, StateDoubt, Status};
 use lockstep_types::{Height, ReplicaId, ServiceId, Slot, View};
 use prometheus_client::encoding::{EncodeLabelSet, EncodeLabelValue, text};
@@ -83,6 +83,7 @@ pub(crate) struct Metrics {
     pub peers_connected: Gauge,
     pub peer_sent: Counter,
     pub peer_dropped: Counter,
+    peer_rejected: Family<ReasonLabel, Counter>,
     pub peer_refused: Counter,
     pub client_connections: Gauge,
     pub client_connections_refused: Counter,
@@ -221,6 +222,7 @@ impl Metrics {
             peers_connected: Gauge::default(),
             peer_sent: Counter::default(),
             peer_dropped: Counter::default(),
+            peer_rejected: Family::default(),
             peer_refused: Counter::default(),
             client_connections: Gauge::default(),
             client_connections_refused: Counter::default(),
@@ -230,6 +232,9 @@ impl Metrics {
         // Export these series at zero from the start, so that Prometheus sees the first event as an increase.
         for reason in REFUSAL_REASONS {
             drop(metrics.refusals.get_or_create(&ReasonLabel { reason }));
+        }
+        for &reason in Reject::REASONS {
+            drop(metrics.peer_rejected.get_or_create(&ReasonLabel { reason }));
         }
         for kind in [COMMAND, READ] {
             drop(metrics.requests.get_or_create(&KindLabel { kind }));
@@ -328,6 +333,11 @@ impl Metrics {
     /// Counts a refused request.
     pub fn observe_refusal(&self, reason: &'static str) {
         self.refusals.get_or_create(&ReasonLabel { reason }).inc();
+    }
+
+    /// Counts a peer message that consensus rejected.
+    pub fn observe_rejection(&self, reject: &Reject) {
+        self.peer_rejected.get_or_create(&ReasonLabel { reason: reject.reason() }).inc();
     }
 
     /// Counts requests that reached the engine.

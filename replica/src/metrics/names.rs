@@ -127,6 +127,11 @@ impl Metrics {
             self.peer_dropped.clone(),
         );
         registry.register(
+            "peer_messages_rejected",
+            "Peer messages that consensus rejected, by reason; a few are normal after a leader or membership change",
+            self.peer_rejected.clone(),
+        );
+        registry.register(
             "peer_streams_refused",
             "Incoming peer streams and connections that were refused",
             self.peer_refused.clone(),

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use lockstep_types::ReplicaId;
+use lockstep_types::{NotReadyCode, ReplicaId};
 use lockstep_wire::convert::id_bytes;
 use lockstep_wire::{Role, v1};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -35,7 +35,7 @@ pub async fn metrics(replica: &Replica) -> String {
 async fn replica_before_genesis_is_live_and_not_ready() {
     let service = Service::without_genesis(1).await;
     let replica = &service.replicas[0];
-    let status = replica.up().await;
+    let status = replica.reports(Some(NotReadyCode::NotBootstrapped)).await;
     assert_eq!((status.role, status.boot, status.service), (Role::None, 1, None));
     assert_eq!(status.not_ready.as_deref(), Some("has no genesis yet"));
     assert_eq!(health(replica, "lockstep.live").await, ServingStatus::Serving);
@@ -220,8 +220,10 @@ async fn quorum_loss_fails_readiness_but_not_liveness() {
         (health(&service.replicas[0], "lockstep.ready").await == ServingStatus::Serving).then_some(())
     })
     .await;
+    service.replicas[0].reports(None).await;
     service.replicas[1].kill();
     service.replicas[2].kill();
+    service.replicas[0].reports(Some(NotReadyCode::NoLeader)).await;
     eventually("the replica reports that it is not ready", || async {
         (health(&service.replicas[0], "").await == ServingStatus::NotServing).then_some(())
     })

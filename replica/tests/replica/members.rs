@@ -1,7 +1,7 @@
 //! Tests of adding, replacing and removing members while a client writes. No write may be lost.
 
 use lockstep_client::{AdminClient, AdminError, Client, ClientOptions, Code};
-use lockstep_types::{Change, Epoch, Genesis, ReplicaId, Slot};
+use lockstep_types::{Change, Epoch, Genesis, NotReadyCode, ReplicaId, Slot};
 use lockstep_wire::{Membership, ReplicaStatus, Role};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
@@ -150,7 +150,7 @@ async fn replica_with_empty_disk_replaces_lost_member() {
 
     let slot = add(&service, lost).await;
     assert_eq!(slot, Slot::new(4));
-    let standby = service.replicas[lost].up().await;
+    let standby = service.replicas[lost].reports(Some(NotReadyCode::Standby)).await;
     assert_eq!(standby.not_ready.as_deref(), Some("is a standby: it gets every request and has no vote"));
     let (membership, _) = change(&service, Change::Promote { slot }).await;
     assert_eq!((membership.configuration.voters().len(), membership.settled), (4, true));

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
-use lockstep_types::{Genesis, ReplicaId};
+use lockstep_types::{Genesis, NotReadyCode, ReplicaId};
 use lockstep_wire::convert::id_bytes;
 use lockstep_wire::v1::peer_client::PeerClient;
 use lockstep_wire::v1::peer_server::{Peer, PeerServer};
@@ -16,6 +16,7 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Request, Response, Status, Streaming};
 
+use crate::admin::metrics;
 use crate::service::{Replica, Service, TOKEN, eventually, genesis, offer};
 
 /// Opens a stream to the replica's peer port and sends `hello`.
@@ -164,7 +165,7 @@ async fn replica_on_restored_volume_retires() {
     assert!(log.contains("rolled back"), "{log}");
 
     service.replicas[victim].start();
-    let status = service.replicas[victim].up().await;
+    let status = service.replicas[victim].reports(Some(NotReadyCode::Retired)).await;
     assert_eq!(status.not_ready.as_deref(), Some("is retired because its data was rolled back"));
     assert!(
         status.retired.is_some_and(|reason| reason.contains("and it had gone up to")),
@@ -173,7 +174,7 @@ async fn replica_on_restored_volume_retires() {
     let genesis = service.genesis.clone().expect("the service is bootstrapped");
     let refused = offer(&service.replicas[victim], &genesis, TOKEN).await.expect_err("the replica is retired");
     assert_eq!(refused.code(), Code::FailedPrecondition);
-    assert!(refused.message().contains("give it an empty directory"), "{refused}");
+    assert!(refused.message().contains("give this replica an empty directory"), "{refused}");
 
     let other = &service.replicas[(leader + 2) % 3];
     assert_eq!(other.get("key").await.expect("a quorum is up").as_deref(), Some("acknowledged since"));
@@ -307,6 +308,42 @@ async fn bogus_messages_do_no_harm() {
         let messages = lies.iter().map(|lie| v1::PeerMessage { epoch, message: Some(lie.clone()) }).collect();
         frames.send(v1::PeerFrame { hello: None, messages }).await.expect("the stream is open");
     }
+    assert_serves(&service).await;
+}
+
+#[tokio::test]
+async fn rejected_messages_are_counted_and_logged_once() {
+    const COUNT: usize = 100;
+    let service = Service::bootstrapped(3).await;
+    let replica = &service.replicas[0];
+    let counter = |reason: &str| format!("\nlockstep_peer_messages_rejected_total{{reason=\"{reason}\"}} ");
+    assert!(metrics(replica).await.contains(&format!("{}0\n", counter("far_view"))));
+
+    let heartbeat = |round| {
+        let view = Some(v1::View { round, leader_slot: 2 });
+        let block = || Some(v1::BlockRef { view, height: 1, hash: vec![1; 32].into() });
+        let heartbeat = v1::Heartbeat { view, round: 1, head: block(), committed: block(), acknowledged: 0 };
+        v1::PeerMessage { epoch: 1, message: Some(v1::peer_message::Message::Heartbeat(heartbeat)) }
+    };
+    // The messages of one frame are handled at the same instant, so they fall into one interval of the rate limiter.
+    let messages = [vec![heartbeat(0); COUNT], vec![heartbeat(u64::MAX); COUNT]].concat();
+    let (frames, _answers) = call(replica, own_hello(&service, 1).await).await.expect("a voter");
+    frames.send(v1::PeerFrame { hello: None, messages }).await.expect("the stream is open");
+
+    let page = eventually("all far views are counted", || async {
+        Some(metrics(replica).await).filter(|page| page.contains(&format!("{}{COUNT}\n", counter("far_view"))))
+    })
+    .await;
+    // The first election may have added real stale messages.
+    let stale = page.split(&counter("stale_view")).nth(1).and_then(|rest| rest.lines().next()?.parse::<usize>().ok());
+    assert!(stale >= Some(COUNT), "{page}");
+
+    let log = replica.log();
+    let lines = |reason: &str| log.lines().filter(|line| line.contains(reason)).collect::<Vec<_>>();
+    let [far] = lines("reason=far_view")[..] else { panic!("expected one line for far views") };
+    assert!(far.contains(" WARN ") && far.contains("peer=r2") && far.ends_with("suppressed=0"), "{far}");
+    let stale = lines("reason=stale_view");
+    assert!((1..COUNT).contains(&stale.len()) && stale.iter().all(|line| line.contains(" DEBUG ")), "{stale:?}");
     assert_serves(&service).await;
 }
 

@@ -9,12 +9,12 @@ use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::atomic::{AtomicU8, Ordering};
 use std::time::{Duration, Instant};
 
-use lockstep_types::{FaultModel, Genesis, ReplicaId, ServiceId};
+use lockstep_types::{FaultModel, Genesis, NotReadyCode, ReplicaId, ServiceId};
 use lockstep_wire::v1::admin_client::AdminClient;
 use lockstep_wire::v1::client_client::ClientClient;
 use lockstep_wire::v1::key_value_client::KeyValueClient;
 use lockstep_wire::v1::{self, GenesisRequest, StatusRequest};
-use lockstep_wire::{ReplicaStatus, Role, limits};
+use lockstep_wire::{ReplicaStatus, Role, StatusReport, limits};
 use rustix::process::Signal;
 use tempfile::TempDir;
 use tokio::time::{sleep, timeout};
@@ -215,9 +215,19 @@ impl Replica {
         AdminClient::new(self.channel())
     }
 
-    pub async fn status(&self) -> Option<ReplicaStatus> {
+    async fn status_report(&self) -> Option<StatusReport> {
         let answer = timeout(Duration::from_secs(2), self.admin().status(StatusRequest {})).await.ok()?.ok()?;
-        Some(ReplicaStatus::try_from(answer.into_inner()).expect("a valid status"))
+        Some(StatusReport::try_from(answer.into_inner()).expect("a valid status"))
+    }
+
+    pub async fn status(&self) -> Option<ReplicaStatus> {
+        Some(self.status_report().await?.status)
+    }
+
+    /// Waits until the replica reports this not-ready code. `None` stands for ready.
+    pub async fn reports(&self, code: Option<NotReadyCode>) -> ReplicaStatus {
+        let probe = || async { self.status_report().await.filter(|report| report.not_ready_code == code) };
+        eventually(&format!("the not-ready code is {code:?}"), probe).await.status
     }
 
     /// Waits until the replica answers, and returns its status.

@@ -2,6 +2,7 @@
 
 use std::time::{Duration, Instant};
 
+use lockstep_types::NotReadyCode;
 use rustix::process::Signal;
 
 use crate::service::{Service, eventually};
@@ -24,6 +25,26 @@ async fn leader_transfers_leadership_before_exit() {
     let next = service.leader().await;
     assert_ne!(next, leader);
     assert_eq!(service.replicas[next].get("key").await.expect("a quorum is up").as_deref(), Some("value"));
+}
+
+#[tokio::test]
+async fn leader_reports_stopping_during_the_transfer() {
+    let mut service = Service::stopped(3);
+    for replica in &mut service.replicas {
+        // The leader must not step down while its followers are paused.
+        replica.option("--election-ms=5000");
+        replica.start();
+    }
+    service.bootstrap().await;
+    let leader = service.leader().await;
+    // No follower can take over, so the transfer lasts until its timeout.
+    for follower in [(leader + 1) % 3, (leader + 2) % 3] {
+        service.replicas[follower].signal(Signal::STOP);
+    }
+    service.replicas[leader].signal(Signal::TERM);
+    let status = service.replicas[leader].reports(Some(NotReadyCode::Stopping)).await;
+    assert_eq!(status.not_ready.as_deref(), Some("is shutting down"));
+    assert_eq!(service.replicas[leader].exited().await.code(), Some(0));
 }
 
 #[tokio::test]

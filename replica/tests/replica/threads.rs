@@ -10,6 +10,7 @@ use std::{fs, thread};
 
 use clap::Parser;
 use lockstep_replica::Args;
+use lockstep_types::NotReadyCode;
 use tonic_health::pb::health_check_response::ServingStatus;
 use tracing::field::Field;
 use tracing::{Event, Subscriber};
@@ -20,7 +21,7 @@ use tracing_subscriber::util::SubscriberInitExt;
 use crate::admin::{health, metrics};
 use crate::service::{HOSTED_OPTIONS, Replica, Service, eventually};
 
-/// The extension of a file next to the data directory. The core thread stalls while that file exists.
+/// The extension of a file next to the data directory. A thread stalls while that file exists.
 const STALL_FILE: &str = "still";
 
 #[derive(Parser)]
@@ -74,6 +75,29 @@ async fn panic_while_opening_the_log_exits() {
 }
 
 #[tokio::test]
+async fn replica_reports_starting_while_it_opens_its_log() {
+    host_replica_if_asked(|data, line| {
+        while line.contains("opened the log") && data.with_extension(STALL_FILE).exists() {
+            // Blocking the startup is the injected fault.
+            thread::sleep(Duration::from_millis(20));
+        }
+    })
+    .await;
+    let mut service = Service::bootstrapped(1).await;
+    let replica = &mut service.replicas[0];
+    replica.kill();
+    let stall_file = replica.data.with_extension(STALL_FILE);
+    fs::write(&stall_file, "").expect("create the file");
+    replica.start_hosted_by("threads::replica_reports_starting_while_it_opens_its_log");
+    replica.reports(Some(NotReadyCode::Starting)).await;
+    let refused = replica.get("key").await.expect_err("the replica is starting");
+    assert!(refused.message().starts_with("this replica is starting and still loading its data"), "{refused}");
+
+    fs::remove_file(&stall_file).expect("remove the file");
+    replica.reports(None).await;
+}
+
+#[tokio::test]
 async fn stalled_core_thread_is_not_ready() {
     host_replica_if_asked(|data, _| {
         if thread::current().name() == Some("core") {
@@ -100,10 +124,8 @@ async fn stalled_core_thread_is_not_ready() {
     let stall_file = replica.data.with_extension(STALL_FILE);
     fs::write(&stall_file, "").expect("modify the test directory");
     readiness_becomes(replica, ServingStatus::NotServing).await;
-    eventually("the status gives the reason", || async {
-        replica.status().await?.not_ready.filter(|reason| reason.contains("unresponsive core thread"))
-    })
-    .await;
+    let status = replica.reports(Some(NotReadyCode::Unresponsive)).await;
+    assert!(status.not_ready.is_some_and(|reason| reason.contains("unresponsive core thread")));
 
     fs::remove_file(&stall_file).expect("modify the file");
     readiness_becomes(replica, ServingStatus::Serving).await;

@@ -50,7 +50,7 @@ fn block(to: &Replica, dice: &mut Dice) -> BlockRef {
     let height = height(to, dice);
     match to.chain().at(height) {
         Some(block) if dice.below(4) > 0 => block,
-        _ => BlockRef { view: view(to, dice), height, hash: Digest::of(b"nobody's") },
+        _ => BlockRef { view: view(to, dice), height, hash: Digest::of(b"unknown block") },
     }
 }
 
