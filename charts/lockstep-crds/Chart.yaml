@@ -1,6 +1,6 @@
 apiVersion: v2
 name: lockstep-crds
-description: The custom resource definition of Lockstep, kept when this chart is uninstalled
+description: Lockstep's CustomResourceDefinition, which is kept when this chart is uninstalled
 type: application
 version: 0.1.0
 appVersion: 0.1.0

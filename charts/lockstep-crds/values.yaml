@@ -1,2 +1,2 @@
-# Nothing to choose: the definition is the same everywhere.
+# This chart has no settings.
 {}

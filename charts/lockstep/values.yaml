@@ -1,39 +1,39 @@
-# The image has both programs: the operator, and the replicas that it starts.
+# The image contains both the operator and the replica.
 image:
   repository: localhost/lockstep
   tag: dev
-  # By digest, such as sha256:…; wins over the tag.
+  # An image digest, such as sha256:…. Takes precedence over the tag.
   digest: ""
   pullPolicy: IfNotPresent
 imagePullSecrets: []
 
-# The image of replicas whose ReplicatedService names none. The operator's own image if empty.
+# The replica image for services that do not set spec.image. Defaults to the operator's image.
 replicaImage: ""
 
-# Operators. One works at a time, chosen by a Lease; others stand by.
+# The number of operator pods. They elect a leader through a Lease, and the others stand by.
 replicaCount: 1
 
-# Watch one namespace only, with rights in that namespace only. All namespaces if empty. With rights in one namespace, nodes and
-# persistent volumes cannot be looked at: no volume is given up then, whatever spec.storage.replaceAfter says.
+# Restricts the operator and its permissions to one namespace. If empty, it watches all namespaces. A restricted
+# operator cannot read nodes or persistent volumes, so spec.storage.replaceAfter has no effect.
 watchNamespace: ""
 
 serviceAccount:
   create: true
-  # A name of its own if empty. The account must exist if create is false.
+  # The account's name. Generated if empty. If create is false, the account must already exist.
   name: ""
   annotations: {}
 
 rbac:
-  # Roles and bindings. Switch off to make them by other means; templates/rbac.yaml has what is needed.
+  # Creates the roles and bindings. If you disable this, see templates/rbac.yaml for the required permissions.
   create: true
 
 logLevel: info
 logFormat: json
-# Seconds between two looks at a service at rest. Looks are reads only.
+# The interval between reconciles of a steady service, in seconds. These reconciles only read.
 pollSeconds: 10
-# How many services are looked at at a time.
+# The maximum number of concurrent reconciles.
 concurrency: 8
-# How many services have their pods replaced at a time, when a new image or template makes many of them outdated.
+# The maximum number of services that roll out new pods at the same time, for example after an image change.
 concurrentRolls: 4
 
 resources:
@@ -49,23 +49,23 @@ priorityClassName: ""
 podLabels: {}
 podAnnotations: {}
 
-# For a cluster with the Prometheus operator (monitoring.coreos.com/v1) and Grafana. All off: without them these kinds do not exist.
-# Whoever scrapes by other means finds metrics at the port named metrics of every pod, /metrics.
+# Resources for the Prometheus operator (monitoring.coreos.com/v1) and Grafana. They are disabled by default because a
+# cluster may not have these installed. To scrape by other means, use /metrics on each pod's port named metrics.
 monitoring:
   podMonitor:
-    # Scrape the operator, and the replicas of all services that it watches.
+    # Scrapes the operator and the replicas of all services that it watches.
     enabled: false
     interval: 30s
-    # Such as the label that your Prometheus selects PodMonitors by.
+    # Additional labels, such as the one by which your Prometheus selects PodMonitors.
     labels: {}
   rules:
-    # The alerts of monitoring/alerts.yaml. They take the labels that the PodMonitors give.
+    # Installs the alerts in monitoring/alerts.yaml. They rely on the target labels that the PodMonitors set.
     enabled: false
     labels: {}
-    # Where alerts send their readers: this document, as your people reach it. Alerts add #lockstepnoleader and the like.
+    # The URL at which your team can read docs/runbooks.md. Each alert appends an anchor such as #lockstepnoleader.
     runbooks: docs/runbooks.md
   dashboard:
-    # The dashboard of monitoring/dashboard.json in a ConfigMap, with the label that Grafana's sidecar looks for.
+    # Installs monitoring/dashboard.json in a ConfigMap, labelled for Grafana's dashboard sidecar.
     enabled: false
     labels:
       grafana_dashboard: "1"

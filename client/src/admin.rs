@@ -1,4 +1,4 @@
-//! Admin and health calls to one replica. Used by the operator, the command line and tests; no session, no retry.
+//! Admin and health calls to a single replica. These calls use no session and are not retried.
 
 use std::error::Error as _;
 use std::future::Future;
@@ -16,19 +16,20 @@ use tonic_health::pb::health_check_response::ServingStatus;
 use tonic_health::pb::{HealthCheckRequest, health_client};
 
 use crate::endpoint;
-use crate::routes::NO_WAY;
+use crate::routes::NO_ROUTE;
 use crate::{AdminError, Routes, Way};
 
-/// How long an admin or health call may take unless said otherwise.
+/// The default timeout of admin and health calls.
 pub const ADMIN_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// How long a hand-over may take unless said otherwise: an election with time to spare.
+/// The default timeout of a leadership transfer or membership change. It allows for a view change.
 pub const HAND_OVER_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How long it may take to make a snapshot point unless said otherwise: a request with time to spare.
+/// The default timeout of [`AdminClient::take_snapshot`], which must commit a block.
 pub const TAKE_SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Admin calls to the replica at one address. Cheap to clone; connects with the first call and again after a failure.
+/// A client for the admin API of one replica. It connects on the first call and reconnects after a failure. Cloning is
+/// cheap.
 #[derive(Clone, Debug)]
 pub struct AdminClient {
     address: String,
@@ -38,34 +39,35 @@ pub struct AdminClient {
 }
 
 impl AdminClient {
-    /// A client of the replica at `address` (`host:port`), with the service's admin token if a call is made that changes
-    /// something. Does not wait for the connection.
+    /// Creates a client for the replica at `address` (`host:port`), without waiting for a connection. Calls that change
+    /// anything need the service's admin `token`. Must be called within a Tokio runtime.
     ///
     /// # Errors
-    /// [`AdminError::Other`] for an address that is not `host:port` or a token that is not printable ASCII. Must be called
-    /// within a Tokio runtime.
+    /// [`AdminError::Other`] if the address is not `host:port` or the token is not printable ASCII.
     pub fn connect(address: &str, token: Option<&str>) -> Result<Self, AdminError> {
         Self::connect_by(&Routes::default(), address, token)
     }
 
-    /// The same for a replica that is reached as `routes` say; errors and [`Self::address`] name its own address.
+    /// Like [`Self::connect`], but reaches the replica through `routes`. Errors and [`Self::address`] still use
+    /// `address`.
     ///
     /// # Errors
-    /// As of [`Self::connect`]; [`AdminError::Unreachable`] if there is no way to it by these routes.
+    /// As for [`Self::connect`], and [`AdminError::Unreachable`] if the routes are exclusive and do not cover
+    /// `address`.
     pub fn connect_by(routes: &Routes, address: &str, token: Option<&str>) -> Result<Self, AdminError> {
         let other = |reason: String| AdminError::Other { address: address.to_owned(), reason };
-        let place = match routes.way(address) {
-            Way::Route(place) => Some(place.to_string()),
+        let destination = match routes.way(address) {
+            Way::Route(destination) => Some(destination.to_string()),
             Way::Direct => None,
             Way::Nowhere => {
-                return Err(AdminError::Unreachable { address: address.to_owned(), reason: NO_WAY.to_owned() });
+                return Err(AdminError::Unreachable { address: address.to_owned(), reason: NO_ROUTE.to_owned() });
             }
         };
-        let channel = endpoint::endpoint(place.as_deref().unwrap_or(address)).map_err(other)?.connect_lazy();
+        let channel = endpoint::endpoint(destination.as_deref().unwrap_or(address)).map_err(other)?.connect_lazy();
         let token = token
             .map(|token| {
                 let mut value = MetadataValue::try_from(format!("Bearer {}", token.trim()))?;
-                // So that it is not printed.
+                // Keep the token out of debug output.
                 value.set_sensitive(true);
                 Ok(value)
             })
@@ -74,7 +76,7 @@ impl AdminClient {
         Ok(AdminClient { address: address.to_owned(), channel, token, timeout: None })
     }
 
-    /// The same client with this limit on every call instead of [`ADMIN_TIMEOUT`], [`HAND_OVER_TIMEOUT`] and
+    /// Sets one timeout for every call, in place of [`ADMIN_TIMEOUT`], [`HAND_OVER_TIMEOUT`] and
     /// [`TAKE_SNAPSHOT_TIMEOUT`].
     #[must_use]
     pub fn with_timeout(mut self, timeout: Duration) -> Self {
@@ -82,12 +84,12 @@ impl AdminClient {
         self
     }
 
-    /// The address as given.
+    /// Returns the replica's address, as given.
     pub fn address(&self) -> &str {
         &self.address
     }
 
-    /// What the replica is and knows. It answers at once, whatever state the service is in.
+    /// Returns the replica's status. The replica answers from local state, even if the service is unavailable.
     ///
     /// # Errors
     /// See [`AdminError`].
@@ -106,18 +108,18 @@ impl AdminClient {
         StatusReport::try_from(response).map_err(|error| self.other(format!("invalid status: {error}")))
     }
 
-    /// Gives birth to the service, idempotently. False if the replica had this very genesis already.
+    /// Bootstraps the service on this replica. Idempotent: returns false if the replica already had this genesis.
     ///
     /// # Errors
-    /// See [`AdminError`]; `Refused` with `FailedPrecondition` if the replica has another genesis.
+    /// See [`AdminError`]. The code is `FailedPrecondition` if the replica has a different genesis.
     pub async fn genesis(&self, genesis: &Genesis) -> Result<bool, AdminError> {
         let mut client = self.client();
         let request = self.authorized(v1::GenesisRequest { genesis: Bytes::from(genesis.encode()) });
         Ok(self.call(ADMIN_TIMEOUT, client.genesis(request)).await?.created)
     }
 
-    /// Asks the leader to hand over to `target`, or to whichever voter is caught up best, and waits until another replica
-    /// leads. Gives the new leader.
+    /// Asks the leader to transfer leadership to `target`, or to the most up-to-date voter if it is `None`. Waits until
+    /// another replica leads, and returns that replica.
     ///
     /// # Errors
     /// See [`AdminError`].
@@ -129,12 +131,13 @@ impl AdminClient {
         convert::replica_id("leader_id", &answer.leader_id).map_err(|error| self.other(error.to_string()))
     }
 
-    /// Makes a new height a snapshot point, through any replica, and gives that height. All replicas then write a snapshot of
-    /// the state there, beside their other work; [`ReplicaStatus::snapshots`] tells when. Calling again makes another one.
+    /// Makes every replica take a snapshot at a new height, and returns that height. Any replica accepts the call, and
+    /// each call creates another snapshot point. The replicas write their snapshots in the background;
+    /// [`ReplicaStatus::snapshots`] shows when they have finished.
     ///
     /// # Errors
-    /// See [`AdminError`]; `Refused` with `Unavailable` while there is no leader or no genesis, `ResourceExhausted` under too
-    /// much load.
+    /// See [`AdminError`]. The code is `Unavailable` if there is no leader or no genesis, and `ResourceExhausted` if
+    /// the service is overloaded.
     pub async fn take_snapshot(&self) -> Result<Height, AdminError> {
         let mut client = self.client();
         let request = self.authorized(v1::TakeSnapshotRequest {});
@@ -142,41 +145,43 @@ impl AdminClient {
         Ok(Height::new(answer.height))
     }
 
-    /// Makes the replica a member of the service of this genesis, in the slot that [`Self::change_members`] gave to it. False
-    /// if it was that already.
+    /// Initializes the replica as a member of the service with this genesis, in the slot that [`Self::change_members`]
+    /// assigned to it. Returns false if it already was that member.
     ///
     /// # Errors
-    /// See [`AdminError`]; `Refused` with `FailedPrecondition` if it has another genesis or slot.
+    /// See [`AdminError`]. The code is `FailedPrecondition` if the replica has a different genesis or slot.
     pub async fn join(&self, genesis: &Genesis, slot: Slot) -> Result<bool, AdminError> {
         let mut client = self.client();
         let request = v1::JoinRequest { genesis: Bytes::from(genesis.encode()), slot: slot.get() };
         Ok(self.call(ADMIN_TIMEOUT, client.join(self.authorized(request))).await?.created)
     }
 
-    /// Changes the membership, on the leader, and waits until that is committed and settled. `expected` is the epoch of the
-    /// members that the change was decided on ([`ReplicaStatus::membership`] tells): if they have changed since, it is refused.
-    /// Gives the membership, and the slot of the replica that the change is about. What is so already is answered at once, so
-    /// it may be asked again.
+    /// Changes the membership and waits until the change is committed and settled. Must be called on the leader.
+    /// Returns the new membership and the slot of the replica that the change concerns.
+    ///
+    /// `expected` is the epoch on which the caller based the change, from [`ReplicaStatus::membership`]. A change that
+    /// is already in effect succeeds immediately, so the call can be repeated.
     ///
     /// # Errors
-    /// See [`AdminError`]; `Refused` with `FailedPrecondition` if the change cannot be made, the members are of another epoch,
-    /// or this replica does not lead.
+    /// See [`AdminError`]. The code is `FailedPrecondition` if the change is not allowed, the epoch is not `expected`,
+    /// or this replica is not the leader.
     pub async fn change_members(&self, change: Change, expected: Epoch) -> Result<(Membership, Slot), AdminError> {
-        use v1::change_members_request::Change as Asked;
+        use v1::change_members_request::Change as WireChange;
         let mut client = self.client();
-        let asked = match change {
-            Change::AddStandby { replica } => Asked::Add(convert::id_bytes(replica.as_bytes())),
-            Change::Promote { slot } => Asked::Promote(slot.get()),
-            Change::Remove { slot } => Asked::Remove(slot.get()),
+        let change = match change {
+            Change::AddStandby { replica } => WireChange::Add(convert::id_bytes(replica.as_bytes())),
+            Change::Promote { slot } => WireChange::Promote(slot.get()),
+            Change::Remove { slot } => WireChange::Remove(slot.get()),
         };
-        let request = self.authorized(v1::ChangeMembersRequest { change: Some(asked), expected_epoch: expected.get() });
+        let request =
+            self.authorized(v1::ChangeMembersRequest { change: Some(change), expected_epoch: expected.get() });
         let answer = self.call(HAND_OVER_TIMEOUT, client.change_members(request)).await?;
-        let membership = answer.membership.ok_or_else(|| self.other("its answer names no membership".to_owned()))?;
+        let membership = answer.membership.ok_or_else(|| self.other("the response has no membership".to_owned()))?;
         let membership = Membership::try_from(membership).map_err(|error| self.other(error.to_string()))?;
         Ok((membership, Slot::new(answer.slot)))
     }
 
-    /// Who leads and who votes, as this replica knows it, with the addresses of their client APIs.
+    /// Returns the leader and the members known to this replica, with their client addresses.
     ///
     /// # Errors
     /// See [`AdminError`].
@@ -184,7 +189,7 @@ impl AdminClient {
         let mut client = client_client::ClientClient::new(self.channel.clone());
         let request = Request::new(v1::LocateRequest {});
         let answer = self.call(ADMIN_TIMEOUT, client.locate(request)).await?;
-        self.located(answer).map_err(|error| self.other(format!("its answer makes no sense: {error}")))
+        self.located(answer).map_err(|error| self.other(format!("invalid response: {error}")))
     }
 
     fn located(&self, answer: v1::LocateResponse) -> Result<Located, WireError> {
@@ -199,7 +204,7 @@ impl AdminClient {
         })
     }
 
-    /// What the replica's health service says of the whole replica (service name ``).
+    /// Returns the health of the replica as a whole, which has the empty service name.
     ///
     /// # Errors
     /// See [`AdminError`].
@@ -207,10 +212,10 @@ impl AdminClient {
         self.health_of("").await
     }
 
-    /// What the replica's health service says of `service`.
+    /// Returns the health of the gRPC service with this name.
     ///
     /// # Errors
-    /// See [`AdminError`]; `Refused` with `NotFound` for a service that the replica does not report on.
+    /// See [`AdminError`]. The code is `NotFound` if the replica does not report on that service.
     pub async fn health_of(&self, service: &str) -> Result<Health, AdminError> {
         let mut client = health_client::HealthClient::new(self.channel.clone());
         let request = Request::new(HealthCheckRequest { service: service.to_owned() });
@@ -228,7 +233,7 @@ impl AdminClient {
             .max_encoding_message_size(limits::FRAME_BYTES_MAX)
     }
 
-    /// With the token: for calls that need it, and no others.
+    /// Builds a request that carries the admin token. Only calls that need the token send it.
     fn authorized<T>(&self, message: T) -> Request<T> {
         let mut request = Request::new(message);
         if let Some(token) = &self.token {
@@ -253,12 +258,15 @@ impl AdminClient {
         }
     }
 
-    /// A status that the transport made up carries its cause; one that the replica sent does not.
+    /// Classifies a failed call. A status generated by the transport has a source error, and one sent by the replica
+    /// does not.
     fn failed(&self, status: &Status) -> AdminError {
         let address = self.address.clone();
         match status.source() {
             Some(cause) => AdminError::Unreachable { address, reason: endpoint::root_cause(cause) },
-            None if endpoint::is_other_port(status) => AdminError::Other { address, reason: endpoint::other_port() },
+            None if endpoint::is_wrong_port(status) => {
+                AdminError::Other { address, reason: endpoint::wrong_port_message() }
+            }
             None => AdminError::Refused { address, code: status.code(), message: status.message().to_owned() },
         }
     }
@@ -268,31 +276,31 @@ impl AdminClient {
     }
 }
 
-/// What a replica knows of its service.
+/// The leader and the members known to one replica.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Located {
-    /// The service; none before genesis.
+    /// The service's identity. `None` before bootstrap.
     pub service: Option<ServiceId>,
-    /// Who leads, if that is known.
+    /// The leader, if it is known.
     pub leader: Option<Leader>,
-    /// All voters whose addresses it knows.
+    /// The voters whose addresses are known.
     pub voters: Vec<Leader>,
-    /// All standbys whose addresses it knows. They have no vote.
+    /// The standbys (non-voting members) whose addresses are known.
     pub standbys: Vec<Leader>,
 }
 
-/// What a health service says.
+/// The result of a health check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Health {
-    /// Ready.
+    /// The replica is ready.
     Serving,
-    /// Alive, not ready.
+    /// The replica is running but not ready.
     NotServing,
-    /// The service does not say.
+    /// The replica reported no definite status.
     Unknown,
 }
 
-/// Whether the replica at `address` is ready, by `grpc.health.v1`, within [`ADMIN_TIMEOUT`].
+/// Checks the readiness of the replica at `address` through `grpc.health.v1`, within [`ADMIN_TIMEOUT`].
 ///
 /// # Errors
 /// See [`AdminError`].

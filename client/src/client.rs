@@ -1,4 +1,4 @@
-//! The handle that applications hold.
+//! [`Client`], the handle that applications use, and its options.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -13,27 +13,28 @@ use tokio::sync::{mpsc, oneshot};
 use crate::driver::{Call, Driver, Reply};
 use crate::{ClientError, Kv, Routes, endpoint};
 
-/// Beyond its own time a call that asks for the same as another, later one waits so long for that one's answer.
-const OTHERS: Duration = Duration::from_millis(100);
+/// How long a resolve waits beyond its own timeout. The session completes concurrent resolves of one ticket together,
+/// at the latest deadline, so each caller also needs a timer of its own.
+const RESOLVE_GRACE: Duration = Duration::from_millis(100);
 
-/// How long a call waits unless said otherwise.
+/// The default timeout of a call.
 pub const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Where the service is and how long calls may take.
+/// The configuration of a [`Client`].
 #[derive(Clone, Debug)]
 pub struct ClientOptions {
-    /// `host:port` of replicas, or of the service. A name with several addresses stands for all of them.
+    /// The `host:port` addresses of replicas or of the service. If a name resolves to several addresses, all are used.
     pub endpoints: Vec<String>,
-    /// The service that is meant. None: the one that answers first; then it stays that one.
+    /// The identity of the expected service. If `None`, the client binds itself to the first service that responds.
     pub service_id: Option<ServiceId>,
-    /// How long a call waits for its outcome, retries included.
+    /// How long a call waits for its outcome, including retries.
     pub timeout: Duration,
-    /// Where endpoints, and replicas that others tell of, are reached if not at their own addresses.
+    /// Address overrides for the endpoints and for the addresses that replicas report.
     pub routes: Routes,
 }
 
 impl ClientOptions {
-    /// Options with [`TIMEOUT`] and whichever service answers.
+    /// Returns options for these endpoints, with the default [`TIMEOUT`] and no expected service.
     pub fn new(endpoints: impl IntoIterator<Item = impl Into<String>>) -> Self {
         ClientOptions {
             endpoints: endpoints.into_iter().map(Into::into).collect(),
@@ -43,7 +44,7 @@ impl ClientOptions {
         }
     }
 
-    /// These options with another [`timeout`](Self::timeout).
+    /// Sets the [`timeout`](Self::timeout).
     #[must_use]
     pub fn with_timeout(mut self, timeout: Duration) -> Self {
         self.timeout = timeout;
@@ -51,8 +52,10 @@ impl ClientOptions {
     }
 }
 
-/// A client of one service. Cheap to clone; clones share a session and connections. Once all are gone, the session closes in
-/// the background.
+/// A client of one service.
+///
+/// Cloning is cheap, and clones share one session and its connections. When the last clone is dropped, the session
+/// closes in the background.
 #[derive(Clone, Debug)]
 pub struct Client {
     calls: mpsc::UnboundedSender<Call>,
@@ -60,21 +63,23 @@ pub struct Client {
     timeout: Duration,
 }
 
-/// What became of a request whose outcome was unknown.
+/// The result of resolving a request whose outcome was unknown.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Resolution {
-    /// It was executed; the machine's reply.
+    /// The request was executed, with this reply.
     Executed(Bytes),
-    /// It was not executed and never will be.
+    /// The request was not executed and never will be.
     Cancelled,
 }
 
 impl Client {
-    /// A client of the service behind these endpoints. Connects in the background, and again whenever it must: a service
-    /// that is not there yet is no error until a call's time is up. Must be called within a Tokio runtime.
+    /// Creates a client. Must be called within a Tokio runtime.
+    ///
+    /// The client connects and reconnects in the background. An unreachable service causes no error until a call times
+    /// out.
     ///
     /// # Errors
-    /// No endpoint, or one that is not `host:port`.
+    /// There is no endpoint, or an endpoint is not `host:port`.
     pub fn connect(options: ClientOptions) -> Result<Self, ClientError> {
         if options.endpoints.is_empty() {
             return Err(ClientError::NoEndpoint);
@@ -85,58 +90,64 @@ impl Client {
         }
         let (calls, receiver) = mpsc::unbounded_channel();
         tokio::spawn(Driver::new(&options, receiver).run());
-        // Nobody else's ticket names a request of this client.
+        // Start at a random ticket, so that another client's ticket does not match a request of this one.
         let first = rand::random::<u64>() >> 1;
         Ok(Client { calls, tickets: Arc::new(AtomicU64::new(first)), timeout: options.timeout })
     }
 
-    /// The same client with another limit on calls.
+    /// Returns a clone whose calls use this timeout.
     #[must_use]
     pub fn with_timeout(&self, timeout: Duration) -> Self {
         Client { timeout, ..self.clone() }
     }
 
-    /// The calls of the key-value machine.
+    /// Returns the typed interface to the key-value state machine.
     pub fn kv(&self) -> Kv {
         Kv::new(self.clone())
     }
 
-    /// Executes a request exactly once and gives the machine's reply. A dropped call may still be executed.
+    /// Executes a request exactly once and returns the state machine's reply.
+    ///
+    /// If the future is dropped, the request may still be executed.
     ///
     /// # Errors
     /// See [`ClientError`].
     pub async fn execute(&self, body: Bytes) -> Result<Bytes, ClientError> {
-        fits(&body)?;
+        check_size(&body)?;
         self.call(self.ticket(), |ticket, deadline, reply| Call::Execute { ticket, body, deadline, reply }).await
     }
 
-    /// Reads, linearizably, and gives the machine's reply.
+    /// Performs a linearizable read and returns the state machine's reply.
     ///
     /// # Errors
     /// See [`ClientError`].
     pub async fn read(&self, body: Bytes) -> Result<Bytes, ClientError> {
-        fits(&body)?;
+        check_size(&body)?;
         self.call(self.ticket(), |ticket, deadline, reply| Call::Read { ticket, body, deadline, reply }).await
     }
 
-    /// Tells what became of a request that ended as [`ClientError::Unknown`]. The answer is kept and may be asked for again.
+    /// Determines the outcome of a request that failed with [`ClientError::Unknown`]. The client keeps the result, so
+    /// the call can be repeated.
     ///
     /// # Errors
-    /// [`ClientError::Unknown`] again if nobody answers in time, [`ClientError::Lost`] if nobody knows.
+    /// [`ClientError::Unknown`] again if the service does not respond in time, and [`ClientError::Lost`] if the outcome
+    /// can never be determined.
     pub async fn resolve(&self, ticket: Ticket) -> Result<Resolution, ClientError> {
         let answer = self.call(ticket, |ticket, deadline, reply| Call::Resolve { ticket, deadline, reply });
-        match tokio::time::timeout(self.timeout + OTHERS, answer).await {
+        match tokio::time::timeout(self.timeout + RESOLVE_GRACE, answer).await {
             Ok(Ok(reply)) => Ok(Resolution::Executed(reply)),
             Ok(Err(ClientError::Rejected { .. })) => Ok(Resolution::Cancelled),
-            Ok(Err(ClientError::Closed)) => {
-                Err(ClientError::Lost { ticket, reason: "the client was closed before it knew".to_owned() })
-            }
+            Ok(Err(ClientError::Closed)) => Err(ClientError::Lost {
+                ticket,
+                reason: "the client was closed before the outcome was known".to_owned(),
+            }),
             Ok(Err(error)) => Err(error),
             Err(_) => Err(ClientError::Unknown { ticket, request: None, waited: self.timeout, tried: String::new() }),
         }
     }
 
-    /// Takes no more calls from any clone, waits for those under way, at most for the timeout, and ends the session.
+    /// Closes the client and all its clones. New calls are rejected, calls in flight get up to the timeout to finish,
+    /// and then the session is closed.
     pub async fn close(self) {
         let (reply, closed) = oneshot::channel();
         let deadline = Instant::now() + self.timeout;
@@ -161,16 +172,16 @@ impl Client {
         }
         match reply.await {
             Ok(reply) => outcome_of(ticket, reply, self.timeout),
-            Err(_) => Err(ClientError::Lost { ticket, reason: "the client's driver stopped".to_owned() }),
+            Err(_) => Err(ClientError::Lost { ticket, reason: "the client's background task stopped".to_owned() }),
         }
     }
 }
 
-fn fits(body: &Bytes) -> Result<(), ClientError> {
+fn check_size(body: &Bytes) -> Result<(), ClientError> {
     match body.len() {
         0..=REQUEST_BYTES_MAX => Ok(()),
         bytes => Err(ClientError::Rejected {
-            reason: format!("the request has {bytes} bytes; at most {REQUEST_BYTES_MAX} are taken"),
+            reason: format!("the request has {bytes} bytes; the limit is {REQUEST_BYTES_MAX}"),
         }),
     }
 }
@@ -185,16 +196,16 @@ fn outcome_of(ticket: Ticket, reply: Reply, waited: Duration) -> Result<Bytes, C
         Outcome::Rejected { reason: Rejection::Unanswered } => return Err(ClientError::Unanswered { waited, tried }),
         Outcome::Rejected { reason: Rejection::Closed } => return Err(ClientError::Closed),
         Outcome::Rejected { reason: Rejection::Cancelled } => {
-            return Err(ClientError::Rejected { reason: "its sequence was cancelled".to_owned() });
+            return Err(ClientError::Rejected { reason: "it was cancelled by a resolve".to_owned() });
         }
         Outcome::Rejected { reason: Rejection::Invalid { reason } } => return Err(ClientError::Rejected { reason }),
         Outcome::Unknown { reason } => reason,
     };
     let reason = match reason {
         Doubt::Unconfirmed => return Err(ClientError::Unknown { ticket, request, waited, tried }),
-        Doubt::Evicted => "the service ended the session with the request in flight",
-        Doubt::Forgotten => "the client does not remember this request",
-        Doubt::Closed => "the client was closed with the request in flight",
+        Doubt::Evicted => "the service evicted the session while the request was in flight",
+        Doubt::Forgotten => "the client has no record of this request",
+        Doubt::Closed => "the client was closed while the request was in flight",
     };
     Err(ClientError::Lost { ticket, reason: reason.to_owned() })
 }

@@ -1,4 +1,4 @@
-//! One connection to one replica: connect, ask who it is, then exchange frames until the stream ends.
+//! A connection to one replica: it connects, checks the replica's service, then exchanges frames until the stream ends.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -15,21 +15,21 @@ use tonic::transport::Channel;
 
 use crate::endpoint;
 
-/// How long a replica may take to say who leads.
+/// The timeout of a `Locate` call.
 const LOCATE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// What connections tell the driver.
+/// An event that a connection or a name lookup reports to the driver.
 #[derive(Debug)]
 pub(crate) enum Event {
-    /// Connected, and the replica serves the right service, as far as it knows one.
+    /// The connection is established. The replica belongs to the expected service, or to none yet.
     Up { target: Target, link: Link, located: Located },
-    /// A replica said who leads.
+    /// A replica answered a `Locate` call.
     Located { target: Target, located: Located },
-    /// Answers.
+    /// A frame of responses arrived.
     Answers { target: Target, responses: Vec<v1::Response> },
-    /// The connection is gone or did not come up. Nothing follows.
+    /// The connection ended or could not be established. This is its last event.
     Down { target: Target, reason: String },
-    /// What a name stands for now.
+    /// A name lookup finished.
     Resolved { name: String, addresses: Result<Vec<SocketAddr>, String> },
 }
 
@@ -40,17 +40,17 @@ pub(crate) struct Link {
     client: ClientClient<Channel>,
 }
 
-/// What a replica knows of its service.
+/// The service, leader and voters that a replica reported.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Located {
     pub(crate) service: Option<ServiceId>,
-    /// Empty if not known.
+    /// The leader's address. Empty if it is not known.
     pub(crate) leader: String,
     pub(crate) voters: Vec<String>,
 }
 
 impl Link {
-    /// Queues requests, as few frames as their size allows.
+    /// Queues requests in as few frames as the size limits allow.
     pub(crate) fn send(&self, requests: Vec<v1::Request>) {
         let mut frame = v1::ClientFrame::default();
         let mut bytes = 0;
@@ -58,7 +58,7 @@ impl Link {
             let size = size(&request);
             let full = bytes + size > limits::FRAME_BYTES_TARGET || frame.requests.len() == limits::FRAME_REQUESTS_MAX;
             if full && !frame.requests.is_empty() {
-                // A closed channel: the driver hears of it as `Down`.
+                // If the channel is closed, the driver receives `Event::Down`.
                 let _ = self.frames.send(std::mem::take(&mut frame));
                 bytes = 0;
             }
@@ -68,7 +68,7 @@ impl Link {
         let _ = self.frames.send(frame);
     }
 
-    /// Asks who leads; the answer comes as an event.
+    /// Starts a `Locate` call, whose result arrives as [`Event::Located`].
     pub(crate) fn locate(&self, target: Target, events: mpsc::UnboundedSender<Event>) {
         let mut client = self.client.clone();
         tokio::spawn(async move {
@@ -79,7 +79,7 @@ impl Link {
     }
 }
 
-/// About what a request takes on the wire.
+/// Estimates a request's encoded size.
 fn size(request: &v1::Request) -> usize {
     let body = match &request.operation {
         Some(v1::request::Operation::Execute(execute)) => execute.body.len(),
@@ -119,7 +119,7 @@ async fn run(
     events: &mpsc::UnboundedSender<Event>,
 ) -> Result<(), String> {
     let endpoint = endpoint::endpoint(&address.to_string())?;
-    // The transport's own limit covers the TCP connection only.
+    // The transport's own timeout covers only the TCP connection, not the HTTP/2 handshake.
     let channel = match tokio::time::timeout(2 * endpoint::CONNECT_TIMEOUT, endpoint.connect()).await {
         Ok(Ok(channel)) => channel,
         Ok(Err(error)) => return Err(endpoint::root_cause(&error)),
@@ -139,8 +139,8 @@ async fn run(
     let link = Link { frames, client: client.clone() };
     let _ = events.send(Event::Up { target, link, located });
     let response = client.exchange(UnboundedReceiverStream::new(outbound)).await;
-    let mut inbound = response.map_err(|status| words(&status))?.into_inner();
-    while let Some(frame) = inbound.message().await.map_err(|status| words(&status))? {
+    let mut inbound = response.map_err(|status| describe_status(&status))?.into_inner();
+    while let Some(frame) = inbound.message().await.map_err(|status| describe_status(&status))? {
         let _ = events.send(Event::Answers { target, responses: frame.responses });
     }
     Ok(())
@@ -149,11 +149,11 @@ async fn run(
 async fn locate(client: &mut ClientClient<Channel>) -> Result<Located, String> {
     let response = match tokio::time::timeout(LOCATE_TIMEOUT, client.locate(v1::LocateRequest {})).await {
         Ok(Ok(response)) => response.into_inner(),
-        Ok(Err(status)) if endpoint::is_other_port(&status) => return Err(endpoint::other_port()),
-        Ok(Err(status)) => return Err(words(&status)),
+        Ok(Err(status)) if endpoint::is_wrong_port(&status) => return Err(endpoint::wrong_port_message()),
+        Ok(Err(status)) => return Err(describe_status(&status)),
         Err(_) => return Err(format!("no answer within {LOCATE_TIMEOUT:?}")),
     };
-    located(response).map_err(|error| format!("its answer makes no sense: {error}"))
+    located(response).map_err(|error| format!("invalid response: {error}"))
 }
 
 fn located(response: v1::LocateResponse) -> Result<Located, WireError> {
@@ -164,8 +164,8 @@ fn located(response: v1::LocateResponse) -> Result<Located, WireError> {
     })
 }
 
-/// A failed call in the words of its cause.
-fn words(status: &Status) -> String {
+/// Describes a failed call by its root cause.
+fn describe_status(status: &Status) -> String {
     match std::error::Error::source(status) {
         Some(cause) => endpoint::root_cause(cause),
         None => status.message().to_owned(),

@@ -1,5 +1,7 @@
-//! The task that owns the session and the connections. Calls and answers are taken in batches, so that requests made at the
-//! same time share a frame.
+//! The background task that connects the pure [`Session`] to the network.
+//!
+//! The driver owns the session and the connection pool. It takes calls and events in batches, so that concurrent
+//! requests share a frame.
 
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
@@ -19,14 +21,14 @@ use crate::ClientOptions;
 use crate::connection::{Event, Located};
 use crate::pool::Pool;
 
-/// Calls and events taken at once.
+/// The maximum number of calls or events per batch.
 const BATCH: usize = 1024;
-/// How often a client in use asks who leads.
+/// How often an active client asks for the current leader.
 const LOCATE_INTERVAL: Duration = Duration::from_secs(2);
-/// How long a client without handles waits for its session to close.
+/// How long to wait for the session to close after the last handle is dropped.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// What handles ask of the driver.
+/// A message from a client handle to the driver.
 #[derive(Debug)]
 pub(crate) enum Call {
     Execute { ticket: Ticket, body: Bytes, deadline: Instant, reply: oneshot::Sender<Reply> },
@@ -35,16 +37,17 @@ pub(crate) enum Call {
     Close { deadline: Instant, reply: oneshot::Sender<()> },
 }
 
-/// An outcome, and if it is not a reply, what was tried.
+/// The result of a call.
 #[derive(Debug)]
 pub(crate) struct Reply {
     pub(crate) outcome: Outcome,
+    /// Each endpoint and its last response or error. Empty if the call succeeded.
     pub(crate) tried: String,
-    /// What replicas call it in their logs, if its outcome is unknown.
+    /// The id under which replicas log the request, if its outcome is unknown.
     pub(crate) request: Option<RequestId>,
 }
 
-/// The task's state.
+/// The state of the background task.
 pub(crate) struct Driver {
     session: Session,
     started: Instant,
@@ -53,12 +56,12 @@ pub(crate) struct Driver {
     calls: mpsc::UnboundedReceiver<Call>,
     events: mpsc::UnboundedReceiver<Event>,
     waiting: HashMap<Ticket, oneshot::Sender<Reply>>,
-    /// Those who ask again; several may ask for the same ticket.
+    /// Callers of `resolve`. Several may wait for the same ticket.
     resolving: HashMap<Ticket, Vec<oneshot::Sender<Reply>>>,
     closers: Vec<oneshot::Sender<()>>,
     closed: bool,
-    /// Answers came since a replica was asked who leads.
-    used: bool,
+    /// True if responses have arrived since the last `Locate` call.
+    active: bool,
     locate_at: Instant,
 }
 
@@ -77,7 +80,7 @@ impl Driver {
             resolving: HashMap::new(),
             closers: Vec::new(),
             closed: false,
-            used: false,
+            active: false,
             locate_at: now + LOCATE_INTERVAL,
         }
     }
@@ -89,10 +92,10 @@ impl Driver {
         while !self.closed {
             let now = Instant::now();
             let pool_at = self.pool.maintain(now);
-            if self.used && self.locate_at <= now {
+            if self.active && self.locate_at <= now {
                 self.locate(now);
             }
-            let locate_at = self.used.then_some(self.locate_at);
+            let locate_at = self.active.then_some(self.locate_at);
             let wake_at = [self.wake_at, pool_at, locate_at].into_iter().flatten().min();
             let sleep = tokio::time::sleep_until(wake_at.unwrap_or(now + Duration::from_secs(60)).into());
             tokio::select! {
@@ -169,16 +172,16 @@ impl Driver {
             Event::Located { target, located } => self.on_located(target, &located),
             Event::Down { target, reason } => {
                 let unsent = self.pool.down(target, reason, now);
-                // The targets first: the next attempt must not go to the one that is gone.
+                // Update the targets first, so that the retry does not go to the lost replica.
                 self.step(Input::Targets(self.pool.targets()));
                 self.step(Input::Disconnected { target, unsent });
-                // It may be gone for good, and others be in its place. A client without a call would hear of that from nobody.
+                // The replica may have been replaced. An idle client would not otherwise learn of its successor.
                 if let Some(other) = self.pool.targets().first() {
                     self.pool.locate(*other);
                 }
             }
             Event::Answers { target, responses } => {
-                self.used = true;
+                self.active = true;
                 for response in responses {
                     let id = AttemptId(response.id);
                     let answer = self.answer(target, response.result, now);
@@ -188,9 +191,9 @@ impl Driver {
         }
     }
 
-    /// Goes to the leader if it can be reached; else the replica that answers forwards.
+    /// Switches to the leader if it is connected. Otherwise the current replica forwards the requests.
     fn on_located(&mut self, target: Target, located: &Located) {
-        // A replica that is just being connected may be behind the one that we talk to.
+        // A newly connected replica may have older information than the current target.
         let trusted = self.session.target().is_none_or(|current| current == target);
         self.pool.located(located, trusted, Instant::now());
         if let Some(leader) = self.pool.leader().filter(|leader| trusted || *leader == target) {
@@ -199,7 +202,7 @@ impl Driver {
     }
 
     fn locate(&mut self, now: Instant) {
-        self.used = false;
+        self.active = false;
         self.locate_at = now + LOCATE_INTERVAL;
         if let Some(target) = self.session.target() {
             self.pool.locate(target);
@@ -215,14 +218,16 @@ impl Driver {
             Ok(convert::Answer::Invalid { reason }) => return Answer::Invalid { reason },
             Ok(convert::Answer::Refused(refusal)) => refusal,
             Err(error) => {
-                self.pool.note(target, &format!("its answer makes no sense: {error}"));
+                self.pool.record_status(target, &format!("invalid response: {error}"));
                 let kind = RefusalKind::Foreign;
                 return Answer::Refused(Refusal { kind, never_proposed: false, leader: None });
             }
         };
-        debug!(?target, reason = refusal.reason.as_str_name(), refusal.message, "refused");
-        self.pool
-            .note(target, if refusal.message.is_empty() { refusal.reason.as_str_name() } else { &refusal.message });
+        debug!(?target, reason = refusal.reason.as_str_name(), refusal.message, "request refused");
+        self.pool.record_status(
+            target,
+            if refusal.message.is_empty() { refusal.reason.as_str_name() } else { &refusal.message },
+        );
         let kind = match refusal.reason {
             Reason::Overloaded => RefusalKind::Overloaded,
             Reason::WrongService => RefusalKind::Foreign,
@@ -258,7 +263,7 @@ impl Driver {
                 Action::Closed => self.closed = true,
             }
         }
-        // Only a target that went down in this very moment.
+        // Sending fails only if the target went down just now.
         for (target, id) in unsent {
             self.step(Input::Disconnected { target, unsent: vec![id] });
         }
@@ -276,11 +281,12 @@ impl Driver {
             id: id.0,
             service_id: self.pool.service().map(|id| convert::id_bytes(id.as_bytes())).unwrap_or_default(),
             timeout_ms: u32::try_from(timeout / 1000).unwrap_or(u32::MAX).clamp(1, limits::TIMEOUT_MS_MAX),
-            operation: Some(operation.try_into().expect("a session sends what is for clients")),
+            operation: Some(operation.try_into().expect("a session sends only client commands")),
         }
     }
 
-    /// Tells who waits for it. Gives the ticket back if nobody does any more, and so nobody will ask what became of it.
+    /// Delivers an outcome to its callers. Returns the ticket if the outcome is unknown and every caller has gone, so
+    /// that the session can discard it.
     fn complete(&mut self, ticket: Ticket, outcome: Outcome) -> Option<Ticket> {
         let tried = match outcome {
             Outcome::Committed { .. } => String::new(),
@@ -288,12 +294,12 @@ impl Driver {
         };
         let resolvable = matches!(outcome, Outcome::Unknown { reason: Doubt::Unconfirmed });
         let request = if resolvable { self.session.request_id(ticket) } else { None };
-        let asked = self.resolving.remove(&ticket);
-        // Who asks what became of it may ask again.
-        let mut told = asked.is_some();
-        for waiting in asked.into_iter().flatten().chain(self.waiting.remove(&ticket)) {
-            told |= waiting.send(Reply { outcome: outcome.clone(), tried: tried.clone(), request }).is_ok();
+        let resolvers = self.resolving.remove(&ticket);
+        // A caller of `resolve` holds the ticket and may ask again, even if it has stopped waiting.
+        let mut delivered = resolvers.is_some();
+        for waiting in resolvers.into_iter().flatten().chain(self.waiting.remove(&ticket)) {
+            delivered |= waiting.send(Reply { outcome: outcome.clone(), tried: tried.clone(), request }).is_ok();
         }
-        (resolvable && !told).then_some(ticket)
+        (resolvable && !delivered).then_some(ticket)
     }
 }

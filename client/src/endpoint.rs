@@ -1,4 +1,4 @@
-//! How connections to replicas are set up: short timeouts, keep-alive that finds a vanished pod, large windows.
+//! Transport settings for connections to replicas, and descriptions of connection errors.
 
 use std::time::Duration;
 
@@ -6,27 +6,30 @@ use lockstep_wire::limits;
 use tonic::transport::Endpoint;
 use tonic::{Code, Status};
 
-/// Time for a TCP connection to come up. A pod that vanished without a trace drops the packets.
+/// The TCP connect timeout. It is short because packets to a vanished pod are dropped silently.
 pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// HTTP/2 pings on an open connection this often, and how long their answer may take.
+/// The interval of HTTP/2 keep-alive pings, and their timeout.
 pub(crate) const KEEP_ALIVE: Duration = Duration::from_secs(1);
 
-/// The endpoint of `address`, which is `host:port`.
+/// Validates `address` as `host:port` and returns its configured endpoint.
 pub(crate) fn endpoint(address: &str) -> Result<Endpoint, String> {
     if address.contains('/') {
-        return Err("leave out the scheme and any path".to_owned());
+        return Err("remove the scheme and any path".to_owned());
     }
     if let Some((_, port)) = address.rsplit_once(':')
         && !port.is_empty()
         && port.bytes().all(|byte| byte.is_ascii_digit())
         && !port.parse::<u16>().is_ok_and(|port| port > 0)
     {
-        return Err(format!("{port} is no port; ports are 1 to 65535, and clients use {}", limits::CLIENT_PORT));
+        return Err(format!(
+            "port {port} is not in the range 1 to 65535; the default client port is {}",
+            limits::CLIENT_PORT
+        ));
     }
     let endpoint = Endpoint::from_shared(format!("http://{address}")).map_err(|error| describe(&error))?;
     if endpoint.uri().port().is_none() {
-        return Err(format!("the port is missing; clients use {}", limits::CLIENT_PORT));
+        return Err(format!("the port is missing; the default client port is {}", limits::CLIENT_PORT));
     }
     Ok(endpoint
         .connect_timeout(CONNECT_TIMEOUT)
@@ -38,7 +41,7 @@ pub(crate) fn endpoint(address: &str) -> Result<Endpoint, String> {
         .tcp_nodelay(true))
 }
 
-/// An error with its causes on one line; the outer layers of the transport alone say nothing.
+/// Formats an error and its causes on one line. The transport's outer errors alone are uninformative.
 pub(crate) fn describe(error: &(dyn std::error::Error + 'static)) -> String {
     let mut text = error.to_string();
     let mut source = error.source();
@@ -53,30 +56,29 @@ pub(crate) fn describe(error: &(dyn std::error::Error + 'static)) -> String {
     text
 }
 
-/// The innermost cause: what an operator needs to know of a failed connection.
+/// Returns the innermost cause, which is the useful part of a connection error.
 pub(crate) fn root_cause(error: &(dyn std::error::Error + 'static)) -> String {
     let mut error = error;
     while let Some(source) = error.source() {
         error = source;
     }
     let text = error.to_string();
-    // What HTTP/2 makes of an answer that is none, but for instance one of HTTP/1.
-    if text.starts_with("connection error detected: ") { format!("{} ({text})", other_port()) } else { text }
+    // HTTP/2 reports this when the server speaks another protocol, such as HTTP/1.
+    if text.starts_with("connection error detected: ") { format!("{} ({text})", wrong_port_message()) } else { text }
 }
 
-/// Whether a refusal comes from something that does not know the call: a gRPC server with other services, or a server of web
-/// pages, whose words are then the transport's.
-pub(crate) fn is_other_port(status: &Status) -> bool {
+/// Returns true if `status` comes from a server that does not know the call: a gRPC server with other services, or a
+/// web server. For a web server, the transport generates the message.
+pub(crate) fn is_wrong_port(status: &Status) -> bool {
     let message = status.message();
-    let no_page = message.starts_with("grpc-status header missing") || message.ends_with("with status: 404 Not Found");
-    no_page || (status.code() == Code::Unimplemented && message.is_empty())
+    let not_grpc = message.starts_with("grpc-status header missing") || message.ends_with("with status: 404 Not Found");
+    not_grpc || (status.code() == Code::Unimplemented && message.is_empty())
 }
 
-/// What to say where something answers that is no port for clients.
-pub(crate) fn other_port() -> String {
+/// The message for an address that responds but is not a client port.
+pub(crate) fn wrong_port_message() -> String {
     format!(
-        "it serves no Lockstep clients; is this the port for clients? That is {}, peers have {} and metrics {}, as far as nobody \
-         chose others",
+        "this is not a Lockstep client port (defaults: {} clients, {} peers, {} metrics)",
         limits::CLIENT_PORT,
         limits::PEER_PORT,
         limits::METRICS_PORT

@@ -1,4 +1,4 @@
-//! What a call can end with, other than its reply. An error says whether the request was executed: no, or unknown.
+//! The errors of client and admin calls.
 
 use std::time::Duration;
 
@@ -6,92 +6,92 @@ use lockstep_session::Ticket;
 use lockstep_types::RequestId;
 use thiserror::Error;
 
-/// Why a call has no reply.
+/// The reason why a call returned no reply. [`is_certain`](Self::is_certain) says whether it is safe to call again.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum ClientError {
-    /// Certainly not executed, and never will be: no attempt reached a log. Safe to call again.
+    /// No attempt reached a replica's log, so the request was not executed and never will be. It is safe to call again.
     #[error(
-        "no replica took the request within {waited:?}; it was not executed; tried {tried}; \
-         is the service Ready? `lockstep status` shows what each replica says"
+        "no replica accepted the request within {waited:?}; it was not executed; tried {tried}; \
+         run `lockstep status` to check that the service is ready"
     )]
     NeverSent {
         /// How long the call waited.
         waited: Duration,
-        /// Every endpoint and what it said last.
+        /// Each endpoint and its last response or error.
         tried: String,
     },
-    /// A read that nobody answered in time. It changed nothing. Safe to call again.
+    /// A read was not answered in time. It changed nothing, and it is safe to call again.
     #[error(
         "no replica answered the read within {waited:?}; tried {tried}; \
-         is the service Ready? `lockstep status` shows what each replica says"
+         run `lockstep status` to check that the service is ready"
     )]
     Unanswered {
         /// How long the call waited.
         waited: Duration,
-        /// Every endpoint and what it said last.
+        /// Each endpoint and its last response or error.
         tried: String,
     },
-    /// The request may or may not have been executed. [`Client::resolve`](crate::Client::resolve) asks again.
+    /// The request may or may not have been executed. Pass the ticket to [`Client::resolve`](crate::Client::resolve) to
+    /// find out.
     #[error(
         "no replica confirmed the request within {waited:?}; it may or may not have been executed; tried {tried}; \
-         resolve {ticket} tells, once a majority of replicas answers{}",
-        in_logs(request)
+         before you retry, call `Client::resolve` with the ticket in this error, or read the data to check{}",
+        request_id_suffix(request)
     )]
     Unknown {
-        /// The request.
+        /// The ticket that identifies the request within this client.
         ticket: Ticket,
-        /// What replicas call it in their logs; none if it got no sequence.
+        /// The id under which replicas log the request. `None` if it was not assigned a sequence number.
         request: Option<RequestId>,
         /// How long the call waited.
         waited: Duration,
-        /// Every endpoint and what it said last.
+        /// Each endpoint and its last response or error.
         tried: String,
     },
-    /// The request may or may not have been executed, and the service no longer knows. It is not sent again.
+    /// The request may or may not have been executed, and its outcome can never be determined. It is not sent again.
     #[error(
-        "the outcome of {ticket} stays unknown: {reason}; read the state that it would have changed, then decide \
-         whether to send it again"
+        "the outcome of request {ticket} cannot be determined: {reason}; before you retry, check whether it took effect"
     )]
     Lost {
-        /// The request.
+        /// The ticket that identifies the request within this client.
         ticket: Ticket,
-        /// Why nobody knows.
+        /// The reason why the outcome was lost.
         reason: String,
     },
-    /// Not executed, and never will be: it makes no sense, or its sequence was cancelled.
+    /// The request is invalid or was cancelled. It was not executed and never will be.
     #[error("the request was rejected and not executed: {reason}")]
     Rejected {
-        /// What is wrong with it.
+        /// The reason for the rejection.
         reason: String,
     },
-    /// The request was executed, but its reply is not one that this release understands.
-    #[error("the request was executed, but its reply is not understood: {reason}; is the service a key-value service?")]
+    /// The request was executed, but this release cannot decode its reply.
+    #[error("the request was executed, but its reply cannot be decoded: {reason}; is this a key-value service?")]
     Reply {
-        /// What is wrong with the reply.
+        /// The decoding error.
         reason: String,
     },
-    /// An endpoint that is no address.
+    /// An endpoint is not a valid address.
     #[error("endpoint {endpoint:?} is not host:port: {reason}")]
     Endpoint {
         /// The endpoint as given.
         endpoint: String,
-        /// What is wrong with it.
+        /// The reason why it is invalid.
         reason: String,
     },
     /// No endpoint was given.
-    #[error("no endpoint given; name at least one replica or the service as host:port")]
+    #[error("no endpoint given; specify the service or at least one replica as host:port")]
     NoEndpoint,
     /// The client was closed before the request was sent.
     #[error("the client is closed; the request was not sent")]
     Closed,
 }
 
-fn in_logs(request: &Option<RequestId>) -> String {
-    request.map(|request| format!("; logs call it {request}")).unwrap_or_default()
+fn request_id_suffix(request: &Option<RequestId>) -> String {
+    request.map(|request| format!("; its id in the replica logs is {request}")).unwrap_or_default()
 }
 
 impl ClientError {
-    /// Whether the request was certainly not executed and never will be, so that calling again executes it at most once.
+    /// Returns true if the request was certainly not executed and never will be, so that it is safe to call again.
     pub fn is_certain(&self) -> bool {
         match self {
             ClientError::NeverSent { .. }
@@ -105,34 +105,35 @@ impl ClientError {
     }
 }
 
-/// Why an admin or health call has no answer.
+/// The reason why an admin or health call failed.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum AdminError {
-    /// Nothing answered: no connection, or no answer in time. Whether the call had an effect is unknown; calling again does
-    /// no harm.
+    /// The replica could not be reached or did not respond in time. The call may or may not have taken effect, and it
+    /// is safe to repeat.
     #[error("replica {address} does not answer: {reason}")]
     Unreachable {
         /// The address as given.
         address: String,
-        /// What went wrong.
+        /// The cause.
         reason: String,
     },
-    /// The replica answered with an error.
+    /// The replica responded with an error.
     #[error("replica {address} refused: {message}")]
     Refused {
         /// The address as given.
         address: String,
-        /// The kind: `FailedPrecondition` for another genesis, `Unauthenticated` for a missing or wrong token.
+        /// The gRPC status code, such as `FailedPrecondition` for a different genesis or `Unauthenticated` for a
+        /// missing or wrong token.
         code: tonic::Code,
-        /// Its words.
+        /// The replica's error message.
         message: String,
     },
-    /// The replica's answer makes no sense, or the call was wrong from the start.
+    /// The response was invalid, or the address or token was.
     #[error("replica {address}: {reason}")]
     Other {
         /// The address as given.
         address: String,
-        /// What is wrong.
+        /// The cause.
         reason: String,
     },
 }

@@ -1,25 +1,27 @@
-//! The built-in key-value machine through a [`Client`].
+//! Typed calls to the built-in key-value state machine.
 
 use bytes::Bytes;
 use lockstep_types::kv::{Expected, KvReply, KvRequest, Page, Scan, Transaction, TransactionReply, Versioned};
 
 use crate::{Client, ClientError};
 
-/// Calls to a key-value service. Writes are exactly once. What no service would take is rejected without being sent.
+/// A client of a key-value service, obtained from [`Client::kv`].
+///
+/// Writes are executed exactly once. Requests that exceed the limits are rejected without being sent.
 #[derive(Clone, Debug)]
 pub struct Kv(Client);
 
-/// What a compare-and-set did.
+/// The outcome of a compare-and-set.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum CasOutcome {
-    /// It found what was expected and wrote.
+    /// The key matched the expectation and was written.
     Written {
         /// The key's new version, from 1.
         version: u64,
     },
-    /// It found something else and wrote nothing.
+    /// The key did not match the expectation, and nothing was written.
     Mismatch {
-        /// What it found; none: no such key.
+        /// The key's current value and version. `None` if it does not exist.
         current: Option<Versioned>,
     },
 }
@@ -29,7 +31,7 @@ impl Kv {
         Kv(client)
     }
 
-    /// Writes a key and gives its new version, from 1.
+    /// Writes a key and returns its new version, which starts at 1.
     ///
     /// # Errors
     /// See [`ClientError`].
@@ -40,7 +42,7 @@ impl Kv {
         }
     }
 
-    /// Reads a key, linearizably. None: no such key.
+    /// Reads a key linearizably. Returns `None` if it does not exist.
     ///
     /// # Errors
     /// See [`ClientError`].
@@ -52,7 +54,7 @@ impl Kv {
         }
     }
 
-    /// Removes a key. False: no such key.
+    /// Deletes a key. Returns false if it did not exist.
     ///
     /// # Errors
     /// See [`ClientError`].
@@ -64,10 +66,10 @@ impl Kv {
         }
     }
 
-    /// Writes a key if it is as expected. `Expected::Version(0)`: if it does not exist.
+    /// Writes a key if it matches `expected`. `Expected::Version(0)` requires that the key does not exist.
     ///
     /// # Errors
-    /// See [`ClientError`]. A mismatch is no error.
+    /// See [`ClientError`]. A mismatch is not an error.
     pub async fn cas(
         &self,
         key: impl Into<Bytes>,
@@ -82,7 +84,8 @@ impl Kv {
         }
     }
 
-    /// Reads keys in their order, linearizably: a page of them, and where to go on.
+    /// Returns one page of keys in byte order, and the start key of the next page. Each page is a separate linearizable
+    /// read.
     ///
     /// ```no_run
     /// # async fn example(kv: lockstep_client::Kv) -> Result<(), lockstep_client::ClientError> {
@@ -109,8 +112,8 @@ impl Kv {
         }
     }
 
-    /// Compares, then does the one branch or the other, as one step. If both only read, it is a linearizable read, else it is
-    /// executed exactly once.
+    /// Evaluates the comparisons and runs one of the two branches, atomically. If both branches only read, the
+    /// transaction is a linearizable read. Otherwise it is executed exactly once.
     ///
     /// ```no_run
     /// # async fn example(kv: lockstep_client::Kv) -> Result<(), lockstep_client::ClientError> {
@@ -122,14 +125,14 @@ impl Kv {
     ///     otherwise: vec![KvOperation::get("lock")],
     /// });
     /// if !done.await?.held {
-    ///     println!("somebody else has it");
+    ///     println!("the lock is already taken");
     /// }
     /// # Ok(())
     /// # }
     /// ```
     ///
     /// # Errors
-    /// See [`ClientError`]. Compares that do not hold are no error.
+    /// See [`ClientError`]. A failed comparison is not an error.
     pub async fn transaction(&self, transaction: Transaction) -> Result<TransactionReply, ClientError> {
         let request = KvRequest::Transaction(transaction);
         let reply = if request.is_read() { self.read(&request).await? } else { self.write(request).await? };
@@ -155,13 +158,13 @@ fn checked(request: &KvRequest) -> Result<Bytes, ClientError> {
 fn decode(reply: Bytes) -> Result<KvReply, ClientError> {
     match KvReply::decode(reply) {
         Ok(KvReply::Invalid) => Err(ClientError::Rejected {
-            reason: "the state machine does not understand it; it may run an older release".to_owned(),
+            reason: "the state machine does not recognise the request; the service may run an older release".to_owned(),
         }),
         Ok(KvReply::Omitted) => Err(ClientError::Rejected {
-            reason: "it changed nothing, and its reply was left out among many large ones; try again".to_owned(),
+            reason: "it changed nothing, and its reply was dropped among many large replies; try again".to_owned(),
         }),
         Ok(KvReply::TooLarge) => Err(ClientError::Rejected {
-            reason: "it changed nothing: the values that it reads are larger than a reply; read fewer keys at a time"
+            reason: "it changed nothing: the values that it reads exceed the reply size limit; read fewer keys"
                 .to_owned(),
         }),
         Ok(reply) => Ok(reply),

@@ -1,8 +1,9 @@
-//! Client library of Lockstep services.
+//! The client library for Lockstep services.
 //!
-//! [`Client`] sends requests exactly once through any replica: one session, one stream, many calls at a time, fail-over and
-//! retry inside, an honest outcome outside. [`AdminClient`] speaks to one replica. Not here: the rules of retry (crate
-//! `session`), the bytes on the wire (crate `wire`).
+//! [`Client`] executes requests exactly once through any replica. It multiplexes concurrent calls over one session, and
+//! handles retries and failover itself. Every error says whether the request may have been executed; see
+//! [`ClientError::is_certain`]. [`Kv`] adds typed calls for the built-in key-value state machine, and [`AdminClient`]
+//! makes admin calls to a single replica.
 //!
 //! ```no_run
 //! # async fn example() -> Result<(), lockstep_client::ClientError> {
@@ -14,7 +15,7 @@
 //! # }
 //! ```
 
-/// The snippets of the document compile.
+/// Compiles the examples in the client API page as doctests.
 #[cfg(doctest)]
 #[doc = include_str!("../../docs/client-api.md")]
 mod documented {}

@@ -1,5 +1,8 @@
-//! Which replicas there are: the endpoints as given and what their names stand for, the voters that replicas tell of, and a
-//! warm connection to each, so that a fail-over never waits for one. An address that cannot be reached costs nothing.
+//! The connection pool.
+//!
+//! The pool resolves the configured endpoints and the voter addresses that replicas report. It keeps a connection open
+//! to each, so that a failover never waits for one. Connections are made in the background, so an unreachable address
+//! delays no call.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
@@ -14,31 +17,33 @@ use tokio::task::AbortHandle;
 use tracing::debug;
 
 use crate::connection::{self, Event, Link, Located};
-use crate::routes::NO_WAY;
+use crate::routes::NO_ROUTE;
 use crate::{ClientOptions, Routes, Way};
 
-/// Delay before a connection is tried again; doubles up to the limit.
+/// The initial reconnect delay. It doubles with each failure.
 const RECONNECT_MIN: Duration = Duration::from_millis(100);
-/// Longest delay for an endpoint as given.
+/// The maximum reconnect delay for a configured endpoint.
 const RECONNECT_MAX: Duration = Duration::from_secs(1);
-/// Longest delay for an address that a replica told of: it may not be reachable from here at all.
-const RECONNECT_TOLD_MAX: Duration = Duration::from_secs(15);
-/// How often names are looked up again: while something is missing, if a told name stands for nothing here, and otherwise.
+/// The maximum reconnect delay for a reported address, which may be permanently unreachable from here.
+const RECONNECT_REPORTED_MAX: Duration = Duration::from_secs(15);
+/// The lookup interval of a name while one of its addresses is not connected, or a configured name does not resolve.
 const LOOKUP_MISSING: Duration = Duration::from_secs(2);
-const LOOKUP_TOLD_FAILED: Duration = Duration::from_secs(15);
+/// The lookup interval of a reported name that does not resolve.
+const LOOKUP_REPORTED_FAILED: Duration = Duration::from_secs(15);
+/// The lookup interval of a name whose addresses are all connected.
 const LOOKUP_COMPLETE: Duration = Duration::from_secs(30);
 
-/// Of a peer that is connected and has refused nothing since.
+/// The status of a connected peer whose last response, if any, was not a refusal.
 const CONNECTED: &str = "connected, no answer yet";
 
-/// A replica, or whatever answers at its address.
+/// One socket address, presumably of a replica.
 #[derive(Debug)]
 struct Peer {
     address: SocketAddr,
     state: State,
     failures: u32,
-    /// What it said or what happened last, for people.
-    last: String,
+    /// The last refusal or error, for error messages.
+    last_status: String,
 }
 
 #[derive(Debug)]
@@ -48,25 +53,25 @@ enum State {
     Up { link: Link, task: AbortHandle, outbox: Vec<v1::Request> },
 }
 
-/// A name that stands for addresses.
+/// A `host:port` name and the addresses to which it resolves.
 #[derive(Debug)]
 struct Name {
-    /// Given by the application, not told by a replica.
-    given: bool,
+    /// True if the application configured the name, false if a replica reported it.
+    configured: bool,
     addresses: Vec<SocketAddr>,
     error: Option<String>,
     looking_up: bool,
     lookup_at: Instant,
 }
 
-/// All peers.
+/// The known names and peers, and the connections to them.
 #[derive(Debug)]
 pub(crate) struct Pool {
     names: BTreeMap<String, Name>,
     peers: BTreeMap<Target, Peer>,
     next_target: u32,
     service: Option<ServiceId>,
-    /// Where the leader is, as last told.
+    /// The leader's address, as last reported.
     leader: String,
     routes: Routes,
     events: mpsc::UnboundedSender<Event>,
@@ -89,12 +94,12 @@ impl Pool {
         pool
     }
 
-    /// The service that is meant, once it is known.
+    /// Returns the identity of the service, once it is known.
     pub(crate) fn service(&self) -> Option<ServiceId> {
         self.service
     }
 
-    /// Peers that can be asked now.
+    /// Returns the connected peers.
     pub(crate) fn targets(&self) -> Vec<Target> {
         self.peers
             .iter()
@@ -103,19 +108,19 @@ impl Pool {
             .collect()
     }
 
-    /// The connected peer at the leader's address, if it is known.
+    /// Returns the leader, if it is known and connected.
     pub(crate) fn leader(&self) -> Option<Target> {
         self.connected_at(&self.leader)
     }
 
-    /// The connected peer at `address`, `host:port`.
+    /// Returns a connected peer to which the name `address` resolves.
     pub(crate) fn connected_at(&self, address: &str) -> Option<Target> {
         let addresses = &self.names.get(address)?.addresses;
         let up = |peer: &Peer| matches!(peer.state, State::Up { .. }) && addresses.contains(&peer.address);
         self.peers.iter().find(|(_, peer)| up(peer)).map(|(target, _)| *target)
     }
 
-    /// Puts a request into the frame that [`flush`](Self::flush) sends. False if the peer is not connected.
+    /// Queues a request until the next [`flush`](Self::flush). Returns false if the peer is not connected.
     pub(crate) fn push(&mut self, target: Target, request: v1::Request) -> bool {
         match self.peers.get_mut(&target).map(|peer| &mut peer.state) {
             Some(State::Up { outbox, .. }) => {
@@ -126,7 +131,7 @@ impl Pool {
         }
     }
 
-    /// Sends what was put together.
+    /// Sends the queued requests.
     pub(crate) fn flush(&mut self) {
         for peer in self.peers.values_mut() {
             if let State::Up { link, outbox, .. } = &mut peer.state
@@ -137,7 +142,8 @@ impl Pool {
         }
     }
 
-    /// A peer is connected. False if it serves another service, and is not used.
+    /// Records a new connection. Returns false if it is not used, for example because the peer belongs to another
+    /// service.
     pub(crate) fn up(&mut self, target: Target, link: Link, located: &Located, now: Instant) -> bool {
         let Some(peer) = self.peers.get_mut(&target) else { return false };
         let State::Connecting { task } = &peer.state else { return false };
@@ -146,26 +152,27 @@ impl Pool {
             && wanted != found
         {
             task.abort();
-            peer.last = format!("it serves service {found}, not {wanted}");
+            peer.last_status = format!("it serves service {found}, not {wanted}");
             peer.state = State::Down { retry_at: now + RECONNECT_MAX };
             return false;
         }
         debug!(address = %peer.address, "connected");
         peer.failures = 0;
-        peer.last = CONNECTED.to_owned();
+        peer.last_status = CONNECTED.to_owned();
         peer.state = State::Up { link, task, outbox: Vec::new() };
         true
     }
 
-    /// A replica told who leads and who votes. One that is not trusted may be behind: what it names is tried as well, and nothing forgotten.
+    /// Records the leader and voters that a replica reported. An untrusted report may be stale, so it adds names but
+    /// removes none and does not change the leader.
     pub(crate) fn located(&mut self, located: &Located, trusted: bool, now: Instant) {
         self.service = self.service.or(located.service);
-        let told: BTreeSet<&String> =
+        let reported: BTreeSet<&String> =
             located.voters.iter().chain([&located.leader]).filter(|name| !name.is_empty()).collect();
-        if trusted && !told.is_empty() {
-            self.names.retain(|name, entry| entry.given || told.contains(name));
+        if trusted && !reported.is_empty() {
+            self.names.retain(|name, entry| entry.configured || reported.contains(name));
         }
-        for name in told {
+        for name in reported {
             self.add_name(name, false, now);
         }
         if trusted && !located.leader.is_empty() {
@@ -173,24 +180,24 @@ impl Pool {
         }
     }
 
-    /// A refusal told who leads.
+    /// Records the leader hint of a refusal.
     pub(crate) fn hinted(&mut self, address: &str, now: Instant) {
         self.add_name(address, false, now);
         self.leader = address.to_owned();
     }
 
-    /// A peer is gone. Gives the attempts that were not sent.
+    /// Records a lost connection and schedules a reconnect. Returns the attempts that were still queued.
     pub(crate) fn down(&mut self, target: Target, reason: String, now: Instant) -> Vec<AttemptId> {
         let Some(peer) = self.peers.get_mut(&target) else { return Vec::new() };
         debug!(address = %peer.address, reason, "disconnected");
-        let most = if self.names.values().any(|name| name.given && name.addresses.contains(&peer.address)) {
+        let max_delay = if self.names.values().any(|name| name.configured && name.addresses.contains(&peer.address)) {
             RECONNECT_MAX
         } else {
-            RECONNECT_TOLD_MAX
+            RECONNECT_REPORTED_MAX
         };
-        let delay = RECONNECT_MIN.saturating_mul(1 << peer.failures.min(16)).min(most);
+        let delay = RECONNECT_MIN.saturating_mul(1 << peer.failures.min(16)).min(max_delay);
         peer.failures += 1;
-        peer.last = reason;
+        peer.last_status = reason;
         let state = std::mem::replace(&mut peer.state, State::Down { retry_at: now + delay });
         for name in self.names.values_mut().filter(|name| name.error.is_none()) {
             name.lookup_at = name.lookup_at.min(now + LOOKUP_MISSING);
@@ -201,21 +208,21 @@ impl Pool {
         }
     }
 
-    /// What a peer said, for people.
-    pub(crate) fn note(&mut self, target: Target, said: &str) {
+    /// Records a peer's refusal or error, for error messages.
+    pub(crate) fn record_status(&mut self, target: Target, status: &str) {
         if let Some(peer) = self.peers.get_mut(&target)
-            && peer.last != said
+            && peer.last_status != status
         {
-            said.clone_into(&mut peer.last);
+            status.clone_into(&mut peer.last_status);
         }
     }
 
-    /// A peer answered as it should.
+    /// Records a successful response.
     pub(crate) fn answered(&mut self, target: Target) {
-        self.note(target, CONNECTED);
+        self.record_status(target, CONNECTED);
     }
 
-    /// A name was looked up.
+    /// Records the result of a name lookup.
     pub(crate) fn resolved(&mut self, name: &str, addresses: Result<Vec<SocketAddr>, String>, now: Instant) {
         let Some(entry) = self.names.get_mut(name) else { return };
         entry.looking_up = false;
@@ -233,9 +240,12 @@ impl Pool {
             let target = Target(self.next_target);
             self.next_target += 1;
             let state = State::Down { retry_at: now };
-            self.peers.insert(target, Peer { address: *address, state, failures: 0, last: "not tried yet".to_owned() });
+            self.peers.insert(
+                target,
+                Peer { address: *address, state, failures: 0, last_status: "not tried yet".to_owned() },
+            );
         }
-        // An address that no name stands for any more is used for as long as it works.
+        // An address to which no name resolves any more stays in use until its connection fails.
         self.peers.retain(|_, peer| wanted.contains(&peer.address) || matches!(peer.state, State::Up { .. }));
         self.plan_lookup(name, now);
     }
@@ -246,9 +256,9 @@ impl Pool {
         };
         let Some(entry) = self.names.get(name) else { return };
         let complete = entry.addresses.iter().all(up);
-        let delay = match (entry.given, &entry.error) {
+        let delay = match (entry.configured, &entry.error) {
             (_, None) if complete => LOOKUP_COMPLETE,
-            (false, Some(_)) => LOOKUP_TOLD_FAILED,
+            (false, Some(_)) => LOOKUP_REPORTED_FAILED,
             (true, Some(_)) | (_, None) => LOOKUP_MISSING,
         };
         if let Some(entry) = self.names.get_mut(name) {
@@ -256,15 +266,15 @@ impl Pool {
         }
     }
 
-    fn add_name(&mut self, name: &str, given: bool, now: Instant) {
+    fn add_name(&mut self, name: &str, configured: bool, now: Instant) {
         if name.is_empty() || self.names.contains_key(name) {
             return;
         }
-        let entry = Name { given, addresses: Vec::new(), error: None, looking_up: false, lookup_at: now };
+        let entry = Name { configured, addresses: Vec::new(), error: None, looking_up: false, lookup_at: now };
         self.names.insert(name.to_owned(), entry);
     }
 
-    /// Connects and looks up what is due. Gives the time when something is due next.
+    /// Starts the lookups and connections that are due. Returns the time at which the next one is due.
     pub(crate) fn maintain(&mut self, now: Instant) -> Option<Instant> {
         let mut next: Option<Instant> = None;
         let mut due_at = |at: Instant| next = Some(next.map_or(at, |next| next.min(at)));
@@ -289,17 +299,17 @@ impl Pool {
         next
     }
 
-    /// Asks a peer who leads.
+    /// Asks a peer for the current leader and voters.
     pub(crate) fn locate(&self, target: Target) {
         if let Some(Peer { state: State::Up { link, .. }, .. }) = self.peers.get(&target) {
             link.locate(target, self.events.clone());
         }
     }
 
-    /// Every endpoint and what it said last, for people.
+    /// Lists each endpoint with its last response or error.
     pub(crate) fn tried(&self) -> String {
         let mut text = String::new();
-        for (name, entry) in self.names.iter().filter(|(_, entry)| entry.given) {
+        for (name, entry) in self.names.iter().filter(|(_, entry)| entry.configured) {
             if let Some(error) = &entry.error {
                 let _ = write!(text, "{}{name} ({error})", separator(&text));
             }
@@ -307,8 +317,8 @@ impl Pool {
         for peer in self.peers.values() {
             let separator = separator(&text);
             let _ = match self.routes.address_of(peer.address) {
-                Some(address) => write!(text, "{separator}{address} ({})", peer.last),
-                None => write!(text, "{separator}{} ({})", peer.address, peer.last),
+                Some(address) => write!(text, "{separator}{address} ({})", peer.last_status),
+                None => write!(text, "{separator}{} ({})", peer.address, peer.last_status),
             };
         }
         if text.is_empty() {
@@ -337,7 +347,7 @@ fn separator(text: &str) -> &'static str {
 fn look_up(name: String, way: Way, events: mpsc::UnboundedSender<Event>) {
     let known = match way {
         Way::Route(address) => Some(Ok(vec![address])),
-        Way::Nowhere => Some(Err(NO_WAY.to_owned())),
+        Way::Nowhere => Some(Err(NO_ROUTE.to_owned())),
         Way::Direct => None,
     };
     if let Some(addresses) = known {
@@ -361,18 +371,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn name_without_a_way_is_not_looked_up() {
-        let (events, mut heard) = mpsc::unbounded_channel();
+    fn name_without_a_route_is_not_looked_up() {
+        let (events, mut received) = mpsc::unbounded_channel();
         let routes = Routes::new([("kv-0.invalid:1".to_owned(), SocketAddr::from(([127, 0, 0, 1], 1)))]).exclusive();
         let options = ClientOptions { routes, ..ClientOptions::new(["kv-0.invalid:1", "127.0.0.1:2"]) };
         let now = Instant::now();
-        // Without a runtime, in which alone names are looked up.
+        // There is no Tokio runtime here, so a real lookup would panic.
         Pool::new(&options, events, now).maintain(now);
         let mut found = BTreeMap::new();
-        while let Ok(Event::Resolved { name, addresses }) = heard.try_recv() {
+        while let Ok(Event::Resolved { name, addresses }) = received.try_recv() {
             found.insert(name, addresses);
         }
         assert_eq!(found["kv-0.invalid:1"], Ok(vec![SocketAddr::from(([127, 0, 0, 1], 1))]));
-        assert_eq!(found["127.0.0.1:2"], Err(NO_WAY.to_owned()));
+        assert_eq!(found["127.0.0.1:2"], Err(NO_ROUTE.to_owned()));
     }
 }

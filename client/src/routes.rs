@@ -1,56 +1,58 @@
-//! Addresses that are reached elsewhere than where their names lead: replicas tell of each other by names that only the inside of
-//! a cluster knows, and somebody outside has a port-forward to each of them.
+//! Address overrides. Replicas report each other by names that resolve only inside their cluster. A client outside the
+//! cluster maps those names to local port-forwards.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-/// What is said of an address that must not be looked up here.
-pub(crate) const NO_WAY: &str = "there is no way to it from here; run the command again";
+/// The error for an address that exclusive routes do not cover.
+pub(crate) const NO_ROUTE: &str = "no route to this replica from here; run the command again";
 
-/// From a replica's address, as it is given or told, to where it is reached from here. Cheap to clone; empty by default. What is
-/// not in it is looked up and reached as it is, unless the routes are [exclusive](Self::exclusive).
+/// A map from replica addresses to the socket addresses at which this client reaches them.
+///
+/// Addresses without a route are resolved normally, unless the routes are [exclusive](Self::exclusive). The default is
+/// empty. Cloning is cheap.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Routes {
-    places: Arc<BTreeMap<String, SocketAddr>>,
+    destinations: Arc<BTreeMap<String, SocketAddr>>,
     exclusive: bool,
 }
 
-/// How an address is reached.
+/// The routing decision for one address, as returned by [`Routes::way`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Way {
-    /// There.
+    /// Connect to this socket address instead.
     Route(SocketAddr),
-    /// Where its name leads.
+    /// Resolve the address and connect to it normally.
     Direct,
-    /// Not at all from here.
+    /// Do not connect: the routes are exclusive and do not cover the address.
     Nowhere,
 }
 
 impl Routes {
-    /// These routes: `host:port` as replicas tell it, and where a connection to it goes.
+    /// Creates routes from pairs of a replica's reported `host:port` and the socket address to connect to.
     pub fn new(routes: impl IntoIterator<Item = (String, SocketAddr)>) -> Self {
-        Routes { places: Arc::new(routes.into_iter().collect()), exclusive: false }
+        Routes { destinations: Arc::new(routes.into_iter().collect()), exclusive: false }
     }
 
-    /// The same, and nothing else is reached: names of a cluster's inside mean nothing here, or somebody else, who must not get
-    /// what is sent to a replica.
+    /// Forbids connections to addresses that have no route. Outside the cluster, an internal name may resolve to an
+    /// unrelated host, which must not receive requests or the admin token.
     #[must_use]
     pub fn exclusive(self) -> Self {
         Routes { exclusive: true, ..self }
     }
 
-    /// How `address` is reached.
+    /// Returns the routing decision for `address`.
     pub fn way(&self, address: &str) -> Way {
-        match (self.places.get(address), self.exclusive) {
-            (Some(place), _) => Way::Route(*place),
+        match (self.destinations.get(address), self.exclusive) {
+            (Some(destination), _) => Way::Route(*destination),
             (None, true) => Way::Nowhere,
             (None, false) => Way::Direct,
         }
     }
 
-    /// The address that is reached at `place`, for people.
-    pub(crate) fn address_of(&self, place: SocketAddr) -> Option<&str> {
-        self.places.iter().find(|(_, there)| **there == place).map(|(address, _)| address.as_str())
+    /// Returns the replica address that is routed to `destination`, for error messages.
+    pub(crate) fn address_of(&self, destination: SocketAddr) -> Option<&str> {
+        self.destinations.iter().find(|(_, routed)| **routed == destination).map(|(address, _)| address.as_str())
     }
 }

@@ -1,4 +1,4 @@
-//! Admin and health calls against a small real server.
+//! Tests of admin and health calls against a fake service over real gRPC.
 
 mod fake;
 
@@ -32,7 +32,7 @@ async fn status_report_has_the_not_ready_code() {
     assert_eq!(report.status, client.status().await.unwrap());
 }
 #[tokio::test]
-async fn replica_by_a_route_is_reached_there_and_named_by_its_own_address() {
+async fn routed_replica_is_named_by_its_own_address() {
     let replica = Replica::start(&Service::new(genesis()), 0);
     let address = "kv-0.kv-peers.invalid:7400";
     let routes = Routes::new([(address.to_owned(), replica.address)]);
@@ -43,19 +43,19 @@ async fn replica_by_a_route_is_reached_there_and_named_by_its_own_address() {
 }
 
 #[tokio::test]
-async fn replica_without_a_way_is_not_connected_to() {
+async fn replica_without_a_route_is_not_contacted() {
     let replica = Replica::start(&Service::new(genesis()), 0);
     let address = replica.address.to_string();
     let error = AdminClient::connect_by(&Routes::default().exclusive(), &address, Some(TOKEN)).unwrap_err();
-    assert!(matches!(&error, AdminError::Unreachable { reason, .. } if reason.contains("no way to it")), "{error}");
+    assert!(matches!(&error, AdminError::Unreachable { reason, .. } if reason.contains("no route to")), "{error}");
 }
 
 #[tokio::test]
-async fn status_goes_without_the_token() {
+async fn status_does_not_send_the_token() {
     let replica = Replica::start(&Service::new(genesis()), 0);
     let client = AdminClient::connect(&replica.address.to_string(), Some(TOKEN)).unwrap();
     assert_eq!(client.status().await.map(|status| status.replica), Ok(replica_id(0)));
-    assert_eq!(client.genesis(&genesis()).await, Ok(false), "which needs it, and has it");
+    assert_eq!(client.genesis(&genesis()).await, Ok(false), "other calls do send the token");
 }
 
 #[tokio::test]
@@ -69,21 +69,21 @@ async fn genesis_needs_the_token_and_is_idempotent() {
     other.sessions_max += 1;
     let error = client.genesis(&other).await.unwrap_err();
     assert!(matches!(error, AdminError::Refused { code: Code::FailedPrecondition, .. }), "{error:?}");
-    assert_eq!(error.to_string(), format!("replica {address} refused: another genesis is in force"));
+    assert_eq!(error.to_string(), format!("replica {address} refused: the replica has a different genesis"));
 
     let error = AdminClient::connect(&address, None).unwrap().genesis(&genesis()).await.unwrap_err();
     assert!(matches!(error, AdminError::Refused { code: Code::Unauthenticated, .. }), "{error:?}");
 }
 
 #[tokio::test]
-async fn hand_over_gives_the_new_leader() {
+async fn hand_over_returns_the_new_leader() {
     let replica = Replica::start(&Service::new(genesis()), 0);
     let client = AdminClient::connect(&replica.address.to_string(), Some(TOKEN)).unwrap();
     assert_eq!(client.hand_over(None).await, Ok(replica_id(1)));
 }
 
 #[tokio::test]
-async fn take_snapshot_needs_the_token_and_gives_the_height() {
+async fn take_snapshot_needs_the_token_and_returns_the_height() {
     let replica = Replica::start(&Service::new(genesis()), 0);
     let address = replica.address.to_string();
     let client = AdminClient::connect(&address, Some(TOKEN)).unwrap();
@@ -94,20 +94,20 @@ async fn take_snapshot_needs_the_token_and_gives_the_height() {
 }
 
 #[tokio::test]
-async fn join_needs_the_token_and_the_own_slot_and_is_idempotent() {
+async fn join_checks_token_and_slot_and_is_idempotent() {
     let replica = Replica::start(&Service::new(genesis()), 0);
     let address = replica.address.to_string();
     let client = AdminClient::connect(&address, Some(TOKEN)).unwrap();
     assert_eq!(client.join(&genesis(), Slot::new(1)).await, Ok(false));
 
     let error = client.join(&genesis(), Slot::new(2)).await.unwrap_err();
-    assert_eq!(error.to_string(), format!("replica {address} refused: another slot is its own"));
+    assert_eq!(error.to_string(), format!("replica {address} refused: the replica has a different slot"));
     let error = AdminClient::connect(&address, None).unwrap().join(&genesis(), Slot::new(1)).await.unwrap_err();
     assert!(matches!(error, AdminError::Refused { code: Code::Unauthenticated, .. }), "{error:?}");
 }
 
 #[tokio::test]
-async fn change_members_gives_the_membership_and_the_slot() {
+async fn change_members_returns_membership_and_slot() {
     let replica = Replica::start(&Service::new(genesis()), 0);
     let address = replica.address.to_string();
     let client = AdminClient::connect(&address, Some(TOKEN)).unwrap();
@@ -119,7 +119,7 @@ async fn change_members_gives_the_membership_and_the_slot() {
     assert_eq!((slot, membership.configuration.is_removed(slot)), (Slot::new(2), true));
 
     let error = client.change_members(Change::Remove { slot: Slot::new(2) }, Epoch::new(2)).await.unwrap_err();
-    assert!(error.to_string().ends_with("decided on the members of e2, and these are of e1"), "{error}");
+    assert!(error.to_string().ends_with("expected epoch e2, but the current epoch is e1"), "{error}");
 
     let error = client.change_members(Change::Promote { slot: Slot::new(1) }, Epoch::FIRST).await.unwrap_err();
     assert!(matches!(error, AdminError::Refused { code: Code::FailedPrecondition, .. }), "{error:?}");
@@ -139,7 +139,7 @@ async fn health_of_a_replica_is_serving() {
 }
 
 #[tokio::test]
-async fn status_replica_vanished_is_unreachable_in_time() {
+async fn status_of_a_vanished_replica_times_out() {
     let replica = Replica::start(&Service::new(genesis()), 0);
     let client = AdminClient::connect(&replica.address.to_string(), None).unwrap();
     client.status().await.unwrap();
@@ -151,7 +151,7 @@ async fn status_replica_vanished_is_unreachable_in_time() {
 }
 
 #[tokio::test]
-async fn admin_address_malformed_is_told() {
+async fn malformed_address_is_rejected() {
     let error = AdminClient::connect("replica-0", None).unwrap_err();
-    assert_eq!(error.to_string(), "replica replica-0: the port is missing; clients use 7400");
+    assert_eq!(error.to_string(), "replica replica-0: the port is missing; the default client port is 7400");
 }

@@ -1,4 +1,4 @@
-//! The client against a small real server: fail-over, lost answers, honest errors.
+//! Tests of the client against a fake service over real gRPC: failover, lost responses and errors.
 
 mod fake;
 
@@ -29,7 +29,7 @@ fn connect(replicas: &[Replica]) -> Client {
     Client::connect(options(replicas)).unwrap()
 }
 
-/// Puts to `keys` keys as fast as they are answered, for `duration`. Gives the puts and the longest time one took.
+/// Runs one writer per key for `duration`. Returns the number of puts and the highest latency.
 async fn load(client: &Client, keys: usize, duration: Duration) -> (u64, Duration) {
     let end = Instant::now() + duration;
     let writers: Vec<_> = (0..keys)
@@ -39,7 +39,7 @@ async fn load(client: &Client, keys: usize, duration: Duration) -> (u64, Duratio
                 let (mut writes, mut longest) = (0, Duration::ZERO);
                 while Instant::now() < end {
                     let started = Instant::now();
-                    let version = client.kv().put(format!("key {key}"), "value").await.expect("no error ever");
+                    let version = client.kv().put(format!("key {key}"), "value").await.expect("no put fails");
                     writes += 1;
                     assert_eq!(version, writes, "each put is executed once");
                     longest = longest.max(started.elapsed());
@@ -57,13 +57,13 @@ async fn load(client: &Client, keys: usize, duration: Duration) -> (u64, Duratio
 }
 
 #[tokio::test]
-async fn client_with_routes_reaches_replicas_by_names_that_resolve_nowhere() {
+async fn routes_reach_replicas_with_unresolvable_names() {
     let (service, replicas) = service(2);
     let name = |index: usize| format!("kv-{index}.kv-peers.invalid:7400");
     *service.leader.lock().unwrap() = name(1);
     let routes = Routes::new(replicas.iter().enumerate().map(|(index, replica)| (name(index), replica.address)));
     let client = Client::connect(ClientOptions { routes, ..ClientOptions::new([name(0)]) }).unwrap();
-    // The first one tells of the leader by its name, and there the client goes.
+    // The first replica reports the leader by name, and the client must switch to it.
     let deadline = Instant::now() + Duration::from_secs(5);
     while replicas[1].faults.requests.load(Ordering::Relaxed) == 0 {
         assert!(Instant::now() < deadline, "the leader is never asked");
@@ -76,7 +76,7 @@ async fn client_with_routes_reaches_replicas_by_names_that_resolve_nowhere() {
 }
 
 #[tokio::test]
-async fn client_all_operations_work() {
+async fn key_value_operations_work() {
     let (service, replicas) = service(3);
     let client = connect(&replicas);
     let kv = client.kv();
@@ -97,7 +97,7 @@ async fn client_all_operations_work() {
 }
 
 #[tokio::test]
-async fn client_scan_follows_pages_to_the_end() {
+async fn scan_follows_pages_to_the_end() {
     let (_service, replicas) = service(1);
     let client = connect(&replicas);
     let kv = client.kv();
@@ -122,7 +122,7 @@ async fn client_scan_follows_pages_to_the_end() {
 }
 
 #[tokio::test]
-async fn client_transaction_writes_once_or_reads() {
+async fn transaction_writes_once_or_only_reads() {
     let (service, replicas) = service(3);
     let client = connect(&replicas);
     let kv = client.kv();
@@ -131,8 +131,9 @@ async fn client_transaction_writes_once_or_reads() {
         then: vec![KvOperation::put("lock", "me"), KvOperation::put("count", "1")],
         otherwise: vec![KvOperation::get("lock")],
     };
-    // The first attempt is executed and not answered: the retry gets the same answer, and finds no lock of its own.
-    service.swallow.store(1, Ordering::SeqCst);
+    // The first attempt is executed, but its response is lost. The retry must get the stored reply, and must not fail
+    // on the lock that the first attempt took.
+    service.drop_responses.store(1, Ordering::SeqCst);
     let done = kv.transaction(take.clone()).await.unwrap();
     assert_eq!((done.held, done.replies.len()), (true, 2));
     assert_eq!(service.version("count"), 1);
@@ -146,7 +147,7 @@ async fn client_transaction_writes_once_or_reads() {
 }
 
 #[tokio::test]
-async fn client_request_out_of_range_is_rejected_and_not_sent() {
+async fn out_of_range_request_is_rejected_locally() {
     let (_service, replicas) = service(1);
     let client = connect(&replicas);
     let kv = client.kv();
@@ -164,7 +165,7 @@ async fn client_request_out_of_range_is_rejected_and_not_sent() {
 }
 
 #[tokio::test]
-async fn client_many_calls_share_frames() {
+async fn concurrent_calls_share_frames() {
     let (_service, replicas) = service(1);
     let client = connect(&replicas);
     client.kv().put("warm", "").await.unwrap();
@@ -183,20 +184,20 @@ async fn client_many_calls_share_frames() {
 }
 
 #[tokio::test]
-async fn client_dropped_closes_its_session() {
+async fn dropping_the_client_closes_its_session() {
     let (service, replicas) = service(1);
     let client = connect(&replicas);
     client.kv().put("a", "1").await.unwrap();
     drop(client);
-    let patience = Instant::now() + Duration::from_secs(5);
+    let deadline = Instant::now() + Duration::from_secs(5);
     while service.sessions() > 0 {
-        assert!(Instant::now() < patience);
+        assert!(Instant::now() < deadline);
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn client_replica_killed_and_back_goes_on_without_error() {
+async fn replica_restarts_cause_no_errors() {
     let (service, mut replicas) = service(3);
     let client = connect(&replicas);
     let running = tokio::spawn({
@@ -216,10 +217,10 @@ async fn client_replica_killed_and_back_goes_on_without_error() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn client_replica_vanishes_goes_on_without_error() {
+async fn vanished_replica_causes_no_errors() {
     let (service, replicas) = service(3);
     let client = connect(&replicas);
-    // Whichever is in use is the one that vanishes.
+    // Make the client use the replica that will vanish.
     *service.leader.lock().unwrap() = replicas[1].address.to_string();
     let running = tokio::spawn({
         let client = client.clone();
@@ -234,7 +235,7 @@ async fn client_replica_vanishes_goes_on_without_error() {
 }
 
 #[tokio::test]
-async fn client_streams_dropped_executes_once() {
+async fn broken_streams_do_not_duplicate_writes() {
     let (service, replicas) = service(3);
     let client = connect(&replicas);
     replicas[0].faults.drop_streams.store(true, Ordering::Relaxed);
@@ -246,17 +247,17 @@ async fn client_streams_dropped_executes_once() {
 }
 
 #[tokio::test]
-async fn client_one_replica_mute_is_answered_by_another() {
+async fn silent_replica_causes_failover() {
     let (service, replicas) = service(3);
     *service.leader.lock().unwrap() = replicas[2].address.to_string();
-    replicas[2].faults.mute.store(true, Ordering::Relaxed);
+    replicas[2].faults.silent.store(true, Ordering::Relaxed);
     let client = connect(&replicas);
     let started = Instant::now();
     assert_eq!(client.kv().put("a", "value").await, Ok(1));
     assert!(started.elapsed() < Duration::from_secs(3));
 
     for replica in &replicas {
-        replica.faults.mute.store(true, Ordering::Relaxed);
+        replica.faults.silent.store(true, Ordering::Relaxed);
     }
     let impatient = client.with_timeout(Duration::from_millis(300));
     let text = impatient.kv().get("a").await.unwrap_err().to_string();
@@ -264,7 +265,7 @@ async fn client_one_replica_mute_is_answered_by_another() {
 }
 
 #[tokio::test]
-async fn client_election_waits_then_succeeds() {
+async fn write_waits_for_an_election() {
     let (service, replicas) = service(3);
     service.has_leader.store(false, Ordering::Relaxed);
     let client = connect(&replicas);
@@ -276,19 +277,19 @@ async fn client_election_waits_then_succeeds() {
     service.has_leader.store(true, Ordering::Relaxed);
     assert_eq!(put.await.unwrap(), Ok(1));
     let seen: u64 = replicas.iter().map(|replica| replica.faults.requests.load(Ordering::Relaxed)).sum();
-    assert!(seen < 40, "{seen} requests in 1.5 s without a leader: back off");
+    assert!(seen < 40, "{seen} requests in 1.5 s without a leader: too little backoff");
 }
 
 #[tokio::test]
-async fn client_leader_known_goes_there() {
+async fn client_follows_the_leader() {
     let (service, replicas) = service(3);
     *service.leader.lock().unwrap() = replicas[1].address.to_string();
     let client = connect(&replicas);
     let to_leader = || replicas[1].faults.requests.load(Ordering::Relaxed);
-    // It begins with whoever answers first, and is told there who leads.
-    let patience = Instant::now() + Duration::from_secs(6);
+    // The client starts with the first replica that connects, and learns the leader from it.
+    let deadline = Instant::now() + Duration::from_secs(6);
     while to_leader() == 0 {
-        assert!(Instant::now() < patience, "it never went to the leader");
+        assert!(Instant::now() < deadline, "the client never switched to the leader");
         client.kv().put("a", "value").await.unwrap();
     }
     let before = to_leader();
@@ -299,19 +300,20 @@ async fn client_leader_known_goes_there() {
 
     // The leader changes: the client follows within a few seconds.
     *service.leader.lock().unwrap() = replicas[2].address.to_string();
-    let patience = Instant::now() + Duration::from_secs(6);
+    let deadline = Instant::now() + Duration::from_secs(6);
     while replicas[2].faults.requests.load(Ordering::Relaxed) < 5 {
-        assert!(Instant::now() < patience);
+        assert!(Instant::now() < deadline);
         client.kv().put("a", "value").await.unwrap();
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
 }
 
 #[tokio::test]
-async fn client_leader_not_reachable_keeps_its_endpoint() {
+async fn unreachable_leader_does_not_delay_writes() {
     let (service, replicas) = service(1);
-    // A documentation address: packets go nowhere.
-    *service.leader.lock().unwrap() = "192.0.2.1:7400".to_owned();
+    // The leader's address never responds: nothing accepts connections from this listener.
+    let unresponsive = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    *service.leader.lock().unwrap() = unresponsive.local_addr().unwrap().to_string();
     let client = connect(&replicas);
     let started = Instant::now();
     for version in 1..=50 {
@@ -321,7 +323,7 @@ async fn client_leader_not_reachable_keeps_its_endpoint() {
 }
 
 #[tokio::test]
-async fn client_no_leader_until_the_deadline_was_never_sent() {
+async fn write_without_a_leader_is_never_sent() {
     let (service, replicas) = service(2);
     service.has_leader.store(false, Ordering::Relaxed);
     let client = Client::connect(options(&replicas).with_timeout(Duration::from_millis(700))).unwrap();
@@ -330,7 +332,7 @@ async fn client_no_leader_until_the_deadline_was_never_sent() {
     assert!(error.is_certain());
     let (first, second) = (replicas[0].address, replicas[1].address);
     let text = error.to_string();
-    assert!(text.starts_with("no replica took the request within 700ms; it was not executed; tried "), "{text}");
+    assert!(text.starts_with("no replica accepted the request within 700ms; it was not executed; tried "), "{text}");
     assert!(text.contains(&format!("{first} (no leader is known)")), "{text}");
     assert!(text.contains(&format!("{second} (no leader is known)")), "{text}");
     let error = client.kv().get("a").await.unwrap_err();
@@ -338,7 +340,7 @@ async fn client_no_leader_until_the_deadline_was_never_sent() {
 }
 
 #[tokio::test]
-async fn client_nobody_there_was_never_sent() {
+async fn unreachable_endpoints_are_listed_in_the_error() {
     let client = Client::connect(
         ClientOptions::new(["127.0.0.1:1", "no.such.name.invalid:7400"]).with_timeout(Duration::from_secs(1)),
     )
@@ -349,68 +351,72 @@ async fn client_nobody_there_was_never_sent() {
 }
 
 #[tokio::test]
-async fn client_answer_lost_is_unknown_then_resolved_as_executed() {
+async fn lost_response_resolves_as_executed() {
     let (service, replicas) = service(1);
     let client = connect(&replicas);
     client.kv().put("a", "first").await.unwrap();
-    // More than the attempts within the deadline.
-    service.swallow.store(100, Ordering::Relaxed);
+    // Drop more responses than the client can make attempts before its deadline.
+    service.drop_responses.store(100, Ordering::Relaxed);
     let impatient = client.with_timeout(Duration::from_millis(500));
     let error = impatient.kv().put("a", "second").await.unwrap_err();
     let ClientError::Unknown { ticket, .. } = error.clone() else { panic!("{error:?}") };
     assert!(!error.is_certain());
-    // What the replicas' logs call it: session and sequence.
-    assert!(error.to_string().contains("; logs call it s") && error.to_string().ends_with("#2"), "{error}");
+    // The message ends with the request's id: its session and sequence number.
+    assert!(
+        error.to_string().contains("; its id in the replica logs is s") && error.to_string().ends_with("#2"),
+        "{error}"
+    );
+    assert!(error.to_string().contains("`Client::resolve`"), "{error}");
     let resolution = client.resolve(ticket).await.unwrap();
     assert!(matches!(resolution, Resolution::Executed(_)), "{resolution:?}");
-    assert_eq!(client.resolve(ticket).await.unwrap(), resolution, "it is remembered");
+    assert_eq!(client.resolve(ticket).await.unwrap(), resolution, "the result is kept");
     assert_eq!(service.version("a"), 2);
-    // The session goes on.
-    service.swallow.store(0, Ordering::Relaxed);
+    // The session is still usable.
+    service.drop_responses.store(0, Ordering::Relaxed);
     assert_eq!(client.kv().put("a", "third").await, Ok(3));
 }
 
 #[tokio::test]
-async fn client_request_lost_is_unknown_then_resolved_as_cancelled() {
+async fn lost_request_resolves_as_cancelled() {
     let (service, replicas) = service(1);
     let client = connect(&replicas);
     client.kv().put("a", "first").await.unwrap();
-    replicas[0].faults.refuse_vaguely.store(true, Ordering::Relaxed);
+    replicas[0].faults.refuse_ambiguously.store(true, Ordering::Relaxed);
     let impatient = client.with_timeout(Duration::from_millis(300));
     let error = impatient.kv().put("a", "second").await.unwrap_err();
     let ClientError::Unknown { ticket, .. } = error else { panic!("{error:?}") };
-    assert!(matches!(impatient.resolve(ticket).await, Err(ClientError::Unknown { .. })), "nobody answers yet");
-    replicas[0].faults.refuse_vaguely.store(false, Ordering::Relaxed);
+    assert!(matches!(impatient.resolve(ticket).await, Err(ClientError::Unknown { .. })), "the replica still refuses");
+    replicas[0].faults.refuse_ambiguously.store(false, Ordering::Relaxed);
     assert_eq!(client.resolve(ticket).await.unwrap(), Resolution::Cancelled);
     assert_eq!(service.version("a"), 1);
 }
 
 #[tokio::test]
-async fn client_resolving_gives_up_in_its_own_time_whoever_else_asks_for_the_same() {
+async fn concurrent_resolves_keep_their_own_timeouts() {
     let (_service, replicas) = service(1);
     let client = connect(&replicas);
     client.kv().put("a", "first").await.unwrap();
-    replicas[0].faults.refuse_vaguely.store(true, Ordering::Relaxed);
+    replicas[0].faults.refuse_ambiguously.store(true, Ordering::Relaxed);
     let impatient = client.with_timeout(Duration::from_millis(300));
     let error = impatient.kv().put("a", "second").await.unwrap_err();
     let ClientError::Unknown { ticket, .. } = error else { panic!("{error:?}") };
     let patient = client.with_timeout(Duration::from_secs(60));
     tokio::select! {
         biased;
-        answer = patient.resolve(ticket) => panic!("nobody answers yet: {answer:?}"),
+        answer = patient.resolve(ticket) => panic!("the replica still refuses: {answer:?}"),
         answer = impatient.resolve(ticket) => assert!(matches!(answer, Err(ClientError::Unknown { .. })), "{answer:?}"),
     }
 }
 
 #[tokio::test]
-async fn client_callers_that_gave_up_take_no_answer_from_the_others() {
+async fn abandoned_calls_do_not_affect_other_calls() {
     let (_service, replicas) = service(1);
     let clients = (0..30).map(|_| connect(&replicas)).collect::<Vec<_>>();
     for client in &clients {
         client.kv().put("a", "first").await.unwrap();
     }
-    replicas[0].faults.refuse_vaguely.store(true, Ordering::Relaxed);
-    // Their deadlines follow each other so closely that some pass while others are being told.
+    replicas[0].faults.refuse_ambiguously.store(true, Ordering::Relaxed);
+    // The deadlines are so close together that some expire while the driver is completing others.
     let calls = clients.iter().flat_map(|client| {
         (0..60u64).map(|number| {
             let kv = client.with_timeout(Duration::from_millis(800) + Duration::from_micros(50 * number)).kv();
@@ -429,7 +435,7 @@ async fn client_callers_that_gave_up_take_no_answer_from_the_others() {
 }
 
 #[tokio::test]
-async fn client_session_evicted_in_flight_is_lost_and_the_next_call_works() {
+async fn eviction_loses_only_the_write_in_flight() {
     let (service, replicas) = service(1);
     let client = connect(&replicas);
     client.kv().put("a", "first").await.unwrap();
@@ -445,7 +451,7 @@ async fn client_session_evicted_in_flight_is_lost_and_the_next_call_works() {
 }
 
 #[tokio::test]
-async fn client_wrong_service_says_so() {
+async fn wrong_service_is_named_in_the_error() {
     let (_service, replicas) = service(2);
     let mut options = options(&replicas).with_timeout(Duration::from_millis(500));
     options.service_id = Some(ServiceId::from_bytes([6; 16]));
@@ -456,7 +462,7 @@ async fn client_wrong_service_says_so() {
 }
 
 #[tokio::test]
-async fn client_request_too_large_is_rejected() {
+async fn oversized_request_is_rejected() {
     let (_service, replicas) = service(1);
     let client = connect(&replicas);
     let error = client.kv().put("a", vec![0; 1 << 20]).await.unwrap_err();
@@ -468,25 +474,22 @@ async fn client_request_too_large_is_rejected() {
 }
 
 #[tokio::test]
-async fn client_key_empty_is_rejected() {
+async fn empty_key_is_rejected() {
     let (_service, replicas) = service(1);
     let error = connect(&replicas).kv().put("", "value").await.unwrap_err();
     assert!(matches!(error, ClientError::Rejected { .. }), "{error:?}");
 }
 
 #[tokio::test]
-async fn client_endpoint_malformed_is_refused() {
+async fn malformed_endpoint_is_rejected() {
     let refused = |endpoint: &str| Client::connect(ClientOptions::new([endpoint])).unwrap_err().to_string();
-    assert_eq!(
-        refused("http://a:7400"),
-        "endpoint \"http://a:7400\" is not host:port: leave out the scheme and any path"
-    );
-    assert_eq!(refused("a"), "endpoint \"a\" is not host:port: the port is missing; clients use 7400");
+    assert_eq!(refused("http://a:7400"), "endpoint \"http://a:7400\" is not host:port: remove the scheme and any path");
+    assert_eq!(refused("a"), "endpoint \"a\" is not host:port: the port is missing; the default client port is 7400");
     assert!(matches!(Client::connect(ClientOptions::new(Vec::<String>::new())), Err(ClientError::NoEndpoint)));
 }
 
 #[tokio::test]
-async fn client_closed_takes_no_more_calls() {
+async fn closed_client_rejects_calls() {
     let (_service, replicas) = service(1);
     let client = connect(&replicas);
     client.kv().put("a", "value").await.unwrap();

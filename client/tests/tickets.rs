@@ -1,4 +1,4 @@
-//! What a ticket tells, and whom: nobody is told of another request than its own.
+//! Tests that resolving a ticket never reports a wrong outcome or that of another request.
 
 mod fake;
 
@@ -8,32 +8,32 @@ use std::time::Duration;
 use fake::{Replica, Service, genesis};
 use lockstep_client::{Client, ClientError, ClientOptions, Ticket};
 
-/// A client of a service that loses each answer, and the ticket of a write that it was left in doubt about.
-async fn in_doubt(service: &Service, replica: &Replica) -> (Client, Ticket) {
+/// Returns a client and the ticket of a write that was executed but whose responses were all lost.
+async fn unknown_write(service: &Service, replica: &Replica) -> (Client, Ticket) {
     let client = Client::connect(ClientOptions::new([replica.address.to_string()])).unwrap();
     client.kv().put("a", "first").await.unwrap();
-    service.swallow.store(100, Ordering::Relaxed);
+    service.drop_responses.store(100, Ordering::Relaxed);
     let error = client.with_timeout(Duration::from_millis(500)).kv().put("a", "second").await.unwrap_err();
-    service.swallow.store(0, Ordering::Relaxed);
+    service.drop_responses.store(0, Ordering::Relaxed);
     let ClientError::Unknown { ticket, .. } = error else { panic!("{error:?}") };
     (client, ticket)
 }
 
 #[tokio::test]
-async fn ticket_of_a_closed_client_is_no_certain_no() {
+async fn ticket_of_a_closed_client_is_lost_not_rejected() {
     let service = Service::new(genesis());
     let replica = Replica::start(&service, 0);
-    let (client, ticket) = in_doubt(&service, &replica).await;
+    let (client, ticket) = unknown_write(&service, &replica).await;
     client.clone().close().await;
     let error = client.resolve(ticket).await.unwrap_err();
     assert!(matches!(error, ClientError::Lost { .. }) && !error.is_certain(), "{error}");
 }
 
 #[tokio::test]
-async fn ticket_of_another_client_is_unknown_to_this_one() {
+async fn ticket_of_another_client_is_lost() {
     let service = Service::new(genesis());
     let replica = Replica::start(&service, 0);
-    let (_client, ticket) = in_doubt(&service, &replica).await;
+    let (_client, ticket) = unknown_write(&service, &replica).await;
     let other = Client::connect(ClientOptions::new([replica.address.to_string()])).unwrap();
     for _ in 0..3 {
         other.kv().put("b", "value").await.unwrap();

@@ -1,9 +1,9 @@
-# promtool test rules: what makes each alert fire, and what does not. Run by charts/lint, on the rules as they stand in the file
-# and as the chart renders them for a release in namespace system that watches all namespaces. scoped_test.yaml has several releases.
+# promtool unit tests of when each alert fires. charts/lint runs them on the rule file, and on the rules that the chart
+# renders for a release in namespace `system` that watches all namespaces. scoped_test.yaml covers several releases.
 rule_files: [alerts.yaml]
 evaluation_interval: 30s
 tests:
-  - name: a service of three replicas that is well
+  - name: a healthy service of three replicas fires no alert
     interval: 30s
     input_series:
       - { series: 'lockstep_operator_resource_ready{namespace="system",resource_namespace="apps",resource="kv"}', values: "1x60" }
@@ -56,7 +56,7 @@ tests:
       - { series: 'lockstep_standbys{namespace="apps",service="kv",pod="kv-0"}', values: "0x60" }
       - { series: 'lockstep_replica_info{namespace="apps",service="kv",pod="kv-0",slot="r1"}', values: "1x60" }
       - { series: 'lockstep_ready{namespace="apps",service="kv",pod="kv-0"}', values: "0x60" }
-      # Another service, of which two voters are left.
+      # A second service, with two voters left.
       - { series: 'lockstep_voters{namespace="apps",service="two",pod="two-0"}', values: "3x60" }
       - { series: 'lockstep_leader_known{namespace="apps",service="two",pod="two-0"}', values: "1x60" }
       - { series: 'lockstep_standbys{namespace="apps",service="two",pod="two-0"}', values: "0x60" }
@@ -83,7 +83,7 @@ tests:
       - { series: 'lockstep_volume_size_bytes{namespace="apps",service="kv",pod="kv-0"}', values: "100x60" }
       - { series: 'lockstep_volume_available_bytes{namespace="apps",service="kv",pod="kv-0"}', values: "10x60" }
     promql_expr_test:
-      # Nobody is woken at once.
+      # Alerts with a `for` clause do not fire immediately.
       - expr: 'ALERTS{alertstate="firing",severity="critical"}'
         eval_time: 30s
         exp_samples:
@@ -109,20 +109,20 @@ tests:
           - { labels: '{alertname="LockstepVolumeFillingUp"}', value: 1 }
           - { labels: '{alertname="LockstepWalSlow"}', value: 1 }
 
-  - name: each sign of another state alone
+  - name: each sign of divergence fires on its own
     interval: 30s
     input_series:
-      # A quorum was against it at once: nothing but the fence is counted.
+      # Outvoted by a quorum immediately, so only the fence is counted.
       - { series: 'lockstep_fences_total{namespace="apps",service="kv",pod="fenced"}', values: "0x5 1x200" }
-      # It found a state that it cannot read.
+      # Found its state unreadable.
       - { series: 'lockstep_state_rebuilds_total{namespace="apps",service="kv",pod="unreadable"}', values: "0x5 1x200" }
-      # It had counted one when it was scraped first.
+      # Had already counted a divergence at its first scrape.
       - { series: 'process_start_time_seconds{namespace="apps",service="kv",pod="young"}', values: "0x200" }
       - { series: 'lockstep_state_rebuilds_total{namespace="apps",service="kv",pod="young"}', values: "_x5 1x200" }
-      # It restarted between two scrapes and counted one again.
+      # Restarted between two scrapes and counted another divergence.
       - { series: 'process_start_time_seconds{namespace="apps",service="kv",pod="again"}', values: "-7200x100 2990x100" }
       - { series: 'lockstep_fences_total{namespace="apps",service="kv",pod="again"}', values: "1x200" }
-      # What it counted is of no hour that is looked at.
+      # Its count is more than an hour old.
       - { series: 'process_start_time_seconds{namespace="apps",service="kv",pod="old"}', values: "-7200x200" }
       - { series: 'lockstep_fences_total{namespace="apps",service="kv",pod="old"}', values: "1x200" }
       - { series: 'process_start_time_seconds{namespace="apps",service="kv",pod="well"}', values: "0x200" }
@@ -140,10 +140,10 @@ tests:
         exp_samples:
           - { labels: '{pod="again"}', value: 1 }
 
-  - name: voters that are missing, and what does not hide them
+  - name: extra pods and duplicate scrapes do not hide a missing voter
     interval: 30s
     input_series:
-      # All three are there. Two releases scrape each of them.
+      # All three voters are present, and two releases scrape each of them.
       - { series: 'lockstep_voters{namespace="apps",service="well",pod="well-0",job="a"}', values: "3x60" }
       - { series: 'lockstep_standbys{namespace="apps",service="well",pod="well-0",job="a"}', values: "0x60" }
       - { series: 'lockstep_replica_info{namespace="apps",service="well",pod="well-0",job="a"}', values: "1x60" }
@@ -152,7 +152,7 @@ tests:
       - { series: 'lockstep_replica_info{namespace="apps",service="well",pod="well-0",job="b"}', values: "1x60" }
       - { series: 'lockstep_replica_info{namespace="apps",service="well",pod="well-1",job="b"}', values: "1x60" }
       - { series: 'lockstep_replica_info{namespace="apps",service="well",pod="well-2",job="b"}', values: "1x60" }
-      # Two of three, scraped twice.
+      # Two of three voters, each scraped twice.
       - { series: 'lockstep_voters{namespace="apps",service="twice",pod="twice-0",job="a"}', values: "3x60" }
       - { series: 'lockstep_standbys{namespace="apps",service="twice",pod="twice-0",job="a"}', values: "0x60" }
       - { series: 'lockstep_ready{namespace="apps",service="twice",pod="twice-0",job="a"}', values: "1x60" }
@@ -163,7 +163,7 @@ tests:
       - { series: 'lockstep_replica_info{namespace="apps",service="twice",pod="twice-1",job="a"}', values: "1x60" }
       - { series: 'lockstep_replica_info{namespace="apps",service="twice",pod="twice-0",job="b"}', values: "1x60" }
       - { series: 'lockstep_replica_info{namespace="apps",service="twice",pod="twice-1",job="b"}', values: "1x60" }
-      # Two of three, and a pod in the place of the third that does not belong to the service yet.
+      # Two of three voters, and a replacement pod that has not joined yet.
       - { series: 'lockstep_voters{namespace="apps",service="unborn",pod="unborn-0"}', values: "3x60" }
       - { series: 'lockstep_voters{namespace="apps",service="unborn",pod="unborn-2"}', values: "0x60" }
       - { series: 'lockstep_standbys{namespace="apps",service="unborn",pod="unborn-0"}', values: "0x60" }
@@ -172,7 +172,7 @@ tests:
       - { series: 'lockstep_ready{namespace="apps",service="unborn",pod="unborn-2"}', values: "0x60" }
       - { series: 'lockstep_replica_info{namespace="apps",service="unborn",pod="unborn-0"}', values: "1x60" }
       - { series: 'lockstep_replica_info{namespace="apps",service="unborn",pod="unborn-1"}', values: "1x60" }
-      # Two of three, and a pod that was removed and still runs. The leader knows; who led before it knows no more.
+      # Two of three voters, and a removed pod that is still running. Only the current leader's count matters.
       - { series: 'lockstep_voters{namespace="apps",service="removed",pod="removed-0"}', values: "3x60" }
       - { series: 'lockstep_voters{namespace="apps",service="removed",pod="removed-1"}', values: "3x60" }
       - { series: 'lockstep_voters_connected{namespace="apps",service="removed",pod="removed-0"}', values: "2x60" }
@@ -194,7 +194,7 @@ tests:
           - { labels: '{service="twice"}', value: 1 }
           - { labels: '{service="unborn"}', value: 1 }
 
-  - name: a damaged log is told for an hour, also if the replica starts once more
+  - name: a damaged log fires for an hour, even across a restart
     interval: 30s
     input_series:
       - { series: 'process_start_time_seconds{namespace="apps",service="kv",pod="once"}', values: "0x260" }
@@ -211,7 +211,7 @@ tests:
           - { labels: '{pod="once"}', value: 1 }
       - { expr: 'ALERTS{alertname="LockstepLogDamaged"}', eval_time: 100m, exp_samples: [] }
 
-  - name: a damaged file is told for an hour, whether a start finds it or a scrub, and a damaged log not twice
+  - name: a damaged file found at startup or by a scrub fires for an hour, and a damaged log fires only once
     interval: 30s
     input_series:
       - { series: 'process_start_time_seconds{namespace="apps",service="kv",pod="start"}', values: "0x400" }
@@ -234,16 +234,16 @@ tests:
           - { labels: '{pod="later"}', value: 1 }
       - { expr: 'ALERTS{alertname="LockstepFileDamaged"}', eval_time: 180m, exp_samples: [] }
 
-  - name: a pod that is another replica than before, and others that are not
+  - name: only a pod whose replica identity changed counts as replaced
     interval: 30s
     input_series:
-      # Its data was gone, and the new one took some minutes to join.
+      # Lost its data, and the new replica took some minutes to join.
       - { series: 'lockstep_replica_info{namespace="apps",service="kv",service_id="a",pod="kv-1",slot="r2",replica="x"}', values: "1x20" }
       - { series: 'lockstep_replica_info{namespace="apps",service="kv",service_id="a",pod="kv-1",slot="r4",replica="y"}', values: "_x29 1x200" }
-      # It only restarted, and two releases scrape it.
+      # Only restarted, and two releases scrape it.
       - { series: 'lockstep_replica_info{namespace="apps",service="kv",service_id="a",pod="kv-0",slot="r1",replica="z",job="a"}', values: "1x20 _x5 1x200" }
       - { series: 'lockstep_replica_info{namespace="apps",service="kv",service_id="a",pod="kv-0",slot="r1",replica="z",job="b"}', values: "1x200" }
-      # The service was deleted with its volumes, and another one has its name.
+      # The service was deleted with its volumes, and a new service has the same name.
       - { series: 'lockstep_replica_info{namespace="apps",service="new",service_id="b",pod="new-0",slot="r1",replica="v"}', values: "1x20" }
       - { series: 'lockstep_replica_info{namespace="apps",service="new",service_id="c",pod="new-0",slot="r1",replica="w"}', values: "_x29 1x200" }
     promql_expr_test:
@@ -268,7 +268,7 @@ tests:
           - labels: 'ALERTS{alertname="LockstepVolumeFillingUp",alertstate="firing",namespace="apps",pod="fast",service="kv",severity="warning"}'
             value: 1
 
-  - name: a service of one replica, which never survives a failure
+  - name: a single-replica service is not expected to be fault tolerant
     interval: 30s
     input_series:
       - { series: 'lockstep_voters{namespace="apps",service="one",pod="one-0"}', values: "1x60" }

@@ -1,5 +1,5 @@
-# promtool test rules, on the rules as the chart renders them for a release in namespace system-a that watches namespace apps-a.
-# Another release, in system-b, watches apps-b. Run by charts/lint.
+# promtool unit tests of alert scoping, run by charts/lint. The rules are rendered for a release in namespace system-a
+# that watches apps-a. A second release, in system-b, watches apps-b.
 rule_files: [alerts.yaml]
 evaluation_interval: 30s
 tests:
@@ -26,7 +26,7 @@ tests:
           - labels: 'ALERTS{alertname="LockstepOperatorDown",alertstate="firing",namespace="system-a",severity="warning"}'
             value: 1
 
-  - name: what is wrong with the other release and its services is left to its own alerts
+  - name: problems of the other release and its services fire no alert here
     interval: 30s
     input_series:
       - { series: 'lockstep_operator_leader{namespace="system-a"}', values: "1x60" }

@@ -20,26 +20,26 @@ spec:
       jsonPath: .status.conditions[?(@.type=="Ready")].status
       name: Ready
       type: string
-    - description: How many replicas shall vote
+    - description: The desired number of voters
       jsonPath: .spec.replicas
       name: Replicas
       type: integer
-    - description: How many replicas vote now
+    - description: The current number of voters
       jsonPath: .status.voters
       name: Voters
       type: integer
-    - description: The replica that orders requests now
+    - description: The pod of the current leader
       jsonPath: .status.leader
       name: Leader
       type: string
-    - description: Which failures the service survives
+    - description: The kind of failure that the service tolerates
       jsonPath: .spec.faultModel
       name: Fault model
       type: string
     - jsonPath: .metadata.creationTimestamp
       name: Age
       type: date
-    - description: Why it is not ready
+    - description: The reason why the service is not ready
       jsonPath: .status.conditions[?(@.type=="Ready")].message
       name: Why
       priority: 1
@@ -48,16 +48,18 @@ spec:
     schema:
       openAPIV3Schema:
         description: >-
-          A deterministic state machine that runs on several replicas, every one of which
-          executes the same requests in the same order, so that the service survives the
-          loss of replicas.
+          A replicated, deterministic state machine. Every replica executes the same
+          requests in the same order, so the service survives the loss of a minority of
+          replicas.
         properties:
           spec:
-            description: What the replicated service shall be.
+            description: The desired state of the service.
             properties:
               faultModel:
                 default: Crash
-                description: "Which failures the service survives. Crash: f of 2f+1 replicas may stop; none lies. Cannot change."
+                description: |-
+                  The kind of failure that the service tolerates. Crash: f of 2f+1 replicas may stop, but none is malicious.
+                  Immutable.
                 enum:
                 - Crash
                 type: string
@@ -66,14 +68,14 @@ spec:
                   rule: self == oldSelf
               image:
                 description: >-
-                  The image of the replicas, of release 0.1.0 or newer. The operator's default if
-                  left out.
+                  The replicas' container image, release 0.1.0 or newer. Defaults to the image
+                  configured in the operator.
                 maxLength: 512
                 minLength: 1
                 nullable: true
                 type: string
               imagePullPolicy:
-                description: When a node pulls the image.
+                description: The image pull policy, as in a pod.
                 enum:
                 - Always
                 - IfNotPresent
@@ -82,7 +84,7 @@ spec:
                 type: string
               logLevel:
                 description: |-
-                  How much the replicas log: error, warn, info, debug, trace or off, or a list with levels of modules, such as
+                  The replicas' log filter: error, warn, info, debug, trace or off, or a list with per-module levels such as
                   info,lockstep_replica=debug.
                 maxLength: 256
                 minLength: 1
@@ -90,18 +92,16 @@ spec:
                 type: string
                 x-kubernetes-validations:
                 - message: >-
-                    logLevel is error, warn, info, debug, trace or off, or a list with modules,
-                    such as info,lockstep_replica=debug
+                    logLevel must be error, warn, info, debug, trace or off, or a list such as
+                    info,lockstep_replica=debug
                   rule: >-
                     self.matches('^((?i:off|error|warn|info|debug|trace)|[A-Za-z0-9_:-]+=(?i:off|error|warn|info|debug|trace))(,((?i:off|error|warn|info|debug|trace)|[A-Za-z0-9_:-]+=(?i:off|error|warn|info|debug|trace)))*$')
               pod:
-                description: >-
-                  What may be chosen about the pods of the replicas; everything else about them
-                  is the operator's.
+                description: Settings for the replicas' pods. The operator manages all other pod fields.
                 nullable: true
                 properties:
                   affinity:
-                    description: Affinity and anti-affinity to nodes and pods.
+                    description: The pods' affinity and anti-affinity rules.
                     nullable: true
                     properties:
                       nodeAffinity:
@@ -941,12 +941,12 @@ spec:
                   annotations:
                     additionalProperties:
                       type: string
-                    description: Additional annotations of the pods.
+                    description: Additional pod annotations.
                     maxProperties: 32
                     nullable: true
                     type: object
                   imagePullSecrets:
-                    description: Secrets of this namespace for pulling the image.
+                    description: Image pull secrets in this namespace.
                     items:
                       description: >-
                         LocalObjectReference contains enough information to let you locate the
@@ -963,14 +963,14 @@ spec:
                   labels:
                     additionalProperties:
                       type: string
-                    description: Additional labels of the pods.
+                    description: Additional pod labels.
                     maxProperties: 32
                     nullable: true
                     type: object
                   nodeSelector:
                     additionalProperties:
                       type: string
-                    description: Labels that a node must have.
+                    description: The labels that a node must have.
                     nullable: true
                     type: object
                   priorityClassName:
@@ -981,8 +981,8 @@ spec:
                     type: string
                   resources:
                     description: >-
-                      CPU and memory, requests and limits, of each replica. A small request of both
-                      if left out.
+                      The CPU and memory requests and limits of each replica. Defaults to a small
+                      request of both.
                     nullable: true
                     properties:
                       limits:
@@ -1027,8 +1027,8 @@ spec:
                             This format is intended to make it difficult to use these numbers without writing some sort of special handling code in the hopes that that will cause implementors to also use a fixed point implementation.
                           x-kubernetes-int-or-string: true
                         description: >-
-                          What each replica may use at most, by resource name. A replica over its memory
-                          limit is killed, and comes back.
+                          The resource limits of each replica. A replica that exceeds its memory limit is
+                          killed and restarted.
                         nullable: true
                         type: object
                       requests:
@@ -1072,12 +1072,12 @@ spec:
 
                             This format is intended to make it difficult to use these numbers without writing some sort of special handling code in the hopes that that will cause implementors to also use a fixed point implementation.
                           x-kubernetes-int-or-string: true
-                        description: What the scheduler sets aside for each replica, by resource name.
+                        description: The resources that the scheduler reserves for each replica.
                         nullable: true
                         type: object
                     type: object
                   tolerations:
-                    description: Taints of nodes that the replicas tolerate.
+                    description: The node taints that the pods tolerate.
                     items:
                       description: >-
                         The pod this Toleration is attached to tolerates any taint that matches the
@@ -1118,8 +1118,8 @@ spec:
                     type: array
                   topologySpreadConstraints:
                     description: |-
-                      How the replicas spread over zones and nodes. Replaces the default, which spreads them over nodes where it can. A
-                      constraint without a label selector gets the one of this service's replicas.
+                      The spread of the pods over zones and nodes. Replaces the default, a best-effort spread over nodes. A constraint
+                      without a label selector selects this service's pods.
                     items:
                       description: >-
                         TopologySpreadConstraint specifies how to spread matching pods among the given
@@ -1229,74 +1229,77 @@ spec:
                     type: array
                 type: object
                 x-kubernetes-validations:
-                - message: "pod.labels may not start with app.kubernetes.io/ or lockstep.dev/: the operator owns those; use a prefix of your own"
+                - message: >-
+                    pod.labels must not use the reserved prefixes app.kubernetes.io/ and
+                    lockstep.dev/
                   rule: "!has(self.labels) || self.labels.all(key, !key.startsWith('app.kubernetes.io/') && !key.contains('lockstep.dev/'))"
-                - message: "pod.annotations may not start with lockstep.dev/: the operator owns those; use a prefix of your own"
+                - message: pod.annotations must not use the reserved prefix lockstep.dev/
                   rule: "!has(self.annotations) || self.annotations.all(key, !key.contains('lockstep.dev/'))"
               replicas:
                 description: |-
-                  How many replicas vote: 1, 3, 5 or 7. Of n = 2f+1 replicas f may fail. May change, also by kubectl scale: replicas come
-                  and go one by one. One that is scaled away goes with its volume claim, since it could never return.
+                  The number of voting replicas: 1, 3, 5 or 7. A service of 2f+1 replicas tolerates f failures. It can be changed,
+                  also with kubectl scale; replicas are added or removed one at a time. A removed replica can never rejoin, so its
+                  volume claim is deleted.
                 format: int32
                 type: integer
                 x-kubernetes-validations:
-                - message: "replicas must be 1, 3, 5 or 7: an even number survives no more failures than the odd number below it"
+                - message: "replicas must be 1, 3, 5 or 7: an even number tolerates no more failures than the odd number below it"
                   rule: self in [1, 3, 5, 7]
               serviceId:
-                description: "Adopts the kept volumes of an earlier service with this id: 32 hexadecimal digits. Leave it out for a new service."
+                description: |-
+                  The id (32 hexadecimal digits) of an earlier service whose retained volumes this resource adopts. Omit it for a
+                  new service.
                 maxLength: 64
                 nullable: true
                 type: string
                 x-kubernetes-validations:
-                - message: "serviceId is 32 lower-case hexadecimal digits: copy it from the condition that named the kept volumes, or from status.serviceId"
+                - message: "serviceId must be 32 lower-case hexadecimal digits: copy it from the condition that reports the retained volumes, or from status.serviceId"
                   rule: self.matches('^[0-9a-f]{32}$')
               snapshots:
                 default:
                   everyBytes: 64Mi
                   retainLogBytes: 256Mi
-                description: >-
-                  When the replicas take snapshots of their state, and how much log they keep
-                  beside them.
+                description: Snapshot frequency and log retention.
                 properties:
                   everyBytes:
                     default: 64Mi
                     description: |-
-                      A snapshot is taken after so many bytes of blocks, from 4Ki to 1Ti: small ones cost more writes, large ones more log
-                      on each volume. Cannot change.
+                      The amount of log between two snapshots, from 4Ki to 1Ti. Smaller values cause more disk writes, and larger
+                      values keep more log on each volume. Immutable.
                     maxLength: 32
                     type: string
                     x-kubernetes-validations:
-                    - message: everyBytes must be a quantity from 4Ki to 1Ti; 64Mi is usual
+                    - message: everyBytes must be a quantity from 4Ki to 1Ti; the default is 64Mi
                       rule: >-
                         isQuantity(self) && !quantity(self).isLessThan(quantity('4Ki')) &&
                         !quantity(self).isGreaterThan(quantity('1Ti'))
-                    - message: "everyBytes cannot change: all replicas take their snapshots at the same blocks, so it is part of the genesis; set it back, or create a new service"
+                    - message: "everyBytes cannot change: it is part of the genesis, so that all replicas take snapshots at the same blocks; revert it or create a new service"
                       rule: "!isQuantity(self) || !isQuantity(oldSelf) || quantity(self).compareTo(quantity(oldSelf)) == 0"
                   retainLogBytes:
                     default: 256Mi
                     description: |-
-                      Bytes of log below the snapshots that the leader keeps for a replica that lags but answers, from 0 to 1Pi; beyond,
-                      that one needs a snapshot, and if next to nothing is kept it may never catch up with a service that writes a lot. A
-                      change replaces the pods one by one.
+                      How much log the leader retains below its snapshots for a lagging but responsive replica, from 0 to 1Pi. A
+                      replica that lags further must install a snapshot. With a very small value, it may never catch up under heavy
+                      writes. Changing this causes a rolling restart.
                     maxLength: 32
                     type: string
                     x-kubernetes-validations:
-                    - message: retainLogBytes must be a quantity from 0 to 1Pi; 256Mi is usual
+                    - message: retainLogBytes must be a quantity from 0 to 1Pi; the default is 256Mi
                       rule: >-
                         isQuantity(self) && !quantity(self).isLessThan(quantity('0')) &&
                         !quantity(self).isGreaterThan(quantity('1Pi'))
                 type: object
               stateMachine:
-                description: The state machine that the replicas run. Cannot change.
+                description: The state machine that the replicas run. Immutable.
                 properties:
                   builtin:
                     description: |-
-                      A built-in machine, by name. KeyValue: put, get, delete, compare-and-set, range scans and transactions.
-                      KeyValueWithFaults: the same, but replicas go wrong on request; for exercises and tests only.
+                      The name of a built-in state machine. KeyValue: put, get, delete, compare-and-set, range scans and transactions.
+                      KeyValueWithFaults: the same with fault injection, for drills and tests only.
                     maxLength: 63
                     type: string
                     x-kubernetes-validations:
-                    - message: "unknown state machine: this release has the built-in machine KeyValue; set spec.stateMachine.builtin to KeyValue"
+                    - message: "unknown state machine: set spec.stateMachine.builtin to KeyValue"
                       rule: self in ['KeyValue', 'KeyValueWithFaults']
                 required:
                 - builtin
@@ -1305,37 +1308,39 @@ spec:
                 - message: "stateMachine cannot change: it is part of the genesis; create a new service"
                   rule: self == oldSelf
               storage:
-                description: Where each replica keeps its log and its snapshots.
+                description: The volumes that hold each replica's log and snapshots.
                 properties:
                   onDelete:
                     default: Keep
                     description: |-
-                      What becomes of the volumes when this resource is deleted. Keep: they stay, and a new resource of the same name may
-                      adopt them by their service id. Delete: they go with it, for good. A change counts within seconds, while the operator runs.
+                      What happens to the volumes when this resource is deleted. Keep: they are retained, and a new resource of the
+                      same name can adopt them through spec.serviceId. Delete: they are deleted permanently. A change takes effect
+                      within seconds, provided that the operator is running.
                     enum:
                     - Keep
                     - Delete
                     type: string
                   replaceAfter:
                     description: |-
-                      After which time, such as 10m, a replica is given up whose volume is tied to a host (kubernetes.io/hostname in the
-                      PersistentVolume's node affinity) that is gone or not ready, while the replica answers neither the operator nor its
-                      leader. Its volume claim and its pod are deleted, the pod by force, and a new replica comes in its place, while the
-                      others are a quorum. Counted from when the operator first sees it, which it notes on the claim. Set it if volumes are
-                      local to their nodes; one that other nodes can use, such as one of a zone, is never given up. Needs an operator that
-                      may read nodes and persistent volumes, so one for all namespaces. Never if left out.
+                      How long to wait, such as 10m, before replacing a replica whose volume is on an unreachable node. If unset, such
+                      a replica is never replaced. Set it for node-local volumes. It applies only if the PersistentVolume's node
+                      affinity names a host (kubernetes.io/hostname) that is gone or not ready, and the replica responds to neither
+                      the operator nor the leader. Zonal and other network volumes never qualify. The wait starts when the operator
+                      first observes this and records it on the claim. Afterwards, if the other replicas form a quorum, the operator
+                      deletes the claim, force-deletes the pod and adds a new replica. Requires an operator that watches all
+                      namespaces, because it must read nodes and persistent volumes.
                     maxLength: 8
                     nullable: true
                     type: string
                     x-kubernetes-validations:
                     - message: >-
-                        replaceAfter is a whole number of seconds, minutes or hours, such as 90s, 10m
-                        or 2h; leave it out for never
+                        replaceAfter must be a whole number of seconds, minutes or hours, such as 90s,
+                        10m or 2h; omit it to disable it
                       rule: self.matches('^[1-9][0-9]{0,5}[smh]$')
                   size:
                     description: |-
-                      The size of each replica's volume, such as 1Gi. May grow if the storage class allows it, never shrink: what no volume was
-                      granted can be taken back.
+                      The size of each replica's volume, such as 1Gi. It can grow if the storage class allows expansion. It cannot
+                      shrink, but an increase that no volume has received can be reverted.
                     maxLength: 32
                     type: string
                     x-kubernetes-validations:
@@ -1343,8 +1348,8 @@ spec:
                       rule: isQuantity(self) && quantity(self).isGreaterThan(quantity('0'))
                   storageClassName:
                     description: >-
-                      The storage class of the volumes; the cluster's default if left out. Cannot
-                      change.
+                      The storage class of the volumes. Defaults to the cluster's default class.
+                      Immutable.
                     maxLength: 253
                     minLength: 1
                     nullable: true
@@ -1353,7 +1358,7 @@ spec:
                 - size
                 type: object
                 x-kubernetes-validations:
-                - message: "storageClassName cannot change: volumes stay where they are; create a new service"
+                - message: "storageClassName cannot change: existing volumes cannot be moved; create a new service"
                   rule: >-
                     has(self.storageClassName) == has(oldSelf.storageClassName) &&
                     (!has(self.storageClassName) || self.storageClassName == oldSelf.storageClassName)
@@ -1363,13 +1368,14 @@ spec:
             - storage
             type: object
           status:
-            description: What the replicated service is, as the operator last saw it.
+            description: The state of the service, as last observed by the operator.
             nullable: true
             properties:
               conditions:
                 description: |-
-                  Ready: every replica is up to date and ready. Available: requests commit. FaultTolerant: one more replica may fail.
-                  Progressing: the operator is changing something. Degraded: something is wrong, and what to do about it.
+                  Ready: every replica is up to date and ready. Available: requests commit. FaultTolerant: one more replica may
+                  fail. Progressing: the operator is making a change. Degraded: something is wrong, and the message says what to
+                  do.
                 items:
                   description: >-
                     Condition contains details for one aspect of the current state of this API
@@ -1420,34 +1426,36 @@ spec:
                 - type
                 x-kubernetes-list-type: map
               genesis:
-                description: >-
-                  The genesis in its canonical bytes, as hexadecimal digits. Recorded here before
-                  the first replica sees it, once.
+                description: |-
+                  The genesis (the service's immutable initial configuration) in hexadecimal. It is recorded once, before any
+                  replica receives it.
                 maxLength: 4096
                 nullable: true
                 type: string
               leader:
-                description: The pod of the replica that orders requests now.
+                description: The pod of the current leader.
                 nullable: true
                 type: string
               members:
-                description: The voters, and the standbys on their way to become voters.
+                description: The voters, and the standbys that are waiting for promotion.
                 items:
-                  description: One voter or standby.
+                  description: A voter or standby.
                   properties:
                     pod:
-                      description: The pod that runs it; absent while none is known to.
+                      description: The pod that runs the member. Absent if none is known.
                       nullable: true
                       type: string
                     replicaId:
-                      description: "Its identity, minted with its data directory: 32 hexadecimal digits."
+                      description: >-
+                        The replica's identity (32 hexadecimal digits), generated with its data
+                        directory.
                       type: string
                     slot:
-                      description: Its number within the service, from 1; given once, never reused.
+                      description: The member's number within the service, from 1. Never reused.
                       format: int64
                       type: integer
                     standby:
-                      description: It has no vote yet.
+                      description: True for a non-voting member.
                       type: boolean
                   required:
                   - replicaId
@@ -1458,16 +1466,16 @@ spec:
                 - replicaId
                 x-kubernetes-list-type: map
               observedGeneration:
-                description: The generation of the spec that this status answers.
+                description: The generation of the spec that this status reflects.
                 format: int64
                 nullable: true
                 type: integer
               operation:
-                description: What the operator is in the middle of, if anything.
+                description: The operation in progress, if any.
                 nullable: true
                 properties:
                   kind:
-                    description: Which operation.
+                    description: The kind of operation.
                     enum:
                     - Bootstrap
                     - Roll
@@ -1478,20 +1486,20 @@ spec:
                     - Recover
                     type: string
                   newcomer:
-                    description: The identity of the replica that comes.
+                    description: The identity of the replica being added.
                     nullable: true
                     type: string
                   pod:
-                    description: The pod that it comes in.
+                    description: The pod of the replica being added.
                     nullable: true
                     type: string
                   since:
-                    description: When it began.
+                    description: The time at which the operation started.
                     format: date-time
                     nullable: true
                     type: string
                   step:
-                    description: The steps of changing the members.
+                    description: The next step of a membership change.
                     enum:
                     - AddStandby
                     - Join
@@ -1502,11 +1510,11 @@ spec:
                     nullable: true
                     type: string
                   target:
-                    description: What it acts on, such as a pod, or a member by its slot and identity.
+                    description: The object of the operation, such as a pod, or a member's slot and identity.
                     nullable: true
                     type: string
                   waitingFor:
-                    description: What it waits for.
+                    description: What the operation is waiting for.
                     nullable: true
                     type: string
                 required:
@@ -1514,32 +1522,34 @@ spec:
                 type: object
               readyReplicas:
                 default: 0
-                description: "How many replicas are ready: voters that are caught up and hear a leader."
+                description: "The number of ready replicas: voters that have caught up and are in contact with a leader."
                 format: int32
                 type: integer
               replicas:
                 default: 0
-                description: How many pods there are.
+                description: The number of pods.
                 format: int32
                 type: integer
               selector:
-                description: Selects the pods, for the scale subresource.
+                description: The label selector of the pods, for the scale subresource.
                 nullable: true
                 type: string
               serviceId:
-                description: "The id of the service, minted with its genesis: 32 hexadecimal digits. Keep it if you want to adopt kept volumes."
+                description: >-
+                  The service's id (32 hexadecimal digits), generated at bootstrap. It is needed
+                  to adopt retained volumes.
                 nullable: true
                 type: string
               volumeSize:
-                description: "The size that the largest volume was granted: spec.storage.size can be taken back to it, and no further."
+                description: >-
+                  The capacity of the largest volume. spec.storage.size can be reduced to this
+                  value, but no further.
                 maxLength: 32
                 nullable: true
                 type: string
               voters:
                 default: 0
-                description: >-
-                  How many replicas vote; on the way to another number of replicas not as many as
-                  asked for.
+                description: The number of voters. It differs from spec.replicas during scaling.
                 format: int32
                 type: integer
             type: object
@@ -1550,11 +1560,11 @@ spec:
         x-kubernetes-validations:
         - message: "metadata.name is too long for the DNS names and labels of the replicas: use at most 50 characters"
           rule: self.metadata.name.size() <= 50
-        - message: "metadata.name becomes a DNS label: use lower-case letters, digits and '-', start with a letter, end with a letter or digit"
+        - message: "metadata.name must be a DNS label: use lower-case letters, digits and '-', start with a letter, end with a letter or digit"
           rule: self.metadata.name.matches('^[a-z]([-a-z0-9]*[a-z0-9])?$')
-        - message: "status.genesis is recorded once and never changes: delete the resource to start another service"
+        - message: "status.genesis is immutable once recorded: delete the resource to start a new service"
           rule: "!has(oldSelf.status) || !has(oldSelf.status.genesis) || (has(self.status) && has(self.status.genesis) && self.status.genesis == oldSelf.status.genesis)"
-        - message: "spec.storage.size cannot shrink: a volume only grows; set it back to at least what it was, or to status.volumeSize"
+        - message: "spec.storage.size cannot shrink: set it to at least its previous value, or to status.volumeSize"
           rule: "!isQuantity(self.spec.storage.size) || !isQuantity(oldSelf.spec.storage.size) || !quantity(self.spec.storage.size).isLessThan(quantity(oldSelf.spec.storage.size)) || (has(self.status) && has(self.status.volumeSize) && isQuantity(self.status.volumeSize) && !quantity(self.spec.storage.size).isLessThan(quantity(self.status.volumeSize)))"
     served: true
     storage: true

@@ -1,10 +1,12 @@
-# Alerts on Lockstep's services and its operator: an ordinary rule file of Prometheus, which the chart puts into a PrometheusRule.
+# Alerts for Lockstep services and the operator. This is a plain Prometheus rule file, which the chart wraps in a
+# PrometheusRule.
 #
-# `namespace`, `pod` and `service` are labels that the chart's PodMonitors put on every target; `service` is the name of the
+# The chart's PodMonitors put the labels `namespace`, `pod` and `service` on every target. `service` is the name of the
 # ReplicatedService. Each alert has a section in docs/runbooks.md.
 #
-# Every selector begins with a matcher of `namespace` that takes any. The chart puts another in its place: for metrics of the
-# operator the namespace of the release, for those of services watchNamespace, or none if that is empty.
+# Every selector starts with a `namespace` matcher that matches everything. The chart replaces it with the release's
+# namespace for operator metrics. For replica metrics it substitutes watchNamespace, or drops the matcher if that is
+# empty.
 groups:
   - name: lockstep-service
     rules:
@@ -16,8 +18,8 @@ groups:
         annotations:
           summary: "Service {{ $labels.resource_namespace }}/{{ $labels.resource }} is not ready"
           description: >-
-            The operator has seen ReplicatedService {{ $labels.resource_namespace }}/{{ $labels.resource }} not Ready for five
-            minutes. Its conditions say why.
+            ReplicatedService {{ $labels.resource_namespace }}/{{ $labels.resource }} has not been Ready for five
+            minutes. See its conditions for the reason.
           runbook_url: docs/runbooks.md#lockstepservicenotready
       - alert: LockstepNoLeader
         expr: >-
@@ -29,8 +31,8 @@ groups:
         annotations:
           summary: "Service {{ $labels.namespace }}/{{ $labels.service }} has no leader"
           description: >-
-            No replica of {{ $labels.namespace }}/{{ $labels.service }} has heard a leader for a minute: nothing is written, and no
-            linearizable read is answered.
+            No replica of {{ $labels.namespace }}/{{ $labels.service }} has heard from a leader for one minute. Writes
+            and linearizable reads are unavailable.
           runbook_url: docs/runbooks.md#lockstepnoleader
       - alert: LockstepNotFaultTolerant
         expr: >-
@@ -41,14 +43,14 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "Service {{ $labels.namespace }}/{{ $labels.service }} survives no further failure"
+          summary: "Service {{ $labels.namespace }}/{{ $labels.service }} cannot tolerate another failure"
           description: >-
-            The leader of {{ $labels.namespace }}/{{ $labels.service }} reaches just a quorum of its voters. The service works; the
-            loss of one more replica stops it.
+            The leader of {{ $labels.namespace }}/{{ $labels.service }} reaches only a bare quorum of voters. The
+            service is available, but losing one more replica will stop it.
           runbook_url: docs/runbooks.md#lockstepnotfaulttolerant
       - alert: LockstepReplicaMissing
-        # The leader knows who does not answer it, whatever else is scraped: a pod that was removed, or one without a place yet.
-        # Whoever is not scraped is missed as well. A pod counts once, however many scrape it.
+        # The first term uses the leader's count of unresponsive voters, so a removed or not yet joined pod cannot hide
+        # a missing one. The second term counts members that are not scraped, counting each pod once.
         expr: >-
           max by (namespace, service) (
           lockstep_voters{namespace=~".*"} - lockstep_voters_connected{namespace=~".*"}
@@ -61,10 +63,10 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "Service {{ $labels.namespace }}/{{ $labels.service }} lacks {{ $value }} of its replicas"
+          summary: "Service {{ $labels.namespace }}/{{ $labels.service }} is missing {{ $value }} of its replicas"
           description: >-
-            {{ $value }} replicas of {{ $labels.namespace }}/{{ $labels.service }} have not answered the leader, or given no metrics,
-            for ten minutes: their pods do not run, or cannot be reached.
+            {{ $value }} replicas of {{ $labels.namespace }}/{{ $labels.service }} have not responded to the leader or
+            reported metrics for ten minutes. Their pods are not running or are unreachable.
           runbook_url: docs/runbooks.md#lockstepreplicamissing
       - alert: LockstepReplicaNotReady
         expr: lockstep_ready{namespace=~".*"} == 0
@@ -74,8 +76,8 @@ groups:
         annotations:
           summary: "Replica {{ $labels.namespace }}/{{ $labels.pod }} is not ready"
           description: >-
-            Pod {{ $labels.pod }} of service {{ $labels.namespace }}/{{ $labels.service }} runs, and has not been ready for ten
-            minutes: it lags, hears no leader, is fenced, or does not belong to the service yet.
+            Pod {{ $labels.pod }} of service {{ $labels.namespace }}/{{ $labels.service }} is running but has not been
+            ready for ten minutes. It is lagging, has no leader, is fenced, or has not joined the service yet.
           runbook_url: docs/runbooks.md#lockstepreplicanotready
       - alert: LockstepReplicaFenced
         expr: lockstep_fenced{namespace=~".*"} == 1
@@ -83,15 +85,15 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "Replica {{ $labels.namespace }}/{{ $labels.pod }} is fenced: its state is not that of the others"
+          summary: "Replica {{ $labels.namespace }}/{{ $labels.pod }} is fenced: its state is wrong or unreadable"
           description: >-
-            A quorum executed the same requests with another result than pod {{ $labels.pod }}, or its state cannot be read. It answers
-            no reads until its state is built anew, which has not succeeded within a minute.
+            The state of pod {{ $labels.pod }} differs from that of a quorum, or is unreadable. The replica serves no
+            reads until it has rebuilt its state, which has taken more than one minute.
           runbook_url: docs/runbooks.md#lockstepreplicafenced
       - alert: LockstepDiverged
-        # A replica that a quorum is against is fenced at once and counts no divergence; one that finds its fence or a state that
-        # it cannot read as it starts counts just the rebuild. increase() misses what was counted before the first scrape of a
-        # process, and a restart in between; a counter above 0 of a process that is younger than an hour is of this hour, too.
+        # A replica that disagrees with a quorum is fenced immediately and counts no divergence. One that finds a fence
+        # or an unreadable state at startup counts only a rebuild. increase() misses events before a process's first
+        # scrape, so a nonzero counter also fires if the process is less than an hour old.
         expr: >-
           lockstep_state_in_doubt{namespace=~".*"} == 1
           or increase(lockstep_divergences_total{namespace=~".*"}[1h]) > 0
@@ -106,11 +108,11 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "Replicas of {{ $labels.namespace }}/{{ $labels.service }} had different states, or one that could not be read"
+          summary: "A replica of {{ $labels.namespace }}/{{ $labels.service }} had a diverged or unreadable state"
           description: >-
-            Pod {{ $labels.pod }} found within the last hour that another replica has another state, that its own is not that of a
-            quorum, or that its own cannot be read. The service puts it right by itself; what caused it, memory, a disk or a machine
-            that is not deterministic, is still there.
+            Within the last hour, pod {{ $labels.pod }} found that replica states differ or that its own state is
+            unreadable. The service repairs this automatically, but the cause remains: faulty memory, a faulty disk or
+            a nondeterministic state machine.
           runbook_url: docs/runbooks.md#lockstepdiverged
       - alert: LockstepReplicaLags
         expr: lockstep_lag_blocks{namespace=~".*"} > 1000
@@ -120,18 +122,18 @@ groups:
         annotations:
           summary: "Replica {{ $labels.namespace }}/{{ $labels.pod }} lags {{ $value }} blocks behind the leader"
           description: >-
-            Pod {{ $labels.pod }} of service {{ $labels.namespace }}/{{ $labels.service }} has been more than 1000 blocks behind for
-            five minutes. While it lags it gets no requests and is of no help if another one fails.
+            Pod {{ $labels.pod }} of service {{ $labels.namespace }}/{{ $labels.service }} has been more than 1000
+            blocks behind for five minutes. While it lags, it receives no requests and cannot cover for a failure.
           runbook_url: docs/runbooks.md#lockstepreplicalags
       - alert: LockstepLeaderChanges
         expr: max by (namespace, service) (increase(lockstep_leader_changes_total{namespace=~".*"}[15m])) > 4
         labels:
           severity: warning
         annotations:
-          summary: "Service {{ $labels.namespace }}/{{ $labels.service }} changes its leader again and again"
+          summary: "Service {{ $labels.namespace }}/{{ $labels.service }} changes its leader frequently"
           description: >-
-            The leader of {{ $labels.namespace }}/{{ $labels.service }} changed more than four times within a quarter of an hour. Each
-            change holds requests up for half a second or more.
+            The leader of {{ $labels.namespace }}/{{ $labels.service }} changed more than four times in 15 minutes.
+            Each change delays requests by half a second or more.
           runbook_url: docs/runbooks.md#lockstepleaderchanges
       - alert: LockstepRequestsSlow
         expr: >-
@@ -142,8 +144,8 @@ groups:
         annotations:
           summary: "Writes to {{ $labels.namespace }}/{{ $labels.service }} are slow"
           description: >-
-            One write in a hundred to {{ $labels.namespace }}/{{ $labels.service }} has taken longer than
-            {{ $value | humanizeDuration }} for ten minutes.
+            The p99 write latency of {{ $labels.namespace }}/{{ $labels.service }} has exceeded one second for ten
+            minutes. It is now {{ $value | humanizeDuration }}.
           runbook_url: docs/runbooks.md#locksteprequestsslow
       - alert: LockstepRequestsRefused
         expr: >-
@@ -157,13 +159,14 @@ groups:
         annotations:
           summary: "Service {{ $labels.namespace }}/{{ $labels.service }} refuses {{ $value | humanizePercentage }} of its requests"
           description: >-
-            Replicas of {{ $labels.namespace }}/{{ $labels.service }} have refused more than one request in a hundred for five minutes.
-            Clients try again until their own deadline.
+            Replicas of {{ $labels.namespace }}/{{ $labels.service }} have refused more than 1% of requests for five
+            minutes. Clients retry until their deadline.
           runbook_url: docs/runbooks.md#locksteprequestsrefused
   - name: lockstep-disk
     rules:
       - alert: LockstepLogDamaged
-        # Only a start counts, so a counter above 0 is of the hour in which the process began. Another start may follow it.
+        # The counter increases only at startup, so it matters in a process's first hour. max_over_time() keeps the
+        # alert firing across a further restart.
         expr: >-
           max_over_time(lockstep_log_repairs_total{namespace=~".*"}[1h]) > 0
           and time() - process_start_time_seconds{namespace=~".*"} < 3600
@@ -172,11 +175,12 @@ groups:
         annotations:
           summary: "The log of replica {{ $labels.namespace }}/{{ $labels.pod }} was damaged"
           description: >-
-            Pod {{ $labels.pod }} started within the last hour and found what it had written damaged. The other replicas of
-            {{ $labels.namespace }}/{{ $labels.service }} bring what is missing; the disk that damaged it is still there.
+            Pod {{ $labels.pod }} found its log corrupted when it started within the last hour. It fetches the missing
+            blocks from the other replicas of {{ $labels.namespace }}/{{ $labels.service }}, but check its disk.
           runbook_url: docs/runbooks.md#locksteplogdamaged
       - alert: LockstepFileDamaged
-        # What a start finds is counted before the first scrape, so that no increase is seen. A damaged log has an alert of its own.
+        # Damage found at startup is counted before the first scrape, so increase() misses it. A damaged log has its own
+        # alert.
         expr: >-
           (increase(lockstep_damaged_files_total{namespace=~".*"}[1h]) > 0
           or max_over_time(lockstep_damaged_files_total{namespace=~".*"}[1h]) > 0
@@ -188,11 +192,11 @@ groups:
         annotations:
           summary: "Replica {{ $labels.namespace }}/{{ $labels.pod }} found a damaged file"
           description: >-
-            Within the last hour pod {{ $labels.pod }} found a file of its data damaged, missing or unreadable; its log names it.
-            It repairs that by itself; whatever damaged it is still there.
+            Within the last hour, pod {{ $labels.pod }} found a corrupted, missing or unreadable data file, which its
+            log output names. The replica repairs the file automatically, but the cause remains.
           runbook_url: docs/runbooks.md#lockstepfiledamaged
       - alert: LockstepReplicaReplaced
-        # An identity comes with an empty data directory. A pod with two had one, lost what it stored, and is a new replica.
+        # A replica generates a new identity on an empty data directory, so a pod with two identities has lost its data.
         expr: >-
           count by (namespace, service, service_id, pod) (
           group by (namespace, service, service_id, pod, replica) (last_over_time(lockstep_replica_info{namespace=~".*"}[1h]))
@@ -200,10 +204,10 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "Replica {{ $labels.namespace }}/{{ $labels.pod }} had lost its data and was replaced"
+          summary: "Replica {{ $labels.namespace }}/{{ $labels.pod }} lost its data and was replaced"
           description: >-
-            Pod {{ $labels.pod }} of service {{ $labels.namespace }}/{{ $labels.service }} is another replica than it was within the
-            last hour: its volume, or the data directory on it, was gone or had been emptied.
+            Pod {{ $labels.pod }} of service {{ $labels.namespace }}/{{ $labels.service }} changed its replica identity
+            within the last hour. Its volume or data directory was lost or emptied.
           runbook_url: docs/runbooks.md#lockstepreplicareplaced
       - alert: LockstepSnapshotTrouble
         expr: lockstep_snapshot_trouble{namespace=~".*"} == 1
@@ -211,10 +215,10 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "Replica {{ $labels.namespace }}/{{ $labels.pod }} has trouble with its data"
+          summary: "Replica {{ $labels.namespace }}/{{ $labels.pod }} has a snapshot or storage error"
           description: >-
-            The last snapshot of pod {{ $labels.pod }} was not written, not read or not fetched, and none since: its log is not cut
-            meanwhile and grows. Or part of its log has rotted on the disk.
+            Pod {{ $labels.pod }} failed to write, read or fetch its last snapshot, so its log is not compacted and
+            keeps growing. Alternatively, it found latent corruption in its log.
           runbook_url: docs/runbooks.md#lockstepsnapshottrouble
       - alert: LockstepWalSlow
         expr: >-
@@ -227,8 +231,8 @@ groups:
         annotations:
           summary: "The disk of replica {{ $labels.namespace }}/{{ $labels.pod }} is slow"
           description: >-
-            One sync in a hundred of the log of pod {{ $labels.pod }} has taken longer than {{ $value | humanizeDuration }} for ten
-            minutes. Every write waits for the disks of a majority.
+            The p99 log sync latency of pod {{ $labels.pod }} has exceeded 100 ms for ten minutes. It is now
+            {{ $value | humanizeDuration }}. Every write waits for the disks of a quorum.
           runbook_url: docs/runbooks.md#lockstepwalslow
       - alert: LockstepVolumeFillingUp
         expr: >-
@@ -239,15 +243,15 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "The volume of replica {{ $labels.namespace }}/{{ $labels.pod }} fills up"
+          summary: "The volume of replica {{ $labels.namespace }}/{{ $labels.pod }} is filling up"
           description: >-
-            {{ $value | humanizePercentage }} of the volume of pod {{ $labels.pod }} is left, or what is left will be gone within four
-            hours at the pace of the last one. A replica without room for its log stops.
+            The volume of pod {{ $labels.pod }} is {{ $value | humanizePercentage }} free. It is nearly full, or will be
+            full within four hours at the last hour's rate. A replica stops when it cannot write its log.
           runbook_url: docs/runbooks.md#lockstepvolumefillingup
   - name: lockstep-operator
     rules:
       - alert: LockstepOperatorDown
-        # Of each namespace: an operator that leads elsewhere does not look at what this one looks at.
+        # Evaluated per namespace, because an operator in another namespace may watch different services.
         expr: >-
           max by (namespace) (lockstep_operator_leader{namespace=~".*"}) == 0
           or absent(lockstep_operator_leader{namespace=~".*"})
@@ -255,10 +259,10 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "No Lockstep operator is at work{{ with $labels.namespace }} in {{ . }}{{ end }}"
+          summary: "No Lockstep operator is active{{ with $labels.namespace }} in {{ . }}{{ end }}"
           description: >-
-            No operator has held the lease for five minutes, or none is scraped. Services go on; nothing that is lost is replaced, and
-            no change of a resource is carried out.
+            No operator has held the lease or been scraped for five minutes. Services keep running, but lost replicas
+            are not replaced and changes to resources are not applied.
           runbook_url: docs/runbooks.md#lockstepoperatordown
       - alert: LockstepReconcileErrors
         expr: sum by (namespace) (increase(lockstep_operator_passes_total{namespace=~".*",result="failed"}[15m])) > 5
@@ -266,8 +270,8 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "The Lockstep operator in {{ $labels.namespace }} fails again and again"
+          summary: "The Lockstep operator in {{ $labels.namespace }} is failing to reconcile"
           description: >-
-            More than five looks of the operator at its resources failed within a quarter of an hour. Its log and the conditions of the
-            resources say what.
+            More than five reconciles failed in 15 minutes. See the operator's log and the conditions of its resources
+            for the errors.
           runbook_url: docs/runbooks.md#lockstepreconcileerrors

@@ -1,4 +1,4 @@
-{{/* The name of all objects: the release's, with the chart's unless it is in there already. */}}
+{{/* The base name of all objects: the release name, plus the chart name unless the release name contains it. */}}
 {{- define "lockstep.fullname" -}}
 {{- $name := default .Chart.Name .Values.nameOverride -}}
 {{- if contains $name .Release.Name -}}
@@ -8,7 +8,7 @@
 {{- end -}}
 {{- end -}}
 
-{{/* Cluster-wide names hold the namespace, so that releases of one name do not meet. */}}
+{{/* Cluster-scoped names include the namespace, so that releases with the same name do not collide. */}}
 {{- define "lockstep.clustername" -}}
 {{- printf "%s:%s" .Release.Namespace (include "lockstep.fullname" .) -}}
 {{- end -}}
@@ -30,7 +30,7 @@ helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version | replace "+" "_" }}
 {{- if .Values.serviceAccount.create -}}
 {{- default (include "lockstep.fullname" .) .Values.serviceAccount.name -}}
 {{- else -}}
-{{- required "serviceAccount.name is needed when serviceAccount.create is false" .Values.serviceAccount.name -}}
+{{- required "serviceAccount.name is required when serviceAccount.create is false" .Values.serviceAccount.name -}}
 {{- end -}}
 {{- end -}}
 
@@ -42,7 +42,7 @@ helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version | replace "+" "_" }}
 {{- end -}}
 {{- end -}}
 
-{{/* What the operator may do with the resources that it watches. Nothing else, and nothing outside their namespaces. */}}
+{{/* The operator's permissions in the namespaces that it watches. */}}
 {{- define "lockstep.rules" -}}
 - apiGroups: [lockstep.dev]
   resources: [replicatedservices]
@@ -59,17 +59,17 @@ helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version | replace "+" "_" }}
 - apiGroups: [policy]
   resources: [poddisruptionbudgets]
   verbs: [get, list, watch, create, patch]
-# By name only: the admin token of each service. Never listed or watched.
+# Each service's admin token is read by name. Secrets are never listed or watched.
 - apiGroups: [""]
   resources: [secrets]
   verbs: [get, create]
-# Sick pods are deleted; pods that are well are evicted, so that disruption budgets are kept.
+# Unhealthy pods are deleted. Healthy pods are evicted, which respects disruption budgets.
 - apiGroups: [""]
   resources: [pods]
   verbs: [list, watch, delete]
 {{- if not .Values.watchNamespace }}
-# Where the volume of a pod that does not answer can be used, and what became of that host. Neither belongs to a namespace: an
-# operator for one namespace gives no volume up, whatever spec.storage.replaceAfter says.
+# Used to determine whether a silent pod's volume is tied to an unreachable node. Both kinds are cluster-scoped, so
+# spec.storage.replaceAfter has no effect if the operator watches a single namespace.
 - apiGroups: [""]
   resources: [nodes]
   verbs: [get, list]
@@ -80,9 +80,8 @@ helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version | replace "+" "_" }}
 - apiGroups: [""]
   resources: [pods/eviction]
   verbs: [create]
-# To see whether they are being deleted, to note what is on them and with what they go, and to grow them. Deleted are those of
-# replicas that were removed from their service, and, where spec.storage.replaceAfter is set, those tied to a host that is gone or
-# not ready.
+# The operator reads claims to notice their deletion, and patches them to set annotations, ownership and size. It
+# deletes the claims of removed replicas and, if spec.storage.replaceAfter is set, claims tied to an unreachable node.
 - apiGroups: [""]
   resources: [persistentvolumeclaims]
   verbs: [get, list, patch, delete]

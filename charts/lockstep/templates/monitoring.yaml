@@ -1,6 +1,6 @@
 {{- $monitoring := .Values.monitoring }}
 {{- if $monitoring.podMonitor.enabled }}
-# The replicas of all services that this operator watches. `service` on what is scraped is the name of the ReplicatedService.
+# Scrapes the replicas of all watched services. The `service` label is set to the name of the ReplicatedService.
 apiVersion: monitoring.coreos.com/v1
 kind: PodMonitor
 metadata:
@@ -62,8 +62,8 @@ metadata:
     {{- end }}
     {{- include "lockstep.labels" . | nindent 4 }}
 spec:
-  {{- /* What Prometheus fills in, in double braces, is left as it stands. Each release looks at its own operator, and at the
-  services that this one watches: another release has alerts of its own. */}}
+  {{- /* The alerts are loaded as a file, so Helm leaves their Prometheus templates intact. Their selectors are scoped
+  to this release's operator and to the services that it watches, because other releases have their own alerts. */}}
   {{- $any := "namespace=~\".*\"" }}
   {{- $operators := printf "${1}namespace=%q" .Release.Namespace }}
   {{- $alerts := regexReplaceAll "(lockstep_operator_[a-z_]+\\{)namespace=~\"\\.\\*\"" (.Files.Get "monitoring/alerts.yaml") $operators }}
@@ -76,7 +76,7 @@ spec:
 {{- end }}
 {{- if $monitoring.dashboard.enabled }}
 ---
-# Taken up by the sidecar of Grafana's chart, which looks for this label.
+# Grafana's dashboard sidecar finds this ConfigMap by its label.
 apiVersion: v1
 kind: ConfigMap
 metadata:

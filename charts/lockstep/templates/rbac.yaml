@@ -1,5 +1,5 @@
 {{- if .Values.rbac.create }}
-# What is watched: one namespace, or all of them.
+# Permissions in the watched namespace, or in all namespaces.
 apiVersion: rbac.authorization.k8s.io/v1
 {{- if .Values.watchNamespace }}
 kind: Role
@@ -40,7 +40,7 @@ subjects:
     name: {{ include "lockstep.account" . }}
     namespace: {{ .Release.Namespace }}
 ---
-# One operator at a time.
+# Permissions for leader election.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata:

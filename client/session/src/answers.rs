@@ -1,17 +1,20 @@
-//! What an answer means. Any answer of the log counts, also to an attempt that was given up; a refusal counts only if the
-//! attempt was the latest.
+//! Handling of the replicas' answers.
+//!
+//! An outcome from the log is always valid, even if it answers an attempt that has been superseded. A refusal triggers
+//! a retry only if it answers the latest attempt.
 
 use lockstep_types::{Outcome as LogOutcome, SessionId};
 
-use crate::session::{Attempt, Closing, Life, Place, Subject, complete};
+use crate::session::{Attempt, Closing, Lifecycle, Subject, TicketState, complete};
 use crate::window::{Phase, Window};
 use crate::{Action, Answer, AttemptId, Doubt, Micros, Outcome, Refusal, RefusalKind, Rejection, Session, Ticket};
 
-/// Microseconds for which a replica may refuse a read as too much before another one is asked. Reads of our own are over by then.
+/// How long one replica may refuse a read as overloaded before the read moves to another replica. This client's own
+/// earlier reads have finished by then, so they cannot be the cause.
 const OVERLOADED_MAX: Micros = 2_000_000;
 
 impl Session {
-    /// Takes the answer to an attempt; an unknown attempt is one that no longer matters.
+    /// Handles the answer to an attempt. Answers to attempts that are not tracked any more are ignored.
     pub(crate) fn answered(&mut self, now: Micros, id: AttemptId, answer: Answer, out: &mut Vec<Action>) {
         let Some(attempt) = self.attempts.remove(&id) else { return };
         let latest = self.current.remove(&id);
@@ -19,7 +22,7 @@ impl Session {
             Answer::Refused(refusal) => refusal,
             Answer::Outcome(outcome) => {
                 self.router.answered();
-                return self.log_answered(now, &attempt, latest, outcome, out);
+                return self.on_outcome(now, &attempt, latest, outcome, out);
             }
             Answer::Invalid { reason } => {
                 self.router.answered();
@@ -27,16 +30,17 @@ impl Session {
             }
         };
         let Refusal { kind, never_proposed, leader } = refusal;
-        self.count_down(&attempt, !never_proposed);
+        self.release_attempt(&attempt, !never_proposed);
         if latest {
             self.due.insert(attempt.subject);
-            let kind = self.take_for(now, kind, attempt.subject);
+            let kind = self.escalate_overload(now, kind, attempt.subject);
             self.reroute(now, kind, leader);
         }
     }
 
-    /// A replica may have no room for large answers for long, while it takes all else: then such a read goes elsewhere.
-    fn take_for(&mut self, now: Micros, kind: RefusalKind, subject: Subject) -> RefusalKind {
+    /// Turns a persistent `Overloaded` refusal of a read into `Unavailable`, so that another replica is tried. A
+    /// replica can lack the memory budget for large responses for a long time while it serves everything else.
+    fn escalate_overload(&mut self, now: Micros, kind: RefusalKind, subject: Subject) -> RefusalKind {
         match subject {
             Subject::Read(ticket) if kind == RefusalKind::Overloaded => {
                 let Some(read) = self.reads.get_mut(&ticket) else { return kind };
@@ -50,14 +54,7 @@ impl Session {
         }
     }
 
-    fn log_answered(
-        &mut self,
-        now: Micros,
-        attempt: &Attempt,
-        latest: bool,
-        outcome: LogOutcome,
-        out: &mut Vec<Action>,
-    ) {
+    fn on_outcome(&mut self, now: Micros, attempt: &Attempt, latest: bool, outcome: LogOutcome, out: &mut Vec<Action>) {
         match attempt.subject {
             Subject::Open => match outcome {
                 LogOutcome::SessionOpened { session } => self.opened(now, session),
@@ -69,7 +66,7 @@ impl Session {
                 | LogOutcome::AlreadyAcknowledged
                 | LogOutcome::Evicted
                 | LogOutcome::Invalid { .. }
-                | LogOutcome::SnapshotPoint { .. } => self.try_later(now, attempt, latest),
+                | LogOutcome::SnapshotPoint { .. } => self.retry_later(now, attempt, latest),
             },
             Subject::Close => self.closed(out),
             Subject::Read(ticket) => match outcome {
@@ -82,18 +79,18 @@ impl Session {
                 | LogOutcome::AlreadyAcknowledged
                 | LogOutcome::Evicted
                 | LogOutcome::Invalid { .. }
-                | LogOutcome::SnapshotPoint { .. } => self.try_later(now, attempt, latest),
+                | LogOutcome::SnapshotPoint { .. } => self.retry_later(now, attempt, latest),
             },
             Subject::Sequence(sequence) => {
                 if attempt.incarnation == self.incarnation {
                     self.used_at = now;
-                    self.sequence_answered(now, attempt, sequence, latest, outcome, out);
+                    self.on_sequence_outcome(now, attempt, sequence, latest, outcome, out);
                 }
             }
         }
     }
 
-    fn sequence_answered(
+    fn on_sequence_outcome(
         &mut self,
         now: Micros,
         attempt: &Attempt,
@@ -108,34 +105,35 @@ impl Session {
                 self.settle(sequence, Outcome::Rejected { reason: Rejection::Cancelled }, out);
             }
             LogOutcome::Gap { expected } => {
-                // What was acknowledged before it was sent cannot be missing: the session's table is not ours any more.
+                // A sequence number that was acknowledged before this attempt cannot be missing. If it is, the service
+                // has lost this session's state.
                 if expected <= attempt.acknowledged {
-                    self.lose(out);
+                    self.session_lost(out);
                 } else {
-                    self.try_later(now, attempt, latest);
+                    self.retry_later(now, attempt, latest);
                 }
             }
             LogOutcome::OverWindow { limit } => {
-                self.window.narrow(limit);
-                self.try_later(now, attempt, latest);
+                self.window.shrink(limit);
+                self.retry_later(now, attempt, latest);
             }
             LogOutcome::AlreadyAcknowledged => {
                 self.settle(sequence, Outcome::Unknown { reason: Doubt::Forgotten }, out);
             }
             LogOutcome::Evicted => {
-                self.count_down(attempt, true);
-                self.lose(out);
+                self.release_attempt(attempt, true);
+                self.session_lost(out);
             }
             LogOutcome::Invalid { reason } => self.invalid(now, attempt, latest, reason.to_string(), out),
             LogOutcome::SessionOpened { .. } | LogOutcome::SessionClosed | LogOutcome::SnapshotPoint { .. } => {
-                self.try_later(now, attempt, latest);
+                self.retry_later(now, attempt, latest);
             }
         }
     }
 
-    /// The log has not recorded anything: the same again, a little later.
-    fn try_later(&mut self, now: Micros, attempt: &Attempt, latest: bool) {
-        self.count_down(attempt, true);
+    /// Retries after a backoff, because the answer did not settle the attempt's subject.
+    fn retry_later(&mut self, now: Micros, attempt: &Attempt, latest: bool) {
+        self.release_attempt(attempt, true);
         if latest {
             self.due.insert(attempt.subject);
             self.reroute(now, RefusalKind::Overloaded, None);
@@ -144,45 +142,45 @@ impl Session {
 
     fn invalid(&mut self, now: Micros, attempt: &Attempt, latest: bool, reason: String, out: &mut Vec<Action>) {
         match attempt.subject {
-            Subject::Open => self.try_later(now, attempt, latest),
+            Subject::Open => self.retry_later(now, attempt, latest),
             Subject::Close => self.closed(out),
             Subject::Read(ticket) => {
                 let outcome = Outcome::Rejected { reason: Rejection::Invalid { reason } };
                 self.read_done(ticket, outcome, out);
             }
             Subject::Sequence(_) if attempt.incarnation != self.incarnation => {}
-            Subject::Sequence(_) if !attempt.executes => self.lose(out),
+            Subject::Sequence(_) if !attempt.executes => self.session_lost(out),
             Subject::Sequence(sequence) => {
-                self.count_down(attempt, false);
+                self.release_attempt(attempt, false);
                 let Some(write) = self.window.writes.get_mut(&sequence) else { return };
                 if write.phase != Phase::Executing {
                     return;
                 }
                 let ticket = write.request.ticket;
                 self.deadlines.remove(&(write.request.deadline, ticket));
-                if write.is_untouched() {
+                if write.is_unproposed() {
                     write.phase = Phase::Discarding;
-                    self.places.remove(&ticket);
+                    self.tickets.remove(&ticket);
                     complete(out, ticket, Outcome::Rejected { reason: Rejection::Invalid { reason } });
                 } else {
-                    // An earlier attempt may have been taken.
+                    // An earlier attempt may have reached a log, so rejecting the request could be wrong.
                     write.phase = Phase::Resolving;
-                    self.places.insert(ticket, Place::Resolving { sequence, watched: None });
+                    self.tickets.insert(ticket, TicketState::Resolving { sequence, watched: None });
                     complete(out, ticket, Outcome::Unknown { reason: Doubt::Unconfirmed });
                 }
-                self.ask_anew(Subject::Sequence(sequence));
+                self.supersede(Subject::Sequence(sequence));
             }
         }
     }
 
     fn opened(&mut self, now: Micros, session: SessionId) {
-        let Life::Opening { nonce, before } = self.life else { return };
+        let Lifecycle::Opening { nonce, before } = self.lifecycle else { return };
         self.drop_subject(Subject::Open);
         if before.is_some_and(|before| before != session) {
             self.window = Window::new();
             self.incarnation += 1;
         }
-        self.life = Life::Open { nonce, id: session };
+        self.lifecycle = Lifecycle::Open { nonce, id: session };
         self.used_at = now;
     }
 
@@ -195,15 +193,15 @@ impl Session {
     fn read_done(&mut self, ticket: Ticket, outcome: Outcome, out: &mut Vec<Action>) {
         let Some(read) = self.reads.remove(&ticket) else { return };
         self.deadlines.remove(&(read.deadline, ticket));
-        self.places.remove(&ticket);
-        // The answered attempt is out already.
+        self.tickets.remove(&ticket);
+        // The answered attempt was already removed. Scan for others only if there can be any.
         if read.attempts > 1 || self.due.contains(&Subject::Read(ticket)) {
             self.drop_subject(Subject::Read(ticket));
         }
         complete(out, ticket, outcome);
     }
 
-    /// A sequence has its final answer.
+    /// Records the final outcome of a sequence number.
     fn settle(&mut self, sequence: u64, outcome: Outcome, out: &mut Vec<Action>) {
         let Some(write) = self.window.settle(sequence) else { return };
         if write.attempts > 1 || self.due.contains(&Subject::Sequence(sequence)) {
@@ -213,7 +211,7 @@ impl Session {
         match write.phase {
             Phase::Executing => {
                 self.deadlines.remove(&(write.request.deadline, ticket));
-                self.places.remove(&ticket);
+                self.tickets.remove(&ticket);
                 complete(out, ticket, outcome);
             }
             Phase::Resolving => self.resolved(ticket, outcome, out),
@@ -221,31 +219,32 @@ impl Session {
         }
     }
 
-    /// More is known of a ticket whose outcome was unknown.
+    /// Records the result of resolving a ticket, and reports it if the application is waiting.
     fn resolved(&mut self, ticket: Ticket, outcome: Outcome, out: &mut Vec<Action>) {
-        if let Some(Place::Resolving { watched: Some(deadline), .. }) = self.places.get(&ticket) {
+        if let Some(TicketState::Resolving { watched: Some(deadline), .. }) = self.tickets.get(&ticket) {
             self.deadlines.remove(&(*deadline, ticket));
             complete(out, ticket, outcome.clone());
         }
         self.remember(ticket, outcome);
     }
 
-    /// The session is gone. What may have reached a log stays unknown for good; the rest waits for the next session.
-    fn lose(&mut self, out: &mut Vec<Action>) {
+    /// Handles the loss of the session. Requests that may have reached a log remain unknown permanently. The others are
+    /// queued for the next session.
+    fn session_lost(&mut self, out: &mut Vec<Action>) {
         let window = std::mem::replace(&mut self.window, Window::new());
         self.incarnation += 1;
-        self.life = Life::None;
+        self.lifecycle = Lifecycle::None;
         self.due.retain(|subject| !matches!(subject, Subject::Sequence(_) | Subject::Close));
         self.attempts.retain(|_, attempt| !matches!(attempt.subject, Subject::Sequence(_) | Subject::Close));
         let attempts = &self.attempts;
         self.current.retain(|id| attempts.contains_key(id));
         for write in window.writes.into_values() {
-            let untouched = write.is_untouched() || lockstep_types::planted!("eviction-reissued");
+            let unproposed = write.is_unproposed() || lockstep_types::planted!("eviction-reissued");
             let (ticket, phase) = (write.request.ticket, write.phase);
             let unknown = Outcome::Unknown { reason: Doubt::Evicted };
             match phase {
-                Phase::Executing if untouched => {
-                    self.places.insert(ticket, Place::Waiting { order: write.request.order });
+                Phase::Executing if unproposed => {
+                    self.tickets.insert(ticket, TicketState::Waiting { order: write.request.order });
                     self.waiting.insert(write.request.order, write.request);
                 }
                 Phase::Executing => {

@@ -1,24 +1,31 @@
-//! One client session: sequences, retry, fail-over and honest outcomes. PROTOCOL §7, schedules S6 and S12.
+//! The client side of a session: exactly-once requests on top of retries and failover.
 //!
-//! A pure state machine: [`Session::step`] takes the time and one [`Input`], and answers with [`Action`]s. The client library
-//! drives it with real connections, the simulator with simulated ones. No IO, no clock, no randomness but the seed.
-//! Not here: connections, addresses, the service id (crate `client`), what a machine makes of a body.
+//! A client that gets no response cannot tell whether its request was executed. Sessions make it safe to retry anyway.
+//! The client opens a session through the log and gives each write a sequence number. The replicated session table
+//! executes each (session, sequence) pair at most once, and answers a repeated one with the stored reply. See
+//! `docs/protocol.md#sessions`.
 //!
-//! Promises:
-//! - A body is executed at most once: it keeps its (session, sequence) over all attempts, and is never sent under another
-//!   session once an attempt may have reached a log.
-//! - Every ticket completes by its deadline. [`Outcome::Rejected`] is said only of what is certainly not executed and never
-//!   will be; what is not known is [`Outcome::Unknown`].
-//! - An unknown outcome does not block the session: a logged [`Command::Resolve`] settles the sequence in the background, and
-//!   [`Input::Resolve`] asks for the result.
+//! [`Session`] is a pure state machine: [`Session::step`] takes the time and one [`Input`] and returns [`Action`]s. It
+//! does no I/O, reads no clock, and derives its randomness from a seed. `lockstep-client` drives it with real
+//! connections, and the simulator with simulated ones.
 //!
-//! | module | what it holds |
+//! # Guarantees
+//!
+//! - A request is executed at most once. It keeps its (session, sequence) pair across all attempts, and is never moved
+//!   to a new session once an attempt may have reached a log.
+//! - Every ticket completes by its deadline. The outcome is [`Outcome::Rejected`] only if the request was certainly not
+//!   executed and never will be; see counterexample "false-rejection". If that is not certain, the outcome is
+//!   [`Outcome::Unknown`].
+//! - An unknown outcome does not block the session. A logged [`Command::Resolve`] executes in the background and either
+//!   returns the request's reply or cancels the request. [`Input::Resolve`] asks for that result.
+//!
+//! | Module | Contents |
 //! |---|---|
-//! | `session` | the state machine |
-//! | `answers` | what an answer means for it |
-//! | `sending` | what is sent, where and when |
-//! | `router` | which replica is asked next, and when |
-//! | `window` | sequences in flight and what is acknowledged |
+//! | `session` | The state machine, its deadlines and shutdown |
+//! | `sending` | Sending and resending attempts |
+//! | `answers` | Handling the replicas' answers |
+//! | `router` | Choosing a replica, and backoff |
+//! | `window` | The sliding window of sequence numbers |
 
 mod answers;
 mod random;
@@ -34,10 +41,10 @@ use lockstep_types::{Command, Outcome as LogOutcome};
 
 pub use session::Session;
 
-/// Microseconds on a clock of the caller's that never goes back.
+/// Microseconds on the caller's monotonic clock.
 pub type Micros = u64;
 
-/// A request of the application, numbered by the caller; never used twice in one session.
+/// Identifies one request of the application. The caller assigns tickets and never reuses one within a session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Ticket(pub u64);
 
@@ -47,210 +54,212 @@ impl fmt::Display for Ticket {
     }
 }
 
-/// A replica that can be asked: an index whose meaning is the caller's.
+/// Identifies a replica to which requests can be sent. The caller defines the numbering.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Target(pub u32);
 
-/// One attempt on the wire. Unique within a session.
+/// Identifies one transmission of a request. Unique within a session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct AttemptId(pub u64);
 
-/// What happens to a session.
+/// An event that drives a session.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Input {
-    /// The replicas that can be asked from now on. A target in use is kept until it fails.
+    /// Replaces the set of available replicas. The current target stays in use until it fails.
     Targets(Vec<Target>),
-    /// This target leads, and can be reached. It may be outside [`Input::Targets`].
+    /// Reports a reachable leader, which need not be among the [`Input::Targets`].
     Prefer {
         /// The leader.
         target: Target,
     },
-    /// Execute `body` exactly once.
+    /// Submits a request to be executed exactly once.
     Submit {
         /// The request.
         ticket: Ticket,
-        /// What the machine is asked.
+        /// The request to the state machine.
         body: Bytes,
-        /// When it completes at the latest.
+        /// The time by which the ticket completes.
         deadline: Micros,
     },
-    /// Read, linearizably. Needs no session.
+    /// Submits a linearizable read. Reads do not open a session.
     SubmitRead {
         /// The request.
         ticket: Ticket,
-        /// What the machine is asked.
+        /// The request to the state machine.
         body: Bytes,
-        /// When it completes at the latest.
+        /// The time by which the ticket completes.
         deadline: Micros,
     },
-    /// Complete a ticket again that was [`Outcome::Unknown`], once more is known.
+    /// Asks for the result of a ticket that completed as [`Outcome::Unknown`]. The ticket completes again.
     Resolve {
         /// The request.
         ticket: Ticket,
-        /// When to say [`Outcome::Unknown`] again.
+        /// The time at which to report [`Outcome::Unknown`] again if there is still no result.
         deadline: Micros,
     },
-    /// Nobody will ask for the outcome of this ticket.
+    /// Discards a ticket's outcome because the application will not ask for it.
     Forget {
         /// The request.
         ticket: Ticket,
     },
-    /// A replica answered.
+    /// A replica answered an attempt.
     Answered {
         /// The attempt.
         id: AttemptId,
         /// The answer.
         answer: Answer,
     },
-    /// The caller did not begin to send these attempts and never will.
+    /// The caller has not started to send these attempts and never will.
     Unsent {
         /// The attempts.
         ids: Vec<AttemptId>,
     },
-    /// The connection to a replica broke, or could not be made: its attempts get no answer.
+    /// The connection to a replica broke or could not be established, so its attempts will not be answered.
     Disconnected {
         /// The replica.
         target: Target,
-        /// Those of its attempts that the caller did not begin to send.
+        /// The attempts to this replica that the caller had not started to send.
         unsent: Vec<AttemptId>,
     },
-    /// Take no more requests, let those under way end, close the session.
+    /// Stops accepting requests, waits for those in flight, then closes the session.
     Close {
-        /// When to stop waiting.
+        /// The time at which to stop waiting.
         deadline: Micros,
     },
-    /// Time passed.
+    /// Time has passed.
     Tick,
 }
 
-/// What the caller must do.
+/// An effect that the caller must carry out.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Action {
-    /// Send this operation, in the order of the actions.
+    /// Send an operation. Operations must be sent in the order of the actions.
     Send {
-        /// To this replica.
+        /// The destination.
         target: Target,
-        /// Under this id.
+        /// The id under which to report the answer.
         id: AttemptId,
-        /// How long an answer is of use.
+        /// How long an answer remains useful.
         timeout: Micros,
-        /// What to ask.
+        /// The operation.
         operation: Operation,
     },
-    /// Tell the application.
+    /// Report a request's outcome to the application.
     Complete {
-        /// Its request.
+        /// The request.
         ticket: Ticket,
-        /// What became of it.
+        /// The outcome.
         outcome: Outcome,
     },
-    /// Step again at this time at the latest. Replaces what was said before.
+    /// Call [`Session::step`] again no later than this. Replaces the previous wake-up time.
     WakeAt(Micros),
-    /// The session is closed. Nothing follows.
+    /// The session is closed. Later submissions are rejected.
     Closed,
 }
 
-/// What a replica is asked.
+/// A request to a replica.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Operation {
-    /// To be logged.
+    /// A command to append to the log.
     Command(Command),
     /// A linearizable read.
     Read {
-        /// What the machine is asked.
+        /// The request to the state machine.
         body: Bytes,
     },
 }
 
-/// What a replica answers.
+/// A replica's response to an attempt.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Answer {
-    /// The log's answer, or for a read the machine's as [`LogOutcome::Replied`].
+    /// The outcome of a command, or the reply to a read as [`LogOutcome::Replied`].
     Outcome(LogOutcome),
-    /// The request makes no sense and changed nothing.
+    /// The request is invalid and changed nothing.
     Invalid {
-        /// Why.
+        /// A human-readable reason.
         reason: String,
     },
-    /// Not answered by the log.
+    /// The replica could not obtain an outcome.
     Refused(Refusal),
 }
 
-/// Why a replica did not answer.
+/// The reason why an attempt has no outcome.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Refusal {
-    /// What to do about it.
+    /// The kind of refusal, which determines the next attempt.
     pub kind: RefusalKind,
-    /// The attempt certainly reached no log.
+    /// True if the attempt certainly did not reach any replica's log.
     pub never_proposed: bool,
-    /// Who leads, if it is known and can be reached.
+    /// The leader, if it is known and reachable.
     pub leader: Option<Target>,
 }
 
-/// What a refusal means for the next attempt.
+/// A class of refusals that are retried in the same way.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum RefusalKind {
-    /// Its queues are full: try the same replica later.
+    /// The replica's queues are full. Retry the same replica later.
     Overloaded,
-    /// It cannot help now: no leader, a change of leader, stopping, not started. Try another.
+    /// The replica has no leader, is starting or is stopping. Try another replica.
     Unavailable,
-    /// It serves another service, or speaks another protocol. Try another, and this one last.
+    /// The replica belongs to another service or speaks another protocol. Try another replica, and avoid this one for a
+    /// while.
     Foreign,
 }
 
-/// What became of a request.
+/// The outcome of a request, as reported to the application.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Outcome {
-    /// It was executed exactly once; a read was answered.
+    /// The write was executed exactly once, or the read was answered.
     Committed {
-        /// The machine's reply.
+        /// The state machine's reply.
         reply: Bytes,
     },
-    /// Certainly not executed, and never will be.
+    /// The request was not executed and never will be.
     Rejected {
-        /// Why not.
+        /// The reason.
         reason: Rejection,
     },
-    /// It may or may not have been executed, or may still be.
+    /// The request may have been executed, or may still be.
     Unknown {
-        /// Why nobody can tell.
+        /// The reason why the outcome is not known.
         reason: Doubt,
     },
 }
 
-/// Why a request was certainly not executed.
+/// The reason why a request was certainly not executed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Rejection {
-    /// The deadline passed before an attempt could have reached a log.
+    /// The deadline passed, and no attempt can have reached a log.
     NeverProposed,
-    /// A read without an answer until the deadline.
+    /// A read was not answered by its deadline.
     Unanswered,
-    /// Its sequence was consumed by a resolve: recorded in the log.
+    /// A resolve consumed the request's sequence number. The log records this.
     Cancelled,
-    /// It makes no sense.
+    /// The request is invalid.
     Invalid {
-        /// Why.
+        /// A human-readable reason.
         reason: String,
     },
-    /// The session was closed before it was sent.
+    /// The session was closed before the request was sent.
     Closed,
 }
 
-/// Why an outcome is not known.
+/// The reason why an outcome is not known.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+// RENAME: UnknownReason
 pub enum Doubt {
-    /// Not confirmed by the deadline. It is being resolved: [`Input::Resolve`] tells.
+    /// The request was not confirmed by its deadline. It is being resolved, and [`Input::Resolve`] returns the result.
     Unconfirmed,
-    /// The session was evicted with the request in flight: unknown for good.
+    /// The session was evicted while the request was in flight. The outcome remains unknown permanently.
     Evicted,
-    /// The ticket was never submitted, was forgotten, or is too old to be remembered: unknown for good.
+    /// The ticket was never submitted, or its outcome has been discarded. The outcome remains unknown permanently.
     Forgotten,
-    /// The session was closed with the request in flight: unknown for good.
+    /// The session was closed while the request was in flight. The outcome remains unknown permanently.
     Closed,
 }
 
 impl Doubt {
-    /// Whether [`Input::Resolve`] may tell more.
+    /// Returns true if [`Input::Resolve`] may still determine the outcome.
     pub fn is_resolvable(self) -> bool {
         match self {
             Doubt::Unconfirmed => true,
@@ -259,36 +268,37 @@ impl Doubt {
     }
 }
 
-/// How a session behaves. Durations are in microseconds.
+/// The tuning parameters of a session. Durations are in microseconds.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// Source of nonces and jitter. Must be random, and differ from that of every other client.
+    /// The seed for nonces and jitter. It must be random and unique to this client, because clients with the same nonce
+    /// share a session.
     pub seed: [u8; 16],
-    /// First delay before another attempt; doubles with each failure.
+    /// The initial delay before a retry. It doubles with each failure.
     pub backoff_min: Micros,
-    /// Longest delay before another attempt.
+    /// The maximum delay before a retry.
     pub backoff_max: Micros,
-    /// How long a replica may take for an answer before another one is asked; grows up to fourfold.
+    /// How long to wait for an answer before trying another replica. Repeated timeouts increase it up to fourfold.
     pub attempt_timeout: Micros,
-    /// How long a replica that did not answer is avoided.
-    pub cooling: Micros,
-    /// After this long without a request, the session may have been evicted: it is asked for before it is used.
+    /// How long to avoid a replica after it failed to answer.
+    pub cooldown: Micros,
+    /// The idle time after which the session may have been evicted. It is then reopened before its next use.
     pub idle: Micros,
-    /// Attempts under way at most; reads wait beyond it.
+    /// The maximum number of attempts in flight. Further reads wait.
     pub attempts_max: usize,
-    /// Outcomes kept for [`Input::Resolve`]; the oldest go first.
+    /// The maximum number of outcomes kept for [`Input::Resolve`]. The oldest are discarded first.
     pub remembered_max: usize,
 }
 
 impl Options {
-    /// The usual values.
+    /// Returns the default options with this seed.
     pub fn new(seed: [u8; 16]) -> Self {
         Options {
             seed,
             backoff_min: 10_000,
             backoff_max: 500_000,
             attempt_timeout: 1_000_000,
-            cooling: 2_000_000,
+            cooldown: 2_000_000,
             idle: 30_000_000,
             attempts_max: 512,
             remembered_max: 65_536,

@@ -1,6 +1,6 @@
-//! Numbers from a seed: nonces that no other client uses, and jitter.
+//! A seeded generator for session nonces and backoff jitter.
 
-/// SplitMix64 (Steele, Lea, Flood 2014): enough for jitter.
+/// SplitMix64 (Steele, Lea and Flood, 2014), which is good enough for jitter, and a separate counter for nonces.
 #[derive(Clone, Debug)]
 pub(crate) struct Random {
     state: u64,
@@ -21,12 +21,12 @@ impl Random {
         z ^ (z >> 31)
     }
 
-    /// Uniform enough in `0..bound`; 0 for a bound of 0.
+    /// Returns a roughly uniform number in `0..bound`, or 0 if `bound` is 0.
     pub(crate) fn below(&mut self, bound: u64) -> u64 {
         if bound == 0 { 0 } else { self.next() % bound }
     }
 
-    /// A nonce that this session has not used. Keeps all 128 bits of the seed: two clients collide only if their seeds do.
+    /// Returns a fresh nonce. Nonces keep all 128 bits of the seed, so they are as unlikely to collide as seeds are.
     pub(crate) fn nonce(&mut self) -> [u8; 16] {
         let nonce = self.nonce.to_le_bytes();
         self.nonce = self.nonce.wrapping_add(0x9e37_79b9_7f4a_7c15_f39c_c060_5ced_c835);

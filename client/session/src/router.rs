@@ -1,24 +1,24 @@
-//! Which replica is asked next, and how long to wait before. One target at a time, so that sequences arrive in order.
+//! Replica selection and backoff. The session uses one replica at a time, so that sequence numbers arrive in order.
 
 use std::collections::BTreeMap;
 
 use crate::random::Random;
 use crate::{Micros, Options, RefusalKind, Target};
 
-/// The choice of a target.
+/// Chooses the replica for the next attempt, and the earliest time to send it.
 #[derive(Clone, Debug)]
 pub(crate) struct Router {
     targets: Vec<Target>,
-    /// Where the rotation stands in `targets`.
+    /// The round-robin position in `targets`.
     position: usize,
     current: Option<Target>,
-    /// Targets that did not answer, and until when they are avoided.
-    cooling: BTreeMap<Target, Micros>,
-    /// Failures since the last answer.
+    /// Targets that recently failed, with the time until which each is avoided.
+    cooldown: BTreeMap<Target, Micros>,
+    /// The number of failures since the last answer.
     failures: u32,
-    /// Attempts that timed out since the last answer.
+    /// The number of timeouts since the last answer.
     timeouts: u32,
-    /// Nothing is sent before.
+    /// The end of the current backoff.
     not_before: Micros,
 }
 
@@ -28,7 +28,7 @@ impl Router {
             targets: Vec::new(),
             position: 0,
             current: None,
-            cooling: BTreeMap::new(),
+            cooldown: BTreeMap::new(),
             failures: 0,
             timeouts: 0,
             not_before: 0,
@@ -40,7 +40,7 @@ impl Router {
         self.targets = targets;
     }
 
-    /// Nothing is to be sent before this time.
+    /// Returns the end of the current backoff. Nothing may be sent earlier.
     pub(crate) fn not_before(&self) -> Micros {
         self.not_before
     }
@@ -49,7 +49,7 @@ impl Router {
         self.current
     }
 
-    /// The target to ask now, if there is any.
+    /// Returns the current target, choosing one first if necessary.
     pub(crate) fn target(&mut self, now: Micros) -> Option<Target> {
         if self.current.is_none() {
             self.current = self.rotate(now);
@@ -57,29 +57,30 @@ impl Router {
         self.current
     }
 
-    /// How long the current target may take.
+    /// Returns how long to wait for the current target's answer.
     pub(crate) fn attempt_timeout(&self, options: &Options) -> Micros {
         options.attempt_timeout << self.timeouts.min(2)
     }
 
-    /// An answer came: the way there works.
+    /// Resets the backoff after a successful answer.
     pub(crate) fn answered(&mut self) {
         self.failures = 0;
         self.timeouts = 0;
     }
 
-    /// Asks `target` from now on, unless it recently failed. True if that is a change.
+    /// Switches to `target` unless it recently failed. Returns true if the current target changed.
     pub(crate) fn prefer(&mut self, now: Micros, target: Target) -> bool {
-        if self.current == Some(target) || self.is_cooling(now, target) {
+        if self.current == Some(target) || self.is_cooling_down(now, target) {
             return false;
         }
         self.current = Some(target);
         true
     }
 
-    /// The current target could not be reached. The others are tried at once, then after a delay.
+    /// Handles a lost connection to the current target. Each other target is tried immediately; after that, backoff
+    /// applies.
     pub(crate) fn disconnected(&mut self, now: Micros, target: Target, options: &Options, random: &mut Random) {
-        self.cool(now, target, options);
+        self.start_cooldown(now, target, options);
         self.failures += 1;
         let rounds = self.failures.checked_sub(u32::try_from(self.targets.len().max(1)).unwrap_or(u32::MAX));
         if let Some(rounds) = rounds {
@@ -88,15 +89,15 @@ impl Router {
         self.current = None;
     }
 
-    /// The current target took too long.
+    /// Handles a timeout of the current target.
     pub(crate) fn timed_out(&mut self, now: Micros, target: Target, options: &Options) {
-        self.cool(now, target, options);
+        self.start_cooldown(now, target, options);
         self.failures += 1;
         self.timeouts += 1;
         self.current = None;
     }
 
-    /// The current target refused. True if another one is asked now.
+    /// Handles a refusal by the current target. Returns true if the session should switch targets.
     pub(crate) fn refused(
         &mut self,
         now: Micros,
@@ -108,7 +109,7 @@ impl Router {
         let Some(current) = self.current else { return false };
         match kind {
             RefusalKind::Overloaded => {
-                // Many attempts are refused together; that is one failure.
+                // Attempts that are refused together count as one failure.
                 if self.not_before <= now {
                     self.delay(now, self.failures, options, random);
                     self.failures += 1;
@@ -116,10 +117,10 @@ impl Router {
                 return false;
             }
             RefusalKind::Unavailable => {}
-            RefusalKind::Foreign => self.cool(now, current, options),
+            RefusalKind::Foreign => self.start_cooldown(now, current, options),
         }
-        let hint = leader.filter(|hint| *hint != current && !self.is_cooling(now, *hint));
-        // A first hint is followed at once; replicas that send us round in circles are not.
+        let hint = leader.filter(|hint| *hint != current && !self.is_cooling_down(now, *hint));
+        // Follow the first hint immediately. Back off for later ones, because stale hints can form a cycle.
         if hint.is_none() || self.failures > 0 {
             self.delay(now, self.failures, options, random);
         }
@@ -128,24 +129,25 @@ impl Router {
         true
     }
 
-    fn cool(&mut self, now: Micros, target: Target, options: &Options) {
-        self.cooling.retain(|_, until| *until > now);
-        self.cooling.insert(target, now + options.cooling);
+    fn start_cooldown(&mut self, now: Micros, target: Target, options: &Options) {
+        self.cooldown.retain(|_, until| *until > now);
+        self.cooldown.insert(target, now + options.cooldown);
     }
 
-    fn is_cooling(&self, now: Micros, target: Target) -> bool {
-        self.cooling.get(&target).is_some_and(|until| *until > now)
+    fn is_cooling_down(&self, now: Micros, target: Target) -> bool {
+        self.cooldown.get(&target).is_some_and(|until| *until > now)
     }
 
     fn rotate(&mut self, now: Micros) -> Option<Target> {
         let count = self.targets.len();
         let steps = || (1..=count).map(|step| (self.position + step) % count);
-        let warm = steps().find(|position| !self.is_cooling(now, self.targets[*position]));
-        self.position = warm.or_else(|| steps().next())?;
+        let healthy = steps().find(|position| !self.is_cooling_down(now, self.targets[*position]));
+        self.position = healthy.or_else(|| steps().next())?;
         Some(self.targets[self.position])
     }
 
-    /// Half of the delay is jitter, so that clients of a lost leader do not return together.
+    /// Starts an exponential backoff. Half of the delay is jitter, so that the clients of a failed leader do not all
+    /// retry at once.
     fn delay(&mut self, now: Micros, doublings: u32, options: &Options, random: &mut Random) {
         let delay = options.backoff_min.saturating_mul(1 << doublings.min(20)).min(options.backoff_max);
         let jittered = delay / 2 + random.below(delay / 2 + 1);

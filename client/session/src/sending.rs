@@ -1,15 +1,18 @@
-//! What is sent, where and when, and what is sent again.
+//! Sending attempts, and resending them after a failure or a change of target.
 
 use lockstep_types::Command;
 
-use crate::session::{Attempt, Life, Place, Subject};
+use crate::session::{Attempt, Lifecycle, Subject, TicketState};
 use crate::window::Phase;
 use crate::{Action, AttemptId, Micros, Operation, RefusalKind, Session, Target};
 
 impl Session {
+    /// Sends whatever is due, unless a backoff is in progress: first session commands and retries in sequence order,
+    /// then new writes, then reads.
     pub(crate) fn flush(&mut self, now: Micros, out: &mut Vec<Action>) {
         self.open_if_needed(now);
-        if self.due.is_empty() && (self.waiting.is_empty() || !self.window.has_room()) || now < self.router.not_before()
+        if self.due.is_empty() && (self.waiting.is_empty() || !self.window.has_capacity())
+            || now < self.router.not_before()
         {
             return;
         }
@@ -23,13 +26,13 @@ impl Session {
                 self.send(now, target, subject, out);
             }
         }
-        if matches!(self.life, Life::Open { .. }) {
-            while self.window.has_room()
+        if matches!(self.lifecycle, Lifecycle::Open { .. }) {
+            while self.window.has_capacity()
                 && let Some((_, request)) = self.waiting.pop_first()
             {
                 let ticket = request.ticket;
                 let sequence = self.window.assign(request);
-                self.places.insert(ticket, Place::Executing { sequence });
+                self.tickets.insert(ticket, TicketState::Executing { sequence });
                 self.send(now, target, Subject::Sequence(sequence), out);
             }
         }
@@ -40,35 +43,40 @@ impl Session {
         }
     }
 
-    /// A request waits, so there must be a session; one that was idle for long may be gone, and asking costs nothing then.
+    /// Opens a session if a write is waiting. A session that has been idle for long may have been evicted, so it is
+    /// opened again with the same nonce. Learning of the eviction from a write would leave that write's outcome
+    /// unknown.
     fn open_if_needed(&mut self, now: Micros) {
         if self.waiting.is_empty() {
             return;
         }
-        match self.life {
-            Life::None => self.life = Life::Opening { nonce: self.random.nonce(), before: None },
-            Life::Open { nonce, id } if self.window.writes.is_empty() && self.used_at + self.options.idle <= now => {
-                self.life = Life::Opening { nonce, before: Some(id) };
+        match self.lifecycle {
+            Lifecycle::None => self.lifecycle = Lifecycle::Opening { nonce: self.random.nonce(), before: None },
+            Lifecycle::Open { nonce, id }
+                if self.window.writes.is_empty() && self.used_at + self.options.idle <= now =>
+            {
+                self.lifecycle = Lifecycle::Opening { nonce, before: Some(id) };
             }
-            Life::Opening { .. } if !self.is_asked(Subject::Open) => {}
-            Life::Open { .. } | Life::Opening { .. } => return,
+            Lifecycle::Opening { .. } if !self.is_pending(Subject::Open) => {}
+            Lifecycle::Open { .. } | Lifecycle::Opening { .. } => return,
         }
         self.due.insert(Subject::Open);
     }
 
-    pub(crate) fn is_asked(&self, subject: Subject) -> bool {
+    /// Returns true if `subject` is due or has a current attempt.
+    pub(crate) fn is_pending(&self, subject: Subject) -> bool {
         self.due.contains(&subject) || self.current.iter().any(|id| self.attempts[id].subject == subject)
     }
 
     fn send(&mut self, now: Micros, target: Target, subject: Subject, out: &mut Vec<Action>) {
-        let in_background = 4 * self.options.attempt_timeout;
+        let background_timeout = 4 * self.options.attempt_timeout;
         let mut executes = false;
         let (operation, timeout) = match subject {
             Subject::Open => {
-                let Life::Opening { nonce, .. } = self.life else {
-                    unreachable!("only a session that opens is asked for")
+                let Lifecycle::Opening { nonce, .. } = self.lifecycle else {
+                    unreachable!("Open is due only while the session is opening")
                 };
-                (Operation::Command(Command::OpenSession { nonce }), in_background)
+                (Operation::Command(Command::OpenSession { nonce }), background_timeout)
             }
             Subject::Sequence(sequence) => {
                 let session = self.id().expect("sequences belong to an open session");
@@ -81,15 +89,15 @@ impl Session {
                     let command = Command::Execute { session, sequence, acknowledged, body };
                     (Operation::Command(command), write.request.deadline.saturating_sub(now))
                 } else {
-                    (Operation::Command(Command::Resolve { session, sequence }), in_background)
+                    (Operation::Command(Command::Resolve { session, sequence }), background_timeout)
                 }
             }
             Subject::Close => {
                 let session = self.id().expect("only an open session is closed");
-                (Operation::Command(Command::CloseSession { session }), in_background)
+                (Operation::Command(Command::CloseSession { session }), background_timeout)
             }
             Subject::Read(ticket) => {
-                let read = self.reads.get_mut(&ticket).expect("a due read is not answered");
+                let read = self.reads.get_mut(&ticket).expect("a due read is pending");
                 read.attempts += 1;
                 (Operation::Read { body: read.body.clone() }, read.deadline.saturating_sub(now))
             }
@@ -102,7 +110,7 @@ impl Session {
         out.push(Action::Send { target, id, timeout, operation });
     }
 
-    /// The caller could not send: nothing reached anybody.
+    /// Handles attempts that the caller never sent, and which therefore cannot have reached a log.
     pub(crate) fn unsent(&mut self, ids: Vec<AttemptId>) {
         for id in ids {
             self.end_attempt(id, false);
@@ -117,26 +125,26 @@ impl Session {
         }
         if self.router.current() == Some(target) {
             self.router.disconnected(now, target, &self.options, &mut self.random);
-            self.send_again();
+            self.resend_all();
         }
     }
 
-    /// An attempt gets no answer.
-    fn end_attempt(&mut self, id: AttemptId, tainted: bool) {
+    /// Gives up on an attempt, and schedules a retry if it was the current one.
+    fn end_attempt(&mut self, id: AttemptId, maybe_proposed: bool) {
         let Some(attempt) = self.attempts.remove(&id) else { return };
-        self.count_down(&attempt, tainted);
+        self.release_attempt(&attempt, maybe_proposed);
         if self.current.remove(&id) {
             self.due.insert(attempt.subject);
         }
     }
 
-    /// One attempt fewer to wait for.
-    pub(crate) fn count_down(&mut self, attempt: &Attempt, tainted: bool) {
+    /// Decrements the outstanding attempts of the attempt's subject, and records whether it may have reached a log.
+    pub(crate) fn release_attempt(&mut self, attempt: &Attempt, maybe_proposed: bool) {
         match attempt.subject {
             Subject::Sequence(sequence) if attempt.incarnation == self.incarnation => {
                 if let Some(write) = self.window.writes.get_mut(&sequence) {
                     write.attempts -= 1;
-                    write.tainted |= tainted && !lockstep_types::planted!("lost-attempt-forgotten");
+                    write.maybe_proposed |= maybe_proposed && !lockstep_types::planted!("lost-attempt-forgotten");
                 }
             }
             Subject::Read(ticket) => {
@@ -148,26 +156,26 @@ impl Session {
         }
     }
 
-    /// Whatever is in flight is sent again, in order: another replica is asked now.
-    pub(crate) fn send_again(&mut self) {
+    /// Schedules everything in flight to be sent again, in order, after a change of target.
+    pub(crate) fn resend_all(&mut self) {
         for id in std::mem::take(&mut self.current) {
             self.due.insert(self.attempts[&id].subject);
         }
-        // A replica that takes attempts and never answers does not fill our memory.
+        // Bound the memory used by superseded attempts that are never answered.
         while self.attempts.len() > 4 * self.options.attempts_max {
-            let oldest = *self.attempts.first_key_value().expect("it is longer than a limit").0;
+            let oldest = *self.attempts.first_key_value().expect("the map is not empty").0;
             self.end_attempt(oldest, true);
         }
     }
 
-    /// The attempt under way no longer asks the right thing: another one is due.
-    pub(crate) fn ask_anew(&mut self, subject: Subject) {
+    /// Replaces the current attempt for `subject`, for example because an execute must become a resolve.
+    pub(crate) fn supersede(&mut self, subject: Subject) {
         let attempts = &self.attempts;
         self.current.retain(|id| attempts[id].subject != subject);
         self.due.insert(subject);
     }
 
-    /// Nothing about this subject is sent or waited for any more.
+    /// Stops sending and waiting for `subject`.
     pub(crate) fn drop_subject(&mut self, subject: Subject) {
         self.due.remove(&subject);
         let current = &mut self.current;
@@ -180,10 +188,10 @@ impl Session {
         });
     }
 
-    /// What a refusal means for the way; only the attempt that counts has a say.
+    /// Passes a refusal of the latest attempt to the router, and resends if the target changes.
     pub(crate) fn reroute(&mut self, now: Micros, kind: RefusalKind, leader: Option<Target>) {
         if self.router.refused(now, kind, leader, &self.options, &mut self.random) {
-            self.send_again();
+            self.resend_all();
         }
     }
 }

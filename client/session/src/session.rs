@@ -1,4 +1,4 @@
-//! The state machine: what waits, what is in flight, what is known. Answers are taken in module `answers`.
+//! The session state machine: its state, its inputs, deadlines and shutdown.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -10,128 +10,133 @@ use crate::router::Router;
 use crate::window::{Phase, Request, Window};
 use crate::{Action, AttemptId, Doubt, Input, Micros, Options, Outcome, Rejection, Target, Ticket};
 
-/// One client session. Opened when the first request needs it; a new one when it was evicted.
+/// A client session. It is opened when the first write needs it, and replaced if the service evicts it.
 ///
 /// Invariants:
-/// - A subject that is not answered is in `due`, or has exactly one attempt in `current`.
-/// - Attempts outside `current` are older: their answers count, their failures do not.
-/// - `deadlines` holds an entry for each place that has a deadline.
+/// - An unanswered subject is either in `due` or has exactly one attempt in `current`.
+/// - Attempts outside `current` are superseded. Their outcomes count, but their failures cause no retry.
+/// - `deadlines` has an entry for every ticket whose state has a deadline.
 #[derive(Clone, Debug)]
 pub struct Session {
     pub(crate) options: Options,
     pub(crate) random: Random,
     pub(crate) router: Router,
-    pub(crate) life: Life,
-    /// Counts the sessions; attempts of an earlier one are void.
+    pub(crate) lifecycle: Lifecycle,
+    /// Increases whenever the session is replaced. Attempts of an earlier incarnation are ignored.
     pub(crate) incarnation: u64,
     pub(crate) window: Window,
-    /// Requests without a sequence, by order.
+    /// Writes that have no sequence number yet, in submission order.
     pub(crate) waiting: BTreeMap<u64, Request>,
     pub(crate) reads: BTreeMap<Ticket, Read>,
-    pub(crate) places: BTreeMap<Ticket, Place>,
+    pub(crate) tickets: BTreeMap<Ticket, TicketState>,
+    /// Tickets with a stored outcome, oldest first.
     remembered: VecDeque<Ticket>,
     pub(crate) deadlines: BTreeSet<(Micros, Ticket)>,
+    /// Subjects that need a new attempt.
     pub(crate) due: BTreeSet<Subject>,
+    /// All unanswered attempts.
     pub(crate) attempts: BTreeMap<AttemptId, Attempt>,
+    /// The latest attempt of each subject in flight.
     pub(crate) current: BTreeSet<AttemptId>,
     pub(crate) next_attempt: u64,
     next_order: u64,
-    /// When the last request was answered.
+    /// The time of the last answer to a session command.
     pub(crate) used_at: Micros,
     wake_at: Option<Micros>,
     pub(crate) closing: Closing,
 }
 
-/// Whether there is a session.
+/// The state of the session in the service.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Life {
-    /// None, and none is needed yet.
+pub(crate) enum Lifecycle {
+    /// No session is open, and none is needed yet.
     None,
-    /// The log is asked for the session of this nonce.
+    /// An `OpenSession` command with this nonce is outstanding.
     Opening {
         nonce: [u8; 16],
-        /// The session that this nonce opened before, if it did.
+        /// The session that this nonce opened earlier, if any.
         before: Option<SessionId>,
     },
-    /// It can be used.
+    /// The session is usable.
     Open { nonce: [u8; 16], id: SessionId },
 }
 
-/// Whether the session is on its way out.
+/// The progress of a shutdown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Closing {
-    /// It is not.
+    /// No shutdown was requested.
     No,
-    /// It takes no more requests and ends at this time at the latest.
+    /// New requests are rejected, and the session ends by this time.
     Until(Micros),
-    /// It has ended.
+    /// The session has ended.
     Ended,
 }
 
-/// A read that is not answered.
+/// A pending read.
 #[derive(Clone, Debug)]
 pub(crate) struct Read {
     pub(crate) body: Bytes,
     pub(crate) deadline: Micros,
     pub(crate) attempts: u32,
-    /// Since when the replica that is asked has had no room for the answer.
+    /// The time since which the current replica has refused this read as overloaded.
     pub(crate) refused_since: Option<Micros>,
 }
 
-/// Where a ticket is.
+/// The state of a ticket.
 #[derive(Clone, Debug)]
-pub(crate) enum Place {
-    /// Among the requests without a sequence.
+pub(crate) enum TicketState {
+    /// The write is queued for a sequence number.
     Waiting { order: u64 },
-    /// In the window; the application waits.
+    /// The write is in the window, and the application is waiting.
     Executing { sequence: u64 },
-    /// A read; the application waits.
+    /// The read is pending, and the application is waiting.
     Reading,
-    /// In the window; the application was told that the outcome is unknown. It asks again until `watched`.
+    /// The write is in the window, and its outcome was reported as unknown. If `watched` is set, the application is
+    /// waiting for the result until then.
     Resolving { sequence: u64, watched: Option<Micros> },
-    /// The outcome, for when the application asks.
+    /// The outcome is stored for a later [`Input::Resolve`].
     Known(Outcome),
 }
 
-/// What an attempt is about. The order is that of sending.
+/// The purpose of an attempt. Due subjects are sent in the order of the variants.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Subject {
-    /// The session itself.
+    /// Opening the session.
     Open,
-    /// A sequence of the session: to execute or to resolve.
+    /// Executing or resolving a sequence number.
     Sequence(u64),
-    /// The end of the session.
+    /// Closing the session.
     Close,
     /// A read.
     Read(Ticket),
 }
 
-/// One attempt without an answer.
+/// An unanswered attempt.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Attempt {
     pub(crate) subject: Subject,
     pub(crate) target: Target,
     pub(crate) incarnation: u64,
-    /// What was acknowledged when it was sent.
+    /// The acknowledged sequence number at the time of sending.
     pub(crate) acknowledged: u64,
-    /// It asks to execute, not to resolve.
+    /// True for an execute, false for a resolve.
     pub(crate) executes: bool,
     pub(crate) sent_at: Micros,
 }
 
 impl Session {
-    /// A session that is not open yet and knows no target.
+    /// Creates a session that is not open yet and has no targets.
     pub fn new(options: Options) -> Self {
         Session {
             random: Random::new(options.seed),
             options,
             router: Router::new(),
-            life: Life::None,
+            lifecycle: Lifecycle::None,
             incarnation: 0,
             window: Window::new(),
             waiting: BTreeMap::new(),
             reads: BTreeMap::new(),
-            places: BTreeMap::new(),
+            tickets: BTreeMap::new(),
             remembered: VecDeque::new(),
             deadlines: BTreeSet::new(),
             due: BTreeSet::new(),
@@ -145,7 +150,7 @@ impl Session {
         }
     }
 
-    /// Takes one input at `now`, which never goes back, and says what to do, in order.
+    /// Handles one input and returns the actions to carry out, in order. `now` must never decrease.
     pub fn step(&mut self, now: Micros, input: Input) -> Vec<Action> {
         let mut out = Vec::new();
         if self.closing == Closing::Ended {
@@ -160,7 +165,7 @@ impl Session {
             Input::Targets(targets) => self.router.set_targets(targets, &mut self.random),
             Input::Prefer { target } => {
                 if self.router.prefer(now, target) {
-                    self.send_again();
+                    self.resend_all();
                 }
             }
             Input::Submit { ticket, body, deadline } => self.submit(ticket, body, deadline, &mut out),
@@ -182,41 +187,42 @@ impl Session {
         }
         self.expire(now, &mut out);
         self.flush(now, &mut out);
-        self.end(now, &mut out);
-        self.wake(now, &mut out);
+        self.advance_shutdown(now, &mut out);
+        self.schedule_wake(now, &mut out);
         out
     }
 
-    /// The session, once it is open.
+    /// Returns the session's identity once it is open.
     pub fn id(&self) -> Option<SessionId> {
-        match self.life {
-            Life::Open { id, .. } => Some(id),
-            Life::None | Life::Opening { .. } => None,
+        match self.lifecycle {
+            Lifecycle::Open { id, .. } => Some(id),
+            Lifecycle::None | Lifecycle::Opening { .. } => None,
         }
     }
 
-    /// What replicas call the request of this ticket, while it has a sequence and no outcome that is known.
+    /// Returns the id under which replicas log this ticket's request, while it has a sequence number and no known
+    /// outcome.
     pub fn request_id(&self, ticket: Ticket) -> Option<RequestId> {
-        match self.places.get(&ticket)? {
-            Place::Executing { sequence } | Place::Resolving { sequence, .. } => {
+        match self.tickets.get(&ticket)? {
+            TicketState::Executing { sequence } | TicketState::Resolving { sequence, .. } => {
                 Some(RequestId { session: self.id()?, sequence: *sequence })
             }
-            Place::Waiting { .. } | Place::Reading | Place::Known(_) => None,
+            TicketState::Waiting { .. } | TicketState::Reading | TicketState::Known(_) => None,
         }
     }
 
-    /// The target that is asked now.
+    /// Returns the current target.
     pub fn target(&self) -> Option<Target> {
         self.router.current()
     }
 
-    /// Requests and reads that the application waits for.
-    pub fn under_way(&self) -> usize {
+    /// Returns the number of writes and reads that the application is waiting for.
+    pub fn pending(&self) -> usize {
         let executing = self.window.writes.values().filter(|write| write.phase == Phase::Executing).count();
         self.waiting.len() + executing + self.reads.len()
     }
 
-    /// Sequences that the log is asked about in the background.
+    /// Returns the number of sequence numbers that are being resolved in the background.
     pub fn resolving(&self) -> usize {
         self.window.writes.values().filter(|write| write.phase != Phase::Executing).count()
     }
@@ -227,7 +233,7 @@ impl Session {
         }
         let order = self.next_order;
         self.next_order += 1;
-        let before = self.places.insert(ticket, Place::Waiting { order });
+        let before = self.tickets.insert(ticket, TicketState::Waiting { order });
         assert!(before.is_none(), "ticket {ticket} was used before");
         self.deadlines.insert((deadline, ticket));
         self.waiting.insert(order, Request { ticket, order, body, deadline });
@@ -237,7 +243,7 @@ impl Session {
         if self.closing != Closing::No {
             return complete(out, ticket, Outcome::Rejected { reason: Rejection::Closed });
         }
-        let before = self.places.insert(ticket, Place::Reading);
+        let before = self.tickets.insert(ticket, TicketState::Reading);
         assert!(before.is_none(), "ticket {ticket} was used before");
         self.deadlines.insert((deadline, ticket));
         self.reads.insert(ticket, Read { body, deadline, attempts: 0, refused_since: None });
@@ -245,57 +251,58 @@ impl Session {
     }
 
     fn resolve(&mut self, ticket: Ticket, deadline: Micros, out: &mut Vec<Action>) {
-        match self.places.get_mut(&ticket) {
-            Some(Place::Known(outcome)) => {
+        match self.tickets.get_mut(&ticket) {
+            Some(TicketState::Known(outcome)) => {
                 let outcome = outcome.clone();
                 complete(out, ticket, outcome);
             }
-            // Whoever asks for the same is told together, at the last deadline.
-            Some(Place::Resolving { watched, .. }) if watched.is_none_or(|before| before < deadline) => {
+            // Concurrent resolves of one ticket complete together, at the latest of their deadlines.
+            Some(TicketState::Resolving { watched, .. }) if watched.is_none_or(|before| before < deadline) => {
                 if let Some(before) = watched.replace(deadline) {
                     self.deadlines.remove(&(before, ticket));
                 }
                 self.deadlines.insert((deadline, ticket));
             }
-            Some(Place::Resolving { .. }) => {}
-            // The application waits for it already, and will be told.
-            Some(Place::Waiting { .. } | Place::Executing { .. } | Place::Reading) => {}
+            Some(TicketState::Resolving { .. }) => {}
+            // The ticket has not completed yet, and its completion answers this resolve too.
+            Some(TicketState::Waiting { .. } | TicketState::Executing { .. } | TicketState::Reading) => {}
             None => complete(out, ticket, Outcome::Unknown { reason: Doubt::Forgotten }),
         }
     }
 
     fn forget(&mut self, ticket: Ticket) {
-        match self.places.get(&ticket) {
-            Some(Place::Known(_)) => {
-                self.places.remove(&ticket);
-                // `remembered` keeps the ticket until it is its turn.
+        match self.tickets.get(&ticket) {
+            Some(TicketState::Known(_)) => {
+                self.tickets.remove(&ticket);
+                // The ticket stays in `remembered` until it ages out.
             }
-            Some(Place::Resolving { sequence, watched }) => {
+            Some(TicketState::Resolving { sequence, watched }) => {
                 if let Some(deadline) = watched {
                     self.deadlines.remove(&(*deadline, ticket));
                 }
                 if let Some(write) = self.window.writes.get_mut(sequence) {
                     write.phase = Phase::Discarding;
                 }
-                self.places.remove(&ticket);
+                self.tickets.remove(&ticket);
             }
-            // Under way: it completes by its deadline.
-            Some(Place::Waiting { .. } | Place::Executing { .. } | Place::Reading) | None => {}
+            // A ticket in flight still completes by its deadline.
+            Some(TicketState::Waiting { .. } | TicketState::Executing { .. } | TicketState::Reading) | None => {}
         }
     }
 
-    /// Keeps an outcome for [`Input::Resolve`].
+    /// Stores an outcome for [`Input::Resolve`].
     pub(crate) fn remember(&mut self, ticket: Ticket, outcome: Outcome) {
-        self.places.insert(ticket, Place::Known(outcome));
+        self.tickets.insert(ticket, TicketState::Known(outcome));
         self.remembered.push_back(ticket);
         while self.remembered.len() > self.options.remembered_max {
-            let oldest = self.remembered.pop_front().expect("it is longer than a limit");
-            if let Some(Place::Known(_)) = self.places.get(&oldest) {
-                self.places.remove(&oldest);
+            let oldest = self.remembered.pop_front().expect("the queue is not empty");
+            if let Some(TicketState::Known(_)) = self.tickets.get(&oldest) {
+                self.tickets.remove(&oldest);
             }
         }
     }
 
+    /// Completes the tickets whose deadline has passed, and switches targets if the oldest attempt has timed out.
     fn expire(&mut self, now: Micros, out: &mut Vec<Action>) {
         while let Some((deadline, ticket)) = self.deadlines.first().copied()
             && deadline <= now
@@ -308,58 +315,59 @@ impl Session {
         {
             let target = self.attempts[oldest].target;
             self.router.timed_out(now, target, &self.options);
-            self.send_again();
+            self.resend_all();
         }
     }
 
     fn expire_ticket(&mut self, ticket: Ticket, out: &mut Vec<Action>) {
-        let place = self.places.get_mut(&ticket).expect("a deadline belongs to a place");
-        match place {
-            Place::Waiting { order } => {
+        let state = self.tickets.get_mut(&ticket).expect("every deadline belongs to a ticket");
+        match state {
+            TicketState::Waiting { order } => {
                 self.waiting.remove(order);
-                self.places.remove(&ticket);
+                self.tickets.remove(&ticket);
                 complete(out, ticket, Outcome::Rejected { reason: Rejection::NeverProposed });
             }
-            Place::Executing { sequence } => {
+            TicketState::Executing { sequence } => {
                 let sequence = *sequence;
-                let write = self.window.writes.get_mut(&sequence).expect("its place is the window");
-                if write.is_untouched() || lockstep_types::planted!("doubt-is-refusal") {
+                let write = self.window.writes.get_mut(&sequence).expect("an executing ticket is in the window");
+                if write.is_unproposed() || lockstep_types::planted!("doubt-is-refusal") {
                     write.phase = Phase::Discarding;
-                    self.places.remove(&ticket);
+                    self.tickets.remove(&ticket);
                     complete(out, ticket, Outcome::Rejected { reason: Rejection::NeverProposed });
                 } else {
                     write.phase = Phase::Resolving;
-                    *place = Place::Resolving { sequence, watched: None };
+                    *state = TicketState::Resolving { sequence, watched: None };
                     complete(out, ticket, Outcome::Unknown { reason: Doubt::Unconfirmed });
                 }
+                // Resolve the sequence number in either case. Otherwise it would leave a gap that blocks later writes.
                 write.request.body = Bytes::new();
-                self.ask_anew(Subject::Sequence(sequence));
+                self.supersede(Subject::Sequence(sequence));
             }
-            Place::Reading => {
-                self.places.remove(&ticket);
+            TicketState::Reading => {
+                self.tickets.remove(&ticket);
                 self.drop_subject(Subject::Read(ticket));
                 self.reads.remove(&ticket);
                 complete(out, ticket, Outcome::Rejected { reason: Rejection::Unanswered });
             }
-            Place::Resolving { watched, .. } => {
+            TicketState::Resolving { watched, .. } => {
                 *watched = None;
                 complete(out, ticket, Outcome::Unknown { reason: Doubt::Unconfirmed });
             }
-            Place::Known(_) => unreachable!("an outcome has no deadline"),
+            TicketState::Known(_) => unreachable!("an outcome has no deadline"),
         }
     }
 
-    /// Goes on with closing.
-    fn end(&mut self, now: Micros, out: &mut Vec<Action>) {
+    /// Advances a shutdown: waits for requests in flight, then closes the session, or gives up at the deadline.
+    fn advance_shutdown(&mut self, now: Micros, out: &mut Vec<Action>) {
         let Closing::Until(deadline) = self.closing else { return };
         let late = deadline <= now;
-        if !late && self.under_way() > 0 {
+        if !late && self.pending() > 0 {
             return;
         }
         if late {
             self.abandon(out);
-        } else if let Life::Open { .. } = self.life {
-            if !self.is_asked(Subject::Close) {
+        } else if let Lifecycle::Open { .. } = self.lifecycle {
+            if !self.is_pending(Subject::Close) {
                 self.due.insert(Subject::Close);
                 self.flush(now, out);
             }
@@ -369,7 +377,7 @@ impl Session {
         out.push(Action::Closed);
     }
 
-    /// Completes all that is under way, honestly.
+    /// Completes every pending ticket, as rejected where that is certain and as unknown otherwise.
     pub(crate) fn abandon(&mut self, out: &mut Vec<Action>) {
         for (_, request) in std::mem::take(&mut self.waiting) {
             complete(out, request.ticket, Outcome::Rejected { reason: Rejection::Closed });
@@ -378,27 +386,27 @@ impl Session {
             complete(out, ticket, Outcome::Rejected { reason: Rejection::Unanswered });
         }
         for write in self.window.writes.values().filter(|write| write.phase == Phase::Executing) {
-            let outcome = match write.is_untouched() {
+            let outcome = match write.is_unproposed() {
                 true => Outcome::Rejected { reason: Rejection::Closed },
                 false => Outcome::Unknown { reason: Doubt::Closed },
             };
             complete(out, write.request.ticket, outcome);
         }
-        for (ticket, place) in &self.places {
-            if let Place::Resolving { watched: Some(_), .. } = place {
+        for (ticket, state) in &self.tickets {
+            if let TicketState::Resolving { watched: Some(_), .. } = state {
                 complete(out, *ticket, Outcome::Unknown { reason: Doubt::Closed });
             }
         }
     }
 
-    fn wake(&mut self, now: Micros, out: &mut Vec<Action>) {
+    fn schedule_wake(&mut self, now: Micros, out: &mut Vec<Action>) {
         if self.closing == Closing::Ended {
             return;
         }
         let deadline = self.deadlines.first().map(|(deadline, _)| *deadline);
         let attempt =
             self.current.first().map(|id| self.attempts[id].sent_at + self.router.attempt_timeout(&self.options));
-        let wants_to_send = !self.due.is_empty() || (!self.waiting.is_empty() && self.window.has_room());
+        let wants_to_send = !self.due.is_empty() || (!self.waiting.is_empty() && self.window.has_capacity());
         let resume = wants_to_send.then(|| self.router.not_before()).filter(|at| *at > now);
         let closing = match self.closing {
             Closing::Until(deadline) => Some(deadline),

@@ -1,4 +1,4 @@
-//! Sequences of one session: those in flight, and up to where all are answered.
+//! The sliding window of a session's sequence numbers.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,50 +7,50 @@ use lockstep_types::limits::SESSION_WINDOW;
 
 use crate::{Micros, Ticket};
 
-/// A request that has a sequence and no answer yet.
+/// A write that has a sequence number but no final outcome.
 #[derive(Clone, Debug)]
 pub(crate) struct Write {
     pub(crate) request: Request,
     pub(crate) phase: Phase,
-    /// An attempt ended without an answer: it may have reached a log.
-    pub(crate) tainted: bool,
-    /// Attempts without an answer yet.
+    /// True if an attempt ended in a way that does not rule out that it reached a log.
+    pub(crate) maybe_proposed: bool,
+    /// The number of unanswered attempts.
     pub(crate) attempts: u32,
 }
 
-/// A request of the application.
+/// A write submitted by the application.
 #[derive(Clone, Debug)]
 pub(crate) struct Request {
     pub(crate) ticket: Ticket,
-    /// Counts up with every submission: the order in which they are sent.
+    /// The submission order, which is also the sending order.
     pub(crate) order: u64,
     pub(crate) body: Bytes,
     pub(crate) deadline: Micros,
 }
 
-/// What a sequence waits for.
+/// The stage of a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Phase {
-    /// To be executed.
+    /// The write is sent as an execute.
     Executing,
-    /// The application was told that the outcome is unknown; the log is asked.
+    /// The outcome was reported as unknown. The write is sent as a resolve, and the result is kept.
     Resolving,
-    /// The application knows enough; the sequence must still be consumed.
+    /// The application needs no result, but a resolve must still consume the sequence number.
     Discarding,
 }
 
 impl Write {
-    /// Whether no attempt can have reached a log.
-    pub(crate) fn is_untouched(&self) -> bool {
-        !self.tainted && self.attempts == 0
+    /// Returns true if no attempt can have reached a log.
+    pub(crate) fn is_unproposed(&self) -> bool {
+        !self.maybe_proposed && self.attempts == 0
     }
 }
 
-/// The sequences of one session. `acknowledged < every unanswered sequence < next`.
+/// The sequence numbers of one session. Every unanswered one is above `acknowledged` and below `next`.
 #[derive(Clone, Debug)]
 pub(crate) struct Window {
     acknowledged: u64,
-    /// Answered, above `acknowledged + 1`.
+    /// Sequence numbers answered out of order, above `acknowledged + 1`.
     answered: BTreeSet<u64>,
     next: u64,
     limit: u64,
@@ -62,25 +62,25 @@ impl Window {
         Window { acknowledged: 0, answered: BTreeSet::new(), next: 1, limit: SESSION_WINDOW, writes: BTreeMap::new() }
     }
 
-    /// Every sequence up to here is answered.
+    /// Returns the sequence number up to which all are answered.
     pub(crate) fn acknowledged(&self) -> u64 {
         self.acknowledged
     }
 
-    /// Whether another request may get a sequence.
-    pub(crate) fn has_room(&self) -> bool {
+    /// Returns true if another write may be assigned a sequence number.
+    pub(crate) fn has_capacity(&self) -> bool {
         self.next < self.acknowledged + self.limit
     }
 
-    /// Gives the next sequence to a request.
+    /// Assigns the next sequence number to `request`.
     pub(crate) fn assign(&mut self, request: Request) -> u64 {
         let sequence = self.next;
         self.next += 1;
-        self.writes.insert(sequence, Write { request, phase: Phase::Executing, tainted: false, attempts: 0 });
+        self.writes.insert(sequence, Write { request, phase: Phase::Executing, maybe_proposed: false, attempts: 0 });
         sequence
     }
 
-    /// A sequence is answered for good.
+    /// Removes a write that has its final outcome, and advances the window if possible.
     pub(crate) fn settle(&mut self, sequence: u64) -> Option<Write> {
         let write = self.writes.remove(&sequence)?;
         self.answered.insert(sequence);
@@ -90,8 +90,8 @@ impl Window {
         Some(write)
     }
 
-    /// The service takes no more than this many in flight.
-    pub(crate) fn narrow(&mut self, limit: u64) {
+    /// Shrinks the window to the limit that the service reported.
+    pub(crate) fn shrink(&mut self, limit: u64) {
         self.limit = self.limit.min(limit.max(2));
     }
 }

@@ -1,5 +1,8 @@
-//! The session against the real session table over a network that loses, duplicates and reorders, with failing replicas and evicted
-//! sessions: executed at most once, honest outcomes, everything completes.
+//! A property test of the session against the real session table.
+//!
+//! The simulated network loses, duplicates and reorders messages, replicas refuse requests, and sessions are evicted.
+//! Every request must be executed at most once, complete by its deadline, and report an outcome that matches what
+//! happened.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -20,7 +23,7 @@ use proptest::prelude::*;
 const SECOND: Micros = 1_000_000;
 const TARGETS: u32 = 3;
 
-/// A service that is one log and the real executor; the replicas are doors to it.
+/// A service without replication: all targets share one log and the real executor.
 struct Service {
     executor: Executor,
     sessions: VecDeque<SessionId>,
@@ -61,14 +64,14 @@ impl Service {
         outcome
     }
 
-    /// The oldest session is gone, as if the replicated rule had ended it.
+    /// Evicts the oldest session.
     fn evict(&mut self) {
         if let Some(session) = self.sessions.pop_front() {
             self.apply(&Command::CloseSession { session });
         }
     }
 
-    /// How often this ticket's request was executed.
+    /// Returns how often this ticket's request was executed.
     fn executions(&self, ticket: Ticket) -> u64 {
         match KvReply::decode(self.executor.query(&KvRequest::Get { key: key(ticket) }.encode())).unwrap() {
             KvReply::Found(found) => found.version,
@@ -96,6 +99,7 @@ impl Random {
     }
 }
 
+/// Fault probabilities in percent, and the length of an outage.
 #[derive(Clone, Copy, Debug)]
 struct Faults {
     lose: u64,
@@ -103,7 +107,7 @@ struct Faults {
     refuse: u64,
     disconnect: u64,
     evict: u64,
-    /// From the second second on, for so many seconds, nearly everything is refused.
+    /// For this many seconds, starting at 2 s, nearly every request is refused.
     outage: u64,
 }
 
@@ -200,7 +204,7 @@ impl World {
     }
 
     fn delay(&mut self) -> Micros {
-        // Mostly quick, sometimes very late.
+        // Most messages are fast, and a few are very late.
         let most = if self.random.percent(5) { 4 * SECOND } else { 2_000 };
         self.random.next() % most
     }
@@ -225,7 +229,7 @@ impl World {
                     1 => RefusalKind::Unavailable,
                     _ => RefusalKind::Foreign,
                 };
-                // The promise is about the attempt, so only a replica that saw all of it may make it.
+                // `never_proposed` covers the whole attempt, so it cannot be set if the attempt was duplicated.
                 let never_proposed = !proposed && copies == 1 && self.random.percent(80);
                 let leader = self.random.percent(50).then(|| Target((target.0 + 1) % TARGETS));
                 Answer::Refused(Refusal { kind, never_proposed, leader })
@@ -242,7 +246,7 @@ impl World {
         while let Some(((at, _), _)) = self.events.first_key_value()
             && *at <= until
         {
-            let ((at, _), event) = self.events.pop_first().expect("it was there");
+            let ((at, _), event) = self.events.pop_first().expect("the queue is not empty");
             self.now = at;
             match event {
                 Event::Arrive { id, target, operation, copies } => self.arrive(id, target, operation, copies),
@@ -273,19 +277,19 @@ fn run(seed: u64, faults: Faults, requests: u64) {
     }
     world.run_until(40 * SECOND);
     assert_eq!(world.outcomes.len() as u64, requests, "everything completes by its deadline");
-    assert_eq!(world.session.under_way(), 0);
+    assert_eq!(world.session.pending(), 0);
 
-    // The network heals; what is unknown is asked for again.
+    // Stop the faults, then resolve the unknown outcomes.
     world.faults = Faults { lose: 0, duplicate: 0, refuse: 0, disconnect: 0, evict: 0, outage: 0 };
     world.run_until(60 * SECOND);
     assert_eq!(world.session.resolving(), 0, "a healthy service resolves everything in the background");
-    let doubtful: Vec<Ticket> = world
+    let unconfirmed: Vec<Ticket> = world
         .outcomes
         .iter()
         .filter(|(_, outcome)| **outcome == Outcome::Unknown { reason: Doubt::Unconfirmed })
         .map(|(ticket, _)| *ticket)
         .collect();
-    for ticket in doubtful {
+    for ticket in unconfirmed {
         let deadline = world.now + SECOND;
         world.deadlines.insert(ticket, deadline);
         world.step(Input::Resolve { ticket, deadline });
@@ -319,13 +323,13 @@ fn run(seed: u64, faults: Faults, requests: u64) {
 }
 
 #[test]
-fn session_healthy_service_commits_all() {
+fn healthy_service_commits_every_request() {
     run(1, Faults { lose: 0, duplicate: 0, refuse: 0, disconnect: 0, evict: 0, outage: 0 }, 300);
 }
 
 proptest! {
     #[test]
-    fn session_any_faults_executes_once_and_tells_the_truth(
+    fn outcomes_are_accurate_under_any_faults(
         seed: u64,
         lose in 0u64..30,
         duplicate in 0u64..30,

@@ -1,4 +1,4 @@
-//! One situation each, step by step.
+//! Step-by-step tests of the session, one scenario each.
 
 use bytes::Bytes;
 use lockstep_session::{
@@ -17,8 +17,8 @@ struct Sent {
     operation: Operation,
 }
 
-/// A session and what it did since the last look.
-struct Bench {
+/// A session and the actions that the test has not yet inspected.
+struct Harness {
     session: Session,
     now: u64,
     sent: Vec<Sent>,
@@ -26,24 +26,24 @@ struct Bench {
     closed: bool,
 }
 
-impl Bench {
+impl Harness {
     fn new(targets: u32) -> Self {
         let session = Session::new(Options::new([9; 16]));
-        let mut bench = Bench { session, now: 1, sent: vec![], completed: vec![], closed: false };
-        bench.step(Input::Targets((0..targets).map(Target).collect()));
-        bench
+        let mut harness = Harness { session, now: 1, sent: vec![], completed: vec![], closed: false };
+        harness.step(Input::Targets((0..targets).map(Target).collect()));
+        harness
     }
 
-    /// A bench whose session is open.
+    /// Returns a harness whose session is open and has used sequence number 1.
     fn open(targets: u32) -> Self {
-        let mut bench = Bench::new(targets);
-        bench.submit(0);
-        let open = bench.sent.pop().unwrap();
-        bench.answer(&open, LogOutcome::SessionOpened { session: ID });
-        let first = bench.sent.pop().unwrap();
-        bench.reply(&first);
-        bench.completed.clear();
-        bench
+        let mut harness = Harness::new(targets);
+        harness.submit(0);
+        let open = harness.sent.pop().unwrap();
+        harness.answer(&open, LogOutcome::SessionOpened { session: ID });
+        let first = harness.sent.pop().unwrap();
+        harness.reply(&first);
+        harness.completed.clear();
+        harness
     }
 
     fn step(&mut self, input: Input) {
@@ -88,7 +88,7 @@ impl Bench {
     }
 }
 
-/// Sequences of these attempts, with an `r` before a resolve.
+/// Describes attempts by their sequence numbers. A resolve has the prefix `r`.
 fn sequences(sent: &[Sent]) -> String {
     let names: Vec<String> = sent
         .iter()
@@ -125,304 +125,304 @@ fn committed(ticket: u64) -> (u64, Outcome) {
 }
 
 #[test]
-fn session_reads_only_is_never_opened() {
-    let mut bench = Bench::new(3);
-    bench.step(Input::SubmitRead { ticket: Ticket(1), body: Bytes::new(), deadline: DEADLINE });
-    let sent = bench.take();
+fn reads_do_not_open_a_session() {
+    let mut harness = Harness::new(3);
+    harness.step(Input::SubmitRead { ticket: Ticket(1), body: Bytes::new(), deadline: DEADLINE });
+    let sent = harness.take();
     assert_eq!(sequences(&sent), "read");
-    bench.reply(&sent[0]);
-    assert_eq!(bench.outcomes(), [committed(1)]);
+    harness.reply(&sent[0]);
+    assert_eq!(harness.outcomes(), [committed(1)]);
 }
 
 #[test]
-fn session_open_refused_asks_again_with_the_same_nonce() {
-    let mut bench = Bench::new(3);
-    bench.submit(1);
-    let first = bench.take();
-    bench.refuse(&first[0], RefusalKind::Unavailable, false, None);
-    bench.wait(20_000);
-    let second = bench.take();
+fn refused_open_is_retried_with_the_same_nonce() {
+    let mut harness = Harness::new(3);
+    harness.submit(1);
+    let first = harness.take();
+    harness.refuse(&first[0], RefusalKind::Unavailable, false, None);
+    harness.wait(20_000);
+    let second = harness.take();
     assert_eq!(nonce(&first[0]), nonce(&second[0]));
     assert_ne!(first[0].target, second[0].target);
 }
 
 #[test]
-fn session_disconnected_sends_all_again_in_sequence_order() {
-    let mut bench = Bench::open(3);
-    (1..=5).for_each(|ticket| bench.submit(ticket));
-    let sent = bench.take();
+fn disconnect_resends_in_sequence_order() {
+    let mut harness = Harness::open(3);
+    (1..=5).for_each(|ticket| harness.submit(ticket));
+    let sent = harness.take();
     assert_eq!(sequences(&sent), "2 3 4 5 6");
-    bench.reply(&sent[2]);
-    bench.step(Input::Disconnected { target: Target(sent[0].target), unsent: vec![] });
-    let again = bench.take();
+    harness.reply(&sent[2]);
+    harness.step(Input::Disconnected { target: Target(sent[0].target), unsent: vec![] });
+    let again = harness.take();
     assert_eq!(sequences(&again), "2 3 5 6");
     assert!(again.iter().all(|attempt| attempt.target != sent[0].target));
 }
 
 #[test]
-fn session_answer_to_an_abandoned_attempt_counts() {
-    let mut bench = Bench::open(3);
-    bench.submit(1);
-    let sent = bench.take();
-    bench.wait(1_100_000);
-    assert_eq!(sequences(&bench.take()), "2");
-    bench.reply(&sent[0]);
-    assert_eq!(bench.outcomes(), [committed(1)]);
+fn reply_to_a_superseded_attempt_counts() {
+    let mut harness = Harness::open(3);
+    harness.submit(1);
+    let sent = harness.take();
+    harness.wait(1_100_000);
+    assert_eq!(sequences(&harness.take()), "2");
+    harness.reply(&sent[0]);
+    assert_eq!(harness.outcomes(), [committed(1)]);
 }
 
 #[test]
-fn session_leader_hint_is_followed_at_once_and_circles_are_not() {
-    let mut bench = Bench::open(3);
-    bench.submit(1);
-    let sent = bench.take();
+fn only_the_first_leader_hint_skips_backoff() {
+    let mut harness = Harness::open(3);
+    harness.submit(1);
+    let sent = harness.take();
     let leader = (sent[0].target + 1) % 3;
-    bench.refuse(&sent[0], RefusalKind::Unavailable, true, Some(leader));
-    let again = bench.take();
+    harness.refuse(&sent[0], RefusalKind::Unavailable, true, Some(leader));
+    let again = harness.take();
     assert_eq!((again.len(), again[0].target), (1, leader));
-    bench.refuse(&again[0], RefusalKind::Unavailable, true, Some(sent[0].target));
-    assert_eq!(sequences(&bench.take()), "", "the second hint in a row waits");
-    bench.wait(20_000);
-    let third = bench.take();
+    harness.refuse(&again[0], RefusalKind::Unavailable, true, Some(sent[0].target));
+    assert_eq!(sequences(&harness.take()), "", "the second hint in a row waits");
+    harness.wait(20_000);
+    let third = harness.take();
     assert_eq!((third.len(), third[0].target), (1, sent[0].target));
 }
 
 #[test]
-fn session_hint_to_a_target_that_just_failed_is_ignored() {
-    let mut bench = Bench::open(3);
-    bench.submit(1);
-    let sent = bench.take();
-    bench.step(Input::Disconnected { target: Target(sent[0].target), unsent: vec![] });
-    let second = bench.take();
-    bench.refuse(&second[0], RefusalKind::Unavailable, true, Some(sent[0].target));
-    bench.wait(1_000_000);
-    assert!(bench.take().iter().all(|attempt| attempt.target != sent[0].target));
+fn hint_to_a_recently_failed_target_is_ignored() {
+    let mut harness = Harness::open(3);
+    harness.submit(1);
+    let sent = harness.take();
+    harness.step(Input::Disconnected { target: Target(sent[0].target), unsent: vec![] });
+    let second = harness.take();
+    harness.refuse(&second[0], RefusalKind::Unavailable, true, Some(sent[0].target));
+    harness.wait(1_000_000);
+    assert!(harness.take().iter().all(|attempt| attempt.target != sent[0].target));
 }
 
 #[test]
-fn read_that_a_replica_has_no_room_for_goes_to_another() {
-    let mut bench = Bench::new(3);
-    bench.step(Input::SubmitRead { ticket: Ticket(1), body: Bytes::new(), deadline: DEADLINE });
+fn read_leaves_a_persistently_overloaded_replica() {
+    let mut harness = Harness::new(3);
+    harness.step(Input::SubmitRead { ticket: Ticket(1), body: Bytes::new(), deadline: DEADLINE });
     let mut asked = Vec::new();
-    // At once, after a second, and after two.
+    // The first replica refuses at 0 s, 1 s and 2 s. The fourth attempt goes elsewhere.
     for _ in 0..4 {
-        let sent = bench.take();
+        let sent = harness.take();
         asked.push(sent[0].target);
-        bench.refuse(&sent[0], RefusalKind::Overloaded, true, None);
-        bench.wait(1_000_000);
+        harness.refuse(&sent[0], RefusalKind::Overloaded, true, None);
+        harness.wait(1_000_000);
     }
     assert!(asked[0] == asked[1] && asked[1] == asked[2] && asked[2] != asked[3], "{asked:?}");
 }
 
 #[test]
-fn session_gap_sends_again_from_the_missing_sequence_in_order() {
-    let mut bench = Bench::open(1);
-    (1..=3).for_each(|ticket| bench.submit(ticket));
-    let sent = bench.take();
-    bench.refuse(&sent[0], RefusalKind::Overloaded, true, None);
-    bench.answer(&sent[1], LogOutcome::Gap { expected: 2 });
-    bench.answer(&sent[2], LogOutcome::Gap { expected: 2 });
-    bench.wait(20_000);
-    assert_eq!(sequences(&bench.take()), "2 3 4");
+fn gap_resends_from_the_missing_sequence() {
+    let mut harness = Harness::open(1);
+    (1..=3).for_each(|ticket| harness.submit(ticket));
+    let sent = harness.take();
+    harness.refuse(&sent[0], RefusalKind::Overloaded, true, None);
+    harness.answer(&sent[1], LogOutcome::Gap { expected: 2 });
+    harness.answer(&sent[2], LogOutcome::Gap { expected: 2 });
+    harness.wait(20_000);
+    assert_eq!(sequences(&harness.take()), "2 3 4");
 }
 
 #[test]
-fn session_gap_below_what_was_acknowledged_opens_another_session() {
-    let mut bench = Bench::open(1);
-    bench.submit(1);
-    let sent = bench.take();
-    bench.answer(&sent[0], LogOutcome::Gap { expected: 1 });
-    assert_eq!(bench.outcomes(), [unknown(1, Doubt::Evicted)]);
-    assert_eq!(bench.session.id(), None);
+fn gap_below_acknowledged_ends_the_session() {
+    let mut harness = Harness::open(1);
+    harness.submit(1);
+    let sent = harness.take();
+    harness.answer(&sent[0], LogOutcome::Gap { expected: 1 });
+    assert_eq!(harness.outcomes(), [unknown(1, Doubt::Evicted)]);
+    assert_eq!(harness.session.id(), None);
 }
 
 #[test]
-fn session_window_full_holds_back_the_rest() {
-    let mut bench = Bench::open(1);
-    (1..=100).for_each(|ticket| bench.submit(ticket));
-    let sent = bench.take();
+fn full_window_holds_back_further_writes() {
+    let mut harness = Harness::open(1);
+    (1..=100).for_each(|ticket| harness.submit(ticket));
+    let sent = harness.take();
     assert_eq!(sent.len() as u64, SESSION_WINDOW - 1);
-    bench.reply(&sent[1]);
-    assert_eq!(sequences(&bench.take()), "", "the first is not acknowledged");
-    bench.reply(&sent[0]);
-    assert_eq!(bench.take().len(), 2);
+    harness.reply(&sent[1]);
+    assert_eq!(sequences(&harness.take()), "", "the first is not acknowledged");
+    harness.reply(&sent[0]);
+    assert_eq!(harness.take().len(), 2);
 }
 
 #[test]
 fn request_never_sent_is_rejected_at_its_deadline() {
-    let mut bench = Bench::new(0);
-    bench.submit(1);
-    bench.wait(DEADLINE);
-    assert_eq!(bench.outcomes(), [rejected(1, Rejection::NeverProposed)]);
+    let mut harness = Harness::new(0);
+    harness.submit(1);
+    harness.wait(DEADLINE);
+    assert_eq!(harness.outcomes(), [rejected(1, Rejection::NeverProposed)]);
 }
 
 #[test]
-fn request_refused_as_never_proposed_is_rejected_and_its_sequence_consumed() {
-    let mut bench = Bench::open(1);
-    bench.submit(1);
-    let sent = bench.take();
-    bench.refuse(&sent[0], RefusalKind::Overloaded, true, None);
-    bench.now = DEADLINE;
-    bench.step(Input::Tick);
-    assert_eq!(bench.outcomes(), [rejected(1, Rejection::NeverProposed)]);
-    assert_eq!(sequences(&bench.take()), "r2");
+fn unproposed_request_is_rejected_and_consumed() {
+    let mut harness = Harness::open(1);
+    harness.submit(1);
+    let sent = harness.take();
+    harness.refuse(&sent[0], RefusalKind::Overloaded, true, None);
+    harness.now = DEADLINE;
+    harness.step(Input::Tick);
+    assert_eq!(harness.outcomes(), [rejected(1, Rejection::NeverProposed)]);
+    assert_eq!(sequences(&harness.take()), "r2");
 }
 
 #[test]
-fn request_refused_without_a_promise_is_unknown_then_resolved() {
-    let mut bench = Bench::open(1);
-    bench.submit(1);
-    let sent = bench.take();
-    bench.refuse(&sent[0], RefusalKind::Overloaded, false, None);
-    bench.now = DEADLINE;
-    bench.step(Input::Tick);
-    assert_eq!(bench.outcomes(), [unknown(1, Doubt::Unconfirmed)]);
-    let resolve = bench.take();
+fn possibly_proposed_request_is_unknown_then_resolved() {
+    let mut harness = Harness::open(1);
+    harness.submit(1);
+    let sent = harness.take();
+    harness.refuse(&sent[0], RefusalKind::Overloaded, false, None);
+    harness.now = DEADLINE;
+    harness.step(Input::Tick);
+    assert_eq!(harness.outcomes(), [unknown(1, Doubt::Unconfirmed)]);
+    let resolve = harness.take();
     assert_eq!(sequences(&resolve), "r2");
 
-    bench.step(Input::Resolve { ticket: Ticket(1), deadline: DEADLINE + 1_000 });
-    bench.wait(2_000);
-    assert_eq!(bench.outcomes(), [unknown(1, Doubt::Unconfirmed)], "no answer yet");
+    harness.step(Input::Resolve { ticket: Ticket(1), deadline: DEADLINE + 1_000 });
+    harness.wait(2_000);
+    assert_eq!(harness.outcomes(), [unknown(1, Doubt::Unconfirmed)], "no answer yet");
 
-    bench.step(Input::Resolve { ticket: Ticket(1), deadline: bench.now + 1_000 });
-    bench.answer(&resolve[0], LogOutcome::Cancelled);
-    assert_eq!(bench.outcomes(), [rejected(1, Rejection::Cancelled)]);
-    bench.step(Input::Resolve { ticket: Ticket(1), deadline: bench.now + 1_000 });
-    assert_eq!(bench.outcomes(), [rejected(1, Rejection::Cancelled)], "it is remembered");
-    bench.step(Input::Forget { ticket: Ticket(1) });
-    bench.step(Input::Resolve { ticket: Ticket(1), deadline: bench.now + 1_000 });
-    assert_eq!(bench.outcomes(), [unknown(1, Doubt::Forgotten)]);
+    harness.step(Input::Resolve { ticket: Ticket(1), deadline: harness.now + 1_000 });
+    harness.answer(&resolve[0], LogOutcome::Cancelled);
+    assert_eq!(harness.outcomes(), [rejected(1, Rejection::Cancelled)]);
+    harness.step(Input::Resolve { ticket: Ticket(1), deadline: harness.now + 1_000 });
+    assert_eq!(harness.outcomes(), [rejected(1, Rejection::Cancelled)], "the result is kept");
+    harness.step(Input::Forget { ticket: Ticket(1) });
+    harness.step(Input::Resolve { ticket: Ticket(1), deadline: harness.now + 1_000 });
+    assert_eq!(harness.outcomes(), [unknown(1, Doubt::Forgotten)]);
 }
 
 #[test]
-fn request_unknown_does_not_block_later_ones() {
-    let mut bench = Bench::open(1);
-    bench.submit(1);
-    bench.wait(DEADLINE);
-    bench.take();
-    bench.step(Input::Submit { ticket: Ticket(2), body: Bytes::new(), deadline: bench.now + DEADLINE });
-    let sent = bench.take();
+fn unknown_outcome_does_not_block_later_requests() {
+    let mut harness = Harness::open(1);
+    harness.submit(1);
+    harness.wait(DEADLINE);
+    harness.take();
+    harness.step(Input::Submit { ticket: Ticket(2), body: Bytes::new(), deadline: harness.now + DEADLINE });
+    let sent = harness.take();
     assert_eq!(sequences(&sent), "3");
 }
 
 #[test]
-fn request_connection_lost_is_unknown_at_its_deadline() {
-    let mut bench = Bench::open(1);
-    bench.submit(1);
-    let sent = bench.take();
-    bench.step(Input::Disconnected { target: Target(sent[0].target), unsent: vec![] });
-    for attempt in bench.take() {
-        bench.step(Input::Disconnected { target: Target(attempt.target), unsent: vec![attempt.id] });
+fn request_on_a_lost_connection_is_unknown() {
+    let mut harness = Harness::open(1);
+    harness.submit(1);
+    let sent = harness.take();
+    harness.step(Input::Disconnected { target: Target(sent[0].target), unsent: vec![] });
+    for attempt in harness.take() {
+        harness.step(Input::Disconnected { target: Target(attempt.target), unsent: vec![attempt.id] });
     }
-    bench.now = DEADLINE;
-    bench.step(Input::Unsent { ids: bench.sent.iter().map(|sent| sent.id).collect() });
-    assert_eq!(bench.outcomes(), [unknown(1, Doubt::Unconfirmed)]);
+    harness.now = DEADLINE;
+    harness.step(Input::Unsent { ids: harness.sent.iter().map(|sent| sent.id).collect() });
+    assert_eq!(harness.outcomes(), [unknown(1, Doubt::Unconfirmed)]);
 }
 
 #[test]
 fn request_never_written_to_any_connection_is_rejected() {
-    let mut bench = Bench::open(1);
-    bench.submit(1);
-    let sent = bench.take();
-    bench.step(Input::Disconnected { target: Target(sent[0].target), unsent: vec![sent[0].id] });
-    bench.now = DEADLINE;
-    let ids = bench.take().iter().map(|sent| sent.id).collect();
-    bench.step(Input::Unsent { ids });
-    assert_eq!(bench.outcomes(), [rejected(1, Rejection::NeverProposed)]);
+    let mut harness = Harness::open(1);
+    harness.submit(1);
+    let sent = harness.take();
+    harness.step(Input::Disconnected { target: Target(sent[0].target), unsent: vec![sent[0].id] });
+    harness.now = DEADLINE;
+    let ids = harness.take().iter().map(|sent| sent.id).collect();
+    harness.step(Input::Unsent { ids });
+    assert_eq!(harness.outcomes(), [rejected(1, Rejection::NeverProposed)]);
 }
 
 #[test]
-fn request_invalid_is_rejected_and_its_sequence_consumed() {
-    let mut bench = Bench::open(1);
-    bench.submit(1);
-    let sent = bench.take();
+fn invalid_request_is_rejected_and_consumed() {
+    let mut harness = Harness::open(1);
+    harness.submit(1);
+    let sent = harness.take();
     let answer = Answer::Invalid { reason: "too large".to_owned() };
-    bench.step(Input::Answered { id: sent[0].id, answer });
-    assert_eq!(bench.outcomes(), [rejected(1, Rejection::Invalid { reason: "too large".to_owned() })]);
-    assert_eq!(sequences(&bench.take()), "r2");
+    harness.step(Input::Answered { id: sent[0].id, answer });
+    assert_eq!(harness.outcomes(), [rejected(1, Rejection::Invalid { reason: "too large".to_owned() })]);
+    assert_eq!(sequences(&harness.take()), "r2");
 }
 
 #[test]
-fn session_evicted_in_flight_stays_unknown_and_the_rest_goes_to_a_new_one() {
-    let mut bench = Bench::open(1);
-    (1..=100).for_each(|ticket| bench.submit(ticket));
-    let sent = bench.take();
+fn eviction_moves_only_unsent_writes_to_a_new_session() {
+    let mut harness = Harness::open(1);
+    (1..=100).for_each(|ticket| harness.submit(ticket));
+    let sent = harness.take();
     let in_flight = sent.len() as u64;
-    bench.answer(&sent[0], LogOutcome::Evicted);
-    let outcomes = bench.outcomes();
+    harness.answer(&sent[0], LogOutcome::Evicted);
+    let outcomes = harness.outcomes();
     assert_eq!(outcomes, (1..=in_flight).map(|ticket| unknown(ticket, Doubt::Evicted)).collect::<Vec<_>>());
-    let open = bench.take();
+    let open = harness.take();
     assert_eq!(sequences(&open), "open");
 
-    // What comes late for the old session changes nothing.
-    bench.reply(&sent[1]);
-    assert_eq!(bench.outcomes(), []);
-    bench.answer(&open[0], LogOutcome::SessionOpened { session: SessionId { height: Height::new(90), index: 0 } });
-    let sent = bench.take();
+    // A late reply for the old session changes nothing.
+    harness.reply(&sent[1]);
+    assert_eq!(harness.outcomes(), []);
+    harness.answer(&open[0], LogOutcome::SessionOpened { session: SessionId { height: Height::new(90), index: 0 } });
+    let sent = harness.take();
     assert_eq!(sent.len() as u64, 100 - in_flight);
     assert!(sequences(&sent).starts_with("1 2 3"));
-    bench.step(Input::Resolve { ticket: Ticket(1), deadline: bench.now + 1 });
-    assert_eq!(bench.outcomes(), [unknown(1, Doubt::Evicted)]);
+    harness.step(Input::Resolve { ticket: Ticket(1), deadline: harness.now + 1 });
+    assert_eq!(harness.outcomes(), [unknown(1, Doubt::Evicted)]);
 }
 
 #[test]
-fn session_evicted_while_idle_is_replaced_without_doubt() {
-    let mut bench = Bench::open(1);
-    bench.wait(60_000_000);
-    let deadline = bench.now + DEADLINE;
-    bench.step(Input::Submit { ticket: Ticket(1), body: Bytes::new(), deadline });
-    let open = bench.take();
+fn eviction_while_idle_causes_no_unknown_outcome() {
+    let mut harness = Harness::open(1);
+    harness.wait(60_000_000);
+    let deadline = harness.now + DEADLINE;
+    harness.step(Input::Submit { ticket: Ticket(1), body: Bytes::new(), deadline });
+    let open = harness.take();
     assert_eq!(sequences(&open), "open");
-    bench.answer(&open[0], LogOutcome::SessionOpened { session: SessionId { height: Height::new(90), index: 0 } });
-    let sent = bench.take();
+    harness.answer(&open[0], LogOutcome::SessionOpened { session: SessionId { height: Height::new(90), index: 0 } });
+    let sent = harness.take();
     assert_eq!(sequences(&sent), "1");
-    bench.reply(&sent[0]);
-    assert_eq!(bench.outcomes(), [committed(1)]);
+    harness.reply(&sent[0]);
+    assert_eq!(harness.outcomes(), [committed(1)]);
 }
 
 #[test]
-fn session_idle_and_alive_goes_on_counting() {
-    let mut bench = Bench::open(1);
-    bench.wait(60_000_000);
-    let deadline = bench.now + DEADLINE;
-    bench.step(Input::Submit { ticket: Ticket(1), body: Bytes::new(), deadline });
-    let open = bench.take();
-    bench.answer(&open[0], LogOutcome::SessionOpened { session: ID });
-    assert_eq!(sequences(&bench.take()), "2");
+fn idle_session_keeps_its_sequence_numbers() {
+    let mut harness = Harness::open(1);
+    harness.wait(60_000_000);
+    let deadline = harness.now + DEADLINE;
+    harness.step(Input::Submit { ticket: Ticket(1), body: Bytes::new(), deadline });
+    let open = harness.take();
+    harness.answer(&open[0], LogOutcome::SessionOpened { session: ID });
+    assert_eq!(sequences(&harness.take()), "2");
 }
 
 #[test]
-fn session_closed_ends_after_what_is_under_way() {
-    let mut bench = Bench::open(1);
-    bench.submit(1);
-    bench.step(Input::Close { deadline: DEADLINE });
-    bench.submit(2);
-    assert_eq!(bench.outcomes(), [rejected(2, Rejection::Closed)]);
-    let sent = bench.take();
+fn close_waits_for_requests_in_flight() {
+    let mut harness = Harness::open(1);
+    harness.submit(1);
+    harness.step(Input::Close { deadline: DEADLINE });
+    harness.submit(2);
+    assert_eq!(harness.outcomes(), [rejected(2, Rejection::Closed)]);
+    let sent = harness.take();
     assert_eq!(sequences(&sent), "2");
-    bench.reply(&sent[0]);
-    let close = bench.take();
+    harness.reply(&sent[0]);
+    let close = harness.take();
     assert_eq!(sequences(&close), "close");
-    bench.answer(&close[0], LogOutcome::SessionClosed);
-    assert!(bench.closed);
+    harness.answer(&close[0], LogOutcome::SessionClosed);
+    assert!(harness.closed);
 }
 
 #[test]
-fn session_closed_without_an_answer_ends_at_its_deadline() {
-    let mut bench = Bench::open(1);
-    bench.submit(1);
-    bench.step(Input::Close { deadline: 5_000_000 });
-    bench.wait(5_000_000);
-    assert_eq!(bench.outcomes(), [unknown(1, Doubt::Closed)]);
-    assert!(bench.closed);
+fn close_gives_up_at_its_deadline() {
+    let mut harness = Harness::open(1);
+    harness.submit(1);
+    harness.step(Input::Close { deadline: 5_000_000 });
+    harness.wait(5_000_000);
+    assert_eq!(harness.outcomes(), [unknown(1, Doubt::Closed)]);
+    assert!(harness.closed);
 }
 
 #[test]
-fn session_preferred_target_takes_over_what_is_in_flight() {
-    let mut bench = Bench::open(2);
-    (1..=3).for_each(|ticket| bench.submit(ticket));
-    bench.take();
-    bench.step(Input::Prefer { target: Target(77) });
-    let sent = bench.take();
+fn preferred_target_takes_over_requests_in_flight() {
+    let mut harness = Harness::open(2);
+    (1..=3).for_each(|ticket| harness.submit(ticket));
+    harness.take();
+    harness.step(Input::Prefer { target: Target(77) });
+    let sent = harness.take();
     assert_eq!(sequences(&sent), "2 3 4");
     assert!(sent.iter().all(|sent| sent.target == 77));
 }

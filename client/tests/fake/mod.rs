@@ -1,5 +1,6 @@
-//! A service without replication: doors ("replicas") to one real executor, each on its own runtime so that it can be killed,
-//! and behind its own proxy so that it can vanish.
+//! A fake service without replication: every "replica" is a gRPC server in front of one shared, real executor.
+//!
+//! Each server has its own runtime so that a test can kill it, and its own proxy so that a test can make it vanish.
 
 #![allow(dead_code)]
 
@@ -46,18 +47,18 @@ pub fn replica_id(index: u8) -> ReplicaId {
     ReplicaId::from_bytes([index; 16])
 }
 
-/// What all doors lead to.
+/// The state that all replicas share.
 pub struct Service {
     executor: Mutex<Executor>,
     genesis: Genesis,
-    /// Address told as the leader's; empty: none.
+    /// The address reported as the leader's. Empty for none.
     pub leader: Mutex<String>,
-    /// Addresses told as those of the voters.
+    /// The addresses reported as the voters'.
     pub voters: Mutex<Vec<String>>,
-    /// Whether there is a leader at all.
+    /// If false, every request is refused with NO_LEADER.
     pub has_leader: AtomicBool,
-    /// Executed, then not answered: so many of the next sequenced requests.
-    pub swallow: AtomicU64,
+    /// The number of upcoming `Execute` commands that are executed but not answered.
+    pub drop_responses: AtomicU64,
 }
 
 impl Service {
@@ -68,7 +69,7 @@ impl Service {
             leader: Mutex::default(),
             voters: Mutex::default(),
             has_leader: AtomicBool::new(true),
-            swallow: AtomicU64::new(0),
+            drop_responses: AtomicU64::new(0),
         })
     }
 
@@ -108,22 +109,22 @@ impl Service {
     }
 }
 
-/// A door's own faults and counters.
+/// The fault switches and counters of one replica.
 #[derive(Default)]
 pub struct Faults {
-    /// Takes requests and never answers.
-    pub mute: AtomicBool,
-    /// Answers every request with NO_LEADER, which never reached a log.
+    /// Accepts requests and never answers them.
+    pub silent: AtomicBool,
+    /// Refuses every request with NO_LEADER and `never_proposed`.
     pub refuse: AtomicBool,
-    /// Like `refuse`, but makes no promise.
-    pub refuse_vaguely: AtomicBool,
-    /// Ends the stream after each frame, requests executed.
+    /// Like `refuse`, but without `never_proposed`.
+    pub refuse_ambiguously: AtomicBool,
+    /// Executes each frame's requests, then breaks the stream without answering.
     pub drop_streams: AtomicBool,
-    /// Requests seen.
+    /// Requests received.
     pub requests: AtomicU64,
-    /// Frames seen.
+    /// Frames received.
     pub frames: AtomicU64,
-    /// Streams seen.
+    /// Streams opened.
     pub streams: AtomicU64,
 }
 
@@ -144,16 +145,16 @@ impl Replica {
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
         let faults = Arc::new(Faults::default());
         let (frozen, freeze) = watch::channel(false);
-        let door = Door { service: service.clone(), faults: faults.clone(), index };
+        let server = Server { service: service.clone(), faults: faults.clone(), index };
         let (ready, address_of) = std::sync::mpsc::channel();
         runtime.spawn(async move {
             let inner = TcpListener::bind("127.0.0.1:0").await.unwrap();
             let inner_address = inner.local_addr().unwrap();
             let (reporter, health) = tonic_health::server::health_reporter();
             reporter.set_service_status("", tonic_health::ServingStatus::Serving).await;
-            let door = Arc::new(door);
-            let client = v1::client_server::ClientServer::from_arc(door.clone());
-            let admin = v1::admin_server::AdminServer::from_arc(door);
+            let server = Arc::new(server);
+            let client = v1::client_server::ClientServer::from_arc(server.clone());
+            let admin = v1::admin_server::AdminServer::from_arc(server);
             let server = tonic::transport::Server::builder().add_service(client).add_service(admin).add_service(health);
             tokio::spawn(server.serve_with_incoming(TcpListenerStream::new(inner)));
             let socket = tokio::net::TcpSocket::new_v4().unwrap();
@@ -167,12 +168,12 @@ impl Replica {
         Replica { address, faults, frozen, runtime: Some(runtime) }
     }
 
-    /// The node loses power: packets get no answer, no connection is closed.
+    /// Simulates a power loss: nothing is answered, and no connection is closed.
     pub fn vanish(&self) {
         self.frozen.send(true).unwrap();
     }
 
-    /// The process dies: connections are reset, new ones refused.
+    /// Simulates a crash: open connections are reset, and new ones are refused.
     pub fn kill(&mut self) {
         if let Some(runtime) = self.runtime.take() {
             let shutdown = move || runtime.shutdown_timeout(Duration::from_secs(1));
@@ -187,7 +188,7 @@ impl Drop for Replica {
     }
 }
 
-/// Passes bytes on until frozen; then connections hang, and new ones are taken by the kernel and never served.
+/// Forwards bytes until frozen. After that, open connections hang and new ones are never served.
 async fn proxy(listener: TcpListener, to: SocketAddr, freeze: watch::Receiver<bool>) {
     loop {
         let mut freeze = freeze.clone();
@@ -214,33 +215,37 @@ async fn proxy(listener: TcpListener, to: SocketAddr, freeze: watch::Receiver<bo
     }
 }
 
-struct Door {
+struct Server {
     service: Arc<Service>,
     faults: Arc<Faults>,
     index: u8,
 }
 
-impl Door {
+impl Server {
     fn answer(&self, request: v1::Request) -> Option<v1::Response> {
         self.faults.requests.fetch_add(1, Ordering::Relaxed);
-        if self.faults.mute.load(Ordering::Relaxed) {
+        if self.faults.silent.load(Ordering::Relaxed) {
             return None;
         }
         let named = convert::service_id("service_id", &request.service_id).unwrap();
         if named.is_some_and(|named| named != self.service.genesis.service) {
             return Some(convert::response(request.id, self.refusal(Reason::WrongService, "another service", true)));
         }
-        let vaguely = self.faults.refuse_vaguely.load(Ordering::Relaxed);
-        if vaguely || self.faults.refuse.load(Ordering::Relaxed) || !self.service.has_leader.load(Ordering::Relaxed) {
-            let refusal = self.refusal(Reason::NoLeader, "no leader is known", !vaguely);
+        let ambiguous = self.faults.refuse_ambiguously.load(Ordering::Relaxed);
+        if ambiguous || self.faults.refuse.load(Ordering::Relaxed) || !self.service.has_leader.load(Ordering::Relaxed) {
+            let refusal = self.refusal(Reason::NoLeader, "no leader is known", !ambiguous);
             return Some(convert::response(request.id, refusal));
         }
         let answer = match convert::operation(request.operation) {
             Ok(Operation::Command(command)) => {
                 let outcome = self.service.apply(&command);
-                let swallow = |left: u64| left.checked_sub(1);
+                let drop_responses = |left: u64| left.checked_sub(1);
                 if matches!(command, Command::Execute { .. })
-                    && self.service.swallow.fetch_update(Ordering::Relaxed, Ordering::Relaxed, swallow).is_ok()
+                    && self
+                        .service
+                        .drop_responses
+                        .fetch_update(Ordering::Relaxed, Ordering::Relaxed, drop_responses)
+                        .is_ok()
                 {
                     return None;
                 }
@@ -263,7 +268,7 @@ impl Door {
 }
 
 #[tonic::async_trait]
-impl v1::client_server::Client for Door {
+impl v1::client_server::Client for Server {
     type ExchangeStream = Pin<Box<dyn Stream<Item = Result<v1::ServerFrame, Status>> + Send>>;
 
     async fn exchange(
@@ -273,12 +278,13 @@ impl v1::client_server::Client for Door {
         self.faults.streams.fetch_add(1, Ordering::Relaxed);
         let mut inbound = request.into_inner();
         let (answers, outbound) = mpsc::unbounded_channel();
-        let door = Door { service: self.service.clone(), faults: self.faults.clone(), index: self.index };
+        let server = Server { service: self.service.clone(), faults: self.faults.clone(), index: self.index };
         tokio::spawn(async move {
             while let Some(Ok(frame)) = inbound.next().await {
-                door.faults.frames.fetch_add(1, Ordering::Relaxed);
-                let responses: Vec<_> = frame.requests.into_iter().filter_map(|request| door.answer(request)).collect();
-                if door.faults.drop_streams.load(Ordering::Relaxed) {
+                server.faults.frames.fetch_add(1, Ordering::Relaxed);
+                let responses: Vec<_> =
+                    frame.requests.into_iter().filter_map(|request| server.answer(request)).collect();
+                if server.faults.drop_streams.load(Ordering::Relaxed) {
                     let _ = answers.send(Err(Status::unavailable("dropped")));
                     return;
                 }
@@ -289,7 +295,7 @@ impl v1::client_server::Client for Door {
     }
 
     async fn call(&self, request: Request<v1::Request>) -> Result<Response<v1::Response>, Status> {
-        self.answer(request.into_inner()).map(Response::new).ok_or_else(|| Status::deadline_exceeded("mute"))
+        self.answer(request.into_inner()).map(Response::new).ok_or_else(|| Status::deadline_exceeded("no response"))
     }
 
     async fn locate(&self, _: Request<v1::LocateRequest>) -> Result<Response<v1::LocateResponse>, Status> {
@@ -308,10 +314,10 @@ impl v1::client_server::Client for Door {
 }
 
 #[tonic::async_trait]
-impl v1::admin_server::Admin for Door {
+impl v1::admin_server::Admin for Server {
     async fn status(&self, request: Request<v1::StatusRequest>) -> Result<Response<v1::StatusResponse>, Status> {
         if request.metadata().contains_key("authorization") {
-            return Err(Status::invalid_argument("this call needs no token, and whoever is asked need not have it"));
+            return Err(Status::invalid_argument("the token must not be sent with a status call"));
         }
         let mut report = StatusReport::new(self.status(), None);
         if !self.service.has_leader.load(Ordering::Relaxed) {
@@ -325,7 +331,7 @@ impl v1::admin_server::Admin for Door {
         self.authorize(&request)?;
         match Genesis::decode(request.into_inner().genesis) {
             Ok(genesis) if genesis == self.service.genesis => Ok(Response::new(v1::GenesisResponse { created: false })),
-            Ok(_) => Err(Status::failed_precondition("another genesis is in force")),
+            Ok(_) => Err(Status::failed_precondition("the replica has a different genesis")),
             Err(error) => Err(Status::invalid_argument(error.to_string())),
         }
     }
@@ -349,7 +355,7 @@ impl v1::admin_server::Admin for Door {
         let slot = request.into_inner().slot;
         match slot == u32::from(self.index) + 1 {
             true => Ok(Response::new(v1::JoinResponse { created: false })),
-            false => Err(Status::failed_precondition("another slot is its own")),
+            false => Err(Status::failed_precondition("the replica has a different slot")),
         }
     }
 
@@ -357,21 +363,23 @@ impl v1::admin_server::Admin for Door {
         &self,
         request: Request<v1::ChangeMembersRequest>,
     ) -> Result<Response<v1::ChangeMembersResponse>, Status> {
-        use v1::change_members_request::Change as Asked;
+        use v1::change_members_request::Change as WireChange;
         self.authorize(&request)?;
         let now = self.service.genesis.configuration();
         let request = request.into_inner();
         if request.expected_epoch != now.epoch().get() {
             let expected = request.expected_epoch;
             return Err(Status::failed_precondition(format!(
-                "the change was decided on the members of e{expected}, and these are of {}",
+                "expected epoch e{expected}, but the current epoch is {}",
                 now.epoch()
             )));
         }
         let change = match request.change {
-            Some(Asked::Add(replica)) => Change::AddStandby { replica: convert::replica_id("add", &replica).unwrap() },
-            Some(Asked::Promote(slot)) => Change::Promote { slot: Slot::new(slot) },
-            Some(Asked::Remove(slot)) => Change::Remove { slot: Slot::new(slot) },
+            Some(WireChange::Add(replica)) => {
+                Change::AddStandby { replica: convert::replica_id("add", &replica).unwrap() }
+            }
+            Some(WireChange::Promote(slot)) => Change::Promote { slot: Slot::new(slot) },
+            Some(WireChange::Remove(slot)) => Change::Remove { slot: Slot::new(slot) },
             None => return Err(Status::invalid_argument("no change")),
         };
         let next = now.apply(&change).map_err(|error| Status::failed_precondition(error.to_string()))?;
@@ -384,7 +392,7 @@ impl v1::admin_server::Admin for Door {
     }
 }
 
-impl Door {
+impl Server {
     fn authorize<T>(&self, request: &Request<T>) -> Result<(), Status> {
         let token = request.metadata().get("authorization").and_then(|token| token.to_str().ok());
         match token == Some(&format!("Bearer {TOKEN}")) {

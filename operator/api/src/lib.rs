@@ -1,8 +1,9 @@
-//! The custom resource `ReplicatedService`, its rules, and the generator of `crds/`.
+//! The `ReplicatedService` custom resource, its validation rules, and the generator of its CRD.
 //!
-//! What a user may write stands in [`spec`], what the operator answers in [`status`]. Every rule is CEL in the CRD
-//! (module [`rules`]), and [`validate`] runs the very same rules on the client side: for unit tests, for the operator, and
-//! for `lockstep dev`. Not here: a Kubernetes client, and anything that depends on the rest of the workspace.
+//! [`spec`] defines what a user writes, and [`status`] what the operator reports. Every validation rule is a CEL
+//! expression in the CRD (see [`rules`]). [`validate()`] evaluates the same expressions without an API server, for the
+//! operator, `lockstep dev` and tests. This crate contains no Kubernetes client and depends on no other crate of the
+//! workspace.
 
 pub mod crd;
 pub mod parse;
@@ -18,11 +19,11 @@ pub use spec::{FaultModel, ReplicatedService, ReplicatedServiceSpec};
 pub use status::ReplicatedServiceStatus;
 pub use validate::{validate, validate_update};
 
-/// The API group. Ours alone; nothing else spells it out but the generated CRD and the charts, which tests compare.
+/// The API group. Tests check that the generated CRD and the charts agree with it.
 pub const GROUP: &str = "lockstep.dev";
-/// The served version.
+/// The served API version.
 pub const VERSION: &str = "v1alpha1";
-/// The kind.
+/// The resource kind.
 pub const KIND: &str = "ReplicatedService";
 /// The name of the CRD.
 pub const CRD_NAME: &str = "replicatedservices.lockstep.dev";

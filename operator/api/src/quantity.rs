@@ -1,13 +1,13 @@
-//! Kubernetes quantities as far as they are compared here. Pure.
+//! Parsing and comparison of Kubernetes quantities.
 
 use std::fmt;
 
-/// An amount in thousandths: fine enough for CPU shares and volumes alike.
+/// A non-negative quantity in thousandths, which is precise enough for both CPU and storage.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Amount(u128);
 
 impl Amount {
-    /// Reads a quantity that is not negative, such as `1Gi`, `500M`, `1e3` or `250m`.
+    /// Parses a non-negative quantity such as `1Gi`, `500M`, `1e3` or `250m`.
     pub fn parse(text: &str) -> Option<Self> {
         let split = text.find(|c: char| !(c.is_ascii_digit() || c == '.')).unwrap_or(text.len());
         let (number, suffix) = text.split_at(split);
@@ -40,14 +40,14 @@ impl Amount {
         Some(Amount(digits.checked_mul(thousandths)?.div_ceil(scale)))
     }
 
-    /// As whole bytes, rounded up; none above 2⁶⁴ − 1.
+    /// Returns the amount in bytes, rounded up, or `None` if it does not fit in a `u64`.
     pub fn bytes(self) -> Option<u64> {
         u64::try_from(self.0.div_ceil(1000)).ok()
     }
 }
 
 impl fmt::Display for Amount {
-    /// In whole bytes, by the largest binary unit that leaves none over.
+    /// Formats the amount in bytes, with the largest binary unit that divides it evenly.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let bytes = self.0.div_ceil(1000);
         let units = ["", "Ki", "Mi", "Gi", "Ti", "Pi", "Ei"];
@@ -80,7 +80,7 @@ mod tests {
     }
 
     #[test]
-    fn quantity_is_written_in_the_largest_unit_that_leaves_nothing_over() {
+    fn display_uses_the_largest_exact_unit() {
         for (text, written) in
             [("1Gi", "1Gi"), ("1024Mi", "1Gi"), ("1.5Gi", "1536Mi"), ("1G", "1000000000"), ("0", "0")]
         {
@@ -90,7 +90,7 @@ mod tests {
     }
 
     #[test]
-    fn text_that_is_no_quantity_is_none() {
+    fn invalid_quantity_does_not_parse() {
         for text in ["", "Gi", "lots", "-1", "1 Gi", "1gi", ".", "1e99"] {
             assert_eq!(Amount::parse(text), None, "{text:?}");
         }

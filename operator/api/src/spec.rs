@@ -1,4 +1,4 @@
-//! What a user writes.
+//! The spec of a `ReplicatedService`. The doc comments become the field descriptions in the CRD.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -15,7 +15,7 @@ use crate::quantity::Amount;
 use crate::rules;
 use crate::status::ReplicatedServiceStatus;
 
-/// What the replicated service shall be.
+/// The desired state of the service.
 #[derive(CustomResource, KubeSchema, Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[kube(
     group = "lockstep.dev",
@@ -26,7 +26,8 @@ use crate::status::ReplicatedServiceStatus;
     namespaced,
     status = "ReplicatedServiceStatus",
     derive = "PartialEq",
-    doc = "A deterministic state machine that runs on several replicas, every one of which executes the same requests in the same order, so that the service survives the loss of replicas.",
+    doc = "A replicated, deterministic state machine. Every replica executes the same requests in the same \
+           order, so the service survives the loss of a minority of replicas.",
     scale(
         spec_replicas_path = ".spec.replicas",
         status_replicas_path = ".status.replicas",
@@ -42,32 +43,32 @@ use crate::status::ReplicatedServiceStatus;
         name = "Replicas",
         type_ = "integer",
         json_path = ".spec.replicas",
-        description = "How many replicas shall vote"
+        description = "The desired number of voters"
     ),
     printcolumn(
         name = "Voters",
         type_ = "integer",
         json_path = ".status.voters",
-        description = "How many replicas vote now"
+        description = "The current number of voters"
     ),
     printcolumn(
         name = "Leader",
         type_ = "string",
         json_path = ".status.leader",
-        description = "The replica that orders requests now"
+        description = "The pod of the current leader"
     ),
     printcolumn(
         name = "Fault model",
         type_ = "string",
         json_path = ".spec.faultModel",
-        description = "Which failures the service survives"
+        description = "The kind of failure that the service tolerates"
     ),
     printcolumn(name = "Age", type_ = "date", json_path = ".metadata.creationTimestamp"),
     printcolumn(
         name = "Why",
         type_ = "string",
         json_path = ".status.conditions[?(@.type==\"Ready\")].message",
-        description = "Why it is not ready",
+        description = "The reason why the service is not ready",
         priority = 1
     ),
     validation = rules::NAME_LENGTH,
@@ -77,58 +78,61 @@ use crate::status::ReplicatedServiceStatus;
 )]
 #[serde(rename_all = "camelCase")]
 pub struct ReplicatedServiceSpec {
-    /// How many replicas vote: 1, 3, 5 or 7. Of n = 2f+1 replicas f may fail. May change, also by kubectl scale: replicas come
-    /// and go one by one. One that is scaled away goes with its volume claim, since it could never return.
+    /// The number of voting replicas: 1, 3, 5 or 7. A service of 2f+1 replicas tolerates f failures. It can be changed,
+    /// also with kubectl scale; replicas are added or removed one at a time. A removed replica can never rejoin, so its
+    /// volume claim is deleted.
     #[x_kube(validation = rules::REPLICAS_ODD)]
     pub replicas: i32,
 
-    /// Which failures the service survives. Crash: f of 2f+1 replicas may stop; none lies. Cannot change.
+    /// The kind of failure that the service tolerates. Crash: f of 2f+1 replicas may stop, but none is malicious.
+    /// Immutable.
     #[serde(default)]
     #[x_kube(validation = rules::FAULT_MODEL_FIXED)]
     pub fault_model: FaultModel,
 
-    /// The state machine that the replicas run. Cannot change.
+    /// The state machine that the replicas run. Immutable.
     #[x_kube(validation = rules::MACHINE_FIXED)]
     pub state_machine: StateMachine,
 
-    /// Where each replica keeps its log and its snapshots.
+    /// The volumes that hold each replica's log and snapshots.
     pub storage: Storage,
 
-    /// When the replicas take snapshots of their state, and how much log they keep beside them.
+    /// Snapshot frequency and log retention.
     #[serde(default)]
     pub snapshots: Snapshots,
 
-    /// Adopts the kept volumes of an earlier service with this id: 32 hexadecimal digits. Leave it out for a new service.
+    /// The id (32 hexadecimal digits) of an earlier service whose retained volumes this resource adopts. Omit it for a
+    /// new service.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 64))]
     #[x_kube(validation = rules::SERVICE_ID)]
     pub service_id: Option<String>,
 
-    /// The image of the replicas, of release 0.1.0 or newer. The operator's default if left out.
+    /// The replicas' container image, release 0.1.0 or newer. Defaults to the image configured in the operator.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 512))]
     pub image: Option<String>,
 
-    /// When to pull the image. Kubernetes' default for the image's tag if left out.
+    /// The image pull policy. Defaults to the Kubernetes default for the image's tag.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub image_pull_policy: Option<ImagePullPolicy>,
 
-    /// How much the replicas log: error, warn, info, debug, trace or off, or a list with levels of modules, such as
+    /// The replicas' log filter: error, warn, info, debug, trace or off, or a list with per-module levels such as
     /// info,lockstep_replica=debug.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[x_kube(validation = rules::LOG_LEVEL)]
     #[schemars(length(min = 1, max = 256))]
     pub log_level: Option<String>,
 
-    /// What may be chosen about the pods of the replicas; everything else about them is the operator's.
+    /// Settings for the replicas' pods. The operator manages all other pod fields.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub pod: Option<PodOptions>,
 }
 
-/// Which failures a service survives. The Byzantine model joins this enum once it works.
+/// The kind of failure that a service tolerates.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub enum FaultModel {
-    /// f of 2f+1 replicas may stop; none lies.
+    /// f of 2f+1 replicas may stop, but none is malicious.
     #[default]
     Crash,
 }
@@ -145,60 +149,62 @@ impl fmt::Display for FaultModel {
 #[derive(KubeSchema, Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct StateMachine {
-    /// A built-in machine, by name. KeyValue: put, get, delete, compare-and-set, range scans and transactions.
-    /// KeyValueWithFaults: the same, but replicas go wrong on request; for exercises and tests only.
+    /// The name of a built-in state machine. KeyValue: put, get, delete, compare-and-set, range scans and transactions.
+    /// KeyValueWithFaults: the same with fault injection, for drills and tests only.
     #[schemars(length(max = 63))]
     #[x_kube(validation = rules::MACHINE_KNOWN)]
     pub builtin: String,
 }
 
-/// Where each replica keeps its log and its snapshots.
+/// The volumes that hold each replica's log and snapshots.
 #[derive(KubeSchema, Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 #[x_kube(validation = rules::STORAGE_CLASS_FIXED)]
 pub struct Storage {
-    /// The size of each replica's volume, such as 1Gi. May grow if the storage class allows it, never shrink: what no volume was
-    /// granted can be taken back.
+    /// The size of each replica's volume, such as 1Gi. It can grow if the storage class allows expansion. It cannot
+    /// shrink, but an increase that no volume has received can be reverted.
     #[schemars(length(max = 32))]
     #[x_kube(validation = rules::SIZE_QUANTITY)]
     pub size: String,
 
-    /// The storage class of the volumes; the cluster's default if left out. Cannot change.
+    /// The storage class of the volumes. Defaults to the cluster's default class. Immutable.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 253))]
     pub storage_class_name: Option<String>,
 
-    /// After which time, such as 10m, a replica is given up whose volume is tied to a host (kubernetes.io/hostname in the
-    /// PersistentVolume's node affinity) that is gone or not ready, while the replica answers neither the operator nor its
-    /// leader. Its volume claim and its pod are deleted, the pod by force, and a new replica comes in its place, while the
-    /// others are a quorum. Counted from when the operator first sees it, which it notes on the claim. Set it if volumes are
-    /// local to their nodes; one that other nodes can use, such as one of a zone, is never given up. Needs an operator that
-    /// may read nodes and persistent volumes, so one for all namespaces. Never if left out.
+    /// How long to wait, such as 10m, before replacing a replica whose volume is on an unreachable node. If unset, such
+    /// a replica is never replaced. Set it for node-local volumes. It applies only if the PersistentVolume's node
+    /// affinity names a host (kubernetes.io/hostname) that is gone or not ready, and the replica responds to neither
+    /// the operator nor the leader. Zonal and other network volumes never qualify. The wait starts when the operator
+    /// first observes this and records it on the claim. Afterwards, if the other replicas form a quorum, the operator
+    /// deletes the claim, force-deletes the pod and adds a new replica. Requires an operator that watches all
+    /// namespaces, because it must read nodes and persistent volumes.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 8))]
     #[x_kube(validation = rules::REPLACE_AFTER)]
     pub replace_after: Option<String>,
 
-    /// What becomes of the volumes when this resource is deleted. Keep: they stay, and a new resource of the same name may
-    /// adopt them by their service id. Delete: they go with it, for good. A change counts within seconds, while the operator runs.
+    /// What happens to the volumes when this resource is deleted. Keep: they are retained, and a new resource of the
+    /// same name can adopt them through spec.serviceId. Delete: they are deleted permanently. A change takes effect
+    /// within seconds, provided that the operator is running.
     #[serde(default)]
     pub on_delete: OnDelete,
 }
 
-/// When the replicas take snapshots of their state, and how much log they keep beside them.
+/// Snapshot frequency and log retention.
 #[derive(KubeSchema, Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Snapshots {
-    /// A snapshot is taken after so many bytes of blocks, from 4Ki to 1Ti: small ones cost more writes, large ones more log
-    /// on each volume. Cannot change.
+    /// The amount of log between two snapshots, from 4Ki to 1Ti. Smaller values cause more disk writes, and larger
+    /// values keep more log on each volume. Immutable.
     #[serde(default = "Snapshots::every_bytes_default")]
     #[schemars(length(max = 32))]
     #[x_kube(validation = rules::EVERY_BYTES_QUANTITY, validation = rules::EVERY_BYTES_FIXED)]
     pub every_bytes: String,
 
-    /// Bytes of log below the snapshots that the leader keeps for a replica that lags but answers, from 0 to 1Pi; beyond,
-    /// that one needs a snapshot, and if next to nothing is kept it may never catch up with a service that writes a lot. A
-    /// change replaces the pods one by one.
+    /// How much log the leader retains below its snapshots for a lagging but responsive replica, from 0 to 1Pi. A
+    /// replica that lags further must install a snapshot. With a very small value, it may never catch up under heavy
+    /// writes. Changing this causes a rolling restart.
     #[serde(default = "Snapshots::retain_log_bytes_default")]
     #[schemars(length(max = 32))]
     #[x_kube(validation = rules::RETAIN_LOG_BYTES_QUANTITY)]
@@ -206,19 +212,19 @@ pub struct Snapshots {
 }
 
 impl Snapshots {
-    /// Bytes of blocks from one snapshot to the next.
+    /// Returns `every_bytes` as a number of bytes.
     ///
     /// # Errors
-    /// What is wrong with the text, if it got past the rules.
+    /// The validation message, if the field is not a quantity that fits in a `u64`.
     pub fn every(&self) -> Result<u64, String> {
         let bytes = Amount::parse(&self.every_bytes).and_then(Amount::bytes);
         bytes.ok_or_else(|| format!("spec.snapshots.everyBytes: {}", rules::EVERY_BYTES_QUANTITY.1))
     }
 
-    /// Bytes of log kept for a replica that lags.
+    /// Returns `retain_log_bytes` as a number of bytes.
     ///
     /// # Errors
-    /// As of [`Self::every`].
+    /// As for [`Self::every`].
     pub fn retain_log(&self) -> Result<u64, String> {
         let bytes = Amount::parse(&self.retain_log_bytes).and_then(Amount::bytes);
         bytes.ok_or_else(|| format!("spec.snapshots.retainLogBytes: {}", rules::RETAIN_LOG_BYTES_QUANTITY.1))
@@ -239,24 +245,24 @@ impl Default for Snapshots {
     }
 }
 
-/// What becomes of the volumes when the resource is deleted.
+/// What happens to the volumes when the resource is deleted.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub enum OnDelete {
-    /// They stay.
+    /// The volumes are retained.
     #[default]
     Keep,
-    /// They go, for good.
+    /// The volumes are deleted permanently.
     Delete,
 }
 
-/// When a node pulls the image.
+/// The image pull policy, as in a pod.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub enum ImagePullPolicy {
-    /// At every start of a pod.
+    /// Pull whenever a pod starts.
     Always,
-    /// Only if the node has no such image yet.
+    /// Pull only if the node does not have the image.
     IfNotPresent,
-    /// Never: the image is on the node already.
+    /// Never pull. The image must already be on the node.
     Never,
 }
 
@@ -266,29 +272,29 @@ impl fmt::Display for ImagePullPolicy {
     }
 }
 
-/// What may be chosen about the pods of the replicas.
+/// Settings for the replicas' pods.
 #[derive(KubeSchema, Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 #[x_kube(validation = rules::POD_LABELS, validation = rules::POD_ANNOTATIONS)]
 pub struct PodOptions {
-    /// CPU and memory, requests and limits, of each replica. A small request of both if left out.
+    /// The CPU and memory requests and limits of each replica. Defaults to a small request of both.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub resources: Option<Resources>,
 
-    /// Labels that a node must have.
+    /// The labels that a node must have.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub node_selector: Option<BTreeMap<String, String>>,
 
-    /// Taints of nodes that the replicas tolerate.
+    /// The node taints that the pods tolerate.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub tolerations: Option<Vec<Toleration>>,
 
-    /// Affinity and anti-affinity to nodes and pods.
+    /// The pods' affinity and anti-affinity rules.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub affinity: Option<Affinity>,
 
-    /// How the replicas spread over zones and nodes. Replaces the default, which spreads them over nodes where it can. A
-    /// constraint without a label selector gets the one of this service's replicas.
+    /// The spread of the pods over zones and nodes. Replaces the default, a best-effort spread over nodes. A constraint
+    /// without a label selector selects this service's pods.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub topology_spread_constraints: Option<Vec<TopologySpreadConstraint>>,
 
@@ -297,30 +303,30 @@ pub struct PodOptions {
     #[schemars(length(min = 1, max = 253))]
     pub priority_class_name: Option<String>,
 
-    /// Secrets of this namespace for pulling the image.
+    /// Image pull secrets in this namespace.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub image_pull_secrets: Option<Vec<LocalObjectReference>>,
 
-    /// Additional labels of the pods.
+    /// Additional pod labels.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(extend("maxProperties" = 32))]
     pub labels: Option<BTreeMap<String, String>>,
 
-    /// Additional annotations of the pods.
+    /// Additional pod annotations.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(extend("maxProperties" = 32))]
     pub annotations: Option<BTreeMap<String, String>>,
 }
 
-/// CPU and memory of each replica.
+/// The CPU and memory of each replica.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Resources {
-    /// What the scheduler sets aside for each replica, by resource name.
+    /// The resources that the scheduler reserves for each replica.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub requests: Option<BTreeMap<String, Quantity>>,
 
-    /// What each replica may use at most, by resource name. A replica over its memory limit is killed, and comes back.
+    /// The resource limits of each replica. A replica that exceeds its memory limit is killed and restarted.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub limits: Option<BTreeMap<String, Quantity>>,
 }

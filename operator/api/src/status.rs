@@ -1,149 +1,154 @@
-//! What the operator answers. Nothing here churns: no heights, no times but those of a condition's last transition.
+//! The status of a `ReplicatedService`. The doc comments become the field descriptions in the CRD.
+//!
+//! The status holds no value that changes continuously, such as a log height, so a steady service causes no writes to
+//! the API server.
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 use kube::KubeSchema;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// What the replicated service is, as the operator last saw it.
+/// The state of the service, as last observed by the operator.
 #[derive(KubeSchema, Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct ReplicatedServiceStatus {
-    /// The generation of the spec that this status answers.
+    /// The generation of the spec that this status reflects.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub observed_generation: Option<i64>,
 
-    /// How many pods there are.
+    /// The number of pods.
     #[serde(default)]
     pub replicas: i32,
 
-    /// How many replicas are ready: voters that are caught up and hear a leader.
+    /// The number of ready replicas: voters that have caught up and are in contact with a leader.
     #[serde(default)]
     pub ready_replicas: i32,
 
-    /// How many replicas vote; on the way to another number of replicas not as many as asked for.
+    /// The number of voters. It differs from spec.replicas during scaling.
     #[serde(default)]
     pub voters: i32,
 
-    /// Selects the pods, for the scale subresource.
+    /// The label selector of the pods, for the scale subresource.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub selector: Option<String>,
 
-    /// The id of the service, minted with its genesis: 32 hexadecimal digits. Keep it if you want to adopt kept volumes.
+    /// The service's id (32 hexadecimal digits), generated at bootstrap. It is needed to adopt retained volumes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub service_id: Option<String>,
 
-    /// The genesis in its canonical bytes, as hexadecimal digits. Recorded here before the first replica sees it, once.
+    /// The genesis (the service's immutable initial configuration) in hexadecimal. It is recorded once, before any
+    /// replica receives it.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 4096))]
     pub genesis: Option<String>,
 
-    /// The pod of the replica that orders requests now.
+    /// The pod of the current leader.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub leader: Option<String>,
 
-    /// The voters, and the standbys on their way to become voters.
+    /// The voters, and the standbys that are waiting for promotion.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[x_kube(merge_strategy = ListMerge::Map(vec!["replicaId".into()]))]
     pub members: Vec<Member>,
 
-    /// What the operator is in the middle of, if anything.
+    /// The operation in progress, if any.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub operation: Option<Operation>,
 
-    /// The size that the largest volume was granted: spec.storage.size can be taken back to it, and no further.
+    /// The capacity of the largest volume. spec.storage.size can be reduced to this value, but no further.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 32))]
     pub volume_size: Option<String>,
 
-    /// Ready: every replica is up to date and ready. Available: requests commit. FaultTolerant: one more replica may fail.
-    /// Progressing: the operator is changing something. Degraded: something is wrong, and what to do about it.
+    /// Ready: every replica is up to date and ready. Available: requests commit. FaultTolerant: one more replica may
+    /// fail. Progressing: the operator is making a change. Degraded: something is wrong, and the message says what to
+    /// do.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[x_kube(merge_strategy = ListMerge::Map(vec!["type".into()]))]
     pub conditions: Vec<Condition>,
 }
 
 impl ReplicatedServiceStatus {
-    /// The condition of this type.
+    /// Returns the condition of this type.
     pub fn condition(&self, type_: &str) -> Option<&Condition> {
         self.conditions.iter().find(|condition| condition.type_ == type_)
     }
 }
 
-/// One voter or standby.
+/// A voter or standby.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Member {
-    /// The pod that runs it; absent while none is known to.
+    /// The pod that runs the member. Absent if none is known.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub pod: Option<String>,
-    /// Its number within the service, from 1; given once, never reused.
+    /// The member's number within the service, from 1. Never reused.
     pub slot: i64,
-    /// Its identity, minted with its data directory: 32 hexadecimal digits.
+    /// The replica's identity (32 hexadecimal digits), generated with its data directory.
     pub replica_id: String,
-    /// It has no vote yet.
+    /// True for a non-voting member.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub standby: bool,
 }
 
-/// What the operator is in the middle of.
+/// An operation in progress.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Operation {
-    /// Which operation.
+    /// The kind of operation.
     pub kind: OperationKind,
-    /// What it acts on, such as a pod, or a member by its slot and identity.
+    /// The object of the operation, such as a pod, or a member's slot and identity.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub target: Option<String>,
-    /// The identity of the replica that comes.
+    /// The identity of the replica being added.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub newcomer: Option<String>,
-    /// The pod that it comes in.
+    /// The pod of the replica being added.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub pod: Option<String>,
-    /// The step that is next.
+    /// The next step.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub step: Option<OperationStep>,
-    /// When it began.
+    /// The time at which the operation started.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub since: Option<Time>,
-    /// What it waits for.
+    /// What the operation is waiting for.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub waiting_for: Option<String>,
 }
 
-/// The steps of changing the members.
+/// The next step of a membership change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub enum OperationStep {
-    /// The new replica gets a slot, without a vote.
+    /// Add the new replica as a non-voting member.
     AddStandby,
-    /// It is told which service it belongs to.
+    /// Send the new replica its genesis and slot.
     Join,
-    /// It takes in what the others have.
+    /// Wait for the new replica to catch up.
     CatchUp,
-    /// It gets a vote.
+    /// Promote the new replica to a voter.
     Promote,
-    /// The member that goes leads, and lets another one.
+    /// Transfer leadership away from the member that is to be removed.
     HandOver,
-    /// It is no member any more.
+    /// Remove the member.
     Remove,
 }
 
-/// The operations there are.
+/// The kind of an operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub enum OperationKind {
-    /// From nothing to a service with a genesis that all replicas hold.
+    /// Creating the service and sending the genesis to all replicas.
     Bootstrap,
-    /// Replacing pods by pods of the current template, one by one.
+    /// Replacing outdated pods, one at a time.
     Roll,
-    /// Replacing a member whose volume is lost by a fresh replica.
+    /// Replacing a member whose volume is lost with a new replica.
     ReplaceMember,
-    /// More replicas come to vote, one by one.
+    /// Adding voters, one at a time.
     ScaleUp,
-    /// Replicas go, one by one, and their pods and volumes after them.
+    /// Removing members one at a time, then their pods and volumes.
     ScaleDown,
-    /// Growing the volumes.
+    /// Expanding the volumes.
     GrowVolumes,
-    /// Waiting for replicas to come back, without any act of the operator.
+    /// Waiting for replicas to recover by themselves.
     Recover,
 }

@@ -1,4 +1,4 @@
-//! The CRD's own rules, run without an API server. Not here: reading a file (module [`parse`](crate::parse)).
+//! Evaluation of the CRD's validation rules without an API server.
 
 use std::sync::OnceLock;
 
@@ -8,18 +8,18 @@ use serde_json::Value;
 
 use crate::ReplicatedService;
 
-/// Checks `service` by the rules for a new resource.
+/// Checks `service` against the rules for a new resource.
 ///
 /// # Errors
-/// What the API server would say, one text for each rule that is broken, in the order of the schema.
+/// The API server's message for each violated rule, in schema order.
 pub fn validate(service: &ReplicatedService) -> Result<(), Vec<String>> {
     check(service, None)
 }
 
-/// Checks `service` by the rules for a change from `old`.
+/// Checks `service` against the rules for an update of `old`.
 ///
 /// # Errors
-/// As of [`validate`].
+/// As for [`validate`].
 pub fn validate_update(service: &ReplicatedService, old: &ReplicatedService) -> Result<(), Vec<String>> {
     check(service, Some(old))
 }
@@ -52,7 +52,7 @@ mod tests {
     use super::*;
     use crate::{parse, rules};
 
-    /// What a user would write, with some lines changed.
+    /// Returns the example resource with these replacements.
     fn yaml(changes: &[(&str, &str)]) -> String {
         let mut text = include_str!("../../../examples/kv.yaml").to_owned();
         for (from, to) in changes {
@@ -62,8 +62,8 @@ mod tests {
         text
     }
 
-    fn refusals(changes: &[(&str, &str)]) -> Vec<String> {
-        parse(&yaml(changes)).expect_err("a refusal")
+    fn errors_after(changes: &[(&str, &str)]) -> Vec<String> {
+        parse(&yaml(changes)).expect_err("the resource is invalid")
     }
 
     #[test]
@@ -74,9 +74,9 @@ mod tests {
     }
 
     #[test]
-    fn service_with_unknown_machine_is_refused() {
+    fn unknown_machine_is_rejected() {
         assert_eq!(
-            refusals(&[("KeyValue", "Blockchain")]),
+            errors_after(&[("KeyValue", "Blockchain")]),
             [format!("spec.stateMachine.builtin: {}", rules::MACHINE_KNOWN.1)]
         );
     }
@@ -88,10 +88,10 @@ mod tests {
     }
 
     #[test]
-    fn service_with_even_replicas_is_refused() {
+    fn replicas_must_be_odd_and_in_range() {
         for number in ["0", "2", "4", "6", "9", "-1"] {
             assert_eq!(
-                refusals(&[("replicas: 3", &format!("replicas: {number}"))]),
+                errors_after(&[("replicas: 3", &format!("replicas: {number}"))]),
                 [format!("spec.replicas: {}", rules::REPLICAS_ODD.1)]
             );
         }
@@ -101,32 +101,32 @@ mod tests {
     }
 
     #[test]
-    fn service_with_name_too_long_for_dns_is_refused() {
+    fn overlong_name_is_rejected() {
         let name = "n".repeat(rules::NAME_MAX + 1);
-        assert_eq!(refusals(&[("name: kv", &format!("name: {name}"))]), [rules::NAME_LENGTH.1]);
+        assert_eq!(errors_after(&[("name: kv", &format!("name: {name}"))]), [rules::NAME_LENGTH.1]);
         let name = "n".repeat(rules::NAME_MAX);
         parse(&yaml(&[("name: kv", &format!("name: {name}"))])).expect("a name that just fits");
         assert_eq!(rules::NAME_LENGTH.0, format!("self.metadata.name.size() <= {}", rules::NAME_MAX));
     }
 
     #[test]
-    fn service_with_name_that_is_no_dns_label_is_refused() {
+    fn name_must_be_a_dns_label() {
         for name in ["a.b", "7up", "a-", "Config"] {
-            assert_eq!(refusals(&[("name: kv", &format!("name: {name}"))]), [rules::NAME_DNS.1], "{name}");
+            assert_eq!(errors_after(&[("name: kv", &format!("name: {name}"))]), [rules::NAME_DNS.1], "{name}");
         }
     }
 
     #[test]
-    fn service_with_unknown_fault_model_is_refused() {
-        let refusals = refusals(&[("Crash", "Byzantine")]);
-        assert!(refusals[0].contains("Byzantine") && refusals[0].contains("Crash"), "{refusals:?}");
+    fn unknown_fault_model_is_rejected() {
+        let errors = errors_after(&[("Crash", "Byzantine")]);
+        assert!(errors[0].contains("Byzantine") && errors[0].contains("Crash"), "{errors:?}");
     }
 
     #[test]
-    fn service_with_bad_size_is_refused() {
+    fn invalid_size_is_rejected() {
         for size in ["lots", "0", "-1Gi", "''"] {
             assert_eq!(
-                refusals(&[("1Gi", size)]),
+                errors_after(&[("1Gi", size)]),
                 [format!("spec.storage.size: {}", rules::SIZE_QUANTITY.1)],
                 "{size}"
             );
@@ -134,25 +134,27 @@ mod tests {
     }
 
     #[test]
-    fn service_with_bad_snapshots_is_refused() {
+    fn invalid_snapshot_sizes_are_rejected() {
         let with =
-            |field: &str, bytes: &str| refusals(&[("spec:", &format!("spec:\n  snapshots: {{{field}: {bytes}}}"))]);
+            |field: &str, bytes: &str| errors_after(&[("spec:", &format!("spec:\n  snapshots: {{{field}: {bytes}}}"))]);
         for bytes in ["often", "0", "4095", "2Ti", "-1Gi"] {
-            let refusal = format!("spec.snapshots.everyBytes: {}", rules::EVERY_BYTES_QUANTITY.1);
-            assert_eq!(with("everyBytes", &format!("'{bytes}'")), [refusal], "{bytes}");
+            let expected = format!("spec.snapshots.everyBytes: {}", rules::EVERY_BYTES_QUANTITY.1);
+            assert_eq!(with("everyBytes", &format!("'{bytes}'")), [expected], "{bytes}");
         }
         for bytes in ["much", "-1", "2Pi"] {
-            let refusal = format!("spec.snapshots.retainLogBytes: {}", rules::RETAIN_LOG_BYTES_QUANTITY.1);
-            assert_eq!(with("retainLogBytes", &format!("'{bytes}'")), [refusal], "{bytes}");
+            let expected = format!("spec.snapshots.retainLogBytes: {}", rules::RETAIN_LOG_BYTES_QUANTITY.1);
+            assert_eq!(with("retainLogBytes", &format!("'{bytes}'")), [expected], "{bytes}");
         }
-        parse(&yaml(&[("spec:", "spec:\n  snapshots: {everyBytes: 4Ki, retainLogBytes: '0'}")])).expect("the least");
+        parse(&yaml(&[("spec:", "spec:\n  snapshots: {everyBytes: 4Ki, retainLogBytes: '0'}")]))
+            .expect("the minimum values");
     }
 
     #[test]
-    fn service_without_snapshots_has_the_defaults() {
+    fn snapshot_settings_have_defaults() {
         let service = parse(&yaml(&[])).expect("the example");
         assert_eq!(service.spec.snapshots, crate::spec::Snapshots::default());
-        let one = parse(&yaml(&[("spec:", "spec:\n  snapshots: {retainLogBytes: 1Gi}")])).expect("half of it");
+        let one =
+            parse(&yaml(&[("spec:", "spec:\n  snapshots: {retainLogBytes: 1Gi}")])).expect("one field may be omitted");
         assert_eq!(
             (one.spec.snapshots.every_bytes.as_str(), one.spec.snapshots.retain_log_bytes.as_str()),
             ("64Mi", "1Gi")
@@ -160,22 +162,22 @@ mod tests {
     }
 
     #[test]
-    fn service_with_bad_time_to_replace_is_refused() {
+    fn invalid_replace_after_is_rejected() {
         let after = |text: &str| yaml(&[("size: 1Gi", &format!("size: 1Gi\n    replaceAfter: '{text}'"))]);
         for text in ["", "10", "0s", "-1m", "1.5h", "10 m", "1d"] {
-            let refused = parse(&after(text)).expect_err("a refusal");
+            let refused = parse(&after(text)).expect_err("the resource is invalid");
             assert_eq!(refused, [format!("spec.storage.replaceAfter: {}", rules::REPLACE_AFTER.1)], "{text}");
         }
         for text in ["90s", "10m", "2h"] {
-            parse(&after(text)).expect("a time");
+            parse(&after(text)).expect("a valid duration");
         }
     }
 
     #[test]
-    fn service_with_a_log_level_that_is_none_is_refused() {
+    fn invalid_log_level_is_rejected() {
         let with = |level: &str| yaml(&[("spec:", &format!("spec:\n  logLevel: '{level}'"))]);
         for level in ["loud", "info,loud", "lockstep_replica", "lockstep_replica=loud", "info,", "3"] {
-            let refused = parse(&with(level)).expect_err("a refusal");
+            let refused = parse(&with(level)).expect_err("the resource is invalid");
             assert_eq!(refused, [format!("spec.logLevel: {}", rules::LOG_LEVEL.1)], "{level}");
         }
         for level in ["off", "INFO", "debug", "info,lockstep_replica=debug", "warn,lockstep_engine::log=trace"] {
@@ -184,58 +186,61 @@ mod tests {
     }
 
     #[test]
-    fn service_with_bad_service_id_is_refused() {
+    fn invalid_service_id_is_rejected() {
         let changed = [("spec:", "spec:\n  serviceId: abc")];
-        assert_eq!(refusals(&changed), [format!("spec.serviceId: {}", rules::SERVICE_ID.1)]);
+        assert_eq!(errors_after(&changed), [format!("spec.serviceId: {}", rules::SERVICE_ID.1)]);
     }
 
     #[test]
-    fn service_with_reserved_pod_metadata_is_refused() {
+    fn reserved_pod_metadata_is_rejected() {
         let changed =
             [("spec:", "spec:\n  pod: {labels: {app.kubernetes.io/name: x}, annotations: {lockstep.dev/x: y}}")];
         assert_eq!(
-            refusals(&changed),
+            errors_after(&changed),
             [format!("spec.pod: {}", rules::POD_LABELS.1), format!("spec.pod: {}", rules::POD_ANNOTATIONS.1)]
         );
     }
 
     #[test]
-    fn field_that_nobody_knows_is_refused() {
+    fn unknown_field_is_rejected() {
         assert_eq!(
-            refusals(&[("size: 1Gi", "size: 1Gi\n    onDelte: Delete")]),
-            [
-                "line 13: spec.storage.onDelte is no field; did you mean onDelete? there are onDelete, replaceAfter, size, storageClassName"
-            ]
+            errors_after(&[("size: 1Gi", "size: 1Gi\n    onDelte: Delete")]),
+            ["line 13: unknown field spec.storage.onDelte; did you mean onDelete? valid fields: onDelete, \
+                 replaceAfter, size, storageClassName"]
         );
         let toleration = "spec:\n  pod: {nodeSelector: {any/name: x}, tolerations: [{key: a}, {keys: b}]}";
-        let refusals = refusals(&[("spec:", toleration)]);
+        let errors = errors_after(&[("spec:", toleration)]);
         assert!(
-            refusals[0]
-                .starts_with("spec.pod.tolerations[1].keys is no field; did you mean key? there are effect, key,"),
-            "{refusals:?}"
+            errors[0].starts_with(
+                "unknown field spec.pod.tolerations[1].keys; did you mean key? valid fields: effect, key,"
+            ),
+            "{errors:?}"
         );
     }
 
     #[test]
-    fn service_without_a_name_is_refused() {
-        assert_eq!(refusals(&[("name: kv", "labels: {}")]), ["metadata.name: give the service a name, such as kv"]);
+    fn missing_name_is_rejected() {
+        assert_eq!(
+            errors_after(&[("name: kv", "labels: {}")]),
+            ["metadata.name is required: give the service a name, such as kv"]
+        );
     }
 
     #[test]
-    fn another_kind_parsed_is_refused() {
-        let refusals = refusals(&[("ReplicatedService", "ReplicaSet")]);
+    fn other_kind_is_rejected() {
+        let errors = errors_after(&[("ReplicatedService", "ReplicaSet")]);
         assert_eq!(
-            refusals,
+            errors,
             ["not a ReplicatedService: use apiVersion lockstep.dev/v1alpha1 and kind ReplicatedService"]
         );
     }
 
     #[test]
-    fn update_of_what_the_genesis_fixed_is_refused() {
+    fn update_of_immutable_fields_is_rejected() {
         let old = parse(&yaml(&[])).expect("the example");
         let update = |changes: &[(&str, &str)]| {
             let new: ReplicatedService = serde_saphyr::from_str(&yaml(changes)).expect("YAML");
-            validate_update(&new, &old).expect_err("a refusal")
+            validate_update(&new, &old).expect_err("the resource is invalid")
         };
         assert_eq!(update(&[("replicas: 3", "replicas: 4")]), [format!("spec.replicas: {}", rules::REPLICAS_ODD.1)]);
         assert_eq!(update(&[("1Gi", "512Mi")]), [rules::SIZE_GROWS.1]);
@@ -251,21 +256,21 @@ mod tests {
     }
 
     #[test]
-    fn update_of_what_may_change_is_accepted() {
+    fn update_of_mutable_fields_is_accepted() {
         let old = parse(&yaml(&[])).expect("the example");
         let new = parse(&yaml(&[("1Gi", "2Gi"), ("spec:", "spec:\n  logLevel: debug")])).expect("valid");
-        validate_update(&new, &old).expect("a change that may be");
+        validate_update(&new, &old).expect("an allowed change");
         let snapshots = "spec:\n  snapshots: {everyBytes: 65536Ki, retainLogBytes: 1Gi}";
         let new = parse(&yaml(&[("spec:", snapshots)])).expect("valid");
-        validate_update(&new, &old).expect("a change that may be");
+        validate_update(&new, &old).expect("an allowed change");
         for number in ["1", "5", "7"] {
             let new = parse(&yaml(&[("replicas: 3", &format!("replicas: {number}"))])).expect("valid");
-            validate_update(&new, &old).expect("a change that may be");
+            validate_update(&new, &old).expect("an allowed change");
         }
     }
 
     #[test]
-    fn size_that_no_volume_was_granted_can_be_taken_back() {
+    fn unfulfilled_size_increase_can_be_reverted() {
         let sized = |size: &str, granted: Option<&str>| {
             let mut service = parse(&yaml(&[("1Gi", size)])).expect("valid");
             let volume_size = granted.map(str::to_owned);
@@ -277,7 +282,7 @@ mod tests {
         let update = |from, to, granted| validate_update(&sized(to, granted), &sized(from, granted));
         assert_eq!(update("5Gi", "1Gi", Some("1Gi")), Ok(()));
         assert_eq!(update("5Gi", "1Gi", Some("2Gi")), refused, "one volume has grown");
-        assert_eq!(update("5Gi", "1Gi", None), refused, "nobody says what they have");
+        assert_eq!(update("5Gi", "1Gi", None), refused, "the volume size is not known");
         assert_eq!(update("5Gi", "6Gi", Some("5Gi")), Ok(()));
     }
 

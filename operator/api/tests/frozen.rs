@@ -1,4 +1,5 @@
-//! A resource of v1alpha1 with every field, as it may lie in a cluster for years: every later release reads it without loss.
+//! Compatibility tests for a v1alpha1 resource with every field set. Such a resource may stay in a cluster for years,
+//! so every later release must read it without loss.
 
 use std::fs;
 
@@ -12,7 +13,7 @@ fn frozen() -> Value {
     serde_saphyr::from_str(&yaml).expect("YAML")
 }
 
-/// What `before` holds and `after` does not, by its path. What came since is no loss.
+/// Lists the paths at which `after` lacks or changes a value of `before`. Added fields are ignored.
 fn lost(path: &str, before: &Value, after: &Value) -> Vec<String> {
     match (before, after) {
         (Value::Object(fields), Value::Object(_)) => {
@@ -29,7 +30,7 @@ fn lost(path: &str, before: &Value, after: &Value) -> Vec<String> {
 }
 
 #[test]
-fn resource_of_v1alpha1_is_read_and_written_without_loss() {
+fn v1alpha1_resource_round_trips() {
     let frozen = frozen();
     let resource: ReplicatedService = serde_json::from_value(frozen.clone()).expect("a ReplicatedService");
     let written = serde_json::to_value(&resource).expect("JSON");
@@ -37,13 +38,13 @@ fn resource_of_v1alpha1_is_read_and_written_without_loss() {
 }
 
 #[test]
-fn resource_of_v1alpha1_keeps_the_rules() {
+fn v1alpha1_resource_is_valid() {
     let resource: ReplicatedService = serde_json::from_value(frozen()).expect("a ReplicatedService");
     assert_eq!(validate(&resource), Ok(()));
 }
 
 #[test]
-fn resource_with_a_field_of_a_later_release_is_read_without_it() {
+fn fields_of_a_later_release_are_ignored() {
     let mut later = frozen();
     later["spec"]["later"] = "field".into();
     later["status"]["later"] = "field".into();

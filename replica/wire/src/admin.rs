@@ -1,6 +1,6 @@
-//! What a replica says about itself, with types: [`ReplicaStatus`] ↔ [`v1::StatusResponse`].
+//! [`ReplicaStatus`], the typed form of [`v1::StatusResponse`], and its conversions.
 //!
-//! A replica builds it, the operator, the command line and tests read it.
+//! A replica builds the status. The operator, the command line and tests read it.
 
 use core::fmt;
 use core::time::Duration;
@@ -11,61 +11,62 @@ use lockstep_types::{Configuration, Digest, Epoch, Genesis, Height, ReplicaId, S
 use crate::convert::{self, WireError};
 use crate::v1;
 
-/// What a replica is and knows.
+/// A replica's report on itself and on its service.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ReplicaStatus {
-    /// Its identity, minted with its data directory.
+    /// The replica's identity, generated when its data directory is created.
     pub replica: ReplicaId,
-    /// The service; none before genesis.
+    /// The service's identity. `None` before bootstrap.
     pub service: Option<ServiceId>,
-    /// The release that it runs.
+    /// The release that the replica runs.
     pub version: String,
-    /// Starts of this identity, from 1.
+    /// The boot count: how often this identity has started, from 1.
     pub boot: u64,
-    /// Its part in its view.
+    /// The replica's role in its current view.
     pub role: Role,
-    /// Its view; [`View::ZERO`] before genesis.
+    /// The current view. [`View::ZERO`] before bootstrap.
     pub view: View,
-    /// Its slot; none before it is a member.
+    /// The replica's slot (its member number). `None` if it is not a member yet.
     pub slot: Option<Slot>,
-    /// The configuration that it knows; none before genesis.
+    /// The epoch of the replica's configuration. `None` before bootstrap.
     pub epoch: Option<Epoch>,
-    /// Who leads, as it knows.
+    /// The leader, if the replica knows one.
     pub leader: Option<ReplicaId>,
-    /// The highest block of its log.
+    /// The height of the last block in the log.
     pub head: Height,
-    /// The highest block that it knows to be committed, at most `head`.
+    /// The highest height known to be committed. At most `head`.
     pub committed: Height,
-    /// The highest block that it executed, at most `committed`.
+    /// The highest height that has been executed. At most `committed`.
     pub applied: Height,
-    /// The leader's head as last heard.
+    /// The last head that the leader reported.
     pub leader_head: Option<Height>,
-    /// How long ago the leader was heard.
+    /// The time since the last message from the leader.
     pub leader_heard: Option<Duration>,
-    /// Why it is not ready; none if it is: a voter of the current epoch, caught up, the leader heard recently.
+    /// A human-readable reason why the replica is not ready, or `None` if it is ready. A ready replica is a voter in
+    /// the current epoch, has caught up and has recently heard from the leader.
     pub not_ready: Option<String>,
-    /// The genesis that it started from.
+    /// The genesis with which the service was bootstrapped.
     pub genesis: Option<Genesis>,
-    /// The members of the newest configuration that it knows, by slot.
+    /// The members of the newest known configuration, ordered by slot.
     pub members: Vec<MemberStatus>,
     /// The rolling execution digest at `applied`.
     pub digest: Option<Digest>,
-    /// The built-in state machine; empty before genesis.
+    /// The name of the state machine. Empty before bootstrap.
     pub state_machine: String,
-    /// Time since the process started.
+    /// The time since the process started.
     pub uptime: Duration,
-    /// Who belongs to the service; none before genesis.
+    /// The committed membership. `None` before bootstrap.
     pub membership: Option<Membership>,
-    /// Its snapshots; the default before genesis.
+    /// The state of the replica's snapshots. The default before bootstrap.
     pub snapshots: SnapshotsStatus,
-    /// Why it has retired: it forgot what it had promised, and is never listened to again.
+    /// The reason why the replica retired: its data was rolled back, so its peers ignore it permanently.
     pub retired: Option<String>,
-    /// What it executed differently than others; none as long as nobody was found to differ, since the start of its process.
+    /// The latest divergence. `None` unless one has been suspected since the process started.
     pub divergence: Option<Divergence>,
 }
 
 impl ReplicaStatus {
-    /// What a replica of this release says before it has a genesis.
+    /// Returns the status of a replica of this release that has not been bootstrapped yet.
     pub fn unborn(replica: ReplicaId, boot: u64) -> Self {
         ReplicaStatus {
             replica,
@@ -95,47 +96,48 @@ impl ReplicaStatus {
         }
     }
 
-    /// Whether it is ready to serve.
+    /// Returns true if the replica is ready to serve clients.
     pub fn is_ready(&self) -> bool {
         self.not_ready.is_none()
     }
 
-    /// Blocks that the leader has and this replica has not applied. 0 while no leader was heard.
+    /// Returns the number of blocks that the leader has and this replica has not applied, or 0 if no leader has been
+    /// heard from.
     pub fn lag(&self) -> u64 {
         self.leader_head.map_or(0, |head| head.above(self.applied))
     }
 }
 
-/// The state of a replica is not that of others, or cannot be read; or was not, or could not be.
+/// A current or past problem with a replica's state: it differs from that of other replicas, or it is unreadable.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Divergence {
-    /// How its state stands now.
+    /// The current stage.
     pub doubt: StateDoubt,
-    /// The first block that is known to have been executed differently; of a state that cannot be read, the block above which
-    /// the log begins.
+    /// The first block known to have been executed differently. For an unreadable state, the log base.
     pub block: Height,
-    /// It was equal right below: this very block was.
+    /// True if the states were equal at the previous block, so that `block` is exactly where they diverged.
     pub exact: bool,
-    /// The first key that this block wrote differently; none if it is not known, or only answers differ.
+    /// The first key that the block wrote differently. `None` if it is not known or if only replies differ.
     pub key: Option<Bytes>,
-    /// One that differs; none if the state could not be read.
+    /// A replica whose state differs. `None` if the problem is an unreadable state.
     pub witness: Option<Slot>,
-    /// All that in words, after the replica's name.
+    /// A human-readable summary, phrased to follow the replica's name.
     pub text: String,
 }
 
-/// How a state stands that is in doubt, or was.
+/// The stage of a suspected divergence.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum StateDoubt {
-    /// It is that of a quorum again.
+    /// Resolved: the state matches that of a quorum again.
     Over,
-    /// No side has a quorum: nothing is applied or answered.
+    /// States differ and neither side has a quorum. The replica applies no blocks and answers no requests.
     Open,
-    /// The same, and executing the block again changed nothing.
+    /// Like [`Open`](Self::Open), and executing the block again gave the same result.
     OpenAgain,
-    /// A quorum is against it, or it cannot be read: it is being built anew.
+    /// A quorum has a different state, or the state is unreadable. The replica is rebuilding it.
     Fenced,
-    /// The same, and it differs again: the state machine is not deterministic on this replica.
+    /// Like [`Fenced`](Self::Fenced), and the rebuilt state differs too: the state machine is not deterministic on this
+    /// replica.
     FencedAgain,
 }
 
@@ -152,14 +154,14 @@ impl From<StateDoubt> for v1::StateDoubt {
 }
 
 impl From<Divergence> for v1::Divergence {
-    fn from(found: Divergence) -> Self {
+    fn from(divergence: Divergence) -> Self {
         v1::Divergence {
-            doubt: v1::StateDoubt::from(found.doubt).into(),
-            block: found.block.get(),
-            exact: found.exact,
-            key: found.key,
-            witness_slot: found.witness.map(Slot::get),
-            text: found.text,
+            doubt: v1::StateDoubt::from(divergence.doubt).into(),
+            block: divergence.block.get(),
+            exact: divergence.exact,
+            key: divergence.key,
+            witness_slot: divergence.witness.map(Slot::get),
+            text: divergence.text,
         }
     }
 }
@@ -167,35 +169,35 @@ impl From<Divergence> for v1::Divergence {
 impl TryFrom<v1::Divergence> for Divergence {
     type Error = WireError;
 
-    fn try_from(found: v1::Divergence) -> Result<Self, WireError> {
-        let unknown = WireError::Unknown { field: "divergence.doubt", value: found.doubt };
+    fn try_from(divergence: v1::Divergence) -> Result<Self, WireError> {
+        let unknown = WireError::Unknown { field: "divergence.doubt", value: divergence.doubt };
         Ok(Divergence {
-            doubt: match v1::StateDoubt::try_from(found.doubt).map_err(|_| unknown)? {
+            doubt: match v1::StateDoubt::try_from(divergence.doubt).map_err(|_| unknown)? {
                 v1::StateDoubt::DoubtOver => StateDoubt::Over,
                 v1::StateDoubt::DoubtOpen => StateDoubt::Open,
                 v1::StateDoubt::DoubtOpenAgain => StateDoubt::OpenAgain,
                 v1::StateDoubt::DoubtFenced => StateDoubt::Fenced,
                 v1::StateDoubt::DoubtFencedAgain => StateDoubt::FencedAgain,
             },
-            block: Height::new(found.block),
-            exact: found.exact,
-            key: found.key,
-            witness: found.witness_slot.map(Slot::new),
-            text: found.text,
+            block: Height::new(divergence.block),
+            exact: divergence.exact,
+            key: divergence.key,
+            witness: divergence.witness_slot.map(Slot::new),
+            text: divergence.text,
         })
     }
 }
 
-/// A replica's part in its view.
+/// A replica's role in its current view.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Role {
-    /// Before genesis, or not a member.
+    /// Not bootstrapped yet, or not a member.
     None,
     /// Follows a leader.
     Follower,
-    /// Left its view, waits for the next one.
+    /// Has voted for a view change and is waiting for the next view.
     Candidate,
-    /// Leads.
+    /// Leads the view.
     Leader,
 }
 
@@ -210,29 +212,30 @@ impl fmt::Display for Role {
     }
 }
 
-/// A member as another replica sees it.
+/// A member, as seen by the reporting replica.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MemberStatus {
-    /// Its identity.
+    /// The member's identity.
     pub replica: ReplicaId,
-    /// Its slot.
+    /// The member's slot.
     pub slot: Slot,
-    /// On the leader: the height that it acknowledged. Else zero.
+    /// The height that the member has acknowledged. Reported by the leader only; otherwise zero.
     pub acknowledged: Height,
-    /// On the leader: it answered recently.
+    /// True if the member responded recently. Reported by the leader only.
     pub connected: bool,
-    /// It votes; else it is a standby.
+    /// True for a voter, false for a standby.
     pub votes: bool,
 }
 
-/// Who belongs to the service, as one replica knows it.
+/// The members of the service, as known to one replica.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Membership {
     /// The newest configuration known to be committed.
     pub configuration: Configuration,
-    /// The height of the change that brought it.
+    /// The height of the change that produced the configuration.
     pub height: Height,
-    /// Who left with that change is needed no more: pod and volume may go.
+    /// True once the change is committed and provable from the log. A member that it removed is then not needed any
+    /// more, and its pod and volume may be deleted.
     pub settled: bool,
 }
 
@@ -256,39 +259,40 @@ impl TryFrom<v1::Membership> for Membership {
     }
 }
 
-/// Snapshots as one replica knows them. The counters start at 0 with its process.
+/// The state of one replica's snapshots. The counters start at 0 with its process.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SnapshotsStatus {
-    /// The newest one on its disk.
+    /// The height of the newest snapshot on disk.
     pub newest: Option<Height>,
-    /// The newest one that a quorum has alike, as it knows since its start; at most `newest`.
+    /// The height of the newest snapshot that a quorum holds identically, as learned since the process started. At most
+    /// `newest`.
     pub agreed: Option<Height>,
-    /// Its log holds the blocks above this height; zero: all of them.
+    /// The log base: the log holds the blocks above this height. Zero if it has never been compacted.
     pub log_begins_above: Height,
-    /// One that it is fetching from peers.
+    /// The snapshot being fetched from peers, if any.
     pub fetching: Option<SnapshotFetch>,
-    /// Why the last one was not taken or fetched; none once one was.
+    /// The error that prevented the last snapshot from being taken or fetched. `None` after a success.
     pub trouble: Option<String>,
     /// Snapshots written.
     pub taken: u64,
-    /// Snapshot points left out: the disk refused, or the one before was still being written.
+    /// Snapshot points skipped because of a disk error or because the previous snapshot was still being written.
     pub left_out: u64,
-    /// Snapshots of peers that took the place of the state.
+    /// Snapshots fetched from peers and installed.
     pub installed: u64,
-    /// Attempts to fetch one that came to nothing.
+    /// Failed attempts to fetch a snapshot.
     pub install_failures: u64,
     /// Chunks served to peers.
     pub chunks_served: u64,
 }
 
-/// A snapshot on its way from peers.
+/// The progress of a snapshot that is being fetched from peers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SnapshotFetch {
-    /// Its height.
+    /// The snapshot's height.
     pub height: Height,
-    /// Chunks on the disk.
+    /// The number of chunks already on disk.
     pub chunks: u64,
-    /// Chunks that it has; 0 until that is known.
+    /// The total number of chunks. 0 until the manifest has arrived.
     pub of: u64,
 }
 

@@ -1,5 +1,7 @@
-//! How messages become bytes: as protocol buffers, in buffers that begin small. And no message becomes many times as large when it is
-//! read.
+//! The gRPC codec of the client and admin services.
+//!
+//! It differs from tonic's protobuf codec in two ways. It starts with smaller buffers, and it limits the number of
+//! fields in a message so that decoding cannot amplify a small message into a large allocation.
 
 use prost::Message;
 use prost::bytes::{Buf, Bytes};
@@ -8,16 +10,17 @@ use tonic::Status;
 use tonic::codec::{BufferSettings, Codec, DecodeBuf, Decoder};
 use tonic_prost::{ProstCodec, ProstDecoder};
 
-/// Bytes that a call allocates before it knows how long its message is, once for the request and once for the answer. Most
-/// unary messages fit. tonic would take eight times as much, for which the allocator has no short way.
+/// The initial size of a call's request buffer and of its response buffer. Most unary messages fit. tonic's default is
+/// eight times as large, which misses the allocator's fast path.
 const BUFFER_BYTES: usize = 1 << 10;
-/// As tonic: bytes of messages that are ready, after which they are sent.
-const SENT_BYTES: usize = 32 << 10;
+/// The amount of encoded output at which a stream yields to send it. This is tonic's default.
+const YIELD_BYTES: usize = 32 << 10;
 
-/// Fields of a message at most, without those of messages in it. An empty one takes two bytes on its way, and a hundred where it is read.
+/// The maximum number of top-level fields in a message. An empty field takes two bytes on the wire but about a hundred
+/// once decoded.
 const FIELDS_MAX: usize = 1 << 18;
 
-/// The codec of all services of this package but that of replicas among each other.
+/// The codec of every service except `Peer`.
 #[derive(Debug)]
 pub struct SmallBuffers<T, U>(ProstCodec<T, U>);
 
@@ -35,27 +38,27 @@ where
     type Encode = T;
     type Decode = U;
     type Encoder = <ProstCodec<T, U> as Codec>::Encoder;
-    type Decoder = FewFields<U>;
+    type Decoder = FieldLimitDecoder<U>;
 
     fn encoder(&mut self) -> Self::Encoder {
-        ProstCodec::<T, U>::raw_encoder(BufferSettings::new(BUFFER_BYTES, SENT_BYTES))
+        ProstCodec::<T, U>::raw_encoder(BufferSettings::new(BUFFER_BYTES, YIELD_BYTES))
     }
 
     fn decoder(&mut self) -> Self::Decoder {
-        FewFields(ProstCodec::<T, U>::raw_decoder(BufferSettings::new(BUFFER_BYTES, SENT_BYTES)))
+        FieldLimitDecoder(ProstCodec::<T, U>::raw_decoder(BufferSettings::new(BUFFER_BYTES, YIELD_BYTES)))
     }
 }
 
-/// Reads messages, but for those of more than [`FIELDS_MAX`] fields.
+/// A decoder that rejects messages with more than [`FIELDS_MAX`] fields.
 #[derive(Debug)]
-pub struct FewFields<U>(ProstDecoder<U>);
+pub struct FieldLimitDecoder<U>(ProstDecoder<U>);
 
-impl<U: Message + Default> Decoder for FewFields<U> {
+impl<U: Message + Default> Decoder for FieldLimitDecoder<U> {
     type Item = U;
     type Error = Status;
 
     fn decode(&mut self, src: &mut DecodeBuf<'_>) -> Result<Option<U>, Status> {
-        // What is here of a message is in one piece.
+        // tonic buffers a message contiguously, so the first chunk is the whole message.
         check_fields(src.chunk())?;
         self.0.decode(src)
     }
@@ -65,26 +68,26 @@ impl<U: Message + Default> Decoder for FewFields<U> {
     }
 }
 
-/// Reads a whole message of a client, as the generated services do.
+/// Decodes a complete client message with the same checks as the generated services.
 ///
 /// # Errors
 ///
-/// INVALID_ARGUMENT if it has so many fields that it would become many times as large; INTERNAL if it is no such message.
+/// INVALID_ARGUMENT if the message has too many fields, and INTERNAL if it is malformed.
 pub fn decode<U: Message + Default>(message: Bytes) -> Result<U, Status> {
     check_fields(&message)?;
     U::decode(message).map_err(|error| Status::internal(error.to_string()))
 }
 
 fn check_fields(message: &[u8]) -> Result<(), Status> {
-    // A field takes two bytes or more.
-    if message.len() > 2 * FIELDS_MAX && has_many_fields(message) {
-        return Err(Status::invalid_argument(format!("a message may have {FIELDS_MAX} fields, and this one has more")));
+    // A field takes at least two bytes, so shorter messages need no counting.
+    if message.len() > 2 * FIELDS_MAX && has_too_many_fields(message) {
+        return Err(Status::invalid_argument(format!("the message has more than {FIELDS_MAX} fields")));
     }
     Ok(())
 }
 
-/// Whether these bytes begin with more than [`FIELDS_MAX`] fields.
-fn has_many_fields(mut bytes: &[u8]) -> bool {
+/// Returns true if `bytes` starts with more than [`FIELDS_MAX`] well-formed fields.
+fn has_too_many_fields(mut bytes: &[u8]) -> bool {
     let mut skip = || {
         let (tag, wire_type) = decode_key(&mut bytes).ok()?;
         skip_field(wire_type, tag, &mut bytes, DecodeContext::default()).ok()
@@ -97,12 +100,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn fields_are_counted_and_not_bytes() {
+    fn limit_counts_fields_not_bytes() {
         let empty = |count: usize| [0x0a, 0].repeat(count);
-        assert!(!has_many_fields(&empty(FIELDS_MAX)));
-        assert!(has_many_fields(&empty(FIELDS_MAX + 1)));
+        assert!(!has_too_many_fields(&empty(FIELDS_MAX)));
+        assert!(has_too_many_fields(&empty(FIELDS_MAX + 1)));
         let large = [&[0x0a, 0x80, 0x80, 0x80, 0x01][..], &empty(1 << 20)].concat();
-        assert!(!has_many_fields(&large), "one field of two megabytes");
-        assert!(!has_many_fields(&[0xff; 1 << 20]), "nothing that makes sense");
+        assert!(!has_too_many_fields(&large), "one field of two megabytes");
+        assert!(!has_too_many_fields(&[0xff; 1 << 20]), "malformed input");
     }
 }

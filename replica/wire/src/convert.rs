@@ -1,6 +1,7 @@
-//! Between generated messages and `lockstep-types`: requests and answers of clients, identities, places in the log.
+//! Conversions between generated messages and `lockstep-types`: client requests and responses, identities and block
+//! references.
 //!
-//! What comes off the wire is checked here once; an error names the field and what it should have been.
+//! Incoming messages are validated here, once. Each error names the field and what was expected.
 
 use bytes::Bytes;
 use lockstep_types::limits::REQUEST_BYTES_MAX;
@@ -9,65 +10,65 @@ use thiserror::Error;
 
 use crate::v1;
 
-/// A message that makes no sense.
+/// The reason why a message is invalid.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum WireError {
-    /// A byte field of a fixed length has another one.
+    /// A fixed-length byte field has the wrong length.
     #[error("{field} has {actual} bytes, not {expected}")]
     Length {
         /// The field.
         field: &'static str,
-        /// Bytes that it should have.
+        /// The required length in bytes.
         expected: usize,
-        /// Bytes that it has.
+        /// The actual length in bytes.
         actual: usize,
     },
-    /// A field that is needed is not there.
+    /// A required field is absent.
     #[error("{field} is missing")]
     Missing {
         /// The field.
         field: &'static str,
     },
-    /// A body above the limit.
-    #[error("{field} has {actual} bytes; at most {limit} are taken")]
+    /// A field exceeds its size limit.
+    #[error("{field} has {actual} bytes; the limit is {limit}")]
     TooLarge {
         /// The field.
         field: &'static str,
         /// The limit in bytes.
         limit: usize,
-        /// Bytes that it has.
+        /// The actual size in bytes.
         actual: usize,
     },
-    /// More messages in one frame than the limit.
-    #[error("a frame holds {actual} {field}; at most {limit} are taken")]
+    /// A frame contains too many messages.
+    #[error("a frame holds {actual} {field}; the limit is {limit}")]
     TooMany {
-        /// What there are too many of.
+        /// The kind of message, in the plural.
         field: &'static str,
         /// The limit.
         limit: usize,
-        /// How many there are.
+        /// The actual number.
         actual: usize,
     },
-    /// A number that stands for nothing.
+    /// An enum field has an unrecognised value.
     #[error("{field} has the unknown value {value}; the sender may run a newer release")]
     Unknown {
         /// The field.
         field: &'static str,
-        /// The number.
+        /// The value.
         value: i32,
     },
-    /// A command that only admin calls put into the log.
-    #[error("a {command} command is not for clients; an admin call puts it into the log")]
+    /// A client tried to send a command that only an admin call may append to the log.
+    #[error("clients cannot send a {command} command; use the admin API")]
     NotForClients {
         /// The command.
         command: &'static str,
     },
-    /// Canonical bytes in a field that do not decode.
+    /// A field holds a canonical encoding that does not decode.
     #[error("{field} does not decode: {error}")]
     Decode {
         /// The field.
         field: &'static str,
-        /// What is wrong with it.
+        /// The decoding error.
         error: lockstep_types::DecodeError,
     },
 }
@@ -79,52 +80,52 @@ impl From<WireError> for tonic::Status {
     }
 }
 
-/// What a [`v1::Request`] asks.
+/// The validated content of a [`v1::Request`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Operation {
-    /// To be logged and applied.
+    /// A command to append to the log and apply.
     Command(Command),
-    /// A linearizable read; changes nothing and is not logged.
+    /// A linearizable read. It changes nothing and is not logged.
     Read {
         /// The request to the state machine.
         body: Bytes,
     },
 }
 
-/// What a [`v1::Response`] says.
+/// The validated content of a [`v1::Response`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Answer {
-    /// The log, or for a read the machine, answered. Never [`Outcome::Invalid`] when it comes from the wire: that is
-    /// [`Answer::Invalid`] with its text.
+    /// The outcome of a command, or the state machine's reply to a read. A decoded response never holds
+    /// [`Outcome::Invalid`], because only its text is sent; it arrives as [`Answer::Invalid`].
     Outcome(Outcome),
-    /// The request makes no sense, now or ever. It changed nothing.
+    /// The request is invalid and changed nothing. Retrying does not help.
     Invalid {
-        /// Why.
+        /// A human-readable reason.
         reason: String,
     },
-    /// Not answered by the log.
+    /// The replica could not obtain an outcome.
     Refused(Refusal),
 }
 
-/// Why a request was not answered.
+/// The reason why a request has no outcome.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Refusal {
-    /// The kind.
+    /// The machine-readable reason.
     pub reason: v1::refusal::Reason,
-    /// For people.
+    /// A human-readable explanation.
     pub message: String,
-    /// This attempt certainly reached no log. If false, it may still be executed.
+    /// True if this attempt certainly did not reach any replica's log. If false, it may still be executed.
     pub never_proposed: bool,
-    /// Who leads, if that is known.
+    /// The leader, if the replica knows one.
     pub leader: Option<Leader>,
 }
 
-/// A replica and where clients reach it.
+/// A replica and its client address. Despite the name, this type also describes voters and standbys.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Leader {
-    /// The replica.
+    /// The replica's identity.
     pub replica: ReplicaId,
-    /// `host:port` of its client API, empty if not known.
+    /// The `host:port` of the replica's client API. Empty if it is not known.
     pub address: String,
 }
 
@@ -136,15 +137,15 @@ pub(crate) fn present<T>(field: &'static str, value: Option<T>) -> Result<T, Wir
     value.ok_or(WireError::Missing { field })
 }
 
-/// Bytes of an identity for the wire.
+/// Encodes an identity.
 pub fn id_bytes(id: &[u8; 16]) -> Bytes {
     Bytes::copy_from_slice(id)
 }
 
-/// A service's identity, if the field is not empty.
+/// Decodes a service's identity. An empty field gives `None`.
 ///
 /// # Errors
-/// Neither empty nor 16 bytes.
+/// The field is neither empty nor 16 bytes long.
 pub fn service_id(field: &'static str, bytes: &[u8]) -> Result<Option<ServiceId>, WireError> {
     if bytes.is_empty() {
         return Ok(None);
@@ -152,31 +153,31 @@ pub fn service_id(field: &'static str, bytes: &[u8]) -> Result<Option<ServiceId>
     array(field, bytes).map(|bytes| Some(ServiceId::from_bytes(bytes)))
 }
 
-/// A replica's identity, if the field is not empty.
+/// Decodes a replica's identity. An empty field gives `None`.
 ///
 /// # Errors
-/// Neither empty nor 16 bytes.
+/// The field is neither empty nor 16 bytes long.
 pub fn optional_replica_id(field: &'static str, bytes: &[u8]) -> Result<Option<ReplicaId>, WireError> {
     if bytes.is_empty() { Ok(None) } else { replica_id(field, bytes).map(Some) }
 }
 
-/// A replica's identity.
+/// Decodes a replica's identity.
 ///
 /// # Errors
-/// Not 16 bytes.
+/// The field is not 16 bytes long.
 pub fn replica_id(field: &'static str, bytes: &[u8]) -> Result<ReplicaId, WireError> {
     array(field, bytes).map(ReplicaId::from_bytes)
 }
 
-/// A digest.
+/// Decodes a digest.
 ///
 /// # Errors
-/// Not 32 bytes.
+/// The field is not 32 bytes long.
 pub fn digest(field: &'static str, bytes: &[u8]) -> Result<Digest, WireError> {
     array(field, bytes).map(Digest::from_bytes)
 }
 
-/// A digest for the wire.
+/// Encodes a digest.
 pub fn digest_bytes(digest: &Digest) -> Bytes {
     Bytes::copy_from_slice(digest.as_bytes())
 }
@@ -193,10 +194,10 @@ impl From<v1::View> for View {
     }
 }
 
-/// A view that must be there.
+/// Decodes a required view.
 ///
 /// # Errors
-/// It is not.
+/// The field is absent.
 pub fn view(field: &'static str, view: Option<v1::View>) -> Result<View, WireError> {
     present(field, view).map(View::from)
 }
@@ -207,10 +208,10 @@ impl From<BlockRef> for v1::BlockRef {
     }
 }
 
-/// A block reference that must be there.
+/// Decodes a required block reference.
 ///
 /// # Errors
-/// It is not, it has no view, or its hash is not 32 bytes.
+/// The field is absent, has no view, or has a hash that is not 32 bytes long.
 pub fn block_ref(field: &'static str, block: Option<v1::BlockRef>) -> Result<BlockRef, WireError> {
     let block = present(field, block)?;
     Ok(BlockRef {
@@ -235,7 +236,7 @@ impl From<v1::SessionId> for SessionId {
 impl TryFrom<Operation> for v1::request::Operation {
     type Error = WireError;
 
-    /// Refuses [`Command::Snapshot`]: clients have no request for it, `Admin.TakeSnapshot` is the only way.
+    /// Rejects [`Command::Snapshot`], which can only be issued through `Admin.TakeSnapshot`.
     fn try_from(operation: Operation) -> Result<Self, WireError> {
         Ok(match operation {
             Operation::Command(Command::OpenSession { nonce }) => {
@@ -262,10 +263,10 @@ impl TryFrom<Operation> for v1::request::Operation {
     }
 }
 
-/// What a request asks, checked. Its body is within [`REQUEST_BYTES_MAX`].
+/// Decodes and validates a request's operation.
 ///
 /// # Errors
-/// No operation, a nonce of another length than 16, no session where one is needed, a body that is too large.
+/// The operation or its session is absent, the nonce is not 16 bytes long, or the body exceeds [`REQUEST_BYTES_MAX`].
 pub fn operation(operation: Option<v1::request::Operation>) -> Result<Operation, WireError> {
     Ok(match present("operation", operation)? {
         v1::request::Operation::OpenSession(open) => {
@@ -308,7 +309,7 @@ impl From<Outcome> for v1::response::Result {
             Outcome::AlreadyAcknowledged => v1::response::Result::AlreadyAcknowledged(v1::Empty {}),
             Outcome::Evicted => v1::response::Result::Evicted(v1::Empty {}),
             Outcome::Invalid { reason } => v1::response::Result::Invalid(reason.to_string()),
-            // No request of a client has this outcome.
+            // No client request produces this outcome.
             outcome @ Outcome::SnapshotPoint { .. } => {
                 v1::response::Result::Invalid(format!("unexpected outcome: {outcome}"))
             }
@@ -326,15 +327,15 @@ impl From<Answer> for v1::response::Result {
     }
 }
 
-/// The response to the request with this id.
+/// Builds the response to the request with this `id`.
 pub fn response(id: u64, answer: impl Into<v1::response::Result>) -> v1::Response {
     v1::Response { id, result: Some(answer.into()) }
 }
 
-/// What a response says.
+/// Decodes a response's result.
 ///
 /// # Errors
-/// No result, or one that a later release sends; a leader's identity of another length than 16.
+/// The result is absent or of a kind that only a later release knows, or the leader's identity is not 16 bytes long.
 pub fn answer(result: Option<v1::response::Result>) -> Result<Answer, WireError> {
     Ok(Answer::Outcome(match present("result", result)? {
         v1::response::Result::SessionOpened(session) => Outcome::SessionOpened { session: session.into() },
@@ -364,7 +365,7 @@ impl From<Refusal> for v1::Refusal {
 impl TryFrom<v1::Refusal> for Refusal {
     type Error = WireError;
 
-    /// A reason that this release does not know counts as none given.
+    /// Treats an unrecognised reason as unspecified.
     fn try_from(refusal: v1::Refusal) -> Result<Self, WireError> {
         Ok(Refusal {
             reason: refusal.reason(),
@@ -381,10 +382,10 @@ impl From<Leader> for v1::LeaderHint {
     }
 }
 
-/// A leader hint, if there is one that names a replica.
+/// Decodes a leader hint. An absent hint or an empty identity gives `None`.
 ///
 /// # Errors
-/// An identity that is neither empty nor 16 bytes.
+/// The identity is neither empty nor 16 bytes long.
 pub fn leader(hint: Option<v1::LeaderHint>) -> Result<Option<Leader>, WireError> {
     let Some(hint) = hint else { return Ok(None) };
     let replica = optional_replica_id("leader.replica_id", &hint.replica_id)?;

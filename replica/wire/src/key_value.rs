@@ -1,7 +1,6 @@
-//! Between generated messages and the requests and replies of the key-value machine: what its unary calls take and give.
+//! Conversions between the messages of the `KeyValue` service and the key-value machine's requests and replies.
 //!
-//! What is missing in a request is refused here. Not here: whether its keys and sizes are within bounds
-//! ([`KvRequest::checked`]).
+//! These conversions reject requests with missing fields. [`KvRequest::checked`] enforces key and size limits.
 
 use lockstep_types::kv::{
     Compare, Entry, Expected, KvOperation, KvRequest, OperationReply, Page, SCAN_ENTRIES_MAX, Scan, Transaction,

@@ -1,17 +1,17 @@
-//! Protocol buffers of package `lockstep.v1`: the generated code, its limits, and conversions to `lockstep-types`.
+//! The protocol buffers of package `lockstep.v1`: generated code, size limits and conversions to `lockstep-types`.
 //!
-//! Used by replicas, clients and the operator. The build needs no `protoc`. Not here: connections (crates `replica` and
-//! `client`), the canonical bytes that are hashed or written to disk (crate `types`).
+//! Replicas, clients and the operator all use this crate. It builds without `protoc`. The canonical encodings that are
+//! hashed or written to disk are defined in `lockstep-types`, and travel here as opaque bytes.
 //!
-//! | module | what it holds |
+//! | Module | Contents |
 //! |---|---|
-//! | [`v1`] | generated messages, and with the feature `grpc` clients and servers |
-//! | [`limits`] | how large frames and queues may be |
-//! | [`convert`] | [`lockstep_types::Command`] ↔ [`v1::Request`], [`lockstep_types::Outcome`] ↔ [`v1::Response`] and identities |
-//! | `codec` | how messages become bytes |
-//! | `key_value` | requests and replies of the key-value machine ↔ the messages of [`v1::key_value_server::KeyValue`] |
-//! | `sealed` | the checksum of what replicas send each other |
-//! | [`admin`] | the typed form of [`v1::StatusResponse`] |
+//! | [`v1`] | Generated messages and, with the `grpc` feature, clients and servers |
+//! | [`limits`] | Size limits of frames and queues, and default ports |
+//! | [`convert`] | Conversions of commands, outcomes and identities |
+//! | [`admin`], `status_report` | The typed form of [`v1::StatusResponse`] |
+//! | `key_value` | Conversions of key-value requests and replies |
+//! | `codec` | The gRPC codec of the client and admin services |
+//! | `sealed` | The gRPC codec of the peer service, which adds a checksum to each message |
 
 pub mod admin;
 #[cfg(feature = "grpc")]
@@ -31,7 +31,7 @@ pub use codec::decode;
 pub use convert::{Answer, Leader, Operation, Refusal, WireError};
 pub use status_report::StatusReport;
 
-/// The generated code. Field docs are the comments in `proto/lockstep/v1/`.
+/// The generated code. Its documentation comes from the comments in `proto/lockstep/v1/`.
 #[allow(missing_docs, clippy::all, clippy::pedantic)]
 pub mod v1 {
     include!(concat!(env!("OUT_DIR"), "/lockstep.v1.rs"));
@@ -39,5 +39,5 @@ pub mod v1 {
     include!(concat!(env!("OUT_DIR"), "/peer/lockstep.v1.rs"));
 }
 
-/// The descriptors of package `lockstep.v1`, encoded, for server reflection.
+/// The encoded file descriptors of package `lockstep.v1`, for server reflection.
 pub const FILE_DESCRIPTOR_SET: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/lockstep.v1.descriptors"));

@@ -1,57 +1,57 @@
-//! Bounds on frames. Both ends of a connection know them; what is larger is refused, never cut.
+//! Protocol limits that both ends of a connection know. Anything larger is rejected, never truncated.
 
 use lockstep_types::limits::{BLOCK_BYTES_MAX, REQUEST_BYTES_MAX, SESSION_WINDOW};
 
-/// Version of the peer and client protocol. A later one is refused with FAILED_PRECONDITION, never guessed at.
+/// The version of the peer and client protocol. A newer version is rejected with FAILED_PRECONDITION.
 pub const PROTOCOL_VERSION: u32 = 1;
 
-/// Bytes of one gRPC message at most, either way, on every service. Set it on clients *and* servers: tonic's own limit of
-/// decoded messages is 4 MiB.
+/// The maximum size of a gRPC message, in either direction and on every service. Set it on clients *and* servers,
+/// because tonic's default limit for decoding is 4 MiB.
 pub const FRAME_BYTES_MAX: usize = 8 << 20;
 
-/// Bytes after which a sender closes a frame that it fills with several messages. A single message may exceed it.
+/// The size at which a sender stops adding messages to a frame. A single message may exceed it.
 pub const FRAME_BYTES_TARGET: usize = 256 << 10;
 
-/// Requests in one [`ClientFrame`](crate::v1::ClientFrame) at most.
+/// The maximum number of requests in a [`ClientFrame`](crate::v1::ClientFrame).
 pub const FRAME_REQUESTS_MAX: usize = 1024;
 
-/// Responses in one [`ServerFrame`](crate::v1::ServerFrame) at most.
+/// The maximum number of responses in a [`ServerFrame`](crate::v1::ServerFrame).
 pub const FRAME_RESPONSES_MAX: usize = 1024;
 
-/// Messages in one [`PeerFrame`](crate::v1::PeerFrame) at most.
+/// The maximum number of messages in a [`PeerFrame`](crate::v1::PeerFrame).
 pub const FRAME_PEER_MESSAGES_MAX: usize = 1024;
 
-/// Bytes of blocks in one [`Fetched`](crate::v1::Fetched) at most, unless a single block is larger.
+/// The maximum total size of the blocks in a [`Fetched`](crate::v1::Fetched), unless a single block is larger.
 pub const FETCHED_BYTES_MAX: usize = 4 << 20;
 
-/// Bytes of a genesis in an admin request.
+/// The maximum size of a genesis in an admin request.
 pub const GENESIS_BYTES_MAX: usize = 64 << 10;
 
-/// What a replica waits for if a request names no timeout, in milliseconds.
+/// The timeout of a request that specifies none, in milliseconds.
 pub const TIMEOUT_MS_DEFAULT: u32 = 10_000;
 
-/// The longest timeout that a request may name, in milliseconds. A longer one counts as this.
+/// The maximum timeout of a request, in milliseconds. Longer timeouts are clamped to it.
 pub const TIMEOUT_MS_MAX: u32 = 60_000;
 
-/// Requests in flight on one client stream at most: what a replica takes before it answers OVERLOADED.
+/// The maximum number of requests in flight on one client stream. A replica refuses further ones with OVERLOADED.
 pub const STREAM_REQUESTS_MAX: usize = 1024;
 
-/// HTTP/2 flow-control window of one stream, in bytes.
+/// The HTTP/2 flow-control window of one stream, in bytes.
 pub const STREAM_WINDOW_BYTES: u32 = 4 << 20;
 
-/// HTTP/2 flow-control window of one connection, in bytes.
+/// The HTTP/2 flow-control window of one connection, in bytes.
 pub const CONNECTION_WINDOW_BYTES: u32 = 16 << 20;
 
-/// Port of clients, admin, health and reflection.
+/// The default port of the client, admin, health and reflection services.
 pub const CLIENT_PORT: u16 = 7400;
 
-/// Port of peers.
+/// The default port of the peer service.
 pub const PEER_PORT: u16 = 7401;
 
-/// Port of metrics.
+/// The default port of the metrics endpoint.
 pub const METRICS_PORT: u16 = 7402;
 
-// A frame holds the largest block, and the largest request, with room for the fields around them.
+// A frame must fit the largest block or request plus the fields around it.
 const _: () = assert!(FRAME_BYTES_MAX >= 2 * BLOCK_BYTES_MAX && FRAME_BYTES_MAX >= 2 * REQUEST_BYTES_MAX);
 const _: () = assert!(FETCHED_BYTES_MAX + BLOCK_BYTES_MAX <= FRAME_BYTES_MAX);
 const _: () = assert!(STREAM_REQUESTS_MAX as u64 >= SESSION_WINDOW);

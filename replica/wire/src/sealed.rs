@@ -1,5 +1,7 @@
-//! What replicas send each other carries a checksum. A flipped bit that TCP's own one lets through is most often still a valid
-//! message, with another height or view, and the rules would believe it. Not here: clients' messages.
+//! The gRPC codec of the peer service, which seals every message by appending a CRC-32.
+//!
+//! TCP's checksum misses some corruption. A protocol buffer with a flipped bit is usually still valid, for example with
+//! a different height or view, and the consensus core would act on it. Client messages carry no checksum.
 
 use std::marker::PhantomData;
 
@@ -8,13 +10,13 @@ use prost::Message;
 use tonic::Status;
 use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 
-/// A message ends with a field of its own, number 15 of type fixed32: the CRC-32 of all that stands before it. Other protocol
-/// buffers skip it.
+/// The tag of the trailing checksum field: number 15, type fixed32. Its value is the CRC-32 of all preceding bytes.
+/// Ordinary protobuf decoders skip it as an unknown field.
 const TAG: u8 = 15 << 3 | 5;
-/// The tag and the checksum.
+/// The size of the tag and the checksum.
 const SEAL_BYTES: usize = 5;
 
-/// The codec of the service `Peer`.
+/// The codec of the `Peer` service.
 #[derive(Debug)]
 pub(crate) struct SealedCodec<T, U>(PhantomData<(T, U)>);
 
@@ -39,10 +41,10 @@ impl<T: Message + 'static, U: Message + Default + 'static> Codec for SealedCodec
     }
 }
 
-/// Encodes messages.
+/// Encodes a message and appends its checksum.
 #[derive(Debug)]
 pub(crate) struct Sealer<T> {
-    /// Of the last message, for its room.
+    /// A buffer that is reused between messages.
     bytes: Vec<u8>,
     message: PhantomData<T>,
 }
@@ -59,7 +61,7 @@ impl<T: Message> Encoder for Sealer<T> {
     }
 }
 
-/// Decodes messages.
+/// Verifies a message's checksum and decodes it.
 #[derive(Debug)]
 pub(crate) struct Opener<U>(PhantomData<U>);
 
@@ -74,22 +76,21 @@ impl<U: Message + Default> Decoder for Opener<U> {
 
 fn seal(message: &impl Message, bytes: &mut Vec<u8>) {
     bytes.reserve(message.encoded_len() + SEAL_BYTES);
-    message.encode(bytes).expect("a vector has room");
+    message.encode(bytes).expect("a Vec grows as needed");
     let checksum = crc32fast::hash(bytes);
     bytes.put_u8(TAG);
     bytes.put_u32_le(checksum);
 }
 
 fn open<U: Message + Default>(mut bytes: Bytes) -> Result<U, Status> {
-    // Not DATA_LOSS, which tells a replica to retire.
-    let damaged = || Status::invalid_argument("a message of a replica was damaged on its way: its checksum is wrong");
+    // Do not use DATA_LOSS here: that code tells the sender to retire.
+    let damaged = || Status::invalid_argument("peer message was corrupted in transit: checksum mismatch");
     let length = bytes.len().checked_sub(SEAL_BYTES).ok_or_else(damaged)?;
     let mut seal = bytes.split_off(length);
     if (seal.get_u8(), seal.get_u32_le()) != (TAG, crc32fast::hash(&bytes)) {
         return Err(damaged());
     }
-    U::decode(bytes)
-        .map_err(|error| Status::invalid_argument(format!("a message of a replica makes no sense: {error}")))
+    U::decode(bytes).map_err(|error| Status::invalid_argument(format!("malformed peer message: {error}")))
 }
 
 #[cfg(test)]
@@ -108,22 +109,22 @@ mod tests {
     }
 
     #[test]
-    fn message_is_opened_as_it_was_sealed_and_by_other_decoders_too() {
+    fn message_round_trips_and_plain_decoders_accept_it() {
         let (frame, bytes) = sealed();
-        assert_eq!(v1::PeerFrame::decode(&bytes[..]).expect("one unknown field more"), frame);
-        assert_eq!(open::<v1::PeerFrame>(bytes.into()).expect("it is whole"), frame);
+        assert_eq!(v1::PeerFrame::decode(&bytes[..]).expect("the checksum is an unknown field"), frame);
+        assert_eq!(open::<v1::PeerFrame>(bytes.into()).expect("the message is intact"), frame);
     }
 
     #[test]
-    fn message_with_any_bit_flipped_or_any_end_missing_is_refused() {
+    fn flipped_bit_or_truncation_is_rejected() {
         let (_, bytes) = sealed();
         for bit in 0..bytes.len() * 8 {
             let mut flipped = bytes.clone();
             flipped[bit / 8] ^= 1 << (bit % 8);
-            open::<v1::PeerFrame>(flipped.into()).expect_err("it was damaged");
+            open::<v1::PeerFrame>(flipped.into()).expect_err("a bit was flipped");
         }
         for length in 0..bytes.len() {
-            open::<v1::PeerFrame>(bytes[..length].to_vec().into()).expect_err("it was cut");
+            open::<v1::PeerFrame>(bytes[..length].to_vec().into()).expect_err("the message was truncated");
         }
     }
 }

@@ -1,4 +1,4 @@
-//! What goes over the wire comes back the same, and what makes no sense is refused in words.
+//! Tests that messages round-trip through the wire format and that invalid ones are rejected with a clear error.
 
 use std::time::Duration;
 
@@ -26,7 +26,7 @@ fn over_the_wire<M: Message + Default>(message: &M) -> M {
 }
 
 #[test]
-fn operation_each_kind_comes_back() {
+fn every_operation_round_trips() {
     let operations = [
         Operation::Command(Command::OpenSession { nonce: [3; 16] }),
         Operation::Command(Command::CloseSession { session: SESSION }),
@@ -43,7 +43,7 @@ fn operation_each_kind_comes_back() {
 }
 
 #[test]
-fn answer_each_kind_comes_back() {
+fn every_answer_round_trips() {
     let leader = Leader { replica: ReplicaId::from_bytes([1; 16]), address: "a:7400".to_owned() };
     let refusal = |leader| Refusal {
         reason: Reason::LeaderLost,
@@ -72,14 +72,14 @@ fn answer_each_kind_comes_back() {
 }
 
 #[test]
-fn outcome_invalid_becomes_its_words() {
+fn invalid_outcome_is_sent_as_text() {
     let response = convert::response(1, Outcome::Invalid { reason: Invalid::UnknownSession });
     let reason = "no such session was ever opened".to_owned();
     assert_eq!(convert::answer(response.result), Ok(Answer::Invalid { reason }));
 }
 
 #[test]
-fn operation_malformed_is_refused_in_words() {
+fn malformed_operation_is_rejected() {
     let refused = |operation| convert::operation(operation).unwrap_err().to_string();
     assert_eq!(refused(None), "operation is missing");
     let open = v1::OpenSession { nonce: body(3) };
@@ -89,15 +89,15 @@ fn operation_malformed_is_refused_in_words() {
     let plain = v1::Plain { body: body(REQUEST_BYTES_MAX + 1) };
     assert_eq!(
         refused(Some(v1::request::Operation::Plain(plain))),
-        "request body has 1048577 bytes; at most 1048576 are taken"
+        "request body has 1048577 bytes; the limit is 1048576"
     );
 }
 
 #[test]
-fn snapshot_of_a_client_is_refused_in_words() {
+fn client_cannot_send_a_snapshot_command() {
     let refused = v1::request::Operation::try_from(Operation::Command(Command::Snapshot)).unwrap_err();
-    assert_eq!(refused.to_string(), "a snapshot command is not for clients; an admin call puts it into the log");
-    // Whatever number a client gives to its operation.
+    assert_eq!(refused.to_string(), "clients cannot send a snapshot command; use the admin API");
+    // No field number of the operation decodes to a snapshot command.
     for field in 1..16 {
         let Ok(request) = v1::Request::decode(Bytes::from(vec![field << 3 | 2, 0])) else { continue };
         let operation = convert::operation(request.operation);
@@ -106,14 +106,14 @@ fn snapshot_of_a_client_is_refused_in_words() {
 }
 
 #[test]
-fn outcome_of_a_snapshot_is_no_answer_for_a_client() {
+fn snapshot_outcome_is_invalid_for_clients() {
     let response = convert::response(1, Outcome::SnapshotPoint { height: Height::new(7) });
     let reason = "unexpected outcome: snapshot point 7".to_owned();
     assert_eq!(convert::answer(response.result), Ok(Answer::Invalid { reason }));
 }
 
 #[test]
-fn identity_of_another_length_is_refused_in_words() {
+fn identity_of_wrong_length_is_rejected() {
     let service = ServiceId::from_bytes([4; 16]);
     assert_eq!(convert::service_id("service_id", &[]), Ok(None));
     assert_eq!(convert::service_id("service_id", service.as_bytes()), Ok(Some(service)));
@@ -125,12 +125,12 @@ fn identity_of_another_length_is_refused_in_words() {
 }
 
 #[test]
-fn answer_of_a_later_release_is_refused_in_words() {
+fn unrecognised_result_is_rejected() {
     assert_eq!(convert::answer(None).unwrap_err().to_string(), "result is missing");
 }
 
 #[test]
-fn block_reference_comes_back() {
+fn block_reference_round_trips() {
     let block = BlockRef { view: View::new(3, Slot::new(2)), height: Height::new(11), hash: Digest::of(b"x") };
     let wire = over_the_wire(&v1::BlockRef::from(block));
     assert_eq!(convert::block_ref("head", Some(wire.clone())), Ok(block));
@@ -212,14 +212,14 @@ fn status() -> ReplicaStatus {
 }
 
 #[test]
-fn status_comes_back() {
+fn status_round_trips() {
     let wire = over_the_wire(&v1::StatusResponse::from(status()));
     assert_eq!(ReplicaStatus::try_from(wire), Ok(status()));
     assert_eq!(status().lag(), 5);
 }
 
 #[test]
-fn status_before_genesis_comes_back() {
+fn status_before_bootstrap_round_trips() {
     let ReplicaStatus { replica, boot, version, uptime, retired, .. } = status();
     let not_ready = Some("waiting for genesis".to_owned());
     let fresh = ReplicaStatus { version, uptime, retired, not_ready, ..ReplicaStatus::unborn(replica, boot) };
@@ -228,14 +228,14 @@ fn status_before_genesis_comes_back() {
 }
 
 #[test]
-fn status_of_a_release_without_snapshots_has_none() {
+fn status_without_snapshots_gets_the_default() {
     let older = v1::StatusResponse { snapshots: None, ..status().into() };
     let expected = ReplicaStatus { snapshots: SnapshotsStatus::default(), ..status() };
     assert_eq!(ReplicaStatus::try_from(over_the_wire(&older)), Ok(expected));
 }
 
 #[test]
-fn status_malformed_is_refused_in_words() {
+fn malformed_status_is_rejected() {
     let wire = || v1::StatusResponse::from(status());
     let refused = |wire: v1::StatusResponse| ReplicaStatus::try_from(wire).unwrap_err().to_string();
     let later_role = v1::StatusResponse { role: 9, ..wire() };
@@ -246,7 +246,7 @@ fn status_malformed_is_refused_in_words() {
 }
 
 #[test]
-fn descriptors_for_reflection_name_all_services() {
+fn reflection_descriptors_list_all_services() {
     let files = prost_types::FileDescriptorSet::decode(FILE_DESCRIPTOR_SET).unwrap();
     let services: Vec<&str> =
         files.file.iter().flat_map(|file| &file.service).filter_map(|service| service.name.as_deref()).collect();

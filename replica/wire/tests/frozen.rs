@@ -1,5 +1,5 @@
-//! What clients, the operator and the command line say to a replica of version 1, and what it answers: bytes on the wire that
-//! every later release reads. Messages between replicas are frozen beside their decoder, in crate `replica`.
+//! Compatibility tests for version 1 of the client and admin messages, which every later release must decode. The
+//! fixtures of peer messages are tested next to their decoder, in `lockstep-replica`.
 
 use std::fmt::Debug;
 
@@ -25,7 +25,7 @@ fn check<M: Message + Default + PartialEq + Debug>(frozen: &Fixtures, name: &str
 }
 
 #[test]
-fn client_frames_of_version_1_are_read() {
+fn v1_client_frames_decode() {
     use v1::request::Operation;
     let frozen = Fixtures::of("v1", "client");
     let session = Some(v1::SessionId { height: 300, index: 2 });
@@ -45,7 +45,7 @@ fn client_frames_of_version_1_are_read() {
 }
 
 #[test]
-fn server_frames_of_version_1_are_read() {
+fn v1_server_frames_decode() {
     use v1::response::Result;
     let frozen = Fixtures::of("v1", "server");
     let leader = || v1::LeaderHint { replica_id: id(1), address: "kv-0.kv-peers:7400".to_owned() };
@@ -93,7 +93,7 @@ fn server_frames_of_version_1_are_read() {
 }
 
 #[test]
-fn key_value_calls_of_version_1_are_read() {
+fn v1_key_value_calls_decode() {
     use v1::transaction_operation::Operation;
     use v1::{compare, compare_and_set_request, operation_response};
     let frozen = Fixtures::of("v1", "key-value-call");
@@ -144,7 +144,7 @@ fn key_value_calls_of_version_1_are_read() {
 }
 
 #[test]
-fn admin_calls_of_version_1_are_read() {
+fn v1_admin_calls_decode() {
     use v1::change_members_request::Change;
     let frozen = Fixtures::of("v1", "admin");
     let membership = || v1::Membership { configuration: text("configuration"), height: 17, settled: true };
@@ -214,7 +214,7 @@ fn admin_calls_of_version_1_are_read() {
 }
 
 #[test]
-fn hello_of_version_1_is_read() {
+fn v1_hello_decodes() {
     let frozen = Fixtures::of("v1", "hello");
     let view = |round| Some(v1::View { round, leader_slot: 2 });
     let hello = v1::PeerHello {

@@ -1,4 +1,4 @@
-//! What unary calls to a key-value service take and give, and what is refused in words.
+//! Tests of the conversions for the unary calls of the `KeyValue` service.
 
 use bytes::Bytes;
 use lockstep_types::kv::{
@@ -27,7 +27,7 @@ fn scan_request_with_prefix_and_bounds_is_one_range() {
 }
 
 #[test]
-fn scan_response_says_where_to_go_on() {
+fn scan_response_has_the_next_start_key() {
     let entry = Entry { key: "a".into(), found: found("1", 2) };
     let page = Page { entries: vec![entry], next: Some("b".into()) };
     let response: v1::ScanResponse = over_the_wire(&page.into());
@@ -37,7 +37,7 @@ fn scan_response_says_where_to_go_on() {
 }
 
 #[test]
-fn transaction_request_each_kind_is_understood() {
+fn transaction_request_converts_every_variant() {
     use v1::compare::Expected as Wire;
     use v1::transaction_operation::Operation;
     let compare = |expected| v1::Compare { key: "k".into(), expected: Some(expected) };
@@ -64,18 +64,19 @@ fn transaction_request_each_kind_is_understood() {
 }
 
 #[test]
-fn transaction_request_with_a_hole_is_refused_in_words() {
-    let words = |request: v1::TransactionRequest| KvRequest::try_from(request).expect_err("a hole").to_string();
+fn transaction_with_a_missing_field_is_rejected() {
+    let error_message =
+        |request: v1::TransactionRequest| KvRequest::try_from(request).expect_err("a field is missing").to_string();
     let compares = vec![v1::Compare { key: "k".into(), expected: None }];
     let request = v1::TransactionRequest { compares, ..v1::TransactionRequest::default() };
-    assert_eq!(words(request), "version, value or exists of a compare is missing");
+    assert_eq!(error_message(request), "version, value or exists of a compare is missing");
     let otherwise = vec![v1::TransactionOperation { operation: None }];
     let request = v1::TransactionRequest { otherwise, ..v1::TransactionRequest::default() };
-    assert_eq!(words(request), "put, get or delete of a transaction is missing");
+    assert_eq!(error_message(request), "put, get or delete of a transaction is missing");
 }
 
 #[test]
-fn transaction_response_has_one_for_each_operation() {
+fn transaction_response_has_one_entry_per_operation() {
     use v1::operation_response::Response;
     let reply = TransactionReply {
         held: true,
@@ -111,7 +112,7 @@ fn compare_and_set_request_needs_an_expectation() {
     assert_eq!(set(Some(Wire::ExpectedValue("u".into()))), Ok(request(Expected::Value("u".into()))));
     assert_eq!(set(Some(Wire::ExpectedExists(v1::Empty {}))), Ok(request(Expected::Exists)));
     assert_eq!(
-        set(None).expect_err("nothing is expected").to_string(),
+        set(None).expect_err("the expectation is missing").to_string(),
         "expected_version, expected_value or expected_exists is missing"
     );
 }

@@ -1,4 +1,4 @@
-//! The calls that are compared.
+//! The gRPC methods that the benchmark compares.
 
 use lockstep_types::kv::KvReply;
 use lockstep_wire::v1;
@@ -6,40 +6,40 @@ use prost::Message as _;
 
 use crate::messages::{Kind, etcd};
 
-/// A way to put or to read, of one of the two systems.
+/// A put or read method of one of the two systems.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Api {
-    /// etcd: one put a call.
+    /// etcd's unary put.
     EtcdPut,
-    /// etcd: one linearizable read a call.
+    /// etcd's unary linearizable read.
     EtcdRange,
-    /// Lockstep: one put a call, without a session.
+    /// Lockstep's unary put, without a session.
     UnaryPut,
-    /// Lockstep: one linearizable read a call.
+    /// Lockstep's unary linearizable read.
     UnaryGet,
-    /// Lockstep: frames of puts with a session, exactly once.
+    /// Lockstep's streaming put, exactly once within a session.
     StreamPut,
-    /// Lockstep: frames of linearizable reads.
+    /// Lockstep's streaming linearizable read.
     StreamRead,
 }
 
 impl Api {
-    /// The method, as HTTP/2 names it.
+    /// Returns the method's HTTP/2 path.
     pub(crate) fn path(self) -> &'static str {
         match self {
             Api::EtcdPut => "/etcdserverpb.KV/Put",
             Api::EtcdRange => "/etcdserverpb.KV/Range",
             Api::UnaryPut => "/lockstep.v1.KeyValue/Put",
             Api::UnaryGet => "/lockstep.v1.KeyValue/Get",
-            Api::StreamPut | Api::StreamRead => Api::path_of_streams(),
+            Api::StreamPut | Api::StreamRead => Api::stream_path(),
         }
     }
 
-    pub(crate) fn path_of_streams() -> &'static str {
+    pub(crate) fn stream_path() -> &'static str {
         "/lockstep.v1.Client/Exchange"
     }
 
-    /// For people.
+    /// Returns the name used in tables.
     pub(crate) fn name(self) -> &'static str {
         match self {
             Api::EtcdPut => "KV.Put, unary",
@@ -65,7 +65,7 @@ impl Api {
         }
     }
 
-    /// The value in the answer to a read, if there is one.
+    /// Extracts the value from the response to a read.
     pub(crate) fn value(self, answer: &[u8]) -> Option<Vec<u8>> {
         match self {
             Api::EtcdRange => etcd::RangeResponse::decode(answer).ok()?.kvs.pop().map(|found| found.value),

@@ -1,4 +1,4 @@
-//! How a service is born: its replicas say who they are, and are given one genesis.
+//! Bootstrapping a service: collects the replicas' identities and sends them all the same genesis.
 
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
@@ -8,16 +8,17 @@ use lockstep_types::{FaultModel, Genesis, ServiceId};
 
 use crate::BenchError;
 
-/// How long a replica may take to answer for the first time.
-const PATIENCE: Duration = Duration::from_secs(60);
-/// Between two questions.
-const LOOK: Duration = Duration::from_millis(50);
+/// How long to wait for the replicas' first responses.
+const TIMEOUT: Duration = Duration::from_secs(60);
+/// The delay between two status calls.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Gives the replicas that take requests at these addresses their genesis, once all have said who they are. `check` is asked in
-/// between whether it is worth waiting.
+/// Bootstraps a service on the replicas with these client addresses. `check` is called while waiting for a replica, and
+/// can abort the wait.
 ///
 /// # Errors
-/// As of `check`; a replica that does not answer, or that refuses.
+/// `check` fails, or a replica does not respond or rejects the genesis.
+// RENAME: send_genesis
 pub async fn give(
     clients: &[SocketAddr],
     token: &str,
@@ -36,8 +37,8 @@ pub async fn give(
         let status = loop {
             match admin.status().await {
                 Ok(status) => break status,
-                Err(error) if began.elapsed() > PATIENCE => return Err(failed(error)),
-                Err(_) => tokio::time::sleep(LOOK).await,
+                Err(error) if began.elapsed() > TIMEOUT => return Err(failed(error)),
+                Err(_) => tokio::time::sleep(POLL_INTERVAL).await,
             }
             check()?;
         };

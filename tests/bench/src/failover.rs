@@ -1,5 +1,7 @@
-//! How long a killed leader is missed: three replicas as local processes, a client that writes without pause, and SIGKILL for
-//! whoever leads, again and again. Each write is checked: it is acknowledged, once, or nobody learns what became of it.
+//! Measures the write outage after a leader crash.
+//!
+//! A client writes continuously to three local replicas, and the leader is repeatedly killed with SIGKILL. The version
+//! in each acknowledgement is checked, which detects lost and duplicated writes.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -16,26 +18,26 @@ use crate::BenchError;
 use crate::generator::rank;
 use crate::systems::System;
 
-/// Writes at a time, each to a key of its own.
+/// The number of concurrent writers. Each has its own key.
 const WRITERS: u64 = 8;
-/// Acknowledged writes before each kill, and after the last one.
+/// The number of acknowledged writes to wait for before each kill, and after the last one.
 const WRITES: usize = 200;
-/// How long writes may stand still.
-const PATIENCE: Duration = Duration::from_secs(30);
-/// A killed leader is missed at most so long in so many cases of a hundred.
+/// The longest outage before the run fails.
+const TIMEOUT: Duration = Duration::from_secs(30);
+/// The goals: percentiles of the outage, and their limits.
 const GOALS: [(usize, Duration); 2] = [(50, Duration::from_millis(150)), (99, Duration::from_millis(500))];
 
-/// What came of it.
+/// The results of a failover run.
 #[derive(Debug, Default)]
 pub(crate) struct Failovers {
-    /// After each kill, the longest time without an acknowledgement, ascending.
+    /// The longest gap between acknowledgements after each kill, in ascending order.
     gaps: Vec<Duration>,
     acknowledged: u64,
-    /// Nobody knows whether these were executed.
+    /// The number of writes with an unknown outcome.
     unknown: u64,
 }
 
-/// A client's tasks.
+/// The writer tasks, which share one client.
 struct Writers {
     acknowledged: UnboundedReceiver<Instant>,
     count: Arc<AtomicU64>,
@@ -43,7 +45,7 @@ struct Writers {
     tasks: JoinSet<Result<u64, BenchError>>,
 }
 
-/// Kills the leader so many times.
+/// Kills the leader `kills` times and measures each outage.
 pub(crate) fn measure(
     program: &Path,
     folder: &Path,
@@ -57,25 +59,25 @@ pub(crate) fn measure(
         .map_err(|error| BenchError::Failed(format!("failed to start threads: {error}")))?;
     let mut system = System::lockstep(program, folder, &runtime, interrupted)?;
     let mut writers = Writers::start(&runtime, &system)?;
-    let mut found = Failovers::default();
+    let mut results = Failovers::default();
     for kill in 1..=kills {
         let leader = system.leader(interrupted)?;
         runtime.block_on(writers.written(WRITES))?;
         let at = Instant::now();
         system.kill(leader)?;
-        // Answers that it had sent still come in; the next leader's come later than any of them.
-        let gap = runtime.block_on(writers.silence_after(at))?;
-        system.start_again(leader)?;
-        found.gaps.push(gap);
+        // Responses from the old leader may still arrive, so the outage is the longest gap rather than the first.
+        let gap = runtime.block_on(writers.longest_gap_after(at))?;
+        system.restart(leader)?;
+        results.gaps.push(gap);
         if kill.is_multiple_of(50) || kill == kills {
-            eprintln!("{kill}/{kills} leaders killed, the last one missed for {} ms", gap.as_millis());
+            eprintln!("{kill}/{kills} leaders killed, last outage {} ms", gap.as_millis());
         }
     }
     runtime.block_on(writers.written(WRITES))?;
-    found.acknowledged = writers.count.load(Ordering::Relaxed);
-    found.unknown = runtime.block_on(writers.end())?;
-    found.gaps.sort_unstable();
-    Ok(found)
+    results.acknowledged = writers.count.load(Ordering::Relaxed);
+    results.unknown = runtime.block_on(writers.end())?;
+    results.gaps.sort_unstable();
+    Ok(results)
 }
 
 impl Writers {
@@ -92,7 +94,7 @@ impl Writers {
         Ok(Writers { acknowledged, count, stop, tasks })
     }
 
-    /// Waits for so many writes more than are known.
+    /// Waits for this many new acknowledgements.
     async fn written(&mut self, writes: usize) -> Result<(), BenchError> {
         while self.acknowledged.try_recv().is_ok() {}
         for _ in 0..writes {
@@ -101,9 +103,9 @@ impl Writers {
         Ok(())
     }
 
-    /// The longest time between two acknowledgements from this moment on, until one a while after the other shows that the
-    /// writes go on.
-    async fn silence_after(&mut self, from: Instant) -> Result<Duration, BenchError> {
+    /// Returns the longest gap between acknowledgements after `from`. Stops once [`WRITES`] acknowledgements have
+    /// followed that gap.
+    async fn longest_gap_after(&mut self, from: Instant) -> Result<Duration, BenchError> {
         let (mut last, mut longest) = (from, Duration::ZERO);
         let mut after = 0;
         while after < WRITES {
@@ -119,21 +121,21 @@ impl Writers {
     }
 
     async fn next(&mut self) -> Result<Instant, BenchError> {
-        match timeout(PATIENCE, self.acknowledged.recv()).await {
+        match timeout(TIMEOUT, self.acknowledged.recv()).await {
             Ok(Some(at)) => Ok(at),
-            Ok(None) => Err(self.why_ended().await),
-            Err(_) => Err(BenchError::Failed(format!("no write was acknowledged for {PATIENCE:?}"))),
+            Ok(None) => Err(self.failure().await),
+            Err(_) => Err(BenchError::Failed(format!("no write was acknowledged for {TIMEOUT:?}"))),
         }
     }
 
-    async fn why_ended(&mut self) -> BenchError {
+    async fn failure(&mut self) -> BenchError {
         match self.tasks.join_next().await {
             Some(Ok(Err(error))) => error,
             Some(Ok(Ok(_))) | Some(Err(_)) | None => BenchError::Failed("the writers ended".to_owned()),
         }
     }
 
-    /// Ends the tasks; gives the writes of which nobody knows whether they were executed.
+    /// Stops the writers and returns the number of writes with an unknown outcome.
     async fn end(mut self) -> Result<u64, BenchError> {
         self.stop.store(true, Ordering::Relaxed);
         let mut unknown = 0;
@@ -144,7 +146,7 @@ impl Writers {
     }
 }
 
-/// Writes its key again and again: each acknowledgement must name the version that follows from those before.
+/// Writes one key repeatedly and checks each returned version. Returns the number of unknown outcomes.
 async fn write(
     client: Client,
     number: u64,
@@ -153,7 +155,7 @@ async fn write(
     stop: Arc<AtomicBool>,
 ) -> Result<u64, BenchError> {
     let (kv, key) = (client.kv(), format!("failover/{number}"));
-    // Versions that may be: one more for each write whose fate is not known.
+    // The range of possible versions. Each unknown outcome widens it by one.
     let (mut least, mut most, mut unknown) = (0, 0, 0);
     while !stop.load(Ordering::Relaxed) {
         most += 1;
@@ -161,12 +163,12 @@ async fn write(
             Ok(version) if (least + 1..=most).contains(&version) => {
                 (least, most) = (version, version);
                 count.fetch_add(1, Ordering::Relaxed);
-                // Whoever does not listen any more has stopped.
+                // The receiver is gone only when the run is over.
                 let _ = acknowledged.send(Instant::now());
             }
             Ok(version) => {
                 return Err(BenchError::Failed(format!(
-                    "{key} has version {version} after a write that makes it {}..={most}: a write was lost or done twice",
+                    "{key} has version {version} instead of {}..={most}: a write was lost or duplicated",
                     least + 1
                 )));
             }
@@ -178,22 +180,21 @@ async fn write(
 }
 
 impl Failovers {
-    /// The gap that so many of a hundred do not exceed.
+    /// Returns this percentile of the gaps.
     fn percentile(&self, percent: usize) -> Duration {
         self.gaps[rank(self.gaps.len(), percent)]
     }
 
-    /// What stands in the document.
+    /// Returns the Markdown report.
     pub(crate) fn text(&self, conditions: &[String]) -> String {
         let mut text: String = conditions.iter().map(|condition| format!("- {condition}\n")).collect();
         let Failovers { gaps, acknowledged, unknown } = self;
         text += &format!(
-            "- {} leaders killed by SIGKILL while {WRITERS} writers had one write each in flight: {acknowledged} writes \
-             acknowledged, {unknown} unknown, 0 lost, 0 done twice.\n\n",
+            "- {} leaders killed by SIGKILL while {WRITERS} writers had one write each in flight: {acknowledged} \
+             writes acknowledged, {unknown} unknown, 0 lost, 0 duplicated.\n\n",
             gaps.len()
         );
-        text +=
-            "| leader killed, to the next acknowledged write | p50 | p90 | p99 | longest |\n|---|---|---|---|---|\n";
+        text += "| write outage after the leader is killed | p50 | p90 | p99 | max |\n|---|---|---|---|---|\n";
         let cells = [50, 90, 99, 100].map(|percent| format!("{} ms", self.percentile(percent).as_millis()));
         text += &format!("| Lockstep | {} |\n\n", cells.join(" | "));
         for (percent, goal) in GOALS {
@@ -213,15 +214,15 @@ mod tests {
     }
 
     #[test]
-    fn percentile_is_a_gap_that_was_seen() {
-        let found = of(1..=100);
-        let at = |percent| found.percentile(percent).as_millis();
+    fn percentile_is_an_observed_gap() {
+        let results = of(1..=100);
+        let at = |percent| results.percentile(percent).as_millis();
         assert_eq!((at(0), at(50), at(99), at(100)), (1, 50, 99, 100));
         assert_eq!(of([9]).percentile(50), Duration::from_millis(9));
     }
 
     #[test]
-    fn text_says_whether_the_goals_are_met() {
+    fn report_marks_goals_met_or_missed() {
         let text = of([100, 120, 600]).text(&["here".to_owned()]);
         assert!(text.contains("- here\n- 3 leaders killed"), "{text}");
         assert!(text.contains("| Lockstep | 120 ms | 600 ms | 600 ms | 600 ms |"), "{text}");

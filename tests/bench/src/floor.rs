@@ -1,6 +1,8 @@
-//! What the machine itself takes for a put on three members, if they do nothing but what no such put can do without: the client sends
-//! it to one of them, that one sends it on to the other two, each writes and syncs it, and when two have done so, the client hears
-//! of it. Threads that wait in the kernel, one for each member: there is no queue, no protocol and no state. Nobody's put is faster.
+//! A lower bound on the latency of a replicated put on this machine.
+//!
+//! Three members do only what any such put requires. The client sends it to the leader, the leader sends it to both
+//! followers, and each member writes and syncs it. The leader responds once it and one follower have finished. Each
+//! member is one thread with blocking I/O, and has no queue, protocol or state.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Read, Write};
@@ -10,27 +12,28 @@ use std::path::Path;
 use std::thread;
 use std::time::{Duration, Instant};
 
-/// How many puts are made; the median counts.
+/// The number of puts, of which the median is reported.
 const PUTS: u32 = 2000;
-/// Bytes of a put in a message.
+/// The size of a put message.
 const MESSAGE: usize = 300;
-/// Bytes of a synced write, and of the file that it goes to again and again.
+/// The size of a synced write.
 const BLOCK: usize = 4096;
+/// The size of the file that is overwritten cyclically.
 const FILE: usize = 64 * BLOCK;
 
-/// Medians.
+/// Median latencies.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Floor {
     put: Duration,
-    /// The part of it that the first member waits for its own disk, while the others write to theirs.
+    /// The leader's own sync, concurrent with the followers' syncs.
     sync: Duration,
 }
 
 impl Floor {
-    /// Measures on the disk of this folder.
+    /// Measures the lower bound on the disk that holds `folder`.
     pub(crate) fn measure(folder: &Path) -> io::Result<Floor> {
-        let (client, asked) = connection()?;
-        // What both followers say comes in one place, so that the first one counts.
+        let (client, from_client) = connection()?;
+        // Both followers acknowledge to one socket, so that the leader can wait for whichever is first.
         let acknowledged = UdpSocket::bind("127.0.0.1:0")?;
         acknowledged.set_read_timeout(Some(Duration::from_secs(10)))?;
         let mut followers = Vec::new();
@@ -44,28 +47,28 @@ impl Floor {
             members.push(thread::spawn(move || follow(far, acknowledge, log)));
         }
         let log = Log::create(folder, 0)?;
-        let leader = thread::spawn(move || lead(asked, followers, acknowledged, log));
-        let put = ask(client);
-        let sync = leader.join().expect("it does not panic")?;
+        let leader = thread::spawn(move || lead(from_client, followers, acknowledged, log));
+        let put = run_client(client);
+        let sync = leader.join().expect("the leader does not panic")?;
         for member in members {
-            member.join().expect("it does not panic")?;
+            member.join().expect("a follower does not panic")?;
         }
         Ok(Floor { put: median(put?), sync: median(sync) })
     }
 
-    /// In words.
+    /// Describes the result for the report.
     pub(crate) fn text(&self) -> String {
         format!(
-            "The machine itself takes {} µs for a put on three members that do nothing but pass it on, write it and sync it, one put at \
-             a time; {} µs of that are a synced write of 4 KiB while others do the same.",
+            "Lower bound: a single put takes {} µs on three members that only forward, write and sync it. Of that, \
+             {} µs are a synced 4 KiB write, concurrent with those of the other members.",
             self.put.as_micros(),
             self.sync.as_micros()
         )
     }
 }
 
-/// The client: one put after the other.
-fn ask(mut leader: TcpStream) -> io::Result<Vec<Duration>> {
+/// Runs the client, which sends one put at a time. Returns the latencies.
+fn run_client(mut leader: TcpStream) -> io::Result<Vec<Duration>> {
     let mut message = [0; MESSAGE];
     (0..PUTS)
         .map(|_| {
@@ -77,7 +80,7 @@ fn ask(mut leader: TcpStream) -> io::Result<Vec<Duration>> {
         .collect()
 }
 
-/// The first member. Returns how long each of its syncs took.
+/// Runs the leader. Returns the durations of its syncs.
 fn lead(
     mut client: TcpStream,
     mut followers: Vec<TcpStream>,
@@ -95,7 +98,7 @@ fn lead(
         let began = Instant::now();
         log.append()?;
         syncs.push(began.elapsed());
-        // Two of three are a majority; what the slower one says of earlier puts is read over.
+        // One follower completes the majority. Skip the slower follower's acknowledgements of earlier puts.
         loop {
             acknowledged.recv(&mut number)?;
             if number == put.to_le_bytes() {
@@ -107,7 +110,7 @@ fn lead(
     Ok(syncs)
 }
 
-/// Another member.
+/// Runs a follower.
 fn follow(mut leader: TcpStream, acknowledge: UdpSocket, mut log: Log) -> io::Result<()> {
     let mut message = [0; MESSAGE];
     for put in 0..PUTS {
@@ -132,7 +135,7 @@ fn connection() -> io::Result<(TcpStream, TcpStream)> {
     Ok((near, far))
 }
 
-/// A file of zeros that is written over block by block.
+/// A preallocated file that is overwritten block by block.
 pub(crate) struct Log {
     file: File,
     next: usize,

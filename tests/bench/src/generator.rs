@@ -1,4 +1,4 @@
-//! The load generator: one thread, a closed loop over all connections, the clock read once for what comes together.
+//! The load generator: a closed loop over all connections on one thread. It reads the clock once per batch of events.
 
 use std::io;
 use std::net::SocketAddr;
@@ -16,46 +16,46 @@ use crate::stream::StreamChannel;
 use crate::unary::UnaryChannel;
 use crate::workload::{Request, Source, Values};
 
-/// One answer to a read in so many is taken apart and checked.
-const CHECKED: u64 = 64;
-/// Without an answer for so long, the run has failed.
-const PATIENCE: Duration = Duration::from_secs(15);
-/// Between two looks whether the run was interrupted.
-const LOOK: Timespec = Timespec { tv_sec: 0, tv_nsec: 100_000_000 };
+/// One read response in this many is decoded and verified.
+const CHECK_EVERY: u64 = 64;
+/// The run fails if no response arrives for this long.
+const TIMEOUT: Duration = Duration::from_secs(15);
+/// The poll timeout, which bounds how long an interrupt goes unnoticed.
+const POLL_INTERVAL: Timespec = Timespec { tv_sec: 0, tv_nsec: 100_000_000 };
 
 /// A connection with requests in flight.
 pub(crate) trait Channel {
     fn connection(&self) -> &Connection;
-    /// Takes what came.
+    /// Processes the responses that have arrived.
     fn receive(&mut self, run: &mut Run) -> io::Result<()>;
-    /// Sends what may be in flight, and takes leave once the run is over.
+    /// Sends requests up to the in-flight limit, and shuts down once the run is over.
     fn send(&mut self, run: &mut Run) -> io::Result<()>;
-    /// Whether nothing is in flight any more, once the run is over.
+    /// Returns true if nothing is in flight. Meaningful only once the run is over.
     fn is_done(&self) -> bool;
 }
 
-/// What all channels of a run share.
+/// The state that all channels of a run share.
 pub(crate) struct Run<'a> {
     pub(crate) values: &'a Values,
     source: Source,
     began: Instant,
     now: u64,
-    /// Requests are sent.
+    /// True while new requests may be sent.
     sending: bool,
-    /// Answers count.
+    /// True while responses count toward the measurement.
     measuring: bool,
     completed: u64,
-    /// Nanoseconds of each request that was answered while measuring.
+    /// The latency in nanoseconds of each request that completed while measuring.
     latencies: Vec<u32>,
 }
 
 impl Run<'_> {
-    /// Nanoseconds since the run began, when what is handled now came.
+    /// Returns the time of the current batch, in nanoseconds since the run began.
     pub(crate) fn now(&self) -> u64 {
         self.now
     }
 
-    /// The next request, unless the run is over.
+    /// Returns the next request, unless the run is over.
     pub(crate) fn next(&mut self) -> Option<Request> {
         let request = if self.sending { self.source.next() } else { None };
         self.sending = request.is_some();
@@ -66,7 +66,7 @@ impl Run<'_> {
         !self.sending
     }
 
-    /// A request that was sent then is answered.
+    /// Records the completion of a request that was sent at `sent_at`.
     pub(crate) fn completed(&mut self, sent_at: u64) {
         self.completed += 1;
         if self.measuring {
@@ -74,58 +74,61 @@ impl Run<'_> {
         }
     }
 
-    /// Whether it is the turn of the next answer to be checked.
+    /// Returns true if the next response should be verified.
     pub(crate) fn is_checked(&self) -> bool {
-        self.completed.is_multiple_of(CHECKED)
+        self.completed.is_multiple_of(CHECK_EVERY)
     }
 
-    /// Checks the answer to a read: a value that was written.
+    /// Verifies that a read returned a value that the generator wrote.
     pub(crate) fn check(&self, api: Api, answer: &[u8]) -> io::Result<()> {
         match api.value(answer).and_then(|value| self.values.number(&value)) {
             Some(_) => Ok(()),
-            None => Err(io::Error::other(format!("{}: a read gave what nobody wrote", api.path()))),
+            None => Err(io::Error::other(format!(
+                "{}: a read returned a value that the generator did not write",
+                api.path()
+            ))),
         }
     }
 
-    fn look_at_clock(&mut self) {
+    fn read_clock(&mut self) {
         self.now = u64::try_from(self.began.elapsed().as_nanos()).unwrap_or(u64::MAX);
     }
 }
 
-/// What is asked of whom, and how.
+/// The target and concurrency of a load.
 #[derive(Clone, Debug)]
 pub(crate) struct Load {
     pub(crate) api: Api,
     pub(crate) address: SocketAddr,
-    /// Of Lockstep's streams.
+    /// The service's identity, which only Lockstep's streaming API needs.
     pub(crate) service: ServiceId,
     pub(crate) connections: usize,
     pub(crate) in_flight_each: usize,
 }
 
-/// How long a run goes on.
+/// The duration of a run.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Span {
-    /// Until the requests are used up; all of it is measured.
+    /// Runs until the source is exhausted, and measures everything.
     All,
-    /// This long after this warm-up.
+    /// Warms up, then measures for a fixed time.
     Timed { warm_up: Duration, measured: Duration },
 }
 
-/// The begin and the end of what is measured.
+/// The start or the end of the measured interval.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Edge {
     Begin,
     End,
 }
 
-/// What a run gave.
+/// The results of a run.
 #[derive(Clone, Debug)]
 pub(crate) struct Measured {
-    /// Requests answered while measuring, and that time.
+    /// The number of requests that completed during `elapsed`.
     pub(crate) completed: u64,
     pub(crate) elapsed: Duration,
-    /// CPU time of the generator in it.
+    /// The generator's CPU time during `elapsed`.
     pub(crate) cpu: Duration,
     pub(crate) p50: Duration,
     pub(crate) p99: Duration,
@@ -152,18 +155,18 @@ pub(crate) fn run(
     let latencies = Vec::with_capacity(1 << 22);
     let began = Instant::now();
     let mut run = Run { values, source, began, now: 0, sending: true, measuring: false, completed: 0, latencies };
-    // Time, CPU time and, when measuring ends, the same again.
+    // The elapsed time and the CPU time at each end of the measured interval.
     let (mut from, mut to) = (None, None);
     let mut progress = (0, 0);
     let mut ready = vec![true; channels.len()];
     loop {
-        run.look_at_clock();
+        run.read_clock();
         if interrupted.load(Ordering::Relaxed) {
             return Err(BenchError::Interrupted);
         }
         if from.is_none() && run.now >= warm_up {
             at_edge(Edge::Begin)?;
-            run.look_at_clock();
+            run.read_clock();
             from = Some((run.now, cpu()));
             run.measuring = true;
         }
@@ -184,7 +187,7 @@ pub(crate) fn run(
             Span::Timed { .. } => run.is_over(),
         };
         if ended && to.is_none() {
-            run.look_at_clock();
+            run.read_clock();
             to = Some((run.now, cpu()));
             run.measuring = false;
             at_edge(Edge::End)?;
@@ -194,8 +197,8 @@ pub(crate) fn run(
         }
         if run.completed != progress.0 {
             progress = (run.completed, run.now);
-        } else if run.now - progress.1 > PATIENCE.as_nanos() as u64 {
-            return Err(BenchError::Failed(format!("{}: no answer for {PATIENCE:?}", load.api.path())));
+        } else if run.now - progress.1 > TIMEOUT.as_nanos() as u64 {
+            return Err(BenchError::Failed(format!("{}: no answer for {TIMEOUT:?}", load.api.path())));
         }
         wait(&channels, &mut ready)?;
     }
@@ -224,7 +227,7 @@ fn channel(load: &Load) -> io::Result<Box<dyn Channel>> {
     })
 }
 
-/// Waits until a connection can be read, or written if that is wanted; says which.
+/// Waits until a connection is readable, or writable if it has pending output, and marks those in `ready`.
 fn wait(channels: &[Box<dyn Channel>], ready: &mut [bool]) -> Result<(), BenchError> {
     let mut polled: Vec<PollFd> = channels
         .iter()
@@ -234,7 +237,7 @@ fn wait(channels: &[Box<dyn Channel>], ready: &mut [bool]) -> Result<(), BenchEr
             PollFd::from_borrowed_fd(connection.socket(), wanted)
         })
         .collect();
-    match poll(&mut polled, Some(&LOOK)) {
+    match poll(&mut polled, Some(&POLL_INTERVAL)) {
         Ok(_) | Err(rustix::io::Errno::INTR) => {}
         Err(error) => return Err(BenchError::Failed(format!("failed to wait for sockets: {error}"))),
     }
@@ -244,19 +247,19 @@ fn wait(channels: &[Box<dyn Channel>], ready: &mut [bool]) -> Result<(), BenchEr
     Ok(())
 }
 
-/// CPU time of this thread.
+/// Returns this thread's CPU time.
 fn cpu() -> Duration {
     let time = clock_gettime(ClockId::ThreadCPUTime);
     Duration::new(time.tv_sec as u64, time.tv_nsec as u32)
 }
 
-/// The smallest value that so many of a hundred do not exceed.
+/// Returns a nearest-rank percentile.
 fn percentile(latencies: &mut [u32], percent: usize) -> Duration {
     let (_, value, _) = latencies.select_nth_unstable(rank(latencies.len(), percent));
     Duration::from_nanos(u64::from(*value))
 }
 
-/// Where that value stands among so many in ascending order, at least one.
+/// Returns the index of a nearest-rank percentile among `count` sorted values. `count` must be positive.
 pub(crate) fn rank(count: usize, percent: usize) -> usize {
     (count * percent).div_ceil(100).max(1) - 1
 }
@@ -266,7 +269,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn percentile_of_few_values_is_one_of_them() {
+    fn percentile_uses_the_nearest_rank() {
         let mut values: Vec<u32> = (1..=100).rev().collect();
         assert_eq!(percentile(&mut values, 50), Duration::from_nanos(50));
         assert_eq!(percentile(&mut values, 99), Duration::from_nanos(99));

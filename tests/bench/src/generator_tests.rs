@@ -1,4 +1,4 @@
-//! The generator against a real replica in this process: every way of asking is answered, and what was written is there.
+//! Tests of the load generator against a real replica in this process.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
@@ -17,12 +17,12 @@ use crate::generator::{self, Edge, Load, Measured, Span};
 use crate::readback;
 use crate::workload::{Source, Values, key};
 
-const PATIENCE: Duration = Duration::from_secs(30);
-/// Few, so that the test is quick.
+const TIMEOUT: Duration = Duration::from_secs(30);
+/// Few keys keep the test fast.
 const KEYS: u64 = 5000;
 const TOKEN: &str = "a token for tests";
 
-/// One replica, the whole service.
+/// Starts a single-replica service.
 async fn replica(folder: &Path) -> (SocketAddr, ServiceId, JoinHandle<Result<(), RunError>>) {
     let [.., high, low] = std::process::id().to_be_bytes();
     let ip = Ipv4Addr::new(127, high % 254 + 1, low, 200);
@@ -54,11 +54,11 @@ async fn replica(folder: &Path) -> (SocketAddr, ServiceId, JoinHandle<Result<(),
                     reply_bytes_max: Genesis::REPLY_BYTES_MAX,
                     snapshot_bytes: Genesis::SNAPSHOT_BYTES,
                 };
-                admin.genesis(&genesis).await.expect("the replica has none");
+                admin.genesis(&genesis).await.expect("the replica has no genesis yet");
             }
             Ok(_) | Err(_) => tokio::time::sleep(Duration::from_millis(10)).await,
         }
-        assert!(began.elapsed() < PATIENCE, "the replica is not ready");
+        assert!(began.elapsed() < TIMEOUT, "the replica is not ready");
     }
 }
 
@@ -83,9 +83,9 @@ impl Bench {
     }
 }
 
-/// One test, since the replica ends by a signal to the whole process.
+/// This is a single test because stopping the replica takes a signal to the whole process.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn generator_against_a_replica_writes_what_real_clients_read() {
+async fn generated_writes_are_readable_by_real_clients() {
     let folder = tempfile::tempdir().expect("a folder");
     let (address, service, process) = replica(folder.path()).await;
     let bench = Bench { address, service, values: Values::new() };
@@ -94,7 +94,7 @@ async fn generator_against_a_replica_writes_what_real_clients_read() {
     assert_eq!(all.completed, KEYS);
     readback::check(false, address, &bench.values, KEYS, true).await.expect("each key has its value");
     let client = Client::connect(ClientOptions::new([address.to_string()])).expect("an address");
-    let found = client.kv().get(key(77).to_vec()).await.expect("it answers").expect("it was written");
+    let found = client.kv().get(key(77).to_vec()).await.expect("the read succeeds").expect("the key exists");
     assert_eq!((found.version, bench.values.number(&found.value)), (1, Some(77)), "written once");
 
     let timed = Span::Timed { warm_up: Duration::from_millis(20), measured: Duration::from_secs(1) };
@@ -107,17 +107,17 @@ async fn generator_against_a_replica_writes_what_real_clients_read() {
     });
     readback::check(false, address, &bench.values, KEYS, false).await.expect("each key has a value that was written");
 
-    // A value that the generator did not write is found out, whoever reads it.
+    // Both read APIs detect a value that the generator did not write.
     let load = Load { api: Api::StreamRead, address, service, connections: 1, in_flight_each: 64 };
     let foreign: Vec<KvOperation> =
-        (0..KEYS).step_by(50).map(|index| KvOperation::put(key(index).to_vec(), "nobody's")).collect();
+        (0..KEYS).step_by(50).map(|index| KvOperation::put(key(index).to_vec(), "foreign")).collect();
     for then in foreign.chunks(100) {
         let writes = Transaction { then: then.to_vec(), ..Transaction::default() };
-        client.kv().transaction(writes).await.expect("it answers");
+        client.kv().transaction(writes).await.expect("the write succeeds");
     }
     for api in [Api::StreamRead, Api::UnaryGet] {
         let load = Load { api, ..load.clone() };
-        let span = Span::Timed { warm_up: Duration::ZERO, measured: PATIENCE };
+        let span = Span::Timed { warm_up: Duration::ZERO, measured: TIMEOUT };
         let error = tokio::task::block_in_place(|| {
             generator::run(
                 &load,
@@ -128,11 +128,11 @@ async fn generator_against_a_replica_writes_what_real_clients_read() {
                 &mut |_| Ok(()),
             )
         });
-        let BenchError::Failed(why) = error.expect_err("some of the keys are not ours") else { panic!("{api:?}") };
-        assert_eq!(why, format!("{}: a read gave what nobody wrote", api.path()));
+        let BenchError::Failed(why) = error.expect_err("some values are foreign") else { panic!("{api:?}") };
+        assert_eq!(why, format!("{}: a read returned a value that the generator did not write", api.path()));
     }
 
-    // What fails is told.
+    // Server errors are reported.
     let refused = |load: Load| {
         let error = tokio::task::block_in_place(|| {
             generator::run(
@@ -144,35 +144,35 @@ async fn generator_against_a_replica_writes_what_real_clients_read() {
                 &mut |_| Ok(()),
             )
         });
-        let BenchError::Failed(why) = error.expect_err("nobody answers that") else { panic!("it was not interrupted") };
+        let BenchError::Failed(why) = error.expect_err("the call fails") else { panic!("unexpected interrupt") };
         why
     };
     let why = refused(Load { api: Api::EtcdPut, ..load.clone() });
-    assert_eq!(why, "/etcdserverpb.KV/Put: the server answered a call with an error; its log tells more");
+    assert_eq!(why, "/etcdserverpb.KV/Put: a call failed; see the server's log");
     let why = refused(Load { service: ServiceId::from_bytes([8; 16]), api: Api::StreamPut, ..load.clone() });
     assert!(
-        why.starts_with("/lockstep.v1.Client/Exchange: instead of a reply to 1: ") && why.contains("Refusal"),
+        why.starts_with("/lockstep.v1.Client/Exchange: unexpected response to request 1: ") && why.contains("Refusal"),
         "{why}"
     );
 
-    kill_process(getpid(), Signal::TERM).expect("a signal to oneself");
-    let ended = tokio::time::timeout(PATIENCE, process).await.expect("it stops in time");
-    ended.expect("it does not panic").expect("it stops in order");
+    kill_process(getpid(), Signal::TERM).expect("the process can signal itself");
+    let ended = tokio::time::timeout(TIMEOUT, process).await.expect("the replica stops in time");
+    ended.expect("the replica does not panic").expect("the replica shuts down cleanly");
 }
 
 #[test]
-fn generator_that_is_interrupted_ends_at_once() {
+fn interrupt_stops_the_generator() {
     let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
     let address = listener.local_addr().expect("bound");
     let service = ServiceId::from_bytes([0; 16]);
     let load = Load { api: Api::StreamPut, address, service, connections: 2, in_flight_each: 64 };
     let values = Values::new();
     let error = generator::run(&load, Span::All, &values, Source::each(KEYS), &AtomicBool::new(true), &mut |_| Ok(()));
-    assert_eq!(error.expect_err("it was interrupted"), BenchError::Interrupted);
+    assert_eq!(error.expect_err("the run is interrupted"), BenchError::Interrupted);
 }
 
 #[test]
-fn generator_that_is_refused_says_who_refused() {
+fn connection_error_names_the_address() {
     let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
     let address = listener.local_addr().expect("bound");
     drop(listener);
@@ -180,6 +180,6 @@ fn generator_that_is_refused_says_who_refused() {
     let load = Load { api: Api::EtcdPut, address, service, connections: 1, in_flight_each: 1 };
     let values = Values::new();
     let error = generator::run(&load, Span::All, &values, Source::each(KEYS), &AtomicBool::new(false), &mut |_| Ok(()));
-    let BenchError::Failed(why) = error.expect_err("nobody listens") else { panic!("it was not interrupted") };
+    let BenchError::Failed(why) = error.expect_err("the port is closed") else { panic!("unexpected interrupt") };
     assert!(why.starts_with(&format!("failed to connect to {address}: ")), "{why}");
 }

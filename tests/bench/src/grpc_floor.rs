@@ -1,6 +1,8 @@
-//! What a put and a read take that go over gRPC as Lockstep's do, on three members that do nothing else: each hands frames on through
-//! the same library, and for a put two of three write and sync. No queue, no rules, no state, and one thread for each member; the first
-//! one has another for its disk, and sends meanwhile.
+//! A lower bound on the latency of a put and of a read over gRPC.
+//!
+//! Three members forward frames through the same gRPC library as Lockstep. A put waits until the leader and one
+//! follower have synced it. There is no queue, consensus or state. Each member has one thread, and the leader has a
+//! second one for its disk, so that it can send during its sync.
 
 use std::io;
 use std::net::SocketAddr;
@@ -32,10 +34,10 @@ use crate::floor::Log;
 use crate::generator::{self, Load, Span};
 use crate::workload::{KEYS, Source, Values};
 
-/// How long is measured, after how much.
+/// The warm-up and the duration of each measurement.
 const SPAN: Span = Span::Timed { warm_up: Duration::from_millis(500), measured: Duration::from_secs(2) };
 
-/// Medians.
+/// Median latencies.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct GrpcFloor {
     put: Duration,
@@ -43,9 +45,9 @@ pub(crate) struct GrpcFloor {
 }
 
 impl GrpcFloor {
-    /// Measures on the disk of this folder.
+    /// Measures the lower bounds on the disk that holds `folder`.
     pub(crate) fn measure(folder: &Path, interrupted: &AtomicBool) -> Result<GrpcFloor, BenchError> {
-        let failed = |error: io::Error| BenchError::Failed(format!("failed to measure calls that do nothing: {error}"));
+        let failed = |error: io::Error| BenchError::Failed(format!("failed to measure the gRPC lower bound: {error}"));
         let values = Values::new();
         let followers = [4, 5].map(|number| member(folder, number, Vec::new(), &values));
         let followers = followers.into_iter().collect::<io::Result<Vec<_>>>().map_err(failed)?;
@@ -60,18 +62,18 @@ impl GrpcFloor {
         Ok(GrpcFloor { put: median(Api::StreamPut)?, read: median(Api::StreamRead)? })
     }
 
-    /// In words.
+    /// Describes the result for the report.
     pub(crate) fn text(&self) -> String {
         format!(
-            "Over gRPC, with the library that Lockstep uses, such a put takes {} µs, and a read that the first member asks the others \
-             about {} µs.",
+            "Over gRPC, with the library that Lockstep uses, the lower bound is {} µs for a put and {} µs for a read \
+             that the leader confirms with a follower.",
             self.put.as_micros(),
             self.read.as_micros()
         )
     }
 }
 
-/// A member that runs, and ends when this is dropped.
+/// A running member. It stops when dropped.
 struct Member {
     address: SocketAddr,
     end: Option<oneshot::Sender<()>>,
@@ -85,7 +87,7 @@ impl Drop for Member {
     }
 }
 
-/// Starts a member, whose file has this `number`: [`crate::floor`] has the lower ones. With `followers` it is the one that clients ask.
+/// Starts a member, which is the leader if it has `followers`. `number` names its file; [`crate::floor`] uses 0 to 2.
 fn member(folder: &Path, number: usize, followers: Vec<SocketAddr>, values: &Values) -> io::Result<Member> {
     let log = Arc::new(Mutex::new(Log::create(folder, number)?));
     let (start, rest) = values.parts(0);
@@ -111,11 +113,11 @@ fn member(folder: &Path, number: usize, followers: Vec<SocketAddr>, values: &Val
 struct Calls {
     log: Arc<Mutex<Log>>,
     followers: Vec<SocketAddr>,
-    /// What a read gives.
+    /// The reply to every read and write.
     reply: Bytes,
 }
 
-/// Writes and syncs. On a follower in its only thread, which has nothing else to do.
+/// Writes and syncs a block. A follower blocks its only thread for this, since it has nothing else to do.
 fn append(log: &Mutex<Log>) -> Result<(), Status> {
     let mut log = log.lock().unwrap_or_else(PoisonError::into_inner);
     log.append().map_err(|error| Status::internal(error.to_string()))
@@ -148,7 +150,7 @@ impl Client for Calls {
         for address in &self.followers {
             followers.push(Follower::call(*address).await?);
         }
-        let leader = Leader { frames, followers, log, reply: self.reply.clone(), asked: 0 };
+        let leader = Leader { frames, followers, log, reply: self.reply.clone(), sent: 0 };
         let answers = futures::stream::unfold(leader, |mut leader| async move {
             let answer = leader.next().await.transpose()?;
             Some((answer, leader))
@@ -165,7 +167,7 @@ impl Client for Calls {
     }
 }
 
-/// A stream to another member, as the first one sees it.
+/// The leader's stream to a follower.
 struct Follower {
     frames: mpsc::Sender<v1::ClientFrame>,
     answers: Streaming<v1::ServerFrame>,
@@ -181,8 +183,8 @@ impl Follower {
         Ok(Follower { frames, answers, answered: 0 })
     }
 
-    async fn answers(&mut self, asked: u64) -> Result<(), Status> {
-        while self.answered < asked {
+    async fn answers(&mut self, sent: u64) -> Result<(), Status> {
+        while self.answered < sent {
             self.answers.message().await?;
             self.answered += 1;
         }
@@ -190,27 +192,27 @@ impl Follower {
     }
 }
 
-/// A client's stream on the first member.
+/// The leader's state for one client stream.
 struct Leader {
     frames: Streaming<v1::ClientFrame>,
     followers: Vec<Follower>,
     log: Arc<Mutex<Log>>,
     reply: Bytes,
-    asked: u64,
+    sent: u64,
 }
 
 impl Leader {
-    /// Hands a frame on, and answers it once a majority has it. None once the client has said all.
+    /// Forwards the next frame and responds once a majority has it. Returns `None` at the end of the client's stream.
     async fn next(&mut self) -> Result<Option<v1::ServerFrame>, Status> {
         let Some(frame) = self.frames.message().await? else { return Ok(None) };
-        self.asked += 1;
+        self.sent += 1;
         for follower in &self.followers {
             follower.frames.send(frame.clone()).await.map_err(|_| Status::unavailable("a member is gone"))?;
         }
         let log = Arc::clone(&self.log);
         let own = writes(&frame).then(|| tokio::task::spawn_blocking(move || append(&log)));
-        let asked = self.asked;
-        let answered = self.followers.iter_mut().map(|follower| follower.answers(asked).boxed());
+        let sent = self.sent;
+        let answered = self.followers.iter_mut().map(|follower| follower.answers(sent).boxed());
         futures::future::select_all(answered).await.0?;
         if let Some(own) = own {
             own.await.map_err(|error| Status::internal(error.to_string()))??;

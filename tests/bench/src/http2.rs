@@ -1,8 +1,8 @@
-//! One HTTP/2 connection of the load generator: frames out, events in, flow control both ways, no TLS.
+//! A minimal HTTP/2 client connection for the load generator, with flow control in both directions and no TLS.
 //!
-//! A measuring instrument, not a client: request headers are written once and then named by their index, and of the
-//! headers in answers only their end is looked at. What a server may do and this does not understand ends the connection
-//! with an error; nothing is guessed. The crate `h2` does all of it, for two to five times as much CPU a request.
+//! This is a measuring tool rather than a general client. It sends the request headers once and then refers to them by
+//! their HPACK index, and it does not decode response headers. Any frame that it does not support ends the connection
+//! with an error. The `h2` crate is complete, but takes two to five times as much CPU per request.
 
 use std::io::{self, Read, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -10,15 +10,15 @@ use std::os::fd::{AsFd, BorrowedFd};
 
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 const FRAME_HEADER: usize = 9;
-/// Length and flag before each gRPC message.
+/// The size of the compression flag and length that precede each gRPC message.
 pub(crate) const MESSAGE_HEADER: usize = 5;
-/// The largest frame that every server takes.
+/// The largest frame that every server must accept.
 const FRAME_MAX: usize = 16_384;
-/// The send window of each stream and of the connection before the server says otherwise.
+/// The initial send window of each stream and of the connection.
 const WINDOW_DEFAULT: i64 = 65_535;
-/// What the server may send on one stream before it is told to go on.
+/// The receive window of each stream.
 const STREAM_WINDOW: u32 = (1 << 31) - 1;
-/// The same for the connection, on top of the default; renewed once half of it is used.
+/// The receive window of the connection, in addition to the default. It is replenished when half is used.
 const CONNECTION_WINDOW: u32 = 1 << 30;
 const READ_BYTES: usize = 256 << 10;
 
@@ -45,18 +45,18 @@ mod setting {
     pub(super) const INITIAL_WINDOW: u16 = 4;
 }
 
-/// What came from the server on one stream.
+/// An event on one stream.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Event<'a> {
-    /// Bytes of messages.
+    /// A DATA frame.
     Data { stream: u32, bytes: &'a [u8], end: bool },
     /// Headers or trailers.
     Headers { stream: u32, end: bool },
-    /// The server gave this stream up.
+    /// The server reset the stream.
     Reset { stream: u32, code: u32 },
 }
 
-/// A connection on which all calls are of one method.
+/// A connection on which all calls use the same method.
 pub(crate) struct Connection {
     socket: TcpStream,
     path: String,
@@ -65,24 +65,24 @@ pub(crate) struct Connection {
     input: Vec<u8>,
     filled: usize,
     next_stream: u32,
-    /// The request headers are in the server's table.
+    /// True once the request headers are in the server's HPACK table.
     headers_known: bool,
-    /// Bytes that may be sent on the connection.
+    /// The connection's remaining send window.
     window: i64,
-    /// Bytes that may be sent on a stream that is opened now.
+    /// The send window of a new stream.
     initial_window: i64,
-    /// The stream that is kept open, and the bytes that may be sent on it.
+    /// The id and remaining send window of the long-lived stream.
     open: Option<(u32, i64)>,
     streams_max: u32,
-    /// Bytes received since the server was last told to go on: on the connection, and on the open stream.
+    /// The bytes received since the last WINDOW_UPDATE, on the connection and on the long-lived stream.
     received: u32,
     received_open: u32,
 }
 
 impl Connection {
-    /// Connects and greets. `path` is the method of all calls, as `/package.Service/Method`.
+    /// Connects and queues the preface. `path` is the method of all calls, as `/package.Service/Method`.
     pub(crate) fn open(address: SocketAddr, path: &str) -> io::Result<Self> {
-        assert!(path.len() < 127, "a length below 127 is one byte");
+        assert!(path.len() < 127, "the path's length must fit in one HPACK byte");
         let socket = TcpStream::connect(address)?;
         socket.set_nodelay(true)?;
         socket.set_nonblocking(true)?;
@@ -117,34 +117,34 @@ impl Connection {
         self.socket.as_fd()
     }
 
-    /// The stream of the next call.
+    /// Returns the stream id that the next call will use.
     pub(crate) fn next_stream(&self) -> u32 {
         self.next_stream
     }
 
-    /// Calls under way at most.
+    /// Returns the server's limit on concurrent streams.
     pub(crate) fn streams_max(&self) -> u32 {
         self.streams_max
     }
 
-    /// Whether bytes wait until the socket takes them.
+    /// Returns true if there is output that the socket has not accepted yet.
     pub(crate) fn is_writing(&self) -> bool {
         self.written < self.output.len()
     }
 
-    /// Whether a call with a message of this length may be sent now.
-    pub(crate) fn takes_call(&self, message: usize) -> bool {
+    /// Returns true if flow control allows a unary call with a message of this length.
+    pub(crate) fn can_call(&self, message: usize) -> bool {
         let bytes = (MESSAGE_HEADER + message) as i64;
         bytes <= self.window && bytes <= self.initial_window
     }
 
-    /// Whether a message of this length may be sent on the open stream now.
-    pub(crate) fn takes_message(&self, message: usize) -> bool {
+    /// Returns true if flow control allows a message of this length on the long-lived stream.
+    pub(crate) fn can_send(&self, message: usize) -> bool {
         let bytes = (MESSAGE_HEADER + message) as i64;
         bytes <= self.window && self.open.is_some_and(|(_, window)| bytes <= window)
     }
 
-    /// A whole call: headers and the message that `write` appends, which must fit one frame. Gives its stream.
+    /// Queues a unary call and returns its stream id. `write` appends the message, which must fit in one frame.
     pub(crate) fn call(&mut self, write: impl FnOnce(&mut Vec<u8>)) -> u32 {
         let stream = self.headers();
         let start = self.output.len();
@@ -152,22 +152,22 @@ impl Connection {
         write(&mut self.output);
         let message = self.output.len() - start - FRAME_HEADER - MESSAGE_HEADER;
         let length = MESSAGE_HEADER + message;
-        assert!(length <= FRAME_MAX, "a request of {length} bytes is no small one");
+        assert!(length <= FRAME_MAX, "a request of {length} bytes does not fit in one frame");
         put_frame_header(&mut self.output[start..], length, kind::DATA, flag::END_STREAM, stream);
         put_message_header(&mut self.output[start + FRAME_HEADER..], message);
         self.window -= length as i64;
         stream
     }
 
-    /// Opens the stream that is kept open.
+    /// Opens the long-lived stream.
     pub(crate) fn open_stream(&mut self) -> u32 {
-        assert!(self.open.is_none(), "one stream is kept open");
+        assert!(self.open.is_none(), "there is only one long-lived stream");
         let stream = self.headers();
         self.open = Some((stream, self.initial_window));
         stream
     }
 
-    /// Sends a message on the open stream, which must take it ([`Self::takes_message`]).
+    /// Queues a message on the long-lived stream. The caller must check [`Self::can_send`] first.
     pub(crate) fn send(&mut self, message: &[u8]) {
         let (stream, _) = self.open.expect("a stream is open");
         let mut head = [0; MESSAGE_HEADER];
@@ -186,7 +186,7 @@ impl Connection {
         }
     }
 
-    /// Writes as much as the socket takes.
+    /// Writes as much output as the socket accepts.
     pub(crate) fn flush(&mut self) -> io::Result<()> {
         while self.written < self.output.len() {
             match self.socket.write(&self.output[self.written..]) {
@@ -202,7 +202,7 @@ impl Connection {
         Ok(())
     }
 
-    /// Reads once and hands what came to `on`.
+    /// Reads from the socket once and passes each event to `on`.
     pub(crate) fn receive(&mut self, mut on: impl FnMut(Event<'_>) -> io::Result<()>) -> io::Result<()> {
         match self.socket.read(&mut self.input[self.filled..]) {
             Ok(0) => return Err(io::Error::new(io::ErrorKind::UnexpectedEof, "the server closed the connection")),
@@ -213,7 +213,7 @@ impl Connection {
             Err(error) => return Err(error),
         }
         let input = std::mem::take(&mut self.input);
-        let taken = self.take_all(&input[..self.filled], &mut on);
+        let taken = self.process_frames(&input[..self.filled], &mut on);
         self.input = input;
         let taken = taken?;
         self.input.copy_within(taken..self.filled, 0);
@@ -221,8 +221,8 @@ impl Connection {
         Ok(())
     }
 
-    /// Takes whole frames; gives how many bytes they had.
-    fn take_all(&mut self, input: &[u8], on: &mut impl FnMut(Event<'_>) -> io::Result<()>) -> io::Result<usize> {
+    /// Processes all complete frames and returns the number of bytes consumed.
+    fn process_frames(&mut self, input: &[u8], on: &mut impl FnMut(Event<'_>) -> io::Result<()>) -> io::Result<usize> {
         let mut at = 0;
         while let Some((header, rest)) = input[at..].split_first_chunk::<FRAME_HEADER>() {
             let length = u32::from_be_bytes([0, header[0], header[1], header[2]]) as usize;
@@ -231,13 +231,13 @@ impl Connection {
             }
             let Some(payload) = rest.get(..length) else { break };
             let stream = u32::from_be_bytes([header[5], header[6], header[7], header[8]]) & STREAM_WINDOW;
-            self.take(header[3], header[4], stream, payload, on)?;
+            self.process_frame(header[3], header[4], stream, payload, on)?;
             at += FRAME_HEADER + length;
         }
         Ok(at)
     }
 
-    fn take(
+    fn process_frame(
         &mut self,
         kind: u8,
         flags: u8,
@@ -252,11 +252,11 @@ impl Connection {
                 on(Event::Data { stream, bytes: payload, end })
             }
             kind::HEADERS if flags & flag::END_HEADERS != 0 => on(Event::Headers { stream, end }),
-            kind::RESET => on(Event::Reset { stream, code: word(payload)? }),
+            kind::RESET => on(Event::Reset { stream, code: read_u32(payload)? }),
             kind::SETTINGS if flags & flag::ACK != 0 => Ok(()),
             kind::SETTINGS => {
                 for entry in payload.chunks_exact(6) {
-                    self.set(u16::from_be_bytes([entry[0], entry[1]]), word(&entry[2..])?);
+                    self.set(u16::from_be_bytes([entry[0], entry[1]]), read_u32(&entry[2..])?);
                 }
                 self.frame(kind::SETTINGS, flag::ACK, 0, &[]);
                 Ok(())
@@ -268,14 +268,14 @@ impl Connection {
             kind::PING => Ok(()),
             kind::GO_AWAY => {
                 let why = String::from_utf8_lossy(payload.get(8..).unwrap_or_default()).into_owned();
-                Err(unexpected(format!("a farewell: {why:?}")))
+                Err(unexpected(format!("GOAWAY: {why:?}")))
             }
             kind::WINDOW_UPDATE => {
-                let more = i64::from(word(payload)?);
+                let more = i64::from(read_u32(payload)?);
                 match &mut self.open {
                     _ if stream == 0 => self.window += more,
                     Some((open, window)) if *open == stream => *window += more,
-                    // Of a call, which was sent whole.
+                    // A unary call's stream has nothing left to send.
                     Some(_) | None => {}
                 }
                 Ok(())
@@ -294,12 +294,12 @@ impl Connection {
                     *window += change;
                 }
             }
-            // About headers and frames that are never sent.
+            // The other settings limit headers and frame sizes that this client never reaches.
             _ => {}
         }
     }
 
-    /// Lets the server go on sending.
+    /// Counts received bytes and replenishes the receive windows.
     fn count(&mut self, stream: u32, bytes: u32) {
         self.received += bytes;
         if self.received >= CONNECTION_WINDOW / 2 {
@@ -315,16 +315,16 @@ impl Connection {
         }
     }
 
-    /// The headers of a call on a new stream.
+    /// Queues the request headers on a new stream and returns its id.
     fn headers(&mut self) -> u32 {
         let stream = self.next_stream;
         self.next_stream += 2;
         let start = self.output.len();
         self.output.extend_from_slice(&[0; FRAME_HEADER]);
-        // POST and http, by their index in the table that all know.
+        // `:method: POST` and `:scheme: http`, from HPACK's static table.
         self.output.extend_from_slice(&[0x83, 0x86]);
         if self.headers_known {
-            // The four below, the last one first.
+            // The four headers below, from the dynamic table, in which the newest entry has the lowest index.
             self.output.extend_from_slice(&[0xc1, 0xc0, 0xbf, 0xbe]);
         } else {
             self.headers_known = true;
@@ -333,7 +333,7 @@ impl Connection {
                 self.output.push(value.len() as u8);
                 self.output.extend_from_slice(value.as_bytes());
             };
-            // 0x40: to be kept in the server's table; the rest is the index of the name, or 0 and the name.
+            // 0x40 adds the header to the dynamic table. The low bits are the name's index, or 0 if the name follows.
             literal(&[0x40 | 4], &self.path);
             literal(&[0x40 | 1], "localhost");
             literal(&[0x40 | 31], "application/grpc");
@@ -368,7 +368,7 @@ fn put_message_header(out: &mut [u8], length: usize) {
     out[1..MESSAGE_HEADER].copy_from_slice(&(length as u32).to_be_bytes());
 }
 
-fn word(bytes: &[u8]) -> io::Result<u32> {
+fn read_u32(bytes: &[u8]) -> io::Result<u32> {
     let bytes = bytes.first_chunk().ok_or_else(|| unexpected("a frame that is too short".to_owned()))?;
     Ok(u32::from_be_bytes(*bytes))
 }
@@ -385,8 +385,9 @@ mod tests {
 
     fn pair() -> (Connection, TcpStream) {
         let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
-        let connection = Connection::open(listener.local_addr().expect("bound"), "/a.B/C").expect("it listens");
-        let (peer, _) = listener.accept().expect("it connects");
+        let connection =
+            Connection::open(listener.local_addr().expect("bound"), "/a.B/C").expect("the connection succeeds");
+        let (peer, _) = listener.accept().expect("a connection is pending");
         (connection, peer)
     }
 
@@ -398,12 +399,12 @@ mod tests {
     }
 
     fn receive(connection: &mut Connection, peer: &mut TcpStream, bytes: &[u8]) -> io::Result<Vec<String>> {
-        peer.write_all(bytes).expect("the socket takes little");
+        peer.write_all(bytes).expect("the write succeeds");
         rustix::event::poll(
             &mut [rustix::event::PollFd::new(&connection.socket(), rustix::event::PollFlags::IN)],
             None,
         )
-        .expect("it is readable");
+        .expect("the socket becomes readable");
         let mut seen = Vec::new();
         connection.receive(|event| {
             seen.push(format!("{event:?}"));
@@ -413,7 +414,7 @@ mod tests {
     }
 
     #[test]
-    fn frame_in_two_pieces_is_taken_once_it_is_whole() {
+    fn split_frame_is_reassembled() {
         let (mut connection, mut peer) = pair();
         let bytes = frame(kind::DATA, flag::END_STREAM, 1, b"abc");
         assert_eq!(receive(&mut connection, &mut peer, &bytes[..10]).expect("half"), Vec::<String>::new());
@@ -422,38 +423,39 @@ mod tests {
     }
 
     #[test]
-    fn window_of_the_server_is_kept_and_renewed() {
+    fn send_window_is_consumed_and_replenished() {
         let (mut connection, mut peer) = pair();
-        assert!(connection.takes_call(60_000));
+        assert!(connection.can_call(60_000));
         connection.call(|out| out.extend_from_slice(&[7; 16_000]));
-        assert!(!connection.takes_call(60_000), "16,005 of 65,535 bytes are used");
+        assert!(!connection.can_call(60_000), "16,005 of 65,535 bytes are used");
         receive(&mut connection, &mut peer, &frame(kind::WINDOW_UPDATE, 0, 0, &16_005_u32.to_be_bytes()))
-            .expect("more");
-        assert!(connection.takes_call(60_000));
+            .expect("a window update");
+        assert!(connection.can_call(60_000));
     }
 
     #[test]
-    fn window_of_an_open_stream_follows_the_settings() {
+    fn stream_window_follows_the_settings() {
         let (mut connection, mut peer) = pair();
         let stream = connection.open_stream();
         let settings = [&setting::INITIAL_WINDOW.to_be_bytes()[..], &100_u32.to_be_bytes()].concat();
         receive(&mut connection, &mut peer, &frame(kind::SETTINGS, 0, 0, &settings)).expect("settings");
-        assert!(connection.takes_message(95) && !connection.takes_message(96));
+        assert!(connection.can_send(95) && !connection.can_send(96));
         connection.send(&[7; 95]);
-        assert!(!connection.takes_message(0));
+        assert!(!connection.can_send(0));
         receive(&mut connection, &mut peer, &frame(kind::WINDOW_UPDATE, 0, stream, &50_u32.to_be_bytes()))
-            .expect("more");
-        assert!(connection.takes_message(45) && !connection.takes_message(46));
+            .expect("a window update");
+        assert!(connection.can_send(45) && !connection.can_send(46));
     }
 
     #[test]
-    fn frame_that_is_not_understood_is_an_error() {
+    fn unsupported_frame_is_an_error() {
         let (mut connection, mut peer) = pair();
         let error = receive(&mut connection, &mut peer, &frame(9, 0, 1, b"")).expect_err("a continuation");
         assert_eq!(error.to_string(), "the server sent a frame of type 9 with flags 0x0");
         let (mut connection, mut peer) = pair();
-        let farewell = [&[0; 8][..], b"too many pings"].concat();
-        let error = receive(&mut connection, &mut peer, &frame(kind::GO_AWAY, 0, 0, &farewell)).expect_err("it ends");
-        assert_eq!(error.to_string(), "the server sent a farewell: \"too many pings\"");
+        let go_away = [&[0; 8][..], b"too many pings"].concat();
+        let error =
+            receive(&mut connection, &mut peer, &frame(kind::GO_AWAY, 0, 0, &go_away)).expect_err("GOAWAY is an error");
+        assert_eq!(error.to_string(), "the server sent GOAWAY: \"too many pings\"");
     }
 }

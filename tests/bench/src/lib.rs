@@ -1,28 +1,31 @@
-//! What other programs of this repository need as well that start replicas as processes: `tests/torture` does.
+//! Support for running replicas as local processes, shared by the benchmark and `tests/torture`.
 //!
-//! | module | what it holds |
+//! | Module | Contents |
 //! |---|---|
-//! | [`process`] | a process that ends with this one, and its metrics page |
-//! | [`birth`] | the genesis of new replicas |
-//! | [`machine`] | what the kernel tells of the machine and its disk |
+//! | [`process`] | Child processes that end with their parent, and their metrics |
+//! | [`birth`] | Bootstrapping a service on new replicas |
+//! | [`machine`] | The kernel's CPU and disk counters |
 
+// RENAME: bootstrap
 pub mod birth;
 pub mod machine;
 pub mod process;
 
-/// Why there are no results.
+/// The reason why a run produced no results.
 #[derive(Debug, PartialEq, Eq)]
 pub enum BenchError {
-    /// By Ctrl-C or a signal.
+    /// The run was interrupted by Ctrl-C or another signal.
     Interrupted,
-    /// Something is wrong.
+    /// The run failed with this message.
     Failed(String),
 }
 
 impl std::fmt::Display for BenchError {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
-            BenchError::Interrupted => f.write_str("interrupted; everything that ran is stopped and removed"),
+            BenchError::Interrupted => {
+                f.write_str("interrupted; all processes were stopped and their data was removed")
+            }
             BenchError::Failed(why) => f.write_str(why),
         }
     }

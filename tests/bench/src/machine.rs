@@ -1,4 +1,4 @@
-//! What the kernel tells of the machine and its disk.
+//! The kernel's CPU and disk counters for the whole machine.
 
 use std::fs;
 use std::io;
@@ -6,20 +6,20 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::time::Duration;
 
-/// As of processes.
+/// The unit of CPU time in `/proc`.
 const TICK: Duration = Duration::from_millis(10);
 
-/// The disk that a folder lies on.
+/// A block device, identified by its major and minor numbers.
 #[derive(Clone, Debug)]
 pub struct Disk {
     numbers: [String; 2],
 }
 
 impl Disk {
-    /// The disk of this folder.
+    /// Returns the disk that holds `folder`.
     ///
     /// # Errors
-    /// It is on no disk that the kernel counts flushes of, such as one in memory.
+    /// The kernel counts no flushes for that device, as for a file system in memory.
     pub fn of(folder: &Path) -> io::Result<Self> {
         let device = fs::metadata(folder)?.dev();
         let numbers = [rustix::fs::major(device).to_string(), rustix::fs::minor(device).to_string()];
@@ -28,11 +28,11 @@ impl Disk {
         Ok(disk)
     }
 
-    /// How often the disk was told to make all that it holds durable, since the machine's start, by anybody.
+    /// Returns the number of flush requests that the disk has completed since boot, for all processes.
     pub fn flushes(&self) -> io::Result<u64> {
         let text = fs::read_to_string("/proc/diskstats")?;
         flushes(&text, &self.numbers).ok_or_else(|| {
-            io::Error::other("the kernel counts no flushes of the disk: give --dir a folder on a real one")
+            io::Error::other("the kernel counts no flushes for this disk: set --dir to a directory on a block device")
         })
     }
 }
@@ -44,16 +44,16 @@ fn flushes(diskstats: &str, numbers: &[String; 2]) -> Option<u64> {
     })
 }
 
-/// CPU time that all processors were busy, for whomever, since the machine's start.
+/// Returns the total busy time of all CPUs since boot.
 pub fn busy() -> io::Result<Duration> {
     let stat = fs::read_to_string("/proc/stat")?;
-    busy_of(&stat).ok_or_else(|| io::Error::other("/proc/stat is not as the kernel documents it"))
+    busy_of(&stat).ok_or_else(|| io::Error::other("/proc/stat has an unexpected format"))
 }
 
 fn busy_of(stat: &str) -> Option<Duration> {
     let line = stat.lines().next()?.strip_prefix("cpu ")?;
     let fields: Vec<u32> = line.split_whitespace().map_while(|field| field.parse().ok()).collect();
-    // User, nice, system, idle, waiting for disks, interrupts of both kinds, stolen by the host.
+    // The fields are user, nice, system, idle, iowait, irq, softirq and steal.
     let &[user, nice, system, _, _, hard, soft, stolen, ..] = &fields[..] else { return None };
     Some(TICK * (user + nice + system + hard + soft + stolen))
 }
@@ -74,7 +74,7 @@ mod tests {
     }
 
     #[test]
-    fn busy_time_leaves_idle_time_out() {
+    fn busy_time_excludes_idle_time() {
         assert_eq!(busy_of("cpu  1 2 3 1000 1000 4 5 6 7 8\ncpu0 1"), Some(Duration::from_millis(210)));
         assert_eq!(busy_of("intr 1"), None);
     }

@@ -1,16 +1,18 @@
-//! Lockstep beside etcd: three processes of each on this machine and one disk, both durable, one lean generator for both.
+//! A benchmark of Lockstep against etcd. Each system runs three durable members on this machine and on the same disk,
+//! and one low-overhead load generator drives both.
 //!
-//! | module | what it does |
+//! | Module | Contents |
 //! |---|---|
-//! | [`rounds`] | the order of things: fresh systems, then rounds in turns |
-//! | [`generator`] | the load: a closed loop on one thread |
-//! | [`unary`], [`stream`] | what is in flight on one connection |
-//! | [`http2`] | frames and windows |
-//! | [`messages`], [`api`], [`workload`] | requests, answers, keys and values |
-//! | [`systems`] | what is started; with the library's [`process`] and [`machine`] |
-//! | [`failover`] | how long a killed leader is missed |
-//! | [`readback`] | reads what was written through the real clients |
-//! | [`samples`], [`report`] | medians, goals, tables |
+//! | [`rounds`] | The schedule: fresh starts, then interleaved rounds |
+//! | [`generator`] | The load generator: a closed loop on one thread |
+//! | [`unary`], [`stream`] | The requests in flight on one connection |
+//! | [`http2`] | HTTP/2 framing and flow control |
+//! | [`messages`], [`api`], [`workload`] | Requests, responses, keys and values |
+//! | [`systems`] | Starting and observing the two systems |
+//! | [`floor`], [`grpc_floor`] | Lower bounds on latency on this machine |
+//! | [`failover`] | The write outage after the leader is killed |
+//! | [`readback`] | Verifying written data through real clients |
+//! | [`samples`], [`report`] | Medians, goals and tables |
 
 mod api;
 mod failover;
@@ -45,7 +47,7 @@ use crate::grpc_floor::GrpcFloor;
 use crate::report::Part;
 use crate::rounds::{Bench, Plan};
 
-/// Compares Lockstep with etcd on this machine. `make bench` builds both and runs this.
+/// Compare Lockstep with etcd on this machine. `make bench` builds both and runs this program.
 #[derive(Parser)]
 #[command(name = "lockstep-bench", version)]
 struct Cli {
@@ -53,23 +55,23 @@ struct Cli {
     #[arg(long, value_name = "FILE")]
     replica: PathBuf,
 
-    /// etcd
+    /// The etcd binary
     #[arg(long, value_name = "FILE", required_unless_present = "kills")]
     etcd: Option<PathBuf>,
 
-    /// Instead of all else: kill the leader so many times, and measure how long it is missed
+    /// Measure failover instead: kill the leader this many times and time each outage
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u32).range(1..))]
     kills: Option<u32>,
 
-    /// Folder on the disk to be used; all that is written there is removed at the end
+    /// Directory on the disk to test; the data written there is removed at the end
     #[arg(long, value_name = "DIR", default_value = "target/bench")]
     dir: PathBuf,
 
-    /// Rounds; each measures every row once
+    /// Number of rounds; each round measures every row once
     #[arg(long, value_name = "COUNT", default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..))]
     rounds: u32,
 
-    /// Seconds of load before each measurement
+    /// Seconds of warm-up load before each measurement
     #[arg(long, value_name = "SECONDS", default_value_t = 1.0, value_parser = seconds)]
     warm_up: f64,
 
@@ -77,15 +79,15 @@ struct Cli {
     #[arg(long, value_name = "SECONDS", default_value_t = 4.0, value_parser = seconds)]
     seconds: f64,
 
-    /// Only rows that begin like this, such as "put 1024 /lockstep": to see what a change is worth; without tables
+    /// Measure only rows with this prefix, such as "put 1024 /lockstep", and print no tables
     #[arg(long, value_name = "TEXT", conflicts_with = "report")]
     only: Option<String>,
 
-    /// Document whose marked part gets the tables
+    /// Markdown file whose marked section receives the tables
     #[arg(long, value_name = "FILE")]
     report: Option<PathBuf>,
 
-    /// Document whose marked part gets the most important figures
+    /// Markdown file whose marked section receives the summary
     #[arg(long, value_name = "FILE", conflicts_with_all = ["kills", "only"])]
     summary: Option<PathBuf>,
 }
@@ -107,29 +109,30 @@ fn main() -> ExitCode {
 
 fn run(cli: &Cli) -> Result<(), BenchError> {
     let failed = |what: &str| {
-        let what = format!("failed to use {} {what}", cli.dir.display());
+        let what = format!("failed to {what} {}", cli.dir.display());
         move |error: std::io::Error| BenchError::Failed(format!("{what}: {error}"))
     };
-    fs::create_dir_all(&cli.dir).map_err(failed("as the folder of this run"))?;
-    let lock = File::create(cli.dir.join("lock")).map_err(failed("alone"))?;
+    fs::create_dir_all(&cli.dir).map_err(failed("create"))?;
+    let lock = File::create(cli.dir.join("lock")).map_err(failed("create a lock file in"))?;
     lock.try_lock().map_err(|_| {
-        BenchError::Failed(format!("another run uses {}: wait for it, or give another --dir", cli.dir.display()))
+        BenchError::Failed(format!("another run uses {}: wait for it, or choose another --dir", cli.dir.display()))
     })?;
-    // What a run left that was killed.
-    for entry in fs::read_dir(&cli.dir).map_err(failed("after an earlier run"))?.flatten() {
+    // Remove the data of runs that were killed.
+    for entry in fs::read_dir(&cli.dir).map_err(failed("list"))?.flatten() {
         if entry.file_name().to_string_lossy().starts_with("run-") {
-            fs::remove_dir_all(entry.path()).map_err(failed("after an earlier run"))?;
+            fs::remove_dir_all(entry.path()).map_err(failed("remove an earlier run from"))?;
         }
     }
-    let folder = tempfile::Builder::new().prefix("run-").tempdir_in(&cli.dir).map_err(failed("for data"))?;
+    let folder =
+        tempfile::Builder::new().prefix("run-").tempdir_in(&cli.dir).map_err(failed("create a directory in"))?;
     let interrupted = process::watch_signals()?;
     let (part, text) = match (cli.kills, &cli.etcd) {
         (Some(kills), _) => {
             let found = failover::measure(&cli.replica, folder.path(), kills, &interrupted)?;
             (Part::FailOver, found.text(&[machine_of(folder.path()), versions(&[&cli.replica])]))
         }
-        (None, Some(etcd)) => (Part::Speed, beside(cli, etcd, folder.path(), &interrupted)?),
-        (None, None) => unreachable!("the command line demands one of them"),
+        (None, Some(etcd)) => (Part::Speed, compare_with_etcd(cli, etcd, folder.path(), &interrupted)?),
+        (None, None) => unreachable!("clap requires --kills or --etcd"),
     };
     print!("{text}");
     if let Some(file) = &cli.report {
@@ -138,8 +141,8 @@ fn run(cli: &Cli) -> Result<(), BenchError> {
     Ok(())
 }
 
-/// Beside etcd.
-fn beside(cli: &Cli, etcd: &Path, folder: &Path, interrupted: &AtomicBool) -> Result<String, BenchError> {
+/// Runs the comparison with etcd and returns its report.
+fn compare_with_etcd(cli: &Cli, etcd: &Path, folder: &Path, interrupted: &AtomicBool) -> Result<String, BenchError> {
     let plan = Plan {
         replica: cli.replica.clone(),
         etcd: etcd.to_owned(),
@@ -159,13 +162,14 @@ fn beside(cli: &Cli, etcd: &Path, folder: &Path, interrupted: &AtomicBool) -> Re
     Ok(if cli.only.is_some() { floors.join("\n") + "\n" } else { report::tables(&conditions, &samples) })
 }
 
-/// Under which circumstances this was measured.
+/// Describes the conditions of the measurement.
 fn conditions(plan: &Plan, folder: &Path) -> Vec<String> {
     vec![
         machine_of(folder),
         versions(&[&plan.replica, &plan.etcd]),
         format!(
-            "{} rounds in turns, {} s of each row in each after {} s to warm up; medians, in parentheses least..most.",
+            "{} interleaved rounds; each measures every row for {} s after a warm-up of {} s. Figures are medians, \
+             with min..max in parentheses.",
             plan.rounds,
             plan.measured.as_secs_f64(),
             plan.warm_up.as_secs_f64()
@@ -177,7 +181,7 @@ fn machine_of(folder: &Path) -> String {
     format!("Machine: {}.", describe(folder))
 }
 
-/// What was measured, and when.
+/// Describes the commit, the date and the programs' versions.
 fn versions(programs: &[&Path]) -> String {
     let commit = said_by("git", &["describe", "--always", "--dirty"]);
     let versions: Vec<String> = programs.iter().map(|program| said_by(program, &["--version"])).collect();

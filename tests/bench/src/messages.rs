@@ -1,6 +1,7 @@
-//! The bytes of requests, written in place, and just as much of the answers as a measurement needs.
+//! Allocation-free encoding of requests, and minimal decoding of responses.
 //!
-//! The tests take them apart again with the generated types, so that they are what the real clients send.
+//! The tests compare the encoded bytes with those of the generated types, so the generator sends exactly what real
+//! clients send.
 
 use std::io;
 
@@ -11,10 +12,10 @@ use prost::Message as _;
 
 use crate::workload::{KEY_BYTES, Request, VALUE_BYTES, Values, key};
 
-/// What the client waits for, in milliseconds: long, since the generator repeats nothing.
+/// The request timeout in milliseconds. It is long because the generator never retries.
 const TIMEOUT_MS: u64 = 10_000;
 
-/// Those messages of `etcdserverpb` that are used, with those fields that are.
+/// The subset of `etcdserverpb` that the benchmark uses.
 pub(crate) mod etcd {
     /// Writes a key.
     #[cfg(test)]
@@ -35,7 +36,7 @@ pub(crate) mod etcd {
         pub(crate) serializable: bool,
     }
 
-    /// What was read.
+    /// The result of a read.
     #[derive(Clone, PartialEq, prost::Message)]
     pub(crate) struct RangeResponse {
         #[prost(message, repeated, tag = "2")]
@@ -52,17 +53,17 @@ pub(crate) mod etcd {
     }
 }
 
-/// Whether requests write or read.
+/// The kind of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Kind {
-    /// They write a key.
+    /// Writes a key.
     Put,
-    /// They read one, linearizably.
+    /// Reads a key linearizably.
     Read,
 }
 
 impl Kind {
-    /// As rows begin.
+    /// Returns the first word of a row's name.
     pub(crate) fn word(self) -> &'static str {
         match self {
             Kind::Put => "put",
@@ -71,7 +72,7 @@ impl Kind {
     }
 }
 
-/// Bytes of a unary put, of either system: key and value are fields 1 and 2 of both.
+/// The size of a unary put. In both systems, the key is field 1 and the value is field 2.
 pub(crate) const UNARY_PUT_BYTES: usize = 2 + KEY_BYTES + 3 + VALUE_BYTES;
 
 /// Appends `etcdserverpb.PutRequest` or `lockstep.v1.PutRequest`.
@@ -88,46 +89,46 @@ pub(crate) fn unary_read(out: &mut Vec<u8>, request: Request) {
     out.extend_from_slice(&key(request.key));
 }
 
-/// What is in all requests of a stream.
+/// The fields that all requests of a stream share.
 #[derive(Clone, Debug)]
 pub(crate) struct Caller {
     pub(crate) service: ServiceId,
-    /// Of a stream that writes.
+    /// Used only by a stream of writes.
     pub(crate) session: SessionId,
 }
 
-/// The place of a request among those of its stream.
+/// A request's id and its position in the session.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Place {
+pub(crate) struct Position {
     pub(crate) id: u64,
     pub(crate) sequence: u64,
     pub(crate) acknowledged: u64,
 }
 
-/// Bytes of one request in a [`v1::ClientFrame`], at most.
+/// An upper bound on the size of one request in a [`v1::ClientFrame`].
 pub(crate) const STREAM_REQUEST_BYTES_MAX: usize = PUT_BODY_BYTES + 128;
 
-/// `lockstep_types::kv::KvRequest`: tag, key, value, each of the two with its length.
+/// The size of an encoded `KvRequest::Put`: a tag, then the key and the value, each with a length prefix.
 const PUT_BODY_BYTES: usize = 1 + 4 + KEY_BYTES + 4 + VALUE_BYTES;
 const GET_BODY_BYTES: usize = 1 + 4 + KEY_BYTES;
 
 /// Appends a put with a session to the frame.
-pub(crate) fn stream_put(out: &mut Vec<u8>, caller: &Caller, place: Place, values: &Values, request: Request) {
+pub(crate) fn stream_put(out: &mut Vec<u8>, caller: &Caller, position: Position, values: &Values, request: Request) {
     let session = number_bytes(caller.session.height.get()) + number_bytes(u64::from(caller.session.index));
     let operation = 1
         + varint_bytes(session as u64)
         + session
-        + number_bytes(place.sequence)
-        + number_bytes(place.acknowledged)
+        + number_bytes(position.sequence)
+        + number_bytes(position.acknowledged)
         + 1
         + varint_bytes(PUT_BODY_BYTES as u64)
         + PUT_BODY_BYTES;
-    head(out, caller, place.id, 6, operation);
+    head(out, caller, position.id, 6, operation);
     field(out, 1, session);
     number(out, 1, caller.session.height.get());
     number(out, 2, u64::from(caller.session.index));
-    number(out, 2, place.sequence);
-    number(out, 3, place.acknowledged);
+    number(out, 2, position.sequence);
+    number(out, 3, position.acknowledged);
     field(out, 4, PUT_BODY_BYTES);
     body_key(out, 1, request);
     out.extend_from_slice(&(VALUE_BYTES as u32).to_le_bytes());
@@ -141,7 +142,7 @@ pub(crate) fn stream_read(out: &mut Vec<u8>, caller: &Caller, id: u64, request: 
     body_key(out, 2, request);
 }
 
-/// A frame with one request that is not worth being lean.
+/// Encodes a frame with one request through the generated types. For requests that are not measured.
 pub(crate) fn frame(service: ServiceId, id: u64, operation: v1::request::Operation) -> Vec<u8> {
     let request = v1::Request {
         id,
@@ -152,25 +153,26 @@ pub(crate) fn frame(service: ServiceId, id: u64, operation: v1::request::Operati
     v1::ClientFrame { requests: vec![request] }.encode_to_vec()
 }
 
-/// Hands each answer in a [`v1::ServerFrame`] to `on`: its id and, if it is one, the machine's reply; else all of it.
+/// Calls `on` for each response in a [`v1::ServerFrame`], with its id and either the state machine's reply or, for any
+/// other result, the whole encoded response.
 pub(crate) fn answers<'a>(
     mut frame: &'a [u8],
     mut on: impl FnMut(u64, Result<&'a [u8], &'a [u8]>) -> io::Result<()>,
 ) -> io::Result<()> {
     while !frame.is_empty() {
         let response = expect(&mut frame, tag(1, LENGTH)).and_then(|()| take_bytes(&mut frame));
-        let response = response.ok_or_else(|| makes_no_sense("frame"))?;
+        let response = response.ok_or_else(|| malformed("frame"))?;
         let mut rest = response;
         let id = expect(&mut rest, tag(1, VARINT)).and_then(|()| take_varint(&mut rest));
-        let id = id.ok_or_else(|| makes_no_sense("answer"))?;
+        let id = id.ok_or_else(|| malformed("response"))?;
         let reply = expect(&mut rest, tag(4, LENGTH)).and_then(|()| take_bytes(&mut rest));
         on(id, reply.ok_or(response))?;
     }
     Ok(())
 }
 
-fn makes_no_sense(what: &str) -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, format!("{what} of a stream that makes no sense"))
+fn malformed(what: &str) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, format!("malformed {what} on a stream"))
 }
 
 fn head(out: &mut Vec<u8>, caller: &Caller, id: u64, operation_field: u32, operation: usize) {
@@ -209,13 +211,13 @@ const fn tag(field: u32, kind: u32) -> u8 {
     (field << 3 | kind) as u8
 }
 
-/// The head of a field of bytes.
+/// Appends the tag and length of a length-delimited field.
 fn field(out: &mut Vec<u8>, field: u32, length: usize) {
     out.push(tag(field, LENGTH));
     varint(out, length as u64);
 }
 
-/// A field with a number, left out if it is 0.
+/// Appends a varint field, unless its value is 0.
 fn number(out: &mut Vec<u8>, field: u32, value: u64) {
     if value != 0 {
         out.push(tag(field, VARINT));
@@ -280,7 +282,7 @@ mod tests {
     }
 
     #[test]
-    fn unary_requests_are_those_of_both_systems() {
+    fn unary_requests_match_both_systems() {
         let values = Values::new();
         let (name, value) = (key(REQUEST.key).to_vec(), values.value(REQUEST.number));
         let mut out = Vec::new();
@@ -294,30 +296,30 @@ mod tests {
         assert_eq!(out, v1::GetRequest { key: name.into() }.encode_to_vec());
     }
 
-    /// A frame as the client library makes it: through the same conversions and generated types.
+    /// Encodes a frame as the client library does, through the same conversions and generated types.
     fn library_frame(requests: impl IntoIterator<Item = (u64, convert::Operation)>) -> Vec<u8> {
         let requests = requests.into_iter().map(|(id, operation)| v1::Request {
             id,
             service_id: convert::id_bytes(caller().service.as_bytes()),
             timeout_ms: TIMEOUT_MS as u32,
-            operation: Some(operation.try_into().expect("it is for clients")),
+            operation: Some(operation.try_into().expect("a client operation")),
         });
         v1::ClientFrame { requests: requests.collect() }.encode_to_vec()
     }
 
     #[test]
-    fn stream_puts_are_those_of_the_client_library() {
+    fn stream_puts_match_the_client_library() {
         let values = Values::new();
-        let places = [(1, 1, 0), (64, 2, 1), (127, 127, 64), (128, 128, 127), (1 << 40, 20_000, 19_999)];
+        let positions = [(1, 1, 0), (64, 2, 1), (127, 127, 64), (128, 128, 127), (1 << 40, 20_000, 19_999)];
         let mut out = Vec::new();
-        for (id, sequence, acknowledged) in places {
+        for (id, sequence, acknowledged) in positions {
             let before = out.len();
-            stream_put(&mut out, &caller(), Place { id, sequence, acknowledged }, &values, REQUEST);
+            stream_put(&mut out, &caller(), Position { id, sequence, acknowledged }, &values, REQUEST);
             assert!(out.len() - before <= STREAM_REQUEST_BYTES_MAX);
         }
         let body = KvRequest::Put { key: key(REQUEST.key).to_vec().into(), value: values.value(REQUEST.number).into() }
             .encode();
-        let library = library_frame(places.map(|(id, sequence, acknowledged)| {
+        let library = library_frame(positions.map(|(id, sequence, acknowledged)| {
             let session = caller().session;
             (id, convert::Operation::Command(Command::Execute { session, sequence, acknowledged, body: body.clone() }))
         }));
@@ -325,7 +327,7 @@ mod tests {
     }
 
     #[test]
-    fn stream_reads_are_those_of_the_client_library() {
+    fn stream_reads_match_the_client_library() {
         let mut out = Vec::new();
         for id in [1, 200] {
             stream_read(&mut out, &caller(), id, REQUEST);
@@ -335,7 +337,7 @@ mod tests {
     }
 
     #[test]
-    fn answers_of_a_frame_are_told_apart() {
+    fn frame_is_split_into_responses() {
         let reply = Bytes::from_static(b"reply");
         let responses = vec![
             v1::Response { id: 300, result: Some(v1::response::Result::Reply(reply)) },
@@ -345,10 +347,13 @@ mod tests {
         let frame = v1::ServerFrame { responses: responses.clone() }.encode_to_vec();
         let mut seen = Vec::new();
         answers(&frame, |id, answer| {
-            seen.push((id, answer.map(<[u8]>::to_vec).map_err(|rest| v1::Response::decode(rest).expect("it decodes"))));
+            seen.push((
+                id,
+                answer.map(<[u8]>::to_vec).map_err(|rest| v1::Response::decode(rest).expect("a valid response")),
+            ));
             Ok(())
         })
-        .expect("it makes sense");
+        .expect("a valid frame");
         assert_eq!(seen, [(300, Ok(b"reply".to_vec())), (1, Err(responses[1].clone())), (2, Ok(Vec::new()))]);
         for cut in [1, 3, frame.len() - 1] {
             assert!(answers(&frame[..cut], |_, _| Ok(())).is_err(), "cut after {cut}");

@@ -1,4 +1,4 @@
-//! The processes that are measured: started, asked through their metrics page and the kernel, and ended with this one.
+//! Child processes that end with this process, and their resource usage and metrics.
 
 use std::fs::{self, File};
 use std::io::{self, Read, Write};
@@ -15,12 +15,12 @@ use tokio::signal::unix::{SignalKind, signal};
 
 use crate::BenchError;
 
-/// What the kernel counts CPU time of processes in, for every program: a hundredth of a second.
+/// The unit of CPU time in `/proc`.
 const TICK: Duration = Duration::from_millis(10);
-/// How long a metrics page may take.
+/// The timeout of a metrics scrape.
 const SCRAPE: Duration = Duration::from_secs(5);
 
-/// A process. Dropped, it is killed and waited for.
+/// A child process. Dropping it kills and reaps the process.
 pub struct Process {
     child: Child,
     name: String,
@@ -28,8 +28,8 @@ pub struct Process {
 }
 
 impl Process {
-    /// Starts a program, its output at the end of `log`. The kernel kills it when the thread that started it is gone, so that it
-    /// outlives this program in no case.
+    /// Starts a program and appends its output to `log`. The kernel kills the child when the calling thread exits, so
+    /// it never outlives this process.
     pub fn start(name: &str, program: &Path, options: &[String], log: &Path) -> Result<Self, BenchError> {
         let failed = |error: io::Error| BenchError::Failed(format!("failed to start {name}: {error}"));
         let file = File::options().create(true).append(true).open(log).map_err(failed)?;
@@ -37,53 +37,53 @@ impl Process {
             .args(["--pdeathsig", "KILL", "--"])
             .arg(program)
             .args(options)
-            // Variables of this shell must not become options.
+            // The programs read options from environment variables, so do not inherit any.
             .env_clear()
             .env("PATH", std::env::var_os("PATH").unwrap_or_default())
-            // But for a bug that is there on purpose (`make torture PLANTED=…`).
+            // The exception selects a planted bug (`make torture PLANTED=…`).
             .envs(std::env::vars_os().filter(|(name, _)| name == "LOCKSTEP_PLANTED"))
             .stdin(Stdio::null())
             .stdout(file.try_clone().map_err(failed)?)
             .stderr(file)
-            // A group of its own: Ctrl-C comes here, and all end in order.
+            // A separate process group keeps Ctrl-C from the child, so that this process can stop it in order.
             .process_group(0)
             .spawn()
             .map_err(failed)?;
         Ok(Process { child, name: name.to_owned(), log: log.to_owned() })
     }
 
-    /// An error if it has ended, with its last words.
+    /// Fails if the process has exited. The error includes the last line of its output.
     pub fn check(&mut self) -> Result<(), BenchError> {
         match self.child.try_wait() {
             Ok(None) => Ok(()),
             Ok(Some(status)) => {
                 let text = fs::read_to_string(&self.log).unwrap_or_default();
-                let said = text.lines().rev().find(|line| !line.trim().is_empty()).unwrap_or("it said nothing");
-                Err(BenchError::Failed(format!("{} ended ({status}): {said}", self.name)))
+                let last_line = text.lines().rev().find(|line| !line.trim().is_empty()).unwrap_or("no output");
+                Err(BenchError::Failed(format!("{} ended ({status}): {last_line}", self.name)))
             }
             Err(error) => Err(BenchError::Failed(format!("failed to watch {}: {error}", self.name))),
         }
     }
 
-    /// Kills it, and waits until it is gone.
+    /// Kills the process and waits for it to exit.
     pub fn kill(&mut self) -> Result<(), BenchError> {
         let ended = self.child.kill().and_then(|()| self.child.wait());
         ended.map(drop).map_err(|error| BenchError::Failed(format!("failed to kill {}: {error}", self.name)))
     }
 
-    /// Sends it a signal, and does not wait for what that does.
+    /// Sends a signal without waiting for its effect.
     ///
     /// # Errors
-    /// It has ended, and was waited for.
+    /// The process has exited and been reaped.
     pub fn signal(&self, signal: Signal) -> Result<(), BenchError> {
         rustix::process::kill_process(Pid::from_child(&self.child), signal)
             .map_err(|error| BenchError::Failed(format!("failed to signal {}: {error}", self.name)))
     }
 
-    /// Whether it has ended.
+    /// Returns true if the process has exited.
     ///
     /// # Errors
-    /// The kernel does not tell.
+    /// The wait system call fails.
     pub fn has_ended(&mut self) -> Result<bool, BenchError> {
         let ended = self.child.try_wait();
         ended
@@ -91,15 +91,15 @@ impl Process {
             .map_err(|error| BenchError::Failed(format!("failed to watch {}: {error}", self.name)))
     }
 
-    /// CPU time of all its threads since its start, to a hundredth of a second.
+    /// Returns the CPU time of all the process's threads, with a resolution of 10 ms.
     pub fn cpu(&self) -> Result<Duration, BenchError> {
-        self.file("stat").and_then(|stat| cpu_of(&stat).ok_or_else(|| self.nonsense("stat")))
+        self.file("stat").and_then(|stat| cpu_of(&stat).ok_or_else(|| self.malformed("stat")))
     }
 
-    /// Memory that is resident: all of it, and what no file stands behind, in bytes.
+    /// Returns the process's resident memory.
     pub fn memory(&self) -> Result<Memory, BenchError> {
         let status = self.file("status")?;
-        let field = |name| kibibytes(&status, name).ok_or_else(|| self.nonsense("status"));
+        let field = |name| kibibytes(&status, name).ok_or_else(|| self.malformed("status"));
         Ok(Memory { resident: field("VmRSS:")?, anonymous: field("RssAnon:")? })
     }
 
@@ -108,14 +108,14 @@ impl Process {
             .map_err(|error| BenchError::Failed(format!("failed to read {name} of {}: {error}", self.name)))
     }
 
-    fn nonsense(&self, name: &str) -> BenchError {
-        BenchError::Failed(format!("{name} of {} is not as the kernel documents it", self.name))
+    fn malformed(&self, name: &str) -> BenchError {
+        BenchError::Failed(format!("{name} of {} has an unexpected format", self.name))
     }
 }
 
 impl Drop for Process {
     fn drop(&mut self) {
-        // One that has ended needs no signal.
+        // An error here is harmless: the process may already have exited.
         let _ = self.kill();
     }
 }
@@ -123,14 +123,14 @@ impl Drop for Process {
 /// Resident memory, in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Memory {
-    /// All of it.
+    /// The whole resident set.
     pub resident: u64,
-    /// What no file stands behind.
+    /// The part that is not backed by files.
     pub anonymous: u64,
 }
 
 fn cpu_of(stat: &str) -> Option<Duration> {
-    // The name of the program stands in parentheses and may hold anything.
+    // The program name is in parentheses and may itself contain spaces and parentheses.
     let (_, rest) = stat.rsplit_once(')')?;
     let mut fields = rest.split_whitespace().skip(11);
     let mut ticks = || fields.next()?.parse::<u32>().ok();
@@ -142,15 +142,15 @@ fn kibibytes(status: &str, field: &str) -> Option<u64> {
     Some(line.trim().strip_suffix(" kB")?.parse::<u64>().ok()? * 1024)
 }
 
-/// A page that Prometheus would scrape.
+/// A scraped page of Prometheus metrics.
 pub struct Metrics(String);
 
 impl Metrics {
-    /// Asks for it.
+    /// Fetches `/metrics` from `address`.
     pub fn scrape(address: SocketAddr) -> io::Result<Self> {
         let mut socket = TcpStream::connect_timeout(&address, SCRAPE)?;
         socket.set_read_timeout(Some(SCRAPE))?;
-        // HTTP/1.0: the page ends with the connection, and comes in one piece.
+        // With HTTP/1.0, the body is not chunked and ends with the connection.
         socket.write_all(format!("GET /metrics HTTP/1.0\r\nHost: {address}\r\n\r\n").as_bytes())?;
         let mut page = String::new();
         socket.read_to_string(&mut page)?;
@@ -160,22 +160,23 @@ impl Metrics {
         Ok(Metrics(page))
     }
 
-    /// The value of a metric without labels.
+    /// Returns the value of a metric that has no labels.
     pub fn value(&self, name: &str) -> Option<f64> {
         self.0.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.split(' ').next()?.parse().ok())
     }
 }
 
-/// A loopback address of this run, so that ports are those that everybody knows.
+/// Returns a loopback address derived from this process's id, so that concurrent runs can all use the default ports.
 pub fn loopback(number: u8) -> Ipv4Addr {
     let [.., high, low] = std::process::id().to_be_bytes();
     Ipv4Addr::new(127, high % 254 + 1, low, number)
 }
 
-/// A flag that a signal raises. On a thread of its own: the main thread starts the processes, and generates the load.
+/// Returns a flag that is set on SIGINT, SIGTERM or SIGHUP. A separate thread listens, because the main thread is busy
+/// starting processes and generating load.
 ///
 /// # Errors
-/// Signals cannot be listened for.
+/// The signal handlers cannot be installed.
 pub fn watch_signals() -> Result<Arc<AtomicBool>, BenchError> {
     let failed = |error: std::io::Error| BenchError::Failed(format!("failed to listen for signals: {error}"));
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(failed)?;
@@ -187,7 +188,7 @@ pub fn watch_signals() -> Result<Arc<AtomicBool>, BenchError> {
     let interrupted = Arc::new(AtomicBool::new(false));
     let flag = Arc::clone(&interrupted);
     std::thread::spawn(move || {
-        let [a, b, c] = &mut signals[..] else { unreachable!("three were made") };
+        let [a, b, c] = &mut signals[..] else { unreachable!("there are three signals") };
         runtime.block_on(async {
             tokio::select! { _ = a.recv() => {} _ = b.recv() => {} _ = c.recv() => {} }
         });
@@ -227,10 +228,11 @@ mod tests {
     fn process_ends_when_it_is_dropped() {
         let folder = tempfile::tempdir().expect("a folder");
         let log = folder.path().join("log");
-        let mut process = Process::start("sleep", Path::new("sleep"), &["1000".to_owned()], &log).expect("it is there");
-        process.check().expect("it runs");
-        process.cpu().expect("the kernel counts it");
-        assert!(process.memory().expect("it has some").resident > 0);
+        let mut process =
+            Process::start("sleep", Path::new("sleep"), &["1000".to_owned()], &log).expect("sleep starts");
+        process.check().expect("the process is running");
+        process.cpu().expect("/proc has its CPU time");
+        assert!(process.memory().expect("/proc has its memory").resident > 0);
         let proc = PathBuf::from(format!("/proc/{}", process.child.id()));
         assert!(proc.exists());
         drop(process);
@@ -238,13 +240,13 @@ mod tests {
     }
 
     #[test]
-    fn process_that_ended_says_its_last_words() {
+    fn exit_error_includes_the_last_output_line() {
         let folder = tempfile::tempdir().expect("a folder");
         let options = ["-c".to_owned(), "echo no such luck; exit 3".to_owned()];
         let mut process =
-            Process::start("sh", Path::new("sh"), &options, &folder.path().join("log")).expect("it is there");
-        process.child.wait().expect("it ends");
-        let error = process.check().expect_err("it has ended");
+            Process::start("sh", Path::new("sh"), &options, &folder.path().join("log")).expect("sh starts");
+        process.child.wait().expect("the process exits");
+        let error = process.check().expect_err("the process has exited");
         assert_eq!(error.to_string(), "sh ended (exit status: 3): no such luck");
     }
 }

@@ -1,4 +1,4 @@
-//! Reads back what the generator wrote, by other means: Lockstep through its client library, etcd through tonic.
+//! Verifies the generator's writes through independent clients: Lockstep's client library, and tonic for etcd.
 
 use std::net::SocketAddr;
 
@@ -13,16 +13,17 @@ use crate::api::Api;
 use crate::messages::etcd;
 use crate::workload::{Random, Values, key};
 
-/// Keys that are read.
+/// The number of keys to read.
 const SAMPLE: usize = 1000;
 
-/// Someone who reads keys.
+/// A client of either system.
 enum Reader {
     Lockstep(Client),
     Etcd(Grpc<Channel>),
 }
 
-/// Reads a sample of the first `keys` keys and demands values that were written. `first` demands each key's first one.
+/// Reads a sample of the first `keys` keys and checks that the generator wrote their values. If `first` is set, each
+/// key must still have the value from the initial fill.
 pub(crate) async fn check(
     is_etcd: bool,
     address: SocketAddr,
@@ -42,10 +43,10 @@ pub(crate) async fn check(
         let index = random.next() % keys;
         let value = reader.read(key(index).to_vec()).await?;
         let name = String::from_utf8_lossy(&key(index)).into_owned();
-        let value = value.ok_or_else(|| BenchError::Failed(format!("{name} was written and is not there")))?;
+        let value = value.ok_or_else(|| BenchError::Failed(format!("{name} was written but is missing")))?;
         match values.number(&value) {
             Some(number) if !first || number == index => {}
-            Some(_) | None => return Err(BenchError::Failed(format!("{name} has a value that nobody wrote there"))),
+            Some(_) | None => return Err(BenchError::Failed(format!("{name} has an unexpected value"))),
         }
     }
     Ok(())

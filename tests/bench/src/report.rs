@@ -1,26 +1,26 @@
-//! Tables of what was measured, and the part of a document that is theirs.
+//! Markdown tables of the results, and their insertion into marked sections of a document.
 
 use std::fmt::Write as _;
 
 use crate::api::Api;
 use crate::messages::Kind;
 use crate::process::Memory;
-use crate::samples::{FLIGHTS, Flight, Goal, Sample, Samples, Spread, Wanted, contenders, goals};
+use crate::samples::{CONCURRENCY_LEVELS, Concurrency, Goal, Sample, Samples, Spread, Target, contenders, goals};
 
-/// A part of a document that a run writes.
+/// A generated section of a document.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Part {
-    /// Beside etcd.
+    /// The comparison with etcd.
     Speed,
-    /// The most important of it.
+    /// The headline figures of the comparison.
     Summary,
-    /// How long a killed leader is missed.
+    /// The failover measurement.
     FailOver,
 }
 
 impl Part {
-    /// What stands before and after it.
-    fn marks(self) -> (&'static str, &'static str) {
+    /// Returns the comments that begin and end the section.
+    fn markers(self) -> (&'static str, &'static str) {
         match self {
             Part::Speed => ("<!-- make bench: begin -->", "<!-- make bench: end -->"),
             Part::Summary => ("<!-- make bench, in short: begin -->", "<!-- make bench, in short: end -->"),
@@ -29,36 +29,36 @@ impl Part {
     }
 }
 
-/// Processor time that other processes may take before the results are in doubt.
-const QUIET: f64 = 0.05;
+/// The share of CPU time that other processes may use before the results are flagged as unreliable.
+const NOISE_MAX: f64 = 0.05;
 
-/// All tables, as Markdown that can be read as it is. `conditions` go first, one a line.
+/// Returns all tables as aligned Markdown, preceded by a list of the `conditions`.
 pub(crate) fn tables(conditions: &[String], samples: &Samples) -> String {
     let mut out = String::new();
     for condition in conditions {
         line(&mut out, &format!("- {condition}"));
     }
     for repeated in &samples.repeated {
-        line(&mut out, &format!("- A round was run again: {repeated}"));
+        line(&mut out, &format!("- A measurement was repeated: {repeated}"));
     }
-    let standing_by = samples.over_all(|sample| sample.other_system);
+    let idle_system = samples.over_all(|sample| sample.other_system);
     let elsewhere = samples.over_all(|sample| sample.elsewhere);
     line(
         &mut out,
         &format!(
-            "- Of the machine's processor time, the system that only stood by took {}, all other processes took {}.",
-            percent(standing_by),
+            "- The idle system used {} of the machine's CPU time, and all other processes used {}.",
+            percent(idle_system),
             percent(elsewhere)
         ),
     );
-    if elsewhere.median > QUIET {
-        line(&mut out, "- **The machine was not quiet**: what follows may be far off, ratios included.");
+    if elsewhere.median > NOISE_MAX {
+        line(&mut out, "- **The machine was not quiet**: the figures and ratios below may be far off.");
     }
     out.push('\n');
-    table(&mut out, &["goal: Lockstep over etcd", "wanted", "measured", ""], goal_rows(samples));
+    table(&mut out, &["goal: ratio of Lockstep to etcd", "target", "measured", ""], goal_rows(samples));
     out.push('\n');
     for kind in [Kind::Put, Kind::Read] {
-        line(&mut out, &format!("{}: requests a second, and latency of one in milliseconds.\n", heading(kind)));
+        line(&mut out, &format!("{}: requests per second, and latency in milliseconds.\n", heading(kind)));
         let columns = [
             "in flight",
             "Lockstep's API",
@@ -69,11 +69,11 @@ pub(crate) fn tables(conditions: &[String], samples: &Samples) -> String {
             "Lockstep p50; p99",
             "etcd p50; p99",
         ];
-        table(&mut out, &columns, rows(kind, |api, etcd, flight| speed(samples, api, etcd, flight)));
+        table(&mut out, &columns, rows(kind, |api, etcd, level| speed(samples, api, etcd, level)));
         out.push('\n');
     }
     for kind in [Kind::Put, Kind::Read] {
-        line(&mut out, &format!("{}: what a request costs.\n", heading(kind)));
+        line(&mut out, &format!("{}: cost per request.\n", heading(kind)));
         let columns = [
             "in flight",
             "API",
@@ -85,41 +85,38 @@ pub(crate) fn tables(conditions: &[String], samples: &Samples) -> String {
         table(&mut out, &columns, cost_rows(samples, kind));
         out.push('\n');
     }
-    line(
-        &mut out,
-        "Resident memory of the member that has most, MiB; after the semicolon without what files stand behind.\n",
-    );
+    line(&mut out, "Resident memory of the largest member in MiB; after the semicolon, anonymous memory only.\n");
     table(&mut out, &["when", "Lockstep", "etcd", "ratio"], memory_rows(samples));
     out
 }
 
-/// What most want to know: speed with most in flight, and the latency of one alone.
+/// Returns the headline table: throughput at the highest concurrency, and latency with one request in flight.
 pub(crate) fn summary(samples: &Samples) -> String {
     let mut rows = Vec::new();
     for kind in [Kind::Put, Kind::Read] {
-        let (ours, etcd) = contenders(kind);
+        let (lockstep, etcd) = contenders(kind);
         let what = match kind {
             Kind::Put => "put",
             Kind::Read => "linearizable read",
         };
-        let how = ["streaming", "unary"];
-        let (most, alone) = (FLIGHTS[0], FLIGHTS[FLIGHTS.len() - 1]);
-        for (api, how) in ours.into_iter().zip(how) {
+        let mode = ["streaming", "unary"];
+        let (most, single) = (CONCURRENCY_LEVELS[0], CONCURRENCY_LEVELS[CONCURRENCY_LEVELS.len() - 1]);
+        for (api, mode) in lockstep.into_iter().zip(mode) {
             let per_second = |sample: &Sample| sample.per_second;
             rows.push(vec![
-                format!("{what}, {how}, {} in flight", grouped(most.requests() as f64)),
+                format!("{what}, {mode}, {} in flight", grouped(most.requests() as f64)),
                 format!("{}/s", grouped(samples.spread(api, most, per_second).median)),
                 format!("{}/s", grouped(samples.spread(etcd, most, per_second).median)),
                 two_digits(samples.ratio(api, etcd, most, per_second)),
             ]);
         }
-        for (api, how) in ours.into_iter().zip(how) {
+        for (api, mode) in lockstep.into_iter().zip(mode) {
             let millis = |sample: &Sample| sample.p50.as_secs_f64() * 1000.0;
             rows.push(vec![
-                format!("{what}, {how}, alone: median latency"),
-                format!("{:.2} ms", samples.spread(api, alone, millis).median),
-                format!("{:.2} ms", samples.spread(etcd, alone, millis).median),
-                two_digits(samples.ratio(api, etcd, alone, millis)),
+                format!("{what}, {mode}, one in flight: median latency"),
+                format!("{:.2} ms", samples.spread(api, single, millis).median),
+                format!("{:.2} ms", samples.spread(etcd, single, millis).median),
+                two_digits(samples.ratio(api, etcd, single, millis)),
             ]);
         }
     }
@@ -137,55 +134,55 @@ fn heading(kind: Kind) -> &'static str {
 
 fn goal_rows(samples: &Samples) -> Vec<Vec<String>> {
     let row = |goal: Goal| {
-        let wanted = match goal.wanted {
-            Wanted::AtLeast(least) => format!("at least {least}"),
-            Wanted::AtMost(most) => format!("at most {most}"),
+        let target = match goal.target {
+            Target::AtLeast(least) => format!("at least {least}"),
+            Target::AtMost(most) => format!("at most {most}"),
         };
         let met = if goal.is_met() { "met" } else { "**missed**" };
-        vec![goal.what, wanted, two_digits(goal.ratio), met.to_owned()]
+        vec![goal.what, target, two_digits(goal.ratio), met.to_owned()]
     };
     goals(samples).into_iter().map(row).collect()
 }
 
-/// A row for each number in flight and each of our two calls: the unary one right below the streaming one.
-fn rows(kind: Kind, row: impl Fn(Api, Api, Flight) -> Vec<String>) -> Vec<Vec<String>> {
-    let (ours, etcd) = contenders(kind);
-    FLIGHTS.iter().flat_map(|flight| ours.map(|api| row(api, etcd, *flight))).collect()
+/// Returns a row for each concurrency level and each of Lockstep's two APIs, streaming first.
+fn rows(kind: Kind, row: impl Fn(Api, Api, Concurrency) -> Vec<String>) -> Vec<Vec<String>> {
+    let (lockstep, etcd) = contenders(kind);
+    CONCURRENCY_LEVELS.iter().flat_map(|level| lockstep.map(|api| row(api, etcd, *level))).collect()
 }
 
-fn speed(samples: &Samples, api: Api, etcd: Api, flight: Flight) -> Vec<String> {
+fn speed(samples: &Samples, api: Api, etcd: Api, level: Concurrency) -> Vec<String> {
     let per_second = |sample: &Sample| sample.per_second;
     vec![
-        grouped(flight.requests() as f64),
+        grouped(level.requests() as f64),
         api.name().to_owned(),
         etcd.name().to_owned(),
-        whole(samples.spread(api, flight, per_second)),
-        whole(samples.spread(etcd, flight, per_second)),
-        two_digits(samples.ratio(api, etcd, flight, per_second)),
-        latency(samples, api, flight),
-        latency(samples, etcd, flight),
+        whole(samples.spread(api, level, per_second)),
+        whole(samples.spread(etcd, level, per_second)),
+        two_digits(samples.ratio(api, etcd, level, per_second)),
+        latency(samples, api, level),
+        latency(samples, etcd, level),
     ]
 }
 
-fn latency(samples: &Samples, api: Api, flight: Flight) -> String {
-    let millis = |figure: fn(&Sample) -> f64| two_digits(samples.spread(api, flight, |sample| figure(sample) * 1000.0));
+fn latency(samples: &Samples, api: Api, level: Concurrency) -> String {
+    let millis = |figure: fn(&Sample) -> f64| two_digits(samples.spread(api, level, |sample| figure(sample) * 1000.0));
     format!("{}; {}", millis(|sample| sample.p50.as_secs_f64()), millis(|sample| sample.p99.as_secs_f64()))
 }
 
 fn cost_rows(samples: &Samples, kind: Kind) -> Vec<Vec<String>> {
     let ([streaming, unary], etcd) = contenders(kind);
     let mut rows = Vec::new();
-    for flight in FLIGHTS {
+    for level in CONCURRENCY_LEVELS {
         for api in [streaming, unary, etcd] {
             let system = if api.is_etcd() { "etcd" } else { "Lockstep" };
-            let micros = |figure: fn(&Sample) -> f64| one_digit(samples.spread(api, flight, figure));
+            let micros = |figure: fn(&Sample) -> f64| one_digit(samples.spread(api, level, figure));
             rows.push(vec![
-                grouped(flight.requests() as f64),
+                grouped(level.requests() as f64),
                 format!("{system} {}", api.name()),
                 micros(|sample| sample.server_cpu.as_secs_f64() * 1e6),
                 micros(|sample| sample.client_cpu.as_secs_f64() * 1e6),
-                whole(samples.spread(api, flight, |sample| sample.syncs_per_second)),
-                whole(samples.spread(api, flight, |sample| sample.flushes_per_second)),
+                whole(samples.spread(api, level, |sample| sample.syncs_per_second)),
+                whole(samples.spread(api, level, |sample| sample.flushes_per_second)),
             ]);
         }
     }
@@ -200,8 +197,8 @@ fn memory_rows(samples: &Samples) -> Vec<Vec<String>> {
             let resident = mebibytes(all.iter().map(|memory| memory.resident).collect());
             format!("{}; {:.0}", whole(resident), anonymous.median)
         };
-        let (ours, theirs) = pairs.iter().copied().unzip();
-        vec![when.to_owned(), cell(ours), cell(theirs), ratio]
+        let (lockstep, etcd) = pairs.iter().copied().unzip();
+        vec![when.to_owned(), cell(lockstep), cell(etcd), ratio]
     };
     let ratio = format!(
         "{}; {:.2}",
@@ -240,7 +237,7 @@ fn two_digits(spread: Spread) -> String {
     spread_with(spread, |number| format!("{number:.2}"))
 }
 
-/// A whole number with commas between thousands.
+/// Formats a rounded number with thousands separators.
 fn grouped(number: f64) -> String {
     let digits = format!("{number:.0}");
     let mut out = String::new();
@@ -254,10 +251,10 @@ fn grouped(number: f64) -> String {
 }
 
 fn line(out: &mut String, text: &str) {
-    writeln!(out, "{text}").expect("a string takes all");
+    writeln!(out, "{text}").expect("writing to a String cannot fail");
 }
 
-/// A table whose columns are as wide as they must be.
+/// Appends a Markdown table with aligned columns.
 fn table(out: &mut String, head: &[&str], rows: Vec<Vec<String>>) {
     let head: Vec<String> = head.iter().map(|cell| (*cell).to_owned()).collect();
     let mut widths = vec![3; head.len()];
@@ -277,12 +274,12 @@ fn table(out: &mut String, head: &[&str], rows: Vec<Vec<String>>) {
     }
 }
 
-/// The document with `text` between the two marks of this part.
+/// Returns the document with `text` between the markers of `part`.
 ///
 /// # Errors
-/// The marks are not there, or not in order.
+/// The markers are missing or in the wrong order.
 pub(crate) fn placed(document: &str, part: Part, text: &str) -> Result<String, String> {
-    lockstep_tally::placed(document, part.marks(), text)
+    lockstep_tally::placed(document, part.markers(), text)
 }
 
 #[cfg(test)]
@@ -291,22 +288,24 @@ mod tests {
     use crate::samples::tests::samples;
 
     #[test]
-    fn tables_have_the_unary_row_right_below_the_streaming_one() {
+    fn unary_row_follows_the_streaming_row() {
         let text = tables(&["one machine".to_owned()], &samples(4.0));
         let rows: Vec<&str> = text.lines().filter(|line| line.contains("| KV.Put, unary |")).collect();
         assert_eq!(rows.len(), 6, "{text}");
-        for (row, flight) in rows.chunks(2).zip(["| 1,024 ", "| 64 ", "| 1 "]) {
-            assert!(row[0].starts_with(flight) && row[1].starts_with(flight), "{text}");
+        for (row, level) in rows.chunks(2).zip(["| 1,024 ", "| 64 ", "| 1 "]) {
+            assert!(row[0].starts_with(level) && row[1].starts_with(level), "{text}");
             assert!(row[0].contains("Client.Exchange") && row[1].contains("KeyValue.Put"), "{text}");
         }
-        let cells = "| 40,000 (38,000..42,000) | 10,000  | 4.00 (3.80..4.20) | 4.00 (3.80..4.20); 8.00 (7.60..8.40) | 1.00; 2.00";
+        let cells = "| 40,000 (38,000..42,000) | 10,000  | 4.00 (3.80..4.20) \
+                     | 4.00 (3.80..4.20); 8.00 (7.60..8.40) | 1.00; 2.00";
         assert!(rows[0].contains(cells), "{}", rows[0]);
     }
 
     #[test]
-    fn tables_say_of_each_goal_whether_it_is_met() {
+    fn goals_are_marked_met_or_missed() {
         let text = tables(&[], &samples(4.0));
-        let row = |what: &str| text.lines().find(|line| line.starts_with(&format!("| {what}"))).expect("it is there");
+        let row =
+            |what: &str| text.lines().find(|line| line.starts_with(&format!("| {what}"))).expect("the row exists");
         assert!(row("put, streaming, 1024").contains("| at least 10 | 4.00 (3.80..4.20) | **missed** |"), "{text}");
         assert!(row("put, unary, 1024").contains("| at least 3  | 4.00 (3.80..4.20) | met        |"), "{text}");
         assert!(row("100,000 keys").contains("| 400; 200 | 100; 50  | 4.00; 4.00 |"), "{text}");
@@ -315,12 +314,12 @@ mod tests {
     }
 
     #[test]
-    fn tables_of_a_busy_machine_say_so() {
+    fn busy_machine_is_flagged() {
         let busy = |elsewhere| {
             let mut all = samples(4.0);
             for _ in 0..100 {
                 let sample = Sample { elsewhere, ..all.any() };
-                all.add(Api::EtcdPut, FLIGHTS[0], sample);
+                all.add(Api::EtcdPut, CONCURRENCY_LEVELS[0], sample);
             }
             tables(&[], &all).contains("not quiet")
         };
@@ -329,19 +328,19 @@ mod tests {
     }
 
     #[test]
-    fn document_keeps_what_stands_around_the_marks() {
+    fn text_outside_the_markers_is_kept() {
         for part in [Part::Speed, Part::FailOver] {
-            let (begin, end) = part.marks();
+            let (begin, end) = part.markers();
             let document = format!("above\n{begin}\nold\n{end}\nbelow\n");
-            let once = placed(&document, part, "new\n").expect("the marks are there");
+            let once = placed(&document, part, "new\n").expect("the markers exist");
             assert_eq!(once, format!("above\n{begin}\n\nnew\n\n{end}\nbelow\n"));
-            assert_eq!(placed(&once, part, "new\n").expect("they still are"), once);
+            assert_eq!(placed(&once, part, "new\n").expect("the markers are kept"), once);
         }
     }
 
     #[test]
-    fn document_without_marks_is_refused() {
-        let (begin, end) = Part::Speed.marks();
+    fn document_without_markers_is_rejected() {
+        let (begin, end) = Part::Speed.markers();
         assert!(placed("text", Part::Speed, "new").is_err());
         assert!(placed(&format!("{end}\n{begin}\n"), Part::Speed, "new").is_err());
     }

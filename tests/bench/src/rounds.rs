@@ -1,4 +1,4 @@
-//! The order of things: fresh systems and their memory, then rounds of load in turns. Not here: the load itself, the systems.
+//! The benchmark's schedule: fresh starts to measure memory, then interleaved rounds of load.
 
 use std::fs;
 use std::io;
@@ -12,27 +12,27 @@ use crate::api::Api;
 use crate::generator::{self, Edge, Load, Span};
 use crate::machine::{self, Disk};
 use crate::messages::Kind;
-use crate::samples::{FLIGHTS, Flight, Sample, Samples, contenders};
+use crate::samples::{CONCURRENCY_LEVELS, Concurrency, Sample, Samples, contenders};
 use crate::systems::System;
 use crate::workload::{KEYS, Source, Values};
 use crate::{BenchError, readback};
 
-/// How often a round that failed is run again.
-const AGAIN: u32 = 2;
+/// The number of times that a failed measurement is retried.
+const RETRIES: u32 = 2;
 
-/// What is run, and for how long.
+/// The programs to run and the durations of the measurements.
 #[derive(Clone, Debug)]
 pub(crate) struct Plan {
     pub(crate) replica: PathBuf,
     pub(crate) etcd: PathBuf,
     pub(crate) rounds: u32,
-    /// What the rows begin with that are measured.
+    /// Only rows with this prefix are measured.
     pub(crate) only: String,
     pub(crate) warm_up: Duration,
     pub(crate) measured: Duration,
 }
 
-/// A run under way.
+/// A benchmark in progress.
 pub(crate) struct Bench<'a> {
     plan: &'a Plan,
     folder: &'a Path,
@@ -41,11 +41,11 @@ pub(crate) struct Bench<'a> {
     disk: Disk,
     values: Values,
     samples: Samples,
-    /// Loads so far, so that none writes the values of another.
+    /// The number of loads so far. It seeds the next one, so that each load writes distinct values.
     loads: u64,
 }
 
-/// Both, running.
+/// The two running systems.
 struct Pair {
     lockstep: System,
     etcd: System,
@@ -57,7 +57,7 @@ impl Pair {
     }
 }
 
-/// What the kernel counts, at one edge of a measurement.
+/// The kernel's counters at the start or the end of a measurement.
 struct Counts {
     at: Instant,
     servers: Duration,
@@ -67,7 +67,7 @@ struct Counts {
 }
 
 impl<'a> Bench<'a> {
-    /// A run with its data below `folder`.
+    /// Prepares a run that keeps its data under `folder`.
     pub(crate) fn new(plan: &'a Plan, folder: &'a Path, interrupted: &'a AtomicBool) -> Result<Self, BenchError> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(io)?;
         Ok(Bench {
@@ -82,28 +82,28 @@ impl<'a> Bench<'a> {
         })
     }
 
-    /// All of it.
+    /// Runs all measurements.
     pub(crate) fn run(mut self) -> Result<Samples, BenchError> {
         let mut pair = None;
         for round in 1..=self.plan.rounds {
-            // Two of each would be in each other's way.
+            // Stop the previous pair first, because the new one uses the same ports and directories.
             drop(pair.take());
             pair = Some(self.fresh(round)?);
         }
-        let mut pair = pair.ok_or_else(|| BenchError::Failed("no rounds, no results".to_owned()))?;
+        let mut pair = pair.ok_or_else(|| BenchError::Failed("at least one round is required".to_owned()))?;
         for round in 1..=self.plan.rounds {
             for kind in [Kind::Put, Kind::Read] {
                 let ([streaming, unary], etcd) = contenders(kind);
-                for flight in FLIGHTS {
-                    // In turns, so that nobody always comes after the same one.
+                for level in CONCURRENCY_LEVELS {
+                    // Alternate the order, so that no API always follows the same one.
                     let mut apis = [streaming, etcd, unary];
                     if round.is_multiple_of(2) {
                         apis.reverse();
                     }
                     for api in apis {
-                        let row = format!("{} {} {}", kind.word(), flight.requests(), api.path());
+                        let row = format!("{} {} {}", kind.word(), level.requests(), api.path());
                         if row.starts_with(&self.plan.only) {
-                            self.sample(round, &mut pair, api, flight)?;
+                            self.sample(round, &mut pair, api, level)?;
                         }
                     }
                 }
@@ -116,10 +116,10 @@ impl<'a> Bench<'a> {
         Ok(self.samples)
     }
 
-    /// Both systems on empty disks, with all keys written once and read back, and what memory that took.
+    /// Starts both systems with empty data, writes every key once, records their memory, and verifies the data.
     fn fresh(&mut self, round: u32) -> Result<Pair, BenchError> {
-        let [ours, theirs] = ["lockstep", "etcd"].map(|name| self.folder.join(name));
-        for folder in [&ours, &theirs] {
+        let [lockstep, etcd] = ["lockstep", "etcd"].map(|name| self.folder.join(name));
+        for folder in [&lockstep, &etcd] {
             match fs::remove_dir_all(folder) {
                 Ok(()) => {}
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}
@@ -128,26 +128,26 @@ impl<'a> Bench<'a> {
             fs::create_dir_all(folder).map_err(io)?;
         }
         let mut pair = Pair {
-            lockstep: System::lockstep(&self.plan.replica, &ours, &self.runtime, self.interrupted)?,
-            etcd: System::etcd(&self.plan.etcd, &theirs, self.interrupted)?,
+            lockstep: System::lockstep(&self.plan.replica, &lockstep, &self.runtime, self.interrupted)?,
+            etcd: System::etcd(&self.plan.etcd, &etcd, self.interrupted)?,
         };
         let mut memory = Vec::new();
         for (write, read) in [(Api::StreamPut, Api::StreamRead), (Api::EtcdPut, Api::EtcdRange)] {
             let (system, _) = pair.of(write);
-            let load = self.load(system, write, FLIGHTS[0])?;
+            let load = self.load(system, write, CONCURRENCY_LEVELS[0])?;
             generator::run(&load, Span::All, &self.values, Source::each(KEYS), self.interrupted, &mut |_| Ok(()))?;
             memory.push(system.memory()?);
             self.read_back(&mut pair, read, true)?;
         }
-        let (ours, theirs) = (memory[0], memory[1]);
+        let (lockstep, etcd) = (memory[0], memory[1]);
         let mebibytes = |bytes: u64| bytes >> 20;
         eprintln!(
             "fresh {round}/{}: 100,000 keys written and read back; Lockstep {} MiB, etcd {} MiB",
             self.plan.rounds,
-            mebibytes(ours.resident),
-            mebibytes(theirs.resident)
+            mebibytes(lockstep.resident),
+            mebibytes(etcd.resident)
         );
-        self.samples.memory.push((ours, theirs));
+        self.samples.memory.push((lockstep, etcd));
         Ok(pair)
     }
 
@@ -156,33 +156,33 @@ impl<'a> Bench<'a> {
         self.runtime.block_on(readback::check(api.is_etcd(), leader, &self.values, KEYS, first))
     }
 
-    fn load(&self, system: &mut System, api: Api, flight: Flight) -> Result<Load, BenchError> {
+    fn load(&self, system: &mut System, api: Api, level: Concurrency) -> Result<Load, BenchError> {
         Ok(Load {
             api,
             address: system.leader(self.interrupted)?,
             service: system.service,
-            connections: flight.connections,
-            in_flight_each: flight.each,
+            connections: level.connections,
+            in_flight_each: level.each,
         })
     }
 
-    /// One row's round. One that fails is run again a few times, and that is told.
-    fn sample(&mut self, round: u32, pair: &mut Pair, api: Api, flight: Flight) -> Result<(), BenchError> {
+    /// Measures one row once. A failed measurement is retried, and the report mentions it.
+    fn sample(&mut self, round: u32, pair: &mut Pair, api: Api, level: Concurrency) -> Result<(), BenchError> {
         let mut failures = 0;
         let sample = loop {
-            match self.try_sample(pair, api, flight) {
-                Err(BenchError::Failed(why)) if failures < AGAIN => {
+            match self.try_sample(pair, api, level) {
+                Err(BenchError::Failed(why)) if failures < RETRIES => {
                     failures += 1;
-                    eprintln!("again: {why}");
+                    eprintln!("retrying: {why}");
                     self.samples.repeated.push(why);
                 }
                 sample => break sample?,
             }
         };
         eprintln!(
-            "round {round}/{} {} {}: {:.0}/s, p50 {:.3} ms, p99 {:.3} ms, CPU of servers {:.1} µs, of the generator {:.2} µs",
+            "round {round}/{} {} {}: {:.0}/s, p50 {:.3} ms, p99 {:.3} ms, server CPU {:.1} µs, generator CPU {:.2} µs",
             self.plan.rounds,
-            flight.requests(),
+            level.requests(),
             api.path(),
             sample.per_second,
             sample.p50.as_secs_f64() * 1000.0,
@@ -190,20 +190,20 @@ impl<'a> Bench<'a> {
             sample.server_cpu.as_secs_f64() * 1e6,
             sample.client_cpu.as_secs_f64() * 1e6,
         );
-        self.samples.add(api, flight, sample);
+        self.samples.add(api, level, sample);
         Ok(())
     }
 
-    fn try_sample(&mut self, pair: &mut Pair, api: Api, flight: Flight) -> Result<Sample, BenchError> {
+    fn try_sample(&mut self, pair: &mut Pair, api: Api, level: Concurrency) -> Result<Sample, BenchError> {
         let (servers, other) = pair.of(api);
-        let load = self.load(servers, api, flight)?;
+        let load = self.load(servers, api, level)?;
         let system = &*servers;
         let span = Span::Timed { warm_up: self.plan.warm_up, measured: self.plan.measured };
         let source = Source::random(self.loads, KEYS);
         self.loads += 1;
         let disk = &self.disk;
         let mut edges = Vec::new();
-        // Metrics pages cost the servers time: they are read outside of what is measured.
+        // A scrape costs the servers CPU time, so scrape outside the measured interval.
         let (syncs, began) = (system.syncs()?, Instant::now());
         let measured = generator::run(&load, span, &self.values, source, self.interrupted, &mut |edge| {
             assert_eq!(edge, if edges.is_empty() { Edge::Begin } else { Edge::End }, "a begin, then an end");
@@ -219,7 +219,7 @@ impl<'a> Bench<'a> {
         let all = began.elapsed();
         let syncs = system.syncs()? - syncs;
         if servers.leader(self.interrupted)? != load.address {
-            return Err(BenchError::Failed(format!("{}: the leader changed meanwhile", api.path())));
+            return Err(BenchError::Failed(format!("{}: the leader changed during the measurement", api.path())));
         }
         let [from, to] = &edges[..] else { panic!("a run has two edges") };
         let elapsed = (to.at - from.at).as_secs_f64();

@@ -1,7 +1,7 @@
-//! One stream of a Lockstep client on a connection of its own: frames of whatever may be sent, answers in any order.
+//! A Lockstep client stream on its own connection. Requests are batched into frames, and responses arrive in any order.
 //!
-//! Writes are numbered as the client library numbers them: one session, sequences without gaps, no more in flight than the
-//! window takes, each with what is acknowledged. Other than the library, nothing is sent twice: a refusal is an error.
+//! Writes follow the client library's session protocol: consecutive sequence numbers within a window, each carrying the
+//! acknowledged sequence number. Unlike the library, this channel never retries, so a refusal is an error.
 
 use std::io;
 use std::net::SocketAddr;
@@ -17,37 +17,37 @@ use prost::Message as _;
 use crate::api::Api;
 use crate::generator::{Channel, Run};
 use crate::http2::{Connection, Event, MESSAGE_HEADER};
-use crate::messages::{self, Caller, Kind, Place, STREAM_REQUEST_BYTES_MAX};
+use crate::messages::{self, Caller, Kind, Position, STREAM_REQUEST_BYTES_MAX};
 
-/// Requests in flight on a stream at most, each with a slot: what one session takes.
+/// The maximum number of requests in flight on a stream, which is the session window.
 pub(crate) const SLOTS: usize = SESSION_WINDOW as usize;
 
-/// Ids of the requests about the session. Those of others are above: count times [`SLOTS`] and the slot.
+/// The ids of the requests that open and close the session. Other ids are `count * SLOTS + slot`, which is larger.
 const OPEN: u64 = 1;
 const CLOSE: u64 = 2;
 
 /// A connection with one stream.
 pub(crate) struct StreamChannel {
     connection: Connection,
-    flight: Flight,
+    session: Session,
     /// The frame that is being filled.
     frame: Vec<u8>,
 }
 
-/// What is under way.
-struct Flight {
+/// The session and the requests in flight.
+struct Session {
     kind: Kind,
     limit: usize,
     phase: Phase,
     caller: Caller,
-    /// Requests so far; that of a write is its sequence.
+    /// The number of requests sent. For writes, this is also the last sequence number.
     count: u64,
-    /// All writes up to this were answered.
+    /// All writes up to this sequence number have been answered.
     acknowledged: u64,
-    under_way: usize,
-    /// When the request in this slot was sent; none: the slot is free.
+    in_flight: usize,
+    /// The send time of the request in each slot. `None` marks a free slot.
     sent_at: [Option<u64>; SLOTS],
-    /// Bytes of messages that are not whole.
+    /// The bytes of an incomplete message.
     input: Vec<u8>,
 }
 
@@ -60,10 +60,10 @@ enum Phase {
 }
 
 impl StreamChannel {
-    /// Connects and, if it writes, asks for a session. At most `limit` requests, up to [`SLOTS`], are in flight.
+    /// Connects, and opens a session if `kind` writes. At most `limit` requests, up to [`SLOTS`], will be in flight.
     pub(crate) fn open(kind: Kind, service: ServiceId, address: SocketAddr, limit: usize) -> io::Result<Self> {
-        assert!(limit <= SLOTS, "a session takes {SLOTS}");
-        let mut connection = Connection::open(address, Api::path_of_streams())?;
+        assert!(limit <= SLOTS, "a session allows {SLOTS} requests in flight");
+        let mut connection = Connection::open(address, Api::stream_path())?;
         connection.open_stream();
         let phase = match kind {
             Kind::Put => {
@@ -74,18 +74,18 @@ impl StreamChannel {
             }
             Kind::Read => Phase::Open,
         };
-        let flight = Flight {
+        let session = Session {
             kind,
             limit,
             phase,
             caller: Caller { service, session: SessionId { height: Height::new(0), index: 0 } },
             count: 0,
             acknowledged: 0,
-            under_way: 0,
+            in_flight: 0,
             sent_at: [None; SLOTS],
             input: Vec::new(),
         };
-        Ok(StreamChannel { connection, flight, frame: Vec::new() })
+        Ok(StreamChannel { connection, session, frame: Vec::new() })
     }
 }
 
@@ -95,38 +95,38 @@ impl Channel for StreamChannel {
     }
 
     fn receive(&mut self, run: &mut Run) -> io::Result<()> {
-        let StreamChannel { connection, flight, .. } = self;
-        connection.receive(|event| flight.take(run, event))
+        let StreamChannel { connection, session, .. } = self;
+        connection.receive(|event| session.process(run, event))
     }
 
     fn send(&mut self, run: &mut Run) -> io::Result<()> {
-        let StreamChannel { connection, flight, frame } = self;
-        if flight.phase == Phase::Open {
+        let StreamChannel { connection, session, frame } = self;
+        if session.phase == Phase::Open {
             frame.clear();
-            while let Some(slot) = flight.free_slot()
-                && connection.takes_message(frame.len() + STREAM_REQUEST_BYTES_MAX)
+            while let Some(slot) = session.free_slot()
+                && connection.can_send(frame.len() + STREAM_REQUEST_BYTES_MAX)
                 && let Some(request) = run.next()
             {
-                flight.count += 1;
-                let id = flight.count * SLOTS as u64 + slot as u64;
-                match flight.kind {
+                session.count += 1;
+                let id = session.count * SLOTS as u64 + slot as u64;
+                match session.kind {
                     Kind::Put => {
-                        let place = Place { id, sequence: flight.count, acknowledged: flight.acknowledged };
-                        messages::stream_put(frame, &flight.caller, place, run.values, request);
+                        let position = Position { id, sequence: session.count, acknowledged: session.acknowledged };
+                        messages::stream_put(frame, &session.caller, position, run.values, request);
                     }
-                    Kind::Read => messages::stream_read(frame, &flight.caller, id, request),
+                    Kind::Read => messages::stream_read(frame, &session.caller, id, request),
                 }
-                flight.sent_at[slot] = Some(run.now());
-                flight.under_way += 1;
+                session.sent_at[slot] = Some(run.now());
+                session.in_flight += 1;
             }
             if !frame.is_empty() {
                 connection.send(frame);
-            } else if flight.under_way == 0 && run.is_over() {
-                flight.phase = match flight.kind {
+            } else if session.in_flight == 0 && run.is_over() {
+                session.phase = match session.kind {
                     Kind::Put => {
-                        let session = Some(flight.caller.session.into());
-                        let close = Operation::CloseSession(v1::CloseSession { session });
-                        connection.send(&messages::frame(flight.caller.service, CLOSE, close));
+                        let id = Some(session.caller.session.into());
+                        let close = Operation::CloseSession(v1::CloseSession { session: id });
+                        connection.send(&messages::frame(session.caller.service, CLOSE, close));
                         Phase::Closing
                     }
                     Kind::Read => Phase::Closed,
@@ -137,14 +137,14 @@ impl Channel for StreamChannel {
     }
 
     fn is_done(&self) -> bool {
-        self.flight.phase == Phase::Closed
+        self.session.phase == Phase::Closed
     }
 }
 
-impl Flight {
-    /// The slot of the next request, if there may be one.
+impl Session {
+    /// Returns the slot for the next request, if the limits allow one.
     fn free_slot(&self) -> Option<usize> {
-        if self.under_way == self.limit {
+        if self.in_flight == self.limit {
             return None;
         }
         match self.kind {
@@ -154,17 +154,17 @@ impl Flight {
         }
     }
 
-    fn take(&mut self, run: &mut Run, event: Event<'_>) -> io::Result<()> {
+    fn process(&mut self, run: &mut Run, event: Event<'_>) -> io::Result<()> {
         match event {
             Event::Headers { end: false, .. } => Ok(()),
             Event::Headers { end: true, .. } | Event::Data { end: true, .. } => {
-                Err(failed("the server ended the stream; its log tells more".to_owned()))
+                Err(failed("the server ended the stream; see its log".to_owned()))
             }
-            Event::Reset { code, .. } => Err(failed(format!("the server gave the stream up with code {code}"))),
+            Event::Reset { code, .. } => Err(failed(format!("the server reset the stream with code {code}"))),
             Event::Data { bytes, end: false, .. } => {
                 let mut input = std::mem::take(&mut self.input);
                 input.extend_from_slice(bytes);
-                let taken = self.take_messages(run, &input)?;
+                let taken = self.process_messages(run, &input)?;
                 input.drain(..taken);
                 self.input = input;
                 Ok(())
@@ -172,18 +172,18 @@ impl Flight {
         }
     }
 
-    /// Takes whole messages; gives how many bytes they had.
-    fn take_messages(&mut self, run: &mut Run, input: &[u8]) -> io::Result<usize> {
+    /// Processes all complete messages and returns the number of bytes consumed.
+    fn process_messages(&mut self, run: &mut Run, input: &[u8]) -> io::Result<usize> {
         let mut at = 0;
         while let Some((&[compressed, a, b, c, d], rest)) = input[at..].split_first_chunk::<MESSAGE_HEADER>() {
             if compressed != 0 {
-                return Err(failed("a compressed frame, which nobody asked for".to_owned()));
+                return Err(failed("unexpected compressed frame".to_owned()));
             }
             let length = u32::from_be_bytes([a, b, c, d]) as usize;
             let Some(frame) = rest.get(..length) else { break };
             messages::answers(frame, |id, answer| match answer {
                 Ok(reply) => self.replied(run, id, reply),
-                Err(response) => self.about_session(id, response),
+                Err(response) => self.on_other_response(id, response),
             })?;
             at += MESSAGE_HEADER + length;
         }
@@ -193,12 +193,12 @@ impl Flight {
     fn replied(&mut self, run: &mut Run, id: u64, reply: &[u8]) -> io::Result<()> {
         let slot = id as usize % SLOTS;
         let Some(sent_at) = self.sent_at[slot].take() else {
-            return Err(failed(format!("an answer to {id}, which is not in flight")));
+            return Err(failed(format!("a response to request {id}, which is not in flight")));
         };
         if self.kind == Kind::Read && run.is_checked() {
             run.check(Api::StreamRead, reply)?;
         }
-        self.under_way -= 1;
+        self.in_flight -= 1;
         while self.acknowledged < self.count && self.sent_at[(self.acknowledged + 1) as usize % SLOTS].is_none() {
             self.acknowledged += 1;
         }
@@ -206,10 +206,10 @@ impl Flight {
         Ok(())
     }
 
-    /// What is no reply of the machine: the session's beginning and end, or an error.
-    fn about_session(&mut self, id: u64, response: &[u8]) -> io::Result<()> {
-        let response = v1::Response::decode(response)
-            .map_err(|error| failed(format!("an answer that makes no sense: {error}")))?;
+    /// Handles a response that is not a reply: the opening or closing of the session, or an error.
+    fn on_other_response(&mut self, id: u64, response: &[u8]) -> io::Result<()> {
+        let response =
+            v1::Response::decode(response).map_err(|error| failed(format!("malformed response: {error}")))?;
         match (self.phase, response.result) {
             (Phase::Opening, Some(response::Result::SessionOpened(session))) if id == OPEN => {
                 self.caller.session = session.into();
@@ -220,11 +220,11 @@ impl Flight {
                 self.phase = Phase::Closed;
                 Ok(())
             }
-            (_, result) => Err(failed(format!("instead of a reply to {id}: {result:?}"))),
+            (_, result) => Err(failed(format!("unexpected response to request {id}: {result:?}"))),
         }
     }
 }
 
 fn failed(what: String) -> io::Error {
-    io::Error::other(format!("{}: {what}", Api::path_of_streams()))
+    io::Error::other(format!("{}: {what}", Api::stream_path()))
 }

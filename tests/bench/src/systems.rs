@@ -1,4 +1,4 @@
-//! The two systems: three etcd members, three Lockstep replicas, each as its own users would start it, durable.
+//! The systems under test: three etcd members and three Lockstep replicas, both with durable writes.
 
 use std::fs;
 use std::net::SocketAddr;
@@ -14,59 +14,59 @@ use crate::BenchError;
 use crate::birth;
 use crate::process::{Memory, Metrics, Process, loopback};
 
-/// How long a system may take to start, or to find a leader.
-const PATIENCE: Duration = Duration::from_secs(60);
-/// Between two looks.
-const LOOK: Duration = Duration::from_millis(50);
-/// Members of each system.
+/// How long a system may take to start or to elect a leader.
+const TIMEOUT: Duration = Duration::from_secs(60);
+/// The delay between two readiness checks.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// The number of members of each system.
 const MEMBERS: u8 = 3;
-/// etcd's own default is 2 GB, which some minutes of puts fill with history.
+/// etcd's storage quota. A few minutes of puts would fill its default of 2 GB with history.
 const ETCD_QUOTA: u64 = 8 << 30;
 
-/// One of the two systems, running. Dropped, its processes end.
+/// A running system. Dropping it kills its processes.
 pub(crate) struct System {
     members: Vec<Member>,
-    names: Names,
-    /// All zero for etcd.
+    names: MetricNames,
+    /// The service's identity. All zeros for etcd.
     pub(crate) service: ServiceId,
 }
 
 struct Member {
     process: Process,
-    start: Start,
+    start: Launch,
     client: SocketAddr,
     metrics: SocketAddr,
 }
 
-/// How a process is started, the first time and again.
-struct Start {
+/// The command that starts or restarts a member.
+struct Launch {
     name: String,
     program: PathBuf,
     options: Vec<String>,
     log: PathBuf,
 }
 
-/// What its metrics are called.
-struct Names {
-    /// 1 on a member that may serve.
+/// The names of a system's metrics.
+struct MetricNames {
+    /// A gauge that is 1 on a ready member.
     ready: &'static str,
-    /// 1 on the one that leads.
+    /// A gauge that is 1 on the leader.
     leads: &'static str,
-    /// Syncs of files, by what for.
+    /// The counters of file syncs.
     syncs: &'static [&'static str],
 }
 
-const ETCD: Names = Names {
+const ETCD: MetricNames = MetricNames {
     ready: "etcd_server_has_leader",
     leads: "etcd_server_is_leader",
     syncs: &["etcd_disk_wal_fsync_duration_seconds_count", "etcd_disk_backend_commit_duration_seconds_count"],
 };
 
-const LOCKSTEP: Names =
-    Names { ready: "lockstep_ready", leads: "lockstep_is_leader", syncs: &["lockstep_wal_sync_seconds_count"] };
+const LOCKSTEP: MetricNames =
+    MetricNames { ready: "lockstep_ready", leads: "lockstep_is_leader", syncs: &["lockstep_wal_sync_seconds_count"] };
 
 impl System {
-    /// Starts etcd on empty disks below `folder`.
+    /// Starts etcd with empty data directories under `folder`.
     pub(crate) fn etcd(program: &Path, folder: &Path, interrupted: &AtomicBool) -> Result<Self, BenchError> {
         let url = |number: u8, port: u16| format!("http://{}:{port}", loopback(100 + number));
         let cluster: Vec<String> = (1..=MEMBERS).map(|number| format!("m{number}={}", url(number, 2380))).collect();
@@ -86,7 +86,7 @@ impl System {
                 format!("--quota-backend-bytes={ETCD_QUOTA}"),
                 "--log-level=warn".to_owned(),
             ];
-            let start = Start::new(format!("etcd {name}"), program, &options, folder.join(format!("{name}.log")));
+            let start = Launch::new(format!("etcd {name}"), program, &options, folder.join(format!("{name}.log")));
             let address = |port| SocketAddr::from((loopback(100 + number), port));
             members.push(Member { process: start.process()?, start, client: address(2379), metrics: address(2381) });
         }
@@ -95,7 +95,7 @@ impl System {
         Ok(system)
     }
 
-    /// Starts Lockstep on empty disks below `folder`.
+    /// Starts Lockstep with empty data directories under `folder`.
     pub(crate) fn lockstep(
         program: &Path,
         folder: &Path,
@@ -121,7 +121,7 @@ impl System {
                 format!("--admin-token-file={}", token_file.display()),
                 "--log-level=warn".to_owned(),
             ];
-            let start = Start::new(format!("replica {name}"), program, &options, folder.join(format!("{name}.log")));
+            let start = Launch::new(format!("replica {name}"), program, &options, folder.join(format!("{name}.log")));
             members.push(Member { process: start.process()?, start, client, metrics });
         }
         let mut system = System { members, names: LOCKSTEP, service: ServiceId::from_bytes(rand::random()) };
@@ -132,7 +132,7 @@ impl System {
         Ok(system)
     }
 
-    /// Waits until all members may serve and one leads.
+    /// Waits until all members are ready and one is the leader.
     fn wait(&mut self, interrupted: &AtomicBool) -> Result<(), BenchError> {
         let began = Instant::now();
         loop {
@@ -143,11 +143,11 @@ impl System {
             if self.members.iter().all(|member| is(member, self.names.ready)) && self.find_leader().is_some() {
                 return Ok(());
             }
-            if began.elapsed() > PATIENCE {
+            if began.elapsed() > TIMEOUT {
                 let name = self.names.ready;
-                return Err(BenchError::Failed(format!("waited {PATIENCE:?} for {name} to be 1 on all members")));
+                return Err(BenchError::Failed(format!("waited {TIMEOUT:?} for {name} to be 1 on all members")));
             }
-            std::thread::sleep(LOOK);
+            std::thread::sleep(POLL_INTERVAL);
         }
     }
 
@@ -165,24 +165,24 @@ impl System {
         self.members.iter().find(leads).map(|member| member.client)
     }
 
-    /// Where the leader takes requests.
+    /// Waits for the system to be ready and returns the leader's client address.
     pub(crate) fn leader(&mut self, interrupted: &AtomicBool) -> Result<SocketAddr, BenchError> {
         self.wait(interrupted)?;
-        self.find_leader().ok_or_else(|| BenchError::Failed("the leader is gone again".to_owned()))
+        self.find_leader().ok_or_else(|| BenchError::Failed("the leader stepped down".to_owned()))
     }
 
-    /// Where all members take requests.
+    /// Returns the client addresses of all members.
     pub(crate) fn clients(&self) -> impl Iterator<Item = SocketAddr> {
         self.members.iter().map(|member| member.client)
     }
 
-    /// Kills the member that takes requests at this address, and waits until its process is gone.
+    /// Kills the member with this client address and waits for it to exit.
     pub(crate) fn kill(&mut self, client: SocketAddr) -> Result<(), BenchError> {
         self.member(client).process.kill()
     }
 
-    /// Starts a member again that was killed.
-    pub(crate) fn start_again(&mut self, client: SocketAddr) -> Result<(), BenchError> {
+    /// Restarts a member that was killed.
+    pub(crate) fn restart(&mut self, client: SocketAddr) -> Result<(), BenchError> {
         let member = self.member(client);
         member.process = member.start.process()?;
         Ok(())
@@ -192,12 +192,12 @@ impl System {
         self.members.iter_mut().find(|member| member.client == client).expect("an address of this system")
     }
 
-    /// CPU time of all members so far.
+    /// Returns the total CPU time of all members.
     pub(crate) fn cpu(&self) -> Result<Duration, BenchError> {
         self.members.iter().map(|member| member.process.cpu()).sum()
     }
 
-    /// Syncs of files that all members say they made so far.
+    /// Returns the total number of file syncs that the members report.
     pub(crate) fn syncs(&self) -> Result<u64, BenchError> {
         let mut sum = 0;
         for member in &self.members {
@@ -205,22 +205,22 @@ impl System {
                 .map_err(|error| BenchError::Failed(format!("failed to read metrics: {error}")))?;
             for name in self.names.syncs {
                 let value = metrics.value(name);
-                sum += value.ok_or_else(|| BenchError::Failed(format!("there is no metric {name} any more")))? as u64;
+                sum += value.ok_or_else(|| BenchError::Failed(format!("metric {name} is missing")))? as u64;
             }
         }
         Ok(sum)
     }
 
-    /// Resident memory of the member that has most.
+    /// Returns the memory of the member with the largest resident set.
     pub(crate) fn memory(&self) -> Result<Memory, BenchError> {
         let all = self.members.iter().map(|member| member.process.memory()).collect::<Result<Vec<_>, _>>()?;
         Ok(all.into_iter().max_by_key(|memory| memory.resident).expect("there are members"))
     }
 }
 
-impl Start {
+impl Launch {
     fn new(name: String, program: &Path, options: &[String], log: PathBuf) -> Self {
-        Start { name, program: program.to_owned(), options: options.to_vec(), log }
+        Launch { name, program: program.to_owned(), options: options.to_vec(), log }
     }
 
     fn process(&self) -> Result<Process, BenchError> {

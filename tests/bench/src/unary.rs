@@ -1,4 +1,4 @@
-//! Unary calls on one connection: as many under way as told, each one HTTP/2 stream.
+//! Concurrent unary calls on one connection, each on its own HTTP/2 stream.
 
 use std::io;
 use std::net::SocketAddr;
@@ -9,10 +9,10 @@ use crate::http2::{Connection, Event, MESSAGE_HEADER};
 use crate::messages::{self, Kind, UNARY_PUT_BYTES};
 use crate::workload::Request;
 
-/// Calls that can be told apart: far more than are under way at a time.
+/// The size of the table of calls, indexed by stream id. It is far above the number of calls in flight.
 const SLOTS: usize = 1024;
 
-/// A connection with calls of one method.
+/// A connection that carries unary calls to one method.
 pub(crate) struct UnaryChannel {
     connection: Connection,
     api: Api,
@@ -22,25 +22,25 @@ pub(crate) struct UnaryChannel {
 
 struct Calls {
     slots: Vec<Slot>,
-    under_way: usize,
+    in_flight: usize,
 }
 
 #[derive(Clone, Copy, Default)]
 struct Slot {
-    /// 0: free.
+    /// The call's stream id, or 0 if the slot is free.
     stream: u32,
     sent_at: u64,
-    /// Bytes of the answer with its header, once that is known, and those that came.
+    /// The size of the response including its header, or 0 until that is known.
     length: usize,
     received: usize,
 }
 
 impl UnaryChannel {
-    /// Connects. At most `limit` calls are under way at a time.
+    /// Connects. At most `limit` calls will be in flight.
     pub(crate) fn open(api: Api, address: SocketAddr, limit: usize) -> io::Result<Self> {
-        assert!(limit <= SLOTS / 2, "calls must have slots");
+        assert!(limit <= SLOTS / 2, "the limit must leave spare slots");
         let connection = Connection::open(address, api.path())?;
-        let calls = Calls { slots: vec![Slot::default(); SLOTS], under_way: 0 };
+        let calls = Calls { slots: vec![Slot::default(); SLOTS], in_flight: 0 };
         Ok(UnaryChannel { connection, api, limit, calls })
     }
 
@@ -50,7 +50,7 @@ impl UnaryChannel {
             Kind::Read => self.connection.call(|out| messages::unary_read(out, request)),
         };
         *self.calls.slot(stream) = Slot { stream, sent_at: run.now(), length: 0, received: 0 };
-        self.calls.under_way += 1;
+        self.calls.in_flight += 1;
     }
 }
 
@@ -61,13 +61,13 @@ impl Channel for UnaryChannel {
 
     fn receive(&mut self, run: &mut Run) -> io::Result<()> {
         let UnaryChannel { connection, api, calls, .. } = self;
-        connection.receive(|event| calls.take(*api, run, event))
+        connection.receive(|event| calls.process(*api, run, event))
     }
 
     fn send(&mut self, run: &mut Run) -> io::Result<()> {
         let limit = self.limit.min(self.connection.streams_max() as usize);
-        while self.calls.under_way < limit
-            && self.connection.takes_call(UNARY_PUT_BYTES)
+        while self.calls.in_flight < limit
+            && self.connection.can_call(UNARY_PUT_BYTES)
             && self.calls.slot(self.connection.next_stream()).stream == 0
             && let Some(request) = run.next()
         {
@@ -77,7 +77,7 @@ impl Channel for UnaryChannel {
     }
 
     fn is_done(&self) -> bool {
-        self.calls.under_way == 0
+        self.calls.in_flight == 0
     }
 }
 
@@ -86,21 +86,21 @@ impl Calls {
         &mut self.slots[(stream / 2) as usize % SLOTS]
     }
 
-    fn take(&mut self, api: Api, run: &mut Run, event: Event<'_>) -> io::Result<()> {
+    fn process(&mut self, api: Api, run: &mut Run, event: Event<'_>) -> io::Result<()> {
         let (stream, end) = match event {
             Event::Data { stream, end, .. } | Event::Headers { stream, end } => (stream, end),
             Event::Reset { stream, code } => {
-                return Err(failed(api, format!("the server gave call {stream} up with code {code}")));
+                return Err(failed(api, format!("the server reset call {stream} with code {code}")));
             }
         };
         let slot = self.slot(stream);
         if slot.stream != stream {
-            return Err(failed(api, format!("an answer to call {stream}, which is not under way")));
+            return Err(failed(api, format!("a response to call {stream}, which is not in flight")));
         }
         if let Event::Data { bytes, .. } = event {
             if slot.received == 0 {
                 let Some(&[0, a, b, c, d]) = bytes.first_chunk::<MESSAGE_HEADER>() else {
-                    return Err(failed(api, "an answer whose header is compressed or in pieces".to_owned()));
+                    return Err(failed(api, "a response is compressed or has a fragmented header".to_owned()));
                 };
                 slot.length = MESSAGE_HEADER + u32::from_be_bytes([a, b, c, d]) as usize;
                 if api.kind() == Kind::Read && bytes.len() == slot.length && run.is_checked() {
@@ -110,13 +110,13 @@ impl Calls {
             slot.received += bytes.len();
         }
         if end {
-            // A call that fails ends without a message.
+            // A failed call ends without a message.
             if slot.length == 0 || slot.received != slot.length {
-                return Err(failed(api, "the server answered a call with an error; its log tells more".to_owned()));
+                return Err(failed(api, "a call failed; see the server's log".to_owned()));
             }
             slot.stream = 0;
             let sent_at = slot.sent_at;
-            self.under_way -= 1;
+            self.in_flight -= 1;
             run.completed(sent_at);
         }
         Ok(())

@@ -1,17 +1,17 @@
-//! What is written and read: keys, values that can be checked, and the order in which they come.
+//! The workload: keys, self-verifying values, and the order of requests.
 
-/// Keys of a real run.
+/// The number of keys in a full run.
 pub(crate) const KEYS: u64 = 100_000;
-/// Bytes of a key.
+/// The size of a key.
 pub(crate) const KEY_BYTES: usize = 32;
-/// Bytes of a value.
+/// The size of a value.
 pub(crate) const VALUE_BYTES: usize = 256;
 
 const KEY_PREFIX: &[u8; 27] = b"lockstep-bench/000000000000";
 const NUMBER_BYTES: usize = 8;
 const POOL_BYTES: usize = 1 << 20;
 
-/// The key with this index, below [`KEYS`].
+/// Returns the key with this index, which must be below [`KEYS`].
 pub(crate) fn key(index: u64) -> [u8; KEY_BYTES] {
     debug_assert!(index < KEYS);
     let mut key = [b'0'; KEY_BYTES];
@@ -24,7 +24,7 @@ pub(crate) fn key(index: u64) -> [u8; KEY_BYTES] {
     key
 }
 
-/// Random values. Each begins with its number, from which the rest follows, so that whoever reads it can check it.
+/// Pseudorandom values. Each starts with a number that determines the rest, so a reader can verify it.
 pub(crate) struct Values {
     pool: Vec<u8>,
 }
@@ -36,21 +36,21 @@ impl Values {
         Values { pool }
     }
 
-    /// The number of a value and what follows it.
+    /// Returns the two parts of a value: its encoded number and its payload.
     pub(crate) fn parts(&self, number: u64) -> ([u8; NUMBER_BYTES], &[u8]) {
         let length = VALUE_BYTES - NUMBER_BYTES;
         let at = (Random::new(number).next() % (POOL_BYTES - length) as u64) as usize;
         (number.to_le_bytes(), &self.pool[at..at + length])
     }
 
-    /// The whole value.
+    /// Returns the whole value.
     #[cfg(test)]
     pub(crate) fn value(&self, number: u64) -> Vec<u8> {
         let (number, rest) = self.parts(number);
         [&number[..], rest].concat()
     }
 
-    /// The number of the value, if it is one.
+    /// Returns the number of `value`, or `None` if it is not a generated value.
     pub(crate) fn number(&self, value: &[u8]) -> Option<u64> {
         let (number, rest) = value.split_first_chunk()?;
         let number = u64::from_le_bytes(*number);
@@ -58,36 +58,36 @@ impl Values {
     }
 }
 
-/// What one request does.
+/// The parameters of one request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Request {
-    /// The index of its key.
+    /// The key's index.
     pub(crate) key: u64,
-    /// The number of the value that it writes, if it does.
+    /// The number of the value to write. Reads ignore it.
     pub(crate) number: u64,
 }
 
 /// The requests of one run, in order.
 pub(crate) enum Source {
-    /// Each key once, in order; each value's number is its key's index.
+    /// Each key once, in order. A value's number is its key's index.
     Each { next: u64, keys: u64 },
-    /// Keys at random, without an end.
+    /// An endless sequence of random keys.
     Random { random: Random, number: u64, keys: u64 },
 }
 
 impl Source {
-    /// Each of the first `keys` keys once.
+    /// Returns a source that visits each of the first `keys` keys once.
     pub(crate) fn each(keys: u64) -> Self {
         Source::Each { next: 0, keys }
     }
 
-    /// The first `keys` keys at random.
+    /// Returns a source that picks randomly among the first `keys` keys.
     pub(crate) fn random(seed: u64, keys: u64) -> Self {
-        // Numbers of their own, so that no value is that of another run.
+        // Each seed has its own range of value numbers, so runs never write the same value.
         Source::Random { random: Random::new(seed), number: (seed + 1) << 32, keys }
     }
 
-    /// The next request, if there is one.
+    /// Returns the next request, unless the source is exhausted.
     pub(crate) fn next(&mut self) -> Option<Request> {
         match self {
             Source::Each { next, keys } if next == keys => None,
@@ -134,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn value_tells_its_number_and_no_other_bytes_do() {
+    fn only_an_intact_value_has_a_number() {
         let values = Values::new();
         let value = values.value(7);
         assert_eq!(value.len(), VALUE_BYTES);
@@ -149,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn source_of_each_key_gives_each_once() {
+    fn sequential_source_visits_each_key_once() {
         let mut source = Source::each(KEYS);
         let all: Vec<Request> = std::iter::from_fn(|| source.next()).collect();
         assert_eq!(all.len() as u64, KEYS);

@@ -1,4 +1,4 @@
-//! Writes `crds/`, the chart's copy of it, and the reference in `docs/`.
+//! Regenerates the CRD in `crds/`, the chart's copy of it, and `docs/reference.md`.
 
 use std::path::Path;
 use std::process::ExitCode;
