@@ -1,64 +1,65 @@
-//! The chain of blocks that a replica holds, as references, and the configurations that it puts in force; bodies live with
-//! the host.
+//! The in-memory index of a replica's log: a reference to each block, and the configurations that the blocks put in
+//! force. The host stores the block bodies.
 
 use alloc::vec::Vec;
 
 use lockstep_types::{BlockHeader, BlockRef, Configuration, Digest, Height, LogTime};
 
-/// References of all blocks from the base to the head. The base is the genesis, or a block that a durable snapshot stands
-/// for: what lies below it is gone.
+use crate::planted::inject;
+/// References to all blocks from the base to the head. The base is the genesis, or the block of a durable snapshot
+/// below which the log was compacted.
 ///
-/// A change in the block at height h is in force above h. Replacing a suffix takes its changes back.
+/// A membership change at height h is in force above h. Truncating the chain undoes the changes in the removed blocks.
 ///
-/// Invariants: heights are consecutive from the base; views never decrease; the base is committed.
+/// Heights are consecutive, views never decrease along the chain, and the base is committed.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Chain {
     base: BlockRef,
-    /// In force above the base.
+    /// The configuration in force above the base.
     configuration: Configuration,
-    /// The height of the change that brought it, or the base's if that is not known.
+    /// The height of the change that created `configuration`, or the height of the base if that is unknown.
     since: Height,
-    /// Whether what was forgotten proved that change, see [`Self::proves`].
+    /// True if the compacted blocks proved that change to be committed. See [`Self::proves`].
     was_proved: bool,
-    /// Block of height base + 1 + i at index i.
+    /// The blocks above the base, in order.
     blocks: Vec<BlockRef>,
-    /// Heights of the blocks with a change above the base, and what is in force above each.
+    /// The height of each change above the base, and the resulting configuration.
     changes: Vec<(Height, Configuration)>,
-    /// The height at which each view on the chain begins, lowest first; the first is the base's.
-    runs: Vec<Height>,
-    /// Log time of the head.
+    /// The height of the first block of each view, lowest first. The first entry is the height of the base.
+    view_starts: Vec<Height>,
+    /// The log time of the head.
     log_time: LogTime,
 }
 
 impl Chain {
-    /// The empty chain of a service that was just born.
+    /// Returns the empty chain of a new service.
     pub fn new(genesis: Configuration) -> Self {
         Chain { was_proved: true, ..Chain::above(BlockRef::GENESIS, LogTime::default(), genesis) }
     }
 
-    /// The empty chain above `base`, whose log time is `log_time`; `configuration` is in force above it.
+    /// Returns an empty chain above `base`, which has the given log time. `configuration` is in force above it.
     pub fn above(base: BlockRef, log_time: LogTime, configuration: Configuration) -> Self {
-        let runs = Vec::from([base.height]);
+        let view_starts = Vec::from([base.height]);
         let (blocks, changes) = (Vec::new(), Vec::new());
-        Chain { base, configuration, since: base.height, was_proved: false, blocks, changes, runs, log_time }
+        Chain { base, configuration, since: base.height, was_proved: false, blocks, changes, view_starts, log_time }
     }
 
-    /// The lowest block, or [`BlockRef::GENESIS`].
+    /// Returns the lowest block, or [`BlockRef::GENESIS`].
     pub fn base(&self) -> BlockRef {
         self.base
     }
 
-    /// The last block; the base if there is none above it.
+    /// Returns the last block, or the base if there is no block above it.
     pub fn head(&self) -> BlockRef {
         self.blocks.last().copied().unwrap_or(self.base)
     }
 
-    /// Log time of the head; zero before the first block.
+    /// Returns the log time of the head, or zero before the first block.
     pub fn log_time(&self) -> LogTime {
         self.log_time
     }
 
-    /// The block at `height`, if the chain reaches it and did not forget it.
+    /// Returns the block at `height`, or `None` if the height is below the base or above the head.
     pub fn at(&self, height: Height) -> Option<BlockRef> {
         if height == self.base.height {
             return Some(self.base);
@@ -67,33 +68,35 @@ impl Chain {
         self.blocks.get(usize::try_from(above).ok()?).copied()
     }
 
-    /// Whether this very block is on the chain.
+    /// Returns true if `block` is on the chain.
     pub fn holds(&self, block: BlockRef) -> bool {
         self.holds_hash(block.height, block.hash)
     }
 
-    /// Whether the block at `height` has this hash.
+    /// Returns true if the block at `height` has this hash.
     pub fn holds_hash(&self, height: Height, hash: Digest) -> bool {
         self.at(height).is_some_and(|own| own.hash == hash)
     }
 
-    /// The configuration in force just above `height`; below the base, the base's.
+    /// Returns the configuration in force directly above `height`. Lower heights than the base get the base's
+    /// configuration.
     pub fn configuration_above(&self, height: Height) -> &Configuration {
-        self.configurations_above(height).next().expect("one is always in force").1
+        self.configurations_above(height).next().expect("a chain always has a configuration").1
     }
 
-    /// The configuration in force above the head.
+    /// Returns the configuration in force above the head.
     pub fn newest(&self) -> &Configuration {
         self.changes.last().map_or(&self.configuration, |(_, configuration)| configuration)
     }
 
-    /// The height of the newest change, as far as it is known; at most the base's if there is none above it.
+    /// Returns the height of the newest change. If there is none above the base, the result is at most the base's
+    /// height.
     pub fn newest_since(&self) -> Height {
         self.changes.last().map_or(self.since, |(height, _)| *height)
     }
 
-    /// The configurations from the one in force just above `height` to the newest, each with the height of its change as
-    /// far as it is known.
+    /// Returns the configurations from the one in force directly above `height` to the newest. Each comes with the
+    /// height of its change, or the height of the base if that is unknown.
     pub fn configurations_above(&self, height: Height) -> impl Iterator<Item = (Height, &Configuration)> {
         let passed = self.changes.partition_point(|(change, _)| *change <= height);
         let base = (passed == 0).then_some((self.since, &self.configuration));
@@ -101,19 +104,22 @@ impl Chain {
         base.into_iter().chain(changes.iter().map(|(height, configuration)| (*height, configuration)))
     }
 
-    /// Whether the blocks up to `upto` prove by themselves that a change at `height` is committed.
+    /// Returns true if the blocks up to `upto` are enough to prove that the change at `height` is committed.
     ///
-    /// A leader proposes nothing above a change of its own before that is committed, and nothing above its first block, the
-    /// no-op, before that one is. So a change is committed if the block right above it is of its own view; or if a view that
-    /// begins above it has a second block, since then that view's no-op is committed, and with it everything below.
-    /// This is what lets replicas that all come back from the cold, with no commit pointer, do without those who left.
+    /// The commit pointer is not persisted. After all replicas restart, this proof is what lets them elect a leader
+    /// without the votes of members that were removed long ago. It takes one of two forms:
+    ///
+    /// - The next block has the same view as the change. A leader proposes nothing above its own change until that
+    ///   change is committed.
+    /// - A view that starts above the change has a second block. A leader proposes nothing above its no-op until the
+    ///   no-op is committed, which commits all lower blocks.
     pub fn proves(&self, height: Height, upto: Height) -> bool {
         let own_view = |low: Height| match (self.at(low), self.at(low.next())) {
             (Some(change), Some(above)) => above.height <= upto && above.view == change.view,
             (Some(_) | None, _) => false,
         };
         let mut end = upto.min(self.head().height);
-        let second_block = self.runs.iter().rev().take_while(|start| **start > height).any(|start| {
+        let second_block = self.view_starts.iter().rev().take_while(|start| **start > height).any(|start| {
             let longer = end > *start;
             end = end.min(start.prev());
             longer
@@ -121,19 +127,23 @@ impl Chain {
         second_block || own_view(height) || (self.was_proved && height <= self.base.height)
     }
 
-    /// The height of the newest change that the blocks up to `upto` prove to be committed; the base's if they prove none.
+    /// Returns the height of the newest change that the blocks up to `upto` prove to be committed, or the height of the
+    /// base if there is none.
     pub fn proved(&self, upto: Height) -> Height {
         let proved = self.changes.iter().rev().find(|(height, _)| self.proves(*height, upto));
         proved.map_or(self.base.height, |(height, _)| *height)
     }
 
-    /// Whether a block may stand right above the one at the height below it: epoch and change fit what is in force there.
+    /// Returns true if the header's epoch and change are valid for the configuration in force at its height.
     pub fn admits(&self, header: &BlockHeader) -> bool {
         admits(self.configuration_above(header.height.prev()), header)
     }
 
-    /// Puts a block at its height and drops what stood there and above. Panics if its parent is not on the chain, its view
-    /// is lower than the parent's, or its change is none: callers check what comes from peers.
+    /// Puts a block at its height, truncating any blocks at that height and above.
+    ///
+    /// # Panics
+    /// If the parent is not on the chain, the view is lower than the parent's, or the change is invalid. Callers must
+    /// validate blocks from peers first.
     pub fn put(&mut self, header: &BlockHeader, hash: Digest) {
         let below = header.height.prev();
         let parent = self.at(below).expect("the parent is on the chain");
@@ -145,42 +155,47 @@ impl Chain {
         );
         let kept = usize::try_from(below.above(self.base.height)).expect("a chain fits in memory");
         self.blocks.truncate(kept);
-        if !lockstep_types::planted!("replaced-change-stays") {
-            self.changes.truncate(self.changes.partition_point(|(height, _)| *height <= below));
-        }
-        self.runs.truncate(self.runs.partition_point(|start| *start <= below));
+        // Undo the membership changes in the truncated blocks.
+        let kept_changes = self.changes.partition_point(|(height, _)| *height <= below);
+        inject!(planted!("replaced-change-stays"), kept_changes = self.changes.len());
+        self.changes.truncate(kept_changes);
+        self.view_starts.truncate(self.view_starts.partition_point(|start| *start <= below));
         if let Some(change) = header.change {
             let next = self.newest().apply(&change);
             let next = next.unwrap_or_else(|error| panic!("{change} at {}: {error}", header.height));
             self.changes.push((header.height, next));
         }
         if parent.view != header.view {
-            self.runs.push(header.height);
+            self.view_starts.push(header.height);
         }
         self.blocks.push(BlockRef { view: header.view, height: header.height, hash });
         self.log_time = header.log_time;
     }
 
-    /// Forgets what lies below `height`, which becomes the base. Panics if the chain does not reach it; what is forgotten
-    /// already stays forgotten.
-    pub fn forget_below(&mut self, height: Height) {
+    /// Drops the blocks below `height`, which becomes the base. Does nothing if the base is already that high.
+    ///
+    /// # Panics
+    /// If `height` is above the head.
+    pub fn compact(&mut self, height: Height) {
         if height <= self.base.height {
             return;
         }
         let base = self.at(height).expect("the new base is on the chain");
-        let (since, configuration) = self.configurations_above(height).next().expect("one is always in force");
+        let (since, configuration) =
+            self.configurations_above(height).next().expect("a chain always has a configuration");
         (self.since, self.configuration) = (since, configuration.clone());
+        // The proof of the change may be among the dropped blocks, so record its result.
         self.was_proved = self.proves(since, height);
         self.base = base;
-        let gone = self.blocks.iter().take_while(|block| block.height <= height).count();
-        self.blocks.drain(..gone);
+        let dropped = self.blocks.iter().take_while(|block| block.height <= height).count();
+        self.blocks.drain(..dropped);
         self.changes.retain(|(change, _)| *change > height);
-        self.runs.retain(|start| *start > height);
-        self.runs.insert(0, height);
+        self.view_starts.retain(|start| *start > height);
+        self.view_starts.insert(0, height);
     }
 }
 
-/// Whether a header's epoch is that of the configuration in force at its height, and its change, if any, can follow.
+/// Returns true if the header has the epoch of `configuration`, and its change, if any, can be applied to it.
 pub(crate) fn admits(configuration: &Configuration, header: &BlockHeader) -> bool {
     header.epoch == configuration.epoch() && header.change.is_none_or(|change| configuration.apply(&change).is_ok())
 }

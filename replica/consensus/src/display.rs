@@ -1,10 +1,13 @@
-//! One line per replica: `r1@4.1 leader head=10@4.1 committed=9 r2:9 r3:0`.
+//! A one-line summary of a replica, such as `r1@4.1 leader head=10@4.1 committed=9 r2:9 r3:0`.
+//!
+//! It shows the slot and view, the role, the head as height@view, and the committed height. A leader adds the height
+//! that each peer has acknowledged.
 
 use core::fmt;
 
 use lockstep_types::Epoch;
 
-use crate::following::Following;
+use crate::follower::FollowerState;
 use crate::membership::Standing;
 use crate::replica::{Replica, Role};
 
@@ -12,17 +15,17 @@ impl fmt::Display for Replica {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}@{} ", self.me, self.view)?;
         match &self.role {
-            Role::Follower(Following { heard: Some(_), .. }) => write!(f, "follower({})", self.view.leader)?,
-            Role::Follower(Following { heard: None, .. }) => f.write_str("follower")?,
+            Role::Follower(FollowerState { heard_at: Some(_), .. }) => write!(f, "follower({})", self.view.leader)?,
+            Role::Follower(FollowerState { heard_at: None, .. }) => f.write_str("follower")?,
             Role::Candidate(_) => f.write_str("candidate")?,
             Role::Leader(_) => f.write_str("leader")?,
         }
         write!(f, " head={} committed={}", self.chain.head(), self.committed.height)?;
-        if let Some((block, _)) = self.undurable.front().map(|(_, block, at)| (block, at)) {
+        if let Some((_, block, _)) = self.unsynced.front() {
             write!(f, " durable={}", block.height.prev())?;
         }
-        if let Role::Leader(leading) = &self.role {
-            for (slot, progress) in &leading.progress {
+        if let Role::Leader(leader) = &self.role {
+            for (slot, progress) in &leader.progress {
                 write!(f, " {slot}:{}", progress.acknowledged)?;
             }
         }

@@ -1,56 +1,58 @@
-//! What one step takes in, and what it asks for. The host carries the effects out in the order of their fields.
+//! The interface between the consensus core and its host: the [`Input`] of a step and the [`Effects`] that it requests.
 
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 use core::fmt;
 
 use bytes::Bytes;
-use lockstep_types::{
-    Block, BlockRef, Change, ChangeError, Configuration, Digest, Epoch, Height, LogTime, Slot, SnapshotRef, View,
-};
+use lockstep_types::{Block, BlockRef, Change, Configuration, Digest, Epoch, Height, LogTime, Slot, SnapshotRef, View};
 
 use crate::message::{Envelope, Message};
+use crate::reject::Reject;
 
-/// Microseconds of the replica's own monotonic clock, since any fixed moment.
+/// A reading of the replica's monotonic clock, in microseconds since an arbitrary origin.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Moment(u64);
 
 impl Moment {
-    /// This many microseconds after the fixed moment.
+    /// The deadline of a timer that is not running.
+    pub(crate) const NEVER: Moment = Moment(u64::MAX);
+
+    /// Returns the moment `micros` microseconds after the origin.
     pub const fn from_micros(micros: u64) -> Self {
         Moment(micros)
     }
 
-    /// Microseconds since the fixed moment.
+    /// Returns the microseconds since the origin.
     pub const fn as_micros(self) -> u64 {
         self.0
     }
 
-    /// This much later.
+    /// Returns the moment `micros` microseconds later, saturating.
     pub const fn plus(self, micros: u64) -> Moment {
         Moment(self.0.saturating_add(micros))
     }
 
-    /// Microseconds since `earlier`; 0 if it is later.
+    /// Returns the microseconds elapsed since `earlier`, or 0 if `earlier` is in the future.
     pub const fn since(self, earlier: Moment) -> u64 {
         self.0.saturating_sub(earlier.0)
     }
 }
 
-/// Position of a record in the write-ahead log's queue: 1 for the first after a start. 0: durable since before.
+/// The position of a record in the write-ahead log's queue. Numbering starts at 1 after every restart.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct RecordSeq(u64);
 
 impl RecordSeq {
-    /// Durable since before this start.
+    /// Stands for all records that were durable before the replica started.
     pub const ZERO: RecordSeq = RecordSeq(0);
 
-    /// The record after this one.
+    /// Returns the position of the next record.
     pub fn next(self) -> RecordSeq {
         RecordSeq(self.0 + 1)
     }
 
-    /// The number.
+    /// Returns the position as a number.
     pub const fn get(self) -> u64 {
         self.0
     }
@@ -62,320 +64,172 @@ impl fmt::Display for RecordSeq {
     }
 }
 
-/// Names a read in the host's books.
+/// An identifier that the host assigns to a read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ReadId(pub u64);
 
-/// What happens to a replica.
+/// An event that the host passes to [`crate::Replica::step`].
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Input {
-    /// Time passed. The host calls at [`crate::Replica::deadline`] at the latest.
+    /// Time has passed. The host must step the replica no later than [`crate::Replica::deadline`].
     Tick,
-    /// A peer's message. Nothing about it is believed.
+    /// A message from a peer. The core validates it.
     Receive {
-        /// The member that sent it, as the transport authenticated it.
+        /// The sender, as identified by the transport.
         from: Slot,
-        /// The sender's configuration.
+        /// The epoch of the sender's newest configuration.
         epoch: Epoch,
-        /// What it says.
+        /// The message.
         message: Message,
     },
-    /// Put these commands into the next block. Only while [`crate::Replica::can_propose`].
+    /// Proposes a block of commands. Rejected unless [`crate::Replica::can_propose`] is true.
     Propose {
-        /// Canonical body of the block (`lockstep_types::block::encode_body`).
+        /// The encoded commands, from [`lockstep_types::block::encode_body`].
         body: Bytes,
-        /// The host's wall clock.
+        /// The host's wall clock, from which the block's log time is derived.
         wall: LogTime,
     },
-    /// Change the membership: proposes an empty block that carries the change. `Effects::proposed` names it; it is in force
-    /// above that block, and done with once [`crate::Replica::membership`] says that it is settled.
+    /// Proposes a membership change in an otherwise empty block, which [`Effects::proposed`] names. The change applies
+    /// above that block. It is complete when [`crate::Replica::membership`] reports it as settled.
     Change {
         /// The change.
         change: Change,
-        /// The epoch of the members that it was decided on: of any other one it is refused.
+        /// The epoch on which the caller based the change. The change is refused if the current epoch differs.
         expected: Epoch,
-        /// Members whose state the host doubts: they are not counted as fit, whatever their logs hold.
+        /// Members that the host suspects of divergence. They do not count as healthy, however current their logs are.
+        // RENAME: suspects
         doubted: BTreeSet<Slot>,
     },
-    /// All records up to this one are on the disk.
+    /// All records up to and including this one are durable.
     Durable(RecordSeq),
-    /// The host applied up to this height.
+    /// The host has applied blocks to its state machine.
     Applied {
-        /// At most the committed height.
+        /// The last applied height. Must not exceed the committed height.
         height: Height,
-        /// The rolling execution digest there.
+        /// The rolling execution digest at that height.
         digest: Digest,
     },
-    /// The snapshot that peers that lag below the log may have: a quorum agrees on it, and it can be read here.
+    /// Sets the snapshot to offer to peers that need compacted blocks. A quorum must agree on it, and it must be
+    /// readable on this replica.
     Offer(Option<SnapshotRef>),
-    /// What [`Effects::install`] asked for is durable, and the host's state is that of the snapshot.
+    /// The snapshot requested by [`Effects::install`] is durable, and the host has loaded its state.
     Installed {
         /// The snapshot.
         snapshot: SnapshotRef,
-        /// Log time of its block.
+        /// The log time of the snapshot's block.
         log_time: LogTime,
-        /// The configuration in force above its block.
+        /// The configuration in force above the snapshot's block.
         configuration: Configuration,
     },
-    /// What [`Effects::install`] asked for cannot be had.
+    /// The snapshot requested by [`Effects::install`] could not be fetched.
     InstallFailed,
-    /// The state of the host is in doubt, on a quorum's word, or no longer (PROTOCOL §9). Log, acknowledgements and votes are not:
-    /// they go on. A replica that is fenced leads nobody, decides no reads and offers no snapshot.
+    /// Fences or unfences the replica. The host fences it while its state may have diverged
+    /// (`docs/protocol.md#divergence`).
+    ///
+    /// A fenced replica still replicates and votes, because its log is intact. It confirms no reads, offers no snapshot
+    /// and starts no election. It leads only as a last resort, while no other voter can.
     Fence(bool),
-    /// The connection on which this member's messages came is gone, and all that came on it was handed in. It ended, most
-    /// likely: a process that is killed takes its connections along at once. A hint, no evidence, so it decides only whom the
-    /// silence of its leader has lasted long enough for.
+    /// The connection from this member has closed, and all its messages have been delivered.
+    ///
+    /// The connections of a killed process close at once, so this often reveals a dead leader long before the election
+    /// timeout. It is only a hint: it starts a pre-vote early, and a quorum must still agree.
+    // RENAME: Disconnected
     Parted(Slot),
-    /// This member was found to have forgotten what it promised: its disk is an old copy. What it said of leaving views counts
-    /// no more (PROTOCOL §8, schedule M3). The host hands in nothing more of it.
+    /// This member's disk was rolled back to an older copy, so its votes are discarded
+    /// (counterexample "restored-volume"). The host must deliver no further messages from it.
+    // RENAME: RolledBack
     Forgot(Slot),
-    /// The log below this height is about to go: a durable snapshot holds the state there, of a replica that is fenced one of a
-    /// quorum of others. At most what is durable, and applied unless the replica is fenced: then at most what is committed.
+    /// The host is about to compact the log below this height, which a durable snapshot covers.
+    ///
+    /// The height must be durable and applied. A fenced replica applies nothing and relies on a snapshot that a quorum
+    /// of other replicas holds. For such a replica the height must be durable and committed.
+    // RENAME: Compact
     Forget(Height),
-    /// A linearizable read arrived.
+    /// Requests a linearizable read. The result arrives in [`Effects::reads`].
     Read(ReadId),
-    /// Make another voter lead.
+    /// Transfers leadership to another voter.
     HandOver {
-        /// Whom; none: the one that is caught up best.
+        /// The target. `None` selects the voter that is best caught up.
         target: Option<Slot>,
     },
 }
 
-/// What must be on the disk. Records go through one queue, first in, first out.
+/// A record for the write-ahead log. The host must write records in the order in which they are issued.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Record {
-    /// A block. It replaces whatever the log held at its height and above.
+    /// A block. It replaces any blocks at its height and above.
     Block(Block),
-    /// The chain goes on from this block alone, for which a durable snapshot stands: a start that finds this and not that
-    /// snapshot must not begin with what the log held before.
+    /// The chain now starts at this block, because a snapshot of it was installed. A replica that restarts with this
+    /// record but without that snapshot must not fall back to the earlier log.
     Base(BlockRef),
-    /// A promise about views. The newest of each kind counts.
+    /// An update of the hard state. The newest record of each kind applies.
+    // RENAME: HardState
     Promise(Promise),
 }
 
-/// What a replica may never forget.
+/// The hard state: the commitments about views that must survive a restart.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+// RENAME: HardState
 pub enum Promise {
-    /// No block is acknowledged in a view below this one.
+    /// The replica voted for this view. It acknowledges no more blocks in lower views.
     Timeout(View),
-    /// This replica leads the view, and after a restart proposes in no view up to it (schedule S1).
+    /// The replica leads this view. After a restart it does not propose in this view or a lower one
+    /// (counterexample "restarted-leader").
     Lead(View),
 }
 
 impl fmt::Display for Promise {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Promise::Timeout(view) => write!(f, "promise Timeout view={view}"),
-            Promise::Lead(view) => write!(f, "promise Lead view={view}"),
+            Promise::Timeout(view) => write!(f, "hard-state Timeout view={view}"),
+            Promise::Lead(view) => write!(f, "hard-state Lead view={view}"),
         }
     }
 }
 
-/// What one step asks of its host, in the order in which it is carried out.
+/// The work that one step requests. The host carries it out in the order of the fields.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 #[must_use]
 pub struct Effects {
-    /// Messages that promise nothing: sent at once.
+    /// Messages to send immediately. They do not depend on any pending write.
     pub send: Vec<Envelope>,
-    /// Records for the write-ahead log, in this order, with their numbers.
+    /// Records to append to the write-ahead log, in order, with their positions.
     pub persist: Vec<(RecordSeq, Record)>,
-    /// Messages that promise what a record holds: sent only once that record is durable.
+    /// Messages to hold back until the given record is durable.
     pub send_after: Vec<(RecordSeq, Envelope)>,
-    /// Blocks to read from the log and send to a peer that lags.
+    /// Ranges of blocks to read from the log and send to lagging peers.
     pub serve: Vec<Serve>,
-    /// A snapshot to fetch, and the peer that offers it: the log that follows cannot be had otherwise. One at a time; ends with
-    /// [`Input::Installed`] or [`Input::InstallFailed`].
+    /// A snapshot to fetch, and the peer that offered it. The host answers with [`Input::Installed`] or
+    /// [`Input::InstallFailed`]. At most one installation is in progress.
     pub install: Option<(Slot, SnapshotRef)>,
-    /// The block that [`Input::Propose`] or [`Input::Change`] made.
+    /// The block created by [`Input::Propose`] or [`Input::Change`].
     pub proposed: Option<BlockRef>,
-    /// Everything up to this block is now committed: apply it in order.
+    /// The new commit pointer, if it advanced. The host may apply all blocks up to it, in order.
     pub committed: Option<BlockRef>,
-    /// Reads that were decided.
+    /// The results of reads.
     pub reads: Vec<(ReadId, ReadOutcome)>,
-    /// Why an input changed nothing, for the logs and the scripts.
+    /// The reason why the input was rejected, if it was.
     pub rejected: Option<Reject>,
 }
 
-/// Blocks that a peer asked for: heights `after + 1 ..= to` of the chain as it stands now.
+/// A request to send the blocks at heights `after + 1 ..= upto` of the current chain in a [`Message::Fetched`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Serve {
-    /// The peer.
+    /// The recipient.
     pub to: Slot,
     /// The height below the first block.
     pub after: Height,
-    /// The last height; the host may stop earlier, to bound a message.
+    /// The last height. The host may stop earlier to limit the size of the message.
     pub upto: Height,
-    /// The commit pointer to send along.
+    /// The commit pointer to include.
     pub committed: BlockRef,
 }
 
-/// What became of a read.
+/// The result of [`Input::Read`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum ReadOutcome {
-    /// Answer once this height is applied.
+    /// The host may serve the read once it has applied this height.
     At(Height),
-    /// This replica does not lead, or no longer: ask the leader.
+    /// This replica is not the leader, or is fenced. The read must be retried on the leader.
     NotLeader,
-}
-
-/// Why an input changed nothing. Never an error of ours: a late message, a peer's bug, or its lie.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Reject {
-    /// A message of a view that this replica left.
-    StaleView {
-        /// The message's view.
-        theirs: View,
-        /// The current view.
-        ours: View,
-    },
-    /// A view so far ahead that no correct replica is in it.
-    FarView {
-        /// The current view.
-        ours: View,
-    },
-    /// The sender speaks for a view that another slot leads.
-    NotItsLeader {
-        /// The view.
-        view: View,
-        /// The sender.
-        from: Slot,
-    },
-    /// The sender was never a member as far as this replica knows, or the message names a slot that does not vote.
-    UnknownSlot {
-        /// The slot.
-        slot: Slot,
-    },
-    /// The sender was removed, which is committed and settled: it never returns, and may be told so.
-    Removed {
-        /// The slot.
-        slot: Slot,
-    },
-    /// A question to a voter, and this replica is none.
-    NoVoter,
-    /// A change of membership that cannot be, or not now.
-    Change(ChangeRefusal),
-    /// A block that belongs to another service or epoch, or does not fit its own view or height.
-    BadBlock {
-        /// The height it claims.
-        height: Height,
-    },
-    /// A chain that would replace a committed block.
-    BelowCommitted {
-        /// The height it would replace.
-        height: Height,
-        /// What is committed.
-        committed: Height,
-    },
-    /// An acknowledgement of a block that is not on this leader's chain.
-    OtherChain {
-        /// The height acknowledged.
-        height: Height,
-    },
-    /// An answer that nobody waits for.
-    Unexpected,
-    /// A proposal, change or hand-over that this replica cannot carry out now: it does not lead, or is not ready to.
-    NotNow,
-}
-
-impl Reject {
-    /// Every label that [`Self::reason`] returns for a peer's message. The other labels result only from local input.
-    pub const REASONS: &'static [&'static str] = &[
-        "stale_view",
-        "far_view",
-        "wrong_leader",
-        "unknown_slot",
-        "removed_member",
-        "not_a_voter",
-        "invalid_block",
-        "below_committed",
-        "other_chain",
-        "unexpected_reply",
-    ];
-
-    /// Returns a stable snake_case name for the variant, for use as a metric label.
-    pub fn reason(&self) -> &'static str {
-        match self {
-            Reject::StaleView { .. } => "stale_view",
-            Reject::FarView { .. } => "far_view",
-            Reject::NotItsLeader { .. } => "wrong_leader",
-            Reject::UnknownSlot { .. } => "unknown_slot",
-            Reject::Removed { .. } => "removed_member",
-            Reject::NoVoter => "not_a_voter",
-            Reject::Change(_) => "change_refused",
-            Reject::BadBlock { .. } => "invalid_block",
-            Reject::BelowCommitted { .. } => "below_committed",
-            Reject::OtherChain { .. } => "other_chain",
-            Reject::Unexpected => "unexpected_reply",
-            Reject::NotNow => "not_ready",
-        }
-    }
-}
-
-/// Why a leader does not propose a change of membership.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum ChangeRefusal {
-    /// It is so already, or can never be.
-    Impossible(ChangeError),
-    /// It was decided on other members than there are now.
-    OtherEpoch {
-        /// The epoch that it was decided on.
-        expected: Epoch,
-        /// The epoch of the members now.
-        now: Epoch,
-    },
-    /// Another change is not committed yet.
-    InFlight {
-        /// The height of its block.
-        height: Height,
-    },
-    /// The standby to promote was not heard recently, or has not acknowledged a block near the head.
-    Lagging {
-        /// The standby.
-        slot: Slot,
-    },
-    /// Of the voters that would be left, too few were heard recently and are caught up.
-    NoQuorumLeft {
-        /// The voter to remove.
-        slot: Slot,
-        /// How many would be left and are fit.
-        left: usize,
-        /// How many would have to be.
-        needed: usize,
-    },
-}
-
-impl fmt::Display for ChangeRefusal {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            ChangeRefusal::Impossible(error) => error.fmt(f),
-            ChangeRefusal::OtherEpoch { expected, now } => {
-                write!(f, "the change was decided on the members of {expected}, and these are of {now}")
-            }
-            ChangeRefusal::InFlight { height } => write!(f, "the change at {height} is not committed yet"),
-            ChangeRefusal::Lagging { slot } => write!(f, "{slot} is not caught up"),
-            ChangeRefusal::NoQuorumLeft { slot, left, needed } => {
-                let noun = if *left == 1 { "caught-up voter" } else { "caught-up voters" };
-                write!(f, "without {slot} only {left} {noun} would be left, and {needed} are needed")
-            }
-        }
-    }
-}
-
-impl fmt::Display for Reject {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Reject::StaleView { theirs, ours } => write!(f, "stale view {theirs} < {ours}"),
-            Reject::FarView { ours } => write!(f, "far ahead of view {ours}"),
-            Reject::NotItsLeader { view, from } => write!(f, "{from} does not lead view {view}"),
-            Reject::UnknownSlot { slot } => write!(f, "{slot} is unknown"),
-            Reject::Removed { slot } => write!(f, "{slot} was removed"),
-            Reject::NoVoter => f.write_str("no voter here"),
-            Reject::Change(refusal) => refusal.fmt(f),
-            Reject::BadBlock { height } => write!(f, "bad block at {height}"),
-            Reject::BelowCommitted { height, committed } => write!(f, "block {height} below committed {committed}"),
-            Reject::OtherChain { height } => write!(f, "height {height} of another chain"),
-            Reject::Unexpected => f.write_str("unexpected answer"),
-            Reject::NotNow => f.write_str("not now"),
-        }
-    }
 }

@@ -1,52 +1,61 @@
-//! Who is counted, who is told, and how that changes. PROTOCOL §5, schedules S3, S4, L5; Raft thesis §4, with the difference
-//! that a change counts only above its own height and that old and new are counted together until it is known committed.
+//! Membership changes and quorums (`docs/protocol.md#membership`; Raft thesis §4).
 //!
-//! **Counted** are the configurations *in play*: from the last one known to be committed to the newest on the own chain.
-//! Everything that needs a quorum needs one of each: certificates, the pre-check, contact, read rounds; and a commit needs
-//! one of each up to the one in force at its height. Known to be committed is what the commit pointer covers, and what the
-//! chain itself proves ([`Chain::proves`](crate::Chain::proves)).
+//! The configuration is stored in the chain. A block can carry one change, which adds a standby, promotes a standby or
+//! removes a member. The change applies to the blocks above it. A leader proposes a change only when its no-op and all
+//! earlier changes are committed (counterexample "swapped-voter").
 //!
-//! **Told** are the members, standbys included, from the last *settled* configuration on. A change is settled once blocks
-//! that prove it are committed themselves. Then every quorum of the new configuration holds the proof on its disks, and who
-//! left is needed no more (schedule L5).
+//! The *active* configurations range from the last one known to be committed to the newest on the local chain.
+//! Certificates, pre-votes, read rounds and the leader's contact check need a quorum of each of them, as in Raft's
+//! joint consensus. A commit needs a quorum of each one up to the configuration in force at the block's height
+//! (counterexample "uncommitted-change"). A change is known to be committed if the commit pointer covers it or the
+//! chain proves it ([`Chain::proves`](crate::Chain::proves)).
+//!
+//! A change is *settled* once the blocks that prove it are committed too. Every quorum of the new configuration then
+//! has the proof on disk and can restart without the removed member. Until then the removed member remains a peer and
+//! must not be deleted (counterexample "early-removal").
 //!
 //! # Why no committed block is lost
 //!
-//! Claim: the leader of a view w extends every block committed in lower views. Take the lowest w that fails, with the
-//! chain H that its certificate chose, and the lowest committed block B that is not on H; b is the configuration in force at
-//! B's height. Every change below B is committed and lower than B, hence on H, so b is a configuration of H.
+//! This argument is not machine-checked. The claim is that the leader of a view w has every block committed in a lower
+//! view. Suppose not, and take the lowest such w. Let H be the chain that its certificate selected, B the lowest
+//! committed block that is not on H, and b the configuration in force at B's height. Every change below B is committed
+//! and lower than B, so it is on H. Hence b is a configuration of H.
 //!
-//! - *The certificate counted b.* Else w's leader knew a change of H above b to be committed: it stands at B's height or above,
-//!   on a chain without B. Two committed blocks of different chains, both of views below w: impossible, w is the lowest.
-//! - *The commit of B counted b.* Look at the moment when B was first committed, by counting some D at or above B in a view v
-//!   below w. Nothing from B on was known to be committed to that leader then, so its oldest configuration in play was b or
-//!   older; and the newest that it counted, in force at D, was b or newer.
-//! - So some voter of b acknowledged D in v and is in the certificate, in this order, for after its Timeout it acknowledges
-//!   nothing in v. Its rank, and so H's, is at least D's; H's last block is of a view below w, and not below v. If it is of v, H
-//!   contains D, for a view has one chain; if above, H contains B because w is the lowest that fails. Contradiction.
+//! 1. *The certificate includes a quorum of b.* Otherwise the leader of w knew that a later change on H was committed.
+//!    That change is at B's height or above, on a chain without B. Two conflicting blocks would then have been
+//!    committed in views below w, which contradicts the choice of w.
+//! 2. *The commit of B included a quorum of b.* B was first committed when the leader of a view v < w counted the
+//!    acknowledgements of a block D at or above B. That leader knew of no commit at or above B, so its oldest active
+//!    configuration was b or older. The newest that it counted, the one in force at D, was b or newer.
+//! 3. So some voter of b acknowledged D in v and is also in the certificate. It acknowledged first, because it
+//!    acknowledges nothing in v after its vote. Its head, and therefore the head of H, ranks at least as high as D. So
+//!    the head of H has a view u with v ≤ u < w. If u = v, then H contains D, because a view has one chain. If u > v,
+//!    then H contains B by the choice of w. Both cases contradict the assumption.
 //!
-//! That voters change one at a time is not used here: it keeps every majority of the old meeting every one of the new even
-//! if one of the rules above should fail, and it keeps the number of replicas that must answer small.
+//! The argument does not use the fact that voters change one at a time. That restriction is a second line of defence:
+//! it makes every quorum intersect every quorum of the next configuration. It also keeps joint quorums small.
 
 use alloc::collections::BTreeSet;
 
 use lockstep_types::{Block, BlockRef, Change, Configuration, Epoch, Height, Slot, View, block::encode_body};
 
 use crate::chain::admits;
-use crate::effects::{ChangeRefusal, Effects, Moment, Reject};
-use crate::leading::{Leading, Progress};
+use crate::effects::{Effects, Moment};
+use crate::leader::{LeaderState, Progress};
+use crate::planted::inject;
+use crate::reject::{ChangeRefusal, Reject};
 use crate::replica::{Replica, Role};
 
-/// What a replica is, as its own chain says.
+/// A replica's membership status according to its own chain.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Standing {
-    /// Votes in a configuration in play.
+    /// A voter in at least one active configuration.
     Voter,
-    /// Is told everything and counted nowhere.
+    /// Receives the log but does not count toward any quorum.
     Standby,
-    /// Not on its own chain yet: it has to catch up first.
+    /// Has not yet caught up to the change that added it.
     Joining,
-    /// Left, and the change is known to be committed. It never returns.
+    /// Removed by a change that is known to be committed. A removed replica never rejoins.
     Removed,
 }
 
@@ -55,27 +64,29 @@ pub enum Standing {
 pub struct Membership<'a> {
     /// The configuration.
     pub configuration: &'a Configuration,
-    /// The height of the block that brought it. Above a snapshot that is as old: the snapshot's.
+    /// The height of the change that created the configuration. If the replica started from a later snapshot, this is
+    /// the height of the snapshot.
     pub height: Height,
-    /// Whether it can do without who left: before that, no pod and no volume of theirs may go (schedule L5).
+    /// True if the change is settled. The pod and volume of a removed member must be kept until then
+    /// (counterexample "early-removal").
     pub settled: bool,
 }
 
 impl Replica {
-    /// The configuration in force above the own head: the newest that is known.
+    /// Returns the newest configuration on the chain, which may be uncommitted.
     pub fn config(&self) -> &Configuration {
         self.chain.newest()
     }
 
-    /// The newest configuration known to be committed, since when, and whether who left may go.
+    /// Returns the newest configuration known to be committed.
     pub fn membership(&self) -> Membership<'_> {
-        let (height, configuration) = self.in_play().next().expect("one is always in force");
+        let (height, configuration) = self.active_configs().next().expect("a chain always has a configuration");
         let settled = self.chain.proves(height, self.committed.height);
-        let settled = settled || lockstep_types::planted!("settled-at-once");
+        inject!(planted!("settled-at-once"), settled = true);
         Membership { configuration, height, settled }
     }
 
-    /// What this replica is, as its own chain says.
+    /// Returns this replica's membership status according to its own chain.
     pub fn standing(&self) -> Standing {
         let newest = self.config();
         if self.is_counted(self.me) {
@@ -89,105 +100,108 @@ impl Replica {
         }
     }
 
-    /// Everyone to talk to: members from the last settled configuration to the newest, without this replica.
+    /// Returns the other members of all configurations from the last settled one to the newest, including standbys.
     pub fn peers(&self) -> BTreeSet<Slot> {
         let settled = self.chain.proved(self.committed.height);
-        let told = self.chain.configurations_above(settled).flat_map(|(_, configuration)| configuration.members());
-        told.map(|(slot, _)| slot).filter(|slot| *slot != self.me).collect()
+        let members = self.chain.configurations_above(settled).flat_map(|(_, configuration)| configuration.members());
+        members.map(|(slot, _)| slot).filter(|slot| *slot != self.me).collect()
     }
 
-    // Counting.
-
-    /// The highest block known to be committed: by the commit pointer, or because the own chain proves it. Others are told
-    /// this one: a chain may prove to one who left that it left, and to nobody else.
+    /// Returns the highest block known to be committed, from the commit pointer or from a proof in the chain. Replies
+    /// to peers report this block, because a removed member may be the only one whose chain proves the removal.
     pub(crate) fn known_committed(&self) -> BlockRef {
         let proved = self.chain.proved(self.chain.head().height);
         let proved = self.chain.at(proved).filter(|block| block.height > self.committed.height);
         proved.unwrap_or(self.committed)
     }
 
-    /// The configurations in play, oldest first, each with the height of its change.
-    pub(crate) fn in_play(&self) -> impl Iterator<Item = (Height, &Configuration)> {
+    /// Returns the active configurations, oldest first, each with the height of its change.
+    pub(crate) fn active_configs(&self) -> impl Iterator<Item = (Height, &Configuration)> {
         let known = self.known_committed().height;
-        let known = if lockstep_types::planted!("change-before-no-op") { self.chain.head().height } else { known };
+        inject!(planted!("change-before-no-op"), known = self.chain.head().height);
         self.chain.configurations_above(known)
     }
 
-    /// The voters of all configurations in play, without this replica: who is asked, and whose promises count.
-    pub(crate) fn others(&self) -> BTreeSet<Slot> {
-        let voters = self.in_play().flat_map(|(_, configuration)| configuration.voters().keys().copied());
+    /// Returns the other voters of all active configurations.
+    pub(crate) fn other_voters(&self) -> BTreeSet<Slot> {
+        let voters = self.active_configs().flat_map(|(_, configuration)| configuration.voters().keys().copied());
         voters.filter(|slot| *slot != self.me).collect()
     }
 
-    /// Whether `slot` votes in a configuration in play.
+    /// Returns true if `slot` is a voter in an active configuration.
     pub fn is_counted(&self, slot: Slot) -> bool {
-        self.in_play().any(|(_, configuration)| configuration.voter(slot).is_some())
+        self.active_configs().any(|(_, configuration)| configuration.voter(slot).is_some())
     }
 
-    /// Whether this replica may vote, and its vote counts. One that lost blocks which it had acknowledged must not: its word on how
-    /// far the chain goes is in every certificate, and would leave out what others count on it for (schedule S9). It follows,
-    /// acknowledges what it holds, and asks the others for what they have.
-    pub(crate) fn votes(&self) -> bool {
-        self.is_counted(self.me) && self.owed.is_none()
+    /// Returns true if this replica may vote in a view change.
+    ///
+    /// A recovering replica may not. Its vote would understate what it has acknowledged, and a leader could be elected
+    /// without a committed block (counterexample "vote-after-log-loss"). It still follows, acknowledges and fetches.
+    pub(crate) fn can_vote(&self) -> bool {
+        self.is_counted(self.me) && self.recovery_target.is_none()
     }
 
-    /// Whether the others are a quorum of each configuration in play: then what this replica holds is not all that there is.
+    /// Returns true if the other voters form a quorum without this replica.
     pub fn is_dispensable(&self) -> bool {
-        self.is_quorum(&self.others())
+        self.is_quorum(&self.other_voters())
     }
 
-    /// The rank that its head must reach before this replica votes again, if it lost blocks that it had acknowledged.
+    /// If this replica lost acknowledged blocks, returns the rank that its head must reach before it votes again.
+    // RENAME: recovery_target
     pub fn owed(&self) -> Option<(View, Height)> {
-        self.owed
+        self.recovery_target
     }
 
-    /// Whether this replica may call for a view of its own accord. One that its newest configuration leaves out never does: it
-    /// answers those who stay, and they are enough to begin, since one of them is in every quorum of the new configuration.
-    /// Nor does one that is fenced: of a quorum, whoever else is in it may, and learns from its answers what it lacks for that.
-    pub(crate) fn stands(&self) -> bool {
+    /// Returns true if this replica may start an election, and should keep leading if it leads.
+    ///
+    /// A fenced replica may not, and neither may one that the newest configuration removes. Both still vote. Any other
+    /// voter in their quorum can start the election, and learns from their pre-vote replies which blocks it lacks.
+    pub(crate) fn is_electable(&self) -> bool {
         self.config().voter(self.me).is_some() && !self.fenced
     }
 
-    /// Whether these slots are a quorum of each configuration in play (schedule S4).
+    /// Returns true if `slots` contains a quorum of each active configuration.
     pub fn is_quorum(&self, slots: &BTreeSet<Slot>) -> bool {
-        self.in_play().all(|(_, configuration)| configuration.is_quorum(slots.iter().copied()))
+        self.active_configs().all(|(_, configuration)| configuration.is_quorum(slots.iter().copied()))
     }
 
-    /// The greatest value that a quorum of each configuration in play has reached.
+    /// Returns the highest value that a quorum of each active configuration has reached.
     pub(crate) fn reached<T: Ord + Default + Copy>(&self, reached: impl Fn(Slot) -> Option<T>) -> T {
-        let each = self.in_play().map(|(_, configuration)| configuration.reached_by_quorum(&reached));
-        each.min().expect("one is always in force")
+        let each = self.active_configs().map(|(_, configuration)| configuration.reached_by_quorum(&reached));
+        each.min().expect("a chain always has a configuration")
     }
 
-    /// The greatest height that a quorum of each configuration has acknowledged, from the last known to be committed to the
-    /// one in force at that height: what stands at or below a change needs no vote of what the change brings (schedule S4).
+    /// Returns the highest height that has enough acknowledgements to commit. A configuration counts only for the
+    /// blocks above the change that created it.
     pub(crate) fn acknowledged_by_quorums(&self, acknowledged: impl Fn(Slot) -> Option<Height>) -> Height {
-        let mut in_play = self.in_play();
-        let (_, oldest) = in_play.next().expect("one is always in force");
+        let mut active_configs = self.active_configs();
+        let (_, oldest) = active_configs.next().expect("a chain always has a configuration");
         let mut reached = oldest.reached_by_quorum(&acknowledged);
-        for (change, configuration) in in_play {
+        for (change, configuration) in active_configs {
             reached = reached.min(configuration.reached_by_quorum(&acknowledged).max(change));
         }
         reached
     }
 
-    // Whom to believe.
-
-    /// Whether a message of this sender would be heard, for messages that the host adds to those of the rules.
+    /// Returns true if messages from this sender are accepted. The host applies the same check to its own peer
+    /// messages.
+    // RENAME: accepts_from
     pub fn hears(&self, from: Slot, epoch: Epoch) -> bool {
-        self.admit(from, epoch).is_ok()
+        self.check_sender(from, epoch).is_ok()
     }
 
-    /// Believes the sender of a message to be a member, or says why not; and whether it is ahead in changes. Epochs may differ. Who is unknown here and ahead in
-    /// changes joined while this replica was away (schedule S5): in the crash model nobody lies about that.
-    pub(crate) fn admit(&self, from: Slot, epoch: Epoch) -> Result<bool, Reject> {
+    /// Checks that the sender of a message is a member, and returns whether its epoch is newer than the local one.
+    ///
+    /// An unknown sender with a newer epoch and an unassigned slot is accepted. It joined while this replica was away,
+    /// and may now be the leader. In the crash fault model, peers do not lie about their epoch.
+    pub(crate) fn check_sender(&self, from: Slot, epoch: Epoch) -> Result<bool, Reject> {
         let newest = self.config();
         let ahead = epoch > newest.epoch();
         let settled = self.chain.proved(self.committed.height);
-        let mut told = self.chain.configurations_above(settled);
+        let mut configurations = self.chain.configurations_above(settled);
         if from == self.me {
             Err(Reject::UnknownSlot { slot: from })
-        } else if told.any(|(_, configuration)| configuration.member(from).is_some()) {
+        } else if configurations.any(|(_, configuration)| configuration.member(from).is_some()) {
             Ok(ahead)
         } else if newest.is_removed(from) {
             Err(Reject::Removed { slot: from })
@@ -198,8 +212,8 @@ impl Replica {
         }
     }
 
-    /// The configuration in force above a block, given the one in force at it; none if the block does not belong there.
-    /// A block with a change has no commands.
+    /// Validates a block against the configuration in force at its height. Returns `None` if the block is invalid, and
+    /// otherwise the configuration that its change creates, if it has one. A block with a change must have no commands.
     pub(crate) fn configuration_after(
         &self,
         configuration: &Configuration,
@@ -207,51 +221,54 @@ impl Replica {
     ) -> Option<Option<Configuration>> {
         let header = block.header();
         let empty = header.change.is_none() || *block.body() == encode_body(&[]);
-        let belongs = header.service == self.service && empty && admits(configuration, header);
-        belongs.then(|| header.change.and_then(|change| configuration.apply(&change).ok()))
+        let is_valid = header.service == self.service && empty && admits(configuration, header);
+        is_valid.then(|| header.change.and_then(|change| configuration.apply(&change).ok()))
     }
 
-    // Changing.
-
-    /// The change above what is committed, if there is one: nothing is proposed above it.
+    /// Returns the height of the uncommitted change, if there is one. The leader proposes nothing above it.
     pub(crate) fn change_in_flight(&self) -> Option<Height> {
         let newest = self.chain.newest_since();
-        let newest = if lockstep_types::planted!("two-changes") { Height::ZERO } else { newest };
+        inject!(planted!("two-changes"), newest = Height::ZERO);
         (newest > self.committed.height).then_some(newest)
     }
 
-    /// Proposes a change of membership, on a leader whose no-op is committed (PROTOCOL §5, the single-server bug of 2015).
+    /// Proposes a membership change.
     pub(crate) fn change(
         &mut self,
         now: Moment,
         change: Change,
         expected: Epoch,
-        doubted: &BTreeSet<Slot>,
+        suspects: &BTreeSet<Slot>,
         out: &mut Effects,
     ) -> Result<(), Reject> {
         if let (Role::Leader(_), Some(height)) = (&self.role, self.change_in_flight()) {
             return Err(Reject::Change(ChangeRefusal::InFlight { height }));
         }
-        let begins = lockstep_types::planted!("change-before-no-op") && matches!(self.role, Role::Leader(_));
-        if !self.can_change() && !begins {
-            return Err(Reject::NotNow);
+        // The change must wait for the no-op. Otherwise it could compete with an uncommitted change of an earlier
+        // leader, and the two configurations could have disjoint quorums (Ongaro's 2015 single-server change bug).
+        let ready = self.can_change();
+        inject!(planted!("change-before-no-op"), ready = matches!(self.role, Role::Leader(_)));
+        if !ready {
+            return Err(Reject::NotReady);
         }
-        self.refusal(now, &change, expected, doubted).map_err(Reject::Change)?;
+        self.check_change(now, &change, expected, suspects).map_err(Reject::Change)?;
         out.proposed = Some(self.extend(now, encode_body(&[]), self.chain.log_time(), Some(change), out));
         Ok(())
     }
 
-    /// Whether the change may be proposed now, or why not. Who is doubted is not fit: else the good ones could go until the one in
-    /// doubt is a quorum of itself.
-    fn refusal(
+    /// Checks that a change is valid and leaves the service with a healthy quorum.
+    ///
+    /// Members suspected of divergence do not count as healthy. Otherwise the correct replicas could be removed until
+    /// the suspect is a quorum on its own.
+    fn check_change(
         &self,
         now: Moment,
         change: &Change,
         expected: Epoch,
-        doubted: &BTreeSet<Slot>,
+        suspects: &BTreeSet<Slot>,
     ) -> Result<(), ChangeRefusal> {
-        let is_fit = |slot: Slot| !doubted.contains(&slot) && self.is_caught_up(slot, now);
-        // Whoever asks may have slept for long: what was right for other members is not judged by these.
+        let is_fit = |slot: Slot| !suspects.contains(&slot) && self.is_caught_up(slot, now);
+        // The request may be stale. A change that was safe for an earlier membership may be harmful now.
         let epoch = self.config().epoch();
         if expected != epoch {
             return Err(ChangeRefusal::OtherEpoch { expected, now: epoch });
@@ -275,33 +292,39 @@ impl Replica {
         Ok(())
     }
 
-    /// On the leader: whether a member was heard within the election time and acknowledged, in this view, what was committed an
-    /// election time ago at most. In time, as in Raft's dissertation §4.2.1, and not in blocks: a leader that commits alone, or
-    /// with one that is near, is always ahead of one that is far.
+    /// On the leader, returns true if a member has responded recently and has acknowledged, in this view, the blocks
+    /// that were committed about one election timeout ago.
+    ///
+    /// The lag is measured in time, as in the Raft thesis §4.2.1. A limit in blocks would exclude a distant member
+    /// forever, because a leader that commits without it is always ahead.
     fn is_caught_up(&self, slot: Slot, now: Moment) -> bool {
         let Some((acknowledged, recent)) = self.acknowledged(slot, now) else { return false };
-        let past = match &self.role {
-            Role::Leader(Leading { past: (_, [older, _]), .. }) => *older,
+        let required = match &self.role {
+            Role::Leader(LeaderState { commit_samples: (_, [older, _]), .. }) => *older,
             Role::Follower(_) | Role::Candidate(_) => return false,
         };
-        recent && acknowledged > Height::ZERO && acknowledged >= past
+        recent && acknowledged > Height::ZERO && acknowledged >= required
     }
 
-    /// A leader makes a committed change stick: it adds empty blocks until its chain proves the change by itself; or, if it
-    /// is itself the one that left, gives the lead to one that stays.
-    pub(crate) fn settle(&mut self, now: Moment, out: &mut Effects) {
-        if !self.leads_for_good() || self.change_in_flight().is_some() {
+    /// Runs on the leader whenever no change is in flight. A leader that is removed or fenced transfers leadership if
+    /// it can. Otherwise the leader proposes empty blocks until its chain proves the newest change.
+    pub(crate) fn settle_membership(&mut self, now: Moment, out: &mut Effects) {
+        if !self.no_op_committed() || self.change_in_flight().is_some() {
             return;
         }
-        // One that was heard in this view: who is down would take the lead and keep it, for nobody else may call for a view. Nor one that
-        // lacks too much to lead: it would give the lead back.
+        // The target must have acknowledged a block in this view, because a dead target would leave the service without
+        // a leader. It must also be nearly caught up, or it would pass leadership back.
         let least =
             Height::new(self.chain.head().height.get().saturating_sub(self.options.lead_lag)).max(Height::ZERO.next());
         let target = self.best_target(now, least);
-        // One that is fenced and alone has nobody to take it: it goes on, or it would begin one view after the other. Who else was fenced
-        // when this view began may be healed some time later.
-        if !self.stands() && target != self.me && (!self.doubted.contains(&target) || self.leads_long(now)) {
-            // The commit pointer first: who has it needs this replica no more.
+        // A fenced leader without a target keeps leading, since a view change would only elect it again. A target that
+        // was fenced when it last voted is tried only after a while, when it may have recovered.
+        if !self.is_electable()
+            && target != self.me
+            && (!self.fenced_peers.contains(&target) || self.may_retry_fenced(now))
+        {
+            // Send the commit pointer first. A voter that knows of the committed removal does not need this replica's
+            // vote.
             self.heartbeat(out);
             self.hand_over_now(now, target, out);
             return;
@@ -312,23 +335,24 @@ impl Replica {
         }
     }
 
-    /// After each step: whoever came is told from now on, whoever left and is settled no more.
-    pub(crate) fn mind_members(&mut self) {
+    /// Updates the per-peer state after a step that added a member or settled a removal.
+    pub(crate) fn update_peers(&mut self) {
         let settled = self.chain.configuration_above(self.chain.proved(self.committed.height)).epoch();
-        let told = (settled, self.config().epoch());
-        if self.told == told {
+        let epochs = (settled, self.config().epoch());
+        if self.peer_epochs == epochs {
             return;
         }
-        self.told = told;
+        self.peer_epochs = epochs;
         let peers = self.peers();
-        if let Role::Leader(leading) = &mut self.role {
-            leading.progress.retain(|slot, _| peers.contains(slot));
+        if let Role::Leader(leader) = &mut self.role {
+            leader.progress.retain(|slot, _| peers.contains(slot));
             for slot in &peers {
-                leading.progress.entry(*slot).or_insert_with(Progress::default);
+                leader.progress.entry(*slot).or_insert_with(Progress::default);
             }
         }
+        // Keep the votes of unassigned slots. They belong to members that this replica has yet to learn of.
         let next = self.config().next_slot();
-        self.timeouts.retain(|slot, _| peers.contains(slot) || *slot >= next);
-        self.doubted.retain(|slot| peers.contains(slot) || *slot >= next);
+        self.peer_votes.retain(|slot, _| peers.contains(slot) || *slot >= next);
+        self.fenced_peers.retain(|slot| peers.contains(slot) || *slot >= next);
     }
 }

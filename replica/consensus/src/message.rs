@@ -1,127 +1,130 @@
-//! What replicas say to each other. Every message prints on one line.
+//! The messages that replicas exchange.
 
 use alloc::vec::Vec;
 use core::fmt;
 
 use lockstep_types::{Block, BlockRef, Digest, Epoch, Height, Slot, SnapshotRef, View};
 
-/// A message with its receiver. The sender is whoever steps; transports authenticate it.
+/// An outgoing message. The transport tells the recipient who sent it.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Envelope {
-    /// The receiver.
+    /// The recipient.
     pub to: Slot,
-    /// The sender's configuration.
+    /// The epoch of the sender's newest configuration.
     pub epoch: Epoch,
-    /// What is said.
+    /// The message.
     pub message: Message,
 }
 
-/// From, to, and in which part of the protocol:
+/// A consensus message. Its `Display` form fits on one line.
 ///
-/// | message | from → to | part |
+/// | Message | Direction | Purpose |
 /// |---|---|---|
-/// | `Propose`, `Heartbeat` | leader → all members | normal case |
-/// | `Ack`, `HeartbeatReply` | follower → leader | normal case, reads |
-/// | `PreCheck`, `PreCheckReply` | one who suspects ↔ all voters | leaving a view |
-/// | `HandOver` | leader → all voters | leaving a view |
-/// | `Timeout` | one who left → all voters | leaving a view |
-/// | `Fetch`, `Fetched` | one who lags ↔ anyone | catch-up |
+/// | `Propose`, `Heartbeat` | leader → all members | replication, reads |
+/// | `Ack`, `HeartbeatReply` | follower → leader | replication, reads |
+/// | `PreCheck`, `PreCheckReply` | voter ↔ all voters | pre-vote |
+/// | `HandOver` | leader → all voters | leadership transfer |
+/// | `Timeout` | candidate → all voters | view change |
+/// | `Fetch`, `Fetched` | lagging replica ↔ any peer | catch-up |
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Message {
-    /// A block of the leader of `view`, which extends the leader's chain.
+    /// A new block that extends the leader's chain.
     Propose {
-        /// The leader's view, and the block's.
+        /// The leader's view, which is also the block's.
         view: View,
         /// The block.
         block: Block,
         /// The leader's commit pointer.
         committed: BlockRef,
     },
-    /// The leader lives; and what it has.
+    /// Shows that the leader is alive, and lets followers detect missing blocks.
     Heartbeat {
         /// The leader's view.
         view: View,
-        /// Counts up within the view; confirms reads that arrived before it began (PROTOCOL §6).
+        /// The heartbeat round, which increases within the view. Replies confirm the reads that arrived before it.
         round: u64,
         /// The leader's head.
         head: BlockRef,
         /// The leader's commit pointer.
         committed: BlockRef,
-        /// The highest height that the receiver acknowledged in this view, as the leader knows it.
+        /// The highest height that the leader has seen the recipient acknowledge in this view.
         acknowledged: Height,
     },
-    /// The sender is in `view` and has left it for no other. Promises nothing about its disk.
+    /// Confirms that the sender is still in `view`. It implies nothing about the sender's disk.
     HeartbeatReply {
         /// The leader's view.
         view: View,
-        /// The round answered.
+        /// The round of the heartbeat.
         round: u64,
     },
-    /// Every block up to this one is durable here. Cumulative.
+    /// Acknowledges that a block and all blocks below it are durable on the sender.
     Ack {
-        /// The view in which this is said.
+        /// The sender's view.
         view: View,
-        /// The last block covered.
+        /// The height of the block.
         height: Height,
-        /// Its hash: counted only if it stands on the leader's own chain.
+        /// The hash of the block. The leader counts the acknowledgement only if the block is on its own chain.
         hash: Digest,
         /// The height that the sender has applied.
         applied: Height,
-        /// The rolling execution digest there.
+        /// The rolling execution digest at `applied`.
         digest: Digest,
     },
-    /// Would you leave your view for this one? Changes nothing.
+    /// A pre-vote request: asks whether the recipient would vote for a view change. It changes no state.
     PreCheck {
-        /// A view above the sender's.
+        /// The proposed view, which is above the sender's current view.
         view: View,
     },
-    /// The answer, and what a partitioned replica can learn from it.
+    /// The reply to a pre-vote request. It also lets a replica that is cut off from the leader catch up.
     PreCheckReply {
-        /// The view that was asked about.
+        /// The view in the request.
         view: View,
-        /// The replier has no leader that it hears.
+        /// True if the sender grants the pre-vote.
         would_leave: bool,
-        /// The highest view that the replier knows to have begun.
+        /// The highest view that the sender knows to have started.
         current: View,
-        /// The replier's head: the best one is asked to lead.
+        /// The sender's last durable block. The voter with the best one is nominated as leader.
         head: BlockRef,
-        /// The replier's commit pointer: a chain to catch up with when the leader cannot be heard.
+        /// The last block that the sender knows to be committed.
         committed: BlockRef,
-        /// The replier's state is in doubt: it is not asked to lead.
+        /// True if the sender is fenced. Other voters are then preferred as leader.
         fenced: bool,
     },
-    /// The leader of `view` asks all to leave it for `next`. Promises nothing, so a hung disk can say it too.
+    /// The leader of `view` asks all voters to vote for `next`. The message depends on no write, so a leader with a
+    /// hung disk can send it.
     HandOver {
         /// The sender's view.
         view: View,
-        /// The view to enter; its leader is the target.
+        /// The view to enter. Its leader is the target of the transfer.
         next: View,
     },
-    /// The sender left every view below `view` and acknowledges nothing in them any more. Durable before it is sent.
+    /// A vote for `view`. The sender acknowledges no more blocks in lower views. The vote is durable before it is sent.
     Timeout {
         /// The view to enter.
         view: View,
-        /// The sender's rank: the last block that it queued for its disk before this promise (schedule S2).
+        /// The sender's head. It ranks at least as high as any block that the sender has acknowledged
+        /// (counterexample "understated-vote").
         rank: BlockRef,
-        /// Heights below the rank that the sender cannot read.
+        /// Heights below `rank` that the sender cannot read. Always empty, because a replica with missing blocks does
+        /// not vote.
         faults: Vec<Height>,
-        /// The sender's state is in doubt: it leads only if nobody else can.
+        /// True if the sender is fenced. It then leads only if no other voter can.
         fenced: bool,
     },
-    /// Send what follows.
+    /// Requests the blocks that follow a block that the sender has, the anchor.
     Fetch {
-        /// The last height that the asker holds.
+        /// The height of the anchor.
         after: Height,
-        /// Its hash there.
+        /// The hash of the anchor.
         anchor: Digest,
-        /// The block to reach.
+        /// The block that the sender wants to reach.
         tip: BlockRef,
     },
-    /// Blocks that follow the anchor on the chain of `tip`, or that are committed.
+    /// The reply to `Fetch`: blocks up to the tip if the sender has it, and otherwise only committed blocks.
     Fetched {
-        /// The anchor's height, as asked.
+        /// The height of the anchor in the request.
         after: Height,
-        /// Consecutive blocks from `after + 1`, or why there are none.
+        /// Consecutive blocks starting at `after + 1`, or the reason why there are none.
         blocks: Result<Vec<Block>, FetchRefusal>,
         /// The sender's commit pointer.
         committed: BlockRef,
@@ -129,8 +132,8 @@ pub enum Message {
 }
 
 impl Message {
-    /// The highest round of a view that this message would make its receiver remember.
-    pub(crate) fn names_round(&self) -> Option<u64> {
+    /// Returns the highest view round that the recipient might store because of this message.
+    pub(crate) fn highest_round(&self) -> Option<u64> {
         match self {
             Message::Propose { view, .. } | Message::Heartbeat { view, .. } | Message::PreCheck { view } => {
                 Some(view.round)
@@ -145,16 +148,17 @@ impl Message {
     }
 }
 
-/// Why a [`Message::Fetch`] brought nothing.
+/// The reason why a [`Message::Fetch`] returned no blocks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum FetchRefusal {
-    /// The anchor does not stand on the sender's chain.
+    /// The sender has a different block at the anchor's height.
     Diverged,
-    /// The sender has nothing above the anchor that it may serve.
+    /// The sender has no blocks to serve above the anchor.
     Nothing,
-    /// The sender's log begins above the anchor. What it offers instead holds the state there, and the log goes on from it.
+    /// The sender has compacted its log beyond the anchor and offers a snapshot instead.
+    // RENAME: Compacted
     Forgotten {
-        /// A snapshot that a quorum agrees on.
+        /// A snapshot that a quorum agrees on. The sender's log continues from its block.
         snapshot: SnapshotRef,
     },
 }
@@ -164,7 +168,7 @@ impl fmt::Display for FetchRefusal {
         match self {
             FetchRefusal::Diverged => f.write_str("diverged"),
             FetchRefusal::Nothing => f.write_str("nothing"),
-            FetchRefusal::Forgotten { snapshot } => write!(f, "forgotten, {snapshot}"),
+            FetchRefusal::Forgotten { snapshot } => write!(f, "compacted, {snapshot}"),
         }
     }
 }

@@ -1,39 +1,54 @@
-//! The state of a replica, the one entrance to it, and what all roles share.
+//! The state of a replica, its entry point [`Replica::step`], and the operations that all roles share.
+//!
+//! A replica has one of three roles in its current view:
+//!
+//! - A follower accepts blocks from the view's leader. Replicas normally start in this role.
+//! - A candidate has voted for the view and waits for it to start. Unlike in Raft, every replica that has voted is a
+//!   candidate, not only the nominated leader.
+//! - The leader has collected a certificate for the view and proposes blocks.
+//!
+//! Writes are asynchronous. The core numbers each record that it asks the host to persist, and updates its state in
+//! memory immediately. A message that vouches for a record is tagged with that number, and the host holds it back until
+//! the record is durable. Records become durable in order, so one number covers all earlier records.
 
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use lockstep_types::{
-    Block, BlockHeader, BlockRef, Configuration, Digest, Epoch, Height, LogTime, ServiceId, Slot, SnapshotRef, View,
-    limits,
-};
+use lockstep_types::{Block, BlockRef, Digest, Epoch, Height, ServiceId, Slot, SnapshotRef, View, limits};
 
-use crate::catching_up::CatchUp;
+use crate::catch_up::CatchUp;
 use crate::chain::Chain;
-use crate::effects::{Effects, Input, Moment, Promise, Record, RecordSeq, Reject};
-use crate::following::Following;
-use crate::leading::Leading;
-use crate::leaving::Waiting;
+use crate::effects::{Effects, Input, Moment, Record, RecordSeq};
+use crate::follower::FollowerState;
+use crate::leader::LeaderState;
 use crate::message::{Envelope, Message};
+use crate::planted::invariant;
+use crate::recovered::Recovered;
+use crate::reject::Reject;
+use crate::view_change::CandidateState;
 
-/// Rounds that a message may be ahead. No service counts that far between two messages; a peer that says so is wrong, and a
-/// promise to enter such a view could never be taken back.
+/// The maximum number of rounds by which a message may be ahead of the current view. No correct peer gets that far
+/// ahead, and a vote for such a view could never be undone.
 const ROUNDS_AHEAD: u64 = 1 << 32;
 
-/// Times, in microseconds, and bounds. All replicas of a service use the same.
+/// Timeouts and limits. Durations are in microseconds unless noted. All replicas of a service use the same values.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Options {
-    /// Between two heartbeats of a leader.
+    /// The interval between a leader's heartbeats.
     pub heartbeat: u64,
-    /// Without a leader's word for this long, a replica suspects; a leader without a quorum's steps down.
-    /// At least four heartbeats.
+    /// The election timeout. A follower that has not heard from its leader for this long starts a pre-vote, and a
+    /// leader that has not heard from a quorum steps down. Must be at least four heartbeat intervals.
     pub election: u64,
-    /// Blocks of its own view that a leader may have above max(committed, where the view began) (schedule L1). At least 1.
+    /// The maximum number of uncommitted blocks of its own view that a leader may have. Blocks of earlier views do not
+    /// count (counterexample "full-window"). Must be at least 1.
     pub window: u64,
-    /// Blocks that a leader-to-be may lack; with more it asks the one that has them to lead.
+    /// The maximum number of blocks that a nominated leader fetches. If it lacks more, it nominates a voter that has
+    /// them.
     pub lead_lag: u64,
-    /// A leader whose oldest own write takes longer hands over (schedule L4): its disk hangs.
+    /// The time after which a pending write counts as hung. A leader then transfers leadership to a voter with a faster
+    /// disk (counterexample "contact-vs-progress").
     pub slow_disk: u64,
-    /// Milliseconds that log time may run ahead of the leader's own monotonic progress, per block (schedule M4).
+    /// The milliseconds per block by which log time may advance faster than the leader's monotonic clock
+    /// (counterexample "clock-jump").
     pub slew_ms: u64,
 }
 
@@ -50,194 +65,96 @@ impl Default for Options {
     }
 }
 
-/// What the disk held at the start of the process: a snapshot, or none, and the write-ahead log.
-#[derive(Clone, Debug)]
-pub struct Recovered {
-    chain: Chain,
-    /// The last block of the log, on the chain or not.
-    last: Option<BlockRef>,
-    committed: BlockRef,
-    timeout: Option<View>,
-    lead: Option<View>,
-    owed: Option<(View, Height)>,
-}
-
-impl Recovered {
-    /// Starts with the configuration of the genesis: a new service, or one without a snapshot.
-    pub fn new(genesis: Configuration) -> Self {
-        Recovered {
-            chain: Chain::new(genesis),
-            last: None,
-            committed: BlockRef::GENESIS,
-            timeout: None,
-            lead: None,
-            owed: None,
-        }
-    }
-
-    /// Starts above the block of a durable snapshot, whose log time is `log_time`; `configuration` is in force above it.
-    pub fn above(base: BlockRef, log_time: LogTime, configuration: Configuration) -> Self {
-        Recovered {
-            chain: Chain::above(base, log_time, configuration),
-            last: None,
-            committed: base,
-            timeout: None,
-            lead: None,
-            owed: None,
-        }
-    }
-
-    /// Takes in a block, in the order of the log. Returns whether it is on the chain now. Above a snapshot others are no
-    /// wonder: what the snapshot stands for, and blocks that never committed and whose replaced parents are gone.
-    pub fn block(&mut self, header: &BlockHeader, hash: Digest) -> bool {
-        self.last = Some(BlockRef { view: header.view, height: header.height, hash });
-        let fits = header.height > self.chain.base().height
-            && self
-                .chain
-                .at(header.height.prev())
-                .is_some_and(|below| below.hash == header.parent && below.view <= header.view)
-            && self.chain.admits(header);
-        if fits {
-            self.chain.put(header, hash);
-        }
-        fits
-    }
-
-    /// The last block of the log, if the chain should end with it and does not: then blocks in between are missing. One that
-    /// is no higher than the snapshot never committed, or the snapshot stands for it; so is one that ranks below it.
-    pub fn missing(&self) -> Option<BlockRef> {
-        self.last.filter(|last| !self.accounts_for(*last))
-    }
-
-    /// Whether a block that was written is on the chain, or does not count beside the snapshot that it stands on.
-    pub fn accounts_for(&self, written: BlockRef) -> bool {
-        let base = self.chain.base();
-        self.chain.holds(written) || written.height <= base.height || written.rank() <= base.rank()
-    }
-
-    /// Takes in that a snapshot of this block took the place of the log, in the order of the log.
-    pub fn base(&mut self, block: BlockRef) {
-        self.last = Some(block);
-    }
-
-    /// Takes in that this block is committed: a snapshot of it is durable. Returns false if it is not on the chain.
-    #[must_use]
-    pub fn committed(&mut self, block: BlockRef) -> bool {
-        let holds = self.chain.holds(block);
-        if holds && block.height > self.committed.height {
-            self.committed = block;
-        }
-        holds
-    }
-
-    /// Takes in a promise, in the order of the log or from its second copy. The highest of each kind counts.
-    pub fn promise(&mut self, promise: Promise) {
-        match promise {
-            Promise::Timeout(view) => self.timeout = self.timeout.max(Some(view)),
-            Promise::Lead(view) => self.lead = self.lead.max(Some(view)),
-        }
-    }
-
-    /// Takes in that this replica acknowledged blocks up to this rank, and may have lost some of them to a damaged disk. It votes
-    /// for nobody until its head ranks as high again.
-    pub fn owes(&mut self, rank: (View, Height)) {
-        self.owed = self.owed.max(Some(rank));
-    }
-
-    /// What [`Self::owes`] said, if the chain does not reach it yet.
-    pub fn owed(&self) -> Option<(View, Height)> {
-        self.owed.filter(|owed| self.chain.head().rank() < *owed)
-    }
-
-    /// The chain so far.
-    pub fn chain(&self) -> &Chain {
-        &self.chain
-    }
-}
-
-/// What a replica is in its current view, for status and metrics.
+/// A replica's role in its current view, for status and metrics.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum RoleName {
-    /// Appends what the leader says, or waits to hear one.
+    /// Follows the leader, or waits to hear from one.
     Follower,
-    /// Left its view, waits for the next one.
+    /// Has voted for a view change and waits for the new view to start.
     Candidate,
-    /// Leads.
+    /// Leads the view.
     Leader,
 }
 
-/// One member of a service: a voter, a standby, or one that is about to join.
+/// The consensus state of one member: a voter, a standby, or a replica that is about to join.
 ///
-/// Invariants: committed ≤ head; the current view is never below the head's header view, the newest Timeout or the newest
-/// Lead; it never decreases, also over restarts.
+/// Every step checks these invariants:
+///
+/// - The view never decreases, and is never below the view of the head or of the newest vote.
+/// - The commit pointer never moves back and always names a block on the chain.
+/// - A committed block is never replaced.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Replica {
     pub(crate) service: ServiceId,
     pub(crate) me: Slot,
     pub(crate) options: Options,
     pub(crate) chain: Chain,
-    /// Always on the chain.
+    /// The commit pointer: the last block known to be committed. It is not persisted.
     pub(crate) committed: BlockRef,
-    /// Max(newest Timeout, header view of the head, newest Lead, highest leader heard).
+    /// The current view: the highest that this replica has voted for, has led, or knows to have started.
     pub(crate) view: View,
-    /// The newest `Timeout` queued for the disk, and its record.
-    pub(crate) left_for: Option<(View, RecordSeq)>,
-    /// The number of the last record queued.
+    /// The view of this replica's newest vote, and the record that persists it.
+    pub(crate) vote: Option<(View, RecordSeq)>,
+    /// The last record handed to the host.
     pub(crate) queued: RecordSeq,
-    /// The number of the last record known to be durable.
+    /// The last record known to be durable.
     pub(crate) durable: RecordSeq,
-    /// Blocks queued and not known to be durable, lowest first: record, block, when queued.
-    pub(crate) undurable: VecDeque<(RecordSeq, BlockRef, Moment)>,
-    /// The highest Timeout heard from each other voter, with its rank.
-    pub(crate) timeouts: BTreeMap<Slot, (View, BlockRef)>,
-    /// Whose newest Timeout said that its state is in doubt.
-    pub(crate) doubted: BTreeSet<Slot>,
+    /// The blocks that are not durable yet, lowest first, each with its record and the time when it was queued.
+    pub(crate) unsynced: VecDeque<(RecordSeq, BlockRef, Moment)>,
+    /// The highest vote received from each peer: the view and the peer's head.
+    pub(crate) peer_votes: BTreeMap<Slot, (View, BlockRef)>,
+    /// The peers whose latest vote reported that they are fenced.
+    pub(crate) fenced_peers: BTreeSet<Slot>,
+    /// The last height that the host has applied, and the execution digest there.
     pub(crate) applied: (Height, Digest),
-    /// When the head's log time was taken on, for the slew rule.
+    /// The time when the head was appended. It limits how far the next block's log time may advance.
     pub(crate) head_since: Moment,
     pub(crate) catch_up: Option<CatchUp>,
-    /// The newest snapshot that this replica may serve.
+    /// The snapshot offered to peers that need compacted blocks.
     pub(crate) offer: Option<SnapshotRef>,
-    /// The record that says which snapshot took the place of the log; what is said of the head waits for it.
-    pub(crate) based: RecordSeq,
-    /// The snapshot that the host was asked for.
+    /// The [`Record::Base`] of the last installed snapshot. Messages that vouch for the head wait for it.
+    pub(crate) base_record: RecordSeq,
+    /// The snapshot that the host is installing.
     pub(crate) installing: Option<SnapshotRef>,
-    /// The host's state is in doubt: see [`Input::Fence`].
+    /// See [`Input::Fence`].
     pub(crate) fenced: bool,
-    /// The rank up to which blocks were acknowledged that may be lost here; none once the head ranks as high.
-    pub(crate) owed: Option<(View, Height)>,
-    /// The epochs, settled and newest, between which members are told.
-    pub(crate) told: (Epoch, Epoch),
+    /// The rank of the highest block that this replica may have acknowledged and then lost. Set only at startup, and
+    /// cleared when the head reaches it.
+    pub(crate) recovery_target: Option<(View, Height)>,
+    /// The settled and the newest epoch when the per-peer state was last updated.
+    pub(crate) peer_epochs: (Epoch, Epoch),
     pub(crate) role: Role,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Role {
-    Follower(Following),
-    Candidate(Waiting),
-    Leader(Leading),
+    Follower(FollowerState),
+    Candidate(CandidateState),
+    Leader(LeaderState),
 }
 
 impl Replica {
-    /// Starts a member from what its disk held: [`Recovered::new`] for an empty one. Nothing above its snapshots is committed as
-    /// far as it knows: it learns that again from its peers.
+    /// Starts a replica from its durable state. Use [`Recovered::new`] for an empty disk. The commit pointer starts at
+    /// the newest snapshot, and the replica learns the rest from its peers.
     ///
-    /// `me` is the slot of the genesis, or the one that a committed [`lockstep_types::Change::AddStandby`] gave. It need not
-    /// be on the own chain yet: what this replica is there, see [`Self::standing`], it learns as it catches up.
+    /// `me` is the slot assigned by the genesis or by a committed [`lockstep_types::Change::AddStandby`]. The replica's
+    /// own chain need not contain that change yet; see [`Self::standing`].
     pub fn start(service: ServiceId, me: Slot, options: Options, recovered: Recovered, now: Moment) -> Self {
         let head = recovered.chain.head();
-        let owed = recovered.owed();
-        let promised = [recovered.timeout, recovered.lead, owed.map(|(view, _)| view)];
-        let view = promised.into_iter().flatten().fold(head.view, View::max);
-        let left_for = recovered.timeout.map(|view| (view, RecordSeq::ZERO));
-        // Who led, or was about to lead, its own current view never does so again (schedule S1): it starts as a follower of
-        // itself and leaves with the first step.
-        let waits = recovered.timeout == Some(view) && head.view < view;
-        let role = if waits && view.leader != me {
-            // It promised to leave and found nothing since: its Timeout is sent again (schedule L3).
-            Role::Candidate(Waiting::since(now))
+        let recovery_target = recovered.owed();
+        let persisted = [recovered.timeout, recovered.lead, recovery_target.map(|(view, _)| view)];
+        let view = persisted.into_iter().flatten().fold(head.view, View::max);
+        let vote = recovered.timeout.map(|view| (view, RecordSeq::ZERO));
+        // A replica never resumes leading a view after a restart, because it may have sent blocks that it had not
+        // synced (counterexample "restarted-leader"). It starts as a follower and votes for another view in its first
+        // step.
+        let has_open_vote = recovered.timeout == Some(view) && head.view < view;
+        let role = if has_open_vote && view.leader != me {
+            // The replica voted for this view and has no block of it. The vote may never have been delivered, so it is
+            // sent again (counterexample "lost-timeout").
+            Role::Candidate(CandidateState::since(now))
         } else {
-            Role::Follower(Following::unheard(now))
+            Role::Follower(FollowerState::new(now))
         };
         let base = recovered.chain.base();
         let epoch = recovered.chain.configuration_above(base.height).epoch();
@@ -248,31 +165,33 @@ impl Replica {
             chain: recovered.chain,
             committed: recovered.committed,
             view,
-            left_for,
+            vote,
             queued: RecordSeq::ZERO,
             durable: RecordSeq::ZERO,
-            undurable: VecDeque::new(),
-            timeouts: BTreeMap::new(),
-            doubted: BTreeSet::new(),
+            unsynced: VecDeque::new(),
+            peer_votes: BTreeMap::new(),
+            fenced_peers: BTreeSet::new(),
             applied: (Height::ZERO, Digest::ZERO),
             head_since: now,
             catch_up: None,
             offer: None,
-            based: RecordSeq::ZERO,
+            base_record: RecordSeq::ZERO,
             installing: None,
             fenced: false,
-            owed,
-            told: (epoch, epoch),
+            recovery_target,
+            peer_epochs: (epoch, epoch),
             role,
         };
-        replica.mind_members();
+        replica.update_peers();
         replica
     }
 
-    /// Takes one input. Inputs must come in the order in which they happened, with a time that never runs back.
+    /// Processes one input and any expired timers. Inputs must arrive in the order in which they occurred, and `now`
+    /// must never decrease.
     pub fn step(&mut self, now: Moment, input: Input) -> Effects {
         let mut out = Effects::default();
-        let done = match input {
+        let (previous_view, previous_commit) = (self.view, self.committed);
+        let result = match input {
             Input::Tick => Ok(()),
             Input::Receive { from, epoch, message } => self.receive(now, from, epoch, message, &mut out),
             Input::Propose { body, wall } => self.propose(now, body, wall, &mut out),
@@ -282,7 +201,11 @@ impl Replica {
                 Ok(())
             }
             Input::Applied { height, digest } => {
-                assert!(height <= self.committed.height, "applied {height} beyond committed {}", self.committed.height);
+                assert!(
+                    height <= self.committed.height,
+                    "applied {height} exceeds committed {}",
+                    self.committed.height
+                );
                 self.applied = (height, digest);
                 Ok(())
             }
@@ -296,7 +219,7 @@ impl Replica {
             }
             Input::InstallFailed => {
                 self.installing = None;
-                self.ask_next_peer(now);
+                self.try_next_peer(now);
                 Ok(())
             }
             Input::Fence(fenced) => {
@@ -304,15 +227,15 @@ impl Replica {
                 Ok(())
             }
             Input::Parted(member) => {
-                self.part(now, member);
+                self.on_disconnected(now, member);
                 Ok(())
             }
             Input::Forgot(member) => {
-                self.disbelieve(member);
+                self.discard_votes(member);
                 Ok(())
             }
             Input::Forget(height) => {
-                self.forget(height);
+                self.compact(height);
                 Ok(())
             }
             Input::Read(id) => {
@@ -321,20 +244,40 @@ impl Replica {
             }
             Input::HandOver { target } => self.start_hand_over(now, target),
         };
-        out.rejected = done.err();
-        self.owed = self.owed.filter(|owed| self.chain.head().rank() < *owed);
+        out.rejected = result.err();
+        // Log recovery ends when the head ranks at least as high as the blocks that were lost.
+        self.recovery_target = self.recovery_target.filter(|target| self.chain.head().rank() < *target);
         self.tick(now, &mut out);
-        self.mind_members();
-        assert!(
-            self.committed.height <= self.chain.head().height && self.chain.holds(self.committed),
-            "committed {} is not on the chain up to {}",
-            self.committed,
-            self.chain.head()
-        );
-        assert!(self.view >= self.chain.head().view, "view {} below the head's {}", self.view, self.chain.head().view);
+        self.update_peers();
+        self.check_invariants(previous_view, previous_commit);
         out
     }
 
+    /// Checks the state after a step, in constant time, given the view and the commit pointer before the step.
+    fn check_invariants(&self, previous_view: View, previous_commit: BlockRef) {
+        let (view, head, committed) = (self.view, self.chain.head(), self.committed);
+        assert!(view >= head.view, "view {view} is below the view of head {head}");
+        invariant!(view >= previous_view, "view decreased from {previous_view} to {view}");
+
+        assert!(
+            committed.height <= head.height && self.chain.holds(committed),
+            "committed block {committed} is not on the chain that ends at {head}"
+        );
+        invariant!(committed.height >= previous_commit.height, "commit pointer moved back from {previous_commit}");
+        invariant!(
+            self.chain.holds(previous_commit) || previous_commit.height < self.chain.base().height,
+            "committed block {previous_commit} was replaced"
+        );
+
+        let voted = self.vote.map(|(view, _)| view);
+        match self.role {
+            Role::Follower(_) => invariant!(voted <= Some(view), "follower in view {view} voted for a higher view"),
+            Role::Candidate(_) => invariant!(voted == Some(view), "candidate in view {view} did not vote for it"),
+            Role::Leader(_) => invariant!(view.leader == self.me, "{} leads view {view}", self.me),
+        }
+    }
+
+    /// Validates a peer's message and dispatches it to its handler.
     fn receive(
         &mut self,
         now: Moment,
@@ -343,9 +286,9 @@ impl Replica {
         message: Message,
         out: &mut Effects,
     ) -> Result<(), Reject> {
-        let ahead = self.admit(from, epoch)?;
-        if message.names_round().is_some_and(|round| round > self.view.round.saturating_add(ROUNDS_AHEAD)) {
-            return Err(Reject::FarView { ours: self.view });
+        let ahead = self.check_sender(from, epoch)?;
+        if message.highest_round().is_some_and(|round| round > self.view.round.saturating_add(ROUNDS_AHEAD)) {
+            return Err(Reject::FarView { current: self.view });
         }
         match message {
             Message::Propose { view, block, committed } => self.on_propose(now, from, view, block, committed, out),
@@ -366,7 +309,7 @@ impl Replica {
             }
             Message::HandOver { view, next } => self.on_hand_over(now, from, view, next, out),
             Message::Timeout { view, rank, faults: _, fenced } => {
-                let _ = if fenced { self.doubted.insert(from) } else { self.doubted.remove(&from) };
+                let _ = if fenced { self.fenced_peers.insert(from) } else { self.fenced_peers.remove(&from) };
                 self.on_timeout(now, from, ahead, view, rank, out)
             }
             Message::Fetch { after, anchor, tip } => {
@@ -380,81 +323,88 @@ impl Replica {
     fn tick(&mut self, now: Moment, out: &mut Effects) {
         self.tick_catch_up(now, out);
         match &self.role {
-            Role::Follower(_) => self.tick_following(now, out),
-            Role::Candidate(_) => self.tick_waiting(now, out),
-            Role::Leader(_) => self.tick_leading(now, out),
+            Role::Follower(_) => self.tick_follower(now, out),
+            Role::Candidate(_) => self.tick_candidate(now, out),
+            Role::Leader(_) => self.tick_leader(now, out),
         }
     }
 
-    /// The host must step at this moment at the latest, with [`Input::Tick`] if nothing else happens.
+    /// Returns the time by which the host must step the replica again, with [`Input::Tick`] if nothing else happens.
     pub fn deadline(&self) -> Moment {
         let role = match &self.role {
-            Role::Follower(following) => self.following_deadline(following),
-            Role::Candidate(waiting) => self.waiting_deadline(waiting),
-            Role::Leader(leading) => self.leading_deadline(leading),
+            Role::Follower(follower) => self.follower_deadline(follower),
+            Role::Candidate(candidate) => self.candidate_deadline(candidate),
+            Role::Leader(leader) => self.leader_deadline(leader),
         };
         self.catch_up.as_ref().map_or(role, |catch_up| role.min(catch_up.deadline()))
     }
 
-    // What all roles share: the queue of records, the chain, the commit pointer.
-
+    /// Queues a record for the write-ahead log and returns its position.
     pub(crate) fn persist(&mut self, record: Record, out: &mut Effects) -> RecordSeq {
         self.queued = self.queued.next();
         out.persist.push((self.queued, record));
         self.queued
     }
 
-    /// Appends a block to the chain and queues it; drops what it replaces. Checked by the caller.
+    /// Appends a block to the chain, truncating any blocks at its height and above, and queues it for the disk. The
+    /// caller must have validated the block.
     pub(crate) fn append(&mut self, now: Moment, block: Block, out: &mut Effects) {
         let height = block.height();
         if let Some(own) = self.chain.at(height)
             && own.view == block.view()
         {
-            // One leader a view, one chain a leader: else the rule that all rest on is broken (schedule S1). Halt.
+            // A view has one leader, which proposes one block per height. All safety arguments depend on this, so the
+            // replica halts if it is violated.
             assert!(own.hash == block.hash(), "two blocks at {height} in view {}", own.view);
         }
         assert!(height > self.committed.height, "block {block} would replace committed {}", self.committed);
         self.chain.put(block.header(), block.hash());
-        // What was queued for the same height or above is still written, and then replaced: records are in one queue.
-        self.undurable.retain(|(_, queued, _)| queued.height < height);
+        // Truncated blocks that are already queued still reach the disk. The new block's record follows and replaces
+        // them.
+        self.unsynced.retain(|(_, queued, _)| queued.height < height);
         let reference = block.reference();
         let seq = self.persist(Record::Block(block), out);
-        self.undurable.push_back((seq, reference, now));
+        self.unsynced.push_back((seq, reference, now));
         self.head_since = now;
         self.view = self.view.max(reference.view);
     }
 
-    /// The record after which the head is durable.
+    /// Returns the record that must be durable for the head to be durable.
     pub(crate) fn head_record(&self) -> RecordSeq {
-        self.undurable.back().map_or(self.based, |(seq, _, _)| *seq)
+        self.unsynced.back().map_or(self.base_record, |(seq, _, _)| *seq)
     }
 
-    /// The highest height of the chain that is durable here.
+    /// Returns the highest height of the chain that is durable on this replica.
     pub fn durable_height(&self) -> Height {
-        self.undurable.front().map_or(self.chain.head().height, |(_, block, _)| block.height.prev())
+        self.unsynced.front().map_or(self.chain.head().height, |(_, block, _)| block.height.prev())
     }
 
-    /// Microseconds that the disk has taken so far for the oldest block that it was given, once that is longer than a healthy one takes and
-    /// others have committed it without this one. Where all wait, none is worse than another, until that is slowness no more.
+    /// Returns the microseconds for which the oldest unsynced block has been waiting, if the disk appears to hang.
+    ///
+    /// The threshold is [`Options::slow_disk`] if other replicas have committed the block in the meantime. Otherwise
+    /// all disks may be equally slow, and a much higher threshold applies.
     pub fn disk_hangs_for(&self, now: Moment) -> Option<u64> {
-        /// So many times `slow_disk` no disk takes that works.
+        /// The multiple of `slow_disk` that no working disk needs.
         const HUNG: u64 = 8;
-        let (_, block, since) = self.undurable.front()?;
-        let times = if block.height <= self.committed.height { 1 } else { HUNG };
-        Some(now.since(*since)).filter(|waits| *waits > times * self.options.slow_disk)
+        let (_, block, since) = self.unsynced.front()?;
+        let factor = if block.height <= self.committed.height { 1 } else { HUNG };
+        Some(now.since(*since)).filter(|waited| *waited > factor * self.options.slow_disk)
     }
 
     fn on_durable(&mut self, now: Moment, seq: RecordSeq, out: &mut Effects) {
-        assert!(seq <= self.queued, "durable {seq} beyond queued {}", self.queued);
-        if let Role::Candidate(waiting) = &mut self.role
-            && self.left_for.is_some_and(|(_, left)| left > self.durable && left <= seq)
+        assert!(seq <= self.queued, "durable {seq} exceeds queued {}", self.queued);
+        if let Role::Candidate(candidate) = &mut self.role
+            && self.vote.is_some_and(|(_, record)| record > self.durable && record <= seq)
         {
-            waiting.since = now.plus(2 * now.since(waiting.since));
+            // The vote has just become durable. Other disks may be as slow as this one, so delay the election timeout
+            // by twice the time that the write took. Otherwise every view could time out before its leader has synced.
+            candidate.since = now.plus(2 * now.since(candidate.since));
         }
         self.durable = self.durable.max(seq);
-        while self.undurable.front().is_some_and(|(queued, _, _)| *queued <= seq) {
-            self.undurable.pop_front();
+        while self.unsynced.front().is_some_and(|(queued, _, _)| *queued <= seq) {
+            self.unsynced.pop_front();
         }
+        // The write may complete a quorum of acknowledgements (on a leader) or of votes (on a candidate).
         self.count_acknowledgements(out);
         self.try_to_lead(now, out);
     }
@@ -463,6 +413,7 @@ impl Replica {
         out.send.push(Envelope { to, epoch: self.config().epoch(), message });
     }
 
+    /// Sends a message once record `seq` is durable.
     pub(crate) fn send_after(&self, out: &mut Effects, seq: RecordSeq, to: Slot, message: Message) {
         out.send_after.push((seq, Envelope { to, epoch: self.config().epoch(), message }));
     }

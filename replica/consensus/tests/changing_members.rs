@@ -1,12 +1,12 @@
-//! A seeded search for what the scripts miss: a few replicas, messages lost, doubled and out of order, power cuts, snapshots,
-//! and members that come and go all the time. Who was removed is thrown away, disk and all, as soon as a replica says that
-//! the change is settled.
+//! A seeded random test of the consensus core under constant membership changes, with power cuts, snapshots,
+//! partitions, and lost, duplicated and reordered messages. A removed replica's disk is deleted as soon as any replica
+//! reports the change as settled.
 //!
-//! Checked at every step: one block per height is committed; a read sees all that was committed before it. At the end, with
-//! everyone back and no losses: what was committed is still there, what a chain proved to be committed was, and the service
-//! goes on, without those who were thrown away.
+//! After every step, the test checks that all replicas commit the same block at each height, and that reads see all
+//! earlier commits. At the end it heals all faults and restarts the replicas. It then checks that the service makes
+//! progress without the deleted replicas, and still has every block that was committed or proved to be committed.
 //!
-//! `LOCKSTEP_SEEDS=FROM..TO` runs other seeds. A failure names its seed.
+//! `LOCKSTEP_SEEDS=FROM..TO` selects other seeds. A failure prints its seed.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -32,11 +32,11 @@ struct Host {
     core: Option<Replica>,
     synced: Vec<Record>,
     queued: Vec<(RecordSeq, Record)>,
-    promised: Vec<(RecordSeq, Envelope)>,
+    held: Vec<(RecordSeq, Envelope)>,
     durable: RecordSeq,
     blocks: BTreeMap<Height, Block>,
     snapshot: Option<SnapshotRef>,
-    /// Up to here its commits were compared with everyone's.
+    /// The height up to which this replica's commits have been compared with the other replicas'.
     checked: Height,
 }
 
@@ -44,9 +44,9 @@ struct Host {
 struct Tally {
     commits: u64,
     changes: u64,
-    thrown_away: u64,
+    deleted: u64,
     installs: u64,
-    leads: u64,
+    elections: u64,
     reads: u64,
 }
 
@@ -57,14 +57,14 @@ struct World {
     genesis: Configuration,
     hosts: BTreeMap<Slot, Host>,
     network: Vec<(Slot, Envelope)>,
-    /// Two sides that do not hear each other, a bit for each slot; 0: all hear all.
-    sides: u64,
+    /// The network partition: one bit per slot selects its side. 0 means no partition.
+    partition: u64,
     committed: BTreeMap<Height, Digest>,
-    /// What some chain proved to be committed.
+    /// The blocks that some replica's chain proved to be committed.
     proved: BTreeMap<Height, Digest>,
     snapshots: BTreeMap<SnapshotRef, (LogTime, Configuration)>,
-    gone: BTreeSet<Slot>,
-    /// The newest configuration that anyone knew to be committed.
+    deleted: BTreeSet<Slot>,
+    /// The newest configuration that any replica knows to be committed.
     newest: Configuration,
     reads: BTreeMap<u64, Height>,
     identities: u8,
@@ -93,11 +93,11 @@ impl World {
             genesis,
             hosts: BTreeMap::new(),
             network: Vec::new(),
-            sides: 0,
+            partition: 0,
             committed: BTreeMap::new(),
             proved: BTreeMap::new(),
             snapshots: BTreeMap::new(),
-            gone: BTreeSet::new(),
+            deleted: BTreeSet::new(),
             reads: BTreeMap::new(),
             identities: voters,
             tally: Tally::default(),
@@ -106,11 +106,11 @@ impl World {
         world
     }
 
-    /// Starts whoever has a slot and no disk yet, as an operator would once the change is committed.
+    /// Starts the members that do not exist yet, as the operator does once their addition is committed.
     fn admit_members(&mut self) {
         let members: Vec<Slot> = self.newest.members().map(|(slot, _)| slot).collect();
         for slot in members {
-            if !self.hosts.contains_key(&slot) && !self.gone.contains(&slot) {
+            if !self.hosts.contains_key(&slot) && !self.deleted.contains(&slot) {
                 self.hosts.insert(slot, Host::default());
                 self.restart(slot);
             }
@@ -140,7 +140,7 @@ impl World {
                 Record::Promise(promise) => recovered.promise(*promise),
             }
         }
-        assert_eq!(recovered.missing(), None, "the log of {slot} holds a chain");
+        assert_eq!(recovered.missing(), None, "the log of {slot} has a gap");
         host.core = Some(Replica::start(SERVICE, slot, self.options.clone(), recovered, self.now));
         self.step(slot, Input::Tick);
         if let Some(snapshot) = self.hosts.get(&slot).and_then(|host| host.snapshot) {
@@ -158,12 +158,12 @@ impl World {
         let Some(core) = self.hosts.get_mut(&slot).and_then(|host| host.core.as_mut()) else { return };
         let led = core.role() == RoleName::Leader;
         let effects = core.step(self.now, input);
-        self.tally.leads += u64::from(!led && core.role() == RoleName::Leader);
-        self.absorb(slot, effects);
+        self.tally.elections += u64::from(!led && core.role() == RoleName::Leader);
+        self.apply_effects(slot, effects);
         self.check(slot);
     }
 
-    fn absorb(&mut self, slot: Slot, effects: Effects) {
+    fn apply_effects(&mut self, slot: Slot, effects: Effects) {
         let Effects { send, persist, send_after, serve, install, proposed: _, committed: _, reads, rejected: _ } =
             effects;
         let host = self.hosts.get_mut(&slot).expect("a host");
@@ -179,19 +179,19 @@ impl World {
             if seq <= host.durable {
                 self.network.push((slot, envelope));
             } else {
-                host.promised.push((seq, envelope));
+                host.held.push((seq, envelope));
             }
         }
         for serve in serve {
             let blocks = host.blocks.range(serve.after.next()..=serve.upto).map(|(_, block)| block.clone()).collect();
-            let epoch = host.core.as_ref().expect("it stepped").config().epoch();
+            let epoch = host.core.as_ref().expect("the replica is running").config().epoch();
             let message = Message::Fetched { after: serve.after, blocks: Ok(blocks), committed: serve.committed };
             self.network.push((slot, Envelope { to: serve.to, epoch, message }));
         }
         for (id, outcome) in reads {
-            let asked = self.reads.remove(&id.0).expect("a read is answered once");
+            let required = self.reads.remove(&id.0).expect("a read is answered once");
             if let ReadOutcome::At(height) = outcome {
-                assert!(height >= asked, "{slot} answers a read at {height}, when {asked} was committed before it");
+                assert!(height >= required, "{slot} serves a read at {height}, but {required} was committed earlier");
                 self.tally.reads += 1;
             }
         }
@@ -199,7 +199,7 @@ impl World {
             if self.dice.chance(20) {
                 self.step(slot, Input::InstallFailed);
             } else {
-                self.hosts.get_mut(&slot).expect("it stepped").snapshot = Some(snapshot);
+                self.hosts.get_mut(&slot).expect("the replica is running").snapshot = Some(snapshot);
                 let (log_time, configuration) = self.snapshots[&snapshot].clone();
                 self.tally.installs += 1;
                 self.step(slot, Input::Installed { snapshot, log_time, configuration });
@@ -218,13 +218,13 @@ impl World {
                 self.tally.commits += 1;
                 block.hash
             });
-            assert_eq!(known, block.hash, "{slot} commits another block at {height}: {core}");
+            assert_eq!(known, block.hash, "{slot} commits a conflicting block at {height}: {core}");
         }
         host.checked = committed.height;
         let proved = chain.proved(chain.head().height);
         if let Some(block) = chain.at(proved) {
             let known = *self.proved.entry(proved).or_insert(block.hash);
-            assert_eq!(known, block.hash, "{slot} proves another block at {proved}: {core}");
+            assert_eq!(known, block.hash, "{slot} proves a conflicting block at {proved}: {core}");
         }
         let membership = core.membership();
         if membership.configuration.epoch() > self.newest.epoch() {
@@ -233,11 +233,11 @@ impl World {
         }
         let settled = membership.settled;
         let removed: Vec<Slot> = membership.configuration.removed().keys().copied().collect();
-        // Two of three are thrown away at once; the third stays and must not disturb.
+        // Delete two thirds of the removed replicas at once. The others keep running and must not disrupt the service.
         for slot in removed.into_iter().filter(|slot| settled && slot.get() % 3 != 0) {
-            if self.gone.insert(slot) {
+            if self.deleted.insert(slot) {
                 self.hosts.remove(&slot);
-                self.tally.thrown_away += 1;
+                self.tally.deleted += 1;
             }
         }
     }
@@ -257,16 +257,16 @@ impl World {
         let last = *last;
         host.durable = last;
         host.synced.extend(host.queued.drain(..).map(|(_, record)| record));
-        let promised = std::mem::take(&mut host.promised);
-        self.network.extend(promised.into_iter().map(|(_, envelope)| (slot, envelope)));
+        let held = std::mem::take(&mut host.held);
+        self.network.extend(held.into_iter().map(|(_, envelope)| (slot, envelope)));
         self.step(slot, Input::Durable(last));
     }
 
     fn deliver(&mut self, index: usize, keep: bool) {
         let (from, envelope) = if keep { self.network[index].clone() } else { self.network.remove(index) };
         let Envelope { to, epoch, message } = envelope;
-        let side = |slot: Slot| self.sides >> (slot.get() % 64) & 1;
-        if side(from) != side(to) || self.gone.contains(&from) {
+        let side = |slot: Slot| self.partition >> (slot.get() % 64) & 1;
+        if side(from) != side(to) || self.deleted.contains(&from) {
             return;
         }
         self.step(to, Input::Receive { from, epoch, message });
@@ -280,7 +280,7 @@ impl World {
     fn random_change(&mut self) -> Change {
         let standbys: Vec<Slot> = self.newest.standbys().keys().copied().collect();
         let members: Vec<Slot> = self.newest.members().map(|(slot, _)| slot).collect();
-        // Three or four voters most of the time, and now and then one.
+        // Aim for three or four voters most of the time, with an occasional single voter.
         let few = self.newest.voters().len() < 3;
         if !standbys.is_empty() && self.dice.chance(50) {
             Change::Promote { slot: self.dice.pick(&standbys).expect("not empty") }
@@ -307,7 +307,7 @@ impl World {
         host.snapshot = Some(snapshot);
         self.step(slot, Input::Applied { height: block.height, digest: Digest::ZERO });
         self.step(slot, Input::Offer(Some(snapshot)));
-        // The log below goes only once it is on the disk.
+        // Compact the log only after it is durable.
         self.sync(slot);
         let Some(host) = self.hosts.get_mut(&slot) else { return };
         host.synced.retain(|record| match record {
@@ -328,7 +328,7 @@ impl World {
         let Some(slot) = self.dice.pick(&running) else { return };
         match self.dice.below(1_000) {
             0..=3 => self.power_cut(slot),
-            4..=6 => self.sides = if self.dice.chance(40) { 0 } else { self.dice.below(u64::MAX) },
+            4..=6 => self.partition = if self.dice.chance(40) { 0 } else { self.dice.below(u64::MAX) },
             7 => running.iter().for_each(|slot| self.power_cut(*slot)),
             8..=11 => self.snapshot(slot),
             12..=15 => {
@@ -338,7 +338,7 @@ impl World {
             16..=60 => {
                 let change = self.random_change();
                 for leader in self.leaders() {
-                    let expected = self.hosts[&leader].core.as_ref().expect("it leads").config().epoch();
+                    let expected = self.hosts[&leader].core.as_ref().expect("the replica is running").config().epoch();
                     self.step(leader, Input::Change { change, expected, doubted: Default::default() });
                 }
             }
@@ -353,7 +353,7 @@ impl World {
             }
             141..=340 => self.sync(slot),
             341..=999 => {
-                // Mostly oldest first, now and then any; few are lost, fewer doubled.
+                // Deliver mostly in order. Drop 5% of the messages and duplicate 3%.
                 for _ in 0..4 {
                     let count = self.network.len() as u64;
                     if count > 0 {
@@ -372,24 +372,23 @@ impl World {
         let down: Vec<Slot> = self
             .hosts
             .iter()
-            .filter(|(slot, host)| host.core.is_none() && !self.gone.contains(slot))
+            .filter(|(slot, host)| host.core.is_none() && !self.deleted.contains(slot))
             .map(|(slot, _)| *slot)
             .collect();
         if self.dice.chance(5)
             && let Some(slot) = self.dice.pick(&down)
         {
-            // What waited for answers before the power cut is asked anew.
             self.restart(slot);
         }
         self.admit_members();
     }
 
-    /// Everyone back, no losses: the service goes on, and holds all that was committed.
+    /// Heals all faults and restarts all replicas. Checks that the service makes progress and has lost no commit.
     fn heal(&mut self) {
-        self.sides = 0;
+        self.partition = 0;
         self.network.clear();
         for slot in self.hosts.keys().copied().collect::<Vec<_>>() {
-            if !self.gone.contains(&slot) {
+            if !self.deleted.contains(&slot) {
                 self.power_cut(slot);
                 self.restart(slot);
             }
@@ -406,22 +405,22 @@ impl World {
             }
             self.admit_members();
             for leader in self.leaders() {
-                let head = self.hosts[&leader].core.as_ref().expect("it leads").head().height;
+                let head = self.hosts[&leader].core.as_ref().expect("the replica is running").head().height;
                 if head < before.plus(5) {
                     self.propose(leader);
                 }
             }
-            if self.at_rest(before) {
+            if self.has_converged(before) {
                 return self.compare();
             }
         }
         let lines: Vec<String> =
             self.hosts.values().filter_map(|host| host.core.as_ref()).map(ToString::to_string).collect();
-        panic!("the service does not go on above {before}; {} of all:\n{}", self.newest, lines.join("\n"));
+        panic!("the service makes no progress above {before} with {}:\n{}", self.newest, lines.join("\n"));
     }
 
-    /// Whether all members of the newest configuration hold, and know to be committed, blocks above `before`.
-    fn at_rest(&self, before: Height) -> bool {
+    /// Returns true if all members of the newest configuration have settled it and committed new blocks above `before`.
+    fn has_converged(&self, before: Height) -> bool {
         self.newest.members().all(|(slot, _)| {
             self.hosts.get(&slot).and_then(|host| host.core.as_ref()).is_some_and(|core| {
                 core.committed().height > before.plus(2) && core.membership().settled && core.config() == &self.newest
@@ -431,20 +430,20 @@ impl World {
 
     fn compare(&self) {
         let (slot, _) = self.newest.voters().first_key_value().expect("a voter");
-        let core = self.hosts[slot].core.as_ref().expect("all are back");
+        let core = self.hosts[slot].core.as_ref().expect("all replicas are running");
         for (height, hash) in self.committed.iter().chain(&self.proved) {
             if let Some(block) = core.chain().at(*height) {
-                assert_eq!(block.hash, *hash, "{height} was committed or proved, and lost");
+                assert_eq!(block.hash, *hash, "{height} was committed or proved, but is lost");
             }
             assert!(
                 self.committed.get(height).is_none_or(|committed| committed == hash),
-                "{height} was not the proved one"
+                "the block committed at {height} is not the proved one"
             );
         }
     }
 }
 
-#[allow(dead_code, reason = "the way in for the tests below")]
+#[allow(dead_code, reason = "unused when the fuzz target includes this file")]
 fn run(seed: u64) -> Tally {
     let mut world = World::new(seed);
     for _ in 0..STEPS {
@@ -454,9 +453,9 @@ fn run(seed: u64) -> Tally {
     world.tally
 }
 
-/// Lets bytes choose what happens to a service that has run for a while, and then to whom `each` is done after every step: a
-/// copy of a replica. All is checked as in a run of a seed.
-#[allow(dead_code, reason = "the way in for tests/fuzz")]
+/// The entry point of the fuzz target. Runs a service from `seed` for a while, then takes all choices from the `chosen`
+/// bytes, with the same checks as a seeded run. After each such step, `each` receives a copy of a random replica.
+#[allow(dead_code, reason = "used only by tests/fuzz")]
 pub fn follow(seed: u64, chosen: &[u8], mut each: impl FnMut(Replica, Moment, &mut Dice)) {
     let mut world = World::new(seed);
     for _ in 0..STEPS / 4 {
@@ -467,7 +466,7 @@ pub fn follow(seed: u64, chosen: &[u8], mut each: impl FnMut(Replica, Moment, &m
         world.random_step();
         let running = world.running();
         if let Some(slot) = world.dice.pick(&running) {
-            let core = world.hosts[&slot].core.clone().expect("it runs");
+            let core = world.hosts[&slot].core.clone().expect("the replica is running");
             each(core, world.now, &mut world.dice);
         }
     }
@@ -475,7 +474,7 @@ pub fn follow(seed: u64, chosen: &[u8], mut each: impl FnMut(Replica, Moment, &m
 }
 
 #[test]
-fn members_that_come_and_go_lose_nothing() {
+fn membership_churn_loses_no_commits() {
     let seeds = std::env::var("LOCKSTEP_SEEDS").unwrap_or_else(|_| "0..60".to_owned());
     let (from, to) = seeds.split_once("..").expect("FROM..TO");
     let mut sum = Tally::default();
@@ -484,14 +483,14 @@ fn members_that_come_and_go_lose_nothing() {
             std::panic::catch_unwind(|| run(seed)).unwrap_or_else(|_| panic!("LOCKSTEP_SEEDS={seed}..{}", seed + 1));
         sum.commits += tally.commits;
         sum.changes += tally.changes;
-        sum.thrown_away += tally.thrown_away;
+        sum.deleted += tally.deleted;
         sum.installs += tally.installs;
-        sum.leads += tally.leads;
+        sum.elections += tally.elections;
         sum.reads += tally.reads;
     }
     println!(
-        "{} commits, {} changes, {} thrown away, {} snapshots installed, {} leads, {} reads",
-        sum.commits, sum.changes, sum.thrown_away, sum.installs, sum.leads, sum.reads
+        "{} commits, {} changes, {} replicas deleted, {} snapshots installed, {} elections, {} reads",
+        sum.commits, sum.changes, sum.deleted, sum.installs, sum.elections, sum.reads
     );
-    assert!(sum.changes > 0 && sum.thrown_away > 0 && sum.installs > 0 && sum.reads > 0, "the search reached nothing");
+    assert!(sum.changes > 0 && sum.deleted > 0 && sum.installs > 0 && sum.reads > 0, "the seeds exercised too little");
 }

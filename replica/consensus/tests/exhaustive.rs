@@ -1,30 +1,33 @@
-//! Every state that a few replicas can reach, within bounds: the real rules, a network that delivers in any order, twice or
-//! never, disks that write when they like, power cuts, leaders that are given up, one change of membership.
+//! A bounded model check of the real consensus core. It explores every state that three replicas can reach with
+//! reordered, duplicated and lost messages, delayed writes, a power cut, elections and one membership change.
 //!
-//! Checked in each state: one block per height is committed, and stays; what a majority acknowledged in its view, or a leader
-//! took for committed, is on the chain of every leader of a later view; one chain a view; and the rules' own assertions.
-//! What a majority acknowledged is counted from what was sent and written, not asked of the rules.
+//! In each state it checks the core's own assertions and these properties:
 //!
-//! # Why a search of our own, and not stateright
+//! - Replicas commit the same block at each height, and never change a committed block.
+//! - Every leader has the blocks that an earlier leader committed, or that a majority acknowledged in their own view.
+//!   Acknowledgements are counted from the messages sent and the records written, independently of the core.
+//! - Each view has one chain.
 //!
-//! What makes the states few is how they are compared and stepped. A clock counts by what is still to come, so two
-//! moments make one state. A message that should change nothing any more is tried once, and taken away if it does not.
-//! And a replica is pure: what an event does to it is worked out once (`steps`), which is most of the speed. States are
-//! told apart by 64 bits of a hash.
+//! # Why this does not use stateright
 //!
-//! # How the bounds are kept small
+//! The search is feasible only because of custom state reduction. Timers are compared by their remaining time, so
+//! states that differ only in absolute time are equal. A message that should have no further effect is tried once and
+//! then removed. The result of each step on each replica state is memoized (`steps`), which provides most of the speed.
+//! States are identified by a 64-bit hash.
 //!
-//! - The network is a set that only grows: a message may arrive at any time, again, or never, and none of that is a choice
-//!   that needs a state.
-//! - Each replica has a clock of its own, which moves only to let a timer run out.
-//! - A disk writes all that is queued, or the power fails with any part of it written. Whose power will fail is
-//!   chosen before, a search each; all other disks write at once, since a slow one does nothing there that a slow network does not.
+//! # Bounds
 //!
-//! # What is not explored
+//! - The network is a set of messages, each of which may be delivered any number of times. Loss, duplication and
+//!   reordering therefore add no states.
+//! - Each replica has its own clock, which advances only to fire a timer.
+//! - A sync writes all queued records, and a power cut keeps any prefix of them. Each search fixes in advance which
+//!   replica loses power. The other disks write at once, since without a crash a slow disk looks like a slow network.
 //!
-//! Questions that promise nothing, whether to leave a view and for blocks, have their answers at once: none is late. Snapshots
-//! and reads are left out. In an ordinary test run the large searches end at a number of states, nearest first, and say how many
-//! steps they reached; `make exhaustive` takes each to its end.
+//! # Not explored
+//!
+//! Pre-votes and fetches are answered immediately, never late. Snapshots and reads are omitted. In a normal test run,
+//! the large searches stop after a fixed number of states and print the depth that they covered. `make exhaustive` runs
+//! them to completion.
 
 use std::collections::{HashSet, VecDeque};
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
@@ -38,144 +41,145 @@ mod steps;
 #[path = "exhaustive/world.rs"]
 mod world;
 
-use host::{Event, Fault, Setting};
+use host::{Event, Fault, Settings};
 use steps::Steps;
 use world::{Action, Bounds, World};
 
-/// Of two voters.
+/// The standby that joins two voters.
 const STANDBY: Slot = Slot::new(3);
 
 #[derive(Debug)]
 struct Explored {
     states: usize,
-    /// The most views that had a leader on the way to one state.
+    /// The highest number of views with a leader in any one execution.
     views: usize,
-    /// All states within so many steps were explored; none: all that there are.
+    /// The depth that was fully explored, or `None` if the search is complete.
     within: Option<u32>,
 }
 
-/// Explores what can follow, nearest first, up to so many states. Fails with the shortest way to a violation.
-fn explore(steps: &mut Steps, start: &World, most: usize) -> Result<Explored, String> {
-    let print = |world: &World| BuildHasherDefault::<DefaultHasher>::default().hash_one(world);
-    let mut seen = HashSet::from([print(start)]);
-    // How each state but the first was reached: from which, and by what.
-    let mut ways: Vec<(u32, Action)> = Vec::new();
+/// Explores up to `state_limit` states breadth-first. On a violation, returns the shortest trace that leads to it.
+fn explore(steps: &mut Steps, start: &World, state_limit: usize) -> Result<Explored, String> {
+    let fingerprint = |world: &World| BuildHasherDefault::<DefaultHasher>::default().hash_one(world);
+    let mut seen = HashSet::from([fingerprint(start)]);
+    // The predecessor of each state except the first, and the action that led from it.
+    let mut edges: Vec<(u32, Action)> = Vec::new();
     let mut next = VecDeque::from([(0, 0, start.clone())]);
     let mut views = 0;
     while let Some((from, depth, world)) = next.pop_front() {
-        if seen.len() >= most {
+        if seen.len() >= state_limit {
             return Ok(Explored { states: seen.len(), views, within: Some(depth) });
         }
         for action in world.actions(steps) {
-            let wrong = match world.after(steps, action) {
-                Ok(Some(after)) if seen.insert(print(&after)) => {
+            let violation = match world.after(steps, action) {
+                Ok(Some(after)) if seen.insert(fingerprint(&after)) => {
                     views = views.max(after.members.iter().map(|member| steps.host(*member).decided.len()).sum());
-                    let wrong = after.violation(steps);
-                    next.push_back((u32::try_from(ways.len() + 1).expect("memory ends before"), depth + 1, after));
-                    wrong
+                    let violation = after.violation(steps);
+                    let id = u32::try_from(edges.len() + 1).expect("the number of states fits in u32");
+                    next.push_back((id, depth + 1, after));
+                    violation
                 }
                 Ok(_) => continue,
-                Err(wrong) => Some(wrong),
+                Err(violation) => Some(violation),
             };
-            ways.push((from, action));
-            if let Some(wrong) = wrong {
-                return Err(format!("{}{wrong}", way(steps, &ways)));
+            edges.push((from, action));
+            if let Some(violation) = violation {
+                return Err(format!("{}{violation}", trace(steps, &edges)));
             }
         }
     }
     Ok(Explored { states: seen.len(), views, within: None })
 }
 
-/// What happened on the way to the last state, a line each.
-fn way(steps: &Steps, ways: &[(u32, Action)]) -> String {
-    let before = |(from, _): &&(u32, Action)| ways.get((*from as usize).checked_sub(1)?);
+/// Formats the trace to the most recent state, one action per line.
+fn trace(steps: &Steps, edges: &[(u32, Action)]) -> String {
+    let before = |(from, _): &&(u32, Action)| edges.get((*from as usize).checked_sub(1)?);
     let line = |(_, action): &(u32, Action)| match action {
-        Action::Deliver(letter) => format!("{}{}\n", steps.letter(*letter).0, steps.letter(*letter).1),
+        Action::Deliver(message) => format!("{}{}\n", steps.message(*message).0, steps.message(*message).1),
         other => format!("{other:?}\n"),
     };
-    let lines: Vec<String> = std::iter::successors(ways.last(), before).map(line).collect();
+    let lines: Vec<String> = std::iter::successors(edges.last(), before).map(line).collect();
     lines.into_iter().rev().collect()
 }
 
-/// Three voters, the first of which leads.
-fn three_voters(fault: Fault, left: Bounds, most: usize) -> Result<Explored, String> {
-    let mut steps = Steps::new(Setting::new(3, fault));
-    let start = World { left, ..World::led(&mut steps) };
-    explore(&mut steps, &start, most)
+/// Explores three voters, starting with the first as leader.
+fn three_voters(fault: Fault, remaining: Bounds, state_limit: usize) -> Result<Explored, String> {
+    let mut steps = Steps::new(Settings::new(3, fault));
+    let start = World { remaining, ..World::with_leader(&mut steps) };
+    explore(&mut steps, &start, state_limit)
 }
 
-/// Two voters and a standby that is about to become the third: afterwards it makes a quorum with either.
-fn two_voters_and_a_standby(left: Bounds, most: usize) -> Result<Explored, String> {
-    let mut steps = Steps::new(Setting::new(2, Fault::None));
-    let mut start = World::led(&mut steps);
+/// Explores two voters and a standby. Once promoted, the standby forms a quorum with either voter.
+fn two_voters_and_a_standby(remaining: Bounds, state_limit: usize) -> Result<Explored, String> {
+    let mut steps = Steps::new(Settings::new(2, Fault::None));
+    let mut start = World::with_leader(&mut steps);
     start.prepare(&mut steps, Event::AddStandby);
     start.prepare(&mut steps, Event::Timer);
-    explore(&mut steps, &World { left, ..start }, most)
+    explore(&mut steps, &World { remaining, ..start }, state_limit)
 }
 
-/// States of a large search at most: as many as an ordinary test run has time for, or all with `LOCKSTEP_TO_THE_END`.
-fn most() -> usize {
+/// Returns the state limit of the large searches. `LOCKSTEP_TO_THE_END` removes it.
+fn state_limit() -> usize {
     if std::env::var_os("LOCKSTEP_TO_THE_END").is_some() { usize::MAX } else { 30_000 }
 }
 
-/// Says what was explored. Who came to the end must have seen so many views, each with a leader, one after the other.
-fn report(left: Bounds, views: usize, explored: Result<Explored, String>) {
-    let explored = explored.unwrap_or_else(|wrong| panic!("{wrong}"));
-    let reach = explored.within.map_or("to the end".to_owned(), |steps| format!("all within {steps} steps"));
-    println!("{} states, {reach}, up to {} views: {left:?}", explored.states, explored.views);
-    assert!(explored.within.is_some() || explored.views >= views, "it never came to {views} views");
+/// Prints the result. A complete search must have reached at least `views` successive leaders.
+fn report(remaining: Bounds, views: usize, explored: Result<Explored, String>) {
+    let explored = explored.unwrap_or_else(|violation| panic!("{violation}"));
+    let reach = explored.within.map_or("complete".to_owned(), |steps| format!("all within {steps} steps"));
+    println!("{} states, {reach}, up to {} views: {remaining:?}", explored.states, explored.views);
+    assert!(explored.within.is_some() || explored.views >= views, "the search did not reach {views} views");
 }
 
-/// The power of each replica in turn, and the views that there can be then: a leader that comes back calls for one more.
+/// Each replica that can lose power, with the number of views to expect. A restarted leader causes one more view.
 const POWER_CUTS: [(Option<u8>, usize); 3] = [(Some(0), 3), (Some(1), 2), (Some(2), 2)];
 
 #[test]
-fn request_and_a_new_leader_are_safe_to_the_end() {
-    let left = Bounds { requests: 1, departures: 1, ..Bounds::default() };
-    report(left, 2, three_voters(Fault::None, left, usize::MAX));
+fn request_and_election_are_safe() {
+    let remaining = Bounds { requests: 1, elections: 1, ..Bounds::default() };
+    report(remaining, 2, three_voters(Fault::None, remaining, usize::MAX));
 }
 
 #[test]
-fn two_requests_a_new_leader_and_a_power_cut_are_safe() {
+fn two_requests_election_and_power_cut_are_safe() {
     for (power_cut, views) in POWER_CUTS {
-        let left = Bounds { requests: 2, departures: 1, power_cut, ..Bounds::default() };
-        report(left, views, three_voters(Fault::None, left, most()));
+        let remaining = Bounds { requests: 2, elections: 1, power_cut, ..Bounds::default() };
+        report(remaining, views, three_voters(Fault::None, remaining, state_limit()));
     }
 }
 
 #[test]
-fn request_and_two_new_leaders_are_safe() {
-    let left = Bounds { requests: 1, departures: 2, ..Bounds::default() };
-    report(left, 3, three_voters(Fault::None, left, most()));
+fn request_and_two_elections_are_safe() {
+    let remaining = Bounds { requests: 1, elections: 2, ..Bounds::default() };
+    report(remaining, 3, three_voters(Fault::None, remaining, state_limit()));
 }
 
 #[test]
-fn third_voter_and_a_new_leader_are_safe_to_the_end() {
-    let left = Bounds { departures: 1, promotion: Some(STANDBY), ..Bounds::default() };
-    report(left, 2, two_voters_and_a_standby(left, usize::MAX));
+fn promotion_and_election_are_safe() {
+    let remaining = Bounds { elections: 1, promotion: Some(STANDBY), ..Bounds::default() };
+    report(remaining, 2, two_voters_and_a_standby(remaining, usize::MAX));
 }
 
 #[test]
-fn third_voter_a_request_a_new_leader_and_a_power_cut_are_safe() {
+fn promotion_request_election_and_power_cut_are_safe() {
     for (power_cut, views) in POWER_CUTS {
-        let left = Bounds { requests: 1, departures: 1, power_cut, promotion: Some(STANDBY) };
-        report(left, views, two_voters_and_a_standby(left, most()));
+        let remaining = Bounds { requests: 1, elections: 1, power_cut, promotion: Some(STANDBY) };
+        report(remaining, views, two_voters_and_a_standby(remaining, state_limit()));
     }
 }
 
-/// What a host does wrong is found, when the power of a follower fails.
-fn found_out(fault: Fault) {
-    let left = Bounds { requests: 1, power_cut: Some(1), departures: 1, ..Bounds::default() };
-    let wrong = three_voters(fault, left, usize::MAX).expect_err("a power cut takes back what was said");
-    assert!(wrong.contains("lacks"), "{wrong}");
+/// Checks that the search detects a faulty host when a follower loses power.
+fn assert_detected(fault: Fault) {
+    let remaining = Bounds { requests: 1, power_cut: Some(1), elections: 1, ..Bounds::default() };
+    let violation = three_voters(fault, remaining, usize::MAX).expect_err("the search finds a violation");
+    assert!(violation.contains("lacks"), "{violation}");
 }
 
 #[test]
-fn promise_that_is_sent_before_the_disk_has_it_is_found_out() {
-    found_out(Fault::Hasty);
+fn search_detects_send_before_sync() {
+    assert_detected(Fault::SendsBeforeSync);
 }
 
 #[test]
-fn promise_that_a_power_cut_takes_is_found_out() {
-    found_out(Fault::Forgetful);
+fn search_detects_lost_hard_state() {
+    assert_detected(Fault::LosesHardState);
 }

@@ -1,6 +1,8 @@
-//! Golden scripts: a few replicas, a network and disks that do only what the script says. Each script opens with its rule.
+//! Runs the golden scripts in `testscripts/`. Each script demonstrates one rule, which its opening comment states.
 //!
-//! Here: replicas, network and disks. What a script may say stands in `scripts/commands.rs`.
+//! A script drives a few replicas. Their network, disks and clock act only when the script says so, and the output of
+//! each command is compared with the text below the `---` line. Commands in parentheses run silently. Run the test with
+//! `UPDATE_GOLDENFILES=1` to record new output. `scripts/commands.rs` lists the commands.
 
 #[path = "scripts/commands.rs"]
 mod commands;
@@ -25,16 +27,17 @@ struct Host {
     core: Option<Replica>,
     synced: Vec<Record>,
     queued: Vec<(RecordSeq, Record)>,
-    promised: Vec<(RecordSeq, Envelope)>,
+    /// Messages that wait for a record to become durable.
+    held: Vec<(RecordSeq, Envelope)>,
     durable: RecordSeq,
     blocks: BTreeMap<Height, Block>,
     applied: Height,
-    /// The newest snapshot on the disk, with the log time of its block and the configuration above it.
+    /// The newest snapshot on disk, with the log time of its block and the configuration above it.
     snapshot: Option<(SnapshotRef, LogTime, Configuration)>,
-    /// The snapshot that the rules asked for.
-    wanted: Option<SnapshotRef>,
-    /// How far it had acknowledged blocks when some were found damaged.
-    owed: Option<(View, Height)>,
+    /// The snapshot that the replica asked to install.
+    requested_snapshot: Option<SnapshotRef>,
+    /// The rank of the highest block written before the disk was damaged.
+    recovery_target: Option<(View, Height)>,
 }
 
 #[derive(Default)]
@@ -45,7 +48,7 @@ struct World {
     cuts: BTreeSet<(Slot, Slot)>,
     now: Moment,
     options: Options,
-    /// Blocks in one answer at most.
+    /// The maximum number of blocks in a `Fetched` message.
     serve: Option<usize>,
     out: String,
 }
@@ -72,14 +75,14 @@ impl World {
     }
 
     fn restart(&mut self, slot: Slot) {
-        let config = self.config.clone().expect("voters first");
-        let host = self.hosts.get_mut(&slot).expect("a replica of this script");
+        let config = self.config.clone().expect("the script starts with `voters`");
+        let host = self.hosts.get_mut(&slot).expect("the replica exists");
         let mut recovered = match host.snapshot.clone() {
             Some((snapshot, log_time, configuration)) => Recovered::above(snapshot.block, log_time, configuration),
             None => Recovered::new(config),
         };
         host.blocks.clear();
-        host.wanted = None;
+        host.requested_snapshot = None;
         for record in &host.synced {
             match record {
                 Record::Block(block) => {
@@ -92,8 +95,8 @@ impl World {
                 Record::Promise(promise) => recovered.promise(*promise),
             }
         }
-        assert_eq!(recovered.missing(), None, "the log holds a chain");
-        host.owed.into_iter().for_each(|rank| recovered.owes(rank));
+        assert_eq!(recovered.missing(), None, "the log has a gap");
+        host.recovery_target.into_iter().for_each(|rank| recovered.owes(rank));
         host.core = Some(Replica::start(SERVICE, slot, self.options.clone(), recovered, self.now));
     }
 
@@ -101,19 +104,19 @@ impl World {
         let now = self.now;
         let Some(core) = self.hosts.get_mut(&slot).and_then(|host| host.core.as_mut()) else { return };
         let effects = core.step(now, input);
-        self.absorb(slot, effects);
+        self.apply_effects(slot, effects);
     }
 
-    fn absorb(&mut self, slot: Slot, effects: Effects) {
+    fn apply_effects(&mut self, slot: Slot, effects: Effects) {
         let Effects { send, persist, send_after, serve, install, proposed: _, committed, reads, rejected } = effects;
         if let Some(reject) = rejected {
-            writeln!(self.out, "{slot} refuses: {reject}").unwrap();
+            writeln!(self.out, "{slot} rejects: {reject}").unwrap();
         }
         for envelope in send {
             writeln!(self.out, "{slot}{envelope}").unwrap();
             self.network.push_back((slot, envelope));
         }
-        let host = self.hosts.get_mut(&slot).expect("a replica of this script");
+        let host = self.hosts.get_mut(&slot).expect("the replica exists");
         for (seq, record) in persist {
             match &record {
                 Record::Block(block) => {
@@ -132,16 +135,16 @@ impl World {
                 writeln!(self.out, "{slot}{envelope}").unwrap();
                 self.network.push_back((slot, envelope));
             } else {
-                writeln!(self.out, "{slot} promises after {seq}: {envelope}").unwrap();
-                host.promised.push((seq, envelope));
+                writeln!(self.out, "{slot} sends after {seq}: {envelope}").unwrap();
+                host.held.push((seq, envelope));
             }
         }
         if let Some(block) = committed {
             writeln!(self.out, "{slot} commits {block}").unwrap();
         }
         if let Some((from, snapshot)) = install {
-            writeln!(self.out, "{slot} wants {snapshot} of {from}").unwrap();
-            host.wanted = Some(snapshot);
+            writeln!(self.out, "{slot} requests {snapshot} from {from}").unwrap();
+            host.requested_snapshot = Some(snapshot);
         }
         for (id, outcome) in reads {
             writeln!(self.out, "{slot} read {} {outcome:?}", id.0).unwrap();
@@ -149,7 +152,7 @@ impl World {
         for Serve { to, after, upto, committed } in serve {
             let blocks = host.blocks.range(after.next()..=upto).map(|(_, block)| block.clone());
             let blocks = blocks.take(self.serve.unwrap_or(usize::MAX)).collect();
-            let epoch = host.core.as_ref().expect("it just stepped").config().epoch();
+            let epoch = host.core.as_ref().expect("the replica is running").config().epoch();
             let envelope = Envelope { to, epoch, message: Message::Fetched { after, blocks: Ok(blocks), committed } };
             writeln!(self.out, "{slot}{envelope}").unwrap();
             self.network.push_back((slot, envelope));
@@ -157,11 +160,11 @@ impl World {
     }
 
     fn sync(&mut self, slot: Slot) -> bool {
-        let host = self.hosts.get_mut(&slot).expect("a replica of this script");
+        let host = self.hosts.get_mut(&slot).expect("the replica exists");
         let Some(last) = host.queued.last().map(|(seq, _)| *seq) else { return false };
         host.durable = last;
         host.synced.extend(host.queued.drain(..).map(|(_, record)| record));
-        for (_, envelope) in std::mem::take(&mut host.promised) {
+        for (_, envelope) in std::mem::take(&mut host.held) {
             writeln!(self.out, "{slot}{envelope}").unwrap();
             self.network.push_back((slot, envelope));
         }
@@ -177,7 +180,7 @@ impl World {
         self.step(to, Input::Receive { from, epoch, message });
     }
 
-    /// Takes what is under way and matches out of the network.
+    /// Removes the matching messages from the network and returns them.
     fn take(&mut self, filter: &Filter) -> Vec<(Slot, Envelope)> {
         let (taken, rest): (Vec<_>, Vec<_>) =
             self.network.drain(..).partition(|(from, envelope)| filter.matches(*from, envelope));
@@ -198,7 +201,7 @@ impl World {
                 self.deliver(from, envelope);
             }
         }
-        panic!("the replicas never come to rest");
+        panic!("the replicas did not become idle");
     }
 }
 
@@ -220,8 +223,8 @@ impl Filter {
 }
 
 #[test]
-fn scripts_run_as_written() {
-    // `tests/mutants` runs one script at a time, against rules with a line taken out.
+fn golden_scripts_match() {
+    // `tests/mutants` uses this variable to run a single script.
     let only = std::env::var("LOCKSTEP_SCRIPT").ok();
     let folder = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("testscripts");
     let mut scripts: Vec<_> = std::fs::read_dir(&folder)

@@ -1,12 +1,12 @@
-//! Three healthy voters whose disks take long to sync: a leader is elected all the same. Rounds must not end before any disk
-//! has kept up with them.
+//! Checks that three healthy voters elect a leader even if a sync takes longer than the election timeout. Views must
+//! not change faster than the disks can record the votes.
 
 use std::collections::BTreeMap;
 
 use lockstep_consensus::{Effects, Envelope, Input, Moment, Options, RecordSeq, Recovered, Replica};
 use lockstep_types::{FaultModel, Genesis, Height, ReplicaId, ServiceId, Slot};
 
-/// Microseconds between two voters.
+/// The network delay in microseconds.
 const DELAY: u64 = 1_000;
 
 enum Event {
@@ -20,7 +20,7 @@ struct Host {
     queued: Option<RecordSeq>,
     syncing: bool,
     durable: RecordSeq,
-    promised: Vec<(RecordSeq, Envelope)>,
+    held: Vec<(RecordSeq, Envelope)>,
 }
 
 struct World {
@@ -52,7 +52,7 @@ impl World {
             queued: None,
             syncing: false,
             durable: RecordSeq::ZERO,
-            promised: Vec::new(),
+            held: Vec::new(),
         };
         let hosts = (1..=3).map(Slot::new).map(|slot| (slot, host(slot))).collect();
         let mut world = World { hosts, events: BTreeMap::new(), sync, count: 0 };
@@ -75,9 +75,9 @@ impl World {
         }
         let Effects { send, persist, send_after, .. } = host.core.step(Moment::from_micros(now), input);
         host.queued = persist.last().map(|(seq, _)| *seq).or(host.queued);
-        host.promised.extend(send_after);
+        host.held.extend(send_after);
         let durable = host.durable;
-        let released = host.promised.extract_if(.., |(seq, _)| *seq <= durable).map(|(_, envelope)| envelope);
+        let released = host.held.extract_if(.., |(seq, _)| *seq <= durable).map(|(_, envelope)| envelope);
         let messages: Vec<Envelope> = send.into_iter().chain(released).collect();
         let next = if host.syncing { None } else { host.queued.take() };
         host.syncing |= next.is_some();
@@ -89,7 +89,7 @@ impl World {
         }
     }
 
-    /// Microseconds until the first commit.
+    /// Returns the microseconds until the first commit, or `None` if there is none by `until`.
     fn first_commit(mut self, until: u64) -> Option<u64> {
         while let Some(((now, _), event)) = self.events.pop_first() {
             if now > until {
@@ -116,8 +116,8 @@ impl World {
 }
 
 #[test]
-fn disks_slower_than_the_election_time_still_elect() {
-    // From 4 s on the leader takes its own disk for one that hangs; but so are all.
+fn election_succeeds_with_slow_disks() {
+    // Above 4 s a leader's disk counts as hung, but no other disk is faster.
     for sync_ms in [1, 50, 200, 300, 450, 500, 600, 900, 2_000, 3_000, 5_000, 8_000] {
         let commit = World::new(sync_ms * 1_000).first_commit(60_000_000);
         let commit = commit.unwrap_or_else(|| panic!("no leader within a minute with syncs of {sync_ms} ms"));

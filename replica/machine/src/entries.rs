@@ -1,7 +1,8 @@
-//! Keys and values as the store keeps them: found by hash, read in order, frozen in O(1).
+//! The data structures behind the store: a hash index for lookups, an ordered map for scans, and constant-time copies
+//! for snapshots.
 //!
-//! A search in an ordered map of 100,000 keys compares some 17 of them, and each lies somewhere else in memory; most requests
-//! name a key that is there, so they find it by its hash. The order costs something only when keys come and go.
+//! A lookup in an ordered map of 100,000 keys makes about 17 comparisons, each likely a cache miss. Most requests name
+//! an existing key, so they use the hash index instead. The ordered map is updated only when keys are added or removed.
 
 use std::hash::{BuildHasher, Hasher, RandomState};
 use std::ops::Bound;
@@ -13,16 +14,17 @@ use hashbrown::hash_table::OccupiedEntry;
 use imbl::{OrdMap, Vector};
 use smallvec::SmallVec;
 
-/// Keys that are best looked at together: as many as a processor waits for at once, and what belongs to them stays in its nearest cache.
-pub(crate) const AHEAD: usize = 32;
+/// The number of keys to prefetch together. It is about the number of loads that a CPU can have in flight, and their
+/// data fits in the L1 cache.
+pub(crate) const PREFETCH_BATCH: usize = 32;
 
 /// A key and its value.
 type Entry = (Arc<[u8]>, Bytes);
 
-/// Entries by their slot, and the order of their keys. Persistent: a clone is O(1) and goes its own way, and a write copies
-/// only what a clone still shares.
+/// The entries in a dense vector, and their key order. Both are persistent: a clone takes constant time, and a write
+/// copies only the nodes that a clone shares.
 ///
-/// Invariant: `order` names each slot once, under the key that it has.
+/// `order` maps each key to its slot, which is its index in `slots`.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Entries {
     slots: Vector<Entry>,
@@ -30,102 +32,104 @@ pub(crate) struct Entries {
 }
 
 impl Entries {
-    /// How many there are.
+    /// Returns the number of entries.
     pub fn len(&self) -> usize {
         self.slots.len()
     }
 
-    /// Keys and values from `start` to `end`, in the order of the keys.
+    /// Iterates over the entries from `start` to `end` in key order.
     pub fn range(&self, start: Bound<&[u8]>, end: Bound<&[u8]>) -> impl Iterator<Item = (&Arc<[u8]>, &Bytes)> {
         let range: (Bound<&[u8]>, Bound<&[u8]>) = (start, end);
         self.order.range::<_, [u8]>(range).map(|(key, slot)| (key, &self.slots[*slot as usize].1))
     }
 }
 
-/// [`Entries`] and where each key is. A clone copies the latter.
+/// [`Entries`] with a hash index from keys to slots. A clone copies the index.
 ///
-/// The hash has a seed of its own in every process, so that no client can choose keys that collide. Nobody sees an order that
-/// comes of it: nothing walks `places`.
+/// The hash is seeded randomly in each process, so clients cannot choose colliding keys. The index is never iterated,
+/// so the seed does not affect determinism.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Indexed {
     entries: Entries,
-    places: HashTable<Place>,
+    index: HashTable<IndexEntry>,
     seed: RandomState,
 }
 
-/// The hash is kept so that a table that grows need not look at the keys, and a search at no other than its own.
+/// An entry of the hash index. Storing the hash avoids reading keys when the table grows or when buckets collide.
 #[derive(Clone, Copy, Debug)]
-struct Place {
+struct IndexEntry {
     hash: u32,
     slot: u32,
 }
 
-impl Place {
-    /// The table takes its buckets from the lower bits and its marks from the upper ones.
+impl IndexEntry {
+    /// Widens the hash, because the table takes bucket numbers from the low bits and tags from the high bits.
     fn spread(hash: u32) -> u64 {
         u64::from(hash) << 32 | u64::from(hash)
     }
 }
 
 impl Indexed {
-    /// The entries alone.
+    /// Returns the entries without the index.
     pub fn entries(&self) -> &Entries {
         &self.entries
     }
 
-    /// The value of a key, and its slot, which it has until a key is removed.
+    /// Returns the slot and the value of a key. The slot is valid until any key is removed.
     pub fn find(&self, key: &[u8]) -> Option<(u32, &Bytes)> {
         let hash = self.hash(key);
-        let places = self.places.iter_hash(Place::spread(hash)).filter(|place| place.hash == hash);
-        let mut entries = places.map(|place| (place.slot, &self.entries.slots[place.slot as usize]));
+        let candidates = self.index.iter_hash(IndexEntry::spread(hash)).filter(|entry| entry.hash == hash);
+        let mut entries = candidates.map(|entry| (entry.slot, &self.entries.slots[entry.slot as usize]));
         entries.find(|(_, (found, _))| **found == *key).map(|(slot, (_, value))| (slot, value))
     }
 
-    /// Reads what a search for each of these keys will read. One search waits for memory four times, each time for an address that
-    /// the time before gave; here those of different keys wait together. The sum is of no use, but that it must be made.
-    pub fn look_ahead<'a>(&self, keys: impl Iterator<Item = &'a [u8]>) -> usize {
-        let hashes: SmallVec<[u32; AHEAD]> = keys.map(|key| self.hash(key)).collect();
-        let place = |hash: &u32| self.places.find(Place::spread(*hash), |place| place.hash == *hash);
-        let slots: SmallVec<[u32; AHEAD]> = hashes.iter().filter_map(place).map(|place| place.slot).collect();
+    /// Touches the memory that lookups of these keys will need. One lookup is a chain of four dependent loads, and
+    /// doing each stage for all keys lets their cache misses overlap. The result only keeps the loads from being
+    /// optimized away.
+    pub fn prefetch<'a>(&self, keys: impl Iterator<Item = &'a [u8]>) -> usize {
+        let hashes: SmallVec<[u32; PREFETCH_BATCH]> = keys.map(|key| self.hash(key)).collect();
+        let lookup = |hash: &u32| self.index.find(IndexEntry::spread(*hash), |entry| entry.hash == *hash);
+        let slots: SmallVec<[u32; PREFETCH_BATCH]> = hashes.iter().filter_map(lookup).map(|entry| entry.slot).collect();
         let entries = slots.iter().map(|slot| &self.entries.slots[*slot as usize]);
-        let entries: SmallVec<[&Entry; AHEAD]> = entries.collect();
+        let entries: SmallVec<[&Entry; PREFETCH_BATCH]> = entries.collect();
         let first = |bytes: &[u8]| usize::from(bytes.first().copied().unwrap_or(0));
         entries.iter().map(|(key, value)| first(key) + first(value)).sum()
     }
 
-    /// Gives a key that is there another value.
+    /// Replaces the value in a slot.
     pub fn replace(&mut self, slot: u32, value: Bytes) {
         self.entries.slots[slot as usize].1 = value;
     }
 
-    /// Adds a key that is not there.
+    /// Inserts a key that does not exist yet.
     pub fn insert(&mut self, key: Arc<[u8]>, value: Bytes) {
-        let slot = u32::try_from(self.entries.len()).expect("four billion keys fit no memory");
+        let slot = u32::try_from(self.entries.len()).expect("the number of keys fits in u32");
         let hash = self.hash(&key);
-        self.places.insert_unique(Place::spread(hash), Place { hash, slot }, |place| Place::spread(place.hash));
+        self.index
+            .insert_unique(IndexEntry::spread(hash), IndexEntry { hash, slot }, |entry| IndexEntry::spread(entry.hash));
         self.entries.order.insert(key.clone(), slot);
         self.entries.slots.push_back((key, value));
     }
 
-    /// Removes the key in a slot. The last entry moves there, so that there are no gaps.
+    /// Removes the entry in a slot. The last entry moves into that slot to keep the vector dense.
     pub fn remove(&mut self, slot: u32) {
         let removed = self.entries.slots[slot as usize].0.clone();
-        self.place(&removed, slot).remove();
+        self.index_entry(&removed, slot).remove();
         self.entries.order.remove(&removed);
-        let last = self.entries.slots.pop_back().expect("a slot that was found");
+        let last = self.entries.slots.pop_back().expect("the slot exists");
         let from = self.entries.len() as u32;
         if slot != from {
-            self.place(&last.0, from).get_mut().slot = slot;
+            self.index_entry(&last.0, from).get_mut().slot = slot;
             self.entries.order.insert(last.0.clone(), slot);
             self.entries.slots.set(slot as usize, last);
         }
     }
 
-    /// Where the table has the key of this slot.
-    fn place(&mut self, key: &[u8], slot: u32) -> OccupiedEntry<'_, Place> {
+    /// Returns the index entry for the key in this slot.
+    fn index_entry(&mut self, key: &[u8], slot: u32) -> OccupiedEntry<'_, IndexEntry> {
         let hash = self.hash(key);
-        let place = self.places.find_entry(Place::spread(hash), |place| place.slot == slot);
-        place.expect("every slot has a place")
+        let entry = self.index.find_entry(IndexEntry::spread(hash), |entry| entry.slot == slot);
+        entry.expect("every slot is indexed")
     }
 
     fn hash(&self, key: &[u8]) -> u32 {
@@ -145,8 +149,8 @@ mod tests {
 
     proptest! {
         #[test]
-        fn entries_are_those_of_a_plain_map(writes in proptest::collection::vec((0..200u8, 0..3u8), 0..1000)) {
-            // Whatever moves into whose slot, every key is found, in its order, with its own value; what was frozen stays.
+        fn entries_match_a_btree_map(writes in proptest::collection::vec((0..200u8, 0..3u8), 0..1000)) {
+            // Lookups and key order stay correct as entries move between slots, and a frozen copy never changes.
             let (mut indexed, mut model) = (Indexed::default(), BTreeMap::new());
             let content = |entries: &Entries| -> Vec<(Vec<u8>, Bytes)> {
                 let all = entries.range(Bound::Unbounded, Bound::Unbounded);

@@ -1,10 +1,10 @@
-//! A machine that goes wrong on request, for exercises and tests only: it shows what Lockstep does about a replica whose state
-//! is not that of the others (PROTOCOL §9). Never for a service that matters.
+//! A state machine that diverges on request, for drills and tests of divergence handling
+//! (`docs/protocol.md#divergence`). Never use it in production.
 //!
-//! It is [`KeyValue`] but for puts of the keys `fault/once/NAME` and `fault/always/NAME`: the replica of that name writes another
-//! value than was asked for. `once`: the first time in the life of its process, as a flipped bit would; `always`: every time, as
-//! a machine does that looks at something which differs from replica to replica. That is what this one does: a name is no part
-//! of the replicated state.
+//! It behaves like [`KeyValue`], except that the replica called NAME writes a wrong value for puts to two keys:
+//!
+//! - `fault/once/NAME` goes wrong only the first time in each process, like a flipped bit.
+//! - `fault/always/NAME` goes wrong every time, like a non-deterministic state machine.
 
 use std::borrow::Cow;
 use std::collections::BTreeSet;
@@ -17,43 +17,43 @@ use crate::key_value::KeyValue;
 use crate::machine::{Context, StateMachine};
 use crate::store::Store;
 
-/// The name of the replica that this process is.
+/// The name of the replica that this process runs.
 static THIS_PROCESS: OnceLock<String> = OnceLock::new();
 
-/// [`KeyValue`] with faults on request.
+/// [`KeyValue`] with injectable faults.
 #[derive(Debug, Default)]
 pub struct KeyValueWithFaults {
     /// Overrides the name of the process.
     name: Option<String>,
-    /// The keys of faults that happen once and have happened.
-    spent: Mutex<BTreeSet<Bytes>>,
+    /// The keys of the one-time faults that have already fired.
+    fired: Mutex<BTreeSet<Bytes>>,
 }
 
 impl KeyValueWithFaults {
-    /// The name in a genesis.
+    /// The name of this machine in a genesis.
     pub const NAME: &str = "KeyValueWithFaults";
 
-    /// The machine of the replica of this name, where one process holds several.
+    /// Creates the machine for the named replica. Use it when one process runs several replicas.
     pub fn named(name: String) -> Self {
-        KeyValueWithFaults { name: Some(name), spent: Mutex::default() }
+        KeyValueWithFaults { name: Some(name), fired: Mutex::default() }
     }
 
-    /// Says which replica this process is; the first word counts.
+    /// Sets the name of the replica that this process runs. Only the first call has an effect.
     pub fn name_this_process(name: String) {
         let _ = THIS_PROCESS.set(name);
     }
 
-    /// The key whose put goes wrong on the replica of this name: once, or always.
+    /// Returns the key that triggers a one-time or permanent fault on the named replica.
     pub fn key(name: &str, always: bool) -> Bytes {
         Bytes::from(format!("fault/{}/{name}", if always { "always" } else { "once" }))
     }
 
-    /// What this replica executes in place of a request.
+    /// Returns the request that this replica executes in place of `request`.
     fn altered<'a>(&self, request: &'a [u8]) -> Cow<'a, [u8]> {
         let Ok(KvRequest::Put { key, value }) = KvRequest::decode(request) else { return request.into() };
         let Some(name) = self.name.as_ref().or(THIS_PROCESS.get()) else { return request.into() };
         let goes_wrong = if *key == *Self::key(name, false) {
-            self.spent.lock().is_ok_and(|mut spent| spent.insert(Bytes::copy_from_slice(key)))
+            self.fired.lock().is_ok_and(|mut fired| fired.insert(Bytes::copy_from_slice(key)))
         } else {
             *key == *Self::key(name, true)
         };
@@ -92,7 +92,7 @@ mod tests {
     use super::*;
     use crate::store::first_difference;
 
-    /// What a put of this key writes, by each of two replicas, twice.
+    /// Returns the write sets of a put to `key` on two replicas, and then of a second put on each.
     fn writes(key: &Bytes) -> [Vec<u8>; 4] {
         let context =
             Context { height: Height::new(1), view: View::ZERO, log_time: LogTime::from_millis(1), seed: Digest::ZERO };
@@ -106,22 +106,22 @@ mod tests {
     }
 
     #[test]
-    fn fault_that_happens_once_shows_on_one_replica_the_first_time() {
+    fn one_time_fault_fires_once_on_one_replica() {
         let key = KeyValueWithFaults::key("s2", false);
-        let [sound, wrong, sound_again, healed] = writes(&key);
-        assert_eq!(first_difference(&sound, &wrong), Some(key));
-        assert_eq!((&sound, &sound), (&sound_again, &healed));
+        let [correct, wrong, correct_again, healed] = writes(&key);
+        assert_eq!(first_difference(&correct, &wrong), Some(key));
+        assert_eq!((&correct, &correct), (&correct_again, &healed));
     }
 
     #[test]
-    fn fault_that_happens_always_shows_on_one_replica_every_time() {
-        let [sound, wrong, sound_again, wrong_again] = writes(&KeyValueWithFaults::key("s2", true));
-        assert_ne!(sound, wrong);
-        assert_eq!((sound, wrong), (sound_again, wrong_again));
+    fn permanent_fault_always_fires_on_one_replica() {
+        let [correct, wrong, correct_again, wrong_again] = writes(&KeyValueWithFaults::key("s2", true));
+        assert_ne!(correct, wrong);
+        assert_eq!((correct, wrong), (correct_again, wrong_again));
     }
 
     #[test]
-    fn other_keys_never_go_wrong() {
+    fn other_keys_trigger_no_fault() {
         let [first, second, ..] = writes(&Bytes::from_static(b"fault/once"));
         assert_eq!(first, second);
     }

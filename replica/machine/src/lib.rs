@@ -1,45 +1,44 @@
-//! What a committed block does: deterministic state machines, the store that the host keeps for them, the client sessions
-//! that make a request count once, and the digest that shows when two replicas disagree. PROTOCOL §7, §9.
+//! Execution of committed blocks: deterministic state machines, their store, client sessions and snapshots.
 //!
-//! The engine holds one [`Executor`] and gives it every committed block, in order, once. A block goes through it in four steps:
+//! The engine owns one [`Executor`] and passes it every committed block once, in order. The executor handles a block in
+//! four steps:
 //!
-//! 1. *Filter.* One pass over the commands, in order. The session table answers what it can: a retry, a session opened or
-//!    closed, a refusal. It sees its own earlier hits, so a duplicate inside one block is found as well (schedule S12d).
-//! 2. *Execute.* The [`StateMachine`] gets all requests that remain as one batch. It sees a [`Context`], the requests and the
-//!    [`Store`]: no clock, no randomness, no session.
-//! 3. *Record and evict.* Replies go into the table; then, and only then, the replicated rule ends sessions. That holds
-//!    from the next block on.
-//! 4. *Digest.* Previous digest, block hash, ordered write set, outcomes and evictions are hashed into the next digest.
+//! 1. *Filter.* The session table goes through the commands in order and answers those that need no execution: retries,
+//!    session commands and invalid requests. It also detects a retry within the same block.
+//! 2. *Execute.* The [`StateMachine`] receives the remaining requests as one batch, with a [`Context`] and the
+//!    [`Store`]. It does not see sessions.
+//! 3. *Record and evict.* The replies are cached in the session table. Sessions over the limits are then evicted, with
+//!    effect from the next block.
+//! 4. *Digest.* The previous digest, the block hash, the ordered writes, the outcomes and the evictions are hashed into
+//!    the next execution digest. Replicas compare digests to detect divergence (`docs/protocol.md#divergence`).
 //!
-//! Blocks are counted in bytes as well, so that all replicas take their snapshots at the same heights: see
-//! [`Applied::snapshot_point`].
+//! The executor also counts the bytes of the blocks, so that all replicas take snapshots at the same heights
+//! ([`Applied::snapshot_point`]). The engine stores, transfers and agrees on the snapshots.
 //!
-//! | module | what it holds |
+//! | Module | Contents |
 //! |---|---|
-//! | [`executor`] | [`Executor`], [`Applied`], [`Stats`] |
-//! | [`machine`] | [`StateMachine`], [`Context`], and how a machine is found by name |
-//! | [`key_value`] | [`KeyValue`], the built-in machine |
-//! | [`faults`] | [`KeyValueWithFaults`], the same with faults on request, for exercises and tests |
-//! | [`store`] | [`Store`], the ordered map below every machine, and the write set of a block |
-//! | `entries` | what the store is made of: found by hash, read in order, frozen in O(1) |
-//! | [`snapshot`] | [`Frozen`], [`Chunks`], [`Restoring`]: all of this state as chunks of canonical bytes, and back |
-//! | `sessions` | the session table: who may execute what, cached replies, eviction |
+//! | [`executor`] | [`Executor`], which applies blocks |
+//! | [`machine`] | The [`StateMachine`] trait and the lookup of built-in machines |
+//! | [`key_value`] | [`KeyValue`], the built-in key-value machine |
+//! | [`faults`] | [`KeyValueWithFaults`], which diverges on request for drills and tests |
+//! | [`store`] | [`Store`], the ordered map that holds a machine's state |
+//! | `entries` | The data structures behind the store |
+//! | [`snapshot`] | The conversion of the state to chunks of bytes and back |
+//! | `sessions` | The session table: deduplication, cached replies and eviction |
 //!
-//! Invariants:
+//! # Guarantees
 //!
-//! - Same genesis, same blocks: same outcomes, same digest, same chunks of a snapshot, on every replica, after every restart
-//!   and after every restore. Nothing here reads a clock or walks a map without order, and the one random number, the seed of
-//!   the index of the keys, shows nowhere.
-//! - Committed bytes never panic. A command that does not decode is [`Invalid::Malformed`](lockstep_types::Invalid), a body
-//!   that does not decode is the machine's own reply. Panics are our bugs: a block out of order, a machine that loses a reply or
-//!   exceeds a limit.
-//! - (session, sequence) executes at most once, and its answer never changes while the table knows it.
-//! - Freezing is O(1) and stalls nothing: store and sessions are persistent, and what is frozen never changes.
-//! - Bytes of a snapshot never panic, whoever sent them: they are refused in words, or they are a state.
-//! - Nothing kept here shares memory with a block: a small value must not hold two megabytes.
-//!
-//! Not here: the files and transfer of snapshots and who agrees on them, when to reply (the engine); the order of blocks
-//! (crate `consensus`); what follows from a digest that differs (PROTOCOL §9).
+//! - The same genesis and blocks produce the same outcomes, digests and snapshot chunks on every replica, across
+//!   restarts and restores. The crate reads no clock and iterates over no unordered map. Its one random value, the seed
+//!   of the key index, affects no result.
+//! - No committed command causes a panic. An undecodable command yields
+//!   [`Invalid::Malformed`](lockstep_types::Invalid), and the machine itself replies to an undecodable request. A panic
+//!   means a bug, such as a block applied out of order or a machine that omits a reply or exceeds a limit.
+//! - A request with a session is executed at most once, and its outcome does not change while it is cached.
+//! - Freezing the state for a snapshot takes constant time, because the store and the sessions are persistent data
+//!   structures.
+//! - Malformed snapshot chunks cause an error, never a panic.
+//! - The state shares no memory with a block, so a small value cannot keep a 2 MiB buffer alive.
 
 mod entries;
 pub mod executor;

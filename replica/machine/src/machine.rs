@@ -1,4 +1,4 @@
-//! What a state machine is, and how one is found by name.
+//! The [`StateMachine`] trait and the lookup of built-in machines by name.
 
 use std::fmt::Debug;
 use std::sync::Arc;
@@ -11,42 +11,66 @@ use crate::faults::KeyValueWithFaults;
 use crate::key_value::KeyValue;
 use crate::store::Store;
 
-/// The code of a replicated state machine. Its state lives in the [`Store`], so it has none of its own: every method takes
-/// `&self`, and a machine that hides state behind it diverges.
+/// The logic of a replicated state machine. `docs/state-machines.md` explains how to add one.
 ///
-/// What it answers and writes may depend on the context, the requests and the store, and on nothing else.
+/// # Determinism
+///
+/// Every replica runs its own copy of the machine on the same requests, and runs it again when it replays the log after
+/// a restart. All these runs must produce the same replies and the same writes, in the same order. The results may
+/// therefore depend only on the [`Context`], the requests and the [`Store`]. In particular, a machine must not:
+///
+/// - keep state outside the store, since snapshots would not include it;
+/// - read a clock other than [`Context::log_time`], or use randomness other than [`Context::seed`];
+/// - do I/O, read the environment or depend on thread scheduling;
+/// - let the iteration order of a `HashMap`, or platform-dependent floating-point results, affect its output;
+/// - change its behaviour for an existing request in a later release.
+///
+/// Replicas compare a digest of all writes and replies. A replica that disagrees with a quorum fences itself, and stays
+/// fenced if executing the blocks again does not fix the difference.
+///
+/// # Errors and limits
+///
+/// A request is already committed when the machine sees it, and is executed again after every restart. A panic or an
+/// endless loop would therefore take down all replicas permanently. A machine must report a bad request in its reply,
+/// and must bound the time and memory that one block can use.
+///
+/// The executor panics if a reply exceeds [`REPLY_BYTES_MAX`](crate::executor::REPLY_BYTES_MAX), or if a write exceeds
+/// [`Store::KEY_BYTES_MAX`] or [`Store::VALUE_BYTES_MAX`]. Writes are never rolled back, so a request must be validated
+/// before it writes.
 pub trait StateMachine: Debug + Send + Sync {
-    /// Executes the requests of one block in order; one reply each. Requests that it does not understand get a reply, too.
+    /// Executes the requests of one block in order, and returns exactly one reply for each, including malformed ones.
+    /// Retries within a session have already been filtered out.
     fn apply(&self, context: &Context, requests: &[&[u8]], store: &mut Store) -> Vec<Bytes>;
 
-    /// Whether an entry can be one that this machine wrote. A snapshot with another is refused, so that `apply` and `query`
-    /// may rely on it.
+    /// Checks that this machine could have written the entry. A snapshot with an invalid entry is rejected, so `apply`
+    /// and `query` may assume that stored entries are valid.
     ///
     /// # Errors
-    /// What is wrong with it, in a few words.
+    /// A short description of the problem.
     fn check(&self, key: &[u8], value: &[u8]) -> Result<(), &'static str>;
 
-    /// Answers a read. A request that would write gets the machine's own refusal.
+    /// Serves a read-only request on one replica. A request that would write must get an error reply.
     fn query(&self, request: &[u8], store: &Store) -> Bytes;
 }
 
-/// All that a machine learns about the block that it executes.
+/// The information that a state machine gets about the block that it executes. It is the same on every replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Context {
-    /// Height of the block.
+    /// The height of the block.
     pub height: Height,
-    /// View in which it was proposed.
+    /// The view in which the block was proposed.
     pub view: View,
-    /// The only clock.
+    /// The block's timestamp, which is the only clock that a machine may use.
     pub log_time: LogTime,
-    /// The only randomness: differs from block to block, the same on every replica. Not secret, and the leader can bias it.
+    /// The only randomness that a machine may use. It differs for each block. It is not secret, and the leader can bias
+    /// it.
     pub seed: Digest,
 }
 
-/// A machine that cannot be had.
+/// The reason why a state machine is not available.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum MachineError {
-    /// No release, or a later one, has this machine.
+    /// This release has no machine of that name.
     #[error("unknown state machine {name:?}; this release has KeyValue")]
     Unknown {
         /// The name given.
@@ -54,10 +78,10 @@ pub enum MachineError {
     },
 }
 
-/// The built-in machine of this name.
+/// Returns the built-in machine with this name.
 ///
 /// # Errors
-/// A name that is not in [`Genesis::MACHINES`](lockstep_types::Genesis::MACHINES).
+/// The name is not in [`Genesis::MACHINES`](lockstep_types::Genesis::MACHINES).
 pub fn by_name(name: &str) -> Result<Arc<dyn StateMachine>, MachineError> {
     match name {
         KeyValue::NAME => Ok(Arc::new(KeyValue)),

@@ -1,4 +1,4 @@
-//! Random blocks against a naive model that keeps everything, executes one command after the other and forgets nothing.
+//! Tests the executor on random blocks against a naive model, which runs one command at a time and never drops data.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,7 +13,7 @@ use crate::testing::{Journal, Log, feed, genesis, journal_reply};
 pub(crate) const SESSIONS_MAX: u32 = 5;
 pub(crate) const REPLY_BYTES_MAX: u64 = 300;
 
-/// A command before it is known which sessions there are.
+/// A command template whose session and sequence number are relative to the state at the time of its use.
 #[derive(Clone, Debug)]
 pub(crate) enum Draft {
     Open { nonce: u8 },
@@ -25,16 +25,16 @@ pub(crate) enum Draft {
     Junk(Vec<u8>),
 }
 
-/// So many requests of one session, in order, that acknowledge nothing: the way to a full window.
+/// Returns `count` consecutive requests of one session that acknowledge nothing, in order to fill its window.
 fn burst(session: usize, count: usize) -> Vec<Draft> {
     vec![Draft::Execute { session, offset: 10, unacknowledged: u64::MAX, body: Vec::new() }; count]
 }
 
 fn draft() -> impl Strategy<Value = Draft> {
     let body = || proptest::collection::vec(any::<u8>(), 0..20);
-    // Counted from the newest session, so that most commands meet a live one.
+    // Sessions are counted back from the newest, so that most commands hit an open one.
     let session = || prop_oneof![4 => 0..4usize, 1 => 0..40usize];
-    // 10 is the next sequence: mostly that, retries below, gaps above.
+    // Offset 10 is the next sequence number. Lower offsets are retries, and higher ones leave gaps.
     let offset = || prop_oneof![6 => Just(10u64), 3 => 7..12u64, 1 => 0..14u64];
     prop_oneof![
         2 => (0..12u8).prop_map(|nonce| Draft::Open { nonce }),
@@ -60,11 +60,11 @@ pub(crate) fn drafts() -> impl Strategy<Value = Vec<Vec<Draft>>> {
     proptest::collection::vec(block, 1..60)
 }
 
-/// Every session that ever was.
+/// The reference model. It keeps every session that was ever opened.
 #[derive(Debug, Default)]
 pub(crate) struct Model {
     sessions: BTreeMap<SessionId, ModelSession>,
-    /// Requests executed so far, which is what [`Journal`] answers with.
+    /// The number of requests executed, which [`Journal`] includes in its replies.
     executed: u64,
 }
 
@@ -72,7 +72,7 @@ pub(crate) struct Model {
 struct ModelSession {
     nonce: u8,
     live: bool,
-    /// Of every sequence from 1 on, for ever.
+    /// The outcome of every sequence number from 1 on.
     outcomes: Vec<Outcome>,
     acknowledged: u64,
     last_use: Option<SessionId>,
@@ -90,7 +90,7 @@ impl ModelSession {
 }
 
 impl Model {
-    /// The commands of the next block, and what they answer.
+    /// Returns the commands of the next block and their expected outcomes.
     pub fn block(&mut self, height: Height, drafts: &[Draft]) -> (Vec<Bytes>, Vec<Outcome>) {
         let mut commands = Vec::new();
         let mut expected = Vec::new();
@@ -123,7 +123,7 @@ impl Model {
         command.encode()
     }
 
-    /// The session that many before the newest; one that was never opened if there are not as many.
+    /// Returns the id that is `session` places before the newest, or an unknown id if there are too few sessions.
     fn pick(&self, session: usize) -> SessionId {
         let unknown = SessionId { height: Height::new(1000), index: 0 };
         self.sessions.keys().rev().nth(session).copied().unwrap_or(unknown)
@@ -207,7 +207,7 @@ impl Model {
         }
     }
 
-    /// Ends sessions one by one, looking at all of them each time.
+    /// Evicts sessions one at a time, recomputing everything for each.
     pub fn evict(&mut self) -> Vec<SessionId> {
         let mut victims = Vec::new();
         loop {
@@ -241,10 +241,10 @@ fn execute(executed: &mut u64, body: &[u8]) -> Outcome {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 200, failure_persistence: None, ..ProptestConfig::default() })]
 
-    /// Outcomes, evictions and sizes are those of the model; nothing executes twice; a second executor gets to the same
-    /// digest at every block.
+    /// Outcomes, evictions and statistics match the model, no request is executed twice, and a second executor has the
+    /// same digest after every block.
     #[test]
-    fn sessions_under_random_blocks_follow_the_model(drafts in drafts()) {
+    fn sessions_match_the_model(drafts in drafts()) {
         let mut model = Model::default();
         let mut log = Log::with_limits(SESSIONS_MAX, REPLY_BYTES_MAX);
         let genesis = genesis(SESSIONS_MAX, REPLY_BYTES_MAX);
@@ -271,9 +271,11 @@ proptest! {
         }
     }
 
-    /// No bytes that can be in a block make the built-in machine, or anything around it, panic.
+    /// No command bytes make the executor or the built-in machine panic.
     #[test]
-    fn executor_fed_junk_answers(blocks in proptest::collection::vec(proptest::collection::vec(junk(), 0..8), 1..8)) {
+    fn random_commands_each_get_an_outcome(
+        blocks in proptest::collection::vec(proptest::collection::vec(junk(), 0..8), 1..8),
+    ) {
         let mut log = Log::new();
         log.executor = Executor::new(&genesis(2, 100)).expect("the built-in machine");
         for commands in blocks {
@@ -283,7 +285,7 @@ proptest! {
     }
 }
 
-/// Bytes that decode now and then, in part or in whole.
+/// Generates bytes that sometimes decode, fully or in part.
 fn junk() -> impl Strategy<Value = Bytes> {
     let body = proptest::collection::vec(0..6u8, 0..30).prop_map(Bytes::from);
     let small = prop_oneof![0..3u64, Just(u64::MAX)];

@@ -1,4 +1,4 @@
-//! The ordered map that the host keeps for a machine, and what a block wrote to it.
+//! The ordered map that holds a state machine's state, and the write set of a block.
 
 use std::ops::Bound;
 use std::sync::Arc;
@@ -8,56 +8,58 @@ use lockstep_types::codec::Reader;
 use lockstep_types::kv::KEY_BYTES_MAX;
 use lockstep_types::limits::REQUEST_BYTES_MAX;
 
-use crate::entries::{AHEAD, Entries, Indexed};
+use crate::entries::{Entries, Indexed, PREFETCH_BATCH};
 
-/// Bytes by key, in the order of the keys, and the writes of the current block in the order they were made.
+/// A map from byte strings to byte strings, in key order. It also records the writes of the current block, in order.
 ///
-/// Frozen in O(1): what a snapshot holds never changes, and a write copies only what it still shares. A clone of the store is
-/// for tests: it copies the index of the keys.
+/// The store can be frozen for a snapshot in constant time. Later writes copy only the parts that they share with the
+/// frozen state. `clone` also copies the key index and is meant for tests.
 ///
-/// Invariants: keys and values own their memory, nothing shares the buffer of a block; none is larger than
-/// [`Store::KEY_BYTES_MAX`] and [`Store::VALUE_BYTES_MAX`].
+/// Keys and values own their memory, and are limited to [`Store::KEY_BYTES_MAX`] and [`Store::VALUE_BYTES_MAX`].
 #[derive(Clone, Debug, Default)]
 pub struct Store {
     entries: Indexed,
-    /// Writes since [`Store::begin`], one after another. A put is 1, key, value; a delete is 2, key; byte strings as in
-    /// [`lockstep_types::codec`]. One buffer, because a block of thousands of small writes is hashed several times faster
-    /// in one piece, and its room is used again.
+    /// The writes since [`Store::begin`]. A put is encoded as 1, key, value and a delete as 2, key, with the byte
+    /// strings of [`lockstep_types::codec`]. One reusable buffer hashes several times faster than thousands of small
+    /// writes would.
     writes: Vec<u8>,
 }
 
-/// What [`Store::update`] does with a key.
+/// The action that [`Store::update`] takes on a key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Change {
-    /// Leaves it as it is.
+    /// Leaves the key unchanged.
     Keep,
-    /// Gives it this value.
+    /// Sets the key to this value.
     Put(Vec<u8>),
-    /// Removes it.
+    /// Removes the key.
     Delete,
 }
 
 impl Store {
-    /// Bytes of a key at most.
+    /// The maximum size of a key.
     pub const KEY_BYTES_MAX: usize = KEY_BYTES_MAX;
-    /// Keys that are best given to [`Store::look_ahead`] at a time.
-    pub const AHEAD: usize = AHEAD;
-    /// Bytes of a value at most: the largest request and 4 KiB of a machine's own. A snapshot holds a value in one piece.
+    /// The best number of keys to pass to one call of [`Store::prefetch`].
+    pub const PREFETCH_BATCH: usize = PREFETCH_BATCH;
+    /// The maximum size of a value: the largest request plus 4 KiB for the machine's metadata. A value must fit in one
+    /// snapshot chunk.
     pub const VALUE_BYTES_MAX: usize = REQUEST_BYTES_MAX + 4096;
 
-    /// Writes `value`, whatever was there.
+    /// Sets `key` to `value`.
     pub fn put(&mut self, key: &[u8], value: Vec<u8>) {
         self.update(key, |_| (Change::Put(value), ()));
     }
 
-    /// Removes `key`. Says whether it was there.
+    /// Removes `key` and returns whether it existed.
     pub fn delete(&mut self, key: &[u8]) -> bool {
         self.update(key, |current| (Change::Delete, current.is_some()))
     }
 
-    /// Reads and changes a key in one search: `change` sees the current value and says what becomes of it.
-    /// Removing a key that is not there is no write. Panics on a key or value above the limits: a machine bounds what it
-    /// writes.
+    /// Reads and modifies a key with one lookup. `change` receives the current value and returns the action to take.
+    /// Removing a missing key does not count as a write.
+    ///
+    /// # Panics
+    /// If the key or the new value exceeds its limit.
     pub fn update<R>(&mut self, key: &[u8], change: impl FnOnce(Option<&Bytes>) -> (Change, R)) -> R {
         let (slot, current) = self.entries.find(key).unzip();
         let (change, result) = change(current);
@@ -79,53 +81,53 @@ impl Store {
         result
     }
 
-    /// Brings what these keys name closer to the processor, where there is much of it. Changes nothing: a machine that knows the keys of
-    /// a block may say them before it goes through them one by one, best [`Store::AHEAD`] at a time.
-    pub fn look_ahead<'a>(&self, keys: impl Iterator<Item = &'a [u8]>) {
-        std::hint::black_box(self.entries.look_ahead(keys));
+    /// Loads the entries of these keys into the CPU cache. A machine can speed up a block by calling this for
+    /// [`Store::PREFETCH_BATCH`] keys at a time before it uses them.
+    pub fn prefetch<'a>(&self, keys: impl Iterator<Item = &'a [u8]>) {
+        std::hint::black_box(self.entries.prefetch(keys));
     }
 
-    /// The value of `key`.
+    /// Returns the value of `key`.
     pub fn get(&self, key: &[u8]) -> Option<&Bytes> {
         self.entries.find(key).map(|(_, value)| value)
     }
 
-    /// Keys and values in the order of the keys.
+    /// Iterates over all entries in key order.
     pub fn iter(&self) -> impl Iterator<Item = (&[u8], &Bytes)> {
         self.range(Bound::Unbounded, Bound::Unbounded)
     }
 
-    /// Keys and values from `start` to `end`, in the order of the keys.
+    /// Iterates over the entries from `start` to `end` in key order.
     pub fn range(&self, start: Bound<&[u8]>, end: Bound<&[u8]>) -> impl Iterator<Item = (&[u8], &Bytes)> {
         self.entries.entries().range(start, end).map(|(key, value)| (&**key, value))
     }
 
-    /// How many keys there are.
+    /// Returns the number of keys.
     pub fn len(&self) -> usize {
         self.entries.entries().len()
     }
 
-    /// Whether there are none.
+    /// Returns true if the store is empty.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    /// What a snapshot is made of, in O(1).
+    /// Returns a frozen copy of the entries, in constant time.
     pub(crate) fn entries(&self) -> Entries {
         self.entries.entries().clone()
     }
 
-    /// Adds a key that is not there, of a snapshot: no write of a block.
+    /// Inserts a new key from a snapshot, without recording a write.
     pub(crate) fn restore(&mut self, key: Arc<[u8]>, value: Bytes) {
         self.entries.insert(key, value);
     }
 
-    /// Starts a block: forgets the writes of the one before.
+    /// Clears the write set at the start of a block.
     pub(crate) fn begin(&mut self) {
         self.writes.clear();
     }
 
-    /// Canonical bytes of the writes since [`Store::begin`].
+    /// Returns the encoded writes since [`Store::begin`].
     pub(crate) fn writes(&self) -> &[u8] {
         &self.writes
     }
@@ -134,7 +136,7 @@ impl Store {
 const PUT: u8 = 1;
 const DELETE: u8 = 2;
 
-/// Every replica would fail on a snapshot of something larger; so it fails here, at the write.
+/// Fails at the write if an entry is too large. It would otherwise break the next snapshot on every replica.
 fn assert_bounded(key: &[u8], value: &[u8]) {
     assert!(
         key.len() <= Store::KEY_BYTES_MAX && value.len() <= Store::VALUE_BYTES_MAX,
@@ -161,23 +163,26 @@ fn record_bytes(writes: &mut Vec<u8>, bytes: &[u8]) {
     writes.extend_from_slice(bytes);
 }
 
-/// The key of the first write in which two write sets of one block differ, of [`Executor::writes`](crate::Executor::writes):
-/// where one ends, the next key of the other. None if there is none in what is given: either may be cut short.
-pub fn first_difference(ours: &[u8], theirs: &[u8]) -> Option<Bytes> {
-    let (mut ours, mut theirs) =
-        (Reader::new(Bytes::copy_from_slice(ours)), Reader::new(Bytes::copy_from_slice(theirs)));
+/// Returns the key of the first write that differs between two write sets of one block, as returned by
+/// [`Executor::writes`](crate::Executor::writes).
+///
+/// If one write set ends first, the result is the next key of the other. Either input may be truncated, in which case a
+/// later difference is not found.
+pub fn first_difference(local: &[u8], remote: &[u8]) -> Option<Bytes> {
+    let (mut local, mut remote) =
+        (Reader::new(Bytes::copy_from_slice(local)), Reader::new(Bytes::copy_from_slice(remote)));
     loop {
-        match (next_write(&mut ours), next_write(&mut theirs)) {
-            (Some(ours), Some(theirs)) if ours == theirs => {}
-            // The sound side is not known here; the lower key is the same for both.
-            (Some((ours, _)), Some((theirs, _))) => return Some(ours.min(theirs)),
+        match (next_write(&mut local), next_write(&mut remote)) {
+            (Some(local), Some(remote)) if local == remote => {}
+            // It is unknown which side is correct. Report the lower key, so that both replicas name the same one.
+            (Some((local, _)), Some((remote, _))) => return Some(local.min(remote)),
             (Some((key, _)), None) | (None, Some((key, _))) => return Some(key),
             (None, None) => return None,
         }
     }
 }
 
-/// A key, and its new value or none.
+/// Reads one write: the key, and the new value or `None` for a delete.
 fn next_write(writes: &mut Reader) -> Option<(Bytes, Option<Bytes>)> {
     match writes.u8("write").ok()? {
         PUT => Some((writes.bytes("key").ok()?, Some(writes.bytes("value").ok()?))),
@@ -192,7 +197,6 @@ mod tests {
 
     #[test]
     fn write_set_keeps_order_and_overwritten_writes() {
-        // The write set is what was done, in order, not what came of it.
         let mut store = Store::default();
         store.put(b"b", vec![1]);
         store.put(b"a", vec![2, 3]);
@@ -207,7 +211,7 @@ mod tests {
 
     #[test]
     fn write_set_of_no_change_is_empty() {
-        // A key kept as it is and a key removed that was not there are no writes.
+        // Neither `Keep` nor deleting a missing key is a write.
         let mut store = Store::default();
         store.put(b"a", vec![1]);
         store.begin();
@@ -217,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn first_difference_names_the_key_of_the_first_write_that_differs() {
+    fn first_difference_returns_first_differing_key() {
         let writes = |changes: &[(&[u8], Option<&[u8]>)]| {
             let mut store = Store::default();
             store.put(b"gone", vec![]);
@@ -231,19 +235,18 @@ mod tests {
             store.writes().to_vec()
         };
         let both = writes(&[(b"b", Some(b"1")), (b"a", Some(b"1"))]);
-        let key = |ours: &[u8], theirs: &[u8]| first_difference(ours, theirs);
+        let key = |local: &[u8], remote: &[u8]| first_difference(local, remote);
         assert_eq!(key(&both, &both), None);
         assert_eq!(key(&both, &writes(&[(b"b", Some(b"1")), (b"a", Some(b"2"))])).as_deref(), Some(&b"a"[..]));
-        assert_eq!(key(&both, &writes(&[(b"b", Some(b"1"))])).as_deref(), Some(&b"a"[..]), "one ends");
+        assert_eq!(key(&both, &writes(&[(b"b", Some(b"1"))])).as_deref(), Some(&b"a"[..]), "one write set is shorter");
         assert_eq!(key(&both, &writes(&[(b"gone", None)])).as_deref(), Some(&b"b"[..]), "the lower of two keys");
-        // What a peer sends may be anything.
+        // A peer's write set may be malformed.
         assert_eq!(key(&[], &[9, 9, 9]), None);
-        assert_eq!(key(&both[..7], &both), Some(Bytes::from_static(b"b")), "cut short");
+        assert_eq!(key(&both[..7], &both), Some(Bytes::from_static(b"b")), "truncated");
     }
 
     #[test]
-    fn entries_come_in_order_of_keys() {
-        // The order is that of the bytes, whatever the order of writes.
+    fn entries_are_in_key_order() {
         let mut store = Store::default();
         for key in [&b"b"[..], b"", b"ab", b"a"] {
             store.put(key, key.to_vec());
@@ -253,8 +256,7 @@ mod tests {
     }
 
     #[test]
-    fn clone_and_original_go_their_own_ways() {
-        // A clone is a snapshot: neither sees what the other writes, overwrites or deletes from then on.
+    fn clone_is_independent_of_original() {
         let mut store = Store::default();
         for number in 0..1000u32 {
             store.put(&number.to_be_bytes(), vec![0]);
@@ -276,13 +278,11 @@ mod tests {
     #[test]
     #[should_panic(expected = "the machine wrote a value of 1052673 bytes under a key of 1 bytes")]
     fn value_above_the_limit_panics() {
-        // What no snapshot could carry stops the replica at once, not at the next snapshot.
         Store::default().put(b"k", vec![0; Store::VALUE_BYTES_MAX + 1]);
     }
 
     #[test]
-    fn range_takes_its_bounds_at_their_word() {
-        // From one bound to the other, in order.
+    fn range_respects_its_bounds() {
         let mut store = Store::default();
         for key in [&b"a"[..], b"ab", b"b", b"c"] {
             store.put(key, vec![]);

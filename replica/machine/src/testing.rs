@@ -1,4 +1,4 @@
-//! What the tests share: a log that applies blocks, and a machine whose replies tell a second execution from the first.
+//! Test helpers: a log that applies blocks, and a state machine whose replies reveal repeated execution.
 
 use bytes::Bytes;
 use lockstep_types::{
@@ -10,7 +10,7 @@ use crate::executor::{Applied, Executor};
 use crate::machine::{Context, StateMachine};
 use crate::store::{Change, Store};
 
-/// A genesis of one voter with these limits on sessions.
+/// Returns a single-voter genesis with these session limits.
 pub(crate) fn genesis(sessions_max: u32, reply_bytes_max: u64) -> Genesis {
     Genesis {
         service: ServiceId::from_bytes([7; 16]),
@@ -23,7 +23,7 @@ pub(crate) fn genesis(sessions_max: u32, reply_bytes_max: u64) -> Genesis {
     }
 }
 
-/// An executor and the chain of blocks that it was fed.
+/// An executor and the blocks that it has applied.
 #[derive(Clone, Debug)]
 pub(crate) struct Log {
     pub executor: Executor,
@@ -31,12 +31,12 @@ pub(crate) struct Log {
 }
 
 impl Log {
-    /// Runs [`Journal`] under the usual limits.
+    /// Runs [`Journal`] with the default limits.
     pub fn new() -> Self {
         Log::with_limits(Genesis::SESSIONS_MAX, Genesis::REPLY_BYTES_MAX)
     }
 
-    /// Runs [`Journal`] under these limits.
+    /// Runs [`Journal`] with these session limits.
     pub fn with_limits(sessions_max: u32, reply_bytes_max: u64) -> Self {
         Log::with_genesis(genesis(sessions_max, reply_bytes_max))
     }
@@ -46,17 +46,17 @@ impl Log {
         Log { executor: Executor::with_machine(&genesis, std::sync::Arc::new(Journal)), blocks: Vec::new() }
     }
 
-    /// Commits one block of these commands.
+    /// Applies a block of these commands.
     pub fn block(&mut self, commands: &[Command]) -> Applied {
         self.bytes(&commands.iter().map(Command::encode).collect::<Vec<_>>())
     }
 
-    /// Commits one block of one command.
+    /// Applies a block with one command and returns its outcome.
     pub fn one(&mut self, command: Command) -> Outcome {
         self.block(&[command]).outcomes.remove(0)
     }
 
-    /// Commits one block of whatever these bytes are.
+    /// Applies a block of encoded commands, which may be malformed.
     pub fn bytes(&mut self, commands: &[Bytes]) -> Applied {
         let header = BlockHeader {
             service: ServiceId::from_bytes([7; 16]),
@@ -78,19 +78,19 @@ impl Log {
     pub fn open(&mut self, nonce: u8) -> SessionId {
         match self.one(open(nonce)) {
             Outcome::SessionOpened { session } => session,
-            outcome => panic!("no session but {outcome}"),
+            outcome => panic!("expected a session, got {outcome}"),
         }
     }
 }
 
-/// Applies a block as a host would.
+/// Applies an existing block to an executor.
 pub(crate) fn feed(executor: &mut Executor, block: &Block) -> Applied {
     let commands = block::decode_body(&**block.body()).expect("a block's body is a list of commands");
     executor.apply(block.header(), block.hash(), &commands)
 }
 
-/// Answers each request with how many were executed before, and the request. An empty request gets no such mark, so that
-/// a reply can be empty.
+/// Replies to each request with the number of earlier executions, followed by the request. An empty request gets an
+/// empty reply.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Journal;
 
@@ -119,7 +119,7 @@ fn journal(request: &[u8], store: &mut Store) -> Bytes {
     }
 }
 
-/// The reply to `request` when `before` requests were executed before.
+/// Returns the reply of [`Journal`] to `request` after `before` earlier executions.
 pub(crate) fn journal_reply(before: u64, request: &[u8]) -> Bytes {
     [&before.to_le_bytes()[..], request].concat().into()
 }
@@ -144,7 +144,7 @@ pub(crate) fn plain(body: &Bytes) -> Command {
     Command::Plain { body: body.clone() }
 }
 
-/// The outcome of the request that [`Journal`] executed after `before` others.
+/// Returns [`journal_reply`] as an outcome.
 pub(crate) fn replied(before: u64, request: &str) -> Outcome {
     Outcome::Replied { reply: journal_reply(before, request.as_bytes()) }
 }

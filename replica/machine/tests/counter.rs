@@ -1,4 +1,4 @@
-//! The machine that docs/state-machines.md builds, as it stands there: it runs, and a snapshot of it loads.
+//! Runs the example state machine of `docs/state-machines.md`, and checks that the page shows the same code.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -11,38 +11,42 @@ use lockstep_types::{
     Slot, View,
 };
 
-/// Numbers by key.
+/// A counter for each key. A request is a key, and increments its counter.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Counter;
 
 impl Counter {
-    /// The name in a genesis.
+    /// The name of this machine in a genesis.
     pub const NAME: &str = "Counter";
 }
 
 impl StateMachine for Counter {
     fn apply(&self, _: &Context, requests: &[&[u8]], store: &mut Store) -> Vec<Bytes> {
-        let add = |key: &&[u8]| {
-            store.update(key, |stored| {
-                let next = stored.map_or(0, number).wrapping_add(1);
-                let bytes = next.to_le_bytes();
-                (Change::Put(bytes.to_vec()), Bytes::copy_from_slice(&bytes))
-            })
-        };
-        requests.iter().map(add).collect()
+        requests.iter().map(|key| increment(key, store)).collect()
     }
 
     fn check(&self, _: &[u8], value: &[u8]) -> Result<(), &'static str> {
-        if value.len() == 8 { Ok(()) } else { Err("the number has not eight bytes") }
+        if value.len() == 8 { Ok(()) } else { Err("a counter must have eight bytes") }
     }
 
     fn query(&self, request: &[u8], store: &Store) -> Bytes {
-        Bytes::copy_from_slice(&store.get(request).map_or(0, number).to_le_bytes())
+        Bytes::copy_from_slice(&store.get(request).map_or(0, decode).to_le_bytes())
     }
 }
 
-fn number(stored: &Bytes) -> u64 {
-    u64::from_le_bytes(*stored.first_chunk().expect("`check` and `apply` let nothing else in"))
+/// Returns the new count, or an empty reply if the key is too long for the store.
+fn increment(key: &[u8], store: &mut Store) -> Bytes {
+    if key.len() > Store::KEY_BYTES_MAX {
+        return Bytes::new();
+    }
+    store.update(key, |stored| {
+        let count = stored.map_or(0, decode).wrapping_add(1).to_le_bytes();
+        (Change::Put(count.to_vec()), Bytes::copy_from_slice(&count))
+    })
+}
+
+fn decode(stored: &Bytes) -> u64 {
+    u64::from_le_bytes(*stored.first_chunk().expect("stored counters have eight bytes"))
 }
 
 fn executor() -> Executor {
@@ -59,7 +63,7 @@ fn executor() -> Executor {
 }
 
 #[test]
-fn counter_executed_by_two_replicas_answers_and_ends_the_same() {
+fn counter_is_deterministic() {
     let body = Bytes::from_static(b"visits");
     let commands = vec![Command::Plain { body: body.clone() }.encode(); 3];
     let header = BlockHeader {
@@ -83,13 +87,18 @@ fn counter_executed_by_two_replicas_answers_and_ends_the_same() {
 }
 
 #[test]
-fn code_in_the_document_is_this_code() {
+fn counter_rejects_oversized_key() {
+    let mut store = Store::default();
+    assert_eq!(increment(&[0; Store::KEY_BYTES_MAX + 1], &mut store), Bytes::new());
+    assert!(store.is_empty());
+}
+
+#[test]
+fn documented_example_matches_this_file() {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/state-machines.md");
     let document = std::fs::read_to_string(&path).expect("the document");
-    let (_, example) = document.split_once("/// Numbers by key.").expect("the example");
-    let (example, _) = example.split_once("```").expect("its end");
-    let lines = example.lines().map(|line| line.strip_prefix("   ").unwrap_or(line).trim_end());
-    let example: Vec<&str> = lines.collect();
+    let start = document.find("/// A counter for each key.").expect("the page has the example");
+    let (example, _) = document[start..].split_once("```").expect("the example ends");
     let code = include_str!("counter.rs");
-    assert!(code.contains(example.join("\n").trim()), "docs/state-machines.md and this file differ");
+    assert!(code.contains(example), "docs/state-machines.md and this file differ");
 }

@@ -1,7 +1,7 @@
-//! A block is a header and a batch of commands; the log is a chain of them.
+//! Blocks, the entries of the replicated log. A block is a header and a batch of commands.
 //!
-//! The hash of a block is the BLAKE3 digest of its header's canonical bytes; the header holds the digest of the body and
-//! the hash of the parent, so a hash names a whole history.
+//! The hash of a block is the BLAKE3 digest of its encoded header. The header contains the digest of the body and the
+//! hash of the parent, so a block's hash identifies the whole log up to that block.
 
 use alloc::sync::Arc;
 use alloc::vec::Vec;
@@ -14,33 +14,33 @@ use crate::ids::{Digest, Epoch, Height, LogTime, ServiceId, View};
 use crate::limits::{BLOCK_BYTES_MAX, BLOCK_COMMANDS_MAX, FORMAT_VERSION};
 use crate::membership::Change;
 
-/// Canonical bytes of a header at most.
+/// The maximum size of an encoded header.
 pub const HEADER_BYTES_MAX: usize = 2 + 16 + 8 + 12 + 8 + 32 + 32 + 8 + Change::BYTES_MAX;
 
-/// What a block is and where it stands.
+/// The metadata of a block, including its position in the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct BlockHeader {
-    /// The service whose log this is.
+    /// The service to which the block belongs.
     pub service: ServiceId,
-    /// The configuration in force at this height.
+    /// The epoch of the configuration in force at this height.
     pub epoch: Epoch,
     /// The view in which the block was proposed. Never lower than the parent's.
     pub view: View,
-    /// The parent's plus one; 1 for the first.
+    /// The parent's height plus one.
     pub height: Height,
-    /// Hash of the block below; [`Digest::ZERO`] for the first.
+    /// The hash of the previous block, or [`Digest::ZERO`] for the first block.
     pub parent: Digest,
-    /// Digest of the canonical body.
+    /// The digest of the encoded body.
     pub body: Digest,
-    /// Never lower than the parent's.
+    /// The block's timestamp. Never lower than the parent's.
     pub log_time: LogTime,
-    /// A change of membership, in force above this height. Such a block has no commands. It stands in the header, so that
-    /// whoever follows a chain of headers knows who counts.
+    /// A membership change, which applies above this height. A block with a change has no commands. The change is part
+    /// of the header so that the membership can be derived without reading bodies.
     pub change: Option<Change>,
 }
 
 impl BlockHeader {
-    /// The canonical bytes, at most [`HEADER_BYTES_MAX`] of them.
+    /// Returns the canonical encoding, which has at most [`HEADER_BYTES_MAX`] bytes.
     pub fn encode(&self) -> Vec<u8> {
         let mut out = Writer::with_capacity(HEADER_BYTES_MAX);
         out.u16(FORMAT_VERSION)
@@ -55,10 +55,10 @@ impl BlockHeader {
         out.finish()
     }
 
-    /// Reads a header from the front of `reader`.
+    /// Reads a header from `reader`.
     ///
     /// # Errors
-    /// Truncated bytes, an unknown change, or a version newer than [`FORMAT_VERSION`].
+    /// The input is truncated, has an unknown change, or has a version newer than [`FORMAT_VERSION`].
     pub fn decode(reader: &mut Reader) -> Result<Self, DecodeError> {
         reader.version("block")?;
         Ok(BlockHeader {
@@ -74,22 +74,22 @@ impl BlockHeader {
     }
 }
 
-/// A place in the log: ordered by view, then height, which is the order of ranks (PROTOCOL §3).
+/// Identifies a block. References are ordered by rank: view first, then height.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct BlockRef {
     /// The view in the block's header.
     pub view: View,
-    /// Its height.
+    /// The height of the block.
     pub height: Height,
-    /// Its hash.
+    /// The hash of the block.
     pub hash: Digest,
 }
 
 impl BlockRef {
-    /// Before the first block: where every log starts.
+    /// The position before the first block.
     pub const GENESIS: BlockRef = BlockRef { view: View::ZERO, height: Height::ZERO, hash: Digest::ZERO };
 
-    /// View and height, without the hash: what ranks compare (PROTOCOL §3).
+    /// Returns the view and the height. Elections compare chains by the rank of their last block.
     pub fn rank(&self) -> (View, Height) {
         (self.view, self.height)
     }
@@ -101,10 +101,10 @@ impl fmt::Display for BlockRef {
     }
 }
 
-/// A header, its hash and the canonical bytes of its commands. Invariant: `header.body` is the digest of `body`, and
-/// `hash` that of the header; every constructor computes or checks both.
+/// A header with its hash and its encoded commands. Every constructor computes or verifies both the body digest and the
+/// hash.
 ///
-/// Clones share all of it: else each message and record, with a block or without, would be as large as one.
+/// A block is a single shared pointer. That makes clones cheap and keeps the enums that may hold a block small.
 #[derive(Clone, PartialEq, Eq, Hash)]
 pub struct Block(Arc<Parts>);
 
@@ -123,52 +123,52 @@ impl fmt::Debug for Block {
 }
 
 impl Block {
-    /// A block of `body` (see [`encode_body`]) with the digests filled in; `header.body` is overwritten.
+    /// Creates a block from a body made by [`encode_body`]. Overwrites `header.body` with the digest of the body.
     pub fn new(mut header: BlockHeader, body: Bytes) -> Self {
         header.body = Digest::of(&body);
         Block(Arc::new(Parts { header, hash: Digest::of(&header.encode()), body }))
     }
 
-    /// The header.
+    /// Returns the header.
     pub fn header(&self) -> &BlockHeader {
         &self.0.header
     }
 
-    /// The hash.
+    /// Returns the hash.
     pub fn hash(&self) -> Digest {
         self.0.hash
     }
 
-    /// The height.
+    /// Returns the height.
     pub fn height(&self) -> Height {
         self.0.header.height
     }
 
-    /// The view of the header.
+    /// Returns the view in which the block was proposed.
     pub fn view(&self) -> View {
         self.0.header.view
     }
 
-    /// View, height and hash.
+    /// Returns the view, height and hash.
     pub fn reference(&self) -> BlockRef {
         BlockRef { view: self.0.header.view, height: self.0.header.height, hash: self.0.hash }
     }
 
-    /// The canonical body.
+    /// Returns the encoded commands.
     pub fn body(&self) -> &Bytes {
         &self.0.body
     }
 
-    /// Header and body as two parts that follow each other on disk.
+    /// Returns the encoded header and body. Their concatenation is the encoded block.
     pub fn encode_parts(&self) -> [Bytes; 2] {
         [Bytes::from(self.0.header.encode()), self.0.body.clone()]
     }
 
-    /// Reads a block of exactly these bytes and checks the body against the header.
+    /// Decodes a block and verifies its body against its header.
     ///
     /// # Errors
-    /// As [`BlockHeader::decode`]; a body that is too large, is not a list of commands, or not the one the header names; or
-    /// commands beside a change.
+    /// The header does not decode, or the body is too large, is malformed or does not match its digest. A block with
+    /// both commands and a membership change is invalid too.
     pub fn decode(bytes: Bytes) -> Result<Self, DecodeError> {
         let mut reader = Reader::new(bytes);
         let header = BlockHeader::decode(&mut reader)?;
@@ -190,7 +190,7 @@ impl fmt::Display for Block {
     }
 }
 
-/// Canonical body of these commands: their count, then each with its length.
+/// Encodes commands as a block body: their count, then each command with its length.
 pub fn encode_body(commands: &[Bytes]) -> Bytes {
     let size = 4 + commands.iter().map(|command| 4 + command.len()).sum::<usize>();
     let mut out = Writer::with_capacity(size);
@@ -201,10 +201,10 @@ pub fn encode_body(commands: &[Bytes]) -> Bytes {
     Bytes::from(out.finish())
 }
 
-/// The commands of a canonical body; they share its buffer.
+/// Splits a block body into its commands, without copying them.
 ///
 /// # Errors
-/// Truncated or left-over bytes, more than [`BLOCK_COMMANDS_MAX`] commands or [`BLOCK_BYTES_MAX`] bytes.
+/// The body is truncated, has trailing bytes, or exceeds [`BLOCK_COMMANDS_MAX`] or [`BLOCK_BYTES_MAX`].
 pub fn decode_body<B: ByteString>(body: B) -> Result<Vec<B>, DecodeError> {
     if body.len() > BLOCK_BYTES_MAX {
         return Err(DecodeError::OutOfRange { what: "block size" });

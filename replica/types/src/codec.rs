@@ -1,7 +1,8 @@
-//! Canonical bytes: little-endian numbers, byte strings with a `u32` length, lists with a `u32` count.
+//! The canonical binary encoding: little-endian integers, byte strings with a `u32` length, and lists with a `u32`
+//! count.
 //!
-//! What is hashed or written to disk is encoded here and nowhere else, so that a digest means the same on every replica.
-//! A [`Reader`] never panics and never allocates more than it was given.
+//! Each value has exactly one encoding, so its digest is the same on every replica. A [`Reader`] does not panic on
+//! malformed input and never allocates based on a length that the input claims.
 
 use alloc::vec::Vec;
 use core::ops::Deref;
@@ -12,24 +13,24 @@ use thiserror::Error;
 use crate::ids::{Digest, Epoch, Height, LogTime, ReplicaId, ServiceId, Slot, View};
 use crate::limits::FORMAT_VERSION;
 
-/// Bytes that do not decode.
+/// The reason why bytes could not be decoded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum DecodeError {
-    /// The bytes end inside `what`.
-    #[error("bytes end inside {what}")]
+    /// The input ends in the middle of a field.
+    #[error("input is truncated in {what}")]
     Truncated {
         /// The field that was being read.
         what: &'static str,
     },
-    /// Bytes are left over after a whole value.
-    #[error("{count} bytes left over after {what}")]
+    /// The input continues after a complete value.
+    #[error("{count} trailing bytes after {what}")]
     LeftOver {
         /// The value that was read.
         what: &'static str,
-        /// How many bytes follow it.
+        /// The number of trailing bytes.
         count: usize,
     },
-    /// A tag that this version does not know.
+    /// A tag is unknown to this release.
     #[error("unknown {what} {tag}")]
     UnknownTag {
         /// The kind of tag.
@@ -37,7 +38,7 @@ pub enum DecodeError {
         /// The tag found.
         tag: u8,
     },
-    /// A format written by a later version.
+    /// The input was written by a later release.
     #[error("{what} has format version {found}, this binary reads up to {known}; run a newer release")]
     NewerVersion {
         /// The value that was being read.
@@ -47,7 +48,7 @@ pub enum DecodeError {
         /// The newest version known.
         known: u16,
     },
-    /// A value outside its range.
+    /// A value is outside its valid range.
     #[error("{what} is out of range")]
     OutOfRange {
         /// The field that was being read.
@@ -55,58 +56,58 @@ pub enum DecodeError {
     },
 }
 
-/// Appends canonical bytes.
+/// Builds a canonical encoding.
 #[derive(Debug, Default)]
 pub struct Writer(Vec<u8>);
 
 impl Writer {
-    /// A writer with room for `capacity` bytes.
+    /// Creates a writer with a preallocated buffer.
     pub fn with_capacity(capacity: usize) -> Self {
         Writer(Vec::with_capacity(capacity))
     }
 
-    /// What was written.
+    /// Returns the bytes written.
     pub fn finish(self) -> Vec<u8> {
         self.0
     }
 
-    /// One byte.
+    /// Appends a `u8`.
     pub fn u8(&mut self, value: u8) -> &mut Self {
         self.0.push(value);
         self
     }
 
-    /// Two bytes.
+    /// Appends a `u16`.
     pub fn u16(&mut self, value: u16) -> &mut Self {
         self.0.extend_from_slice(&value.to_le_bytes());
         self
     }
 
-    /// Four bytes.
+    /// Appends a `u32`.
     pub fn u32(&mut self, value: u32) -> &mut Self {
         self.0.extend_from_slice(&value.to_le_bytes());
         self
     }
 
-    /// Eight bytes.
+    /// Appends a `u64`.
     pub fn u64(&mut self, value: u64) -> &mut Self {
         self.0.extend_from_slice(&value.to_le_bytes());
         self
     }
 
-    /// Bytes as they are, without a length.
+    /// Appends bytes without a length.
     pub fn raw(&mut self, value: &[u8]) -> &mut Self {
         self.0.extend_from_slice(value);
         self
     }
 
-    /// A length, then the bytes. Panics past 4 GiB, far beyond every limit.
+    /// Appends a length and then the bytes. Panics above 4 GiB, which is far beyond every limit.
     pub fn bytes(&mut self, value: &[u8]) -> &mut Self {
         self.u32(u32::try_from(value.len()).expect("byte strings are bounded far below 4 GiB"));
         self.raw(value)
     }
 
-    /// What `write` writes, with its length before it: [`Writer::bytes`] of a value that need not be encoded first.
+    /// Appends the output of `write` with a length prefix. This equals [`Writer::bytes`] without a temporary buffer.
     pub fn nested(&mut self, write: impl FnOnce(&mut Self)) -> &mut Self {
         let start = self.u32(0).0.len();
         write(self);
@@ -115,20 +116,20 @@ impl Writer {
         self
     }
 
-    /// A height.
+    /// Appends a height.
     pub fn height(&mut self, value: Height) -> &mut Self {
         self.u64(value.get())
     }
 
-    /// A view: round, then leader.
+    /// Appends a view: its round, then its leader.
     pub fn view(&mut self, value: View) -> &mut Self {
         self.u64(value.round).u32(value.leader.get())
     }
 }
 
-/// What a [`Reader`] takes apart: shared bytes, whose pieces keep all of them alive, or borrowed ones, whose pieces cost nothing.
+/// The input of a [`Reader`]: either shared [`Bytes`], whose slices keep the whole buffer alive, or a borrowed slice.
 pub trait ByteString: Buf + Deref<Target = [u8]> {
-    /// Takes off the first `count` bytes. Panics if there are fewer.
+    /// Splits off and returns the first `count` bytes. Panics if there are fewer.
     fn take_off(&mut self, count: usize) -> Self;
 }
 
@@ -147,22 +148,22 @@ impl<'a> ByteString for &'a [u8] {
     }
 }
 
-/// Takes canonical bytes apart. Byte strings share the buffer that is read.
+/// Reads a canonical encoding without copying byte strings. Each method takes the name of its field for error messages.
 #[derive(Debug)]
 pub struct Reader<B = Bytes>(B);
 
 impl<B: ByteString> Reader<B> {
-    /// Reads `bytes` from their start.
+    /// Creates a reader at the start of `bytes`.
     pub fn new(bytes: B) -> Self {
         Reader(bytes)
     }
 
-    /// Bytes not read yet.
+    /// Returns the number of unread bytes.
     pub fn remaining(&self) -> usize {
         self.0.len()
     }
 
-    /// `count` bytes as they are.
+    /// Reads `count` bytes.
     pub fn raw(&mut self, count: usize, what: &'static str) -> Result<B, DecodeError> {
         if count > self.0.len() {
             return Err(DecodeError::Truncated { what });
@@ -176,33 +177,34 @@ impl<B: ByteString> Reader<B> {
         Ok(array)
     }
 
-    /// One byte.
+    /// Reads a `u8`.
     pub fn u8(&mut self, what: &'static str) -> Result<u8, DecodeError> {
         self.array::<1>(what).map(|[byte]| byte)
     }
 
-    /// Two bytes.
+    /// Reads a `u16`.
     pub fn u16(&mut self, what: &'static str) -> Result<u16, DecodeError> {
         self.array(what).map(u16::from_le_bytes)
     }
 
-    /// Four bytes.
+    /// Reads a `u32`.
     pub fn u32(&mut self, what: &'static str) -> Result<u32, DecodeError> {
         self.array(what).map(u32::from_le_bytes)
     }
 
-    /// Eight bytes.
+    /// Reads a `u64`.
     pub fn u64(&mut self, what: &'static str) -> Result<u64, DecodeError> {
         self.array(what).map(u64::from_le_bytes)
     }
 
-    /// A length, then that many bytes.
+    /// Reads a length and then that many bytes.
     pub fn bytes(&mut self, what: &'static str) -> Result<B, DecodeError> {
         let count = self.u32(what)?;
         self.raw(count as usize, what)
     }
 
-    /// The format version that `what` begins with, from 1 to [`FORMAT_VERSION`]: any other one would come back as this one.
+    /// Reads a format version and checks that it is between 1 and [`FORMAT_VERSION`]. Accepting any other version would
+    /// give one value two encodings.
     pub fn version(&mut self, what: &'static str) -> Result<(), DecodeError> {
         match self.u16(what)? {
             0 => Err(DecodeError::OutOfRange { what }),
@@ -211,42 +213,42 @@ impl<B: ByteString> Reader<B> {
         }
     }
 
-    /// A height.
+    /// Reads a height.
     pub fn height(&mut self, what: &'static str) -> Result<Height, DecodeError> {
         self.u64(what).map(Height::new)
     }
 
-    /// A view.
+    /// Reads a view.
     pub fn view(&mut self, what: &'static str) -> Result<View, DecodeError> {
         Ok(View::new(self.u64(what)?, Slot::new(self.u32(what)?)))
     }
 
-    /// An epoch.
+    /// Reads an epoch.
     pub fn epoch(&mut self, what: &'static str) -> Result<Epoch, DecodeError> {
         self.u64(what).map(Epoch::new)
     }
 
-    /// A digest.
+    /// Reads a digest.
     pub fn digest(&mut self, what: &'static str) -> Result<Digest, DecodeError> {
         self.array(what).map(Digest::from_bytes)
     }
 
-    /// A service's identity.
+    /// Reads a service identity.
     pub fn service(&mut self, what: &'static str) -> Result<ServiceId, DecodeError> {
         self.array(what).map(ServiceId::from_bytes)
     }
 
-    /// A replica's identity.
+    /// Reads a replica identity.
     pub fn replica(&mut self, what: &'static str) -> Result<ReplicaId, DecodeError> {
         self.array(what).map(ReplicaId::from_bytes)
     }
 
-    /// A log time.
+    /// Reads a log time.
     pub fn log_time(&mut self, what: &'static str) -> Result<LogTime, DecodeError> {
         self.u64(what).map(LogTime::from_millis)
     }
 
-    /// Asserts that nothing is left.
+    /// Returns an error if any bytes are unread.
     pub fn finish(self, what: &'static str) -> Result<(), DecodeError> {
         match self.0.len() {
             0 => Ok(()),

@@ -1,4 +1,5 @@
-//! What clients ask of the log, and what they are told. PROTOCOL §7.
+//! The commands that blocks contain, and their outcomes. Sessions make it safe to retry a command
+//! (`docs/protocol.md#sessions`).
 
 use alloc::vec::Vec;
 use core::fmt;
@@ -9,13 +10,15 @@ use crate::codec::{ByteString, DecodeError, Reader, Writer};
 use crate::ids::Height;
 use crate::limits::REQUEST_BYTES_MAX;
 
-/// Where the session was opened: height and index of its [`Command::OpenSession`] in the block. So an unknown session at or
-/// below the applied height is provably gone (schedule S6).
+/// Identifies a session by the position of its [`Command::OpenSession`] in the log.
+///
+/// Positions are unique, even within a block (counterexample "session-id-collision"). They also show that an unknown
+/// session at an applied position has ended and cannot appear later.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct SessionId {
-    /// Height of the block that opened it.
+    /// The height of the block that opened the session.
     pub height: Height,
-    /// Index of the command in that block.
+    /// The index of the command in that block.
     pub index: u32,
 }
 
@@ -25,12 +28,12 @@ impl fmt::Display for SessionId {
     }
 }
 
-/// What a request of a session is called, in logs and errors: the same on every replica, whoever forwarded it.
+/// Identifies a session's request in logs and errors. It is the same on every replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct RequestId {
     /// The session.
     pub session: SessionId,
-    /// The sequence in it.
+    /// The request's sequence number within the session.
     pub sequence: u64,
 }
 
@@ -43,48 +46,50 @@ impl fmt::Display for RequestId {
 /// The first byte of [`Command::Plain`].
 const PLAIN: u8 = 5;
 
-/// One entry of a block: a request in the order that all replicas execute. Its body may be borrowed from the block.
+/// One entry of a block. All replicas execute commands in log order. `B` is the type of the request body, which may
+/// borrow from the block.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Command<B = Bytes> {
-    /// Opens a session. The same nonce while the session lives gives the same session (S12e).
+    /// Opens a session. Repeating the nonce returns the same session for as long as that session exists.
     OpenSession {
-        /// Random, chosen by the client.
+        /// A random value chosen by the client.
         nonce: [u8; 16],
     },
-    /// Ends a session; its replies are forgotten.
+    /// Closes a session and drops its cached replies.
     CloseSession {
         /// The session.
         session: SessionId,
     },
-    /// Executes `body` exactly once under (`session`, `sequence`).
+    /// Executes `body` exactly once for the given session and sequence number.
     Execute {
         /// The session.
         session: SessionId,
-        /// From 1, without gaps, executed in order.
+        /// The sequence number. Numbers start at 1, have no gaps, and are executed in order.
         sequence: u64,
-        /// Every sequence up to here was answered and may be forgotten. Less than `sequence`.
+        /// The client has received all replies up to this number, so they may be dropped. Less than `sequence`.
         acknowledged: u64,
         /// The request to the state machine.
         body: B,
     },
-    /// Asks again after an unknown outcome: executed gives the reply, else the sequence is consumed as cancelled (S12b).
+    /// Settles an unknown outcome. Returns the reply if the request was executed, and otherwise cancels it so that it
+    /// never will be (counterexample "abandoned-request").
     Resolve {
         /// The session.
         session: SessionId,
-        /// The sequence whose outcome is unknown.
+        /// The sequence number whose outcome is unknown.
         sequence: u64,
     },
-    /// Executes `body` without a session: once, or more often if the caller retries.
+    /// Executes `body` without a session. A retry executes it again.
     Plain {
         /// The request to the state machine.
         body: B,
     },
-    /// Makes the height of its block a snapshot point: every replica takes a snapshot of the state after that block.
+    /// Makes this block a snapshot point: every replica takes a snapshot of the state after it.
     Snapshot,
 }
 
 impl Command {
-    /// Canonical bytes.
+    /// Returns the canonical encoding.
     pub fn encode(&self) -> Bytes {
         let mut out = Writer::default();
         match self {
@@ -105,16 +110,16 @@ impl Command {
     }
 }
 
-/// Whether the command with these canonical bytes may be executed again without harm. A write without a session may not.
+/// Returns true if the encoded command is safe to submit again. Only [`Command::Plain`] is not.
 pub fn is_repeatable(command: &[u8]) -> bool {
     command.first() != Some(&PLAIN)
 }
 
 impl<B: ByteString> Command<B> {
-    /// Reads canonical bytes; the body shares their buffer.
+    /// Decodes a command without copying its body.
     ///
     /// # Errors
-    /// An unknown tag, truncated or left-over bytes, a body above [`REQUEST_BYTES_MAX`].
+    /// The input has an unknown tag, is truncated, has trailing bytes, or has a body above [`REQUEST_BYTES_MAX`].
     pub fn decode(bytes: B) -> Result<Self, DecodeError> {
         let mut reader = Reader::new(bytes);
         let command = match reader.u8("command")? {
@@ -171,57 +176,58 @@ fn read_body<B: ByteString>(reader: &mut Reader<B>) -> Result<B, DecodeError> {
     }
 }
 
-/// What the apply of a committed [`Command`] answers. Every replica computes the same one.
+/// The result of applying a committed [`Command`]. Every replica computes the same outcome.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Outcome {
-    /// The session, new or the one this nonce opened before.
+    /// The session was opened, now or by an earlier command with the same nonce.
     SessionOpened {
-        /// Its id.
+        /// The id of the session.
         session: SessionId,
     },
-    /// The session ended, now or before.
+    /// The session is closed, or had already ended.
     SessionClosed,
-    /// The request was executed, now or before: the machine's reply.
+    /// The request was executed, now or earlier.
     Replied {
-        /// What the machine answered.
+        /// The state machine's reply.
         reply: Bytes,
     },
-    /// The sequence was consumed by [`Command::Resolve`] without being executed, and never will be.
+    /// [`Command::Resolve`] cancelled the request. It was not executed and never will be.
     Cancelled,
-    /// Not executed, not recorded: sequences below are missing. Send from `expected` on.
+    /// The request was not executed, because earlier sequence numbers are missing. The client must resend from
+    /// `expected` on.
     Gap {
-        /// The sequence that comes next.
+        /// The next sequence number of the session.
         expected: u64,
     },
-    /// Not executed, not recorded: more than the window above what is acknowledged.
+    /// The request was not executed, because the session has too many unacknowledged requests.
     OverWindow {
-        /// Sequences that may be in flight.
+        /// The maximum number of requests in flight.
         limit: u64,
     },
-    /// Answered before, acknowledged by the client and forgotten: the client is at fault.
+    /// The client has already acknowledged this sequence number, so its reply was dropped. This is a client bug.
     AlreadyAcknowledged,
-    /// The session is gone: closed, or evicted by the replicated rule. Requests in flight stay unknown for good.
+    /// The session was closed or evicted. The outcomes of its requests in flight remain unknown permanently.
     Evicted,
-    /// A command that makes no sense. It changed nothing.
+    /// The command is invalid and changed nothing.
     Invalid {
-        /// What is wrong.
+        /// The reason.
         reason: Invalid,
     },
-    /// The command's height is a snapshot point.
+    /// The command's block is a snapshot point.
     SnapshotPoint {
-        /// That height.
+        /// The height of that block.
         height: Height,
     },
 }
 
-/// What is wrong with a command that got into the log.
+/// The reason why a committed command is invalid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Invalid {
-    /// The session id lies above this command: it was never opened.
+    /// The session id is a later position than this command, so the session cannot have been opened.
     UnknownSession,
-    /// Sequence 0, or acknowledged at or above the sequence.
+    /// The sequence number is 0, or is not above `acknowledged`.
     Sequence,
-    /// The bytes are no command.
+    /// The command could not be decoded.
     Malformed,
 }
 
@@ -229,21 +235,21 @@ impl fmt::Display for Invalid {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Invalid::UnknownSession => "no such session was ever opened",
-            Invalid::Sequence => "a sequence counts from 1 and lies above what is acknowledged",
-            Invalid::Malformed => "the bytes are no command of this version",
+            Invalid::Sequence => "the sequence number must be at least 1 and above the acknowledged one",
+            Invalid::Malformed => "the command is malformed or needs a newer release",
         })
     }
 }
 
 impl Outcome {
-    /// Canonical bytes.
+    /// Returns the canonical encoding.
     pub fn encode(&self) -> Vec<u8> {
         let mut out = Writer::default();
         self.write(&mut out);
         out.finish()
     }
 
-    /// Appends the canonical bytes, part of the execution digest.
+    /// Appends the canonical encoding, which is an input of the execution digest.
     pub fn write(&self, out: &mut Writer) {
         match self {
             Outcome::SessionOpened { session } => session_fields(out.u8(1), *session),
@@ -263,10 +269,10 @@ impl Outcome {
         };
     }
 
-    /// Reads canonical bytes; the reply shares their buffer.
+    /// Decodes an outcome without copying its reply.
     ///
     /// # Errors
-    /// An unknown tag, truncated or left-over bytes.
+    /// The input has an unknown tag, is truncated or has trailing bytes.
     pub fn decode(bytes: Bytes) -> Result<Self, DecodeError> {
         let mut reader = Reader::new(bytes);
         let outcome = match reader.u8("outcome")? {

@@ -1,6 +1,4 @@
-//! Which failures a service survives, and its one-time birth.
-//!
-//! Not here: who counts later (module `membership`).
+//! The settings that are fixed when a service is bootstrapped: its fault model and its genesis.
 
 use alloc::collections::BTreeSet;
 use alloc::string::String;
@@ -15,23 +13,23 @@ use crate::ids::{ReplicaId, ServiceId};
 use crate::limits::FORMAT_VERSION;
 use crate::membership::Configuration;
 
-/// Which failures a service survives. The Byzantine model joins this enum once it works.
+/// The kind of failures that a service tolerates.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum FaultModel {
-    /// f of 2f+1 replicas may stop; none lies.
+    /// Up to f of 2f+1 voters may crash. Replicas never send false information.
     #[default]
     Crash,
 }
 
 impl FaultModel {
-    /// The faults that `voters` replicas survive: f.
+    /// Returns the number of failures that `voters` replicas tolerate.
     pub fn tolerated(self, voters: usize) -> usize {
         match self {
             FaultModel::Crash => voters.saturating_sub(1) / 2,
         }
     }
 
-    /// The votes that are enough among `voters`: any two such sets share a voter that did not fail (PROTOCOL, opening).
+    /// Returns the size of a quorum among `voters` replicas. Any two quorums intersect.
     pub fn quorum(self, voters: usize) -> usize {
         match self {
             FaultModel::Crash => voters / 2 + 1,
@@ -60,37 +58,37 @@ impl fmt::Display for FaultModel {
     }
 }
 
-/// A genesis that no service can start from.
+/// The reason why a genesis is invalid.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum GenesisError {
     /// The number of voters does not fit the fault model.
-    #[error("fault model {model} takes 1, 3, 5 or 7 voters, not {voters}")]
+    #[error("fault model {model} requires 1, 3, 5 or 7 voters, not {voters}")]
     Voters {
         /// The fault model.
         model: FaultModel,
-        /// How many voters were named.
+        /// The number of voters given.
         voters: usize,
     },
-    /// One identity in two slots.
-    #[error("replica {replica} is named twice")]
+    /// The same identity appears twice among the voters.
+    #[error("replica {replica} is listed twice")]
     Twice {
         /// The identity.
         replica: ReplicaId,
     },
-    /// No session could ever be kept.
-    #[error("a service keeps at least 1 session, not 0")]
+    /// `sessions_max` is 0.
+    #[error("sessions_max must be at least 1")]
     Sessions,
-    /// Snapshot points that would come with every block.
+    /// `snapshot_bytes` is so small that snapshots would be taken all the time.
     #[error(
-        "snapshot_bytes is {bytes}; take at least {}, {} is usual",
+        "snapshot_bytes must be at least {}, got {bytes}; the default is {}",
         Genesis::SNAPSHOT_BYTES_MIN,
         Genesis::SNAPSHOT_BYTES
     )]
     SnapshotBytes {
-        /// The limit given.
+        /// The value given.
         bytes: u64,
     },
-    /// A state machine that no release has.
+    /// This release has no state machine of that name.
     #[error("unknown state machine {machine:?}; this release has KeyValue")]
     Machine {
         /// The name given.
@@ -98,43 +96,45 @@ pub enum GenesisError {
     },
 }
 
-/// The one-time birth of a service: written down before the first replica sees it, the same for all (PROTOCOL §5, L6).
+/// The initial configuration and the permanent settings of a service.
+///
+/// All replicas must start from the same genesis, so it is recorded durably before any replica receives it
+/// (counterexample "unrecorded-genesis").
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Genesis {
-    /// The service that is born.
+    /// The identity of the service.
     pub service: ServiceId,
-    /// Which failures it survives.
+    /// The kind of failures that the service tolerates.
     pub fault_model: FaultModel,
-    /// The first voters, in the order of their slots 1, 2, 3…
+    /// The initial voters, which get slots 1, 2, 3 and so on in this order.
     pub voters: Vec<ReplicaId>,
-    /// Name of the built-in state machine.
+    /// The name of the built-in state machine.
     pub machine: String,
-    /// Sessions kept at most; the least recently used go first. Part of the replicated state (PROTOCOL §7).
+    /// The maximum number of sessions. Beyond it, the least recently used sessions are evicted.
     pub sessions_max: u32,
-    /// Bytes of cached replies kept at most over all sessions.
+    /// The maximum total size of the cached replies of all sessions.
     pub reply_bytes_max: u64,
-    /// Bytes of blocks, headers and bodies, from one snapshot point to the next: the block that reaches the sum is one.
-    /// At least [`Genesis::SNAPSHOT_BYTES_MIN`].
+    /// The snapshot interval, in bytes of blocks including their headers. The block that reaches it is a snapshot
+    /// point. At least [`Genesis::SNAPSHOT_BYTES_MIN`].
     pub snapshot_bytes: u64,
 }
 
 impl Genesis {
-    /// Sessions kept unless said otherwise.
+    /// The default for `sessions_max`.
     pub const SESSIONS_MAX: u32 = 4096;
-    /// Bytes of cached replies kept unless said otherwise.
+    /// The default for `reply_bytes_max`.
     pub const REPLY_BYTES_MAX: u64 = 64 << 20;
-    /// Bytes of blocks between two snapshot points unless said otherwise.
+    /// The default for `snapshot_bytes`.
     pub const SNAPSHOT_BYTES: u64 = 64 << 20;
-    /// Bytes of blocks between two snapshot points at least.
+    /// The minimum for `snapshot_bytes`.
     pub const SNAPSHOT_BYTES_MIN: u64 = 4096;
-    /// The built-in machines. The second is for exercises and tests.
+    /// The names of the built-in state machines. The second one injects faults for drills and tests.
     pub const MACHINES: [&'static str; 2] = ["KeyValue", "KeyValueWithFaults"];
 
-    /// Checks what every replica relies on.
+    /// Checks that a service can start from this genesis.
     ///
     /// # Errors
-    /// A number of voters that does not fit the fault model, an identity named twice, no session, snapshot points that come
-    /// too often, an unknown state machine.
+    /// See [`GenesisError`].
     pub fn validate(&self) -> Result<(), GenesisError> {
         let voters = self.voters.len();
         match self.fault_model {
@@ -159,12 +159,12 @@ impl Genesis {
         Ok(())
     }
 
-    /// The configuration of the first epoch. Slots count from 1.
+    /// Returns the configuration of the first epoch.
     pub fn configuration(&self) -> Configuration {
         Configuration::first(self.fault_model, &self.voters)
     }
 
-    /// Canonical bytes.
+    /// Returns the canonical encoding.
     pub fn encode(&self) -> Vec<u8> {
         let mut out = Writer::default();
         out.u16(FORMAT_VERSION).raw(self.service.as_bytes()).u8(self.fault_model.tag());
@@ -177,10 +177,10 @@ impl Genesis {
         out.finish()
     }
 
-    /// Reads canonical bytes. Does not [`validate`](Self::validate).
+    /// Decodes a genesis. Does not [`validate`](Self::validate) it.
     ///
     /// # Errors
-    /// Bytes that do not decode, or a later format version.
+    /// The input is malformed or has a later format version.
     pub fn decode(bytes: Bytes) -> Result<Self, DecodeError> {
         let mut reader = Reader::new(bytes);
         reader.version("genesis")?;

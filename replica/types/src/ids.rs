@@ -1,42 +1,43 @@
-//! Newtypes without `From<u64>`: a height is never mistaken for a view.
+//! Identifiers and counters. Each is a newtype without implicit conversions, so that one cannot be mistaken for
+//! another.
 
 use alloc::string::String;
 use core::fmt;
 
-/// Position of a block in the log. The first block has height 1; 0 stands for "before the first block".
+/// The position of a block in the log. The first block has height 1.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Height(u64);
 
 impl Height {
-    /// Before the first block.
+    /// The height before the first block.
     pub const ZERO: Height = Height(0);
 
-    /// The height with this number.
+    /// Creates a height.
     pub const fn new(number: u64) -> Self {
         Height(number)
     }
 
-    /// The number: 0 before the first block.
+    /// Returns the height as a number.
     pub const fn get(self) -> u64 {
         self.0
     }
 
-    /// The height above. Panics past `u64::MAX`, which a log never reaches.
+    /// Returns the next height. Panics on overflow, which no log reaches.
     pub fn next(self) -> Height {
-        Height(self.0.checked_add(1).expect("a height below the end of u64"))
+        Height(self.0.checked_add(1).expect("heights do not overflow"))
     }
 
-    /// The height below, or zero.
+    /// Returns the previous height, saturating at zero.
     pub const fn prev(self) -> Height {
         Height(self.0.saturating_sub(1))
     }
 
-    /// This height plus `blocks`, saturating.
+    /// Returns this height plus `blocks`, saturating.
     pub const fn plus(self, blocks: u64) -> Height {
         Height(self.0.saturating_add(blocks))
     }
 
-    /// How many blocks this height lies above `other`; 0 if it does not.
+    /// Returns the number of blocks by which this height exceeds `other`, or 0 if it does not.
     pub const fn above(self, other: Height) -> u64 {
         self.0.saturating_sub(other.0)
     }
@@ -48,18 +49,18 @@ impl fmt::Display for Height {
     }
 }
 
-/// Number of a member within a service. Given to an identity when it enters, first voters or standby, and never reused once
-/// that is committed (PROTOCOL §1).
+/// The number of a member within its service, printed as `r3`. It is assigned by the genesis or when a standby is
+/// added. Once that change is committed, the slot is never reused.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Slot(u32);
 
 impl Slot {
-    /// The slot with this number.
+    /// Creates a slot.
     pub const fn new(number: u32) -> Self {
         Slot(number)
     }
 
-    /// The number.
+    /// Returns the slot as a number.
     pub const fn get(self) -> u32 {
         self.0
     }
@@ -71,31 +72,33 @@ impl fmt::Display for Slot {
     }
 }
 
-/// A leader's reign: ordered by round, then slot. The number *contains* its leader, whatever membership a reader knows
-/// (PROTOCOL §1, schedule S5). [`View::ZERO`] has no leader: it is the view of genesis.
+/// A period of leadership, like a Raft term. Views are ordered by round, then by leader.
+///
+/// The view contains its leader, so replicas agree on who may lead it even if they disagree on the membership
+/// (`docs/protocol.md#views-and-leaders`).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct View {
-    /// Counts up with every attempt to find a leader; 0 only in [`View::ZERO`].
+    /// Increases with elections. It is 0 only in [`View::ZERO`].
     pub round: u64,
-    /// The slot that leads.
+    /// The slot of the leader.
     pub leader: Slot,
 }
 
 impl View {
-    /// The view of genesis, below every real one; nobody leads it.
+    /// The view of the genesis. It is below all other views and has no leader.
     pub const ZERO: View = View { round: 0, leader: Slot(0) };
 
-    /// The view of this round that `leader` leads.
+    /// Creates a view.
     pub const fn new(round: u64, leader: Slot) -> Self {
         View { round, leader }
     }
 
-    /// The view that comes before all of this round. Nobody leads it: who enters it waits for a later one.
+    /// Returns the lowest view of `round`. It has no leader, so a replica that enters it waits for a later view.
     pub const fn before(round: u64) -> Self {
         View { round, leader: Slot(0) }
     }
 
-    /// Whether nobody leads it.
+    /// Returns true if the view has no leader.
     pub fn is_nobodys(self) -> bool {
         self.leader == Slot(0)
     }
@@ -107,20 +110,20 @@ impl fmt::Display for View {
     }
 }
 
-/// Number of a configuration: 1 at genesis, one more with every change of members.
+/// The number of a membership configuration. It is 1 at the genesis and increases by one with each change.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Epoch(u64);
 
 impl Epoch {
-    /// The configuration of the genesis.
+    /// The epoch of the genesis.
     pub const FIRST: Epoch = Epoch(1);
 
-    /// The epoch with this number.
+    /// Creates an epoch.
     pub const fn new(number: u64) -> Self {
         Epoch(number)
     }
 
-    /// The number.
+    /// Returns the epoch as a number.
     pub const fn get(self) -> u64 {
         self.0
     }
@@ -139,17 +142,17 @@ macro_rules! identity {
         pub struct $name([u8; 16]);
 
         impl $name {
-            /// The identity with these bytes.
+            /// Creates an identity from its bytes.
             pub const fn from_bytes(bytes: [u8; 16]) -> Self {
                 $name(bytes)
             }
 
-            /// Its bytes.
+            /// Returns the bytes of the identity.
             pub const fn as_bytes(&self) -> &[u8; 16] {
                 &self.0
             }
 
-            /// Reads 32 hexadecimal digits.
+            /// Parses 32 hexadecimal digits.
             pub fn parse(text: &str) -> Option<Self> {
                 let digits = text.as_bytes();
                 if digits.len() != 32 {
@@ -180,11 +183,12 @@ macro_rules! identity {
 }
 
 identity! {
-    /// One replicated service, minted with its genesis: random 128 bits.
+    /// The identity of a replicated service: 128 random bits, generated with its genesis.
     ServiceId
 }
 identity! {
-    /// One replica, minted with its data directory: random 128 bits, never the pod's ordinal. An empty disk is a new one.
+    /// The identity of a replica: 128 random bits, generated when its data directory is initialized. It does not depend
+    /// on the pod name, so a pod with an empty disk is a new replica.
     ReplicaId
 }
 
@@ -193,15 +197,15 @@ identity! {
 pub struct Digest([u8; 32]);
 
 impl Digest {
-    /// The digest before anything was hashed: parent of the first block.
+    /// The all-zero digest, which is the parent hash of the first block.
     pub const ZERO: Digest = Digest([0; 32]);
 
-    /// The digest with these bytes.
+    /// Creates a digest from its bytes.
     pub const fn from_bytes(bytes: [u8; 32]) -> Self {
         Digest(bytes)
     }
 
-    /// Its bytes.
+    /// Returns the bytes of the digest.
     pub const fn as_bytes(&self) -> &[u8; 32] {
         &self.0
     }
@@ -220,19 +224,19 @@ impl Digest {
         Digest(*hasher.finalize().as_bytes())
     }
 
-    /// All 64 digits.
+    /// Returns all 64 hexadecimal digits.
     pub fn to_hex(&self) -> String {
         String::from(blake3::Hash::from(self.0).to_hex().as_str())
     }
 
-    /// The digest with these 64 digits, if they are that.
+    /// Parses 64 hexadecimal digits.
     pub fn from_hex(digits: &str) -> Option<Self> {
         blake3::Hash::from_hex(digits).ok().map(|hash| Digest(hash.into()))
     }
 }
 
 impl fmt::Display for Digest {
-    /// The first eight digits: enough to tell blocks apart in a log line.
+    /// Prints the first eight digits, which are enough to tell blocks apart in logs.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.0[..4].iter().try_for_each(|byte| write!(f, "{byte:02x}"))
     }
@@ -244,18 +248,18 @@ impl fmt::Debug for Digest {
     }
 }
 
-/// Milliseconds since the Unix epoch as the log tells them: monotone along the chain, the only clock a machine sees
-/// (PROTOCOL §8, schedule M4).
+/// The timestamp of a block, in milliseconds since the Unix epoch. It follows the leader's wall clock but never
+/// decreases along the chain. It is the only clock available to a state machine.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct LogTime(u64);
 
 impl LogTime {
-    /// This many milliseconds since the Unix epoch.
+    /// Creates a log time from milliseconds since the Unix epoch.
     pub const fn from_millis(millis: u64) -> Self {
         LogTime(millis)
     }
 
-    /// Milliseconds since the Unix epoch.
+    /// Returns the milliseconds since the Unix epoch.
     pub const fn as_millis(self) -> u64 {
         self.0
     }

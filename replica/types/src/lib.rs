@@ -1,18 +1,19 @@
-//! The nouns that every Lockstep crate speaks: heights, views, identities, blocks, configurations and logged commands.
+//! The data types that all Lockstep crates share, and their canonical encodings.
 //!
-//! Newtypes below everything. `no_std`, no IO, no clock, no randomness. Not here: the rules (crate `consensus`), the
-//! bytes on disk (crate `wal`), protocol buffers (crate `wire`).
+//! The crate is `no_std` and has no I/O, clock or randomness.
 //!
-//! | module | what it holds |
+//! | Module | Contents |
 //! |---|---|
 //! | [`ids`] | [`Height`], [`View`], [`Slot`], [`Epoch`], [`ServiceId`], [`ReplicaId`], [`Digest`], [`LogTime`] |
-//! | [`codec`] | the little-endian encoding under all canonical bytes |
-//! | [`block`] | [`BlockHeader`], [`Block`] and their canonical bytes, whose BLAKE3 digest is the block's hash |
-//! | [`config`] | [`FaultModel`], [`Genesis`]: how a service is born |
-//! | [`membership`] | [`Configuration`], [`Change`]: who counts, how many are enough, and how that changes |
-//! | [`command`] | [`Command`], what a client asks of the log, and [`Outcome`], what it is told |
-//! | [`snapshot`] | [`SnapshotRef`], the name of a snapshot |
-//! | [`kv`] | requests and replies of the built-in key-value machine |
+//! | [`codec`] | The binary encoding of everything that is hashed or stored |
+//! | [`block`] | [`Block`] and [`BlockHeader`], the entries of the replicated log |
+//! | [`config`] | [`Genesis`] and [`FaultModel`], the settings that are fixed when a service is bootstrapped |
+//! | [`membership`] | [`Configuration`] and [`Change`]: members, quorums and membership changes |
+//! | [`command`] | [`Command`], a client operation in the log, and its [`Outcome`] |
+//! | [`snapshot`] | [`SnapshotRef`], which identifies a snapshot |
+//! | [`kv`] | The requests and replies of the built-in key-value state machine |
+//! | [`limits`] | The size limits that all replicas enforce |
+//! | [`readiness`] | [`NotReadyCode`], the reason why a replica is not ready |
 #![cfg_attr(not(test), no_std)]
 
 extern crate alloc;
@@ -39,16 +40,16 @@ pub use membership::{Change, ChangeError, Configuration};
 pub use readiness::NotReadyCode;
 pub use snapshot::SnapshotRef;
 
-/// Whether the planted bug of this name is alive: never, but in builds with `--cfg planted`, which `make planted` hunts in.
+/// Evaluates to true if the named planted bug is enabled. Always `false` unless built with `--cfg planted`.
 #[cfg(planted)]
 #[macro_export]
 macro_rules! planted {
     ($name:literal) => {
-        $crate::planted::is_alive(const { $crate::planted::index($name) })
+        $crate::planted::is_enabled(const { $crate::planted::index($name) })
     };
 }
 
-/// Whether the planted bug of this name is alive: never, but in builds with `--cfg planted`, which `make planted` hunts in.
+/// Evaluates to true if the named planted bug is enabled. Always `false` unless built with `--cfg planted`.
 #[cfg(not(planted))]
 #[macro_export]
 macro_rules! planted {

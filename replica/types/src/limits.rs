@@ -1,25 +1,26 @@
-//! Bounds that every replica of a service shares. Larger input is refused before it reaches the log.
+//! Limits that all replicas share. Input that exceeds them is rejected before it reaches the log.
 
-/// Version of the blocks and promises on disk and on the wire. A later one is refused, never guessed at.
+/// The version of the encoding of blocks and hard state, on disk and on the wire. Later versions are rejected.
 pub const FORMAT_VERSION: u16 = 1;
 
-/// Bytes of one request body.
+/// The maximum size of a request body.
 pub const REQUEST_BYTES_MAX: usize = 1 << 20;
 
-/// Bytes of all commands of one block, with their lengths.
+/// The maximum size of a block body, including the length prefixes of its commands.
 pub const BLOCK_BYTES_MAX: usize = 2 << 20;
 
-/// Commands in one block.
+/// The maximum number of commands in a block.
 pub const BLOCK_COMMANDS_MAX: usize = 4096;
 
-/// Blocks of its own view that a leader may have above what is committed (PROTOCOL §2).
+/// The maximum number of uncommitted blocks of its own view that a leader may have.
 pub const WINDOW_BLOCKS: u64 = 16;
 
-/// Requests of one session in flight: a sequence number above `acknowledged + SESSION_WINDOW` is refused.
+/// The maximum number of requests that a session may have in flight. A sequence number above `acknowledged +
+/// SESSION_WINDOW` is rejected.
 pub const SESSION_WINDOW: u64 = 64;
 
-/// Voters at most: seven, and one more on each side of a swap.
+/// The maximum number of voters. A service has at most seven, and needs spare capacity while voters are replaced.
 pub const VOTERS_MAX: usize = 9;
 
-/// Standbys at most: as many as voters, so that all may be swapped in one sweep.
+/// The maximum number of standbys, which is enough to prepare a replacement for every voter.
 pub const STANDBYS_MAX: usize = 9;

@@ -1,7 +1,7 @@
-//! Who counts, and how one membership follows from another. Votes and certificates are counted by a [`Configuration`] value
-//! and nothing else; it changes by one [`Change`] at a time (PROTOCOL §5).
+//! Membership configurations, their quorums, and the changes between them (`docs/protocol.md#membership`).
 //!
-//! Not here: when a change may be proposed, and when it is in force (crate `consensus`).
+//! Every quorum is counted by a [`Configuration`]. The consensus crate decides when a [`Change`] may be proposed and
+//! when it takes effect.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::sync::Arc;
@@ -16,42 +16,42 @@ use crate::config::FaultModel;
 use crate::ids::{Epoch, ReplicaId, Slot};
 use crate::limits::{FORMAT_VERSION, STANDBYS_MAX, VOTERS_MAX};
 
-/// One step from a configuration to the next. At most one voter comes or goes, so that quorums of both meet; a swap is
-/// three: add, promote, remove (schedule S3).
+/// A membership change. It adds or removes at most one voter, so the quorums before and after it intersect. Replacing a
+/// voter takes three changes: add, promote and remove (counterexample "swapped-voter").
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Change {
-    /// An identity gets the next slot. It is told everything and counted nowhere.
+    /// Adds a replica in the next slot as a standby, which receives the log but does not vote.
     AddStandby {
-        /// The newcomer.
+        /// The identity of the new member.
         replica: ReplicaId,
     },
-    /// A standby becomes a voter and keeps its slot.
+    /// Makes a standby a voter. It keeps its slot.
     Promote {
         /// The standby.
         slot: Slot,
     },
-    /// A voter or a standby goes, and never returns.
+    /// Removes a voter or a standby permanently.
     Remove {
-        /// The one that goes.
+        /// The member to remove.
         slot: Slot,
     },
 }
 
 impl Change {
-    /// Bytes of the longest change.
+    /// The maximum size of an encoded change.
     pub(crate) const BYTES_MAX: usize = 1 + 16;
 
-    /// Canonical bytes.
+    /// Returns the canonical encoding.
     pub fn encode(&self) -> Vec<u8> {
         let mut out = Writer::with_capacity(Self::BYTES_MAX);
         Self::write(Some(self), &mut out);
         out.finish()
     }
 
-    /// Reads canonical bytes.
+    /// Decodes a change.
     ///
     /// # Errors
-    /// Truncated or left-over bytes, an unknown tag, or no change at all.
+    /// The input has an unknown tag, is truncated or has trailing bytes.
     pub fn decode(bytes: Bytes) -> Result<Self, DecodeError> {
         let mut reader = Reader::new(bytes);
         let change = Self::read(&mut reader)?.ok_or(DecodeError::UnknownTag { what: "change", tag: 0 })?;
@@ -59,7 +59,7 @@ impl Change {
         Ok(change)
     }
 
-    /// Appends a change, or that there is none.
+    /// Appends the encoding of an optional change.
     pub(crate) fn write(change: Option<&Change>, out: &mut Writer) {
         match change {
             None => out.u8(0),
@@ -69,7 +69,7 @@ impl Change {
         };
     }
 
-    /// Reads what [`write`](Self::write) wrote.
+    /// Reads an optional change written by [`write`](Self::write).
     pub(crate) fn read(reader: &mut Reader) -> Result<Option<Change>, DecodeError> {
         Ok(match reader.u8("change")? {
             0 => None,
@@ -91,171 +91,174 @@ impl fmt::Display for Change {
     }
 }
 
-/// Why a [`Change`] does not lead from this configuration to another.
+/// The reason why a [`Change`] cannot be applied to a configuration.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Error)]
 pub enum ChangeError {
-    /// The identity to add has a slot. Nothing is left to do.
-    #[error("replica {replica} is a member already, as {slot}")]
+    /// The replica to add is already a member.
+    #[error("replica {replica} is already member {slot}")]
     AlreadyMember {
         /// The identity.
         replica: ReplicaId,
-        /// Its slot.
+        /// The slot of that member.
         slot: Slot,
     },
-    /// The standby to promote votes. Nothing is left to do.
-    #[error("{slot} is a voter already")]
+    /// The member to promote is already a voter.
+    #[error("{slot} is already a voter")]
     AlreadyVoter {
         /// The voter.
         slot: Slot,
     },
-    /// The slot was removed: for a removal, nothing is left to do; for a promotion, it never returns.
+    /// The member to promote or remove has been removed.
     #[error("{slot} was removed")]
     RemovedSlot {
         /// The slot.
         slot: Slot,
     },
-    /// The identity to add was removed and never returns (schedule L5): a kept volume gets a new identity first.
-    #[error("replica {replica} was removed, as {slot}, and never returns")]
+    /// The replica to add was removed earlier and cannot rejoin. It needs a new identity, and so an empty data
+    /// directory.
+    #[error("replica {replica} was removed from slot {slot} and cannot rejoin")]
     RemovedIdentity {
         /// The identity.
         replica: ReplicaId,
-        /// The slot it had.
+        /// The slot that it had.
         slot: Slot,
     },
-    /// The slot was never given.
+    /// The slot was never assigned.
     #[error("{slot} was never given to a replica")]
     UnknownSlot {
         /// The slot.
         slot: Slot,
     },
-    /// Nobody would be left to decide anything.
+    /// The change would remove the only voter.
     #[error("{slot} is the last voter")]
     LastVoter {
         /// The voter.
         slot: Slot,
     },
-    /// More voters than a service may have, even for the moment of a swap.
-    #[error("{} voters are the most", VOTERS_MAX)]
+    /// The change would exceed [`VOTERS_MAX`].
+    #[error("a service can have at most {} voters", VOTERS_MAX)]
     TooManyVoters,
-    /// More standbys than a service may have.
-    #[error("{} standbys are the most", STANDBYS_MAX)]
+    /// The change would exceed [`STANDBYS_MAX`].
+    #[error("a service can have at most {} standbys", STANDBYS_MAX)]
     TooManyStandbys,
 }
 
-/// The members of one epoch: who votes, who stands by, and who is gone.
+/// The voters, standbys and removed members of one epoch.
 ///
-/// Invariants: at least one voter; every slot from 1 up to the next to give is in exactly one of the three maps; no identity
-/// twice. So neither a slot nor an identity ever returns.
+/// There is at least one voter. Every slot assigned so far is in exactly one of the three groups, and no identity
+/// appears twice. Slots and identities are therefore never reused.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Configuration {
     epoch: Epoch,
     fault_model: FaultModel,
-    // Shared, for there are many copies of a few configurations.
+    // The maps are shared because configurations are cloned often and change rarely.
     voters: Arc<BTreeMap<Slot, ReplicaId>>,
     standbys: Arc<BTreeMap<Slot, ReplicaId>>,
     removed: Arc<BTreeMap<Slot, ReplicaId>>,
 }
 
 impl Configuration {
-    /// The configuration of the first epoch. Slots count from 1. Its callers see to at least one voter, and none twice.
+    /// Returns the configuration of the first epoch. `voters` must be non-empty and free of duplicates.
     pub(crate) fn first(fault_model: FaultModel, voters: &[ReplicaId]) -> Self {
         let voters = Arc::new((1..).map(Slot::new).zip(voters.iter().copied()).collect());
         let (standbys, removed) = Default::default();
         Configuration { epoch: Epoch::FIRST, fault_model, voters, standbys, removed }
     }
 
-    /// The epoch that this configuration decides: one more with every change.
+    /// Returns the epoch, which increases by one with each change.
     pub fn epoch(&self) -> Epoch {
         self.epoch
     }
 
-    /// The fault model.
+    /// Returns the fault model.
     pub fn fault_model(&self) -> FaultModel {
         self.fault_model
     }
 
-    /// Voters by slot.
+    /// Returns the voters by slot.
     pub fn voters(&self) -> &BTreeMap<Slot, ReplicaId> {
         &self.voters
     }
 
-    /// Standbys by slot: told everything, counted nowhere.
+    /// Returns the standbys (non-voting members) by slot.
     pub fn standbys(&self) -> &BTreeMap<Slot, ReplicaId> {
         &self.standbys
     }
 
-    /// Who had a slot once and never returns.
+    /// Returns the removed members by slot.
     pub fn removed(&self) -> &BTreeMap<Slot, ReplicaId> {
         &self.removed
     }
 
-    /// The slot that the next standby gets.
+    /// Returns the slot that the next standby will get.
     pub fn next_slot(&self) -> Slot {
-        let given = self.voters.len() + self.standbys.len() + self.removed.len();
-        Slot::new(u32::try_from(given + 1).expect("slots are given one by one"))
+        let assigned = self.voters.len() + self.standbys.len() + self.removed.len();
+        Slot::new(u32::try_from(assigned + 1).expect("slots fit in u32"))
     }
 
-    /// Voters and standbys: everyone who is told.
+    /// Returns the voters and then the standbys.
     pub fn members(&self) -> impl Iterator<Item = (Slot, ReplicaId)> + '_ {
         self.voters.iter().chain(self.standbys.iter()).map(|(slot, replica)| (*slot, *replica))
     }
 
-    /// The voter in `slot`.
+    /// Returns the voter in `slot`.
     pub fn voter(&self, slot: Slot) -> Option<ReplicaId> {
         self.voters.get(&slot).copied()
     }
 
-    /// The voter or standby in `slot`.
+    /// Returns the voter or standby in `slot`.
     pub fn member(&self, slot: Slot) -> Option<ReplicaId> {
         self.voter(slot).or_else(|| self.standbys.get(&slot).copied())
     }
 
-    /// The slot of `replica`, if it is a voter or a standby.
+    /// Returns the slot of `replica`, if it is a voter or a standby.
     pub fn slot_of(&self, replica: ReplicaId) -> Option<Slot> {
         self.members().find(|(_, id)| *id == replica).map(|(slot, _)| slot)
     }
 
-    /// Whether this slot was given and taken away.
+    /// Returns true if the member in `slot` has been removed.
     pub fn is_removed(&self, slot: Slot) -> bool {
         self.removed.contains_key(&slot)
     }
 
-    /// How many votes are enough.
+    /// Returns the size of a quorum.
     pub fn quorum(&self) -> usize {
-        let fewer = crate::planted!("quorum-too-small") && self.voters.len() > 1;
-        self.fault_model.quorum(self.voters.len()) - usize::from(fewer)
+        let quorum = self.fault_model.quorum(self.voters.len());
+        quorum - usize::from(crate::planted!("quorum-too-small") && quorum > 1)
     }
 
-    /// How many voters may fail: f.
+    /// Returns the number of voters that may fail.
     pub fn tolerated(&self) -> usize {
         self.fault_model.tolerated(self.voters.len())
     }
 
-    /// Whether these slots, counted once each and only if they vote, are enough.
+    /// Returns true if `slots` contains a quorum. Duplicates and non-voters are ignored.
     pub fn is_quorum(&self, slots: impl IntoIterator<Item = Slot>) -> bool {
         let voting: BTreeSet<Slot> = slots.into_iter().filter(|slot| self.voters.contains_key(slot)).collect();
         voting.len() >= self.quorum()
     }
 
-    /// The greatest value that a quorum has reached, where `reached` holds each voter's value and a missing one counts as
-    /// the least. Etcd's quorum package does the same by sorting.
+    /// Returns the highest value that a quorum of voters has reached. `reached` gives each voter's value, and `None`
+    /// counts as the default, which must be the lowest value.
     pub fn reached_by_quorum<T: Ord + Default + Copy>(&self, reached: impl Fn(Slot) -> Option<T>) -> T {
-        let standbys = self.standbys.keys().filter(|_| crate::planted!("standby-counted"));
+        // Empty unless the planted bug is enabled.
+        let miscounted = self.standbys.keys().filter(|_| crate::planted!("standby-counted"));
         let mut values = [T::default(); VOTERS_MAX];
-        for (value, slot) in values.iter_mut().zip(self.voters.keys().chain(standbys)) {
+        for (value, slot) in values.iter_mut().zip(self.voters.keys().chain(miscounted)) {
             *value = reached(*slot).unwrap_or_default();
         }
         values[..VOTERS_MAX.min(self.voters.len() + self.standbys.len())].sort_unstable_by(|a, b| b.cmp(a));
         values[self.quorum() - 1]
     }
 
-    /// The voter after `slot` in round robin.
+    /// Returns the voter after `slot` in round-robin order.
     pub fn successor(&self, slot: Slot) -> Slot {
         let after = self.voters.range(Slot::new(slot.get().saturating_add(1))..).next();
         *after.or_else(|| self.voters.first_key_value()).expect("a configuration has a voter").0
     }
 
-    /// Whether it is so already: what the change asks for, this configuration has. So a request may be asked again.
+    /// Returns true if this configuration already reflects `change`. This makes it safe to retry a request for a
+    /// change.
     pub fn holds(&self, change: &Change) -> bool {
         match change {
             Change::AddStandby { replica } => self.slot_of(*replica).is_some(),
@@ -264,10 +267,10 @@ impl Configuration {
         }
     }
 
-    /// The configuration after a change.
+    /// Returns the configuration after `change`.
     ///
     /// # Errors
-    /// A change that [`holds`](Self::holds) already, or that cannot be.
+    /// The change is invalid, or the configuration already [`holds`](Self::holds) it.
     pub fn apply(&self, change: &Change) -> Result<Configuration, ChangeError> {
         let mut next = self.clone();
         next.epoch = Epoch::new(self.epoch.get().saturating_add(1));
@@ -286,7 +289,7 @@ impl Configuration {
             }
             Change::Promote { slot } => {
                 let replica =
-                    Arc::make_mut(&mut next.standbys).remove(&slot).ok_or_else(|| self.why_no_standby(slot))?;
+                    Arc::make_mut(&mut next.standbys).remove(&slot).ok_or_else(|| self.not_a_standby(slot))?;
                 if self.voters.len() >= VOTERS_MAX {
                     return Err(ChangeError::TooManyVoters);
                 }
@@ -299,14 +302,14 @@ impl Configuration {
                 let replica = Arc::make_mut(&mut next.voters)
                     .remove(&slot)
                     .or_else(|| Arc::make_mut(&mut next.standbys).remove(&slot));
-                Arc::make_mut(&mut next.removed).insert(slot, replica.ok_or_else(|| self.why_no_standby(slot))?);
+                Arc::make_mut(&mut next.removed).insert(slot, replica.ok_or_else(|| self.not_a_standby(slot))?);
             }
         }
         Ok(next)
     }
 
-    /// Why a slot is none of a standby.
-    fn why_no_standby(&self, slot: Slot) -> ChangeError {
+    /// Returns the error for a slot that is not a standby.
+    fn not_a_standby(&self, slot: Slot) -> ChangeError {
         if self.voters.contains_key(&slot) {
             ChangeError::AlreadyVoter { slot }
         } else if self.removed.contains_key(&slot) {
@@ -316,7 +319,7 @@ impl Configuration {
         }
     }
 
-    /// Canonical bytes: of every slot ever given, in order, what became of it and whose it was.
+    /// Returns the canonical encoding, which lists the state and identity of every slot ever assigned.
     pub fn encode(&self) -> Vec<u8> {
         let mut out = Writer::default();
         out.u16(FORMAT_VERSION).u64(self.epoch.get()).u8(self.fault_model.tag()).u32(self.next_slot().get() - 1);
@@ -326,17 +329,17 @@ impl Configuration {
                 (Some(replica), _, _) => (VOTER, replica),
                 (None, Some(replica), _) => (STANDBY, replica),
                 (None, None, Some(replica)) => (REMOVED, replica),
-                (None, None, None) => unreachable!("{slot} was given to nobody"),
+                (None, None, None) => unreachable!("{slot} is not assigned"),
             };
             out.u8(state).raw(replica.as_bytes());
         }
         out.finish()
     }
 
-    /// Reads canonical bytes.
+    /// Decodes a configuration.
     ///
     /// # Errors
-    /// Bytes that do not decode, a later format version, or a membership that cannot be.
+    /// The input is malformed, has a later format version, or describes an invalid membership.
     pub fn decode(bytes: Bytes) -> Result<Self, DecodeError> {
         let mut reader = Reader::new(bytes);
         reader.version("configuration")?;

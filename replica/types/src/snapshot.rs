@@ -1,17 +1,17 @@
-//! The name of a snapshot.
+//! The identifier of a snapshot.
 
 use core::fmt;
 
 use crate::block::BlockRef;
 use crate::ids::Digest;
 
-/// A snapshot of the state after a block, named by the digest of its manifest. Equal states have equal digests on all
-/// replicas, so a quorum can agree on one, and any peer can serve it.
+/// Identifies a snapshot by its last block and the digest of its manifest. Equal states have equal digests on all
+/// replicas, so a quorum can agree on a snapshot and any peer can serve it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct SnapshotRef {
-    /// The last block whose effects the snapshot holds. It is committed.
+    /// The last block that the snapshot includes. It is committed.
     pub block: BlockRef,
-    /// Digest of the manifest, which names every chunk by its digest.
+    /// The digest of the manifest, which lists the digest of every chunk.
     pub manifest: Digest,
 }
 

@@ -1,4 +1,4 @@
-//! What is written as canonical bytes reads back the same, and every other sequence of bytes is refused in words.
+//! Tests that canonical encodings round-trip and that malformed input is rejected.
 
 use bytes::Bytes;
 use lockstep_types::block::encode_body;
@@ -20,7 +20,7 @@ fn genesis() -> Genesis {
 }
 
 #[test]
-fn genesis_comes_back_and_any_cut_is_refused() {
+fn genesis_round_trips_and_rejects_truncation() {
     let bytes = Bytes::from(genesis().encode());
     assert_eq!(Genesis::decode(bytes.clone()), Ok(genesis()));
     assert_eq!(genesis().validate(), Ok(()));
@@ -30,14 +30,13 @@ fn genesis_comes_back_and_any_cut_is_refused() {
 }
 
 #[test]
-fn genesis_with_snapshot_points_too_often_is_refused() {
-    // A point with every block would make a replica write its state all the time.
-    let error = Genesis { snapshot_bytes: 4095, ..genesis() }.validate().expect_err("too often");
-    assert_eq!(error.to_string(), "snapshot_bytes is 4095; take at least 4096, 67108864 is usual");
+fn genesis_with_tiny_snapshot_interval_is_rejected() {
+    let error = Genesis { snapshot_bytes: 4095, ..genesis() }.validate().expect_err("the interval is too small");
+    assert_eq!(error.to_string(), "snapshot_bytes must be at least 4096, got 4095; the default is 67108864");
 }
 
 #[test]
-fn command_and_outcome_each_kind_comes_back() {
+fn commands_and_outcomes_round_trip() {
     let session = SessionId { height: Height::new(3), index: 1 };
     let body = Bytes::from_static(b"body");
     for command in [
@@ -67,8 +66,8 @@ fn command_and_outcome_each_kind_comes_back() {
 }
 
 #[test]
-fn format_version_0_is_refused() {
-    // It decoded, to a value that is written as version 1: two sequences of bytes, and for blocks one hash.
+fn format_version_0_is_rejected() {
+    // Accepting version 0 would give a value two encodings, and two different encodings of a block the same hash.
     let with_version_0 = |mut bytes: Vec<u8>| {
         bytes[..2].fill(0);
         Bytes::from(bytes)

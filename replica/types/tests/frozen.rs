@@ -1,4 +1,4 @@
-//! The canonical bytes of format version 1: what is hashed, agreed on and written to disk. Every later release reads them.
+//! Checks the encodings of format version 1 against the stored fixtures. Every later release must still read them.
 
 use bytes::Bytes;
 use lockstep_fixtures::Fixtures;
@@ -49,7 +49,7 @@ fn block(change: Option<Change>, commands: &[Bytes]) -> Block {
 }
 
 #[test]
-fn blocks_of_version_1_are_read() {
+fn v1_blocks_decode() {
     let frozen = Fixtures::of("v1", "block");
     let check = |name, block: Block| {
         let encode = |block: &Block| block.encode_parts().concat();
@@ -64,16 +64,16 @@ fn blocks_of_version_1_are_read() {
 }
 
 #[test]
-fn genesis_and_configurations_of_version_1_are_read() {
+fn v1_genesis_and_configurations_decode() {
     let frozen = Fixtures::of("v1", "membership");
     frozen.check("genesis", &genesis(), Genesis::encode, |bytes| Genesis::decode(bytes.into()).expect("a genesis"));
     let check = |name, configuration: &Configuration| {
         let decode = |bytes: Vec<u8>| Configuration::decode(bytes.into()).expect("a configuration");
         frozen.check(name, configuration, Configuration::encode, decode);
     };
-    let born = genesis().configuration();
-    check("born", &born);
-    let added = born.apply(&Change::AddStandby { replica: replica(4) }).expect("a newcomer");
+    let initial = genesis().configuration();
+    check("born", &initial);
+    let added = initial.apply(&Change::AddStandby { replica: replica(4) }).expect("a newcomer");
     check("with-standby", &added);
     let promoted = added.apply(&Change::Promote { slot: Slot::new(4) }).expect("a standby");
     check("with-removed", &promoted.apply(&Change::Remove { slot: Slot::new(1) }).expect("a voter"));
@@ -81,7 +81,7 @@ fn genesis_and_configurations_of_version_1_are_read() {
 }
 
 #[test]
-fn commands_of_version_1_are_read() {
+fn v1_commands_decode() {
     let frozen = Fixtures::of("v1", "command");
     let check = |name, command: Command| {
         let encode = |command: &Command| command.encode().to_vec();
@@ -97,7 +97,7 @@ fn commands_of_version_1_are_read() {
 }
 
 #[test]
-fn outcomes_of_version_1_are_read() {
+fn v1_outcomes_decode() {
     let frozen = Fixtures::of("v1", "outcome");
     let check = |name, outcome: Outcome| {
         frozen.check(name, &outcome, Outcome::encode, |bytes| Outcome::decode(bytes.into()).expect("an outcome"));
@@ -118,7 +118,7 @@ fn outcomes_of_version_1_are_read() {
 }
 
 #[test]
-fn key_value_requests_of_version_1_are_read() {
+fn v1_key_value_requests_decode() {
     let frozen = Fixtures::of("v1", "key-value-request");
     let check = |name, request: KvRequest| {
         let encode = |request: &KvRequest| request.encode().to_vec();
@@ -145,7 +145,7 @@ fn key_value_requests_of_version_1_are_read() {
 }
 
 #[test]
-fn key_value_replies_of_version_1_are_read() {
+fn v1_key_value_replies_decode() {
     let frozen = Fixtures::of("v1", "key-value-reply");
     let check = |name, reply: KvReply| {
         let encode = |reply: &KvReply| reply.encode().to_vec();

@@ -1,4 +1,4 @@
-//! Requests and replies of the key-value machine come back the same; what no machine would take is refused.
+//! Tests the encodings and limits of key-value requests and replies.
 
 use bytes::Bytes;
 use lockstep_types::DecodeError;
@@ -18,7 +18,7 @@ fn key() -> impl Strategy<Value = Bytes> {
 }
 
 fn expected() -> impl Strategy<Value = Expected> {
-    prop_oneof![any::<u64>().prop_map(Expected::Version), bytes(0..9).prop_map(Expected::Value), Just(Expected::Exists),]
+    prop_oneof![any::<u64>().prop_map(Expected::Version), bytes(0..9).prop_map(Expected::Value), Just(Expected::Exists)]
 }
 
 fn operations() -> impl Strategy<Value = Vec<KvOperation>> {
@@ -76,7 +76,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 300, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn request_comes_back_and_any_cut_is_refused(request in requests()) {
+    fn request_round_trips_and_rejects_truncation(request in requests()) {
         let bytes = request.encode();
         prop_assert_eq!(KvRequest::decode(bytes.clone()), Ok(request.clone()));
         prop_assert_eq!(request.checked(), Ok(bytes.clone()));
@@ -91,7 +91,7 @@ proptest! {
     }
 
     #[test]
-    fn reply_comes_back_and_any_cut_is_refused(reply in replies()) {
+    fn reply_round_trips_and_rejects_truncation(reply in replies()) {
         let bytes = reply.encode();
         prop_assert_eq!(KvReply::decode(bytes.clone()), Ok(reply));
         for length in 0..bytes.len() {
@@ -99,9 +99,9 @@ proptest! {
         }
     }
 
-    /// Junk never panics; what is understood is canonical, so that no two encodings of one request can differ in a digest.
+    /// Random bytes never cause a panic. Any input that decodes is canonical, so one value cannot have two digests.
     #[test]
-    fn request_of_junk_is_refused_or_canonical(tag in 0..9u8, junk in proptest::collection::vec(0..5u8, 0..40)) {
+    fn random_bytes_are_rejected_or_canonical(tag in 0..9u8, junk in proptest::collection::vec(0..5u8, 0..40)) {
         let bytes = Bytes::from([vec![tag], junk].concat());
         if let Ok(request) = KvRequest::decode(bytes.clone()) {
             prop_assert_eq!(request.encode(), bytes.clone());
@@ -112,9 +112,8 @@ proptest! {
         }
     }
 
-    /// A prefix takes the keys that begin with it, and no other.
     #[test]
-    fn scan_within_a_prefix_is_the_keys_that_begin_with_it(
+    fn scan_within_selects_exactly_the_prefix(
         prefix in proptest::collection::vec(prop_oneof![Just(0u8), Just(1), Just(254), Just(255)], 0..4),
         key in proptest::collection::vec(prop_oneof![Just(0u8), Just(1), Just(254), Just(255)], 1..5),
         start in proptest::collection::vec(prop_oneof![Just(1u8), Just(255)], 0..3),
@@ -127,8 +126,8 @@ proptest! {
 }
 
 #[test]
-fn request_out_of_range_is_refused_in_words() {
-    // What a caller reads, and what a machine refuses of one who did not ask.
+fn request_over_limit_is_rejected() {
+    // `checked` explains the limit to the caller, and `decode` enforces it for callers that skip the check.
     let key = Bytes::from_static(b"k");
     let long = Bytes::from(vec![7; KEY_BYTES_MAX + 1]);
     let get = |key: &Bytes| KvOperation::Get { key: key.clone() };
@@ -141,47 +140,50 @@ fn request_out_of_range_is_refused_in_words() {
     };
     let max = TRANSACTION_STEPS_MAX;
     assert!(transaction(max, max, max).checked().is_ok());
-    for (request, words) in [
-        (KvRequest::Get { key: Bytes::new() }, "a key has 1 to 4096 bytes, not 0"),
-        (KvRequest::Delete { key: long.clone() }, "a key has 1 to 4096 bytes, not 4097"),
-        (KvRequest::Scan(Scan { limit: 0, ..Scan::all() }), "a scan gives 1 to 10000 keys at a time, not 0"),
-        (KvRequest::Scan(Scan { limit: 10_001, ..Scan::all() }), "a scan gives 1 to 10000 keys at a time, not 10001"),
+    for (request, message) in [
+        (KvRequest::Get { key: Bytes::new() }, "a key must have 1 to 4096 bytes, not 0"),
+        (KvRequest::Delete { key: long.clone() }, "a key must have 1 to 4096 bytes, not 4097"),
+        (KvRequest::Scan(Scan { limit: 0, ..Scan::all() }), "a scan limit must be 1 to 10000 keys, not 0"),
+        (KvRequest::Scan(Scan { limit: 10_001, ..Scan::all() }), "a scan limit must be 1 to 10000 keys, not 10001"),
         (
             KvRequest::Scan(Scan { start: long.clone(), ..Scan::all() }),
-            "the start of a scan has at most 4096 bytes, not 4097",
+            "the start of a scan must have at most 4096 bytes, not 4097",
         ),
         (
             KvRequest::Scan(Scan { end: long.clone(), ..Scan::all() }),
-            "the end of a scan has at most 4096 bytes, not 4097",
+            "the end of a scan must have at most 4096 bytes, not 4097",
         ),
-        (transaction(max + 1, 0, 0), "a transaction has at most 128 compares, not 129; make it several"),
-        (transaction(0, max + 1, 0), "a transaction has at most 128 operations if they hold, not 129; make it several"),
+        (transaction(max + 1, 0, 0), "a transaction may have at most 128 compares, not 129; split it up"),
+        (
+            transaction(0, max + 1, 0),
+            "a transaction may have at most 128 operations in its then branch, not 129; split it up",
+        ),
         (
             transaction(0, 0, max + 1),
-            "a transaction has at most 128 operations if they do not hold, not 129; make it several",
+            "a transaction may have at most 128 operations in its otherwise branch, not 129; split it up",
         ),
         (
             KvRequest::Transaction(Transaction { then: vec![get(&Bytes::new())], ..Transaction::default() }),
-            "a key has 1 to 4096 bytes, not 0",
+            "a key must have 1 to 4096 bytes, not 0",
         ),
         (
             KvRequest::Transaction(Transaction {
                 compares: vec![Compare { key: long, expected: Expected::Exists }],
                 ..Transaction::default()
             }),
-            "a key has 1 to 4096 bytes, not 4097",
+            "a key must have 1 to 4096 bytes, not 4097",
         ),
     ] {
-        assert_eq!(request.checked().expect_err("out of range").to_string(), words);
-        assert!(matches!(KvRequest::decode(request.encode()), Err(DecodeError::OutOfRange { .. })), "{words}");
+        assert_eq!(request.checked().expect_err("out of range").to_string(), message);
+        assert!(matches!(KvRequest::decode(request.encode()), Err(DecodeError::OutOfRange { .. })), "{message}");
     }
     let large = KvRequest::Put { key, value: vec![0; REQUEST_BYTES_MAX].into() };
     assert_eq!(large.checked(), Err(KvError::TooLarge { bytes: REQUEST_BYTES_MAX + 10 }));
 }
 
 #[test]
-fn request_that_changes_nothing_is_a_read() {
-    // Only such a request may be answered without the log.
+fn request_without_writes_is_a_read() {
+    // Only reads may bypass the log.
     let key = Bytes::from_static(b"k");
     let get = KvOperation::Get { key: key.clone() };
     let put = KvOperation::Put { key: key.clone(), value: key.clone() };

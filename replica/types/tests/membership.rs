@@ -1,4 +1,4 @@
-//! Configurations and their changes: what is allowed, what meets what, and the canonical bytes.
+//! Tests membership changes, quorum intersection and the encoding of configurations.
 
 use bytes::Bytes;
 use lockstep_types::block::encode_body;
@@ -37,7 +37,7 @@ fn after(from: &Configuration, changes: &[Change]) -> Configuration {
     changes.iter().fold(from.clone(), |configuration, change| configuration.apply(change).unwrap())
 }
 
-/// All quorums of a configuration, as bits.
+/// Returns every quorum of a configuration as a bit set of slots.
 fn quorums(configuration: &Configuration) -> Vec<u32> {
     let slots: Vec<u32> = configuration.voters().keys().map(|slot| slot.get()).collect();
     (0_u32..1 << slots.len())
@@ -47,7 +47,7 @@ fn quorums(configuration: &Configuration) -> Vec<u32> {
 }
 
 #[test]
-fn quorums_of_neighbours_always_meet() {
+fn quorums_intersect_across_any_single_change() {
     println!("voters  change      old quorums  new quorums  pairs");
     let mut total = 0;
     for count in 1..=7 {
@@ -65,7 +65,7 @@ fn quorums_of_neighbours_always_meet() {
             for one in &olds {
                 assert!(
                     news.iter().all(|other| one & other != 0),
-                    "{old} and {new}: {one:b} meets not all of {news:?}"
+                    "{old} and {new}: {one:b} does not intersect all of {news:?}"
                 );
             }
             println!(
@@ -78,20 +78,20 @@ fn quorums_of_neighbours_always_meet() {
             total += olds.len() * news.len();
         }
     }
-    println!("{total} pairs of quorums, all meet");
+    println!("{total} pairs of quorums, all intersect");
     assert!(total > 10_000);
 }
 
 #[test]
-fn swap_at_once_would_not_meet() {
+fn quorums_can_be_disjoint_across_a_swap() {
     let old = voters(3);
     let new = after(&old, &[add(4), Change::Promote { slot: slot(4) }, Change::Remove { slot: slot(1) }]);
     let disjoint = quorums(&old).iter().any(|one| quorums(&new).iter().any(|other| one & other == 0));
-    assert!(disjoint, "the table above would prove nothing");
+    assert!(disjoint, "the intersection check cannot detect disjoint quorums");
 }
 
 #[test]
-fn changes_lead_from_epoch_to_epoch() {
+fn each_change_creates_the_next_epoch() {
     let first = voters(3);
     assert_eq!((first.epoch(), first.next_slot()), (Epoch::FIRST, slot(4)));
     let added = after(&first, &[add(9)]);
@@ -106,14 +106,14 @@ fn changes_lead_from_epoch_to_epoch() {
     assert_eq!((removed.member(slot(1)), removed.is_removed(slot(1)), removed.next_slot()), (None, true, slot(5)));
     assert_eq!(removed.slot_of(replica(1)), None);
     assert_eq!(removed.to_string(), "e4 voters r2 r3 r4");
-    // A standby may go as well, and its slot is not given again.
+    // A standby can be removed too, and its slot is not reused.
     let gone = after(&removed, &[add(10), Change::Remove { slot: slot(5) }, add(11)]);
     assert_eq!((gone.slot_of(replica(11)), gone.is_removed(slot(5))), (Some(slot(6)), true));
     assert_eq!(gone.to_string(), "e7 voters r2 r3 r4 standbys r6");
 }
 
 #[test]
-fn change_that_cannot_be_is_named() {
+fn invalid_change_reports_its_reason() {
     let config = after(&voters(3), &[add(4), Change::Remove { slot: slot(3) }]);
     let cases = [
         (add(1), ChangeError::AlreadyMember { replica: replica(1), slot: slot(1) }, true),
@@ -151,7 +151,7 @@ fn members_are_bounded() {
 }
 
 #[test]
-fn configuration_survives_its_canonical_bytes() {
+fn configuration_round_trips_and_rejects_truncation() {
     let config =
         after(&voters(3), &[add(9), Change::Promote { slot: slot(4) }, add(10), Change::Remove { slot: slot(2) }]);
     let bytes = config.encode();
@@ -163,14 +163,14 @@ fn configuration_survives_its_canonical_bytes() {
 }
 
 #[test]
-fn hostile_configuration_is_refused() {
+fn malformed_configuration_is_rejected() {
     let bytes = after(&voters(3), &[add(4)]).encode();
     let with = |index: usize, byte: u8| {
         let mut bytes = bytes.clone();
         bytes[index] = byte;
         Configuration::decode(bytes.into())
     };
-    // Version, epoch, fault model, count; then per slot a state and an identity.
+    // The layout is version, epoch, fault model and slot count, then a state and an identity for each slot.
     assert!(matches!(with(0, 2), Err(DecodeError::NewerVersion { .. })));
     assert_eq!(with(2, 0), Err(DecodeError::OutOfRange { what: "configuration epoch" }));
     assert!(matches!(with(10, 9), Err(DecodeError::UnknownTag { .. })));
@@ -180,16 +180,16 @@ fn hostile_configuration_is_refused() {
     let mut twice = bytes.clone();
     twice.copy_within(16..32, 33);
     assert_eq!(Configuration::decode(twice.into()), Err(DecodeError::OutOfRange { what: "identity in two slots" }));
-    let mut nobody = bytes.clone();
-    (0..3).for_each(|index| nobody[15 + 17 * index] = 3);
-    assert_eq!(Configuration::decode(nobody.into()), Err(DecodeError::OutOfRange { what: "number of voters" }));
+    let mut no_voters = bytes.clone();
+    (0..3).for_each(|index| no_voters[15 + 17 * index] = 3);
+    assert_eq!(Configuration::decode(no_voters.into()), Err(DecodeError::OutOfRange { what: "number of voters" }));
     let mut left_over = bytes.clone();
     left_over.push(0);
     assert!(matches!(Configuration::decode(left_over.into()), Err(DecodeError::LeftOver { .. })));
 }
 
 #[test]
-fn change_survives_its_canonical_bytes() {
+fn change_round_trips_and_rejects_malformed_input() {
     for change in [add(7), Change::Promote { slot: slot(4) }, Change::Remove { slot: slot(u32::MAX) }] {
         let bytes = change.encode();
         assert_eq!(Change::decode(bytes.clone().into()), Ok(change));
@@ -217,7 +217,7 @@ fn block(change: Option<Change>, body: Bytes) -> Block {
 }
 
 #[test]
-fn block_with_a_change_survives_and_has_another_hash() {
+fn block_with_change_round_trips_and_hashes_it() {
     let empty = encode_body(&[]);
     let plain = block(None, empty.clone());
     for change in [add(7), Change::Promote { slot: slot(4) }, Change::Remove { slot: slot(4) }] {
@@ -230,7 +230,7 @@ fn block_with_a_change_survives_and_has_another_hash() {
 }
 
 #[test]
-fn block_with_a_change_and_commands_is_refused() {
+fn block_with_change_and_commands_is_rejected() {
     let body = encode_body(&[Bytes::from_static(b"command")]);
     let bytes: Bytes = block(Some(add(7)), body.clone()).encode_parts().concat().into();
     let expected = DecodeError::OutOfRange { what: "body of a block with a change" };

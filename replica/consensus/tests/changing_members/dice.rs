@@ -1,8 +1,8 @@
-//! The choices of a search: by a seed, or by the bytes of a fuzzer.
+//! The source of random choices: a seed, or the input of a fuzzer.
 
 use std::collections::VecDeque;
 
-/// What bytes choose, as long as there are any; then splitmix64.
+/// Takes choices from the `chosen` bytes while any remain, and then from SplitMix64.
 #[derive(Default)]
 pub struct Dice {
     pub(super) seed: u64,
@@ -10,7 +10,7 @@ pub struct Dice {
 }
 
 impl Dice {
-    /// A number below this one, which is above 0.
+    /// Returns a number below `bound`, which must be positive.
     pub fn below(&mut self, bound: u64) -> u64 {
         if !self.chosen.is_empty() {
             let bytes = (u64::BITS - (bound - 1).leading_zeros()).div_ceil(8);

@@ -1,4 +1,5 @@
-//! One replica with its disk and its clock, as the search holds it, and what it ever said or knew: the checks stand on that.
+//! One replica in the search, with its disk, its clock, and the history of its messages and commits that the checks
+//! use.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -15,28 +16,28 @@ use lockstep_types::{
 
 const SERVICE: ServiceId = ServiceId::from_bytes([7; 16]);
 
-/// No other number of a replica's state is as high, so a hasher can tell a moment when it meets one.
+/// Larger than any other number in a replica's state, so that the hasher can recognize times.
 const FIRST_MOMENT: u64 = 1 << 40;
 
-/// What a host does wrong, for the tests of the search itself.
+/// A deliberate fault in the host, used to test the search itself.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fault {
     None,
-    /// Sends what a record promises before the disk has it.
-    Hasty,
-    /// Finds the blocks after a power cut, and not the promises.
-    Forgetful,
+    /// Sends messages before the records that they depend on are durable.
+    SendsBeforeSync,
+    /// Loses the hard state in a power cut.
+    LosesHardState,
 }
 
-/// What all hosts of a search share.
+/// The settings shared by all hosts of a search.
 #[derive(Debug)]
-pub struct Setting {
+pub struct Settings {
     pub genesis: Configuration,
     pub options: Options,
     pub fault: Fault,
 }
 
-impl Setting {
+impl Settings {
     pub fn new(voters: u8, fault: Fault) -> Self {
         let genesis = Genesis {
             service: SERVICE,
@@ -47,34 +48,34 @@ impl Setting {
             reply_bytes_max: 1,
             snapshot_bytes: Genesis::SNAPSHOT_BYTES,
         };
-        // A disk takes as long as it likes: nobody hands over because of it.
+        // Disable leadership transfers for slow disks.
         let options = Options { slow_disk: FIRST_MOMENT / 2, ..Options::default() };
-        Setting { genesis: genesis.configuration(), options, fault }
+        Settings { genesis: genesis.configuration(), options, fault }
     }
 }
 
-/// What happens to one replica, beside messages.
+/// A local event on one replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Event {
-    /// All that is queued is on the disk, and the replica learns it.
+    /// All queued records become durable.
     Sync,
-    /// The power fails when the disk has only this many of the queued records, and comes back.
+    /// The replica loses power after writing this many of its queued records, and restarts.
     PowerCut(u8),
-    /// A request.
+    /// A client request arrives.
     Propose(u8),
-    /// It is asked to take a standby in.
+    /// The replica is asked to add a standby.
     AddStandby,
-    /// It is asked to give that one a vote.
+    /// The replica is asked to promote a standby.
     Promote(Slot),
-    /// Nobody was heard for so long that every timer runs out.
+    /// So much time passes without a message that every timer expires.
     Silence,
-    /// The connection to the leader broke.
-    Part,
+    /// The connection from the leader closes.
+    Disconnect,
     /// Time passes until the next timer.
     Timer,
 }
 
-/// What a restart finds: every block on top of the one before, and the newest promise of each kind.
+/// The durable state: a chain of blocks and the hard state.
 #[derive(Clone, Debug, Default, Hash)]
 struct Disk {
     blocks: Vec<Block>,
@@ -91,16 +92,16 @@ impl Disk {
             }
             Record::Promise(Promise::Timeout(view)) => self.timeout = self.timeout.max(Some(*view)),
             Record::Promise(Promise::Lead(view)) => self.lead = self.lead.max(Some(*view)),
-            Record::Base(block) => unreachable!("no snapshots here, and yet {block}"),
+            Record::Base(block) => unreachable!("unexpected snapshot at {block}"),
         }
     }
 }
 
-/// A block that a leader sent out in its own view, and the voters of each configuration on the way to it.
+/// A block that a leader has sent, and the voters of each configuration up to that block.
 #[derive(Clone, Debug, Hash)]
 pub struct Proposed {
     pub block: BlockRef,
-    pub electorates: Vec<BTreeSet<Slot>>,
+    pub voter_sets: Vec<BTreeSet<Slot>>,
 }
 
 #[derive(Clone, Debug)]
@@ -109,70 +110,75 @@ pub struct Host {
     clock: Moment,
     disk: Disk,
     queued: Vec<(RecordSeq, Record)>,
-    promised: Vec<(RecordSeq, Envelope)>,
+    held: Vec<(RecordSeq, Envelope)>,
     durable: RecordSeq,
-    /// The newest question for blocks, while no answer came: older ones change nothing any more.
-    asked: Option<Envelope>,
-    /// All that it ever knew to be committed, from height 1 on. A power cut does not take this, nor what follows.
+    /// The outstanding fetch request. It supersedes older ones.
+    pending_fetch: Option<Envelope>,
+    /// Every block that the replica has known to be committed, from height 1. This field and the following ones are
+    /// history, and survive a power cut.
     pub committed: Vec<BlockRef>,
-    /// The highest block that it committed as the leader of each view.
+    /// The highest block that the replica committed in each view that it led.
     pub decided: BTreeMap<View, BlockRef>,
-    /// All that it ever sent out as a leader.
+    /// Every block that the replica has sent as leader.
     pub proposed: Vec<Proposed>,
-    /// What it ever acknowledged, in the view in which it did. What lies below of the same view is covered.
+    /// The blocks that the replica has acknowledged, each with the view of the acknowledgement. An entry covers the
+    /// lower blocks.
     pub acknowledged: BTreeSet<BlockRef>,
-    /// The rule that it broke.
-    pub wrong: Option<String>,
+    /// The safety violation that this replica committed, if any.
+    pub violation: Option<String>,
 }
 
 impl Host {
-    pub fn new(slot: Slot, setting: &Setting) -> Self {
+    pub fn new(slot: Slot, settings: &Settings) -> Self {
         let clock = Moment::from_micros(FIRST_MOMENT);
-        let recovered = Recovered::new(setting.genesis.clone());
+        let recovered = Recovered::new(settings.genesis.clone());
         Host {
-            core: Replica::start(SERVICE, slot, setting.options.clone(), recovered, clock),
+            core: Replica::start(SERVICE, slot, settings.options.clone(), recovered, clock),
             clock,
             disk: Disk::default(),
             queued: Vec::new(),
-            promised: Vec::new(),
+            held: Vec::new(),
             durable: RecordSeq::ZERO,
-            asked: None,
+            pending_fetch: None,
             committed: Vec::new(),
             decided: BTreeMap::new(),
             proposed: Vec::new(),
             acknowledged: BTreeSet::new(),
-            wrong: None,
+            violation: None,
         }
     }
 
-    /// The question for blocks whose answer it waits for.
-    pub fn asked(&self) -> Option<&Envelope> {
-        self.asked.as_ref()
+    /// Returns the outstanding fetch request.
+    pub fn pending_fetch(&self) -> Option<&Envelope> {
+        self.pending_fetch.as_ref()
     }
 
-    /// How many records wait for the disk.
+    /// Returns the number of records that are not durable yet.
     pub fn queued(&self) -> usize {
         self.queued.len()
     }
 
-    /// Takes a message, and returns what it sends.
-    pub fn receive(&mut self, (from, envelope): (Slot, Envelope), setting: &Setting) -> Vec<Envelope> {
+    /// Delivers a message and returns the messages sent in response.
+    pub fn receive(&mut self, (from, envelope): (Slot, Envelope), settings: &Settings) -> Vec<Envelope> {
         let (Envelope { epoch, message, .. }, mut out) = (envelope, Vec::new());
-        let answer = matches!(message, Message::Fetched { .. });
-        self.asked = self.asked.take().filter(|_| !answer);
-        self.step(Input::Receive { from, epoch, message }, setting, &mut out);
-        // A peer had nothing: the next one is asked after a moment.
-        if answer && self.asked.is_none() && self.core.deadline().since(self.clock) <= setting.options.heartbeat / 4 {
+        let reply = matches!(message, Message::Fetched { .. });
+        self.pending_fetch = self.pending_fetch.take().filter(|_| !reply);
+        self.step(Input::Receive { from, epoch, message }, settings, &mut out);
+        // If the peer had no blocks, skip the short pause before the next peer is asked.
+        if reply
+            && self.pending_fetch.is_none()
+            && self.core.deadline().since(self.clock) <= settings.options.heartbeat / 4
+        {
             self.clock = self.clock.max(self.core.deadline());
-            self.step(Input::Tick, setting, &mut out);
+            self.step(Input::Tick, settings, &mut out);
         }
         out
     }
 
-    /// The same of an event.
-    pub fn take(&mut self, event: Event, setting: &Setting) -> Vec<Envelope> {
+    /// Applies a local event and returns the messages sent in response.
+    pub fn take(&mut self, event: Event, settings: &Settings) -> Vec<Envelope> {
         let mut out = Vec::new();
-        let mut step = |host: &mut Host, input| host.step(input, setting, &mut out);
+        let mut step = |host: &mut Host, input| host.step(input, settings, &mut out);
         let expected = self.core.config().epoch();
         let change = |change| Input::Change { change, expected, doubted: BTreeSet::new() };
         match event {
@@ -180,15 +186,15 @@ impl Host {
                 let Some((last, _)) = self.queued.last() else { return out };
                 self.durable = *last;
                 self.write(usize::MAX);
-                for (_, envelope) in std::mem::take(&mut self.promised) {
-                    self.say(envelope, &mut out);
+                for (_, envelope) in std::mem::take(&mut self.held) {
+                    self.send(envelope, &mut out);
                 }
-                self.step(Input::Durable(self.durable), setting, &mut out);
+                self.step(Input::Durable(self.durable), settings, &mut out);
             }
             Event::PowerCut(kept) => {
                 self.write(kept.into());
-                self.restart(setting);
-                self.step(Input::Tick, setting, &mut out);
+                self.restart(settings);
+                self.step(Input::Tick, settings, &mut out);
             }
             Event::Propose(number) => {
                 let body = encode_body(&[vec![number].into()]);
@@ -197,10 +203,10 @@ impl Host {
             Event::AddStandby => step(self, change(Change::AddStandby { replica: ReplicaId::from_bytes([3; 16]) })),
             Event::Promote(slot) => step(self, change(Change::Promote { slot })),
             Event::Silence => {
-                self.clock = self.clock.plus(2 * setting.options.election);
+                self.clock = self.clock.plus(2 * settings.options.election);
                 step(self, Input::Tick);
             }
-            Event::Part => step(self, Input::Parted(self.core.view().leader)),
+            Event::Disconnect => step(self, Input::Parted(self.core.view().leader)),
             Event::Timer => {
                 self.clock = self.clock.max(self.core.deadline());
                 step(self, Input::Tick);
@@ -213,7 +219,8 @@ impl Host {
         let records = records.min(self.queued.len());
         for (_, record) in self.queued.drain(..records) {
             self.disk.write(&record);
-            // A leader's own block counts as acknowledged by it from now on, unless it left that view and had it back from others.
+            // Writing its own block is the leader's acknowledgement, unless it has left the view and fetched the block
+            // back.
             if let Record::Block(block) = &record
                 && block.view().leader == self.core.me()
                 && self.disk.timeout <= Some(block.view())
@@ -223,37 +230,37 @@ impl Host {
         }
     }
 
-    fn restart(&mut self, setting: &Setting) {
-        let mut recovered = Recovered::new(setting.genesis.clone());
-        if setting.fault == Fault::Forgetful {
+    fn restart(&mut self, settings: &Settings) {
+        let mut recovered = Recovered::new(settings.genesis.clone());
+        if settings.fault == Fault::LosesHardState {
             (self.disk.timeout, self.disk.lead) = (None, None);
         }
         for block in &self.disk.blocks {
-            assert!(recovered.block(block.header(), block.hash()), "the log holds a chain");
+            assert!(recovered.block(block.header(), block.hash()), "the log has a gap");
         }
         self.disk.timeout.into_iter().for_each(|view| recovered.promise(Promise::Timeout(view)));
         self.disk.lead.into_iter().for_each(|view| recovered.promise(Promise::Lead(view)));
-        self.core = Replica::start(SERVICE, self.core.me(), setting.options.clone(), recovered, self.clock);
+        self.core = Replica::start(SERVICE, self.core.me(), settings.options.clone(), recovered, self.clock);
         self.queued.clear();
-        self.promised.clear();
+        self.held.clear();
         self.durable = RecordSeq::ZERO;
-        self.asked = None;
+        self.pending_fetch = None;
     }
 
-    fn step(&mut self, input: Input, setting: &Setting, out: &mut Vec<Envelope>) {
+    fn step(&mut self, input: Input, settings: &Settings, out: &mut Vec<Envelope>) {
         let view = self.core.view();
         let Effects { send, persist, send_after, serve, .. } = self.core.step(self.clock, input);
-        self.asked = self.asked.take().filter(|_| self.core.view() == view);
+        self.pending_fetch = self.pending_fetch.take().filter(|_| self.core.view() == view);
         self.queued.extend(persist);
         for envelope in send {
-            self.say(envelope, out);
+            self.send(envelope, out);
         }
         for (seq, envelope) in send_after {
-            if seq <= self.durable || setting.fault == Fault::Hasty {
-                self.say(envelope, out);
-            } else if !self.promised.iter().any(|(_, waiting)| *waiting == envelope) {
-                // The network repeats it anyway.
-                self.promised.push((seq, envelope));
+            if seq <= self.durable || settings.fault == Fault::SendsBeforeSync {
+                self.send(envelope, out);
+            } else if !self.held.iter().any(|(_, waiting)| *waiting == envelope) {
+                // Duplicates are skipped, because the network can duplicate any message.
+                self.held.push((seq, envelope));
             }
         }
         for serve in serve {
@@ -265,23 +272,23 @@ impl Host {
         self.note_commits();
     }
 
-    /// The chain with its blocks, on the disk or on its way there.
+    /// Returns the blocks of the chain, durable or queued.
     fn log(&self) -> Vec<Block> {
         let mut disk = self.disk.clone();
         self.queued.iter().for_each(|(_, record)| disk.write(record));
         disk.blocks
     }
 
-    fn say(&mut self, envelope: Envelope, out: &mut Vec<Envelope>) {
+    fn send(&mut self, envelope: Envelope, out: &mut Vec<Envelope>) {
         match &envelope.message {
             Message::Ack { view, height, hash, .. } => {
-                // One says no less by having said it in two steps.
+                // Drop the acknowledgements that this one covers, so that equivalent states are equal.
                 self.acknowledged.retain(|other| other.view != *view || other.height > *height);
                 self.acknowledged.insert(BlockRef { view: *view, height: *height, hash: *hash });
             }
             Message::Propose { block, .. } => self.note_proposal(block),
             Message::Fetch { .. } => {
-                self.asked = Some(envelope);
+                self.pending_fetch = Some(envelope);
                 return;
             }
             _ => {}
@@ -289,7 +296,7 @@ impl Host {
         out.push(envelope);
     }
 
-    /// One chain a view: each block of it stands on the one before.
+    /// Records a proposal, and checks that it extends the previous proposal of its view.
     fn note_proposal(&mut self, block: &Block) {
         let reference = block.reference();
         if self.proposed.iter().any(|proposed| proposed.block == reference) {
@@ -297,37 +304,37 @@ impl Host {
         }
         let before = self.proposed.iter().rev().find(|proposed| proposed.block.view == block.view());
         if before.is_some_and(|before| before.block.hash != block.header().parent) {
-            self.wrong = Some(format!("{} leads two chains in view {}", self.core.me(), block.view()));
+            self.violation = Some(format!("{} leads two chains in view {}", self.core.me(), block.view()));
         }
-        let mut voters: BTreeSet<Slot> = (1..=self.founders()).map(Slot::new).collect();
-        let mut electorates = vec![voters.clone()];
+        let mut voters: BTreeSet<Slot> = (1..=self.genesis_voters()).map(Slot::new).collect();
+        let mut voter_sets = vec![voters.clone()];
         for change in self.log().iter().take_while(|below| below.height() < block.height()).map(|b| b.header().change) {
             match change {
                 Some(Change::Promote { slot }) => voters.insert(slot),
                 Some(Change::Remove { slot }) => voters.remove(&slot),
                 Some(Change::AddStandby { .. }) | None => continue,
             };
-            electorates.push(voters.clone());
+            voter_sets.push(voters.clone());
         }
-        self.proposed.push(Proposed { block: reference, electorates });
+        self.proposed.push(Proposed { block: reference, voter_sets });
     }
 
-    /// How many voters the service began with.
-    fn founders(&self) -> u32 {
+    /// Returns the number of voters in the genesis.
+    fn genesis_voters(&self) -> u32 {
         self.core.chain().configuration_above(Height::ZERO).voters().len() as u32
     }
 
-    /// What is committed stays.
+    /// Records the commit pointer, and checks that no committed block has changed.
     fn note_commits(&mut self) {
         let upto = self.core.committed().height.get();
         if self.core.role() == RoleName::Leader {
             self.decided.insert(self.core.view(), self.core.committed());
         }
         for height in 1..=upto {
-            let now = self.core.chain().at(Height::new(height)).expect("what is committed is on the chain");
+            let now = self.core.chain().at(Height::new(height)).expect("committed blocks are on the chain");
             match self.committed.get(height as usize - 1) {
                 Some(before) if *before != now => {
-                    self.wrong = Some(format!("{} took {before} for committed, and now {now}", self.core.me()));
+                    self.violation = Some(format!("{} committed {before} and then {now}", self.core.me()));
                 }
                 Some(_) => {}
                 None => self.committed.push(now),
@@ -335,12 +342,12 @@ impl Host {
         }
     }
 
-    /// Whether a message could still change anything here. What could not is taken off the network: that makes many states one.
-    /// A power cut may take back a view that no record names.
-    pub fn heeds(&self, from: Slot, message: &Message, may_crash: bool) -> bool {
+    /// Returns true if a message is expected to be able to affect this replica. Removing the others from the network
+    /// merges many states. If the replica may still crash, its view may fall back to the one in its hard state.
+    pub fn is_relevant(&self, from: Slot, message: &Message, may_crash: bool) -> bool {
         let me = self.core.me();
-        let promised = self.disk.timeout.max(self.disk.lead).unwrap_or(View::ZERO);
-        let floor = if may_crash { promised } else { self.core.view() };
+        let persisted = self.disk.timeout.max(self.disk.lead).unwrap_or(View::ZERO);
+        let floor = if may_crash { persisted } else { self.core.view() };
         let leads = self.core.role() == RoleName::Leader;
         match message {
             Message::Ack { view, height, .. } => {
@@ -355,7 +362,7 @@ impl Host {
             Message::Timeout { view, .. } => {
                 *view > floor || (*view == floor && view.leader == me && !(leads && *view == self.core.view()))
             }
-            // They promise nothing, and are answered at once or never.
+            // These are not binding. The search delivers them at once or never.
             Message::Fetch { .. }
             | Message::Fetched { .. }
             | Message::PreCheck { .. }
@@ -364,40 +371,42 @@ impl Host {
         }
     }
 
-    /// Whether a message that it is not to heed does something all the same. That is a rule to be tried, not one to count on.
-    pub fn is_moved_by(&self, letter: &(Slot, Envelope), setting: &Setting) -> bool {
-        let standing = |host: &Host| (host.core.view(), host.core.role(), host.core.committed(), host.queued());
-        let is_believed =
-            matches!(letter.1.message, Message::Propose { .. } | Message::Ack { .. } | Message::Timeout { .. });
-        if !is_believed {
+    /// Returns true if a message that [`Self::is_relevant`] dismisses has an effect after all. Ignoring stale messages
+    /// is one of the rules under test, so the search must not assume it.
+    pub fn is_affected_by(&self, message: &(Slot, Envelope), settings: &Settings) -> bool {
+        let summary = |host: &Host| (host.core.view(), host.core.role(), host.core.committed(), host.queued());
+        let is_binding =
+            matches!(message.1.message, Message::Propose { .. } | Message::Ack { .. } | Message::Timeout { .. });
+        if !is_binding {
             return false;
         }
         let mut moved = self.clone();
-        // An assertion that fails is for the search to find.
-        let received = catch_unwind(AssertUnwindSafe(|| moved.receive(letter.clone(), setting)));
-        received.is_err() || standing(&moved) != standing(self)
+        // If an assertion fails, keep the message so that the search reports it.
+        let received = catch_unwind(AssertUnwindSafe(|| moved.receive(message.clone(), settings)));
+        received.is_err() || summary(&moved) != summary(self)
     }
 
-    /// A fingerprint of the state. Only how far ahead a moment is counts, not when that is; of one that has passed, whether that is
-    /// half an election time ago, or a whole one: no rule asks for more.
-    pub fn print(&self, setting: &Setting) -> u64 {
-        let half = setting.options.election / 2;
-        let mut hasher = Relative { now: self.clock.as_micros(), half, inner: DefaultHasher::new() };
+    /// Returns a hash of the state in which times are relative to the clock. Past times are rounded down to zero, half
+    /// or one election timeout, because no rule distinguishes them further.
+    pub fn fingerprint(&self, settings: &Settings) -> u64 {
+        let half = settings.options.election / 2;
+        let mut hasher = RelativeTimeHasher { now: self.clock.as_micros(), half, inner: DefaultHasher::new() };
         self.core.hash(&mut hasher);
-        (&self.disk, &self.queued, &self.promised, self.durable, &self.asked).hash(&mut hasher);
+        (&self.disk, &self.queued, &self.held, self.durable, &self.pending_fetch).hash(&mut hasher);
         (&self.committed, &self.decided, &self.proposed, &self.acknowledged).hash(&mut hasher);
         hasher.finish()
     }
 }
 
-struct Relative {
+/// A hasher that hashes times relative to `now`.
+struct RelativeTimeHasher {
     now: u64,
-    /// Of an election time.
+    /// Half the election timeout.
     half: u64,
     inner: DefaultHasher,
 }
 
-impl Hasher for Relative {
+impl Hasher for RelativeTimeHasher {
     fn write(&mut self, bytes: &[u8]) {
         self.inner.write(bytes);
     }
@@ -415,8 +424,9 @@ impl Hasher for Relative {
     }
 }
 
-/// Whether these are committed in effect: what a majority acknowledged in its view, of every electorate on the way there.
-pub fn is_settled(proposed: &Proposed, leader: &Host, hosts: &[&Host]) -> bool {
+/// Returns true if a block is effectively committed: a majority of every configuration up to it acknowledged it in its
+/// own view.
+pub fn is_effectively_committed(proposed: &Proposed, leader: &Host, hosts: &[&Host]) -> bool {
     let of_view = |hash: Digest| leader.proposed.iter().any(|other| other.block.hash == hash);
     let covers = |acknowledged: &BlockRef| {
         acknowledged.view == proposed.block.view
@@ -425,5 +435,5 @@ pub fn is_settled(proposed: &Proposed, leader: &Host, hosts: &[&Host]) -> bool {
     };
     let have: BTreeSet<Slot> =
         hosts.iter().filter(|host| host.acknowledged.iter().any(covers)).map(|host| host.core.me()).collect();
-    proposed.electorates.iter().all(|voters| 2 * voters.intersection(&have).count() > voters.len())
+    proposed.voter_sets.iter().all(|voters| 2 * voters.intersection(&have).count() > voters.len())
 }

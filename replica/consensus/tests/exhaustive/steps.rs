@@ -1,5 +1,5 @@
-//! What events do to replicas. A replica is pure, so each step is worked out once, and looked up in the many states of the whole that
-//! differ elsewhere only. There, replicas and messages are numbers.
+//! Memoized replica transitions. A replica is a pure state machine, so each step is computed once and reused in all
+//! global states that contain the same replica state. Replica states and messages are interned as small numbers.
 
 use std::collections::{BTreeMap, HashMap};
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -7,113 +7,113 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use lockstep_consensus::Envelope;
 use lockstep_types::Slot;
 
-use super::host::{Event, Host, Setting};
+use super::host::{Event, Host, Settings};
 
-/// One state of one replica.
+/// An interned replica state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct HostId(u32);
 
-/// One message, with its sender.
+/// An interned message, with its sender.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct LetterId(u16);
+pub struct MessageId(u16);
 
-/// What may happen to a replica.
+/// An input to one replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Step {
-    Receive(LetterId),
+pub enum Stimulus {
+    Receive(MessageId),
     Local(Event),
 }
 
-/// A state of a replica, and what was found out about it so far.
-struct Known {
+/// A replica state and the memoized results for it.
+struct CachedState {
     host: Host,
-    next: BTreeMap<Step, (HostId, Box<[LetterId]>)>,
-    /// By the message, and whether its power may still fail.
-    heeds: BTreeMap<(LetterId, bool), bool>,
+    next: BTreeMap<Stimulus, (HostId, Box<[MessageId]>)>,
+    /// The results of [`Steps::is_relevant`], keyed by its arguments.
+    is_relevant: BTreeMap<(MessageId, bool), bool>,
 }
 
 pub struct Steps {
-    setting: Setting,
-    hosts: Vec<Known>,
-    /// By fingerprint.
+    settings: Settings,
+    hosts: Vec<CachedState>,
+    /// Keyed by fingerprint.
     host_ids: HashMap<u64, HostId>,
-    letters: Vec<(Slot, Envelope)>,
-    letter_ids: HashMap<(Slot, Envelope), LetterId>,
+    messages: Vec<(Slot, Envelope)>,
+    message_ids: HashMap<(Slot, Envelope), MessageId>,
 }
 
 impl Steps {
-    pub fn new(setting: Setting) -> Self {
-        let (host_ids, letter_ids) = Default::default();
-        Steps { setting, hosts: Vec::new(), host_ids, letters: Vec::new(), letter_ids }
+    pub fn new(settings: Settings) -> Self {
+        let (host_ids, message_ids) = Default::default();
+        Steps { settings, hosts: Vec::new(), host_ids, messages: Vec::new(), message_ids }
     }
 
-    /// A replica with an empty disk.
+    /// Returns the state of a replica with an empty disk.
     pub fn start(&mut self, slot: Slot) -> HostId {
-        self.name_host(Host::new(slot, &self.setting))
+        self.intern_host(Host::new(slot, &self.settings))
     }
 
     pub fn host(&self, id: HostId) -> &Host {
         &self.hosts[id.0 as usize].host
     }
 
-    pub fn letter(&self, id: LetterId) -> &(Slot, Envelope) {
-        &self.letters[usize::from(id.0)]
+    pub fn message(&self, id: MessageId) -> &(Slot, Envelope) {
+        &self.messages[usize::from(id.0)]
     }
 
-    /// The receiver, from 0.
-    pub fn to(&self, id: LetterId) -> usize {
-        self.letter(id).1.to.get() as usize - 1
+    /// Returns the index of the message's recipient.
+    pub fn to(&self, id: MessageId) -> usize {
+        self.message(id).1.to.get() as usize - 1
     }
 
-    /// The question for blocks whose answer a replica waits for.
-    pub fn asked(&mut self, id: HostId) -> Option<LetterId> {
+    /// Returns the replica's outstanding fetch request.
+    pub fn pending_fetch(&mut self, id: HostId) -> Option<MessageId> {
         let host = self.host(id);
-        let letter = (host.core.me(), host.asked()?.clone());
-        Some(self.name_letter(letter))
+        let message = (host.core.me(), host.pending_fetch()?.clone());
+        Some(self.intern_message(message))
     }
 
-    /// What a step makes of a replica, and what is sent; or that an assertion failed.
-    pub fn take(&mut self, id: HostId, step: Step) -> Result<(HostId, &[LetterId]), String> {
+    /// Returns the next state and the messages sent, or an error if an assertion failed.
+    pub fn take(&mut self, id: HostId, step: Stimulus) -> Result<(HostId, &[MessageId]), String> {
         if !self.hosts[id.0 as usize].next.contains_key(&step) {
-            let outcome = self.work_out(id, step)?;
+            let outcome = self.compute(id, step)?;
             self.hosts[id.0 as usize].next.insert(step, outcome);
         }
         let (next, sent) = &self.hosts[id.0 as usize].next[&step];
         Ok((*next, sent))
     }
 
-    /// Whether a message stays on its way to this replica.
-    pub fn heeds(&mut self, id: HostId, letter: LetterId, may_crash: bool) -> bool {
-        let whole @ (from, envelope) = &self.letters[usize::from(letter.0)];
-        let Known { host, heeds, .. } = &mut self.hosts[id.0 as usize];
-        *heeds.entry((letter, may_crash)).or_insert_with(|| {
-            host.heeds(*from, &envelope.message, may_crash) || host.is_moved_by(whole, &self.setting)
+    /// Returns true if the message can still affect this replica and must stay in the network.
+    pub fn is_relevant(&mut self, id: HostId, message: MessageId, may_crash: bool) -> bool {
+        let whole @ (from, envelope) = &self.messages[usize::from(message.0)];
+        let CachedState { host, is_relevant, .. } = &mut self.hosts[id.0 as usize];
+        *is_relevant.entry((message, may_crash)).or_insert_with(|| {
+            host.is_relevant(*from, &envelope.message, may_crash) || host.is_affected_by(whole, &self.settings)
         })
     }
 
-    fn work_out(&mut self, id: HostId, step: Step) -> Result<(HostId, Box<[LetterId]>), String> {
+    fn compute(&mut self, id: HostId, step: Stimulus) -> Result<(HostId, Box<[MessageId]>), String> {
         let mut host = self.host(id).clone();
         let take = || match step {
-            Step::Receive(letter) => host.receive(self.letter(letter).clone(), &self.setting),
-            Step::Local(event) => host.take(event, &self.setting),
+            Stimulus::Receive(message) => host.receive(self.message(message).clone(), &self.settings),
+            Stimulus::Local(event) => host.take(event, &self.settings),
         };
         let sent = catch_unwind(AssertUnwindSafe(take));
         let sent = sent.map_err(|_| format!("an assertion failed on {}", self.host(id).core))?;
-        let sent = sent.into_iter().map(|envelope| self.name_letter((host.core.me(), envelope))).collect();
-        Ok((self.name_host(host), sent))
+        let sent = sent.into_iter().map(|envelope| self.intern_message((host.core.me(), envelope))).collect();
+        Ok((self.intern_host(host), sent))
     }
 
-    fn name_host(&mut self, host: Host) -> HostId {
-        *self.host_ids.entry(host.print(&self.setting)).or_insert_with(|| {
-            self.hosts.push(Known { host, next: BTreeMap::new(), heeds: BTreeMap::new() });
-            HostId(u32::try_from(self.hosts.len() - 1).expect("memory ends before"))
+    fn intern_host(&mut self, host: Host) -> HostId {
+        *self.host_ids.entry(host.fingerprint(&self.settings)).or_insert_with(|| {
+            self.hosts.push(CachedState { host, next: BTreeMap::new(), is_relevant: BTreeMap::new() });
+            HostId(u32::try_from(self.hosts.len() - 1).expect("the number of states fits in u32"))
         })
     }
 
-    fn name_letter(&mut self, letter: (Slot, Envelope)) -> LetterId {
-        *self.letter_ids.entry(letter).or_insert_with_key(|letter| {
-            self.letters.push(letter.clone());
-            LetterId(u16::try_from(self.letters.len() - 1).expect("three replicas have thousands of things to say"))
+    fn intern_message(&mut self, message: (Slot, Envelope)) -> MessageId {
+        *self.message_ids.entry(message).or_insert_with_key(|message| {
+            self.messages.push(message.clone());
+            MessageId(u16::try_from(self.messages.len() - 1).expect("the number of distinct messages fits in u16"))
         })
     }
 }

@@ -1,31 +1,37 @@
-//! Commands, for replicas `r1`, `r2`, …:
+//! The commands of the golden scripts. Replicas are named `r1`, `r2` and so on.
 //!
-//! | command | what it does |
+//! | Command | Effect |
 //! |---|---|
-//! | `voters N [slow-disk=MS] [serve=N]` | N new replicas, nothing elected; so many blocks in one answer |
-//! | `join rX` | one more replica with an empty disk, whose slot will be X |
-//! | `change rX add N [epoch=E]`, `change rX promote rY`, `change rX remove rY` | asks X for a change of the members of epoch E, else of those that it knows; N is the newcomer's identity |
-//! | `membership rX` | the newest configuration that it knows to be committed |
-//! | `time MS [rX …]` | lets time pass, then ticks these replicas, or all that run |
-//! | `propose rX WORD …` | one block per word |
-//! | `sync rX` | everything queued there is on the disk |
-//! | `deliver [from=rX] [to=rY] [kind=Word] [max=N]` | delivers what is under way, oldest first; answers stay under way |
-//! | `drop [from=rX] [to=rY] [kind=Word]` | loses it |
-//! | `cut rX rY` / `heal` | nothing gets through any more from X to Y / all get through |
-//! | `settle` | delivers and syncs until nothing is under way |
-//! | `power-cut rX`, `restart rX` | what was not synced is gone / starts from the disk |
-//! | `damage rX H` | the blocks from height H on are gone from its disk, which knows that; its promises are not |
-//! | `damage rX H round=R` | its promises are gone as well: it knows only that none was of a later round |
-//! | `read rX ID`, `hand-over rX [rY]` | as named |
-//! | `say rX to=rY …` | a forged message: `timeout=ROUND.SLOT` (with its own head: `rank=own`), `ack=H`, `reply=ROUND` (round), `committed=H`, `hand-over=ROUND.SLOT`, `pre-check=ROUND.SLOT` |
-//! | `fence rX`, `unfence rX` | tells the rules that the state is in doubt / no longer |
-//! | `parted rX rY` | tells X that the connection to Y broke |
-//! | `disbelieve rX rY` | tells X that Y forgot what it had promised |
-//! | `applied rX` | tells the rules that what is committed is applied |
-//! | `snapshot rX` | applies what is committed there, has a snapshot of it on the disk, and offers it |
-//! | `forget rX` | the log below the snapshot goes |
-//! | `install rX [fails]` | the snapshot that it wants has arrived and is durable / cannot be had |
-//! | `status` | one line per replica |
+//! | `voters N [slow-disk=MS] [serve=N]` | Starts N voters, with a window of 4. `serve` limits the blocks per fetch. |
+//! | `join rX` | Starts a replica with an empty disk in slot X. |
+//! | `change rX add N` | Asks X to add the standby whose identity is N. |
+//! | `change rX promote rY`, `change rX remove rY` | Asks X to promote or remove Y. |
+//! | `change … [epoch=E] [suspect=rZ]` | Sets the expected epoch, or a member suspected of divergence. |
+//! | `membership rX` | Prints the newest configuration that X knows to be committed. |
+//! | `time MS [rX …]` | Advances the clock, then ticks the given replicas, or all of them. |
+//! | `propose rX WORD …` | Proposes one block per word. |
+//! | `sync rX …` | Makes all queued records durable. |
+//! | `deliver [from=rX] [to=rY] [kind=K] [max=N]` | Delivers messages, oldest first. Replies stay in flight. |
+//! | `drop [from=rX] [to=rY] [kind=K] [max=N]` | Drops messages in flight. |
+//! | `cut rX rY`, `heal` | Drops all future messages from X to Y, or restores all links. |
+//! | `settle` | Delivers and syncs until nothing is pending. |
+//! | `power-cut rX`, `restart rX` | Stops X and discards its unsynced records, or starts it from its disk. |
+//! | `damage rX H` | Destroys the blocks from height H on. The hard state survives, and X detects the loss. |
+//! | `damage rX H round=R` | Also destroys the hard state. X only knows that it never voted above round R. |
+//! | `read rX ID` | Requests a linearizable read. |
+//! | `hand-over rX [rY]` | Requests a leadership transfer. |
+//! | `forge rX to=rY MESSAGE [epoch=E]` | Delivers a fabricated message from X to Y (see below). |
+//! | `fence rX`, `unfence rX` | Fences or unfences X. |
+//! | `disconnect rX rY` | Tells X that the connection from Y has closed. |
+//! | `rollback rX rY` | Tells X that the disk of Y was rolled back. |
+//! | `applied rX` | Reports all committed blocks as applied. |
+//! | `snapshot rX` | Applies all committed blocks, stores a snapshot and offers it. |
+//! | `compact rX` | Compacts the log below the snapshot. |
+//! | `install rX [fails]` | Completes or fails the requested snapshot installation. |
+//! | `status` | Prints one line per replica. |
+//!
+//! The `MESSAGE` of `forge` is one of `timeout=VIEW [rank=own]`, `pre-check=VIEW`, `hand-over=VIEW`, `heartbeat=VIEW`,
+//! `reply=ROUND`, `ack=HEIGHT` and `committed=HEIGHT`. The last two name a block of another chain.
 
 use std::error::Error;
 
@@ -36,7 +42,7 @@ use super::*;
 type Outcome<T> = Result<T, Box<dyn Error>>;
 
 fn slot(text: &str) -> Outcome<Slot> {
-    Ok(Slot::new(text.strip_prefix('r').ok_or_else(|| format!("{text} is no replica"))?.parse()?))
+    Ok(Slot::new(text.strip_prefix('r').ok_or_else(|| format!("{text} is not a replica name"))?.parse()?))
 }
 
 fn view(text: &str) -> Outcome<View> {
@@ -51,13 +57,13 @@ impl Runner for World {
         let mut args = command.consume_args();
         match command.name.as_str() {
             "voters" => {
-                let count = args.next_pos().ok_or("how many?")?.parse()?;
+                let count = args.next_pos().ok_or("missing count")?.parse()?;
                 let slow_disk = args.take_key("slow-disk").map(str::parse).transpose()?;
                 self.voters(count, slow_disk);
                 self.serve = args.take_key("serve").map(str::parse).transpose()?;
             }
             "time" => {
-                let ms: u64 = args.next_pos().ok_or("how long?")?.parse()?;
+                let ms: u64 = args.next_pos().ok_or("missing duration")?.parse()?;
                 let some = rest(&mut args).map(slot).collect::<Outcome<Vec<_>>>()?;
                 self.now = self.now.plus(ms * 1_000);
                 let all: Vec<Slot> = self.hosts.keys().copied().collect();
@@ -66,7 +72,7 @@ impl Runner for World {
                 }
             }
             "propose" => {
-                let at = slot(args.next_pos().ok_or("where?")?)?;
+                let at = slot(args.next_pos().ok_or("missing replica")?)?;
                 for word in rest(&mut args) {
                     let body = encode_body(&[word.to_owned().into_bytes().into()]);
                     let wall = LogTime::from_millis(1_700_000_000_000 + self.now.as_micros() / 1_000);
@@ -74,28 +80,28 @@ impl Runner for World {
                 }
             }
             "join" => {
-                let at = slot(args.next_pos().ok_or("who?")?)?;
+                let at = slot(args.next_pos().ok_or("missing replica")?)?;
                 self.hosts.insert(at, Host::default());
                 self.restart(at);
             }
             "change" => {
-                let at = slot(args.next_pos().ok_or("where?")?)?;
-                let kind = args.next_pos().ok_or("what?")?;
-                let whom = args.next_pos().ok_or("whom?")?;
+                let at = slot(args.next_pos().ok_or("missing replica")?)?;
+                let kind = args.next_pos().ok_or("missing kind of change")?;
+                let member = args.next_pos().ok_or("missing member")?;
                 let change = match kind {
-                    "add" => Change::AddStandby { replica: ReplicaId::from_bytes([whom.parse()?; 16]) },
-                    "promote" => Change::Promote { slot: slot(whom)? },
-                    "remove" => Change::Remove { slot: slot(whom)? },
-                    kind => return Err(format!("{kind} is no change").into()),
+                    "add" => Change::AddStandby { replica: ReplicaId::from_bytes([member.parse()?; 16]) },
+                    "promote" => Change::Promote { slot: slot(member)? },
+                    "remove" => Change::Remove { slot: slot(member)? },
+                    kind => return Err(format!("{kind} is not a membership change").into()),
                 };
-                let known = self.hosts[&at].core.as_ref().ok_or("it is down")?.config().epoch();
+                let known = self.hosts[&at].core.as_ref().ok_or("the replica is down")?.config().epoch();
                 let expected = args.take_key("epoch").map(str::parse).transpose()?.map_or(known, Epoch::new);
-                let doubted = args.take_key("doubted").map(slot).transpose()?.into_iter().collect();
+                let doubted = args.take_key("suspect").map(slot).transpose()?.into_iter().collect();
                 self.step(at, Input::Change { change, expected, doubted });
             }
             "membership" => {
-                let at = slot(args.next_pos().ok_or("where?")?)?;
-                let core = self.hosts[&at].core.as_ref().ok_or("it is down")?;
+                let at = slot(args.next_pos().ok_or("missing replica")?)?;
+                let core = self.hosts[&at].core.as_ref().ok_or("the replica is down")?;
                 let Membership { configuration, height, settled } = core.membership();
                 let settled = if settled { "settled" } else { "not settled" };
                 writeln!(self.out, "{at} knows {configuration}, since {height}, {settled}").unwrap();
@@ -119,70 +125,70 @@ impl Runner for World {
                 }
             }
             "cut" => {
-                let from = slot(args.next_pos().ok_or("from whom?")?)?;
-                let to = slot(args.next_pos().ok_or("to whom?")?)?;
+                let from = slot(args.next_pos().ok_or("missing sender")?)?;
+                let to = slot(args.next_pos().ok_or("missing recipient")?)?;
                 self.cuts.insert((from, to));
             }
             "heal" => self.cuts.clear(),
             "settle" => self.settle(),
             "power-cut" => {
-                let at = slot(args.next_pos().ok_or("which?")?)?;
-                let host = self.hosts.get_mut(&at).expect("a replica of this script");
+                let at = slot(args.next_pos().ok_or("missing replica")?)?;
+                let host = self.hosts.get_mut(&at).expect("the replica exists");
                 let synced = std::mem::take(&mut host.synced);
                 *host = Host { synced, snapshot: host.snapshot.take(), ..Host::default() };
             }
             "damage" => {
-                let at = slot(args.next_pos().ok_or("which?")?)?;
-                let from = Height::new(args.next_pos().ok_or("from which height on?")?.parse()?);
-                let host = self.hosts.get_mut(&at).expect("a replica of this script");
+                let at = slot(args.next_pos().ok_or("missing replica")?)?;
+                let from = Height::new(args.next_pos().ok_or("missing height")?.parse()?);
+                let host = self.hosts.get_mut(&at).expect("the replica exists");
                 let block = |record: &Record| match record {
                     Record::Block(block) => Some(block.reference()),
                     Record::Base(_) | Record::Promise(_) => None,
                 };
-                host.owed = host.synced.iter().filter_map(block).map(|block| block.rank()).max();
+                host.recovery_target = host.synced.iter().filter_map(block).map(|block| block.rank()).max();
                 host.synced.retain(|record| block(record).is_none_or(|block| block.height < from));
                 if let Some(round) = args.take_key("round").map(str::parse::<u64>).transpose()? {
                     let above = View::before(round + 1);
-                    host.owed = Some((above, Height::ZERO));
+                    host.recovery_target = Some((above, Height::ZERO));
                     host.synced.retain(|record| block(record).is_some());
                     host.synced.push(Record::Promise(Promise::Timeout(above)));
                 }
             }
             "restart" => {
-                let at = slot(args.next_pos().ok_or("which?")?)?;
+                let at = slot(args.next_pos().ok_or("missing replica")?)?;
                 self.restart(at);
                 self.step(at, Input::Tick);
             }
             "read" => {
-                let at = slot(args.next_pos().ok_or("where?")?)?;
-                let id = args.next_pos().ok_or("which?")?.parse()?;
+                let at = slot(args.next_pos().ok_or("missing replica")?)?;
+                let id = args.next_pos().ok_or("missing read id")?.parse()?;
                 self.step(at, Input::Read(ReadId(id)));
             }
             "hand-over" => {
-                let at = slot(args.next_pos().ok_or("who?")?)?;
+                let at = slot(args.next_pos().ok_or("missing replica")?)?;
                 let target = args.next_pos().map(slot).transpose()?;
                 self.step(at, Input::HandOver { target });
             }
             "applied" => {
-                let at = slot(args.next_pos().ok_or("where?")?)?;
-                let host = self.hosts.get_mut(&at).expect("a replica of this script");
-                let height = host.core.as_ref().ok_or("it is down")?.committed().height;
+                let at = slot(args.next_pos().ok_or("missing replica")?)?;
+                let host = self.hosts.get_mut(&at).expect("the replica exists");
+                let height = host.core.as_ref().ok_or("the replica is down")?.committed().height;
                 host.applied = height;
                 self.step(at, Input::Applied { height, digest: Digest::ZERO });
             }
             "fence" | "unfence" => {
-                let at = slot(args.next_pos().ok_or("where?")?)?;
+                let at = slot(args.next_pos().ok_or("missing replica")?)?;
                 self.step(at, Input::Fence(command.name == "fence"));
             }
-            "disbelieve" | "parted" => {
-                let at = slot(args.next_pos().ok_or("who?")?)?;
-                let member = slot(args.next_pos().ok_or("whom?")?)?;
-                self.step(at, if command.name == "parted" { Input::Parted(member) } else { Input::Forgot(member) });
+            "rollback" | "disconnect" => {
+                let at = slot(args.next_pos().ok_or("missing replica")?)?;
+                let member = slot(args.next_pos().ok_or("missing member")?)?;
+                self.step(at, if command.name == "disconnect" { Input::Parted(member) } else { Input::Forgot(member) });
             }
             "snapshot" => {
-                let at = slot(args.next_pos().ok_or("where?")?)?;
-                let host = self.hosts.get_mut(&at).expect("a replica of this script");
-                let core = host.core.as_ref().ok_or("it is down")?;
+                let at = slot(args.next_pos().ok_or("missing replica")?)?;
+                let host = self.hosts.get_mut(&at).expect("the replica exists");
+                let core = host.core.as_ref().ok_or("the replica is down")?;
                 let block = core.committed();
                 host.applied = block.height;
                 let snapshot = SnapshotRef { block, manifest: block.hash };
@@ -191,11 +197,12 @@ impl Runner for World {
                 self.step(at, Input::Applied { height: block.height, digest: Digest::ZERO });
                 self.step(at, Input::Offer(Some(snapshot)));
             }
-            "forget" => {
-                let at = slot(args.next_pos().ok_or("where?")?)?;
-                let host = self.hosts.get_mut(&at).expect("a replica of this script");
-                let (snapshot, _, _) = host.snapshot.clone().ok_or("it has no snapshot")?;
-                // The log goes from its beginning on: what was replaced later stays, above what it hung on.
+            "compact" => {
+                let at = slot(args.next_pos().ok_or("missing replica")?)?;
+                let host = self.hosts.get_mut(&at).expect("the replica exists");
+                let (snapshot, _, _) = host.snapshot.clone().ok_or("the replica has no snapshot")?;
+                // Compaction drops blocks by height. A replaced block above the snapshot stays, even if its parent
+                // goes.
                 host.synced.retain(|record| match record {
                     Record::Block(block) => block.height() > snapshot.block.height,
                     Record::Base(_) | Record::Promise(_) => true,
@@ -203,27 +210,27 @@ impl Runner for World {
                 self.step(at, Input::Forget(snapshot.block.height));
             }
             "install" => {
-                let at = slot(args.next_pos().ok_or("where?")?)?;
+                let at = slot(args.next_pos().ok_or("missing replica")?)?;
                 let fails = args.next_pos().is_some_and(|word| word == "fails");
-                let host = self.hosts.get_mut(&at).expect("a replica of this script");
-                let wanted = host.wanted.take().ok_or("it wants no snapshot")?;
+                let host = self.hosts.get_mut(&at).expect("the replica exists");
+                let requested_snapshot = host.requested_snapshot.take().ok_or("the replica requested no snapshot")?;
                 if fails {
                     self.step(at, Input::InstallFailed);
                 } else {
                     let mut held = self.hosts.values().filter_map(|host| host.snapshot.clone());
-                    let holder = held.find(|(held, _, _)| *held == wanted);
-                    let (snapshot, log_time, configuration) = holder.ok_or("nobody holds it")?;
-                    let host = self.hosts.get_mut(&at).expect("a replica of this script");
+                    let holder = held.find(|(held, _, _)| *held == requested_snapshot);
+                    let (snapshot, log_time, configuration) = holder.ok_or("no replica has the snapshot")?;
+                    let host = self.hosts.get_mut(&at).expect("the replica exists");
                     host.snapshot = Some((snapshot, log_time, configuration.clone()));
                     host.applied = snapshot.block.height;
                     self.step(at, Input::Installed { snapshot, log_time, configuration });
                     self.step(at, Input::Applied { height: snapshot.block.height, digest: Digest::ZERO });
                 }
             }
-            "say" => {
-                let from = slot(args.next_pos().ok_or("who?")?)?;
-                let to = slot(args.take_key("to").ok_or("to whom?")?)?;
-                let core = self.hosts[&to].core.as_ref().ok_or("it is down")?;
+            "forge" => {
+                let from = slot(args.next_pos().ok_or("missing replica")?)?;
+                let to = slot(args.take_key("to").ok_or("missing recipient")?)?;
+                let core = self.hosts[&to].core.as_ref().ok_or("the replica is down")?;
                 let (now_view, epoch, head) = (core.view(), core.config().epoch(), core.head());
                 let message = if let Some(arg) = args.take_key("timeout") {
                     let own = || Some(self.hosts[&from].core.as_ref()?.head());
@@ -248,7 +255,7 @@ impl Runner for World {
                 } else if let Some(arg) = args.take_key("hand-over") {
                     Message::HandOver { view: now_view, next: view(arg)? }
                 } else {
-                    return Err("say what?".into());
+                    return Err("missing message".into());
                 };
                 let epoch = match args.take_key("epoch") {
                     Some(other) => lockstep_types::Epoch::new(other.parse()?),

@@ -1,4 +1,4 @@
-//! What the engine gives committed blocks to: machine, store, sessions and the rolling digest, at one height.
+//! The executor, which applies committed blocks to the state machine, the store, the sessions and the execution digest.
 
 #[cfg(test)]
 mod tests;
@@ -17,13 +17,13 @@ use crate::sessions::{Position, Sessions, Verdict};
 use crate::snapshot::{Frozen, Head, Origin, RestoreError, Restoring};
 use crate::store::Store;
 
-/// Bytes of one reply at most: the largest request and 32 KiB around it. A snapshot holds a cached reply in one piece.
+/// The maximum size of one reply: the largest request plus 32 KiB. A cached reply must fit in one snapshot chunk.
 pub const REPLY_BYTES_MAX: usize = REQUEST_BYTES_MAX + (32 << 10);
 
-/// All replicated state above the log, as of one height. A clone goes its own way.
+/// The replicated state as of one height. A clone is independent of the original.
 ///
-/// Invariant: it is a function of the genesis and the blocks applied, whether it applied them or was restored from a
-/// snapshot that came of them.
+/// The state depends only on the genesis and the blocks up to that height, whether they were applied here or restored
+/// from a snapshot.
 #[derive(Clone, Debug)]
 pub struct Executor {
     machine: Arc<dyn StateMachine>,
@@ -32,12 +32,12 @@ pub struct Executor {
     sessions: Sessions,
     applied: Height,
     digest: Digest,
-    /// Bytes of blocks applied since the last snapshot point; below the limit.
+    /// The bytes of blocks applied since the last snapshot point. Always below the snapshot interval.
     since_point: u64,
     counters: Counters,
 }
 
-/// What was done since genesis.
+/// Totals since the genesis.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Counters {
     pub executed: u64,
@@ -45,49 +45,49 @@ pub(crate) struct Counters {
     pub evictions: u64,
 }
 
-/// What a block did.
+/// The result of applying a block.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Applied {
-    /// One for each command, in order.
+    /// The outcome of each command, in order.
     pub outcomes: Vec<Outcome>,
-    /// Requests and resolves that were answered as before, without executing anything.
+    /// The number of retries and resolves that were answered from the session table without execution.
     pub answered_from_table: u32,
-    /// Sessions' requests that were executed in this block, in order.
+    /// The session and sequence number of each request with a session that was executed, in order.
     pub executed: Vec<(SessionId, u64)>,
-    /// Sessions that the replicated rule ended after this block.
+    /// The sessions that were evicted after this block.
     pub evicted: Vec<SessionId>,
-    /// Whether every replica takes a snapshot of the state after this block: the blocks since the last such point have
-    /// reached the genesis' `snapshot_bytes`, or the block holds a [`Command::Snapshot`].
+    /// True if replicas take a snapshot after this block. That is the case if the blocks since the last snapshot point
+    /// reach the genesis's `snapshot_bytes`, or if the block contains a [`Command::Snapshot`].
     pub snapshot_point: bool,
 }
 
-/// Sizes now, and counters since genesis; both the same on every replica at one height.
+/// Current sizes and totals since the genesis. They are the same on every replica at a given height.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Stats {
-    /// Live sessions.
+    /// The number of open sessions.
     pub sessions: usize,
-    /// Bytes of all cached replies.
+    /// The total size of the cached replies.
     pub reply_bytes: u64,
-    /// Keys in the store.
+    /// The number of keys in the store.
     pub keys: usize,
-    /// Counter: requests that the machine executed.
+    /// The total number of requests that the machine has executed.
     pub executed: u64,
-    /// Counter: requests and resolves that were answered as before.
+    /// The total number of retries and resolves answered from the session table.
     pub answered_from_table: u64,
-    /// Counter: sessions that the replicated rule ended.
+    /// The total number of evicted sessions.
     pub evictions: u64,
 }
 
 impl Executor {
-    /// The state before the first block.
+    /// Creates the state before the first block.
     ///
     /// # Errors
-    /// A machine that this release does not have.
+    /// This release does not have the genesis's state machine.
     pub fn new(genesis: &Genesis) -> Result<Self, MachineError> {
         Ok(Executor::with_machine(genesis, by_name(&genesis.machine)?))
     }
 
-    /// The state before the first block, with a machine that need not be built in.
+    /// Creates the state before the first block, with any state machine.
     pub fn with_machine(genesis: &Genesis, machine: Arc<dyn StateMachine>) -> Self {
         Executor {
             machine,
@@ -101,10 +101,10 @@ impl Executor {
         }
     }
 
-    /// The state that these chunks, in order, are the snapshot of. See [`Restoring`] to give them one by one.
+    /// Restores the state from the chunks of a snapshot. [`Restoring`] accepts them one at a time.
     ///
     /// # Errors
-    /// Chunks that are no snapshot of this service, a machine that this release does not have.
+    /// The chunks are not a valid snapshot of this service, or this release does not have its state machine.
     pub fn restore(genesis: &Genesis, chunks: impl IntoIterator<Item = Bytes>) -> Result<Self, RestoreError> {
         let mut restoring = Restoring::new(genesis).map_err(|error| RestoreError { chunk: 0, fault: error.into() })?;
         for chunk in chunks {
@@ -118,7 +118,7 @@ impl Executor {
         Executor { machine, origin, store, sessions, applied, digest, since_point, counters }
     }
 
-    /// The state as it is now, in O(1), to be written down while the executor goes on.
+    /// Captures the current state in constant time, so that a snapshot can be written while execution continues.
     pub fn freeze(&self) -> Frozen {
         let head = Head {
             origin: self.origin.clone(),
@@ -132,8 +132,10 @@ impl Executor {
         Frozen::new(head, self.sessions.clone(), self.store.entries())
     }
 
-    /// Executes the next committed block. `hash` is the hash of `header`, `commands` are the parts of its body. Panics if
-    /// the block is not the next one; bytes in it never panic.
+    /// Applies the next committed block. `hash` is the hash of `header`, and `commands` are the commands of its body.
+    ///
+    /// # Panics
+    /// If the block is not the next one, or the state machine violates its contract. Malformed commands do not panic.
     pub fn apply(&mut self, header: &BlockHeader, hash: Digest, commands: &[impl AsRef<[u8]>]) -> Applied {
         assert!(header.height == self.applied.next(), "block {} applied after {}", header.height, self.applied);
         let context = Context {
@@ -143,6 +145,7 @@ impl Executor {
             seed: Digest::of_parts(&[b"lockstep seed", hash.as_bytes()]),
         };
 
+        // Filter the commands through the session table.
         let mut batch = Batch::default();
         let verdicts: Vec<Verdict> = (0..)
             .zip(commands)
@@ -151,64 +154,66 @@ impl Executor {
             })
             .collect();
 
+        // Execute the remaining requests.
         self.store.begin();
         let replies = self.machine.apply(&context, &batch.requests, &mut self.store);
         assert!(
             replies.len() == batch.requests.len(),
-            "machine gave {} replies to {} requests at height {}",
+            "machine returned {} replies to {} requests at height {}",
             replies.len(),
             batch.requests.len(),
             header.height
         );
         let largest = replies.iter().map(Bytes::len).max().unwrap_or(0);
-        assert!(largest <= REPLY_BYTES_MAX, "machine gave a reply of {largest} bytes at height {}", header.height);
+        assert!(largest <= REPLY_BYTES_MAX, "machine returned a reply of {largest} bytes at height {}", header.height);
         self.counters.executed += replies.len() as u64;
 
+        // Cache the replies, then evict. Evicting earlier would change how later commands of this block are filtered.
         let executed: Vec<(SessionId, u64)> = batch.owners.iter().flatten().copied().collect();
         let owned = batch.owners.iter().zip(&replies).filter(|(owner, _)| owner.is_some());
         self.sessions.record(&executed, owned.map(|(_, reply)| &**reply));
         let evicted = self.sessions.evict();
 
         let mut answered_from_table = 0;
-        // Of the few that are given twice, before each goes to its outcome.
+        // Copy the replies that duplicates in this block need, before each reply is moved into its own outcome.
         let repeated: Vec<Bytes> =
-            verdicts.iter().filter_map(Verdict::place).map(|place| replies[place].clone()).collect();
+            verdicts.iter().filter_map(Verdict::batch_index).map(|batch_index| replies[batch_index].clone()).collect();
         let (mut replies, mut repeated) = (replies.into_iter(), repeated.into_iter());
         let outcomes: Vec<Outcome> = verdicts
             .into_iter()
             .map(|verdict| match verdict {
                 Verdict::Execute => Outcome::Replied { reply: replies.next().expect("one reply for each request") },
                 Verdict::Decided(outcome) => outcome,
-                Verdict::Again(outcome) => {
+                Verdict::Cached(outcome) => {
                     answered_from_table += 1;
                     outcome
                 }
-                Verdict::AgainInBatch(_) => {
+                Verdict::DuplicateInBatch(_) => {
                     answered_from_table += 1;
-                    Outcome::Replied { reply: repeated.next().expect("just collected") }
+                    Outcome::Replied { reply: repeated.next().expect("one reply for each duplicate") }
                 }
             })
             .collect();
 
         self.counters.answered_from_table += u64::from(answered_from_table);
         self.counters.evictions += evicted.len() as u64;
-        self.digest = roll(self.digest, hash, self.store.writes(), &outcomes, &evicted);
+        self.digest = next_digest(self.digest, hash, self.store.writes(), &outcomes, &evicted);
         self.applied = header.height;
-        let snapshot_point = self.count(commands, &outcomes);
+        let snapshot_point = self.count_toward_snapshot(commands, &outcomes);
         Applied { outcomes, answered_from_table, executed, evicted, snapshot_point }
     }
 
-    /// Counts the bytes of a block towards the next snapshot point. Says whether this is one.
-    fn count(&mut self, commands: &[impl AsRef<[u8]>], outcomes: &[Outcome]) -> bool {
+    /// Adds the size of a block to the snapshot interval, and returns true if the block is a snapshot point.
+    fn count_toward_snapshot(&mut self, commands: &[impl AsRef<[u8]>], outcomes: &[Outcome]) -> bool {
         let body = 4 + commands.iter().map(|command| 4 + command.as_ref().len()).sum::<usize>();
         let sum = self.since_point.saturating_add((HEADER_BYTES_MAX + body) as u64);
-        let asked = outcomes.iter().any(|outcome| matches!(outcome, Outcome::SnapshotPoint { .. }));
-        let is_point = asked || sum >= self.origin.snapshot_bytes;
+        let requested = outcomes.iter().any(|outcome| matches!(outcome, Outcome::SnapshotPoint { .. }));
+        let is_point = requested || sum >= self.origin.snapshot_bytes;
         self.since_point = if is_point { 0 } else { sum };
         is_point
     }
 
-    /// Decides on one command; what is to be executed goes into the batch.
+    /// Passes one command through the session table, and adds its request to the batch if it must be executed.
     fn filter<'a>(&mut self, at: Position, command: &'a [u8], batch: &mut Batch<'a>) -> Verdict {
         match Command::decode(command) {
             Ok(Command::OpenSession { nonce }) => Verdict::Decided(self.sessions.open(at, nonce)),
@@ -230,40 +235,39 @@ impl Executor {
         }
     }
 
-    /// Answers a read from the state at [`Executor::applied`]; changes nothing.
+    /// Serves a read from the state at [`Executor::applied`].
     pub fn query(&self, body: &[u8]) -> Bytes {
         self.machine.query(body, &self.store)
     }
 
-    /// Height of the last block applied.
+    /// Returns the height of the last applied block.
     pub fn applied(&self) -> Height {
         self.applied
     }
 
-    /// The execution digest at [`Executor::applied`]: of all that was executed, written and answered so far. Replicas
-    /// compare it (PROTOCOL §9).
+    /// Returns the execution digest, which covers all blocks, writes and outcomes up to [`Executor::applied`]. Replicas
+    /// compare it to detect divergence.
     pub fn digest(&self) -> Digest {
         self.digest
     }
 
-    /// Bytes of blocks, headers and bodies, applied since the last snapshot point: how much a replica would replay. 0 at a
-    /// snapshot point.
+    /// Returns the bytes of blocks applied since the last snapshot point, which a restart would have to replay.
     pub fn bytes_since_snapshot_point(&self) -> u64 {
         self.since_point
     }
 
-    /// The write set of the last block applied, in canonical bytes, for [`first_difference`](crate::first_difference). Empty
-    /// after a restore.
+    /// Returns the encoded writes of the last applied block, for [`first_difference`](crate::first_difference). They
+    /// are empty after a restore.
     pub fn writes(&self) -> &[u8] {
         self.store.writes()
     }
 
-    /// The store, to look into.
+    /// Returns the store.
     pub fn store(&self) -> &Store {
         &self.store
     }
 
-    /// Sizes and counters.
+    /// Returns the current sizes and totals.
     pub fn stats(&self) -> Stats {
         Stats {
             sessions: self.sessions.len(),
@@ -283,7 +287,7 @@ impl fmt::Display for Executor {
     }
 }
 
-/// The requests of a block that go to the machine, and whose they are: a session's sequence, or nobody's.
+/// The requests of a block that go to the machine, each with its session and sequence number if it has them.
 #[derive(Debug, Default)]
 struct Batch<'a> {
     requests: Vec<&'a [u8]>,
@@ -297,13 +301,13 @@ impl<'a> Batch<'a> {
     }
 }
 
-/// What the outcome of a write takes in the digest.
-const ANSWER_BYTES: usize = 18;
+/// The encoded size of a typical write's outcome, used to preallocate the digest input.
+const OUTCOME_BYTES: usize = 18;
 
-/// The next execution digest. The write set comes with its length, the lists with their counts, so that no two different
-/// executions hash the same bytes.
-fn roll(previous: Digest, block: Digest, writes: &[u8], outcomes: &[Outcome], evicted: &[SessionId]) -> Digest {
-    let mut answers = Writer::with_capacity(8 + ANSWER_BYTES * outcomes.len());
+/// Computes the next execution digest. Every variable-length part has a length prefix, so that different executions
+/// never hash the same bytes.
+fn next_digest(previous: Digest, block: Digest, writes: &[u8], outcomes: &[Outcome], evicted: &[SessionId]) -> Digest {
+    let mut answers = Writer::with_capacity(8 + OUTCOME_BYTES * outcomes.len());
     answers.u32(count(outcomes));
     for outcome in outcomes {
         answers.nested(|out| outcome.write(out));
@@ -317,5 +321,5 @@ fn roll(previous: Digest, block: Digest, writes: &[u8], outcomes: &[Outcome], ev
 }
 
 fn count<T>(list: &[T]) -> u32 {
-    u32::try_from(list.len()).expect("a block holds few commands, a table few sessions")
+    u32::try_from(list.len()).expect("the list is short")
 }

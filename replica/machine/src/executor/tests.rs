@@ -1,4 +1,4 @@
-//! What a block does as a whole: batches, digest, memory, snapshot points. Sessions have tests of their own.
+//! Tests of applying blocks: batching, the digest, memory ownership and snapshot points.
 
 use lockstep_types::block::HEADER_BYTES_MAX;
 use lockstep_types::kv::KvRequest;
@@ -12,24 +12,21 @@ fn bytes(text: &'static str) -> Bytes {
 }
 
 #[test]
-fn machine_unknown_is_an_error() {
-    // A genesis that names a machine we do not have stops the replica instead of running another one.
+fn unknown_machine_is_an_error() {
     let genesis = Genesis { machine: "Abacus".into(), ..genesis(1, 1) };
     let error = Executor::new(&genesis).expect_err("there is no such machine");
     assert_eq!(error.to_string(), "unknown state machine \"Abacus\"; this release has KeyValue");
 }
 
 #[test]
-fn machine_in_every_genesis_is_found() {
-    // What a genesis may name, we have.
+fn every_listed_machine_exists() {
     for name in Genesis::MACHINES {
         assert!(by_name(name).is_ok(), "{name}");
     }
 }
 
 #[test]
-fn command_malformed_is_invalid_and_changes_nothing() {
-    // Whatever gets into the log is answered; bytes that are no command do nothing.
+fn malformed_command_changes_nothing() {
     let mut log = Log::new();
     let applied = log.bytes(&[Bytes::new(), bytes("\u{9}"), bytes("\u{3}ab"), open(1).encode().slice(..16)]);
     assert_eq!(applied.outcomes, vec![Outcome::Invalid { reason: Invalid::Malformed }; 4]);
@@ -37,8 +34,7 @@ fn command_malformed_is_invalid_and_changes_nothing() {
 }
 
 #[test]
-fn plain_again_executes_again() {
-    // Without a session a retry is a new request.
+fn retry_without_session_executes_again() {
     let mut log = Log::new();
     let applied = log.block(&[plain(&bytes("a")), plain(&bytes("a"))]);
     let replied = |before| Outcome::Replied { reply: journal_reply(before, b"a") };
@@ -48,8 +44,7 @@ fn plain_again_executes_again() {
 }
 
 #[test]
-fn block_empty_moves_height_and_digest() {
-    // Every block counts, also the one that a new leader starts with.
+fn empty_block_advances_height_and_digest() {
     let mut log = Log::new();
     let applied = log.block(&[]);
     assert_eq!(applied.outcomes, []);
@@ -60,7 +55,6 @@ fn block_empty_moves_height_and_digest() {
 #[test]
 #[should_panic(expected = "block 1 applied after 1")]
 fn block_out_of_order_panics() {
-    // A block applied twice is our bug: stop before the state is wrong.
     let mut log = Log::new();
     log.block(&[]);
     let block = log.blocks[0].clone();
@@ -68,8 +62,8 @@ fn block_out_of_order_panics() {
 }
 
 #[test]
-fn digest_of_same_blocks_is_the_same() {
-    // A clone, and an executor that starts over, get to the digest of the first.
+fn digest_is_equal_for_equal_blocks() {
+    // Both a clone and a fresh executor reach the original's digest.
     let mut log = Log::new();
     let id = log.open(1);
     let mut clone = log.executor.clone();
@@ -80,11 +74,11 @@ fn digest_of_same_blocks_is_the_same() {
     assert_eq!((clone.digest(), other.digest()), (log.executor.digest(), log.executor.digest()));
 }
 
-/// Answers nothing and writes what it was made with, to stand for a machine that differs between replicas.
+/// A machine with fixed writes and a fixed reply. Two instances stand in for replicas that diverge.
 #[derive(Debug)]
-struct Bent(&'static [(&'static str, Option<&'static str>)], &'static str);
+struct Scripted(&'static [(&'static str, Option<&'static str>)], &'static str);
 
-impl StateMachine for Bent {
+impl StateMachine for Scripted {
     fn apply(&self, _: &Context, requests: &[&[u8]], store: &mut Store) -> Vec<Bytes> {
         for (key, value) in self.0 {
             match value {
@@ -105,21 +99,21 @@ impl StateMachine for Bent {
 }
 
 #[test]
-fn digest_with_any_difference_differs() {
-    // One byte of a key or value, the order of writes, a write that was overwritten, a delete, a reply: each shows at
-    // the very block (PROTOCOL §9).
+fn digest_detects_any_difference() {
+    // A difference in a key, a value, the order of writes, an overwritten write, a delete or a reply changes the digest
+    // of the same block.
     let machines = [
-        Bent(&[], "r"),
-        Bent(&[], "s"),
-        Bent(&[("a", Some("1"))], "r"),
-        Bent(&[("a", Some("2"))], "r"),
-        Bent(&[("b", Some("1"))], "r"),
-        Bent(&[("a", Some("1")), ("b", Some("1"))], "r"),
-        Bent(&[("b", Some("1")), ("a", Some("1"))], "r"),
-        Bent(&[("a", Some("2")), ("a", Some("1"))], "r"),
-        Bent(&[("a", Some("1")), ("a", None)], "r"),
-        Bent(&[("ab", Some("1"))], "r"),
-        Bent(&[("a", Some("b1"))], "r"),
+        Scripted(&[], "r"),
+        Scripted(&[], "s"),
+        Scripted(&[("a", Some("1"))], "r"),
+        Scripted(&[("a", Some("2"))], "r"),
+        Scripted(&[("b", Some("1"))], "r"),
+        Scripted(&[("a", Some("1")), ("b", Some("1"))], "r"),
+        Scripted(&[("b", Some("1")), ("a", Some("1"))], "r"),
+        Scripted(&[("a", Some("2")), ("a", Some("1"))], "r"),
+        Scripted(&[("a", Some("1")), ("a", None)], "r"),
+        Scripted(&[("ab", Some("1"))], "r"),
+        Scripted(&[("a", Some("b1"))], "r"),
     ];
     let mut digests = std::collections::BTreeSet::new();
     let count = machines.len();
@@ -130,14 +124,13 @@ fn digest_with_any_difference_differs() {
         let at_once = log.executor.digest();
         log.block(&[]);
         assert!(digests.insert(at_once));
-        assert!(digests.insert(log.executor.digest()), "a difference stays");
+        assert!(digests.insert(log.executor.digest()), "the digests stay different");
     }
     assert_eq!(digests.len(), 2 * count);
 }
 
 #[test]
-fn write_set_of_a_block_is_its_own() {
-    // The digest of a block covers what this block wrote; nothing piles up.
+fn write_set_is_reset_for_each_block() {
     let mut log = Log::new();
     log.block(&[plain(&bytes("a"))]);
     let one_write = log.executor.store().writes().len();
@@ -148,8 +141,8 @@ fn write_set_of_a_block_is_its_own() {
 }
 
 #[test]
-fn digest_with_other_eviction_differs() {
-    // Replicas that end different sessions are told apart at that block, not when the client comes back.
+fn digest_covers_evictions() {
+    // A different eviction shows at once, not only when the evicted client returns.
     let mut narrow = Log::with_limits(1, 1000);
     let mut wide = Log::with_limits(2, 1000);
     narrow.open(1);
@@ -161,11 +154,10 @@ fn digest_with_other_eviction_differs() {
 }
 
 #[test]
-fn seed_of_each_block_is_its_own() {
-    // The machine's only randomness: the same on every replica, another in every block.
+fn seed_differs_by_block_but_not_by_replica() {
     #[derive(Debug)]
-    struct Dice;
-    impl StateMachine for Dice {
+    struct EchoSeed;
+    impl StateMachine for EchoSeed {
         fn apply(&self, context: &Context, requests: &[&[u8]], _: &mut Store) -> Vec<Bytes> {
             requests.iter().map(|_| Bytes::copy_from_slice(context.seed.as_bytes())).collect()
         }
@@ -179,7 +171,7 @@ fn seed_of_each_block_is_its_own() {
         }
     }
     let mut log = Log::new();
-    log.executor = Executor::with_machine(&genesis(8, 1000), Arc::new(Dice));
+    log.executor = Executor::with_machine(&genesis(8, 1000), Arc::new(EchoSeed));
     let mut other = log.executor.clone();
     let [first, second] = [log.block(&[plain(&bytes(""))]), log.block(&[plain(&bytes(""))])];
     assert_ne!(first.outcomes, second.outcomes);
@@ -187,8 +179,8 @@ fn seed_of_each_block_is_its_own() {
 }
 
 #[test]
-fn value_of_a_block_gets_its_own_memory() {
-    // Neither keys, values nor cached replies hold the block that they came in.
+fn state_does_not_retain_block_memory() {
+    // Keys, values and cached replies must all be copies.
     let mut log = Log::new();
     log.executor = Executor::new(&genesis(8, 1000)).expect("the built-in machine");
     let id = log.open(1);
@@ -203,7 +195,6 @@ fn value_of_a_block_gets_its_own_memory() {
 
 #[test]
 fn query_changes_nothing() {
-    // A read leaves digest and counters as they are.
     let mut log = Log::new();
     log.block(&[plain(&bytes("a"))]);
     let before = (log.executor.digest(), log.executor.stats());
@@ -213,14 +204,13 @@ fn query_changes_nothing() {
 
 #[test]
 fn executor_prints_on_one_line() {
-    // Every state prints on one line.
     let log = Log::new();
     assert_eq!(log.executor.to_string(), "applied=0 digest=00000000 sessions=0 keys=0");
 }
 
 #[test]
-fn snapshot_point_comes_with_the_bytes_of_blocks() {
-    // Bodies count, whatever is in them, and a header each, as long as headers get; the block that reaches the limit is the point, and the sum starts anew.
+fn snapshot_point_follows_block_bytes() {
+    // Each block counts with its body and the maximum header size. The count restarts at each snapshot point.
     let mut log = Log::with_genesis(Genesis { snapshot_bytes: 4096, ..genesis(8, 1000) });
     let mut sum = 0;
     let mut points = 0;
@@ -238,8 +228,7 @@ fn snapshot_point_comes_with_the_bytes_of_blocks() {
 }
 
 #[test]
-fn snapshot_asked_for_makes_its_height_a_point() {
-    // The command counts once a block, is answered with the height, and starts the sum anew.
+fn snapshot_command_makes_a_snapshot_point() {
     let mut log = Log::new();
     assert!(!log.block(&[plain(&bytes("a"))]).snapshot_point);
     assert!(log.executor.bytes_since_snapshot_point() > 0);

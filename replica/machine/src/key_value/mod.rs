@@ -1,5 +1,5 @@
-//! The built-in machine: put, get, delete, compare-and-set, scan, transaction. Its requests and replies are in
-//! [`lockstep_types::kv`].
+//! The built-in key-value state machine: put, get, delete, compare-and-set, scan and transaction. Its requests and
+//! replies are defined in [`lockstep_types::kv`].
 
 mod scan;
 #[cfg(test)]
@@ -15,25 +15,25 @@ use crate::machine::{Context, StateMachine};
 use crate::snapshot::COUNT_MAX;
 use crate::store::{Change, Store};
 
-/// Keys with values and versions. In the store, a value follows the eight bytes of its version: one allocation for both.
+/// A map from keys to versioned values. Each stored value starts with its 8-byte version, so both share one allocation.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct KeyValue;
 
 impl KeyValue {
-    /// The name in a genesis.
+    /// The name of this machine in a genesis.
     pub const NAME: &str = "KeyValue";
 }
 
 impl StateMachine for KeyValue {
     fn apply(&self, _: &Context, requests: &[&[u8]], store: &mut Store) -> Vec<Bytes> {
-        let mut room = Room(BLOCK_REPLY_BYTES_MAX);
+        let mut budget = ReplyBudget(BLOCK_REPLY_BYTES_MAX);
         let mut replies = Vec::with_capacity(requests.len());
-        for requests in requests.chunks(Store::AHEAD) {
-            let requests: SmallVec<[_; Store::AHEAD]> =
+        for requests in requests.chunks(Store::PREFETCH_BATCH) {
+            let requests: SmallVec<[_; Store::PREFETCH_BATCH]> =
                 requests.iter().map(|request| KvRequest::decode(*request)).collect();
-            store.look_ahead(requests.iter().flatten().filter_map(KvRequest::key).copied());
+            store.prefetch(requests.iter().flatten().filter_map(KvRequest::key).copied());
             replies.extend(requests.into_iter().map(|request| match request {
-                Ok(request) => execute(request, store, &mut room).encode(),
+                Ok(request) => execute(request, store, &mut budget).encode(),
                 Err(_) => KvReply::Invalid.encode(),
             }));
         }
@@ -53,11 +53,11 @@ impl StateMachine for KeyValue {
     }
 
     fn query(&self, request: &[u8], store: &Store) -> Bytes {
-        let mut room = Room(BLOCK_REPLY_BYTES_MAX);
+        let mut budget = ReplyBudget(BLOCK_REPLY_BYTES_MAX);
         let reply = match KvRequest::decode(request) {
             Ok(KvRequest::Get { key }) => get(key, store),
-            Ok(KvRequest::Scan(scan)) => scan::scan(&scan, store, &mut room),
-            Ok(KvRequest::Transaction(transaction)) => transaction::query(&transaction, store, &mut room),
+            Ok(KvRequest::Scan(scan)) => scan::scan(&scan, store, &mut budget),
+            Ok(KvRequest::Transaction(transaction)) => transaction::query(&transaction, store, &mut budget),
             Ok(KvRequest::Put { .. } | KvRequest::Delete { .. } | KvRequest::CompareAndSet { .. }) | Err(_) => {
                 KvReply::Invalid
             }
@@ -66,12 +66,11 @@ impl StateMachine for KeyValue {
     }
 }
 
-/// Bytes that the replies of a block may still take. A block of small requests must not ask for gigabytes: it is committed,
-/// and every replica would fail on it.
-struct Room(usize);
+/// The bytes that the replies of the current block may still use. See [`BLOCK_REPLY_BYTES_MAX`].
+struct ReplyBudget(usize);
 
-impl Room {
-    /// Takes that much, if it is there.
+impl ReplyBudget {
+    /// Deducts `bytes` and returns true, or returns false if the budget is too small.
     fn take(&mut self, bytes: usize) -> bool {
         let enough = bytes <= self.0;
         if enough {
@@ -81,10 +80,10 @@ impl Room {
     }
 }
 
-fn execute(request: KvRequest<&[u8]>, store: &mut Store, room: &mut Room) -> KvReply {
+fn execute(request: KvRequest<&[u8]>, store: &mut Store, budget: &mut ReplyBudget) -> KvReply {
     match request {
         KvRequest::Put { key, value } => KvReply::Written { version: put(key, value, store) },
-        KvRequest::Get { key } => bounded(get(key, store), room),
+        KvRequest::Get { key } => bounded(get(key, store), budget),
         KvRequest::Delete { key } => match store.delete(key) {
             true => KvReply::Deleted,
             false => KvReply::Missing,
@@ -97,16 +96,16 @@ fn execute(request: KvRequest<&[u8]>, store: &mut Store, room: &mut Room) -> KvR
                 }
                 false => (Change::Keep, KvReply::Mismatch { current: current.map(versioned) }),
             });
-            bounded(reply, room)
+            bounded(reply, budget)
         }
-        KvRequest::Scan(scan) => scan::scan(&scan, store, room),
-        KvRequest::Transaction(transaction) => transaction::execute(&transaction, store, room),
+        KvRequest::Scan(scan) => scan::scan(&scan, store, budget),
+        KvRequest::Transaction(transaction) => transaction::execute(&transaction, store, budget),
     }
 }
 
-/// Leaves a value out of a reply once the replies of this block hold too many bytes. Only replies of requests that changed
-/// nothing carry a value.
-fn bounded(reply: KvReply, room: &mut Room) -> KvReply {
+/// Charges the value in a reply to the budget, or replaces the reply with `Omitted` if it does not fit. This hides no
+/// write, because only requests that changed nothing return a value.
+fn bounded(reply: KvReply, budget: &mut ReplyBudget) -> KvReply {
     let value = match &reply {
         KvReply::Found(found) | KvReply::Mismatch { current: Some(found) } => found.value.len(),
         KvReply::Written { .. }
@@ -119,14 +118,14 @@ fn bounded(reply: KvReply, room: &mut Room) -> KvReply {
         | KvReply::Transaction(_)
         | KvReply::TooLarge => 0,
     };
-    if room.take(value) { reply } else { KvReply::Omitted }
+    if budget.take(value) { reply } else { KvReply::Omitted }
 }
 
 fn get(key: &[u8], store: &Store) -> KvReply {
     store.get(key).map_or(KvReply::Missing, |stored| KvReply::Found(versioned(stored)))
 }
 
-/// Writes a key and gives its new version.
+/// Writes a key and returns its new version.
 fn put(key: &[u8], value: &[u8], store: &mut Store) -> u64 {
     store.update(key, |current| {
         let (stored, version) = write(current, value);
@@ -142,7 +141,7 @@ fn holds(expected: &Expected<&[u8]>, current: Option<&Bytes>) -> bool {
     }
 }
 
-/// What is stored for the next version of a key, and that version.
+/// Returns the stored form of a key's next value, and its version.
 fn write(current: Option<&Bytes>, value: &[u8]) -> (Vec<u8>, u64) {
     let version = current.map_or(0, version) + 1;
     let mut stored = Vec::with_capacity(VERSION_BYTES + value.len());

@@ -1,19 +1,21 @@
-//! Keys in their order, a page at a time. Not here: how a caller goes on.
+//! Paginated range scans.
 
 use std::ops::Bound;
 
 use bytes::Bytes;
 use lockstep_types::kv::{Entry, KvReply, Page, REPLY_ENTRIES_BYTES_MAX, Scan};
 
-use super::{Room, versioned};
+use super::{ReplyBudget, versioned};
 use crate::store::Store;
 
-/// Bytes that an entry counts besides key and value, so that short keys are not for free.
+/// The overhead charged for each entry, so that tiny entries still count toward the limits.
 const ENTRY_BYTES: usize = 16;
 
-/// The first keys of the range: up to its limit, up to [`REPLY_ENTRIES_BYTES_MAX`] unless the first entry alone is larger, and
-/// as many as there is room for. Without room for one it is left out.
-pub(super) fn scan(scan: &Scan<&[u8]>, store: &Store, room: &mut Room) -> KvReply {
+/// Returns the first page of a range.
+///
+/// The page ends at the scan's limit, at [`REPLY_ENTRIES_BYTES_MAX`], or when the block's reply budget runs out. A
+/// first entry may exceed that maximum. If it exceeds the budget, the reply is `Omitted`.
+pub(super) fn scan(scan: &Scan<&[u8]>, store: &Store, budget: &mut ReplyBudget) -> KvReply {
     let end = if scan.end.is_empty() { Bound::Unbounded } else { Bound::Excluded(scan.end) };
     let mut page = Page::default();
     let mut bytes = 0;
@@ -25,7 +27,7 @@ pub(super) fn scan(scan: &Scan<&[u8]>, store: &Store, room: &mut Room) -> KvRepl
         let entry = ENTRY_BYTES + key.len() + found.value.len();
         let full = page.entries.len() >= scan.limit as usize
             || (bytes + entry > REPLY_ENTRIES_BYTES_MAX && !page.entries.is_empty());
-        if full || !room.take(entry) {
+        if full || !budget.take(entry) {
             page.next = Some(Bytes::copy_from_slice(key));
             break;
         }

@@ -1,4 +1,4 @@
-//! What each request does and answers; transactions also against their steps one by one.
+//! Tests of each key-value request, and a model test of transactions.
 
 use lockstep_types::kv::{Compare, Entry, KvOperation, OperationReply, Page, Scan, Transaction, TransactionReply};
 use lockstep_types::{Digest, Height, LogTime, View};
@@ -38,14 +38,14 @@ fn apply(store: &mut Store, requests: &[Bytes]) -> Vec<KvReply> {
     replies.into_iter().map(|reply| KvReply::decode(reply).expect("a reply of this machine")).collect()
 }
 
-/// Runs these requests as one batch on an empty store.
+/// Applies the requests as one batch to an empty store.
 fn run(requests: &[KvRequest]) -> Vec<KvReply> {
     apply(&mut Store::default(), &requests.iter().map(KvRequest::encode).collect::<Vec<_>>())
 }
 
 #[test]
-fn replies_of_one_block_are_bounded_and_change_nothing_beyond() {
-    // A block of small requests must not ask for gigabytes of replies: it is committed, and would kill every replica.
+fn replies_of_one_block_are_bounded() {
+    // Without the bound, a committed block of small requests could exhaust the memory of every replica.
     let large = Bytes::from(vec![7; 1 << 20]);
     let mut requests = vec![KvRequest::Put { key: bytes("k"), value: large }.encode()];
     requests.extend((0..64).map(|_| compare("k", Expected::Version(9), "x").encode()));
@@ -55,36 +55,33 @@ fn replies_of_one_block_are_bounded_and_change_nothing_beyond() {
     let full = |reply: &&KvReply| matches!(reply, KvReply::Mismatch { current: Some(_) });
     assert_eq!(replies.iter().filter(full).count(), BLOCK_REPLY_BYTES_MAX >> 20);
     assert_eq!(replies.iter().filter(|reply| **reply == KvReply::Omitted).count(), 57);
-    assert_eq!(replies[65], KvReply::Written { version: 2 }, "writes go on");
+    assert_eq!(replies[65], KvReply::Written { version: 2 }, "writes still succeed");
 }
 
 #[test]
 fn put_counts_versions_from_one() {
-    // A key's version is how often it was written.
     let replies = run(&[put("k", "a"), put("k", "b"), put("other", "c"), get_request("k")]);
     let written = |version| KvReply::Written { version };
     assert_eq!(replies, [written(1), written(2), written(1), KvReply::Found(found("b", 2))]);
 }
 
 #[test]
-fn get_without_key_is_missing() {
-    // A key that was never written, or was deleted, is not there.
+fn get_of_absent_key_returns_missing() {
     let replies = run(&[get_request("k"), put("k", ""), get_request("k"), delete("k"), get_request("k")]);
     let written = KvReply::Written { version: 1 };
     assert_eq!(replies, [KvReply::Missing, written, KvReply::Found(found("", 1)), KvReply::Deleted, KvReply::Missing]);
 }
 
 #[test]
-fn delete_then_put_starts_anew() {
-    // A deleted key's version is forgotten; deleting what is not there says so.
+fn delete_resets_the_version() {
     let replies = run(&[put("k", "a"), put("k", "b"), delete("k"), delete("k"), put("k", "c")]);
     let written = |version| KvReply::Written { version };
     assert_eq!(replies, [written(1), written(2), KvReply::Deleted, KvReply::Missing, written(1)]);
 }
 
 #[test]
-fn compare_and_set_by_version_writes_only_if_it_holds() {
-    // Version 0 expects that the key does not exist.
+fn compare_and_set_checks_version() {
+    // Version 0 requires that the key does not exist.
     let replies = run(&[
         compare("k", Expected::Version(1), "a"),
         compare("k", Expected::Version(0), "b"),
@@ -101,8 +98,8 @@ fn compare_and_set_by_version_writes_only_if_it_holds() {
 }
 
 #[test]
-fn compare_and_set_by_value_writes_only_if_it_holds() {
-    // A key that does not exist has no value, not an empty one.
+fn compare_and_set_checks_value() {
+    // A missing key does not match the empty value.
     let value = |text| Expected::Value(bytes(text));
     let replies = run(&[
         compare("k", value(""), "a"),
@@ -120,8 +117,8 @@ fn compare_and_set_by_value_writes_only_if_it_holds() {
 }
 
 #[test]
-fn request_malformed_is_invalid_and_writes_nothing() {
-    // Bytes that are no request get the machine's own reply, and those around them are executed.
+fn malformed_request_writes_nothing() {
+    // The other requests of the batch are still executed.
     let mut store = Store::default();
     let truncated = put("k", "value").encode().slice(..6);
     let replies = apply(&mut store, &[Bytes::new(), truncated, bytes("junk"), put("", "a").encode()]);
@@ -132,7 +129,6 @@ fn request_malformed_is_invalid_and_writes_nothing() {
 
 #[test]
 fn query_reads_and_never_writes() {
-    // A read answers a get as apply does and refuses everything else.
     let mut store = Store::default();
     apply(&mut store, &[put("k", "a").encode()]);
     let query = |request: KvRequest| KvReply::decode(KeyValue.query(&request.encode(), &store));
@@ -161,8 +157,8 @@ fn scan(start: &'static str, end: &'static str, limit: u32) -> KvRequest {
 }
 
 #[test]
-fn scan_gives_the_range_in_order_and_where_to_go_on() {
-    // From the start on, up to and without the end; the next key is named if the limit cut the range short.
+fn scan_returns_ordered_page_and_next_key() {
+    // The start is inclusive and the end is exclusive. `next` is set only if the limit ended the page.
     let mut store = Store::default();
     apply(
         &mut store,
@@ -176,15 +172,15 @@ fn scan_gives_the_range_in_order_and_where_to_go_on() {
     assert_eq!(query(scan("aa", "d", 9)), page(vec![b.clone(), c], None));
     assert_eq!(query(scan("a", "c", 1)), page(vec![a], Some("b")));
     assert_eq!(query(scan("x", "", 1)), page(vec![], None));
-    assert_eq!(query(scan("d", "a", 1)), page(vec![], None), "a range the wrong way round is empty");
+    assert_eq!(query(scan("d", "a", 1)), page(vec![], None), "a reversed range is empty");
     let keys = Scan { keys_only: true, limit: 2, ..Scan::prefix("b") };
     assert_eq!(query(KvRequest::Scan(keys)), page(vec![entry("b", "", 2)], None));
     assert_eq!(apply(&mut store, &[scan("", "", 1).encode()]), [page(vec![entry("a", "1", 1)], Some("b"))]);
 }
 
 #[test]
-fn scan_of_large_values_is_bounded_and_always_gets_on() {
-    // A page holds a mebibyte, or one entry that is larger; following `next` gives every key once.
+fn scan_of_large_values_is_bounded_and_progresses() {
+    // A page holds up to 1 MiB, or one larger entry. Following `next` returns every key once.
     let mut store = Store::default();
     let largest = KvRequest::Put { key: bytes("m"), value: vec![7; REQUEST_BYTES_MAX - 10].into() };
     apply(&mut store, &[largest.checked().expect("it fits")]);
@@ -206,8 +202,8 @@ fn scan_of_large_values_is_bounded_and_always_gets_on() {
 }
 
 #[test]
-fn scans_of_one_block_share_its_bound() {
-    // Many scans in one block shrink, then are left out; none stops the writes after it.
+fn scans_share_the_reply_budget_of_a_block() {
+    // As the budget runs out, pages shrink and are then omitted. Later writes still succeed.
     let mut store = Store::default();
     let values = (0..3u8).map(|key| KvRequest::Put { key: vec![key + 1].into(), value: vec![7; 290 << 10].into() });
     apply(&mut store, &values.map(|put| put.encode()).collect::<Vec<_>>());
@@ -248,8 +244,8 @@ fn step_delete(key: &'static str) -> KvOperation {
 }
 
 #[test]
-fn transaction_takes_the_branch_that_its_compares_choose() {
-    // All compares hold or the other branch is done; none at all holds.
+fn transaction_branch_depends_on_all_compares() {
+    // An empty list of compares holds.
     let mut store = Store::default();
     apply(&mut store, &[put("a", "1"), put("a", "2")].map(|put| put.encode()));
     let value = |text| Expected::Value(bytes(text));
@@ -274,8 +270,7 @@ fn transaction_takes_the_branch_that_its_compares_choose() {
 }
 
 #[test]
-fn transaction_steps_see_those_before_them() {
-    // One key may come several times; each step sees what the steps before it left.
+fn transaction_operations_see_earlier_ones() {
     let mut store = Store::default();
     apply(&mut store, &[put("a", "1").encode()]);
     let steps = vec![
@@ -302,8 +297,8 @@ fn transaction_steps_see_those_before_them() {
 }
 
 #[test]
-fn transaction_whose_reply_is_too_large_changes_nothing() {
-    // All or nothing, also when what it reads is too much: what it would read of its own writes counts as well.
+fn transaction_with_oversized_reply_changes_nothing() {
+    // Reads of the transaction's own writes count toward the limit too.
     let half = Bytes::from(vec![7; 600 << 10]);
     let mut store = Store::default();
     apply(&mut store, &[KvRequest::Put { key: bytes("a"), value: half.clone() }.encode()]);
@@ -319,7 +314,7 @@ fn transaction_whose_reply_is_too_large_changes_nothing() {
         &apply(&mut store, &[transaction(vec![], deleted, vec![]).encode()])[..],
         [KvReply::Transaction(TransactionReply { held: true, .. })]
     ));
-    // In a block that has no room left it is left out, as a whole.
+    // Once the block's budget is spent, the whole transaction is skipped.
     let mut requests = vec![transaction(vec![], vec![step_get("b"), step_put("y", "1")], vec![]).encode(); 20];
     requests.push(transaction(vec![], vec![step_put("z", "1")], vec![]).encode());
     let replies = apply(&mut store, &requests);
@@ -329,8 +324,8 @@ fn transaction_whose_reply_is_too_large_changes_nothing() {
 }
 
 #[test]
-fn transaction_as_a_query_reads_and_never_writes() {
-    // Several keys of one state; a branch that would write, taken or not, makes it no read.
+fn transaction_as_query_never_writes() {
+    // A write in either branch makes the query invalid, even if that branch is not taken.
     let mut store = Store::default();
     apply(&mut store, &[put("a", "1"), put("b", "2")].map(|put| put.encode()));
     let query = |request: KvRequest| KvReply::decode(KeyValue.query(&request.encode(), &store)).expect("a reply");
@@ -371,9 +366,9 @@ fn model_steps() -> impl Strategy<Value = Vec<KvOperation>> {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 300, failure_persistence: None, ..ProptestConfig::default() })]
 
-    /// A transaction is what single requests, sent one by one while nobody else writes, would come to.
+    /// A transaction has the same effect as its operations sent as separate requests.
     #[test]
-    fn transaction_is_as_its_steps_one_by_one(
+    fn transaction_matches_separate_requests(
         transactions in proptest::collection::vec(
             (proptest::collection::vec((model_key(), model_expected()), 0..3), model_steps(), model_steps()),
             1..8,

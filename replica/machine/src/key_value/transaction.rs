@@ -1,5 +1,4 @@
-//! Several compares and operations as one step. Nothing fails half-way: what the reply will take is reckoned before anything
-//! is written.
+//! Atomic transactions. The size of the reply is checked before the first write, so a transaction never fails halfway.
 
 use std::collections::BTreeMap;
 
@@ -7,28 +6,28 @@ use lockstep_types::kv::{
     KvOperation, KvReply, OperationReply, REPLY_ENTRIES_BYTES_MAX, Transaction, TransactionReply,
 };
 
-use super::{Room, VERSION_BYTES, holds, put, versioned};
+use super::{ReplyBudget, VERSION_BYTES, holds, put, versioned};
 use crate::store::Store;
 
-/// Whether the compares held, and the operations of the branch that follows.
+/// The result of the compares, and the operations of the selected branch.
 type Branch<'a, 'b> = (bool, &'a [KvOperation<&'b [u8]>]);
 
-/// Compares, then does the one branch or the other.
-pub(super) fn execute(transaction: &Transaction<&[u8]>, store: &mut Store, room: &mut Room) -> KvReply {
-    let (held, operations) = match branch(transaction, store, room) {
+/// Evaluates the compares and runs the selected branch.
+pub(super) fn execute(transaction: &Transaction<&[u8]>, store: &mut Store, budget: &mut ReplyBudget) -> KvReply {
+    let (held, operations) = match branch(transaction, store, budget) {
         Ok(branch) => branch,
         Err(refusal) => return refusal,
     };
-    let replies = operations.iter().map(|operation| operate(operation, store)).collect();
+    let replies = operations.iter().map(|operation| run_operation(operation, store)).collect();
     KvReply::Transaction(TransactionReply { held, replies })
 }
 
-/// As [`execute`], if both branches only read.
-pub(super) fn query(transaction: &Transaction<&[u8]>, store: &Store, room: &mut Room) -> KvReply {
+/// Serves a transaction as a read. Neither branch may write.
+pub(super) fn query(transaction: &Transaction<&[u8]>, store: &Store, budget: &mut ReplyBudget) -> KvReply {
     if !transaction.is_read() {
         return KvReply::Invalid;
     }
-    let (held, operations) = match branch(transaction, store, room) {
+    let (held, operations) = match branch(transaction, store, budget) {
         Ok(branch) => branch,
         Err(refusal) => return refusal,
     };
@@ -39,11 +38,11 @@ pub(super) fn query(transaction: &Transaction<&[u8]>, store: &Store, room: &mut 
     KvReply::Transaction(TransactionReply { held, replies: operations.iter().filter_map(get).collect() })
 }
 
-/// Whether the compares hold, and what is to be done then; or why nothing is: its reply would be too large.
+/// Evaluates the compares and selects a branch. Returns the error reply if that branch would read too much.
 fn branch<'a, 'b>(
     transaction: &'a Transaction<&'b [u8]>,
     store: &Store,
-    room: &mut Room,
+    budget: &mut ReplyBudget,
 ) -> Result<Branch<'a, 'b>, KvReply> {
     let held = transaction.compares.iter().all(|compare| holds(&compare.expected, store.get(compare.key)));
     let operations = if held { &transaction.then } else { &transaction.otherwise };
@@ -51,13 +50,13 @@ fn branch<'a, 'b>(
     if bytes > REPLY_ENTRIES_BYTES_MAX {
         return Err(KvReply::TooLarge);
     }
-    if !room.take(bytes) {
+    if !budget.take(bytes) {
         return Err(KvReply::Omitted);
     }
     Ok((held, operations))
 }
 
-/// Bytes of all values that these operations will read, each seeing what those before it wrote.
+/// Returns the total size of the values that the operations will read, taking their own writes into account.
 fn bytes_read(operations: &[KvOperation<&[u8]>], store: &Store) -> usize {
     let mut written = BTreeMap::new();
     let mut bytes = 0;
@@ -78,7 +77,7 @@ fn bytes_read(operations: &[KvOperation<&[u8]>], store: &Store) -> usize {
     bytes
 }
 
-fn operate(operation: &KvOperation<&[u8]>, store: &mut Store) -> OperationReply {
+fn run_operation(operation: &KvOperation<&[u8]>, store: &mut Store) -> OperationReply {
     match operation {
         KvOperation::Put { key, value } => OperationReply::Put { version: put(key, value, store) },
         KvOperation::Get { key } => OperationReply::Get { found: store.get(key).map(versioned) },

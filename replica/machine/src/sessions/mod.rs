@@ -1,8 +1,13 @@
-//! The session table: every request counts once. PROTOCOL §7, schedules S6 and S12.
+//! The session table, which makes retries safe (`docs/protocol.md#sessions`; Raft thesis §6.3).
 //!
-//! The table is replicated state. It changes only by commands in the log and, at the end of a block, by a rule on counts and
-//! bytes; no clock ends a session (Copycat's and Atomix's kept breaking that way).
+//! A client numbers the requests of its session. The table executes them in order and caches each reply until the
+//! client acknowledges it, so a retry gets the first reply instead of being executed again.
+//!
+//! The table is replicated state. It changes only through commands in the log, and through eviction at the end of a
+//! block. Eviction depends on the number of sessions and the size of their replies, never on a clock, so all replicas
+//! evict the same sessions.
 
+mod planted;
 mod session;
 #[cfg(test)]
 mod tests;
@@ -15,9 +20,10 @@ use imbl::OrdMap;
 use lockstep_types::limits::SESSION_WINDOW;
 use lockstep_types::{Height, Invalid, Outcome, SessionId};
 
+use planted::inject;
 pub(crate) use session::{Answer, Reply, Session};
 
-/// Where a command stands in the log.
+/// The position of a command in the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Position {
     pub height: Height,
@@ -25,39 +31,40 @@ pub(crate) struct Position {
 }
 
 impl Position {
-    /// The session that an open at this position opens (S6).
+    /// Returns the id of a session opened at this position.
     fn session(self) -> SessionId {
         SessionId { height: self.height, index: self.index }
     }
 }
 
-/// What the table says about a command.
+/// The session table's decision about a command.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Verdict {
-    /// Execute it, in the place of the batch that was offered.
+    /// The request must be executed, at the batch index that the caller passed.
     Execute,
-    /// Decided here: a refusal, a session opened or closed, a sequence cancelled.
+    /// The table has decided the outcome: an error, an opened or closed session, or a cancellation.
     Decided(Outcome),
-    /// Executed or cancelled before, and answered as then.
-    Again(Outcome),
-    /// Executed earlier in this block, in that place of the batch: the same reply, once it is there.
-    AgainInBatch(usize),
+    /// The request was executed or cancelled earlier, with this outcome.
+    Cached(Outcome),
+    /// The request duplicates the one at this batch index, and gets the same reply
+    /// (counterexample "duplicate-in-block").
+    DuplicateInBatch(usize),
 }
 
 impl Verdict {
-    /// The place in the batch whose reply is given once more.
-    pub fn place(&self) -> Option<usize> {
+    /// Returns the batch index whose reply this verdict repeats.
+    pub fn batch_index(&self) -> Option<usize> {
         match self {
-            Verdict::AgainInBatch(place) => Some(*place),
-            Verdict::Execute | Verdict::Decided(_) | Verdict::Again(_) => None,
+            Verdict::DuplicateInBatch(batch_index) => Some(*batch_index),
+            Verdict::Execute | Verdict::Decided(_) | Verdict::Cached(_) => None,
         }
     }
 }
 
-/// Live sessions and the limits on them. A clone is O(1); a session is copied when it changes while a clone holds it.
+/// The open sessions and their limits. A clone takes constant time, and sessions are copied on write.
 ///
-/// Invariants: `by_nonce` holds exactly the nonces of `live`; `reply_bytes` is the sum over all cached replies; between
-/// blocks no answer is [`Answer::Running`].
+/// `by_nonce` indexes exactly the sessions in `live`, and `reply_bytes` is the total size of their cached replies.
+/// Between blocks, no answer is [`Answer::Running`].
 #[derive(Clone, Debug)]
 pub(crate) struct Sessions {
     sessions_max: u32,
@@ -72,7 +79,8 @@ impl Sessions {
         Sessions { sessions_max, reply_bytes_max, live: OrdMap::new(), by_nonce: OrdMap::new(), reply_bytes: 0 }
     }
 
-    /// Opens a session, or finds the live one that this nonce opened: a retry makes no orphan (S12e). That is no use of it.
+    /// Opens a session, or returns the one that this nonce has already opened, so that retries create no orphans.
+    /// Opening does not count as use for eviction.
     pub fn open(&mut self, at: Position, nonce: [u8; 16]) -> Outcome {
         let session = *self.by_nonce.entry(nonce).or_insert(at.session());
         self.live
@@ -81,44 +89,39 @@ impl Sessions {
         Outcome::SessionOpened { session }
     }
 
-    /// Ends a session. One that ended before, by whatever cause, is as closed as it can be.
+    /// Closes a session. Closing one that has already ended succeeds too.
     pub fn close(&mut self, at: Position, session: SessionId) -> Outcome {
-        match self.forget(session) {
+        match self.remove(session) {
             true => Outcome::SessionClosed,
             false if session <= at.session() => Outcome::SessionClosed,
             false => Outcome::Invalid { reason: Invalid::UnknownSession },
         }
     }
 
-    /// Decides on a request. `place` is where it would stand in the batch.
+    /// Decides whether a request is new, a retry or invalid. `batch_index` is the index that it would get in the batch.
     pub fn execute(
         &mut self,
         at: Position,
         session: SessionId,
         sequence: u64,
         acknowledged: u64,
-        place: usize,
+        batch_index: usize,
     ) -> Verdict {
         if acknowledged >= sequence {
             return Verdict::Decided(Outcome::Invalid { reason: Invalid::Sequence });
         }
         let Some(live) = self.live.get_mut(&session).map(Arc::make_mut) else {
-            return Verdict::Decided(gone(at, session));
+            return Verdict::Decided(missing_session(at, session));
         };
         if let Err(refusal) = live.check(sequence, acknowledged) {
             return Verdict::Decided(refusal);
         }
         live.last_use = Some(at);
-        if lockstep_types::planted!("retry-executed")
-            && let Some(answer) = live.answer_mut(sequence)
-        {
-            *answer = Answer::Running(place);
-            return Verdict::Execute;
-        }
+        inject!(planted!("retry-executed"), return_if_some(planted::execute_again(live, sequence, batch_index)));
         let verdict = match live.answer(sequence) {
-            Some(answer) => answer.again(),
+            Some(answer) => answer.retry_verdict(),
             None => {
-                live.answers.push_back(Answer::Running(place));
+                live.answers.push_back(Answer::Running(batch_index));
                 Verdict::Execute
             }
         };
@@ -126,45 +129,44 @@ impl Sessions {
         verdict
     }
 
-    /// Answers a sequence as it was answered before, else consumes it as cancelled (S12b).
+    /// Returns the outcome of a request if it has one, and otherwise cancels it (counterexample "abandoned-request").
     pub fn resolve(&mut self, at: Position, session: SessionId, sequence: u64) -> Verdict {
         if sequence == 0 {
             return Verdict::Decided(Outcome::Invalid { reason: Invalid::Sequence });
         }
         let Some(live) = self.live.get_mut(&session).map(Arc::make_mut) else {
-            return Verdict::Decided(gone(at, session));
+            return Verdict::Decided(missing_session(at, session));
         };
         if let Err(refusal) = live.check_order(sequence) {
             return Verdict::Decided(refusal);
         }
-        if lockstep_types::planted!("cancel-not-kept") && live.answer(sequence).is_none() {
-            return Verdict::Decided(Outcome::Cancelled);
-        }
+        inject!(planted!("cancel-not-kept"), return_if_some(planted::cancel_unrecorded(live, sequence)));
         live.last_use = Some(at);
         match live.answer(sequence) {
-            Some(answer) => answer.again(),
+            Some(answer) => answer.retry_verdict(),
             None => {
                 live.answers.push_back(Answer::Cancelled);
-                // A client gives out a sequence only within the window, so what lies a window below is acknowledged, even
-                // if the request that would have said so is the one that got lost. Refusing instead would wedge the session.
+                // A client uses a sequence number only within its window, so it must have the replies that are a window
+                // below. The request that acknowledged them may be the one that was lost. Rejecting the resolve instead
+                // would block the session permanently.
                 self.reply_bytes -= live.acknowledge(sequence.saturating_sub(SESSION_WINDOW));
                 Verdict::Decided(Outcome::Cancelled)
             }
         }
     }
 
-    /// Keeps the replies to requests that [`Sessions::execute`] let through in this block, but for those that the block went on
-    /// to acknowledge, or whose session it closed.
+    /// Caches the replies of the requests executed in this block. It skips requests that a later command of the block
+    /// acknowledged, or whose session was closed.
     pub fn record<'a>(&mut self, executed: &[(SessionId, u64)], replies: impl IntoIterator<Item = &'a [u8]>) {
         let mut replies = replies.into_iter();
-        // A busy client's requests stand side by side: its session is looked up once for all of them.
-        for of_one in executed.chunk_by(|(one, _), (other, _)| one == other) {
-            let replies = replies.by_ref().take(of_one.len());
-            let Some(live) = self.live.get_mut(&of_one[0].0).map(Arc::make_mut) else {
+        // The requests of a busy client are adjacent, so look up its session once for each run.
+        for run in executed.chunk_by(|(one, _), (other, _)| one == other) {
+            let replies = replies.by_ref().take(run.len());
+            let Some(live) = self.live.get_mut(&run[0].0).map(Arc::make_mut) else {
                 replies.for_each(drop);
                 continue;
             };
-            for ((session, sequence), reply) in of_one.iter().zip(replies) {
+            for ((session, sequence), reply) in run.iter().zip(replies) {
                 let Some(answer) = live.answer_mut(*sequence) else { continue };
                 assert!(matches!(answer, Answer::Running(_)), "{session}/{sequence} is answered twice");
                 self.reply_bytes += reply.len() as u64;
@@ -173,18 +175,17 @@ impl Sessions {
         }
     }
 
-    /// Ends sessions until the limits hold; the block is over, so this is in force from the next one on (S12d). Returns
-    /// the victims in their order:
+    /// Evicts sessions until the limits hold, and returns them in order. It runs at the end of a block.
     ///
-    /// - Too many sessions: first those without a request, oldest first, as long as they hold more than
-    ///   [`Sessions::newcomers_max`]; then the least recently used.
-    /// - Too many bytes of replies: the least recently used. Sessions without a request hold none.
+    /// - If there are too many sessions, it evicts the oldest unused ones while there are more than
+    ///   [`Sessions::newcomers_max`] of them, and then the least recently used.
+    /// - If the cached replies are too large, it evicts the least recently used. Unused sessions have no replies.
     pub fn evict(&mut self) -> Vec<SessionId> {
         let mut victims = Vec::new();
         if !self.too_many() && self.reply_bytes <= self.reply_bytes_max {
             return victims;
         }
-        // Only now are the sessions looked at one by one: an order kept up to date would cost every request a search.
+        // Sort the sessions only when a limit is exceeded. Maintaining an LRU order would slow down every request.
         let mut newcomers = VecDeque::new();
         let mut used = BinaryHeap::with_capacity(self.live.len());
         for (session, live) in &self.live {
@@ -199,12 +200,12 @@ impl Sessions {
                 false => used.pop().map(|Reverse((_, session))| session),
             };
             let victim = victim.expect("every live session is a newcomer or used");
-            self.forget(victim);
+            self.remove(victim);
             victims.push(victim);
         }
         while self.reply_bytes > self.reply_bytes_max {
             let Reverse((_, victim)) = used.pop().expect("a cached reply belongs to a used session");
-            self.forget(victim);
+            self.remove(victim);
             victims.push(victim);
         }
         victims
@@ -214,50 +215,53 @@ impl Sessions {
         self.live.len() as u64 > u64::from(self.sessions_max)
     }
 
-    /// Sessions without a request that are kept in a full table: an eighth, at least one. With none, a table full of
-    /// sessions whose clients died would never let anyone in again: each new session would be the next victim before its
-    /// client heard of it. With all, a storm of opens would evict every client at work (S12e).
+    /// Returns the number of unused sessions that a full table keeps: an eighth of its capacity, and at least one.
+    ///
+    /// If it kept none, a table full of abandoned sessions would evict each new session before its first request. If it
+    /// kept all, a flood of opens would evict the active clients (counterexample "session-storm").
     fn newcomers_max(&self) -> usize {
-        (self.sessions_max as usize / 8).max(usize::from(!lockstep_types::planted!("newcomers-first")))
+        let minimum = 1;
+        inject!(planted!("newcomers-first"), minimum = 0);
+        (self.sessions_max as usize / 8).max(minimum)
     }
 
-    /// Removes a session. Says whether it was there.
-    fn forget(&mut self, session: SessionId) -> bool {
+    /// Removes a session and returns whether it existed.
+    fn remove(&mut self, session: SessionId) -> bool {
         let Some(live) = self.live.remove(&session) else { return false };
         self.by_nonce.remove(&live.nonce);
         self.reply_bytes -= live.answers.iter().map(Answer::bytes).sum::<u64>();
         true
     }
 
-    /// Puts back a session that was frozen, with all its answers. False, and of no use any more, if another has its nonce.
-    pub fn restore(&mut self, id: SessionId, mut session: Session) -> bool {
-        if lockstep_types::planted!("replies-not-kept") {
-            session.acknowledge(session.last());
-        }
+    /// Inserts a session from a snapshot. Returns false if its nonce is already in use, after which the table must be
+    /// discarded.
+    pub fn restore(&mut self, id: SessionId, session: Session) -> bool {
+        inject!(planted!("replies-not-kept"), session = planted::without_replies(session));
         self.reply_bytes += session.answers.iter().map(Answer::bytes).sum::<u64>();
         let unique = self.by_nonce.insert(session.nonce, id).is_none();
         self.live.insert(id, Arc::new(session));
         unique
     }
 
-    /// Live sessions from `first` on, in the order of their ids.
+    /// Iterates over the sessions from `first` on, in id order.
     pub fn range(&self, first: SessionId) -> impl Iterator<Item = (SessionId, &Session)> {
         self.live.range(first..).map(|(id, session)| (*id, &**session))
     }
 
-    /// Live sessions.
+    /// Returns the number of open sessions.
     pub fn len(&self) -> usize {
         self.live.len()
     }
 
-    /// Bytes of all cached replies.
+    /// Returns the total size of the cached replies.
     pub fn reply_bytes(&self) -> u64 {
         self.reply_bytes
     }
 }
 
-/// What a session that is not live answers. Its id says whether it can have been (S6).
-fn gone(at: Position, session: SessionId) -> Outcome {
+/// Returns the outcome for a session that is not in the table. An id at or before this position may have existed, and a
+/// later one cannot have.
+fn missing_session(at: Position, session: SessionId) -> Outcome {
     match session <= at.session() {
         true => Outcome::Evicted,
         false => Outcome::Invalid { reason: Invalid::UnknownSession },

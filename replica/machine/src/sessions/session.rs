@@ -1,4 +1,4 @@
-//! One session: the window of sequences that the table remembers, and their answers. Not here: which sessions there are.
+//! One client session: its window of sequence numbers and their cached answers.
 
 use std::collections::VecDeque;
 
@@ -9,32 +9,32 @@ use smallvec::SmallVec;
 
 use super::{Position, Verdict};
 
-/// Invariant: the last sequence is `acknowledged + answers.len()`, at most [`SESSION_WINDOW`] above `acknowledged`.
+/// The state of one session. It holds at most [`SESSION_WINDOW`] answers.
 #[derive(Clone, Debug)]
 pub(crate) struct Session {
     pub nonce: [u8; 16],
-    /// Every sequence up to here was answered and forgotten.
+    /// The client has acknowledged all sequence numbers up to this one, and their answers have been dropped.
     pub acknowledged: u64,
-    /// Answers to the sequences from `acknowledged + 1` on.
+    /// The answers for the sequence numbers from `acknowledged + 1` on.
     pub answers: VecDeque<Answer>,
-    /// The last command that was executed, cancelled or answered again. None: no request yet.
+    /// The position of the last request or resolve that was accepted, or `None` if the session is unused.
     pub last_use: Option<Position>,
 }
 
 #[derive(Clone, Debug)]
 pub(crate) enum Answer {
-    /// In this place of the batch of the block under way.
+    /// The request is being executed in the current block, at this batch index.
     Running(usize),
     Replied(Reply),
     Cancelled,
 }
 
-/// A reply that is kept. One to a write is a few bytes, which need no memory of their own.
+/// A cached reply. The reply to a write is a few bytes and is stored inline.
 pub(crate) type Reply = SmallVec<[u8; 16]>;
 
 impl Session {
-    /// Refuses a sequence beyond the window, or as [`Session::check_order`]. A refused request changes nothing; its word on
-    /// what is acknowledged counts for itself only.
+    /// Rejects a sequence number that is beyond the window or out of order. The request's `acknowledged` moves the
+    /// window for this check only, because a rejected request must change nothing.
     pub fn check(&self, sequence: u64, acknowledged: u64) -> Result<(), Outcome> {
         let acknowledged = acknowledged.clamp(self.acknowledged, self.last());
         if sequence > acknowledged.saturating_add(SESSION_WINDOW) {
@@ -43,7 +43,7 @@ impl Session {
         self.check_order(sequence)
     }
 
-    /// Refuses a sequence that is forgotten or beyond the next one.
+    /// Rejects a sequence number that is already acknowledged or that leaves a gap.
     pub fn check_order(&self, sequence: u64) -> Result<(), Outcome> {
         let next = self.last() + 1;
         if sequence <= self.acknowledged {
@@ -55,11 +55,11 @@ impl Session {
         Ok(())
     }
 
-    /// Forgets the answers up to `acknowledged`; returns the bytes that this frees.
+    /// Drops the answers up to `acknowledged` and returns the bytes freed.
     pub fn acknowledge(&mut self, acknowledged: u64) -> u64 {
         let mut freed = 0;
         while self.acknowledged < acknowledged {
-            let answer = self.answers.pop_front().expect("what is acknowledged lies below a sequence in the table");
+            let answer = self.answers.pop_front().expect("acknowledged requests have answers");
             freed += answer.bytes();
             self.acknowledged += 1;
         }
@@ -76,18 +76,19 @@ impl Session {
         self.answers.get(offset)
     }
 
-    /// The last sequence executed or cancelled; 0 before the first.
+    /// Returns the last sequence number that was executed or cancelled, or 0 if there is none.
     pub fn last(&self) -> u64 {
         self.acknowledged + self.answers.len() as u64
     }
 }
 
 impl Answer {
-    pub fn again(&self) -> Verdict {
+    /// Returns the verdict for a retry of the request that has this answer.
+    pub fn retry_verdict(&self) -> Verdict {
         match self {
-            Answer::Running(place) => Verdict::AgainInBatch(*place),
-            Answer::Replied(reply) => Verdict::Again(Outcome::Replied { reply: Bytes::copy_from_slice(reply) }),
-            Answer::Cancelled => Verdict::Again(Outcome::Cancelled),
+            Answer::Running(batch_index) => Verdict::DuplicateInBatch(*batch_index),
+            Answer::Replied(reply) => Verdict::Cached(Outcome::Replied { reply: Bytes::copy_from_slice(reply) }),
+            Answer::Cancelled => Verdict::Cached(Outcome::Cancelled),
         }
     }
 

@@ -1,4 +1,4 @@
-//! What a request gets from the table, in every situation that PROTOCOL §7 names; random ones are in `model`.
+//! Tests of the session table, one for each case. `model` has the randomized tests.
 
 use super::*;
 use crate::testing::{Log, close, execute, open, replied, resolve};
@@ -14,8 +14,8 @@ fn invalid(reason: Invalid) -> Outcome {
 }
 
 #[test]
-fn open_two_in_one_block_gives_two_ids() {
-    // A session is named by height and index of its open: two in one block never share replies (S6).
+fn opens_in_one_block_get_different_ids() {
+    // The id includes the index, so the sessions never share replies (counterexample "session-id-collision").
     let mut log = Log::new();
     let applied = log.block(&[open(1), open(2), execute(session(1, 1), 1, 0, "a"), execute(session(1, 0), 1, 0, "b")]);
     let opened = |index| Outcome::SessionOpened { session: session(1, index) };
@@ -23,8 +23,8 @@ fn open_two_in_one_block_gives_two_ids() {
 }
 
 #[test]
-fn open_same_nonce_while_live_gives_same_session() {
-    // The same nonce opens the same session for as long as it lives, in its own block and later; then a new one.
+fn open_with_same_nonce_returns_same_session() {
+    // The nonce opens a new session only after the first one has ended.
     let mut log = Log::new();
     let applied = log.block(&[open(1), open(1)]);
     let first = Outcome::SessionOpened { session: session(1, 0) };
@@ -36,8 +36,8 @@ fn open_same_nonce_while_live_gives_same_session() {
 }
 
 #[test]
-fn execute_again_in_later_block_answers_from_table() {
-    // What was executed is answered as then and not executed again, whatever the retry's body says.
+fn retry_in_later_block_gets_cached_reply() {
+    // The body of the retry is ignored.
     let mut log = Log::new();
     let id = log.open(1);
     let first = log.block(&[execute(id, 1, 0, "a")]);
@@ -48,8 +48,7 @@ fn execute_again_in_later_block_answers_from_table() {
 }
 
 #[test]
-fn execute_again_in_same_block_executes_once() {
-    // The filter sees its own earlier hits (S12d).
+fn retry_in_same_block_executes_once() {
     let mut log = Log::new();
     let id = log.open(1);
     let applied = log.block(&[execute(id, 1, 0, "a"), execute(id, 1, 0, "a"), resolve(id, 1), execute(id, 2, 0, "b")]);
@@ -58,8 +57,8 @@ fn execute_again_in_same_block_executes_once() {
 }
 
 #[test]
-fn execute_acknowledged_in_same_block_is_answered_and_forgotten() {
-    // An acknowledgement takes effect at once, even on a reply that the machine has yet to give.
+fn reply_acknowledged_in_same_block_is_not_cached() {
+    // An acknowledgement takes effect at once, even for a reply that the machine has not produced yet.
     let mut log = Log::new();
     let id = log.open(1);
     let applied = log.block(&[execute(id, 1, 0, "a"), execute(id, 2, 1, "b"), execute(id, 1, 0, "a")]);
@@ -68,8 +67,7 @@ fn execute_acknowledged_in_same_block_is_answered_and_forgotten() {
 }
 
 #[test]
-fn execute_then_close_in_same_block_is_answered() {
-    // A request that was executed is answered, although its session ended in the same block.
+fn request_before_close_in_same_block_gets_reply() {
     let mut log = Log::new();
     let id = log.open(1);
     let applied = log.block(&[execute(id, 1, 0, "a"), close(id), execute(id, 1, 0, "a")]);
@@ -79,8 +77,8 @@ fn execute_then_close_in_same_block_is_answered() {
 }
 
 #[test]
-fn execute_above_next_is_a_gap_and_changes_nothing() {
-    // Sequences execute in order; what is ahead is neither executed nor remembered, nor is its acknowledgement.
+fn request_after_gap_changes_nothing() {
+    // The request is neither executed nor stored, and its acknowledgement is ignored.
     let mut log = Log::new();
     let id = log.open(1);
     assert_eq!(log.one(execute(id, 1, 0, "a")), replied(0, "a"));
@@ -91,8 +89,7 @@ fn execute_above_next_is_a_gap_and_changes_nothing() {
 }
 
 #[test]
-fn execute_beyond_window_is_refused_until_acknowledged() {
-    // A window of sequences may be in flight above what is acknowledged, not one more.
+fn request_beyond_window_needs_acknowledgement() {
     let mut log = Log::new();
     let id = log.open(1);
     for sequence in 1..=WINDOW {
@@ -105,8 +102,8 @@ fn execute_beyond_window_is_refused_until_acknowledged() {
 }
 
 #[test]
-fn execute_with_absurd_numbers_is_refused() {
-    // No number overflows, and nobody acknowledges what was never executed.
+fn extreme_sequence_numbers_are_rejected() {
+    // Nothing overflows, and a client cannot acknowledge requests that were never executed.
     let mut log = Log::new();
     let id = log.open(1);
     assert_eq!(log.one(execute(id, u64::MAX, u64::MAX - 1, "a")), Outcome::OverWindow { limit: WINDOW });
@@ -116,8 +113,7 @@ fn execute_with_absurd_numbers_is_refused() {
 }
 
 #[test]
-fn execute_acknowledged_sequence_is_the_clients_fault() {
-    // What the client acknowledged is forgotten; the reply is gone, and it is not executed again.
+fn acknowledged_request_is_not_executed_again() {
     let mut log = Log::new();
     let id = log.open(1);
     log.block(&[execute(id, 1, 0, "a"), execute(id, 2, 0, "b"), execute(id, 3, 2, "c")]);
@@ -128,8 +124,7 @@ fn execute_acknowledged_sequence_is_the_clients_fault() {
 }
 
 #[test]
-fn execute_retry_with_acknowledgement_prunes() {
-    // A retry, too, says what its client has got meanwhile.
+fn retry_applies_its_acknowledgement() {
     let mut log = Log::new();
     let id = log.open(1);
     log.block(&[execute(id, 1, 0, "a"), execute(id, 2, 0, "b")]);
@@ -139,8 +134,8 @@ fn execute_retry_with_acknowledgement_prunes() {
 }
 
 #[test]
-fn sequence_that_makes_no_sense_is_invalid() {
-    // Sequences count from 1 and lie above what they acknowledge; anything else changes nothing.
+fn invalid_sequence_number_changes_nothing() {
+    // A sequence number must be at least 1 and above the acknowledged one.
     let mut log = Log::new();
     let id = log.open(1);
     for command in [execute(id, 0, 0, "a"), execute(id, 1, 1, "a"), execute(id, 1, 7, "a"), resolve(id, 0)] {
@@ -150,8 +145,7 @@ fn sequence_that_makes_no_sense_is_invalid() {
 }
 
 #[test]
-fn resolve_executed_gives_its_reply() {
-    // Resolve is how to ask again: executed gives the reply.
+fn resolve_of_executed_request_returns_reply() {
     let mut log = Log::new();
     let id = log.open(1);
     log.one(execute(id, 1, 0, "a"));
@@ -160,8 +154,8 @@ fn resolve_executed_gives_its_reply() {
 }
 
 #[test]
-fn resolve_next_cancels_it_for_good() {
-    // A sequence resolved before it came is consumed: a late request never executes, and the next one does (S12b).
+fn resolve_cancels_missing_request_permanently() {
+    // The request is not executed if it arrives late, but the next one is (counterexample "abandoned-request").
     let mut log = Log::new();
     let id = log.open(1);
     let applied = log.block(&[resolve(id, 1), execute(id, 1, 0, "a")]);
@@ -172,8 +166,8 @@ fn resolve_next_cancels_it_for_good() {
 }
 
 #[test]
-fn resolve_above_next_is_a_gap() {
-    // A sequence whose predecessors are open cannot be consumed: they would never execute.
+fn resolve_after_gap_is_rejected() {
+    // Cancelling it would skip the earlier requests, which could then never be executed.
     let mut log = Log::new();
     let id = log.open(1);
     assert_eq!(log.one(resolve(id, 2)), Outcome::Gap { expected: 1 });
@@ -181,9 +175,9 @@ fn resolve_above_next_is_a_gap() {
 }
 
 #[test]
-fn resolve_beyond_recorded_window_frees_it() {
-    // The acknowledgement of a full window may be in the very request that got lost. Its sequence alone says that what
-    // lies a window below is acknowledged; refusing the resolve would wedge the session.
+fn resolve_beyond_full_window_advances_it() {
+    // The lost request may have carried the acknowledgement that frees the window. Its sequence number implies that
+    // acknowledgement. Rejecting the resolve would block the session permanently.
     let mut log = Log::new();
     let id = log.open(1);
     for sequence in 1..=WINDOW {
@@ -196,8 +190,7 @@ fn resolve_beyond_recorded_window_frees_it() {
 }
 
 #[test]
-fn close_twice_is_closed() {
-    // Closing is idempotent; what was never opened cannot be closed.
+fn close_is_idempotent() {
     let mut log = Log::new();
     let id = log.open(1);
     assert_eq!(log.one(close(id)), Outcome::SessionClosed);
@@ -206,8 +199,8 @@ fn close_twice_is_closed() {
 }
 
 #[test]
-fn session_gone_or_never_there_shows_in_its_id() {
-    // An id at or below the command's own place is gone for good; one above was never given out (S6).
+fn ended_and_unknown_sessions_are_distinguished() {
+    // An id at or before the command's position has ended. A later id was never assigned.
     let mut log = Log::new();
     let id = log.open(1);
     log.one(close(id));
@@ -219,8 +212,8 @@ fn session_gone_or_never_there_shows_in_its_id() {
 }
 
 #[test]
-fn eviction_over_sessions_takes_least_recently_used() {
-    // The session whose last use lies furthest back goes; a retry is a use, a refusal is none.
+fn eviction_by_count_is_lru() {
+    // A retry counts as use, and a rejected request does not.
     let mut log = Log::with_limits(3, 1000);
     let ids = [log.open(1), log.open(2), log.open(3)];
     log.block(&[execute(ids[1], 1, 0, "a"), execute(ids[0], 1, 0, "a"), execute(ids[2], 1, 0, "a")]);
@@ -234,7 +227,7 @@ fn eviction_over_sessions_takes_least_recently_used() {
 
 #[test]
 fn eviction_waits_for_the_end_of_the_block() {
-    // A block that goes over the limit still executes for every session that lived when it began (S12d).
+    // A block that exceeds the limit still executes the requests of all its sessions.
     let mut log = Log::with_limits(1, 1000);
     let id = log.open(1);
     let applied = log.block(&[open(2), execute(id, 1, 0, "a"), open(3), execute(session(2, 0), 1, 0, "b")]);
@@ -245,8 +238,8 @@ fn eviction_waits_for_the_end_of_the_block() {
 }
 
 #[test]
-fn eviction_in_a_storm_of_opens_takes_newcomers_first() {
-    // Clients that only ever open push each other out, oldest first, not the clients at work (S12e).
+fn eviction_during_open_storm_spares_active_sessions() {
+    // Unused sessions evict each other, oldest first (counterexample "session-storm").
     let mut log = Log::with_limits(8, 1000);
     let ids: Vec<SessionId> = (1..=7).map(|nonce| log.open(nonce)).collect();
     ids.iter().for_each(|id| assert!(matches!(log.one(execute(*id, 1, 0, "a")), Outcome::Replied { .. })));
@@ -257,8 +250,8 @@ fn eviction_in_a_storm_of_opens_takes_newcomers_first() {
 }
 
 #[test]
-fn eviction_from_a_table_of_the_dead_lets_a_newcomer_in() {
-    // A table full of sessions whose clients are gone gives a place to a new client, and time to use it.
+fn eviction_of_abandoned_sessions_admits_new_one() {
+    // The new session also survives until its first request.
     let mut log = Log::with_limits(4, 1000);
     let ids: Vec<SessionId> = (1..=4).map(|nonce| log.open(nonce)).collect();
     ids.iter().for_each(|id| assert!(matches!(log.one(execute(*id, 1, 0, "a")), Outcome::Replied { .. })));
@@ -269,8 +262,8 @@ fn eviction_from_a_table_of_the_dead_lets_a_newcomer_in() {
 }
 
 #[test]
-fn eviction_over_reply_bytes_takes_least_recently_used() {
-    // Cached replies are bounded over all sessions; those without a request hold none and stay.
+fn eviction_by_reply_bytes_is_lru() {
+    // The limit applies to all sessions together. Unused sessions have no replies and are kept.
     let mut log = Log::with_limits(8, 30);
     let ids = [log.open(1), log.open(2), log.open(3)];
     log.block(&[execute(ids[1], 1, 0, "aa"), execute(ids[0], 1, 0, "bb"), execute(ids[0], 2, 0, "cc")]);
@@ -284,8 +277,7 @@ fn eviction_over_reply_bytes_takes_least_recently_used() {
 }
 
 #[test]
-fn eviction_of_all_that_is_allowed_is_no_fault() {
-    // A service without room for sessions or replies still answers within the block.
+fn eviction_with_zero_limits_still_replies() {
     let mut log = Log::with_limits(0, 0);
     let applied = log.block(&[open(1), execute(session(1, 0), 1, 0, "a")]);
     assert_eq!(applied.outcomes[1], replied(0, "a"));

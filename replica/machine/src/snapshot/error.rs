@@ -1,22 +1,22 @@
-//! What can be wrong with a snapshot.
+//! The errors of restoring a snapshot.
 
 use lockstep_types::{DecodeError, ServiceId};
 use thiserror::Error;
 
 use crate::machine::MachineError;
 
-/// A chunk that is not the next one of any snapshot of this service. The executor that was being restored is of no use.
+/// An invalid snapshot chunk. The partially restored state must be discarded.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
-#[error("chunk {chunk} of the snapshot is unusable: {fault}; fetch the snapshot again, from another replica")]
+#[error("chunk {chunk} of the snapshot is unusable: {fault}; fetch the snapshot again from another replica")]
 pub struct RestoreError {
-    /// Which chunk, from 0; the number of chunks if one is missing at the end.
+    /// The index of the chunk, or the number of chunks if the snapshot ends too early.
     pub chunk: usize,
-    /// What is wrong with it.
+    /// The problem with the chunk.
     pub fault: Fault,
 }
 
 impl RestoreError {
-    /// The format version found and the newest one known, if a later release wrote it.
+    /// If a later release wrote the snapshot, returns its format version and the newest supported one.
     pub fn newer_version(&self) -> Option<(u16, u16)> {
         match &self.fault {
             Fault::Decode(DecodeError::NewerVersion { what: _, found, known }) => Some((*found, *known)),
@@ -25,96 +25,96 @@ impl RestoreError {
     }
 }
 
-/// What is wrong with a chunk.
+/// The reason why a chunk is invalid.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum Fault {
-    /// Bytes that do not decode, or a format of a later release.
+    /// The chunk is malformed or has a later format version.
     #[error(transparent)]
     Decode(#[from] DecodeError),
-    /// More than [`CHUNK_BYTES_MAX`](super::CHUNK_BYTES_MAX).
-    #[error("it has {bytes} bytes, and a chunk has at most {}", super::CHUNK_BYTES_MAX)]
+    /// The chunk exceeds [`CHUNK_BYTES_MAX`](super::CHUNK_BYTES_MAX).
+    #[error("the chunk has {bytes} bytes, but the limit is {}", super::CHUNK_BYTES_MAX)]
     TooLarge {
-        /// Its size.
+        /// The size of the chunk.
         bytes: usize,
     },
-    /// The chunks come in another order: head, sessions, store.
-    #[error("a chunk of kind {kind} cannot follow here")]
+    /// The kind is unknown or out of order. The order is head, sessions, store.
+    #[error("unexpected chunk kind {kind}")]
     Kind {
         /// The kind that was found.
         kind: u8,
     },
-    /// Nothing in it.
-    #[error("it holds nothing")]
+    /// The chunk has no records.
+    #[error("the chunk is empty")]
     Empty,
-    /// The chunk before ends too early or too late for this one.
-    #[error("it begins or ends where no chunk of this state does")]
+    /// The chunk does not start or end at the canonical boundary.
+    #[error("a chunk boundary is in the wrong place")]
     Cut,
-    /// Another service's state.
-    #[error("it is of service {theirs}, and this is service {ours}")]
+    /// The snapshot belongs to another service.
+    #[error("the snapshot belongs to service {found}, not {expected}")]
     Service {
         /// The service in the snapshot.
-        theirs: ServiceId,
+        found: ServiceId,
         /// The service in the genesis.
-        ours: ServiceId,
+        expected: ServiceId,
     },
-    /// The state of another machine.
-    #[error("it is a state of machine {theirs:?}, and this service runs {ours:?}")]
+    /// The snapshot belongs to another state machine.
+    #[error("the snapshot is for state machine {found:?}, but this service runs {expected:?}")]
     Machine {
         /// The machine in the snapshot.
-        theirs: String,
+        found: String,
         /// The machine in the genesis.
-        ours: String,
+        expected: String,
     },
-    /// The service's own machine is not in this release.
+    /// This release does not have the service's state machine.
     #[error(transparent)]
     Unavailable(#[from] MachineError),
-    /// Another replicated limit than the genesis'.
-    #[error("its limit {what} is {theirs}, and this service has {ours}")]
+    /// A limit in the snapshot differs from the genesis.
+    #[error("the snapshot's {what} is {found}, but this service has {expected}")]
     Limit {
-        /// The limit's name in the genesis.
+        /// The name of the limit.
         what: &'static str,
-        /// Its value in the snapshot.
-        theirs: u64,
-        /// Its value in the genesis.
-        ours: u64,
+        /// The value in the snapshot.
+        found: u64,
+        /// The value in the genesis.
+        expected: u64,
     },
-    /// A number or length that no state has.
+    /// A number or length is outside its valid range.
     #[error("{what} is out of range")]
     OutOfRange {
-        /// Which.
+        /// The name of the field.
         what: &'static str,
     },
-    /// Keys or sessions that do not ascend, which includes one that is there twice.
-    #[error("{what} does not come after the one before")]
+    /// Keys or sessions are out of order or duplicated.
+    #[error("a {what} is out of order")]
     Order {
-        /// Which.
+        /// Either "key" or "session".
         what: &'static str,
     },
-    /// Two sessions with one nonce.
+    /// Two sessions have the same nonce.
     #[error("two sessions have the same nonce")]
     Nonce,
-    /// More than the head says.
-    #[error("there are more {what} than the {expected} that the head says")]
+    /// The snapshot has more entries than its head declares.
+    #[error("the snapshot has more than the declared {expected} {what}")]
     More {
-        /// Sessions or keys.
+        /// Either "sessions" or "keys".
         what: &'static str,
-        /// How many there should be.
+        /// The declared number.
         expected: u64,
     },
-    /// Less than the head says.
-    #[error("it is missing: {found} of {expected} {what} are there")]
+    /// The snapshot has no head, or fewer entries than its head declares.
+    #[error("the snapshot has only {found} of {expected} {what}")]
     Missing {
-        /// Heads, sessions or keys.
+        /// One of "heads", "sessions" and "keys".
         what: &'static str,
-        /// How many are there.
+        /// The number found.
         found: u64,
-        /// How many there should be.
+        /// The number expected.
         expected: u64,
     },
-    /// An entry that the machine never wrote.
-    #[error("the machine wrote no such entry: {reason}")]
+    /// The state machine rejected an entry.
+    #[error("invalid store entry: {reason}")]
     Entry {
-        /// Why.
+        /// The state machine's explanation.
         reason: &'static str,
     },
 }

@@ -1,4 +1,4 @@
-//! The first chunk: whose state it is, at which height, and how much follows.
+//! The first chunk of a snapshot, which identifies the service and the height and declares the size of the rest.
 
 use std::sync::Arc;
 
@@ -9,7 +9,7 @@ use super::error::Fault;
 use super::{COUNT_MAX, FORMAT};
 use crate::executor::Counters;
 
-/// All of a state but its two maps, and the sizes of these.
+/// The state apart from the sessions and the store, and the sizes of those two.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Head {
     pub origin: Origin,
@@ -21,7 +21,7 @@ pub(crate) struct Head {
     pub keys: u64,
 }
 
-/// What the genesis says: the same for every state of a service.
+/// The settings from the genesis, which are the same in every snapshot of a service.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Origin {
     pub service: ServiceId,
@@ -53,31 +53,31 @@ impl Head {
         out.u64(*sessions).u64(*keys);
     }
 
-    /// Reads a head that fits `ours`.
-    pub fn decode(mut reader: Reader, ours: &Origin) -> Result<Self, Fault> {
+    /// Decodes a head and checks that it matches the service's settings.
+    pub fn decode(mut reader: Reader, expected: &Origin) -> Result<Self, Fault> {
         match reader.u16("snapshot version")? {
             FORMAT => {}
             0 => return Err(Fault::OutOfRange { what: "snapshot version" }),
             found => return Err(DecodeError::NewerVersion { what: "snapshot", found, known: FORMAT }.into()),
         }
         let service = reader.service("service")?;
-        if service != ours.service {
-            return Err(Fault::Service { theirs: service, ours: ours.service });
+        if service != expected.service {
+            return Err(Fault::Service { found: service, expected: expected.service });
         }
         let machine = reader.bytes("machine")?;
-        if *machine != *ours.machine.as_bytes() {
-            let theirs = String::from_utf8_lossy(&machine).into_owned();
-            return Err(Fault::Machine { theirs, ours: ours.machine.to_string() });
+        if *machine != *expected.machine.as_bytes() {
+            let found = String::from_utf8_lossy(&machine).into_owned();
+            return Err(Fault::Machine { found, expected: expected.machine.to_string() });
         }
-        let limit = |what, theirs, ours| match theirs == ours {
+        let limit = |what, found, expected| match found == expected {
             true => Ok(()),
-            false => Err(Fault::Limit { what, theirs, ours }),
+            false => Err(Fault::Limit { what, found, expected }),
         };
-        limit("sessions_max", reader.u32("sessions_max")?.into(), ours.sessions_max.into())?;
-        limit("reply_bytes_max", reader.u64("reply_bytes_max")?, ours.reply_bytes_max)?;
-        limit("snapshot_bytes", reader.u64("snapshot_bytes")?, ours.snapshot_bytes)?;
+        limit("sessions_max", reader.u32("sessions_max")?.into(), expected.sessions_max.into())?;
+        limit("reply_bytes_max", reader.u64("reply_bytes_max")?, expected.reply_bytes_max)?;
+        limit("snapshot_bytes", reader.u64("snapshot_bytes")?, expected.snapshot_bytes)?;
         let head = Head {
-            origin: ours.clone(),
+            origin: expected.clone(),
             applied: Height::new(count(&mut reader, "applied height")?),
             digest: reader.digest("execution digest")?,
             since_point: count(&mut reader, "bytes since the last snapshot point")?,
@@ -89,10 +89,10 @@ impl Head {
             sessions: count(&mut reader, "session count")?,
             keys: count(&mut reader, "key count")?,
         };
-        if head.since_point > 0 && head.since_point >= ours.snapshot_bytes {
+        if head.since_point > 0 && head.since_point >= expected.snapshot_bytes {
             return Err(Fault::OutOfRange { what: "bytes since the last snapshot point" });
         }
-        if head.sessions > u64::from(ours.sessions_max) {
+        if head.sessions > u64::from(expected.sessions_max) {
             return Err(Fault::OutOfRange { what: "session count" });
         }
         reader.finish("head")?;

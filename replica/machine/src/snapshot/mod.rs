@@ -1,26 +1,22 @@
-//! All replicated state as a sequence of chunks of bytes, and back.
+//! The snapshot format: the replicated state as a sequence of chunks.
 //!
-//! [`Frozen`] is the state at one height, taken in O(1) and untouched by what the executor does next; [`Chunks`] writes it
-//! down chunk by chunk, at whatever pace; [`Restoring`] takes the chunks, in order, and makes an executor that goes on as the
-//! first would have. Equal states have equal chunks, on every replica and after every restore; a snapshot is thus named by
-//! the hashes of its chunks.
+//! [`Frozen`] captures the state at one height in constant time. [`Chunks`] encodes it one chunk at a time while the
+//! executor continues. [`Restoring`] rebuilds an executor from the chunks.
 //!
-//! A chunk is a kind, one byte, and records in the encoding of [`lockstep_types::codec`]:
+//! The format is canonical. Equal states have equal chunks on every replica, and [`Restoring`] accepts only the exact
+//! chunks that [`Chunks`] would produce. The hashes of the chunks can therefore identify a snapshot.
 //!
-//! | kind | records |
-//! |---|---|
-//! | 1, head: the first chunk, and the only one of its kind | format version, service, machine, limits; applied height, execution digest, bytes since the last snapshot point, counters; how many sessions and keys follow |
-//! | 2, sessions in the order of their ids | id, nonce, acknowledged, last use (height 0: none), count of answers; each answer a record of its own |
-//! | 3, store in the order of the keys | key, value |
+//! A chunk is one byte for its kind, followed by records in the encoding of [`lockstep_types::codec`]:
 //!
-//! Where a chunk ends is decided by the names of the entries (see `cutter`), so that two snapshots of a large store share most
-//! of their chunks.
+//! 1. The head, which is the first chunk. It has the format version, service, machine and limits, then the height,
+//!    execution digest, bytes since the last snapshot point and counters, then the numbers of sessions and keys.
+//! 2. Sessions, in id order. A session's record has its id, nonce, acknowledged sequence number, last use (height 0 if
+//!    unused) and number of answers. One record for each answer follows.
+//! 3. Store entries, in key order. Each record has a key and a value.
 //!
-//! Invariant: what [`Restoring`] accepts is exactly what [`Chunks`] gives for the state it ends with.
-//!
-//! Not here: hashes of chunks, files, who fetches what from whom, and whether a quorum agrees on a snapshot.
+//! Chunk boundaries are content-defined (see `chunker`), so consecutive snapshots of a large store share most chunks.
 
-mod cutter;
+mod chunker;
 mod error;
 mod head;
 mod restore;
@@ -34,8 +30,8 @@ use bytes::Bytes;
 use lockstep_types::codec::Writer;
 use lockstep_types::{Digest, Height, SessionId};
 
-use cutter::Cutter;
-pub use cutter::{CHUNK_BYTES_MAX, ChunkSizes};
+use chunker::Chunker;
+pub use chunker::{CHUNK_BYTES_MAX, ChunkSizes};
 pub use error::{Fault, RestoreError};
 pub(crate) use head::{Head, Origin};
 pub use restore::Restoring;
@@ -45,7 +41,7 @@ use crate::executor::REPLY_BYTES_MAX;
 use crate::sessions::{Answer, Session, Sessions};
 use crate::store::Store;
 
-/// Version of the chunks.
+/// The version of the chunk format.
 const FORMAT: u16 = 1;
 
 const HEAD: u8 = 1;
@@ -55,18 +51,19 @@ const STORE: u8 = 3;
 const REPLIED: u8 = 1;
 const CANCELLED: u8 = 2;
 
-/// Heights, sequences, versions and counters at most: no log gets there, and what is added to them does not overflow.
+/// The upper bound on heights, sequence numbers, versions and counters in a snapshot. No service reaches it, and it
+/// leaves enough headroom to rule out overflow.
 pub(crate) const COUNT_MAX: u64 = 1 << 62;
 
-/// Bytes of a session's first record.
+/// The size of a session's first record.
 const SESSION_BYTES: usize = 12 + 16 + 8 + 12 + 4;
 
-// A chunk of one record holds the largest: no record is ever split.
+// Records are never split, so the largest one must fit in a chunk.
 const _: () = assert!(1 + 4 + Store::KEY_BYTES_MAX + 4 + Store::VALUE_BYTES_MAX <= CHUNK_BYTES_MAX);
 const _: () = assert!(1 + 1 + 4 + REPLY_BYTES_MAX <= CHUNK_BYTES_MAX && SESSION_BYTES < CHUNK_BYTES_MAX);
 
-/// All replicated state at one height. A clone is O(1); the executor that it came from goes its own way, and copies what it
-/// changes for as long as this is held.
+/// The replicated state at one height. A clone takes constant time. While it exists, the executor copies the data that
+/// it modifies.
 #[derive(Clone, Debug)]
 pub struct Frozen {
     head: Head,
@@ -79,41 +76,43 @@ impl Frozen {
         Frozen { head, sessions, entries }
     }
 
-    /// The height of the state.
+    /// Returns the height of the state.
     pub fn applied(&self) -> Height {
         self.head.applied
     }
 
-    /// The execution digest at that height.
+    /// Returns the execution digest at that height.
     pub fn digest(&self) -> Digest {
         self.head.digest
     }
 
-    /// The canonical chunks of these sizes, the first of them small and never absent. Each is made when it is asked for.
+    /// Returns the chunks of the snapshot, which are encoded lazily. There is always at least the head chunk.
     pub fn chunks(&self, sizes: ChunkSizes) -> Chunks {
-        Chunks { frozen: self.clone(), place: Place::Head, sizes }
+        Chunks { frozen: self.clone(), cursor: Cursor::Head, sizes }
     }
 }
 
-/// The chunks of a [`Frozen`] state. A clone goes on from where this one stands. None is empty or larger than
-/// [`CHUNK_BYTES_MAX`], and most are about a quarter of that.
+/// An iterator over the chunks of a [`Frozen`] state. A clone continues from the same position.
+///
+/// Chunks are never empty and never exceed [`CHUNK_BYTES_MAX`]. With the default sizes, most are about a quarter of
+/// that.
 #[derive(Clone, Debug)]
 pub struct Chunks {
     frozen: Frozen,
-    place: Place,
+    cursor: Cursor,
     sizes: ChunkSizes,
 }
 
-/// What comes next.
+/// The position at which the next chunk starts.
 #[derive(Clone, Debug)]
-enum Place {
+enum Cursor {
     Head,
-    /// This record of this session. No session has the id that it begins with.
+    /// At this record of this session. The initial id is below every real one.
     Sessions {
         session: SessionId,
         record: usize,
     },
-    /// The first key, or the one after this.
+    /// After this key, or at the first key.
     Store {
         after: Option<Arc<[u8]>>,
     },
@@ -125,12 +124,13 @@ impl Iterator for Chunks {
 
     fn next(&mut self) -> Option<Bytes> {
         loop {
-            let chunk = match self.place.clone() {
-                Place::Head => self.head(),
-                Place::Sessions { session, record } => self.sessions(session, record),
-                Place::Store { after } => self.store(after),
-                Place::End => return None,
+            let chunk = match self.cursor.clone() {
+                Cursor::Head => self.head(),
+                Cursor::Sessions { session, record } => self.sessions(session, record),
+                Cursor::Store { after } => self.store(after),
+                Cursor::End => return None,
             };
+            // A section without records consists of its kind alone, and is skipped.
             if chunk.len() > 1 {
                 return Some(Bytes::from(chunk));
             }
@@ -142,54 +142,54 @@ impl Chunks {
     fn head(&mut self) -> Vec<u8> {
         let mut out = Writer::default();
         self.frozen.head.encode(out.u8(HEAD));
-        self.place = Place::Sessions { session: SessionId::default(), record: 0 };
+        self.cursor = Cursor::Sessions { session: SessionId::default(), record: 0 };
         out.finish()
     }
 
     fn sessions(&mut self, from: SessionId, record: usize) -> Vec<u8> {
         let mut out = Writer::default();
         out.u8(SESSIONS);
-        let mut cutter = Cutter::new(self.sizes);
+        let mut chunker = Chunker::new(self.sizes);
         for (id, session) in self.frozen.sessions.range(from) {
             let first = if id == from { record } else { 0 };
             for record in first..=session.answers.len() {
                 let bytes = record_bytes(session, record);
-                if cutter.is_full(bytes) {
-                    self.place = Place::Sessions { session: id, record };
+                if chunker.is_full(bytes) {
+                    self.cursor = Cursor::Sessions { session: id, record };
                     return out.finish();
                 }
-                cutter.add(bytes);
+                chunker.add(bytes);
                 write_record(&mut out, id, session, record);
             }
-            cutter.end_entry(&session_name(id));
+            chunker.end_entry(&session_name(id));
         }
-        self.place = Place::Store { after: None };
+        self.cursor = Cursor::Store { after: None };
         out.finish()
     }
 
     fn store(&mut self, after: Option<Arc<[u8]>>) -> Vec<u8> {
         let mut out = Writer::default();
         out.u8(STORE);
-        let mut cutter = Cutter::new(self.sizes);
+        let mut chunker = Chunker::new(self.sizes);
         let start = after.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
         let mut last = None;
         for (key, value) in self.frozen.entries.range(start, Bound::Unbounded) {
             let bytes = 4 + key.len() + 4 + value.len();
-            if cutter.is_full(bytes) {
-                self.place = Place::Store { after: last };
+            if chunker.is_full(bytes) {
+                self.cursor = Cursor::Store { after: last };
                 return out.finish();
             }
-            cutter.add(bytes);
+            chunker.add(bytes);
             out.bytes(key).bytes(value);
-            cutter.end_entry(key);
+            chunker.end_entry(key);
             last = Some(key.clone());
         }
-        self.place = Place::End;
+        self.cursor = Cursor::End;
         out.finish()
     }
 }
 
-/// Bytes of a session's record: 0 is the session itself, the others are its answers.
+/// Returns the size of a session's record. Record 0 is the session itself, and the others are its answers.
 fn record_bytes(session: &Session, record: usize) -> usize {
     match record.checked_sub(1).map(|answer| &session.answers[answer]) {
         None => SESSION_BYTES,
@@ -213,7 +213,7 @@ fn write_record(out: &mut Writer, id: SessionId, session: &Session, record: usiz
     };
 }
 
-/// The name of a session that its hash is taken of.
+/// Returns the bytes that represent a session when chunk boundaries are chosen.
 fn session_name(id: SessionId) -> Vec<u8> {
     let mut out = Writer::with_capacity(12);
     out.height(id.height).u32(id.index);

@@ -1,4 +1,4 @@
-//! From chunks to an executor. The bytes may come from anyone: they are refused, or they are a state.
+//! Restoring an executor from snapshot chunks. The chunks are untrusted input and are fully validated.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -8,7 +8,7 @@ use lockstep_types::codec::Reader;
 use lockstep_types::limits::SESSION_WINDOW;
 use lockstep_types::{Genesis, Height, SessionId};
 
-use super::cutter::{CHUNK_BYTES_MAX, ChunkSizes, Cutter};
+use super::chunker::{CHUNK_BYTES_MAX, ChunkSizes, Chunker};
 use super::error::{Fault, RestoreError};
 use super::{CANCELLED, COUNT_MAX, HEAD, Head, Origin, REPLIED, SESSIONS, STORE, session_name};
 use crate::executor::{Executor, REPLY_BYTES_MAX};
@@ -16,22 +16,22 @@ use crate::machine::{MachineError, StateMachine, by_name};
 use crate::sessions::{Answer, Position, Reply, Session, Sessions};
 use crate::store::Store;
 
-/// An executor under way. Takes the chunks of one snapshot in order, one by one; holds the state and nothing else. Once it
-/// refused a chunk it refuses everything, in the same words.
+/// A restore in progress. It takes the chunks of one snapshot in order and does not retain them. After one error, every
+/// later call returns the same error.
 #[derive(Debug)]
 pub struct Restoring {
     machine: Arc<dyn StateMachine>,
     origin: Origin,
     sizes: ChunkSizes,
     chunks: usize,
-    refused: Option<RestoreError>,
+    error: Option<RestoreError>,
     head: Option<Head>,
-    /// The kind of the last chunk; 0 before the first.
+    /// The kind of the last chunk, or 0 before the first.
     kind: u8,
-    cutter: Cutter,
+    chunker: Chunker,
     sessions: Sessions,
     last_session: SessionId,
-    /// A session whose answers have not all come.
+    /// The session whose answers are still being read.
     partial: Option<Partial>,
     store: Store,
     last_key: Option<Arc<[u8]>>,
@@ -45,25 +45,25 @@ struct Partial {
 }
 
 impl Restoring {
-    /// Begins, for the service of this genesis.
+    /// Starts a restore for the service with this genesis.
     ///
     /// # Errors
-    /// A machine that this release does not have.
+    /// This release does not have the genesis's state machine.
     pub fn new(genesis: &Genesis) -> Result<Self, MachineError> {
         Ok(Restoring::with_machine(genesis, by_name(&genesis.machine)?, ChunkSizes::default()))
     }
 
-    /// Begins, with a machine that need not be built in, for chunks that were cut to these sizes.
+    /// Starts a restore with any state machine, for chunks that were written with these sizes.
     pub fn with_machine(genesis: &Genesis, machine: Arc<dyn StateMachine>, sizes: ChunkSizes) -> Self {
         Restoring {
             machine,
             origin: Origin::from(genesis),
             sizes,
             chunks: 0,
-            refused: None,
+            error: None,
             head: None,
             kind: 0,
-            cutter: Cutter::new(sizes),
+            chunker: Chunker::new(sizes),
             sessions: Sessions::new(genesis.sessions_max, genesis.reply_bytes_max),
             last_session: SessionId::default(),
             partial: None,
@@ -72,30 +72,30 @@ impl Restoring {
         }
     }
 
-    /// Takes the next chunk. Copies what it keeps.
+    /// Adds the next chunk.
     ///
     /// # Errors
-    /// A chunk that is not the next one of a snapshot of this service; what was refused stays refused.
+    /// The chunk is not the valid next chunk of a snapshot of this service, or an earlier chunk was rejected.
     pub fn chunk(&mut self, chunk: Bytes) -> Result<(), RestoreError> {
-        if let Some(refused) = &self.refused {
-            return Err(refused.clone());
+        if let Some(error) = &self.error {
+            return Err(error.clone());
         }
-        self.take(chunk).map_err(|fault| {
+        self.read_chunk(chunk).map_err(|fault| {
             let error = RestoreError { chunk: self.chunks, fault };
-            self.refused = Some(error.clone());
+            self.error = Some(error.clone());
             error
         })?;
         self.chunks += 1;
         Ok(())
     }
 
-    /// The executor, after the last chunk.
+    /// Returns the restored executor.
     ///
     /// # Errors
-    /// Chunks are missing, or one was refused.
+    /// Chunks are missing, or one was rejected.
     pub fn finish(self) -> Result<Executor, RestoreError> {
-        if let Some(refused) = self.refused {
-            return Err(refused);
+        if let Some(error) = self.error {
+            return Err(error);
         }
         let missing = |what, found, expected| RestoreError {
             chunk: self.chunks,
@@ -112,7 +112,7 @@ impl Restoring {
         Ok(Executor::from_parts(self.machine, head, self.sessions, self.store))
     }
 
-    fn take(&mut self, chunk: Bytes) -> Result<(), Fault> {
+    fn read_chunk(&mut self, chunk: Bytes) -> Result<(), Fault> {
         if chunk.len() > CHUNK_BYTES_MAX {
             return Err(Fault::TooLarge { bytes: chunk.len() });
         }
@@ -131,10 +131,11 @@ impl Restoring {
         if reader.remaining() == 0 {
             return Err(Fault::Empty);
         }
-        // The first chunk of a kind begins with the first record; any other where the one before was full.
-        let mut follows = kind == self.kind;
-        if !follows {
-            self.cutter = Cutter::new(self.sizes);
+        // Replay the boundary rule. If this chunk continues a section, its first record must be one that did not fit in
+        // the previous chunk. Every other record must fit.
+        let mut continues_section = kind == self.kind;
+        if !continues_section {
+            self.chunker = Chunker::new(self.sizes);
         }
         self.kind = kind;
         if kind == STORE && (self.sessions.len() as u64) < sessions {
@@ -147,19 +148,19 @@ impl Restoring {
                 _ => Some(self.entry(&mut reader, keys)?),
             };
             let bytes = before - reader.remaining();
-            if self.cutter.is_full(bytes) != follows {
+            if self.chunker.is_full(bytes) != continues_section {
                 return Err(Fault::Cut);
             }
-            follows = false;
-            self.cutter.add(bytes);
+            continues_section = false;
+            self.chunker.add(bytes);
             if let Some(name) = name {
-                self.cutter.end_entry(&name);
+                self.chunker.end_entry(&name);
             }
         }
         Ok(())
     }
 
-    /// Reads a session or an answer. Gives the session's name if it is complete now.
+    /// Reads a session or one of its answers. Returns the session's name once it is complete.
     fn session_record(
         &mut self,
         reader: &mut Reader,
@@ -195,7 +196,7 @@ impl Restoring {
         Ok(Some(session_name(partial.id)))
     }
 
-    /// Reads a key with its value. Gives the key.
+    /// Reads a store entry and returns its key.
     fn entry(&mut self, reader: &mut Reader, expected: u64) -> Result<Vec<u8>, Fault> {
         if self.store.len() as u64 == expected {
             return Err(Fault::More { what: "keys", expected });
@@ -218,7 +219,7 @@ impl Restoring {
     }
 }
 
-/// Reads a session, whose answers are yet to come.
+/// Reads the first record of a session. Its answers follow in separate records.
 fn session(reader: &mut Reader, applied: Height) -> Result<Partial, Fault> {
     let id = SessionId { height: reader.height("session height")?, index: reader.u32("session index")? };
     let mut nonce = [0; 16];
@@ -233,7 +234,7 @@ fn session(reader: &mut Reader, applied: Height) -> Result<Partial, Fault> {
     if u64::from(missing) > SESSION_WINDOW {
         return Err(Fault::OutOfRange { what: "answer count" });
     }
-    // A session without a request has no last use; every use leaves an answer that is not acknowledged yet.
+    // An unused session has no answers. A used one has at least one, since a request cannot acknowledge itself.
     let unused = Position { height: Height::ZERO, index: 0 };
     let opened = Position { height: id.height, index: id.index };
     let last_use = match missing {

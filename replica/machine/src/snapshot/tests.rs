@@ -1,4 +1,4 @@
-//! A state survives being written down; everything else is refused. Random histories are those of `model`.
+//! Tests that snapshots round-trip and that invalid chunks are rejected.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use crate::machine::StateMachine;
 use crate::model::{Model, REPLY_BYTES_MAX, SESSIONS_MAX, drafts};
 use crate::testing::{Journal, Log, execute, feed, genesis, open, plain};
 
-/// Chunks of a handful of records.
+/// Chunk sizes that hold only a few records.
 const SMALL: ChunkSizes = ChunkSizes { cut: 100, max: 200 };
 
 fn chunks(frozen: &Frozen, sizes: ChunkSizes) -> Vec<Bytes> {
@@ -45,7 +45,7 @@ fn delete(key: impl Into<Vec<u8>>) -> Command {
     Command::Plain { body: KvRequest::Delete { key: Bytes::from(key.into()) }.encode() }
 }
 
-/// A small state with everything in it: sessions unused and used, replies and cancellations, keys.
+/// Returns a small state with every kind of record: used and unused sessions, replies, cancellations and keys.
 fn sample() -> (Genesis, Log) {
     let genesis = genesis(8, 1000);
     let mut log = key_value(&genesis);
@@ -60,10 +60,10 @@ fn sample() -> (Genesis, Log) {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 100, failure_persistence: None, ..ProptestConfig::default() })]
 
-    /// Freeze anywhere, restore, run the rest on both: outcomes, digests, sizes and chunks stay equal, and the frozen state
-    /// is what it was.
+    /// An executor restored at a random point produces the same outcomes, digests, statistics and chunks as the
+    /// original. The frozen state does not change meanwhile.
     #[test]
-    fn state_frozen_in_a_random_history_goes_on_as_before(drafts in drafts(), at in any::<prop::sample::Index>()) {
+    fn restored_sessions_behave_like_the_original(drafts in drafts(), at in any::<prop::sample::Index>()) {
         let genesis = Genesis { snapshot_bytes: 4096, ..genesis(SESSIONS_MAX, REPLY_BYTES_MAX) };
         let mut model = Model::default();
         let mut log = Log::with_genesis(genesis.clone());
@@ -91,9 +91,9 @@ proptest! {
         prop_assert_eq!(again.applied().get(), at as u64);
     }
 
-    /// The same with a store of many keys; the order of the writes that led to a state leaves no trace in the store's chunks.
+    /// The store's chunks depend only on its contents, not on the order of the writes.
     #[test]
-    fn store_frozen_in_a_random_history_has_the_same_chunks_on_every_replica(
+    fn restored_store_has_the_same_chunks(
         writes in proptest::collection::vec((0..60u8, proptest::option::weighted(0.8, 0..60usize)), 1..200),
         at in any::<prop::sample::Index>(),
     ) {
@@ -116,9 +116,9 @@ proptest! {
         prop_assert!(restored.store().iter().eq(log.executor.store().iter()));
     }
 
-    /// Whatever bytes come, they are refused, or they are a snapshot: the one of the state that they give.
+    /// Any input that is accepted is the canonical snapshot of the resulting state.
     #[test]
-    fn chunks_of_junk_are_refused_or_are_a_snapshot(
+    fn random_chunks_are_rejected_or_canonical(
         junk in proptest::collection::vec((0..4u8, proptest::collection::vec(0..3u8, 0..80)), 1..4),
         head in any::<bool>(),
     ) {
@@ -132,43 +132,42 @@ proptest! {
 }
 
 #[test]
-fn chunk_with_any_bit_flipped_or_cut_short_is_refused_or_is_a_snapshot() {
-    // Every bit of every chunk: nothing panics, and what is taken is exactly the state that it says.
+fn corrupted_chunk_is_rejected_or_canonical() {
+    // Flips every bit and tries every truncation of every chunk.
     let (genesis, log) = sample();
     let good = chunks(&log.executor.freeze(), SMALL);
     assert!(good.len() > 4, "{} chunks", good.len());
-    let mut taken = 0;
-    let mut refused = 0;
-    for place in 0..good.len() {
-        let bits = (0..good[place].len() * 8).map(|bit| {
-            let mut chunk = good[place].to_vec();
+    let mut accepted = 0;
+    let mut rejected = 0;
+    for index in 0..good.len() {
+        let bits = (0..good[index].len() * 8).map(|bit| {
+            let mut chunk = good[index].to_vec();
             chunk[bit / 8] ^= 1 << (bit % 8);
             chunk
         });
-        let cuts = (0..good[place].len()).map(|length| good[place][..length].to_vec());
+        let cuts = (0..good[index].len()).map(|length| good[index][..length].to_vec());
         for chunk in bits.chain(cuts) {
             let mut given = good.clone();
-            given[place] = Bytes::from(chunk);
+            given[index] = Bytes::from(chunk);
             match restore(&genesis, KeyValue, SMALL, &given) {
                 Ok(mut executor) => {
                     assert_eq!(chunks(&executor.freeze(), SMALL), given);
                     let header = BlockHeader { height: executor.applied().next(), ..*log.blocks[0].header() };
                     executor.apply(&header, Digest::ZERO, &[put("k\u{1}", vec![1]).encode()]);
-                    taken += 1;
+                    accepted += 1;
                 }
                 Err(error) => {
-                    assert!((place..=good.len()).contains(&error.chunk), "{error}");
-                    refused += 1;
+                    assert!((index..=good.len()).contains(&error.chunk), "{error}");
+                    rejected += 1;
                 }
             }
         }
     }
-    assert!(taken > 100 && refused > 1000, "{taken} taken, {refused} refused");
+    assert!(accepted > 100 && rejected > 1000, "{accepted} accepted, {rejected} rejected");
 }
 
 #[test]
-fn chunks_missing_doubled_swapped_or_left_over_are_refused() {
-    // Every sequence but the right one ends in words that say what is wrong, and where.
+fn wrong_chunk_sequence_is_rejected() {
     let (genesis, log) = sample();
     let good = chunks(&log.executor.freeze(), SMALL);
     let last = good.len() - 1;
@@ -176,23 +175,23 @@ fn chunks_missing_doubled_swapped_or_left_over_are_refused() {
     let refusal = |given: &[Bytes]| restore(&genesis, KeyValue, SMALL, given).expect_err("no snapshot");
     assert_eq!(
         refusal(&[]).to_string(),
-        "chunk 0 of the snapshot is unusable: it is missing: 0 of 1 heads are there; fetch the snapshot again, from another \
-         replica"
+        "chunk 0 of the snapshot is unusable: the snapshot has only 0 of 1 heads; fetch the snapshot again from \
+         another replica"
     );
     assert_eq!(
         refusal(&good[..last]),
         RestoreError { chunk: last, fault: Fault::Missing { what: "keys", found: 9, expected: 11 } }
     );
-    for place in 0..=last {
+    for index in 0..=last {
         let mut missing = good.clone();
-        missing.remove(place);
+        missing.remove(index);
         refusal(&missing);
         let mut twice = good.clone();
-        twice.insert(place, good[place].clone());
+        twice.insert(index, good[index].clone());
         refusal(&twice);
-        if place > 0 {
+        if index > 0 {
             let mut swapped = good.clone();
-            swapped.swap(place - 1, place);
+            swapped.swap(index - 1, index);
             refusal(&swapped);
         }
     }
@@ -207,8 +206,8 @@ fn chunks_missing_doubled_swapped_or_left_over_are_refused() {
 }
 
 #[test]
-fn snapshot_refused_once_stays_refused() {
-    // A chunk after a bad one is not taken for its replacement.
+fn restore_error_is_permanent() {
+    // A valid chunk cannot replace a rejected one.
     let (genesis, log) = sample();
     let good = chunks(&log.executor.freeze(), ChunkSizes::default());
     let mut restoring = Restoring::new(&genesis).expect("the built-in machine");
@@ -218,8 +217,7 @@ fn snapshot_refused_once_stays_refused() {
 }
 
 #[test]
-fn snapshot_of_another_service_machine_or_limit_is_refused() {
-    // A snapshot is a state of this very service, under its replicated limits.
+fn snapshot_must_match_the_genesis() {
     let (ours, log) = sample();
     let good = chunks(&log.executor.freeze(), ChunkSizes::default());
     let fault = |genesis: &Genesis| {
@@ -227,15 +225,15 @@ fn snapshot_of_another_service_machine_or_limit_is_refused() {
     };
     assert_eq!(
         fault(&Genesis { service: ServiceId::from_bytes([9; 16]), ..ours.clone() }),
-        format!("it is of service {}, and this is service {}", ours.service, ServiceId::from_bytes([9; 16]))
+        format!("the snapshot belongs to service {}, not {}", ours.service, ServiceId::from_bytes([9; 16]))
     );
     assert_eq!(
         fault(&Genesis { machine: "Abacus".into(), ..ours.clone() }),
-        "it is a state of machine \"KeyValue\", and this service runs \"Abacus\""
+        "the snapshot is for state machine \"KeyValue\", but this service runs \"Abacus\""
     );
     assert_eq!(
         fault(&Genesis { sessions_max: 9, ..ours.clone() }),
-        "its limit sessions_max is 8, and this service has 9"
+        "the snapshot's sessions_max is 8, but this service has 9"
     );
     assert!(fault(&Genesis { reply_bytes_max: 9, ..ours.clone() }).contains("reply_bytes_max is 1000"));
     assert!(fault(&Genesis { snapshot_bytes: 5000, ..ours.clone() }).contains("snapshot_bytes is 67108864"));
@@ -244,8 +242,7 @@ fn snapshot_of_another_service_machine_or_limit_is_refused() {
 }
 
 #[test]
-fn snapshot_of_a_later_format_is_refused() {
-    // An older release says what to do instead of guessing.
+fn snapshot_with_later_format_is_rejected() {
     let (genesis, log) = sample();
     let mut head = chunks(&log.executor.freeze(), ChunkSizes::default())[0].to_vec();
     head[1] = 2;
@@ -254,8 +251,8 @@ fn snapshot_of_a_later_format_is_refused() {
 }
 
 #[test]
-fn entry_that_the_machine_never_wrote_is_refused() {
-    // What apply relies on is checked before it is believed.
+fn invalid_store_entry_is_rejected() {
+    // `apply` relies on these checks.
     for (key, value, reason) in [
         (&b"k"[..], &b"1234567"[..], "the value has no version"),
         (b"", &[1, 0, 0, 0, 0, 0, 0, 0], "the key is empty"),
@@ -275,8 +272,7 @@ fn entry_that_the_machine_never_wrote_is_refused() {
 }
 
 #[test]
-fn chunks_of_the_largest_values_and_replies_are_bounded() {
-    // One request of the largest size, and a window of the largest replies: no chunk exceeds the maximum, and none is lost.
+fn largest_values_and_replies_fit_in_chunks() {
     let genesis = genesis(8, 256 << 20);
     let mut log = key_value(&genesis);
     let id = log.open(1);
@@ -295,8 +291,8 @@ fn chunks_of_the_largest_values_and_replies_are_bounded() {
 }
 
 #[test]
-fn large_store_after_a_small_change_shares_most_chunks() {
-    // One value written anew changes one chunk; one key more, less or longer moves a few cuts, and the others stay.
+fn small_change_keeps_most_chunks() {
+    // Overwriting a value changes one chunk. Adding, removing or growing an entry moves only a few boundaries.
     let genesis = genesis(8, 1000);
     let mut log = key_value(&genesis);
     for block in 0..40u32 {
@@ -318,8 +314,8 @@ fn large_store_after_a_small_change_shares_most_chunks() {
 }
 
 #[test]
-fn chunks_can_be_written_elsewhere_and_resumed() {
-    // A background thread owns what it writes; a clone goes on from where the first one stood.
+fn chunks_iterator_is_sendable_and_resumable() {
+    // A background thread must be able to own the iterator.
     fn owned<T: Send + Sync + 'static>(value: T) -> T {
         value
     }
@@ -335,8 +331,7 @@ fn chunks_can_be_written_elsewhere_and_resumed() {
 }
 
 #[test]
-fn state_before_the_first_block_is_a_head_alone() {
-    // A service without state can be restored as well.
+fn empty_state_is_one_head_chunk() {
     let genesis = genesis(8, 1000);
     let frozen = Executor::new(&genesis).expect("the built-in machine").freeze();
     let chunks: Vec<Bytes> = frozen.chunks(ChunkSizes::default()).collect();

@@ -1,9 +1,7 @@
-//! Requests and replies of the built-in key-value machine, as bytes.
+//! The requests and replies of the built-in key-value state machine, and their encodings.
 //!
-//! Each key has a *version*: how often it was written since it was created. A key that does not exist has version 0, and a
-//! deleted key starts anew.
-//!
-//! Not here: what a request does (crate `machine`), its protocol buffers (crate `wire`).
+//! Each key has a *version*, the number of writes since the key was created. A missing key has version 0, and deleting
+//! a key resets its version.
 
 mod reply;
 mod request;
@@ -15,20 +13,21 @@ pub use request::{Compare, Expected, KvError, KvOperation, KvRequest, Scan, Tran
 
 use crate::codec::{ByteString, DecodeError, Reader};
 
-/// Bytes of one key at most; at least one.
+/// The maximum size of a key. A key must not be empty.
 pub const KEY_BYTES_MAX: usize = 4096;
 
-/// Bytes of keys and values in the replies of one block. A block of small requests could else ask for a reply of gigabytes,
-/// and every replica would fail on it, again at each restart.
+/// The maximum total size of the keys and values in the replies of one block. Without it, a block of small requests
+/// could demand gigabytes of replies and crash every replica, again after each restart.
 pub const BLOCK_REPLY_BYTES_MAX: usize = 8 << 20;
 
-/// Bytes of keys and values in the reply of one scan or transaction. A scan gives at least one key, whatever its size.
+/// The maximum size of the keys and values in the reply to one scan or transaction. A scan returns at least one entry,
+/// even if that entry is larger.
 pub const REPLY_ENTRIES_BYTES_MAX: usize = 1 << 20;
 
-/// Keys in the reply of one scan at most.
+/// The maximum number of entries in the reply to one scan.
 pub const SCAN_ENTRIES_MAX: u32 = 10_000;
 
-/// Compares in one transaction, and operations in each of its branches, at most.
+/// The maximum number of compares in a transaction, and of operations in each of its branches.
 pub const TRANSACTION_STEPS_MAX: usize = 128;
 
 /// A key's value and version.
@@ -36,7 +35,7 @@ pub const TRANSACTION_STEPS_MAX: usize = 128;
 pub struct Versioned {
     /// The value.
     pub value: Bytes,
-    /// Writes since the key was created, from 1.
+    /// The number of writes since the key was created, starting at 1.
     pub version: u64,
 }
 

@@ -1,4 +1,4 @@
-//! What the key-value machine answers.
+//! The replies of the key-value state machine.
 
 use alloc::vec::Vec;
 
@@ -10,90 +10,90 @@ use crate::codec::{DecodeError, Reader, Writer};
 /// A reply of the key-value machine.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum KvReply {
-    /// The key was written and now has this version.
+    /// The key was written.
     Written {
-        /// From 1.
+        /// The key's new version, starting at 1.
         version: u64,
     },
-    /// The key is there.
+    /// The key exists.
     Found(Versioned),
-    /// The key is not there.
+    /// The key does not exist.
     Missing,
-    /// The key was removed.
+    /// The key was deleted.
     Deleted,
-    /// Compare-and-set found something else and wrote nothing.
+    /// The condition of a compare-and-set did not hold, so nothing was written.
     Mismatch {
-        /// What it found.
+        /// The key's current value, if it exists.
         current: Option<Versioned>,
     },
-    /// A request that the machine does not understand. It changed nothing.
+    /// The request is malformed, or is a write sent as a read. Nothing was changed.
     Invalid,
-    /// Keys or values that would have been the reply are left out: replies of one block are bounded by
-    /// [`BLOCK_REPLY_BYTES_MAX`](super::BLOCK_REPLY_BYTES_MAX). Nothing was changed; ask again.
+    /// The reply was omitted because the replies of its block exceed
+    /// [`BLOCK_REPLY_BYTES_MAX`](super::BLOCK_REPLY_BYTES_MAX). Nothing was changed, and the request can be retried.
     Omitted,
-    /// Keys of a scan.
+    /// The result of a scan.
     Scanned(Page),
-    /// What a transaction did.
+    /// The result of a transaction.
     Transaction(TransactionReply),
-    /// The transaction reads values of more than [`REPLY_ENTRIES_BYTES_MAX`](super::REPLY_ENTRIES_BYTES_MAX) bytes. Nothing
-    /// was changed; read fewer keys at a time.
+    /// The transaction would read more than [`REPLY_ENTRIES_BYTES_MAX`](super::REPLY_ENTRIES_BYTES_MAX) bytes. Nothing
+    /// was changed. Read fewer keys at a time.
     TooLarge,
 }
 
-/// A part of a scan.
+/// One page of a scan.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Page {
-    /// In the order of the keys.
+    /// The entries, in key order.
     pub entries: Vec<Entry>,
-    /// The key that comes next in the range: where to go on. None: that was all.
+    /// The key at which the next page starts, or `None` if the scan is complete.
     pub next: Option<Bytes>,
 }
 
-/// A key that a scan found.
+/// An entry returned by a scan.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Entry {
     /// The key.
     pub key: Bytes,
-    /// Its value, empty if only keys were asked for, and its version.
+    /// The value and version. The value is empty if the scan asked for keys only.
     pub found: Versioned,
 }
 
-/// What a transaction did.
+/// The result of a transaction.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct TransactionReply {
-    /// All compares held, and the operations `then` were done; else `otherwise`.
+    /// True if all compares held and the `then` branch ran, false if the `otherwise` branch ran.
     pub held: bool,
-    /// One for each operation done, in order.
+    /// One reply for each operation of that branch, in order.
     pub replies: Vec<OperationReply>,
 }
 
-/// What one operation of a transaction did.
+/// The result of one operation of a transaction.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum OperationReply {
-    /// The key was written and has this version.
+    /// The key was written.
     Put {
-        /// From 1.
+        /// The key's new version, starting at 1.
         version: u64,
     },
     /// The key was read.
     Get {
-        /// None: no such key.
+        /// The value, or `None` if the key does not exist.
         found: Option<Versioned>,
     },
-    /// The key is gone.
+    /// The key was deleted if it existed.
     Delete {
-        /// Whether it was there.
+        /// True if the key existed.
         deleted: bool,
     },
 }
 
 impl KvReply {
-    /// Canonical bytes.
+    /// Returns the canonical encoding.
     pub fn encode(&self) -> Bytes {
         let mut out = Writer::default();
         match self {
             KvReply::Written { version } => {
-                // The reply to most requests: as long as it is, and no longer.
+                // This is the most common reply, so allocate its exact size.
                 out = Writer::with_capacity(9);
                 out.u8(1).u64(*version);
             }
@@ -122,7 +122,7 @@ impl KvReply {
                 for Entry { key, found } in &page.entries {
                     write_versioned(out.bytes(key), found);
                 }
-                // No key is empty, so an empty one says that there is none.
+                // Keys are never empty, so an empty string encodes `None`.
                 out.bytes(page.next.as_deref().unwrap_or_default());
             }
             KvReply::Transaction(transaction) => {
@@ -149,10 +149,10 @@ impl KvReply {
         Bytes::from(out.finish())
     }
 
-    /// Reads canonical bytes.
+    /// Decodes a reply.
     ///
     /// # Errors
-    /// An unknown tag, truncated or left-over bytes.
+    /// The input has an unknown tag, is truncated or has trailing bytes.
     pub fn decode(bytes: Bytes) -> Result<Self, DecodeError> {
         let mut reader = Reader::new(bytes);
         let reply = match reader.u8("key-value reply")? {
@@ -171,12 +171,12 @@ impl KvReply {
                 KvReply::Scanned(Page { entries, next: Some(reader.bytes("next key")?).filter(|key| !key.is_empty()) })
             }
             10 => {
-                let held = read_bool(&mut reader, "whether compares held")?;
+                let held = read_bool(&mut reader, "compare result")?;
                 let replies = read_list(&mut reader, "reply count", |reader| match reader.u8("operation reply")? {
                     1 => Ok(OperationReply::Put { version: reader.u64("version")? }),
                     2 => Ok(OperationReply::Get { found: None }),
                     3 => Ok(OperationReply::Get { found: Some(read_versioned(reader)?) }),
-                    4 => Ok(OperationReply::Delete { deleted: read_bool(reader, "whether it was there")? }),
+                    4 => Ok(OperationReply::Delete { deleted: read_bool(reader, "delete result")? }),
                     tag => Err(DecodeError::UnknownTag { what: "operation reply", tag }),
                 })?;
                 KvReply::Transaction(TransactionReply { held, replies })
@@ -198,10 +198,10 @@ fn read_versioned(reader: &mut Reader) -> Result<Versioned, DecodeError> {
 }
 
 fn count<T>(list: &[T]) -> u32 {
-    u32::try_from(list.len()).expect("a reply is bounded far below that")
+    u32::try_from(list.len()).expect("a reply has few entries")
 }
 
-/// Reads a list of whatever length: it grows with what is there, never by what is claimed.
+/// Reads a list. The vector grows with the items read, because the count in the input cannot be trusted.
 fn read_list<T>(
     reader: &mut Reader,
     what: &'static str,

@@ -1,4 +1,4 @@
-//! What the key-value machine can be asked. Not here: what it answers.
+//! The requests of the key-value state machine.
 
 use alloc::vec::Vec;
 
@@ -9,14 +9,14 @@ use super::{KEY_BYTES_MAX, SCAN_ENTRIES_MAX, TRANSACTION_STEPS_MAX, read_bool, r
 use crate::codec::{ByteString, DecodeError, Reader, Writer};
 use crate::limits::REQUEST_BYTES_MAX;
 
-/// A request to the key-value machine. Its bytes may be borrowed from where it was read.
+/// A request to the key-value state machine. `B` is the type of keys and values, which may borrow from the input.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum KvRequest<B = Bytes> {
     /// Writes a key.
     Put {
         /// The key.
         key: B,
-        /// Its new value.
+        /// The new value.
         value: B,
     },
     /// Reads a key. Changes nothing.
@@ -29,25 +29,25 @@ pub enum KvRequest<B = Bytes> {
         /// The key.
         key: B,
     },
-    /// Writes a key if it is as expected.
+    /// Writes a key if a condition holds.
     CompareAndSet {
         /// The key.
         key: B,
-        /// What must hold.
+        /// The condition on the key.
         expected: Expected<B>,
-        /// The value to write then.
+        /// The new value.
         value: B,
     },
-    /// Reads keys in their order. Changes nothing.
+    /// Reads a range of keys in order. Changes nothing.
     Scan(Scan<B>),
-    /// Compares, then does one thing or the other; all of it or nothing.
+    /// Evaluates conditions and runs one of two lists of operations, atomically.
     Transaction(Transaction<B>),
 }
 
-/// What a compare compares with.
+/// A condition on a key.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Expected<B = Bytes> {
-    /// The key has this version; 0: it does not exist.
+    /// The key has this version. Version 0 means that the key does not exist.
     Version(u64),
     /// The key exists with this value.
     Value(B),
@@ -55,28 +55,30 @@ pub enum Expected<B = Bytes> {
     Exists,
 }
 
-/// The keys from `start` to `end`, in the order of their bytes.
+/// A request for the keys from `start` up to but excluding `end`, in byte order.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Scan<B = Bytes> {
-    /// The first key, if it exists. Empty: from the first of all. At most [`KEY_BYTES_MAX`] bytes.
+    /// The inclusive lower bound, or empty for no bound. At most [`KEY_BYTES_MAX`] bytes.
     pub start: B,
-    /// The first key that is not wanted any more. Empty: up to the last. At most [`KEY_BYTES_MAX`] bytes.
+    /// The exclusive upper bound, or empty for no bound. At most [`KEY_BYTES_MAX`] bytes.
     pub end: B,
-    /// Keys in the reply at most; 1 to [`SCAN_ENTRIES_MAX`].
+    /// The maximum number of entries to return, from 1 to [`SCAN_ENTRIES_MAX`].
     pub limit: u32,
-    /// Leaves the values out: the reply holds empty ones.
+    /// If true, the reply contains empty values.
     pub keys_only: bool,
 }
 
-/// If all of `compares` hold, the operations `then`, else the operations `otherwise`, in order, each seeing those before it.
-/// One key may come in several of them. At most [`TRANSACTION_STEPS_MAX`] of each.
+/// Runs the operations in `then` if all `compares` hold, and those in `otherwise` if not.
+///
+/// Operations run in order and see the effects of earlier ones. A key may appear more than once. Each list has at most
+/// [`TRANSACTION_STEPS_MAX`] items.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Transaction<B = Bytes> {
-    /// What must hold. None: it holds.
+    /// The conditions. An empty list always holds.
     pub compares: Vec<Compare<B>>,
-    /// Done if it holds.
+    /// The operations to run if all conditions hold.
     pub then: Vec<KvOperation<B>>,
-    /// Done if it does not.
+    /// The operations to run if any condition fails.
     pub otherwise: Vec<KvOperation<B>>,
 }
 
@@ -85,18 +87,18 @@ pub struct Transaction<B = Bytes> {
 pub struct Compare<B = Bytes> {
     /// The key.
     pub key: B,
-    /// What must hold of it.
+    /// The condition on the key.
     pub expected: Expected<B>,
 }
 
-/// One step of a [`Transaction`].
+/// One operation of a [`Transaction`].
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum KvOperation<B = Bytes> {
     /// Writes a key.
     Put {
         /// The key.
         key: B,
-        /// Its new value.
+        /// The new value.
         value: B,
     },
     /// Reads a key.
@@ -111,83 +113,83 @@ pub enum KvOperation<B = Bytes> {
     },
 }
 
-/// A request that no machine would take.
+/// The reason why a request exceeds the limits.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum KvError {
-    /// No key, or one that is too long.
-    #[error("a key has 1 to {KEY_BYTES_MAX} bytes, not {bytes}")]
+    /// A key is empty or too long.
+    #[error("a key must have 1 to {KEY_BYTES_MAX} bytes, not {bytes}")]
     Key {
-        /// Its length.
+        /// The length of the key.
         bytes: usize,
     },
     /// The start or end of a scan is longer than any key.
-    #[error("the {bound} of a scan has at most {KEY_BYTES_MAX} bytes, not {bytes}")]
+    #[error("the {bound} of a scan must have at most {KEY_BYTES_MAX} bytes, not {bytes}")]
     Bound {
-        /// Which one.
+        /// Either "start" or "end".
         bound: &'static str,
-        /// Its length.
+        /// The length of the bound.
         bytes: usize,
     },
-    /// A scan of no key, or of too many.
-    #[error("a scan gives 1 to {SCAN_ENTRIES_MAX} keys at a time, not {limit}")]
+    /// The limit of a scan is 0 or too high.
+    #[error("a scan limit must be 1 to {SCAN_ENTRIES_MAX} keys, not {limit}")]
     Limit {
-        /// The limit asked for.
+        /// The requested limit.
         limit: u32,
     },
-    /// A transaction of too many steps.
-    #[error("a transaction has at most {TRANSACTION_STEPS_MAX} {steps}, not {count}; make it several")]
+    /// A transaction has too many compares or operations.
+    #[error("a transaction may have at most {TRANSACTION_STEPS_MAX} {steps}, not {count}; split it up")]
     Steps {
-        /// Compares, or the operations of which branch.
+        /// A description of the list that is too long.
         steps: &'static str,
-        /// How many there are.
+        /// The length of that list.
         count: usize,
     },
-    /// More bytes than the log takes in one request.
-    #[error("the request has {bytes} bytes; at most {REQUEST_BYTES_MAX} are taken")]
+    /// The encoded request exceeds [`REQUEST_BYTES_MAX`].
+    #[error("the request has {bytes} bytes; the limit is {REQUEST_BYTES_MAX}")]
     TooLarge {
-        /// Its canonical length.
+        /// The size of the encoded request.
         bytes: usize,
     },
 }
 
 impl Compare {
-    /// The key has this version; 0: it does not exist.
+    /// Requires the key to have this version. Version 0 requires that it does not exist.
     pub fn version(key: impl Into<Bytes>, version: u64) -> Self {
         Compare { key: key.into(), expected: Expected::Version(version) }
     }
 
-    /// The key exists with this value.
+    /// Requires the key to exist with this value.
     pub fn value(key: impl Into<Bytes>, value: impl Into<Bytes>) -> Self {
         Compare { key: key.into(), expected: Expected::Value(value.into()) }
     }
 
-    /// The key exists, whatever its value.
+    /// Requires the key to exist.
     pub fn exists(key: impl Into<Bytes>) -> Self {
         Compare { key: key.into(), expected: Expected::Exists }
     }
 
-    /// There is no such key.
+    /// Requires that the key does not exist.
     pub fn missing(key: impl Into<Bytes>) -> Self {
         Compare::version(key, 0)
     }
 }
 
 impl Scan {
-    /// The first keys of all, as many as a reply takes.
+    /// Returns a scan of all keys, with the maximum page size.
     pub fn all() -> Self {
         Scan { start: Bytes::new(), end: Bytes::new(), limit: SCAN_ENTRIES_MAX, keys_only: false }
     }
 
-    /// The first keys that begin with `prefix`, as many as a reply takes.
+    /// Returns a scan of the keys that start with `prefix`, with the maximum page size.
     pub fn prefix(prefix: impl Into<Bytes>) -> Self {
         Scan::all().within(prefix)
     }
 
-    /// Only those keys that begin with `prefix`.
+    /// Narrows the scan to the keys that start with `prefix`.
     #[must_use]
     pub fn within(mut self, prefix: impl Into<Bytes>) -> Self {
         let prefix = prefix.into();
-        // The least bytes above all that begin with the prefix: its last byte that can count up does so.
+        // Compute the lowest key above the prefix's range by incrementing the last byte that is not 0xff.
         let mut after = prefix.to_vec();
         while after.last() == Some(&u8::MAX) {
             after.pop();
@@ -205,14 +207,14 @@ impl Scan {
 }
 
 impl<B> Transaction<B> {
-    /// Whether it changes nothing, whatever its compares find.
+    /// Returns true if neither branch writes.
     pub fn is_read(&self) -> bool {
         self.then.iter().chain(&self.otherwise).all(KvOperation::is_read)
     }
 }
 
 impl KvOperation {
-    /// The key that it is about.
+    /// Returns the key of the operation.
     pub fn key(&self) -> &Bytes {
         match self {
             KvOperation::Put { key, .. } | KvOperation::Get { key } | KvOperation::Delete { key } => key,
@@ -285,7 +287,7 @@ impl<B: ByteString> Expected<B> {
 }
 
 impl KvRequest {
-    /// Whether it changes nothing, and so may be answered as a read.
+    /// Returns true if the request never writes, so that it can be served as a read.
     pub fn is_read(&self) -> bool {
         match self {
             KvRequest::Get { .. } | KvRequest::Scan(_) => true,
@@ -294,10 +296,10 @@ impl KvRequest {
         }
     }
 
-    /// Canonical bytes of a request that a machine and the log take.
+    /// Checks the request against the limits and returns its canonical encoding.
     ///
     /// # Errors
-    /// In words for whoever wrote it: a key, bound, limit or number of steps out of range, a request that is too large.
+    /// A key, scan bound, scan limit, transaction or the whole request exceeds its limit.
     pub fn checked(&self) -> Result<Bytes, KvError> {
         match self {
             KvRequest::Put { key, .. }
@@ -317,8 +319,8 @@ impl KvRequest {
             KvRequest::Transaction(Transaction { compares, then, otherwise }) => {
                 for (steps, count) in [
                     ("compares", compares.len()),
-                    ("operations if they hold", then.len()),
-                    ("operations if they do not hold", otherwise.len()),
+                    ("operations in its then branch", then.len()),
+                    ("operations in its otherwise branch", otherwise.len()),
                 ] {
                     if count > TRANSACTION_STEPS_MAX {
                         return Err(KvError::Steps { steps, count });
@@ -335,7 +337,7 @@ impl KvRequest {
         }
     }
 
-    /// Canonical bytes.
+    /// Returns the canonical encoding, without checking limits.
     pub fn encode(&self) -> Bytes {
         let mut out = Writer::default();
         match self {
@@ -370,7 +372,7 @@ impl KvRequest {
 }
 
 impl<B: ByteString> KvRequest<B> {
-    /// The one key that it is about. None: a scan or a transaction.
+    /// Returns the key of a single-key request, or `None` for a scan or a transaction.
     pub fn key(&self) -> Option<&B> {
         match self {
             KvRequest::Put { key, .. }
@@ -381,10 +383,11 @@ impl<B: ByteString> KvRequest<B> {
         }
     }
 
-    /// Reads canonical bytes; keys and values share their buffer.
+    /// Decodes a request without copying its keys and values.
     ///
     /// # Errors
-    /// An unknown tag, truncated or left-over bytes, a key, bound, limit or number of steps out of range.
+    /// The input has an unknown tag, is truncated, has trailing bytes, or exceeds a limit on keys, scans or
+    /// transactions.
     pub fn decode(bytes: B) -> Result<Self, DecodeError> {
         let mut reader = Reader::new(bytes);
         let request = match reader.u8("key-value request")? {
