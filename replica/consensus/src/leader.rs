@@ -144,7 +144,7 @@ impl Replica {
 
     pub(crate) fn propose(&mut self, now: Moment, body: Bytes, wall: LogTime, out: &mut Effects) -> Result<(), Reject> {
         if !self.can_propose() {
-            return Err(Reject::NotReady);
+            return Err(Reject::NotNow);
         }
         out.proposed = Some(self.extend(now, body, wall, None, out));
         Ok(())
@@ -215,7 +215,7 @@ impl Replica {
         let (current, first_unsynced, is_voter) =
             (self.view, self.first_unsynced(), self.config().voter(from).is_some());
         let Role::Leader(leader) = &mut self.role else {
-            return Err(Reject::WrongLeader { view, from: self.me });
+            return Err(Reject::NotItsLeader { view, from: self.me });
         };
         if view != current {
             return Err(Reject::StaleView { received: view, current });

@@ -249,7 +249,7 @@ impl Replica {
         let ready = self.can_change();
         inject!(planted!("change-before-no-op"), ready = matches!(self.role, Role::Leader(_)));
         if !ready {
-            return Err(Reject::NotReady);
+            return Err(Reject::NotNow);
         }
         self.check_change(now, &change, expected, suspects).map_err(Reject::Change)?;
         out.proposed = Some(self.extend(now, encode_body(&[]), self.chain.log_time(), Some(change), out));

@@ -213,7 +213,7 @@ impl Replica {
             if ahead || self.recovery_target.is_some() {
                 self.fetch_higher_chain(now, from, rank, out);
             }
-            return Err(if unknown { Reject::UnknownSlot { slot: view.leader } } else { Reject::NotAVoter });
+            return Err(if unknown { Reject::UnknownSlot { slot: view.leader } } else { Reject::NoVoter });
         }
         if view < self.view {
             return Err(Reject::StaleView { received: view, current: self.view });
