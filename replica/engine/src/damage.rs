@@ -1,18 +1,20 @@
-//! A file that does not hold what was written. Each is told to the host, also one that is made good at once: a disk that has damaged one
-//! block is likely to damage more (Bairavasundaram et al., "An Analysis of Data Corruption in the Storage Stack", 2008).
-//! Not here: finding and repairing it, which is for whoever keeps the file.
+//! Reports of damaged files.
+//!
+//! Every damaged file is reported to the host, even if it is repaired at once, because a disk that has corrupted one
+//! block is likely to corrupt more (Bairavasundaram et al., "An Analysis of Data Corruption in the Storage Stack",
+//! 2008). The owner of each file detects and repairs the damage.
 
 use std::{fmt, io};
 
-/// Stands for the segments of the log where it is not known which are missing.
+/// The file name that stands for the log if it is not known which segments are missing.
 pub const LOG: &str = "wal-*.log";
 
-/// What was found.
+/// A file that is missing, unreadable or corrupt.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Damage {
-    /// The name in the data directory, or [`LOG`].
+    /// The file's name in the data directory, or [`LOG`].
     pub file: String,
-    /// What is wrong with it.
+    /// A description of the damage.
     pub why: String,
 }
 
@@ -25,6 +27,8 @@ impl Damage {
         Damage::new(file, "it is missing")
     }
 
+    /// The damage that a failed read indicates.
+    // RENAME: unreadable
     pub(crate) fn unread(file: &str, error: &io::Error) -> Self {
         match error.kind() {
             io::ErrorKind::NotFound => Damage::missing(file),

@@ -1,53 +1,76 @@
-//! One replica, synchronous: step, persist, send, apply. What the release runs is what the simulator runs.
+//! One replica as a deterministic state machine, without threads, sockets or a clock.
 //!
-//! The engine owns the rules (`lockstep-consensus`), the log (`lockstep-wal`) and the state (`lockstep-machine`), and keeps
-//! the order between them, which is where implementations of consensus go wrong: a message that promises something
-//! leaves only after the sync that it depends on. It has no threads, no sockets and no clock. Its host
+//! The [`Engine`] combines the consensus core (`lockstep-consensus`), the write-ahead log (`lockstep-wal`) and the
+//! replicated state (`lockstep-machine`). It enforces the ordering between them. Above all, a vote or an
+//! acknowledgement is sent only after the record that it depends on is durable. The replica binary and the simulator
+//! run this same code and differ only in the host around it.
 //!
-//! 1. hands in what happened, with the time: [`Engine::handle`] with an [`Event`];
-//! 2. asks what to do: [`Engine::poll`] gives an [`Output`];
-//! 3. commits the batch in it with the log's `Writer`, and says so with [`Event::Written`]; then makes the cut, if there is one;
-//! 4. runs [`Output::jobs`] beside that, one after the other, and brings back [`Event::Job`];
-//! 5. comes back at [`Output::wake_at`] at the latest.
+//! # The host's loop
 //!
-//! | module | what it does |
+//! 1. Pass each [`Event`] to [`Engine::handle`], together with the current time.
+//! 2. Call [`Engine::poll`], which returns an [`Output`]. Send its messages and replies.
+//! 3. Commit [`Output::write`] with the log's `Writer` and report [`Event::Written`]. Then carry out [`Output::cut`].
+//! 4. Run [`Output::jobs`] in order on another thread and report each result as [`Event::Job`].
+//! 5. Poll again at [`Output::wake_at`] at the latest.
+//!
+//! Group commit needs no timer. Records and commands accumulate while one batch is being synced, and the next batch
+//! takes all of them.
+//!
+//! # Structure
+//!
+//! The [`engine`] module routes events to components and steps consensus through the [`consensus`] interface. A
+//! component owns its state and receives read-only access to whatever else it needs. It appends messages, jobs and
+//! replies to an outbox, and it returns anything that it needs from consensus or from another component. Only the
+//! engine acts on those return values.
+//!
+//! | Component | Responsibility |
 //! |---|---|
-//! | [`identity`] | who this data directory is: minted once, with its genesis and its number of starts |
-//! | [`engine`] | the loop above: batches, the order of effects, apply |
-//! | [`log`] | blocks and promises as records; bodies from memory or from the disk |
-//! | [`requests`] | client requests from arrival to answer: proposed here, or forwarded to the leader |
-//! | [`snapshots`] | taking, agreeing on, serving and fetching snapshots; cutting the log below them |
-//! | [`divergence`] | comparing what was executed; fencing and rebuilding a state that a quorum is against |
-//! | [`scrubbing`] | reading again what nobody reads, to find what has rotted |
-//! | [`damage`] | what the host is told of a file that does not hold what was written |
-//! | [`status`] | what a replica says of itself |
-//! | [`witness`] | what replicas remember of each other, so that one that forgot is found out |
-//! | [`message`] | what replicas say to each other beyond the rules: forwarded requests, reads |
+//! | `requests` | Tracks client requests from arrival to reply: proposing, forwarding, reads |
+//! | [`snapshots`] | Takes, agrees on, serves and fetches snapshots, and decides how far to compact the log |
+//! | [`divergence`] | Compares execution digests, then fences and rebuilds a state that differs from a quorum's |
+//! | [`scrubbing`] | Rereads idle files to find latent corruption |
+//! | [`rollback`] | Detects replicas whose disks lost data that was reported as durable |
+//! | `recovery` | Completes log recovery once the lost blocks have been fetched again |
+//! | [`jobs`] | Performs slow disk work for the other components, off the consensus thread |
 //!
-//! Group commit needs no timer: while one batch is being synced, records and commands gather, and the next batch takes all
-//! of them.
+//! The remaining modules define the data that crosses the engine's boundary ([`client`], [`message`], [`output`],
+//! [`status`], [`damage`]) and the files in the data directory ([`identity`], [`log`], [`snapshot_files`], [`fence`],
+//! [`sealed`]).
 
+pub mod client;
+pub mod consensus;
 pub mod damage;
 pub mod divergence;
 pub mod engine;
+pub mod fence;
 pub mod identity;
+pub mod jobs;
 pub mod log;
 pub mod message;
-pub mod requests;
+pub mod output;
+mod planted;
+mod recovery;
+mod requests;
+pub mod rollback;
 pub mod scrubbing;
 pub mod sealed;
+pub mod snapshot_files;
 pub mod snapshots;
 pub mod status;
-pub mod witness;
 
+pub use client::{Answer, Operation, Refusal, Token};
 pub use damage::Damage;
 pub use divergence::{Cause, DivergenceCounters, DivergenceStatus, StateDoubt};
-pub use engine::{Engine, EngineOptions, Event, Outgoing, Output, Portions, RejectedMessage, StartError};
+pub use engine::{Engine, EngineOptions, Event, Portions, StartError};
 pub use identity::{Identity, IdentityError};
+pub use jobs::{Job, JobDone};
 pub use message::{ForwardResult, PeerMessage};
-pub use requests::{Answer, Operation, Refusal, Token};
+pub use output::{AppliedBlock, Outgoing, Output, RejectedMessage};
+pub use rollback::{Amnesia, Claim};
 pub use scrubbing::ScrubbingCounters;
-pub use snapshots::job::{Job, JobDone, SnapshotError};
+pub use snapshot_files::SnapshotError;
 pub use snapshots::{SnapshotCounters, SnapshotOptions, SnapshotStatus};
 pub use status::{MemberStatus, MembershipStatus, Progress, Status};
-pub use witness::{Amnesia, Claim};
+
+// TEMPORARY ALIAS
+pub use rollback as witness;

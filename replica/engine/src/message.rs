@@ -1,4 +1,4 @@
-//! What replicas say to each other: the rules' messages, and what carries clients' requests to the leader.
+//! The messages between replicas: those of consensus, and those of the engine's components.
 
 use std::fmt;
 
@@ -6,97 +6,108 @@ use bytes::Bytes;
 use lockstep_consensus::Message;
 use lockstep_types::{Digest, Height, Outcome, ReplicaId, SnapshotRef};
 
-use crate::witness::Remembered;
+use crate::rollback::Remembered;
+
+/// The maximum number of digests in one message, which amounts to 32 KiB.
+pub const DIGESTS_MAX: usize = 1024;
 
 /// A message between two replicas.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum PeerMessage {
-    /// A message of the rules.
+    /// A consensus message.
     Consensus(Message),
     /// A client's command, for the leader to propose.
     Forward {
-        /// Chosen by the sender; the same for a repeated attempt.
+        /// The sender's id for the command. A retry uses the same id.
         id: u64,
-        /// Canonical bytes.
+        /// The command in its canonical encoding.
         command: Bytes,
     },
-    /// The answer to a [`PeerMessage::Forward`].
+    /// The reply to a [`PeerMessage::Forward`].
     ForwardReply {
-        /// As forwarded.
+        /// The id of the forwarded command.
         id: u64,
-        /// What became of it.
+        /// The result.
         result: ForwardResult,
     },
-    /// From which height on may reads that arrived before this be answered?
+    /// Requests a read index: the height that must be applied before reads that arrived earlier can be answered.
     ReadIndex {
-        /// Chosen by the sender.
+        /// The sender's id for the request.
         id: u64,
     },
-    /// The answer to a [`PeerMessage::ReadIndex`].
+    /// The reply to a [`PeerMessage::ReadIndex`].
     ReadIndexReply {
-        /// As asked.
+        /// The id of the request.
         id: u64,
-        /// None: the receiver does not lead.
+        /// The read index. `None` if the sender is not the leader or is fenced.
         height: Option<Height>,
     },
-    /// What the sender remembers of replicas, the receiver among them.
+    /// The sender's rollback detection records, including those of itself and of the receiver.
+    // RENAME: PeerRecords
     Remembered(Vec<(ReplicaId, Remembered)>),
-    /// The snapshots on the sender's disk.
+    /// Announces the intact snapshots on the sender's disk.
     Snapshots {
-        /// Oldest first, a few.
+        /// The snapshots, oldest first.
         kept: Vec<SnapshotRef>,
-        /// The sender wants to know the receiver's.
+        /// The sender wants the receiver's announcement in return.
+        // RENAME: wants_reply
         asks: bool,
-        /// The sender has no state, and no quorum named a snapshot that it could have instead.
+        /// The sender needs a new snapshot to be taken, because it has no state and finds none to fetch, or because it
+        /// has damaged files to replace.
+        // RENAME: wants_snapshot
         lacks: bool,
     },
-    /// Send this part of a snapshot.
+    /// Requests a manifest or a chunk.
     FetchChunk {
-        /// Digest of the manifest or chunk.
+        /// The digest of the manifest or the chunk.
         digest: Digest,
     },
-    /// The answer to a [`PeerMessage::FetchChunk`].
+    /// The reply to a [`PeerMessage::FetchChunk`].
     Chunk {
-        /// As asked.
+        /// The requested digest.
         digest: Digest,
-        /// None: the sender does not have it.
+        /// The manifest or the chunk. `None` if the sender cannot serve it.
         bytes: Option<Bytes>,
     },
     /// The sender's rolling execution digests at consecutive heights.
     Digests {
-        /// Counts up whenever the sender's state is built anew: what it said in an earlier round counts no more.
+        /// The sender's generation. It increases whenever the sender's state is rebuilt, which invalidates its earlier
+        /// digests.
+        // RENAME: generation
         round: u64,
-        /// The height of the first one.
+        /// The height of the first digest. Zero means that the sender has no state to compare.
         first: Height,
-        /// At most [`DIGESTS_MAX`](crate::divergence::DIGESTS_MAX).
+        /// At most [`DIGESTS_MAX`] digests.
         digests: Vec<Digest>,
-        /// The sender has those of the receiver up to this height, in this round of the receiver's.
+        /// Acknowledges the receiver's digests: the receiver's generation, and the height up to which the sender has
+        /// them.
+        // RENAME: acknowledged
         have: (u64, Height),
     },
-    /// What did this block write?
+    /// Requests the writes of a block, to find the key on which two executions differ.
     FetchWrites {
-        /// The block.
+        /// The block's height.
         height: Height,
     },
-    /// The answer to a [`PeerMessage::FetchWrites`].
+    /// The reply to a [`PeerMessage::FetchWrites`].
     Writes {
-        /// As asked.
+        /// The block's height.
         height: Height,
-        /// The first of its writes, in canonical bytes. None: the sender does not remember.
+        /// A prefix of the block's canonically encoded writes. `None` if they are not available.
         writes: Option<Bytes>,
     },
 }
 
-/// What became of a forwarded command.
+/// The result of a forwarded command.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ForwardResult {
-    /// It was committed and applied.
+    /// The command was committed and applied.
     Outcome(Outcome),
-    /// The receiver does not lead; it proposed nothing for this attempt.
+    /// This attempt will never commit, because its receiver is not the leader or its block was replaced.
     NotLeader,
-    /// It was proposed, and the receiver does not know what became of it.
+    /// The command was proposed, but its outcome is unknown.
     Unknown,
-    /// The receiver's queues are full; it proposed nothing for this attempt.
+    /// This attempt was not proposed, because the leader's queue is full.
     Overloaded,
 }
 
@@ -114,25 +125,29 @@ impl fmt::Display for PeerMessage {
                 write!(f, "ReadIndexReply id={id} height={height}")
             }
             PeerMessage::ReadIndexReply { id, height: None } => write!(f, "ReadIndexReply id={id} not leader"),
-            PeerMessage::Remembered(all) => {
-                write!(f, "Remembered")?;
-                all.iter().try_for_each(|(replica, known)| write!(f, " {replica} {}", known.heard))
+            PeerMessage::Remembered(records) => {
+                write!(f, "PeerRecords")?;
+                records.iter().try_for_each(|(replica, record)| write!(f, " {replica} {}", record.heard))
             }
-            PeerMessage::Snapshots { kept, asks, lacks } => {
+            PeerMessage::Snapshots { kept, asks: wants_reply, lacks: wants_snapshot } => {
                 write!(f, "Snapshots")?;
                 kept.iter().try_for_each(|snapshot| write!(f, " {}", snapshot.block))?;
-                f.write_str(if *asks { " asks" } else { "" })?;
-                f.write_str(if *lacks { " lacks one" } else { "" })
+                f.write_str(if *wants_reply { " wants-reply" } else { "" })?;
+                f.write_str(if *wants_snapshot { " wants-snapshot" } else { "" })
             }
             PeerMessage::FetchChunk { digest } => write!(f, "FetchChunk {digest}"),
             PeerMessage::Chunk { digest, bytes: Some(bytes) } => write!(f, "Chunk {digest} {}B", bytes.len()),
             PeerMessage::Chunk { digest, bytes: None } => write!(f, "Chunk {digest} missing"),
-            PeerMessage::Digests { round, first, digests, have: (of, upto) } => {
-                write!(f, "Digests round={round} {first}+{} has {upto} of round {of}", digests.len())
+            PeerMessage::Digests { round: generation, first, digests, have: (ack_generation, ack_height) } => {
+                write!(
+                    f,
+                    "Digests gen={generation} {first}+{} ack={ack_height} ack_gen={ack_generation}",
+                    digests.len()
+                )
             }
             PeerMessage::FetchWrites { height } => write!(f, "FetchWrites {height}"),
             PeerMessage::Writes { height, writes: Some(writes) } => write!(f, "Writes {height} {}B", writes.len()),
-            PeerMessage::Writes { height, writes: None } => write!(f, "Writes {height} forgotten"),
+            PeerMessage::Writes { height, writes: None } => write!(f, "Writes {height} unavailable"),
         }
     }
 }

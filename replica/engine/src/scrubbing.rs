@@ -1,316 +1,259 @@
-//! Reads again, slowly, what is on the disk and nobody reads: full segments of the log, and snapshots. Sectors rot without a word
-//! (Bairavasundaram et al., "An Analysis of Latent Sector Errors in Disk Drives", 2007), and are best found while the others still have
-//! what they held.
+//! Finds latent corruption by slowly rereading files that are otherwise idle.
 //!
-//! A manifest is written anew at once. What else has rotted goes with the next snapshots: they hold its chunks anew, and let the log below
-//! them go. So the leader is asked for some, which it needs where nobody writes. A restart would mend the log as well, but who lacks
-//! something votes for nobody, and two that restarted at once could take the quorum. Not here: the segment that is being written, what
-//! stands beside the records of the log, and the other small files: each start checks those.
+//! Disk sectors can fail silently (Bairavasundaram et al., "An Analysis of Latent Sector Errors in Disk Drives", 2007).
+//! It is best to find out while other replicas still have the data. Each pass reads the full log segments, then the
+//! manifests, then the chunks. It does not cover the active segment, the log's metadata or the small files, which every
+//! startup checks.
+//!
+//! A damaged manifest is rewritten at once from memory. Any other damage is repaired by new snapshots: they rewrite the
+//! damaged chunks and allow the damaged segments to be compacted. The replica asks the leader for those snapshots,
+//! because an idle service takes none. A restart would also repair the log, but a recovering replica does not vote, so
+//! two simultaneous restarts could cost the quorum.
 
 use std::collections::BTreeMap;
 
 use lockstep_consensus::Moment;
-use lockstep_types::{Digest, Height};
-use lockstep_wal::{Disk, OpenError, SegmentCheck, WalId, segment_file};
+use lockstep_types::Height;
+use lockstep_wal::{Disk, SegmentCheck, segment_file};
 
 use crate::damage::Damage;
-use crate::engine::Engine;
-use crate::log::ReadError;
-use crate::snapshots::job::{Job, SnapshotError, read_from_device, store};
-use crate::snapshots::manifest::chunk_file;
+use crate::jobs::{Check, CheckFailure, CheckTarget, Checked, Job};
+use crate::log::{Log, ReadError};
+use crate::output::{NEVER, Outbox};
+use crate::snapshot_files::SnapshotError;
+use crate::snapshots::Snapshots;
 
-/// Bytes of a segment that are read at once: what else a disk has to do waits no longer.
-const BYTES_AT_ONCE: u64 = 1 << 20;
-/// Bytes read in a second at most, over time.
+/// The average read rate of a pass.
 const BYTES_PER_SECOND: u64 = 4 << 20;
-/// Microseconds after which a file that could not be read is tried once more, before it counts as damaged.
-const AGAIN: u64 = 1_000_000;
-/// Microseconds that a device may fail without a word before what it holds counts as damaged.
-const OUTAGE: u64 = 30_000_000;
-/// Microseconds for which snapshots are asked for that take the place of what has rotted.
-const ASKS: u64 = 60_000_000;
+/// Microseconds before a failed read is repeated. Only a repeated failure counts as damage.
+const RECHECK_DELAY: u64 = 1_000_000;
+/// Microseconds for which a device may fail to read a block before the block counts as damaged.
+const OUTAGE_TIMEOUT: u64 = 30_000_000;
+/// Microseconds for which new snapshots are requested after damage is found.
+const REQUEST_PERIOD: u64 = 60_000_000;
 
-/// A file, in the order in which they are read.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Place {
-    /// A full segment of the log.
-    Segment(u64),
-    /// The manifest of the snapshot of this height.
-    Manifest(Height),
-    /// A chunk of a snapshot.
-    Chunk(Digest),
-}
-
-/// Something to read.
-#[derive(Debug)]
-pub enum Check {
-    /// A full segment of the log, and what was read of it so far.
-    Segment(u64, Option<Box<SegmentCheck>>),
-    /// The manifest of the snapshot of this height: its file, and what that must hold.
-    Manifest(Height, String, Vec<u8>),
-    /// A chunk of a snapshot.
-    Chunk(Digest),
-}
-
-/// What was read, and is sound now.
-#[derive(Debug)]
-pub struct Checked {
-    bytes: u64,
-    /// There is more of the segment.
-    rest: Option<Box<SegmentCheck>>,
-    /// What was wrong with a file that is written anew.
-    mended: Option<Damage>,
-}
-
-/// What turned out to be damaged.
-#[derive(Debug)]
-pub enum Rotten {
-    /// A segment of the log, and what is wrong with it.
-    Segment(u64, String),
-    /// A part of a snapshot.
-    Snapshot(SnapshotError),
-}
-
-impl Check {
-    /// Reads it from the device, or says what is wrong with it.
-    pub(crate) fn run(self, disk: &impl Disk, id: &WalId) -> (Place, Result<Checked, Rotten>) {
-        match self {
-            Check::Segment(segment, begun) => {
-                let checked = check_segment(disk, id, segment, begun).map_err(|error| match error {
-                    OpenError::Faulty { offset, fault, .. } => format!("at byte {offset}: {fault}"),
-                    error => error.to_string(),
-                });
-                (Place::Segment(segment), checked.map_err(|why| Rotten::Segment(segment, why)))
-            }
-            Check::Manifest(height, file, bytes) => {
-                (Place::Manifest(height), keep_as_written(disk, &file, &bytes).map_err(Rotten::Snapshot))
-            }
-            Check::Chunk(digest) => {
-                let checked = read_from_device(disk, &chunk_file(digest), digest);
-                let checked = checked.map(|bytes| Checked { bytes: bytes.len() as u64, rest: None, mended: None });
-                (Place::Chunk(digest), checked.map_err(Rotten::Snapshot))
-            }
-        }
-    }
-}
-
-fn check_segment(
-    disk: &impl Disk,
-    id: &WalId,
-    segment: u64,
-    begun: Option<Box<SegmentCheck>>,
-) -> Result<Checked, OpenError> {
-    let mut check = begun.map_or_else(|| SegmentCheck::begin(disk, id, segment).map(Box::new), Ok)?;
-    let before = check.bytes();
-    let ended = check.go_on(disk, id, BYTES_AT_ONCE)?;
-    Ok(Checked { bytes: check.bytes() - before, rest: (!ended).then_some(check), mended: None })
-}
-
-/// Reads a small file without which the log has no beginning, and writes it anew if it holds anything else.
-fn keep_as_written(disk: &impl Disk, file: &str, bytes: &[u8]) -> Result<Checked, SnapshotError> {
-    let mended = match disk.drop_cache(file).and_then(|()| disk.read(file)) {
-        Ok(read) => (read != bytes).then(|| Damage::new(file, "it does not hold what was written")),
-        Err(error) => Some(Damage::unread(file, &error)),
-    };
-    if mended.is_some() {
-        store(disk, file, bytes)?;
-    }
-    Ok(Checked { bytes: bytes.len() as u64, rest: None, mended })
-}
-
-/// Counters since the start.
+/// Scrubbing counters since startup.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ScrubbingCounters {
-    /// Files read to their end.
+    /// The number of files that were read completely.
     pub checked: u64,
-    /// Files found damaged.
+    /// The number of files that were found damaged.
     pub damaged: u64,
 }
 
-/// How far it is.
+/// The progress of scrubbing, and the log damage that is known.
 #[derive(Debug)]
-pub(crate) struct Scrubbing {
+pub(crate) struct Scrubber {
     /// Microseconds between two passes.
     pause: u64,
-    /// When it goes on; none: something is being read.
+    /// The time of the next check. `None` while a check is running.
     next_at: Option<Moment>,
-    /// The last file of this pass that was read.
-    last: Option<Place>,
-    /// Segments from this one on are left to the next pass.
-    end: u64,
-    begun: Option<Box<SegmentCheck>>,
-    /// It could not be read, once.
-    doubted: Option<Place>,
-    /// Blocks that peers asked for and that cannot be read, and since when.
-    pub doubted_blocks: BTreeMap<Height, Moment>,
-    /// Damaged segments, and what is wrong with them.
-    damaged: BTreeMap<u64, String>,
-    asks_until: Moment,
-    pub counters: ScrubbingCounters,
+    /// The last file that this pass has finished.
+    last: Option<CheckTarget>,
+    /// The first segment that is left to the next pass. Without this bound, a busy log would keep a pass from ending.
+    segments_end: u64,
+    /// The progress in a partly read segment.
+    progress: Option<Box<SegmentCheck>>,
+    /// The file whose check has failed once.
+    suspect: Option<CheckTarget>,
+    /// Blocks that could not be read for a peer, with the time of the first failure.
+    unreadable_blocks: BTreeMap<Height, Moment>,
+    /// Damaged segments, with a description of the damage.
+    damaged_segments: BTreeMap<u64, String>,
+    request_until: Moment,
+    counters: ScrubbingCounters,
 }
 
-impl Scrubbing {
+impl Scrubber {
     pub fn new(now: Moment, pause: u64) -> Self {
-        Scrubbing {
+        Scrubber {
             pause,
             next_at: Some(now.plus(pause)),
             last: None,
-            end: 0,
-            begun: None,
-            doubted: None,
-            doubted_blocks: BTreeMap::new(),
-            damaged: BTreeMap::new(),
-            // For what the start has found.
-            asks_until: now.plus(ASKS),
+            segments_end: 0,
+            progress: None,
+            suspect: None,
+            unreadable_blocks: BTreeMap::new(),
+            damaged_segments: BTreeMap::new(),
+            // Startup may have found damage.
+            request_until: now.plus(REQUEST_PERIOD),
             counters: ScrubbingCounters::default(),
         }
     }
 
-    /// Something has rotted: from now on snapshots are asked for that take its place.
-    pub fn ask(&mut self, now: Moment) {
-        self.asks_until = now.plus(ASKS);
-    }
-
     pub fn deadline(&self) -> Moment {
-        self.next_at.unwrap_or(Moment::from_micros(u64::MAX))
+        self.next_at.unwrap_or(NEVER)
     }
 
-    /// A damaged segment of the log, which begins with the `first` one, and what is wrong with it.
-    fn damaged_from(&self, first: u64) -> Option<(&u64, &String)> {
-        self.damaged.range(first..).next()
+    pub fn counters(&self) -> ScrubbingCounters {
+        self.counters
     }
 
-    /// The same in words.
-    pub fn trouble(&self, first: u64) -> Option<String> {
-        let (segment, why) = self.damaged_from(first)?;
-        Some(format!(
-            "{} has rotted on the disk, {why}; the next snapshots take its place, and are asked for",
-            segment_file(*segment)
-        ))
-    }
-}
-
-impl<D: Disk> Engine<D> {
-    /// Has the next file read, or the next part of one, if it is time.
-    pub(crate) fn drive_scrubbing(&mut self, now: Moment) {
-        if now < self.scrubbing.deadline() {
+    /// Starts the next check if it is due.
+    pub fn poll(&mut self, now: Moment, log: &Log<impl Disk>, snapshots: &Snapshots, out: &mut Outbox) {
+        if now < self.deadline() {
             return;
         }
-        match self.next_check() {
-            Some(check) => {
-                self.scrubbing.next_at = None;
-                self.out.jobs.push(Job::Check(self.log.id(), Box::new(check)));
-            }
-            None => {
-                self.scrubbing.last = None;
-                self.scrubbing.next_at = Some(now.plus(self.scrubbing.pause));
-                // What is known to be damaged by now is asked for once more.
-                self.scrubbing.ask(now);
-            }
+        if let Some(check) = self.next_check(log, snapshots) {
+            self.next_at = None;
+            out.start_job(Job::Check(log.id(), Box::new(check)));
+        } else {
+            self.last = None;
+            self.next_at = Some(now.plus(self.pause));
+            // Damage that is still unrepaired gets another chance after every pass.
+            self.request_snapshots(now);
         }
     }
 
-    fn next_check(&mut self) -> Option<Check> {
-        let begun = self.scrubbing.begun.take();
-        let full = self.log.full_segments();
-        if self.scrubbing.last.is_none() && begun.is_none() {
-            self.scrubbing.end = full.end;
+    /// Returns the next check of this pass, or `None` if the pass is complete.
+    fn next_check(&mut self, log: &Log<impl Disk>, snapshots: &Snapshots) -> Option<Check> {
+        let (progress, full) = (self.progress.take(), log.full_segments());
+        if self.last.is_none() && progress.is_none() {
+            self.segments_end = full.end;
         }
-        let (least, manifest, chunk) = match self.scrubbing.last {
+        let (next_segment, manifests_above, chunks_above) = match self.last {
             None => (0, Some(Height::ZERO), None),
-            Some(Place::Segment(segment)) => (segment + 1, Some(Height::ZERO), None),
-            Some(Place::Manifest(height)) => (u64::MAX, Some(height), None),
-            Some(Place::Chunk(chunk)) => (u64::MAX, None, Some(chunk)),
+            Some(CheckTarget::Segment(segment)) => (segment + 1, Some(Height::ZERO), None),
+            Some(CheckTarget::Manifest(height)) => (u64::MAX, Some(height), None),
+            Some(CheckTarget::Chunk(chunk)) => (u64::MAX, None, Some(chunk)),
         };
-        let segment = least.max(full.start);
-        if segment < self.scrubbing.end {
-            // The one that was begun may be gone.
-            return Some(Check::Segment(segment, begun.filter(|begun| begun.segment() == segment)));
+        let segment = next_segment.max(full.start);
+        if segment < self.segments_end {
+            // The partly read segment may have been compacted in the meantime.
+            return Some(Check::Segment { segment, progress: progress.filter(|check| check.segment() == segment) });
         }
-        let manifest = manifest.and_then(|height| self.snapshots.manifest_above(height));
-        let manifest = manifest.map(|(height, file, bytes)| Check::Manifest(height, file, bytes));
-        manifest.or_else(|| self.snapshots.chunk_after(chunk).map(Check::Chunk))
+        // Checking a manifest can rewrite it, which must not undo its removal by a sweep.
+        let manifests_above = manifests_above.filter(|_| snapshots.is_clean());
+        match manifests_above.and_then(|height| snapshots.catalog().manifest_above(height)) {
+            Some((file, manifest)) => {
+                Some(Check::Manifest { height: manifest.block.height, file, expected: manifest.to_file() })
+            }
+            None => snapshots.catalog().chunk_above(chunks_above).map(Check::Chunk),
+        }
     }
 
-    /// Something was read. Its file may have gone meanwhile, as it does when it is needed no more.
-    pub(crate) fn on_checked(&mut self, now: Moment, place: Place, checked: Result<Checked, Rotten>) {
-        let scrubbing = &mut self.scrubbing;
-        let bytes = checked.as_ref().map_or(0, |checked| checked.bytes);
-        scrubbing.next_at = Some(now.plus(bytes * 1_000_000 / BYTES_PER_SECOND));
-        let rotten = match checked {
-            Ok(Checked { rest: Some(rest), .. }) => {
-                scrubbing.begun = Some(rest);
-                return;
+    /// Handles the result of a check. Returns confirmed damage to a snapshot, for the snapshot component to record.
+    #[must_use]
+    pub fn on_checked(
+        &mut self,
+        now: Moment,
+        target: CheckTarget,
+        result: Result<Checked, CheckFailure>,
+        log: &Log<impl Disk>,
+        snapshots: &Snapshots,
+        out: &mut Outbox,
+    ) -> Option<SnapshotError> {
+        let failure = match result {
+            Ok(checked) => {
+                self.on_check_passed(now, target, checked, out);
+                return None;
             }
-            Ok(Checked { rest: None, mended, .. }) => {
-                self.out.damage.extend(mended);
-                scrubbing.last = Some(place);
-                scrubbing.doubted = None;
-                scrubbing.counters.checked += 1;
-                return;
-            }
-            Err(rotten) => rotten,
+            Err(failure) => failure,
         };
-        let is_needed = match place {
-            Place::Segment(segment) => segment >= self.log.full_segments().start,
-            Place::Manifest(height) => self.snapshots.keeps(height),
-            Place::Chunk(chunk) => self.snapshots.holds(chunk),
+        // The check also fails if the file was removed in the meantime.
+        let is_needed = match target {
+            CheckTarget::Segment(segment) => segment >= log.full_segments().start,
+            CheckTarget::Manifest(height) => snapshots.catalog().has_height(height),
+            CheckTarget::Chunk(chunk) => snapshots.catalog().has_intact_chunk(chunk),
         };
-        if is_needed && scrubbing.doubted.replace(place) != Some(place) {
-            scrubbing.next_at = Some(now.plus(AGAIN));
-            return;
+        if is_needed && self.suspect.replace(target) != Some(target) {
+            self.next_at = Some(now.plus(RECHECK_DELAY));
+            return None;
         }
-        scrubbing.last = Some(place);
+        (self.last, self.next_at) = (Some(target), Some(now));
         if !is_needed {
-            return;
+            return None;
         }
-        scrubbing.counters.damaged += 1;
-        scrubbing.ask(now);
-        match rotten {
-            Rotten::Segment(segment, why) => _ = self.note_rotten_segment(segment, why),
-            Rotten::Snapshot(error) => self.snapshots.note_damage(&error),
+        self.counters.damaged += 1;
+        self.request_snapshots(now);
+        match failure {
+            CheckFailure::Segment(segment, why) => {
+                self.record_damaged_segment(segment, why, out);
+                None
+            }
+            CheckFailure::Snapshot(error) => Some(error),
         }
     }
 
-    /// Returns whether that is news.
-    fn note_rotten_segment(&mut self, segment: u64, why: String) -> bool {
+    fn on_check_passed(&mut self, now: Moment, target: CheckTarget, checked: Checked, out: &mut Outbox) {
+        self.next_at = Some(now.plus(checked.bytes * 1_000_000 / BYTES_PER_SECOND));
+        self.progress = checked.progress;
+        if self.progress.is_none() {
+            out.report_damage(checked.repaired);
+            self.last = Some(target);
+            self.suspect = None;
+            self.counters.checked += 1;
+        }
+    }
+
+    /// Records that a block could not be read for a peer. Returns true once the failure has lasted long enough to count
+    /// as damage.
+    #[must_use]
+    pub fn on_unreadable_block(
+        &mut self,
+        now: Moment,
+        height: Height,
+        error: &ReadError,
+        log: &Log<impl Disk>,
+        out: &mut Outbox,
+    ) -> bool {
+        let since = *self.unreadable_blocks.entry(height).or_insert(now);
+        let timeout = match error {
+            // The whole device may be failing temporarily.
+            ReadError::Wal(lockstep_wal::ReadError::Io(failure)) if failure.is_unreadable() => OUTAGE_TIMEOUT,
+            // Other I/O errors say nothing about the stored data.
+            ReadError::Wal(lockstep_wal::ReadError::Io(_)) => return false,
+            ReadError::Wal(lockstep_wal::ReadError::Damaged { .. }) | ReadError::Block { .. } => RECHECK_DELAY,
+        };
+        if now.since(since) < timeout {
+            return false;
+        }
+        let segment = log.segment_of(height).expect("a block that was read from the disk has a segment");
+        if self.record_damaged_segment(segment, error.to_string(), out) {
+            self.counters.damaged += 1;
+        }
+        self.request_snapshots(now);
+        true
+    }
+
+    /// Clears an earlier read failure of this block.
+    pub fn on_block_read(&mut self, height: Height) {
+        self.unreadable_blocks.remove(&height);
+    }
+
+    /// Clears the read failures of all blocks up to `base`.
+    pub fn on_log_compacted(&mut self, base: Height) {
+        self.unreadable_blocks = self.unreadable_blocks.split_off(&base.next());
+    }
+
+    /// Records a damaged segment and reports it once. Returns whether it is new.
+    fn record_damaged_segment(&mut self, segment: u64, why: String, out: &mut Outbox) -> bool {
         let damage = Damage::new(segment_file(segment), &why);
-        let is_new = self.scrubbing.damaged.insert(segment, why).is_none();
-        self.out.damage.extend(is_new.then_some(damage));
+        let is_new = self.damaged_segments.insert(segment, why).is_none();
+        out.report_damage(is_new.then_some(damage));
         is_new
     }
 
-    /// A block that a peer asked for cannot be read. If that is so a while later as well, and there is a snapshot to offer in its place, the
-    /// log up to that goes.
-    pub(crate) fn on_rotten_block(&mut self, now: Moment, height: Height, error: &ReadError) {
-        let since = *self.scrubbing.doubted_blocks.entry(height).or_insert(now);
-        let patience = match error {
-            // The device may fail as a whole, for a while.
-            ReadError::Wal(lockstep_wal::ReadError::Io(failure)) if failure.is_unreadable() => OUTAGE,
-            ReadError::Wal(lockstep_wal::ReadError::Io(_)) => return,
-            ReadError::Wal(lockstep_wal::ReadError::Damaged { .. }) | ReadError::Block { .. } => AGAIN,
-        };
-        if now.since(since) < patience {
-            return;
-        }
-        let segment = self.log.segment_of(height).expect("a block that is not written is in memory");
-        if self.note_rotten_segment(segment, error.to_string()) {
-            self.scrubbing.counters.damaged += 1;
-        }
-        self.scrubbing.ask(now);
-        if let Some(snapshot) = self.core.offered()
-            && snapshot.block.height >= height
-            && !self.divergence.is_halted()
-        {
-            self.forget_log(now, snapshot.block.height);
-        }
+    /// Starts a period in which known damage causes requests for new snapshots.
+    pub fn request_snapshots(&mut self, now: Moment) {
+        self.request_until = now.plus(REQUEST_PERIOD);
     }
 
-    /// Whether snapshots are wanted that take the place of something that has rotted.
-    pub(crate) fn wants_snapshots(&self, now: Moment) -> bool {
-        let first = self.log.full_segments().start;
-        let rotten = self.scrubbing.damaged_from(first).is_some() || self.snapshots.has_damaged();
-        // A fenced state gives no snapshots, and lets no log go.
-        now < self.scrubbing.asks_until && rotten && !self.divergence.is_halted() && !self.waits_for_state()
+    /// Returns whether to request snapshots to replace damaged files.
+    pub fn wants_snapshots(&self, now: Moment, log: &Log<impl Disk>, snapshots: &Snapshots) -> bool {
+        now < self.request_until && (self.first_damaged_segment(log).is_some() || snapshots.catalog().has_damage())
+    }
+
+    /// Describes the first damaged segment that is still part of the log.
+    pub fn describe_log_damage(&self, log: &Log<impl Disk>) -> Option<String> {
+        let (segment, why) = self.first_damaged_segment(log)?;
+        Some(format!(
+            "{} is corrupt on the disk, {why}; new snapshots are requested to replace it",
+            segment_file(*segment)
+        ))
+    }
+
+    fn first_damaged_segment(&self, log: &Log<impl Disk>) -> Option<(&u64, &String)> {
+        self.damaged_segments.range(log.full_segments().start..).next()
     }
 }

@@ -1,251 +1,111 @@
-//! What a replica says of itself.
+//! The status that a replica reports about itself.
 
-use lockstep_consensus::{Moment, RoleName, Standing};
+use lockstep_consensus::{RoleName, Standing};
 use lockstep_types::{Configuration, Digest, Epoch, Height, NotReadyCode, ReplicaId, Slot, View};
-use lockstep_wal::Disk;
 
 use crate::divergence::{DivergenceCounters, DivergenceStatus};
-use crate::engine::Engine;
 use crate::scrubbing::ScrubbingCounters;
 use crate::snapshots::{SnapshotCounters, SnapshotStatus};
 
-/// What a replica is and knows, at one moment.
+/// The status of a replica at one moment. The heights satisfy `applied <= committed <= head`.
 #[derive(Clone, Debug)]
 pub struct Status {
-    /// Its slot.
+    /// The replica's slot.
     pub slot: Slot,
-    /// Its role in the current view.
+    /// The replica's role in the current view.
     pub role: RoleName,
     /// The current view.
     pub view: View,
-    /// The configuration in force.
+    /// The epoch of the newest configuration.
     pub epoch: Epoch,
-    /// The leader, if it was heard recently.
+    /// The leader, if it is this replica or has been heard from recently.
     pub leader: Option<Slot>,
-    /// applied ≤ committed ≤ head.
+    /// The height of the last block in the log.
     pub head: Height,
-    /// What is known to be committed.
+    /// The height of the last block that is known to be committed.
     pub committed: Height,
-    /// What is applied.
+    /// The height of the last applied block.
     pub applied: Height,
     /// The rolling execution digest at `applied`.
     pub digest: Digest,
-    /// The leader's head as last heard; none on the leader.
+    /// The leader's head as last reported. Set only on a follower.
     pub leader_head: Option<Height>,
-    /// Microseconds since the leader was heard; none on the leader.
+    /// Microseconds since the leader's last message. Set only on a follower.
     pub leader_silent_us: Option<u64>,
-    /// All members of the newest configuration.
+    /// The members of the newest configuration.
     pub members: Vec<MemberStatus>,
-    /// Who belongs to the service.
+    /// The committed and the newest configuration.
     pub membership: MembershipStatus,
-    /// What this replica is in it.
+    /// The replica's own membership state.
     pub standing: Standing,
-    /// Why it should get no requests.
+    /// The reason why the replica should not receive requests. `None` if it is ready.
     pub not_ready: Option<String>,
     /// The machine-readable form of `not_ready`. Set exactly when that is.
     pub not_ready_code: Option<NotReadyCode>,
-    /// Client requests that are held.
+    /// The number of pending client requests.
     pub requests: usize,
-    /// Bytes of blocks that wait for the disk.
+    /// The bytes of blocks that wait for a log batch.
     pub queued_bytes: usize,
-    /// Bytes of the log's segments, from the first block that counts to the last.
+    /// The bytes of the log segments that hold blocks above the log base.
     pub log_bytes: u64,
-    /// The state machine and its sessions.
+    /// Statistics of the state machine and its sessions.
     pub machine: lockstep_machine::Stats,
-    /// Snapshots, and where the log begins.
+    /// The snapshots and the log base.
     pub snapshots: SnapshotStatus,
-    /// Whether the state is that of the others; none: no difference was found since the start.
+    /// The current or the most recent divergence. `None` if there has been none since startup.
     pub divergence: Option<DivergenceStatus>,
-    /// Counters of that.
+    /// Divergence counters.
     pub divergences: DivergenceCounters,
 }
 
-/// What is had for nothing, for those who look after every step. The names are those of [`Status`].
+/// The part of the status that is cheap enough to read after every poll.
 #[derive(Clone, Copy, Debug)]
-#[allow(missing_docs, reason = "as there")]
 pub struct Progress {
+    /// The replica's role in the current view.
     pub role: RoleName,
+    /// The current view.
     pub view: View,
+    /// The height of the last block in the log.
     pub head: Height,
+    /// The height of the last block that is known to be committed.
     pub committed: Height,
+    /// The height of the last applied block.
     pub applied: Height,
+    /// The rolling execution digest at `applied`.
     pub digest: Digest,
+    /// Snapshot counters.
     pub snapshots: SnapshotCounters,
+    /// Divergence counters.
     pub divergences: DivergenceCounters,
+    /// Scrubbing counters.
     pub scrubbing: ScrubbingCounters,
 }
 
-/// A member as this replica knows it.
+/// A member as seen by this replica.
 #[derive(Clone, Copy, Debug)]
 pub struct MemberStatus {
-    /// Its slot.
+    /// The member's slot.
     pub slot: Slot,
-    /// Its identity.
+    /// The member's identity.
     pub replica: ReplicaId,
-    /// It votes; else it is a standby.
+    /// True for a voter and false for a standby.
     pub votes: bool,
-    /// On the leader: what it acknowledged.
+    /// The height that the member has acknowledged. Set only on the leader.
     pub acknowledged: Option<Height>,
-    /// On the leader: it answered recently.
+    /// True if this replica is the leader and the member has responded recently.
     pub connected: bool,
 }
 
-/// Who belongs to the service, as this replica knows it.
+/// The membership of the service as seen by this replica.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MembershipStatus {
-    /// The newest configuration known to be committed.
+    /// The newest configuration that is known to be committed.
     pub committed: Configuration,
-    /// The height of the change that brought it.
+    /// The height of the change that produced `committed`.
     pub height: Height,
-    /// Who left with that change is needed no more: pod and volume may go (schedule L5).
+    /// True once the log itself proves that the change is committed. Only then may the pod and the volume of a removed
+    /// member be deleted, because until then a view change may need its vote (counterexample "early-removal").
     pub settled: bool,
-    /// The newest configuration on the own chain.
+    /// The newest configuration on this replica's chain.
     pub newest: Configuration,
-}
-
-impl<D: Disk> Engine<D> {
-    /// What this replica is and knows.
-    pub fn status(&self, now: Moment) -> Status {
-        let Progress { role, view, head, committed, applied, digest, divergences, snapshots: _, scrubbing: _ } =
-            self.progress();
-        let leader_heard = self.core.leader_heard();
-        let (not_ready_code, not_ready) = self.not_ready(now).unzip();
-        Status {
-            slot: self.core.me(),
-            role,
-            view,
-            epoch: self.core.config().epoch(),
-            leader: self.leader(now),
-            head,
-            committed,
-            applied,
-            digest,
-            leader_head: leader_heard.map(|(_, head)| head.height),
-            leader_silent_us: leader_heard.map(|(heard, _)| now.since(heard)),
-            members: self.members(now),
-            membership: self.membership(),
-            standing: self.core.standing(),
-            not_ready,
-            not_ready_code,
-            requests: self.requests.open(),
-            queued_bytes: self.log.queued_bytes(),
-            log_bytes: self.log.bytes(),
-            machine: self.executor.stats(),
-            snapshots: self.snapshot_status(),
-            divergence: self.divergence.status(),
-            divergences,
-        }
-    }
-
-    /// How far it is.
-    pub fn progress(&self) -> Progress {
-        Progress {
-            role: self.core.role(),
-            view: self.core.view(),
-            head: self.core.head().height,
-            committed: self.core.committed().height,
-            applied: self.executor.applied(),
-            digest: self.executor.digest(),
-            snapshots: self.snapshots.counters(),
-            divergences: self.divergence.counters(),
-            scrubbing: self.scrubbing.counters,
-        }
-    }
-
-    /// Whether the state is that of the others; none: no difference was found since the start.
-    pub fn divergence(&self) -> Option<DivergenceStatus> {
-        self.divergence.status()
-    }
-
-    fn snapshot_status(&self) -> SnapshotStatus {
-        let status = self.snapshots.status(self.core.chain().base().height);
-        let trouble = status.trouble.or_else(|| self.scrubbing.trouble(self.log.full_segments().start));
-        SnapshotStatus { trouble, ..status }
-    }
-
-    fn members(&self, now: Moment) -> Vec<MemberStatus> {
-        let config = self.core.config();
-        let status = |(slot, replica)| {
-            let progress = self.core.acknowledged(slot, now);
-            MemberStatus {
-                slot,
-                replica,
-                votes: config.voter(slot).is_some(),
-                acknowledged: progress.map(|(height, _)| height),
-                connected: progress.is_some_and(|(_, connected)| connected),
-            }
-        };
-        config.members().map(status).collect()
-    }
-
-    /// The newest committed and the newest known configuration, and whether the first is settled: changes whenever
-    /// [`Engine::membership`] does.
-    pub fn epochs(&self) -> (Epoch, Epoch, bool) {
-        let membership = self.core.membership();
-        (membership.configuration.epoch(), self.core.config().epoch(), membership.settled)
-    }
-
-    /// Who belongs to the service.
-    pub fn membership(&self) -> MembershipStatus {
-        let membership = self.core.membership();
-        MembershipStatus {
-            committed: membership.configuration.clone(),
-            height: membership.height,
-            settled: membership.settled,
-            newest: self.core.config().clone(),
-        }
-    }
-
-    /// Why this replica should get no requests; none if it should: a voter, caught up within a window, that leads or has
-    /// heard its leader recently (DESIGN §8).
-    fn not_ready(&self, now: Moment) -> Option<(NotReadyCode, String)> {
-        let applied = self.executor.applied();
-        match self.core.standing() {
-            Standing::Voter => {}
-            Standing::Standby => {
-                return Some((NotReadyCode::Standby, "is a standby: it gets every request and has no vote".to_owned()));
-            }
-            Standing::Joining => {
-                return Some((NotReadyCode::Joining, "catches up before it knows its place".to_owned()));
-            }
-            Standing::Removed => {
-                return Some((NotReadyCode::Removed, "was removed from the service and never returns".to_owned()));
-            }
-        }
-        if self.divergence.is_halted() {
-            return self.divergence.status().map(|status| (NotReadyCode::Diverged, status.to_string()));
-        }
-        if self.owes() {
-            let until = match self.core.view().is_nobodys() {
-                true => "a quorum of the others has begun a new view",
-                false => "it has again from the others what it had acknowledged",
-            };
-            return Some((
-                NotReadyCode::RecoveringLog,
-                format!("its log was damaged, and it votes for nobody until {until}"),
-            ));
-        }
-        // It executes what others have on their disks, and looks well; but a write that needs its vote waits.
-        if let Some(waits) = self.core.disk_hangs_for(now) {
-            return Some((
-                NotReadyCode::DiskStalled,
-                format!("its disk has not finished a write for {} s", waits / 1_000_000),
-            ));
-        }
-        if self.core.role() == RoleName::Leader {
-            let proved = self.core.committed().view == self.core.view();
-            return (!proved).then(|| {
-                (
-                    NotReadyCode::ViewStarting,
-                    format!("leads view {}, whose first block is not committed yet", self.core.view()),
-                )
-            });
-        }
-        if self.leader(now).is_none() {
-            return Some((NotReadyCode::NoLeader, "has heard no leader recently".to_owned()));
-        }
-        let head = self.core.leader_heard().map_or(Height::ZERO, |(_, head)| head.height);
-        let lag = head.above(applied);
-        (lag > 2 * self.window).then(|| (NotReadyCode::Lagging, format!("lags {lag} blocks behind the leader")))
-    }
 }

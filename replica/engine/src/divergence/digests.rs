@@ -1,30 +1,33 @@
-//! Rolling execution digests at consecutive heights: once two replicas differ, they differ at every height above.
+//! A window of rolling execution digests at consecutive heights.
+//!
+//! Each digest covers all earlier ones. Once two executions differ, they differ at every later height, so a binary
+//! search finds the first difference.
 
 use std::collections::VecDeque;
 
 use lockstep_types::{Digest, Height};
 
-/// Digests kept: as many blocks may lie between an execution and the comparison.
+/// The number of digests that are kept. Replicas that are further apart than this cannot compare their states.
 const KEPT: usize = 4096;
 
-/// The digests of one replica, the newest [`KEPT`] of one execution.
+/// The newest [`KEPT`] digests of one execution.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Digests {
-    /// The height of the first one.
+pub(super) struct Digests {
+    /// The height of the first digest.
     first: Height,
     list: VecDeque<Digest>,
 }
 
 impl Digests {
-    /// One digest: what an execution begins with.
-    pub fn from(height: Height, digest: Digest) -> Self {
+    /// Starts a window with one digest.
+    pub fn starting_at(height: Height, digest: Digest) -> Self {
         Digests { first: height, list: VecDeque::from([digest]) }
     }
 
-    /// Takes the next digest; what does not follow begins anew.
+    /// Appends a digest. If its height does not follow the last one, the window restarts with it.
     pub fn push(&mut self, height: Height, digest: Digest) {
         if self.list.is_empty() || height != self.last().next() {
-            *self = Digests::from(height, digest);
+            *self = Digests::starting_at(height, digest);
             return;
         }
         self.list.push_back(digest);
@@ -34,7 +37,7 @@ impl Digests {
         }
     }
 
-    /// Takes in consecutive digests from `first` on of the same execution; what is known stays.
+    /// Appends consecutive digests that start at `first`. Heights that are already known are skipped.
     pub fn extend(&mut self, first: Height, digests: &[Digest]) {
         let mut height = first;
         for digest in digests {
@@ -49,12 +52,12 @@ impl Digests {
         self.list.is_empty()
     }
 
-    /// The lowest height; zero if there is none.
+    /// The lowest height, or zero if the window is empty.
     pub fn first(&self) -> Height {
         self.first
     }
 
-    /// The highest height; zero if there is none.
+    /// The highest height, or zero if the window is empty.
     pub fn last(&self) -> Height {
         Height::new(self.first.get() + (self.list.len() as u64).saturating_sub(1))
     }
@@ -64,20 +67,20 @@ impl Digests {
         self.list.get(usize::try_from(index).ok()?).copied()
     }
 
-    /// Digests above `height`, at most so many, and the height of the first.
-    pub fn above(&self, height: Height, most: usize) -> (Height, Vec<Digest>) {
+    /// Returns at most `limit` digests above `height`, and the height of the first one.
+    pub fn above(&self, height: Height, limit: usize) -> (Height, Vec<Digest>) {
         let first = height.next().max(self.first);
-        let skip = usize::try_from(first.above(self.first)).expect("a ring fits in memory");
-        (first, self.list.iter().skip(skip).take(most).copied().collect())
+        let skip = usize::try_from(first.above(self.first)).expect("a height difference fits into usize");
+        (first, self.list.iter().skip(skip).take(limit).copied().collect())
     }
 
-    /// The highest height that both have.
+    /// The highest height that both windows contain.
     pub fn newest_common(&self, other: &Digests) -> Option<Height> {
         let height = self.last().min(other.last());
         (self.get(height).is_some() && other.get(height).is_some()).then_some(height)
     }
 
-    /// The lowest height at which both have a digest and the two differ.
+    /// The lowest height that both windows contain and at which they differ.
     pub fn first_difference(&self, other: &Digests) -> Option<Height> {
         let differ = |height: u64| self.get(Height::new(height)) != other.get(Height::new(height));
         let newest = self.newest_common(other)?.get();
@@ -98,7 +101,8 @@ impl Digests {
 pub(super) mod tests {
     use super::*;
 
-    /// Digests from a height on: each letter is an execution of one block, on top of those before.
+    /// Returns digests from height `first` on. Each letter stands for the result of one block. `before` holds the
+    /// blocks below `first`.
     pub fn digests(first: u64, before: &str, blocks: &str) -> Digests {
         let mut digests = Digests::default();
         let mut history = before.to_owned();
@@ -110,36 +114,36 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn difference_of_two_executions_is_found_at_the_very_block() {
-        let (ours, theirs) = (digests(1, "", "aaaaaaaaaa"), digests(1, "", "aaaaaabaaaaaa"));
-        assert_eq!(ours.first_difference(&theirs), Some(Height::new(7)));
-        assert_eq!(ours.first_difference(&ours), None);
-        assert_eq!(ours.newest_common(&theirs), Some(Height::new(10)));
+    fn first_difference_is_the_exact_block() {
+        let (local, remote) = (digests(1, "", "aaaaaaaaaa"), digests(1, "", "aaaaaabaaaaaa"));
+        assert_eq!(local.first_difference(&remote), Some(Height::new(7)));
+        assert_eq!(local.first_difference(&local), None);
+        assert_eq!(local.newest_common(&remote), Some(Height::new(10)));
     }
 
     #[test]
-    fn difference_below_what_both_have_shows_at_the_lowest_common_height() {
-        let theirs = digests(9, "aaabaaaa", "aa");
-        assert_eq!(digests(1, "", "aaaaaaaaaa").first_difference(&theirs), Some(Height::new(9)));
-        assert_eq!(digests(1, "", "aaa").first_difference(&theirs), None, "they have no height in common");
+    fn earlier_difference_shows_at_lowest_common_height() {
+        let remote = digests(9, "aaabaaaa", "aa");
+        assert_eq!(digests(1, "", "aaaaaaaaaa").first_difference(&remote), Some(Height::new(9)));
+        assert_eq!(digests(1, "", "aaa").first_difference(&remote), None, "they have no height in common");
     }
 
     #[test]
-    fn digests_of_one_execution_are_taken_in_once_and_a_gap_begins_anew() {
+    fn digests_of_one_execution_are_received_in_once_and_a_gap_begins_anew() {
         let whole = digests(1, "", "aaaaaaaa");
-        let mut taken = digests(1, "", "aaa");
+        let mut received = digests(1, "", "aaa");
         let (first, more) = whole.above(Height::new(2), 3);
         assert_eq!((first, more.len()), (Height::new(3), 3));
-        taken.extend(first, &more);
-        assert_eq!(taken, digests(1, "", "aaaaa"));
+        received.extend(first, &more);
+        assert_eq!(received, digests(1, "", "aaaaa"));
         let (first, more) = whole.above(Height::new(6), 100);
-        taken.extend(first, &more);
-        assert_eq!((taken.first(), taken.last()), (Height::new(7), Height::new(8)));
+        received.extend(first, &more);
+        assert_eq!((received.first(), received.last()), (Height::new(7), Height::new(8)));
     }
 
     #[test]
-    fn digests_beyond_what_is_kept_go_oldest_first() {
-        let mut digests = Digests::from(Height::ZERO, Digest::ZERO);
+    fn oldest_digests_are_evicted_first() {
+        let mut digests = Digests::starting_at(Height::ZERO, Digest::ZERO);
         (1..=KEPT as u64).for_each(|height| digests.push(Height::new(height), Digest::ZERO));
         assert_eq!((digests.first(), digests.last()), (Height::new(1), Height::new(KEPT as u64)));
     }

@@ -1,316 +1,156 @@
-//! Divergence: replicas compare the digests of what they executed; one that a quorum differs from is fenced and its state
-//! built anew. PROTOCOL §9, schedule S11.
+//! Detects a state that differs from those of the other replicas, and repairs it.
 //!
-//! | module | what it does |
+//! Consensus guarantees that all replicas execute the same blocks. It does not guarantee the same result: a flipped bit
+//! or a nondeterministic state machine can corrupt one replica's state. Each replica therefore keeps a rolling digest
+//! of its execution and sends the digest after every block to its peers, in batches. When digests differ, one of three
+//! things happens:
+//!
+//! - **A quorum agrees with this replica**, or did so through an agreed snapshot. The replica continues.
+//! - **A quorum disagrees.** The replica is *fenced*. It applies no blocks, answers no reads, serves no snapshots and
+//!   avoids leadership. It still acknowledges blocks and votes, because its log is not affected.
+//! - **Neither side has a quorum.** The divergence is only suspected. Both sides *halt*: they stop applying blocks and
+//!   replying, and wait for more digests.
+//!
+//! A fenced replica rebuilds its state at once, and a halted one after a grace period. It loads the newest agreed
+//! snapshot below the disputed block, or starts from the genesis, and replays the log up to that block. This removes a
+//! transient fault. If the result differs again, the state machine is not deterministic on this replica. More attempts
+//! would not help, so the replica stays as it is and reports that. Without a suitable local snapshot, it fetches one
+//! from its peers.
+//!
+//! A replica that starts without any readable snapshot for its log has no state at all. It is fenced in the same way
+//! and fetches the state. See `docs/protocol.md#divergence` and counterexample "wiped-replica".
+//!
+//! | Module | Contents |
 //! |---|---|
-//! | `digests` | rolling digests at consecutive heights, and where two executions part |
-//! | `verdict` | what the digests that replicas named say of the own state |
-//! | `drive` | what an engine does about it, and when |
-//! | [`fence`] | the fence on the disk |
-//! | `writes` | what the last blocks wrote, to name the key that differs |
-//!
-//! *Comparing.* Replicas tell each other the digest after every block, many at a time; who has them all is told nothing.
-//!
-//! *Fencing.* With a quorum against its state a replica applies nothing, answers no reads, leads nobody and serves no snapshot.
-//! Its log, acknowledgements and votes are not in doubt and go on.
-//!
-//! *Doubting.* Where somebody differs and no side has a quorum, both stop applying and replying, but for one with whose execution of
-//! that block a quorum has agreed by a snapshot: it knows that the other one is wrong, though who could confirm it may be gone.
-//!
-//! *Rebuilding.* Either way the state is built anew: from the newest snapshot below the block that a quorum agreed on, or from
-//! the genesis, and executed up to that block. A flipped bit is gone then. An execution that differs again shows that the state
-//! machine is not deterministic here, which no further attempt would change: the replica stays as it is and says so.
-//!
-//! *Fetching.* A replica whose log stands on snapshots that cannot be read has no state at all. It is fenced in the same way, and
-//! fetches the state from its peers.
+//! | `digests`, `exchange` | Sequences of digests, and their exchange with the peers |
+//! | `verdict` | The conclusion that a set of digests allows, as a pure function |
+//! | `halt` | The reasons for a halt and its stages |
+//! | `rebuild` | The transitions that rebuild or replace the state |
+//! | `writes` | The writes of recent blocks, to name the key that differs |
+//! | `status` | The status for operators |
 
 mod digests;
-mod drive;
-pub mod fence;
-mod unreadable;
+mod exchange;
+mod halt;
+mod rebuild;
+mod status;
 mod verdict;
 mod writes;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use lockstep_consensus::Moment;
+use lockstep_machine::Executor;
 use lockstep_types::{Digest, Height, Slot};
 
-use digests::Digests;
-use fence::Fence;
-use verdict::Parting;
-use writes::Writes;
+use crate::consensus::ConsensusView;
+use crate::jobs::Job;
+use crate::message::PeerMessage;
+use crate::output::Outbox;
+use crate::snapshots::{Snapshots, StateHealth, SuspectRange};
 
-/// Digests in one message at most, 32 KiB.
-pub const DIGESTS_MAX: usize = 1024;
+use exchange::Exchange;
+use halt::{Dispute, Halt, Stage};
+pub(crate) use rebuild::LoadPurpose;
+pub use status::{Cause, DivergenceCounters, DivergenceStatus, StateDoubt};
+use verdict::{Mismatch, Verdict};
+use writes::{KeySearch, RecentWrites};
 
-/// All that a replica knows of its state and that of others.
+// TEMPORARY ALIAS
+pub use crate::fence;
+
+/// Microseconds before a failed update of the fence file is retried.
+const FENCE_RETRY: u64 = 100_000;
+
+/// A request that the engine must carry out before it calls this component again.
+#[derive(Debug)]
+pub(crate) enum Action {
+    /// Tell consensus that this replica is fenced, refuse the pending reads, and discard these snapshots, if any.
+    Fence { discard: Option<SuspectRange> },
+    /// Tell consensus that this replica is no longer fenced.
+    Unfence,
+    /// Discard the snapshots in this range.
+    DiscardSnapshots(SuspectRange),
+    /// Fetch an agreed snapshot from the peers, if one is available.
+    FetchSnapshot,
+    /// Replace the state with this earlier one, from which the log is then replayed.
+    ResetState(Box<Executor>),
+}
+
+/// The divergence component.
 #[derive(Debug)]
 pub(crate) struct Divergence {
-    /// Microseconds between two messages to a peer that lacks digests.
-    pace: u64,
-    /// Counts up whenever the state is built anew, also over restarts.
-    round: u64,
-    own: Digests,
-    peers: BTreeMap<Slot, Peer>,
-    writes: Writes,
+    exchange: Exchange,
+    writes: RecentWrites,
+    /// The reason why this replica does not apply blocks, if there is one.
     halt: Option<Halt>,
-    /// The last halt of this process that is over.
-    last: Option<DivergenceStatus>,
-    /// Something came that the verdict rests on.
-    judge: bool,
-    /// When the fence is written or removed again, after that failed.
-    fence_at: Option<Moment>,
-    announce_at: Moment,
-    /// The own height when digests were last sent.
-    announced: Height,
+    /// The last halt that has ended.
+    resolved: Option<DivergenceStatus>,
+    /// An input of the verdict has changed since it was last computed.
+    needs_verdict: bool,
+    /// Microseconds that a halted replica waits for more digests before it rebuilds.
+    grace_period: u64,
+    /// The time at which a failed update of the fence file is retried.
+    fence_retry_at: Option<Moment>,
     counters: DivergenceCounters,
 }
 
-/// What is known of a peer.
-#[derive(Debug, Default)]
-struct Peer {
-    /// What it named counts for this round of its own.
-    round: u64,
-    /// Its state is being built anew, or cannot be: it has none to speak of.
-    stateless: bool,
-    /// It was seen to differ where a quorum had agreed with this replica: whatever it names in this round is wrong.
-    refuted: bool,
-    digests: Digests,
-    /// It has the own digests of this round up to here.
-    has: (u64, Height),
-    /// It does not know what is held of its digests.
-    owed: bool,
-}
-
-/// A reason not to apply.
-#[derive(Debug)]
-enum Halt {
-    /// Another state differs from this one.
-    Differs(Difference),
-    /// There is no state: none of the snapshots that the log stands on can be read.
-    Unreadable(Unreadable),
-}
-
-#[derive(Debug)]
-struct Difference {
-    parting: Parting,
-    /// A quorum is against this state; else nobody has one.
-    fenced: bool,
-    stage: Stage,
-    /// What the block wrote when it was executed first.
-    wrote: Option<Bytes>,
-    key: Option<Bytes>,
-    /// When the witness is asked again what the block wrote there.
-    ask_at: Moment,
-    asked: u32,
-}
-
-#[derive(Debug)]
-struct Unreadable {
-    /// The log begins above this block: its state would do, or a later one.
-    base: Height,
-    why: String,
-    /// When a snapshot is looked for again, if none is on its way.
-    again_at: Moment,
-    /// When the own ones are read again, for the disk may have failed for a while; none while that is done.
-    load_at: Option<Moment>,
-    /// Microseconds from one such time to the next.
-    load_pause: u64,
-    /// The one that was read last.
-    loaded: Option<Height>,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Stage {
-    /// Others may still answer.
-    Waiting { until: Moment },
-    /// Snapshots of the state that is believed no more are on the disk, or on their way there.
-    Clearing,
-    /// A snapshot is read.
-    Loading,
-    /// No snapshot here will do: one is fetched from peers, or asked about again at this moment. Unless a quorum is against it, the
-    /// state stays until then: it may be the right one, and the others may come to agree with it.
-    Fetching { again_at: Moment },
-    /// Blocks are executed, up to the one in question.
-    Executing,
-    /// It was executed again and is no better.
-    Again,
-}
-
-/// Counters since the start.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct DivergenceCounters {
-    /// Times that somebody was found to differ and no quorum agreed with this replica.
-    pub halts: u64,
-    /// Times that a quorum was against the state of this replica.
-    pub fences: u64,
-    /// States built anew.
-    pub rebuilds: u64,
-}
-
-/// What is wrong with the state of a replica, or was.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct DivergenceStatus {
-    /// What it is now.
-    pub state: StateDoubt,
-    /// Why it is in doubt, or was.
-    pub cause: Cause,
-}
-
-/// Why a state is in doubt.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Cause {
-    /// Another replica has another one.
-    Differs {
-        /// The first block that is known to have been executed differently.
-        block: Height,
-        /// It was equal right below: this very block was.
-        exact: bool,
-        /// The first key that this block wrote differently; none if it is not known, or only answers differ.
-        key: Option<Bytes>,
-        /// One who differs.
-        witness: Slot,
-    },
-    /// None of the snapshots that the log stands on can be read.
-    Unreadable {
-        /// The log begins above this block: its state would do, or a later one.
-        base: Height,
-        /// What is wrong with the snapshots.
-        why: String,
-    },
-}
-
-/// How bad it is.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum StateDoubt {
-    /// It is over: the state is that of a quorum.
-    Over,
-    /// Somebody differs, and no side has a quorum: nothing is applied or answered.
-    Open,
-    /// The same, and executing the block again changed nothing, or was not possible.
-    OpenAgain,
-    /// A quorum is against it, or it cannot be read: it is being built anew.
-    Fenced,
-    /// The same, and it differs again: the state machine is not deterministic on this replica.
-    FencedAgain,
-}
-
+// Queries.
 impl Divergence {
-    pub fn new(boot: u64, pace: u64, applied: Height, digest: Digest) -> Self {
+    pub fn new(boot: u64, send_interval: u64, election_timeout: u64, executor: &Executor) -> Self {
         Divergence {
-            pace,
-            round: boot << 20,
-            own: Digests::from(applied, digest),
-            peers: BTreeMap::new(),
-            writes: Writes::default(),
+            exchange: Exchange::new(boot, send_interval, executor.applied(), executor.digest()),
+            writes: RecentWrites::default(),
             halt: None,
-            last: None,
-            judge: false,
-            fence_at: None,
-            announce_at: Moment::default(),
-            announced: Height::ZERO,
+            resolved: None,
+            needs_verdict: false,
+            grace_period: 2 * election_timeout,
+            fence_retry_at: None,
             counters: DivergenceCounters::default(),
         }
     }
 
-    /// A block was applied.
-    pub fn applied(&mut self, height: Height, digest: Digest, writes: &[u8]) {
-        self.own.push(height, digest);
-        self.writes.push(height, writes);
-        self.judge = true;
-    }
-
-    /// A quorum agreed on a snapshot: that too says something of the own state.
-    pub fn rejudge(&mut self) {
-        self.judge = true;
-    }
-
-    /// Another execution begins: what was found of others by the last one says nothing of this one.
-    fn begin(&mut self, height: Height, digest: Digest) {
-        self.own = Digests::from(height, digest);
-        self.peers.values_mut().for_each(|peer| peer.refuted = false);
-    }
-
-    /// The highest block that may be applied; none: whatever is committed. Nothing of it is answered while the state is in doubt.
-    pub fn limit(&self) -> Option<Height> {
-        let difference = match self.halt.as_ref()? {
-            Halt::Differs(difference) => difference,
-            Halt::Unreadable(_) => return Some(Height::ZERO),
-        };
-        match difference.stage {
-            Stage::Executing => Some(difference.parting.block),
-            Stage::Again | Stage::Fetching { .. } if !difference.fenced => Some(self.next_comparable()),
-            Stage::Waiting { .. } | Stage::Clearing | Stage::Loading | Stage::Fetching { .. } | Stage::Again => {
-                Some(Height::ZERO)
-            }
-        }
-    }
-
-    /// Others may have gone on for so long that they remember no digest as low as the own ones: the lowest that one of them
-    /// has above. Zero if there is none.
-    fn next_comparable(&self) -> Height {
-        let firsts = self.peers.values().filter(|peer| !peer.digests.is_empty()).map(|peer| peer.digests.first());
-        firsts.filter(|first| *first > self.own.last()).min().unwrap_or(Height::ZERO)
-    }
-
-    /// Nothing is answered from this state.
+    /// Returns whether the state must not be used to answer clients.
     pub fn is_halted(&self) -> bool {
         self.halt.is_some()
     }
 
-    /// A quorum is against this state, or there is none.
+    /// Returns whether a quorum disagrees with the state, or there is no state.
     pub fn is_fenced(&self) -> bool {
-        match &self.halt {
-            Some(Halt::Differs(difference)) => difference.fenced,
-            Some(Halt::Unreadable(_)) => true,
-            None => false,
-        }
+        self.health().fenced
     }
 
-    /// Members whose state is known to be another one than that of `me`, this replica, or to be built anew, and itself while it is
-    /// halted. A difference that nobody has found yet is not known.
-    pub fn doubted(&self, me: Slot) -> BTreeSet<Slot> {
-        let doubts = |peer: &Peer| peer.stateless || self.own.first_difference(&peer.digests).is_some();
-        let peers = self.peers.iter().filter(|(_, peer)| doubts(peer)).map(|(slot, _)| *slot);
-        peers.chain(self.is_halted().then_some(me)).collect()
+    #[inline]
+    pub fn health(&self) -> StateHealth {
+        self.halt.as_ref().map_or_else(StateHealth::default, Halt::health)
     }
 
-    /// Whether the own digests are there to be compared: not while the state is being built.
-    fn speaks(&self) -> bool {
-        match &self.halt {
-            None => true,
-            Some(Halt::Differs(Difference { fenced: false, stage, .. })) => {
-                matches!(stage, Stage::Waiting { .. } | Stage::Again | Stage::Fetching { .. })
+    /// The highest block that may be applied. `None` means no limit.
+    #[inline]
+    pub fn apply_limit(&self) -> Option<Height> {
+        Some(match self.halt.as_ref()? {
+            Halt::Disputed(Dispute { stage: Stage::Replaying, mismatch, .. }) => mismatch.block,
+            // The peers may have advanced so far that they have no digest as old as the local ones.
+            Halt::Disputed(Dispute { stage: Stage::Replayed | Stage::Fetching { .. }, fenced: false, .. }) => {
+                self.exchange.next_comparable_height()
             }
-            Some(Halt::Differs(_) | Halt::Unreadable(_)) => false,
-        }
+            Halt::Disputed(_) | Halt::NoState(_) => Height::ZERO,
+        })
     }
 
-    /// The difference that this replica is halted for, if it is.
-    fn difference(&mut self) -> Option<&mut Difference> {
-        match self.halt.as_mut()? {
-            Halt::Differs(difference) => Some(difference),
-            Halt::Unreadable(_) => None,
-        }
+    /// The members whose state is known to differ from the local one or is being rebuilt, and `me` if it is halted.
+    pub fn suspects(&self, me: Slot) -> BTreeSet<Slot> {
+        self.exchange.suspects().chain(self.is_halted().then_some(me)).collect()
     }
 
-    /// When something is due.
     pub fn deadline(&self) -> Moment {
-        let halt = self.halt.as_ref().and_then(|halt| match halt {
-            Halt::Unreadable(Unreadable { again_at, .. }) => Some(*again_at),
-            Halt::Differs(difference) => match difference.stage {
-                Stage::Waiting { until } => Some(until),
-                Stage::Fetching { again_at } => Some(again_at),
-                Stage::Clearing | Stage::Loading | Stage::Executing | Stage::Again => None,
-            },
-        });
-        halt.into_iter().chain(self.fence_at).fold(self.announce_at, Moment::min)
+        let halt = self.halt.as_ref().and_then(Halt::deadline);
+        halt.into_iter().chain(self.fence_retry_at).fold(self.exchange.deadline(), Moment::min)
     }
 
     pub fn status(&self) -> Option<DivergenceStatus> {
-        self.halt.as_ref().map(Halt::status).or_else(|| self.last.clone())
+        self.halt.as_ref().map(Halt::status).or_else(|| self.resolved.clone())
     }
 
     pub fn counters(&self) -> DivergenceCounters {
@@ -318,90 +158,198 @@ impl Divergence {
     }
 }
 
-impl Halt {
-    fn status(&self) -> DivergenceStatus {
-        match self {
-            Halt::Differs(difference) => difference.status(),
-            Halt::Unreadable(Unreadable { base, why, .. }) => DivergenceStatus {
-                state: StateDoubt::Fenced,
-                cause: Cause::Unreadable { base: *base, why: why.clone() },
+// Events and messages.
+impl Divergence {
+    /// Records the digest and the writes of an applied block.
+    pub fn on_applied(&mut self, height: Height, digest: Digest, writes: &[u8]) {
+        self.exchange.on_applied(height, digest);
+        self.writes.push(height, writes);
+        self.needs_verdict = true;
+    }
+
+    /// Notes that a quorum has agreed on a snapshot, which confirms the execution up to its height.
+    pub fn on_snapshot_agreed(&mut self) {
+        self.needs_verdict = true;
+    }
+
+    /// Handles a [`PeerMessage::Digests`].
+    pub fn on_digests(&mut self, from: Slot, generation: u64, first: Height, digests: &[Digest], ack: (u64, Height)) {
+        self.needs_verdict |= self.exchange.receive(from, generation, first, digests, ack);
+    }
+
+    /// Answers a peer's request for the writes of a block.
+    pub fn on_writes_request(&self, from: Slot, height: Height, out: &mut Outbox) {
+        let writes = self.writes.get(height).filter(|_| !self.is_fenced());
+        out.send(from, PeerMessage::Writes { height, writes });
+    }
+
+    /// Handles a peer's version of the writes of a block.
+    pub fn on_writes(&mut self, height: Height, writes: Option<Bytes>) {
+        if let Some(dispute) = self.dispute().filter(|dispute| dispute.mismatch.block == height) {
+            dispute.key_search.compare(writes);
+        }
+    }
+
+    /// Sends the messages that are due: a request for the writes of the disputed block, and new digests.
+    pub fn send_messages(&mut self, now: Moment, consensus: &impl ConsensusView, out: &mut Outbox) {
+        if let Some(Dispute { mismatch, key_search, .. }) = self.dispute()
+            && mismatch.peer != consensus.me()
+            && key_search.start_request(now)
+        {
+            out.send(mismatch.peer, PeerMessage::FetchWrites { height: mismatch.block });
+        }
+        let is_comparable = self.halt.as_ref().is_none_or(Halt::is_comparable);
+        self.exchange.send(now, is_comparable, consensus, out);
+    }
+
+    /// Writes the fence file again, if a quorum disagrees with the state.
+    pub fn rewrite_fence(&self, out: &mut Outbox) {
+        if let Some(fence) = self.halt.as_ref().and_then(Halt::fence) {
+            out.start_job(Job::UpdateFence(Some(fence)));
+        }
+    }
+
+    /// Schedules another update of the fence file. The next startup would rely on its outdated contents.
+    pub fn on_fence_update_failed(&mut self, now: Moment) {
+        self.fence_retry_at = Some(now.plus(FENCE_RETRY));
+    }
+
+    fn dispute(&mut self) -> Option<&mut Dispute> {
+        match self.halt.as_mut()? {
+            Halt::Disputed(dispute) => Some(dispute),
+            Halt::NoState(_) => None,
+        }
+    }
+}
+
+// Verdicts.
+impl Divergence {
+    /// Evaluates new digests, and the result of a replay that has reached the disputed block.
+    #[must_use]
+    pub fn check_digests(
+        &mut self,
+        now: Moment,
+        applied: Height,
+        consensus: &impl ConsensusView,
+        snapshots: &Snapshots,
+        out: &mut Outbox,
+    ) -> Option<Action> {
+        if std::mem::take(&mut self.needs_verdict)
+            && let Some(action) = self.judge(now, applied, consensus, snapshots, out)
+        {
+            return Some(action);
+        }
+        let Some(Halt::Disputed(dispute)) = &mut self.halt else { return None };
+        if dispute.stage != Stage::Replaying || applied < dispute.mismatch.block {
+            return None;
+        }
+        dispute.stage = Stage::Replayed;
+        dispute.key_search.compare(self.writes.get(applied));
+        if dispute.fenced && self.exchange.local_digest(applied) == Some(dispute.mismatch.digest) {
+            return self.resume(now, out);
+        }
+        // The new result may match digests that the peers sent long ago.
+        self.exchange.send_soon(now);
+        self.judge(now, applied, consensus, snapshots, out)
+    }
+
+    /// Fences this replica if a quorum has the same execution digests but a different snapshot. That reveals corruption
+    /// in a part of the state that no block has touched.
+    #[must_use]
+    pub fn check_snapshots(
+        &mut self,
+        now: Moment,
+        consensus: &impl ConsensusView,
+        snapshots: &Snapshots,
+        out: &mut Outbox,
+    ) -> Option<Action> {
+        let (manifest, peer) = snapshots.outvoted(consensus)?;
+        let mismatch = Mismatch { block: manifest.block.height, exact: false, peer, digest: manifest.digest };
+        let is_new = self.halt.is_none() && self.exchange.is_upheld(mismatch.block, consensus);
+        is_new.then(|| self.fence(now, mismatch, false, out))
+    }
+
+    /// Computes the verdict and halts, fences or resumes accordingly.
+    fn judge(
+        &mut self,
+        now: Moment,
+        applied: Height,
+        consensus: &impl ConsensusView,
+        snapshots: &Snapshots,
+        out: &mut Outbox,
+    ) -> Option<Action> {
+        let confirmed = snapshots.catalog().confirmed_height(|height| self.exchange.local_digest(height));
+        self.exchange.refute_up_to(confirmed);
+
+        match self.halt {
+            None => match self.exchange.verdict(consensus) {
+                Verdict::Against(mismatch) => return Some(self.fence(now, mismatch, false, out)),
+                Verdict::Open(mismatch) => self.suspect(now, mismatch),
+                Verdict::Unopposed | Verdict::Upheld => {}
             },
-        }
-    }
-}
-
-impl Difference {
-    fn new(parting: Parting, fenced: bool, stage: Stage, wrote: Option<Bytes>, now: Moment) -> Self {
-        Difference { parting, fenced, stage, wrote, key: None, ask_at: now, asked: 0 }
-    }
-
-    fn fence(&self) -> Fence {
-        Fence { block: self.parting.block, exact: self.parting.exact, digest: self.parting.digest }
-    }
-
-    fn status(&self) -> DivergenceStatus {
-        let state = match (self.fenced, self.stage) {
-            (false, Stage::Again | Stage::Fetching { .. }) => StateDoubt::OpenAgain,
-            (false, Stage::Waiting { .. } | Stage::Clearing | Stage::Loading | Stage::Executing) => StateDoubt::Open,
-            (true, Stage::Again) => StateDoubt::FencedAgain,
-            (
-                true,
-                Stage::Waiting { .. } | Stage::Clearing | Stage::Loading | Stage::Fetching { .. } | Stage::Executing,
-            ) => StateDoubt::Fenced,
-        };
-        let Parting { block, exact, witness, digest: _ } = self.parting;
-        DivergenceStatus { state, cause: Cause::Differs { block, exact, key: self.key.clone(), witness } }
-    }
-}
-
-impl std::fmt::Display for DivergenceStatus {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        match &self.cause {
-            Cause::Differs { block, exact, key, witness } => {
-                let at = if *exact { "at" } else { "at or below" };
-                describe(f, self.state, format_args!("{at} block {block}"), key.as_ref(), *witness)
+            // The quorum against this replica may have been wrong itself and rebuilt its states since.
+            Some(Halt::Disputed(Dispute { fenced: true, stage: Stage::Replayed, mismatch, .. })) => {
+                if self.exchange.is_upheld(mismatch.block, consensus) {
+                    if applied >= consensus.log_base() {
+                        return self.resume(now, out);
+                    }
+                    // The state is correct, but the log has been compacted past it.
+                    self.fetch_state(now);
+                }
             }
-            Cause::Unreadable { base, why } if self.state == StateDoubt::Over => write!(
-                f,
-                "its state could not be read: {why}; it was fetched from the others, of block {base} or a later one, and is equal now"
-            ),
-            Cause::Unreadable { base, why } => write!(
-                f,
-                "is fenced: its state cannot be read: {why}; log and identity are kept, and the state of block {base} or a \
-                 later one is fetched from the others as soon as a quorum agrees on it"
-            ),
+            // The local digests have been discarded or are being recomputed.
+            Some(Halt::NoState(_))
+            | Some(Halt::Disputed(Dispute { fenced: true, .. }))
+            | Some(Halt::Disputed(Dispute { stage: Stage::Discarding | Stage::Loading | Stage::Replaying, .. })) => {}
+            Some(Halt::Disputed(Dispute { mismatch: Mismatch { block, .. }, stage, .. })) => {
+                // The absence of a mismatch is not enough to resume, because the other side sends no digests while it
+                // rebuilds.
+                let is_confirmed = block <= confirmed || self.exchange.is_upheld(block, consensus);
+                match self.exchange.verdict(consensus) {
+                    Verdict::Against(mismatch) => {
+                        return Some(self.fence(now, mismatch, stage == Stage::Replayed, out));
+                    }
+                    Verdict::Unopposed | Verdict::Upheld if is_confirmed => return self.resume(now, out),
+                    Verdict::Open(next) if is_confirmed => self.suspect(now, next),
+                    Verdict::Unopposed | Verdict::Upheld | Verdict::Open(_) => {}
+                }
+            }
         }
+        None
     }
-}
 
-/// A difference in words.
-fn describe(
-    f: &mut std::fmt::Formatter<'_>,
-    state: StateDoubt,
-    place: std::fmt::Arguments<'_>,
-    key: Option<&Bytes>,
-    witness: Slot,
-) -> std::fmt::Result {
-    match state {
-        StateDoubt::Over => write!(f, "its state differed from that of {witness} {place}")?,
-        StateDoubt::Open | StateDoubt::OpenAgain => write!(f, "its state and that of {witness} differ {place}")?,
-        StateDoubt::Fenced | StateDoubt::FencedAgain => {
-            write!(f, "is fenced: its state differs from that of a quorum {place}")?;
-        }
+    /// Halts because a peer differs and neither side has a quorum.
+    fn suspect(&mut self, now: Moment, mismatch: Mismatch) {
+        self.counters.halts += 1;
+        let stage = Stage::Waiting { until: now.plus(self.grace_period) };
+        let key_search = KeySearch::new(now, self.writes.get(mismatch.block));
+        self.halt = Some(Halt::Disputed(Dispute { mismatch, fenced: false, stage, key_search }));
+        // The peers should see the mismatch and reply with their digests.
+        self.exchange.send_soon(now);
     }
-    if let Some(key) = key {
-        write!(f, ", key {:?}", String::from_utf8_lossy(key))?;
+
+    /// Fences this replica because a quorum disagrees with it. Starts a rebuild unless the state was `already_rebuilt`.
+    fn fence(&mut self, now: Moment, mismatch: Mismatch, already_rebuilt: bool, out: &mut Outbox) -> Action {
+        self.counters.fences += 1;
+        // The findings of an earlier halt carry over only if it concerned the same block.
+        let writes = self.writes.get(mismatch.block);
+        let key_search = match self.dispute().filter(|dispute| dispute.mismatch.block == mismatch.block) {
+            Some(earlier) => earlier.key_search.restarted(now, writes),
+            None => KeySearch::new(now, writes),
+        };
+        self.halt = Some(Halt::Disputed(Dispute { mismatch, fenced: true, stage: Stage::Replayed, key_search }));
+        self.rewrite_fence(out);
+        Action::Fence { discard: if already_rebuilt { None } else { self.start_rebuild() } }
     }
-    f.write_str(match state {
-        StateDoubt::Over => "; a quorum has the same state now",
-        StateDoubt::Open => ", and no side is a quorum; the block is executed again",
-        StateDoubt::OpenAgain => {
-            ", and no side is a quorum; executing it again did not help or was not possible: bring back the other voters, they decide"
+
+    /// Ends the halt because the state matches that of a quorum.
+    fn resume(&mut self, now: Moment, out: &mut Outbox) -> Option<Action> {
+        let halt = self.halt.take()?;
+        self.resolved = Some(DivergenceStatus { state: StateDoubt::Over, ..halt.status() });
+        self.exchange.send_soon(now);
+        if halt.fence().is_some() {
+            out.start_job(Job::UpdateFence(None));
         }
-        StateDoubt::Fenced => "; the state is being built anew",
-        StateDoubt::FencedAgain => {
-            "; executed again it differs again: the state machine is not deterministic on this replica; \
-             correct what makes it differ and restart the replica, or replace it"
-        }
-    })
+        halt.health().fenced.then_some(Action::Unfence)
+    }
 }

@@ -1,115 +1,116 @@
-//! What the digests that replicas named say of the own state. A pure function: the same digests, the same verdict.
+//! Decides from the digests of all replicas whether the local state is correct. This is a pure function.
 //!
-//! Counted are the voters of today, of each configuration in play, and not those of the time of the block: whoever came since
-//! has executed it as well, and whoever left answers no more. Two digests of one height never both have a quorum, so those who
-//! are fenced at one time are never more than the failures that the service tolerates.
+//! Quorums are counted among the current voters and not among those at the time of the block. Members that joined since
+//! have executed the block too, and members that left no longer respond. Two different digests for one height cannot
+//! both have a quorum, so no more replicas are fenced at a time than the service tolerates as failures.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use lockstep_types::{Digest, Height, Slot};
+use lockstep_types::{Digest, Height, Slot, planted};
 
 use super::digests::Digests;
 
-/// Where two executions part.
+/// The point at which the local execution and a peer's differ.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Parting {
+pub(super) struct Mismatch {
     /// The lowest height at which they are known to differ.
     pub block: Height,
-    /// They are known to be equal right below: this very block was executed differently.
+    /// The executions are known to be equal just below `block`.
     pub exact: bool,
-    /// Who differs.
-    pub witness: Slot,
-    /// Its digest there.
+    pub peer: Slot,
+    /// The peer's digest at `block`.
     pub digest: Digest,
 }
 
-/// The verdict on the own state.
+/// The verdict on the local state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Verdict {
+pub(super) enum Verdict {
     /// No voter is known to differ.
     Unopposed,
-    /// Somebody differs, and a quorum, this replica included, agrees or has agreed.
+    /// A voter differs, but a quorum that includes this replica agrees or has agreed with the local state.
     Upheld,
-    /// A quorum differs, and agrees.
-    Against(Parting),
-    /// Somebody differs, and no side is known to have a quorum.
-    Open(Parting),
+    /// A quorum agrees on a different state.
+    Against(Mismatch),
+    /// A voter differs, and neither side is known to have a quorum.
+    Open(Mismatch),
 }
 
-/// Who counts.
-pub(crate) trait Voters {
-    /// Whether this one votes.
-    fn votes(&self, slot: Slot) -> bool;
-    /// Whether these are a quorum.
+/// The quorum rules that a verdict depends on.
+pub(super) trait Voters {
+    fn is_voter(&self, slot: Slot) -> bool;
     fn is_quorum(&self, slots: &BTreeSet<Slot>) -> bool;
 }
 
-/// Whether a quorum, `me` included, has the own digest at `block` or above.
-pub(crate) fn is_upheld(
+/// Returns whether a quorum that includes `me` has the local digest at `block` or above.
+pub(super) fn is_upheld(
     me: Slot,
-    own: &Digests,
+    local: &Digests,
     peers: &BTreeMap<Slot, &Digests>,
     voters: &impl Voters,
     block: Height,
 ) -> bool {
-    let agrees = |theirs: &Digests| {
-        let common = own.newest_common(theirs).filter(|common| *common >= block);
-        common.is_some_and(|common| own.get(common) == theirs.get(common))
+    let agrees = |remote: &Digests| {
+        let common = local.newest_common(remote).filter(|common| *common >= block);
+        common.is_some_and(|common| local.get(common) == remote.get(common))
     };
-    let agreeing = peers.iter().filter(|(_, theirs)| agrees(theirs)).map(|(slot, _)| *slot);
+    let agreeing = peers.iter().filter(|(_, remote)| agrees(remote)).map(|(slot, _)| *slot);
     voters.is_quorum(&agreeing.chain([me]).collect())
 }
 
-/// Judges the digests of `me` by those of its peers. Those who are `refuted` differed from it where a quorum had agreed with it,
-/// whoever of that is away now: they are wrong, unless a quorum of today says the same as they.
-pub(crate) fn verdict(
+/// Compares the digests of `me` with those of its peers.
+///
+/// The `refuted` peers differ at a block for which a quorum has confirmed the local state, even if that quorum is not
+/// reachable now. They count only as part of a quorum against this replica.
+pub(super) fn verdict(
     me: Slot,
-    own: &Digests,
+    local: &Digests,
     peers: &BTreeMap<Slot, &Digests>,
     refuted: &BTreeSet<Slot>,
     voters: &impl Voters,
 ) -> Verdict {
-    let partings: BTreeMap<Slot, Parting> = peers
+    let mismatches: BTreeMap<Slot, Mismatch> = peers
         .iter()
-        .filter(|(slot, _)| voters.votes(**slot))
-        .filter_map(|(slot, theirs)| Some((*slot, parting(own, *slot, theirs)?)))
+        .filter(|(slot, _)| voters.is_voter(**slot))
+        .filter_map(|(slot, remote)| Some((*slot, find_mismatch(local, *slot, remote)?)))
         .collect();
-    if partings.is_empty() {
+    if mismatches.is_empty() || planted!("difference-ignored") {
         return Verdict::Unopposed;
     }
-    if lockstep_types::planted!("difference-ignored") {
-        return Verdict::Upheld;
-    }
-    // The heights at which those who differ may still be of one mind: the first and last of each, and right below where two part.
+    // Look for a height at which a quorum of the differing peers agree with each other. It is enough to try the ends of
+    // each peer's differing range, and the height just below each point where two of them diverge.
     let mut heights: BTreeSet<Height> = BTreeSet::new();
-    for (slot, parting) in &partings {
-        heights.extend([parting.block, peers[slot].last()]);
-        let others = partings.keys().filter_map(|other| peers[slot].first_difference(peers[other]));
+    for (slot, mismatch) in &mismatches {
+        heights.extend([mismatch.block, peers[slot].last()]);
+        let others = mismatches.keys().filter_map(|other| peers[slot].first_difference(peers[other]));
         heights.extend(others.map(Height::prev));
     }
     for height in heights {
         let mut sides: BTreeMap<Digest, BTreeSet<Slot>> = BTreeMap::new();
-        for (slot, parting) in &partings {
-            if let Some(digest) = peers[slot].get(height).filter(|_| parting.block <= height) {
+        for (slot, mismatch) in &mismatches {
+            if let Some(digest) = peers[slot].get(height).filter(|_| mismatch.block <= height) {
                 sides.entry(digest).or_default().insert(*slot);
             }
         }
         if let Some(side) = sides.values().find(|side| voters.is_quorum(side)) {
-            let of_side = side.iter().map(|slot| partings[slot]);
-            return Verdict::Against(of_side.min_by_key(|parting| parting.block).expect("a quorum is not empty"));
+            let on_side = side.iter().map(|slot| mismatches[slot]);
+            return Verdict::Against(on_side.min_by_key(|mismatch| mismatch.block).expect("a quorum is not empty"));
         }
     }
     let is_open =
-        |parting: &Parting| !refuted.contains(&parting.witness) && !is_upheld(me, own, peers, voters, parting.block);
-    partings.into_values().filter(is_open).min_by_key(|parting| parting.block).map_or(Verdict::Upheld, Verdict::Open)
+        |mismatch: &Mismatch| !refuted.contains(&mismatch.peer) && !is_upheld(me, local, peers, voters, mismatch.block);
+    mismatches
+        .into_values()
+        .filter(is_open)
+        .min_by_key(|mismatch| mismatch.block)
+        .map_or(Verdict::Upheld, Verdict::Open)
 }
 
-fn parting(own: &Digests, witness: Slot, theirs: &Digests) -> Option<Parting> {
-    let block = own.first_difference(theirs)?;
+fn find_mismatch(local: &Digests, peer: Slot, remote: &Digests) -> Option<Mismatch> {
+    let block = local.first_difference(remote)?;
     let below = block.prev();
-    // Before the first block nothing differs.
-    let exact = below == Height::ZERO || own.get(below).is_some_and(|own| Some(own) == theirs.get(below));
-    Some(Parting { block, exact, witness, digest: theirs.get(block).expect("both have it") })
+    // All states are equal before the first block.
+    let exact = below == Height::ZERO || local.get(below).is_some_and(|local| Some(local) == remote.get(below));
+    Some(Mismatch { block, exact, peer, digest: remote.get(block).expect("both windows contain the block") })
 }
 
 #[cfg(test)]
@@ -117,126 +118,127 @@ mod tests {
     use super::super::digests::tests::digests;
     use super::*;
 
-    /// Slots 1 up to a number.
+    /// The voters with slots 1 to n.
     struct All(u32);
 
     impl Voters for All {
-        fn votes(&self, slot: Slot) -> bool {
+        fn is_voter(&self, slot: Slot) -> bool {
             slot.get() <= self.0
         }
 
         fn is_quorum(&self, slots: &BTreeSet<Slot>) -> bool {
-            slots.iter().filter(|slot| self.votes(**slot)).count() > self.0 as usize / 2
+            slots.iter().filter(|slot| self.is_voter(**slot)).count() > self.0 as usize / 2
         }
     }
 
-    /// The verdict of replica 1 of so many, the others' digests in order from 2 on.
-    fn judge(voters: u32, own: &Digests, others: &[Digests]) -> Verdict {
-        judge_refuted(voters, &[], own, others)
+    /// Returns the verdict of replica 1 among `voters`. `others` holds the digests of replicas 2 and up.
+    fn judge(voters: u32, local: &Digests, others: &[Digests]) -> Verdict {
+        judge_refuted(voters, &[], local, others)
     }
 
-    /// The same where some of the others were found wrong.
-    fn judge_refuted(voters: u32, refuted: &[u32], own: &Digests, others: &[Digests]) -> Verdict {
+    /// As [`judge`], with some peers refuted.
+    fn judge_refuted(voters: u32, refuted: &[u32], local: &Digests, others: &[Digests]) -> Verdict {
         let peers = (2..).map(Slot::new).zip(others).collect();
         let refuted = refuted.iter().copied().map(Slot::new).collect();
-        verdict(Slot::new(1), own, &peers, &refuted, &All(voters))
+        verdict(Slot::new(1), local, &peers, &refuted, &All(voters))
     }
 
-    fn parts(verdict: Verdict) -> (u64, bool, u32) {
-        let (Verdict::Against(parting) | Verdict::Open(parting)) = verdict else { panic!("{verdict:?}") };
-        (parting.block.get(), parting.exact, parting.witness.get())
+    fn mismatch_of(verdict: Verdict) -> (u64, bool, u32) {
+        let (Verdict::Against(mismatch) | Verdict::Open(mismatch)) = verdict else { panic!("{verdict:?}") };
+        (mismatch.block.get(), mismatch.exact, mismatch.peer.get())
     }
 
     #[test]
     fn equal_digests_are_unopposed() {
-        let own = digests(1, "", "aaaa");
-        assert_eq!(judge(3, &own, &[own.clone(), digests(1, "", "aaaaaa")]), Verdict::Unopposed);
+        let local = digests(1, "", "aaaa");
+        assert_eq!(judge(3, &local, &[local.clone(), digests(1, "", "aaaaaa")]), Verdict::Unopposed);
         assert_eq!(
-            judge(3, &own, &[Digests::default(), digests(20, "b", "b")]),
+            judge(3, &local, &[Digests::default(), digests(20, "b", "b")]),
             Verdict::Unopposed,
             "nothing in common"
         );
     }
 
     #[test]
-    fn quorum_that_differs_is_against_at_the_first_block() {
+    fn differing_quorum_is_against_at_first_block() {
         let others = [digests(1, "", "aaaa"), digests(1, "", "aaa")];
         let verdict = judge(3, &digests(1, "", "aabaa"), &others);
         assert!(matches!(verdict, Verdict::Against(_)), "{verdict:?}");
-        assert_eq!(parts(verdict), (3, true, 2));
+        assert_eq!(mismatch_of(verdict), (3, true, 2));
     }
 
     #[test]
-    fn quorum_that_agrees_upholds() {
-        let own = digests(1, "", "aaaa");
-        assert_eq!(judge(3, &own, &[own.clone(), digests(1, "", "ab")]), Verdict::Upheld);
-        // One who agreed only before the block says nothing about it.
-        let verdict = judge(3, &own, &[digests(1, "", "a"), digests(1, "", "ab")]);
+    fn agreeing_quorum_upholds() {
+        let local = digests(1, "", "aaaa");
+        assert_eq!(judge(3, &local, &[local.clone(), digests(1, "", "ab")]), Verdict::Upheld);
+        // A peer whose digests end below the block does not count for either side.
+        let verdict = judge(3, &local, &[digests(1, "", "a"), digests(1, "", "ab")]);
         assert!(matches!(verdict, Verdict::Open(_)), "{verdict:?}");
     }
 
     #[test]
-    fn two_answers_of_three_voters_are_open() {
+    fn one_against_one_of_three_voters_is_open() {
         let verdict = judge(3, &digests(1, "", "aaaa"), &[digests(1, "", "aaba")]);
         assert!(matches!(verdict, Verdict::Open(_)), "{verdict:?}");
-        assert_eq!(parts(verdict), (3, true, 2));
+        assert_eq!(mismatch_of(verdict), (3, true, 2));
     }
 
     #[test]
-    fn three_answers_of_three_voters_are_open() {
+    fn three_different_results_are_open() {
         let verdict = judge(3, &digests(1, "", "aaaa"), &[digests(1, "", "aaba"), digests(1, "", "abaa")]);
         assert!(matches!(verdict, Verdict::Open(_)), "{verdict:?}");
     }
 
     #[test]
-    fn who_was_found_wrong_is_no_opponent_unless_a_quorum_says_the_same() {
-        let own = digests(1, "", "aaaa");
+    fn refuted_peer_counts_only_within_a_quorum() {
+        let local = digests(1, "", "aaaa");
         let wrong = digests(1, "", "abaa");
-        assert_eq!(judge_refuted(3, &[2], &own, std::slice::from_ref(&wrong)), Verdict::Upheld);
-        assert_eq!(parts(judge_refuted(3, &[2], &own, &[wrong.clone(), digests(1, "", "aaab")])), (4, true, 3));
-        assert!(matches!(judge_refuted(3, &[2], &own, &[wrong.clone(), wrong]), Verdict::Against(_)));
+        assert_eq!(judge_refuted(3, &[2], &local, std::slice::from_ref(&wrong)), Verdict::Upheld);
+        assert_eq!(mismatch_of(judge_refuted(3, &[2], &local, &[wrong.clone(), digests(1, "", "aaab")])), (4, true, 3));
+        assert!(matches!(judge_refuted(3, &[2], &local, &[wrong.clone(), wrong]), Verdict::Against(_)));
     }
 
     #[test]
-    fn quorum_that_parts_later_is_still_against() {
+    fn quorum_that_diverges_later_is_still_against() {
         // Both others differ from this replica at block 2, and from each other at block 4.
         let verdict = judge(3, &digests(1, "", "aaaaa"), &[digests(1, "", "abaaa"), digests(1, "", "abaca")]);
         assert!(matches!(verdict, Verdict::Against(_)), "{verdict:?}");
-        assert_eq!(parts(verdict), (2, true, 2));
+        assert_eq!(mismatch_of(verdict), (2, true, 2));
     }
 
     #[test]
-    fn digests_known_from_above_the_block_only_are_against_and_not_exact() {
+    fn mismatch_below_known_digests_is_not_exact() {
         let others = [digests(4, "aba", "aa"), digests(4, "aba", "a")];
         let verdict = judge(3, &digests(1, "", "aaaaa"), &others);
-        assert_eq!(parts(verdict), (4, false, 2));
-        // One who knows the block itself makes it exact: from the height that all have, they are of one mind.
+        assert_eq!(mismatch_of(verdict), (4, false, 2));
+        // A peer that has the block itself makes the result exact, because the two peers agree at a height that both
+        // have.
         let others = [digests(4, "aba", "aa"), digests(1, "", "abaaa")];
-        assert_eq!(parts(judge(3, &digests(1, "", "aaaaa"), &others)), (2, true, 3));
+        assert_eq!(mismatch_of(judge(3, &digests(1, "", "aaaaa"), &others)), (2, true, 3));
     }
 
     #[test]
-    fn standby_that_differs_is_no_opponent() {
-        let own = digests(1, "", "aaaa");
-        assert_eq!(judge(1, &own, &[digests(1, "", "ab")]), Verdict::Unopposed);
-        assert_eq!(judge(3, &own, &[own.clone(), own.clone(), digests(1, "", "ab")]), Verdict::Unopposed);
+    fn differing_standby_is_ignored() {
+        let local = digests(1, "", "aaaa");
+        assert_eq!(judge(1, &local, &[digests(1, "", "ab")]), Verdict::Unopposed);
+        assert_eq!(judge(3, &local, &[local.clone(), local.clone(), digests(1, "", "ab")]), Verdict::Unopposed);
     }
 
     #[test]
-    fn at_most_as_many_as_may_fail_have_a_quorum_against_them() {
-        // Every way in which five replicas can give one of three answers.
-        for ways in 0..3u32.pow(5) {
-            let answer = |replica: u32| digests(1, "", ["aa", "ab", "ac"][(ways / 3u32.pow(replica) % 3) as usize]);
+    fn at_most_a_minority_is_fenced() {
+        // Try every assignment of three possible results to five replicas.
+        for case in 0..3u32.pow(5) {
+            let result = |replica: u32| digests(1, "", ["aa", "ab", "ac"][(case / 3u32.pow(replica) % 3) as usize]);
             let against = (0..5).filter(|replica| {
                 let peers: BTreeMap<Slot, Digests> = (0..5)
                     .filter(|other| other != replica)
-                    .map(|other| (Slot::new(other + 1), answer(other)))
+                    .map(|other| (Slot::new(other + 1), result(other)))
                     .collect();
                 let peers = peers.iter().map(|(slot, digests)| (*slot, digests)).collect();
-                let verdict = verdict(Slot::new(replica + 1), &answer(*replica), &peers, &BTreeSet::new(), &All(5));
+                let verdict = verdict(Slot::new(replica + 1), &result(*replica), &peers, &BTreeSet::new(), &All(5));
                 matches!(verdict, Verdict::Against(_))
             });
-            assert!(against.count() <= 2, "answers {ways}");
+            assert!(against.count() <= 2, "assignment {case}");
         }
     }
 }

@@ -1,267 +1,233 @@
-//! How an engine is started: what it may be told, and why it does not.
+//! Starts an engine from the data directory.
+//!
+//! Startup loads the newest readable snapshot, opens the log on top of it and gives the recovered chain to consensus.
+//! Most damage does not stop it. A damaged log starts log recovery, and a replica without a usable snapshot starts
+//! fenced and fetches the state from its peers.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use lockstep_consensus::{Input, Moment, Options, Replica};
-use lockstep_machine::{ChunkSizes, MachineError, StateMachine, by_name};
+use lockstep_consensus::{Input, Moment, Recovered};
+use lockstep_machine::{Executor, MachineError, by_name};
 use lockstep_types::block::HEADER_BYTES_MAX;
-use lockstep_types::limits::BLOCK_BYTES_MAX;
-use lockstep_types::{BlockRef, ReplicaId};
-use lockstep_wal::{Disk, RECORD_OVERHEAD, Writer};
+use lockstep_types::{BlockRef, Genesis, ReplicaId};
+use lockstep_wal::{Disk, RECORD_OVERHEAD};
 use thiserror::Error;
 
-use super::effects::Promised;
-use super::{Debt, Engine, Output};
+use super::step::HeldMessages;
+use super::{Engine, EngineOptions};
+use crate::consensus::{Consensus, ConsensusView, CrashConsensus};
 use crate::damage::Damage;
 use crate::divergence::Divergence;
-use crate::divergence::fence::{self, Fence, FenceError};
-use crate::identity::Identity;
-use crate::log::owed::{self, Owed, OwedError, mend};
-use crate::log::{Log, LogError, rounds, wal_id};
+use crate::fence::{self, Fence, FenceError};
+use crate::identity::{Identity, IdentityError};
+use crate::log::recovery::{self, Owed, OwedError};
+use crate::log::{Log, LogError, reservation, wal_id};
+use crate::output::Outbox;
+use crate::recovery::LogRecovery;
 use crate::requests::Requests;
-use crate::scrubbing::Scrubbing;
+use crate::rollback::{Claim, RollbackDetector, Witness};
+use crate::scrubbing::Scrubber;
 use crate::sealed;
-use crate::snapshots::job::{Origin, SnapshotError};
-use crate::snapshots::{SnapshotOptions, Snapshots};
-use crate::witness::{Claim, Witnessing};
+use crate::snapshot_files::{MachineSpec, SnapshotError};
+use crate::snapshots::Snapshots;
 
-/// Segments of the log for which snapshots leave room on the disk: so long it goes on if none can be written any more.
+/// The free space that snapshots leave for the log, in segments. The log can keep growing by this much after snapshots
+/// stop fitting.
 const RESERVE_SEGMENTS: u64 = 2;
 
-/// How an engine runs.
-#[derive(Clone, Debug)]
-pub struct EngineOptions {
-    /// Times and bounds of the rules.
-    pub rules: Options,
-    /// Sizes of the log's files. A batch must hold the largest block.
-    pub wal: lockstep_wal::Options,
-    /// How snapshots are served and announced.
-    pub snapshots: SnapshotOptions,
-    /// Bytes that the commands of one block take at most, with their lengths: [`BLOCK_BYTES_MAX`]. Less, the same in all
-    /// replicas, only where no command comes near it: in simulations, whose segments are small.
-    pub block_bytes: usize,
-    /// How many blocks are served and applied at once.
-    pub portions: Portions,
-    /// How snapshots are cut: the same in all replicas.
-    pub chunks: ChunkSizes,
-    /// Microseconds between two messages to a peer that lacks digests of what was executed here.
-    pub compare: u64,
-    /// Microseconds between two passes over the files that nobody reads.
-    pub scrub_pause: u64,
-    /// The code of the state machine; none: the built-in one that the genesis names.
-    pub machine: Option<Arc<dyn StateMachine>>,
-}
-
-/// Blocks at once, at most.
-#[derive(Clone, Copy, Debug)]
-pub struct Portions {
-    /// In one answer to a peer that lags. At least 1.
-    pub serve: usize,
-    /// Applied in one poll. At least 1.
-    pub apply: usize,
-}
-
-impl Default for Portions {
-    fn default() -> Self {
-        Portions { serve: 1024, apply: 256 }
-    }
-}
-
-impl Default for EngineOptions {
-    fn default() -> Self {
-        EngineOptions {
-            rules: Options::default(),
-            wal: lockstep_wal::Options::default(),
-            block_bytes: BLOCK_BYTES_MAX,
-            snapshots: SnapshotOptions::default(),
-            portions: Portions::default(),
-            chunks: ChunkSizes::default(),
-            compare: 200_000,
-            scrub_pause: 3_600_000_000,
-            machine: None,
-        }
-    }
-}
-
-impl EngineOptions {
-    /// Whether any block can be written.
-    fn check(&self) -> Result<(), StartError> {
-        let block = (HEADER_BYTES_MAX + self.block_bytes) as u64 + RECORD_OVERHEAD;
-        let batch = self.wal.max_batch_bytes();
-        if block > batch {
-            let least = lockstep_wal::Options::least_segment_bytes(block);
-            return Err(StartError::SegmentBytes { segment: self.wal.segment_bytes, batch, block, least });
-        }
-        Ok(())
-    }
-}
-
-/// Why a replica cannot start.
+/// The reason why an engine cannot start.
 #[derive(Debug, Error)]
 pub enum StartError {
-    /// It belongs to no service yet.
-    #[error("replica {replica} is no member of a service yet")]
+    /// The replica has no genesis or no slot.
+    #[error("replica {replica} is not a member of a service yet")]
+    // RENAME: NotMember
     NoMember {
         /// The replica.
         replica: ReplicaId,
     },
-    /// The largest block would not fit into a segment of its log.
+    /// The largest block would not fit into a log segment.
     #[error(
         "log segments of {segment} bytes hold batches of {batch} bytes, and the largest block takes {block}; \
          choose segments of {least} bytes or more"
     )]
     SegmentBytes {
-        /// Bytes of a segment, as asked for.
+        /// The configured segment size.
         segment: u64,
-        /// Bytes of records that a batch then has at most.
+        /// The maximum size of a batch's records at that segment size.
         batch: u64,
-        /// Bytes of the largest block as a record.
+        /// The size of the largest block as a log record.
         block: u64,
-        /// Bytes of the smallest segment that will do.
+        /// The smallest sufficient segment size.
         least: u64,
     },
-    /// Its log refuses.
+    /// The log cannot be opened.
     #[error(transparent)]
     Log(#[from] LogError),
-    /// Its identity cannot be kept, or has retired.
+    /// The identity cannot be written, or it is retired.
     #[error(transparent)]
-    Identity(#[from] crate::identity::IdentityError),
-    /// Its state machine refuses.
+    Identity(#[from] IdentityError),
+    /// The state machine is not available.
     #[error(transparent)]
     Machine(#[from] MachineError),
-    /// Its fence cannot be read.
+    /// The fence file cannot be read.
     #[error(transparent)]
     Fence(#[from] FenceError),
-    /// Its snapshots cannot be looked for.
+    /// The snapshots cannot be listed, or a newer release wrote them.
     #[error(transparent)]
     Snapshots(#[from] SnapshotError),
 }
 
 impl<D: Disk> Engine<D> {
-    /// Starts from what the disk holds.
+    /// Starts an engine from the contents of `disk`.
     ///
     /// # Errors
-    /// Segments too small for the largest block, a genesis that is missing or does not name this replica, a log or a machine
-    /// that refuses.
+    /// See [`StartError`].
     pub fn start(disk: Arc<D>, identity: &Identity, options: EngineOptions, now: Moment) -> Result<Self, StartError> {
-        options.check()?;
-        let no_member = StartError::NoMember { replica: identity.replica };
-        let Some(genesis) = &identity.genesis else { return Err(no_member) };
-        let Some(me) = identity.slot else { return Err(no_member) };
+        check_segment_size(&options)?;
+        let (Some(genesis), Some(me)) = (&identity.genesis, identity.slot) else {
+            return Err(StartError::NoMember { replica: identity.replica });
+        };
         identity.check_fit()?;
+
         let machine = options.machine.map_or_else(|| by_name(&genesis.machine), Ok)?;
-        let origin = Origin { genesis: genesis.clone(), machine, chunks: options.chunks };
+        let spec = MachineSpec { genesis: genesis.clone(), machine, chunk_sizes: options.chunks };
         let fence = Fence::load(&*disk)?;
         let reserve = RESERVE_SEGMENTS * options.wal.segment_bytes;
-        let (mut snapshots, mut restored) =
-            Snapshots::open(&*disk, &origin, options.snapshots, reserve, fence, identity.logged)?;
-        let id = wal_id(genesis, identity.replica);
-        let mut owed = Owed::load(&*disk).map_err(LogError::from)?;
-        let mut damage = damage_of_small_files(&*disk, identity, fence.is_some(), owed.is_some());
-        let mut mend = |error: LogError, owed| {
-            damage.extend(error.damage());
-            mend(&*disk, &id, error, owed)
-        };
-        if owed.is_none() {
-            Owed::forget_set_aside(&*disk).map_err(LogError::from)?;
-        }
-        // While a damaged one is let go, there may be none.
-        let expected = identity.logged && !owed.as_ref().is_some_and(Owed::is_going);
-        if expected && !lockstep_wal::is_begun(&*disk, &id).map_err(LogError::from)? {
-            owed = Some(mend(LogError::Gone { replica: identity.replica }, owed)?);
-        }
-        owed.as_ref().map_or(Ok(()), |owed| owed.go_on(&*disk, &id))?;
-        let (mut log, recovered, witness) = loop {
-            let (beginnings, newest) = (snapshots.beginnings(), snapshots.newest());
-            match Log::open(
-                Arc::clone(&disk),
-                genesis,
-                identity.replica,
-                options.wal,
-                beginnings,
-                newest,
-                owed.as_ref(),
-            ) {
-                Ok(opened) => break opened,
-                Err(LogError::Beside { .. }) => restored = snapshots.leave_newest_out(&*disk, owed.is_some())?,
-                Err(error) => owed = Some(mend(error, owed)?),
-            }
-        };
-        // Letting go of a damaged end takes identifiers along, so their absence is no new damage.
-        damage.extend(log.blemished().filter(|_| owed.is_none()));
-        let debt = owed.as_ref().map(|_| Debt::Open);
-        owed.map_or(Ok(()), |owed| owed.opened(&*disk)).map_err(LogError::from)?;
-        // Blocks can be executed on top of a state only if none of them is gone.
+        let (mut snapshots, mut state) =
+            Snapshots::open(&*disk, spec, options.snapshots, reserve, fence, identity.logged)?;
+        let OpenedLog { mut log, recovered, peer_records, is_recovering, damage } =
+            open_log(&disk, identity, genesis, options.wal, fence.is_some(), &mut snapshots, &mut state)?;
+
+        // A state is usable only if the log still holds every block above it.
         let base = recovered.chain().base();
-        let restored = restored.filter(|executor| executor.applied() >= base.height);
-        let stateless = restored.is_none() && base != BlockRef::GENESIS;
-        let executor = restored.unwrap_or_else(|| origin.executor());
-        let divergence = Divergence::new(identity.boot, options.compare, executor.applied(), executor.digest());
-        let offer = snapshots.log_begins_above(base, log.beginning());
-        let (election, window, block_bytes) = (options.rules.election, options.rules.window, options.block_bytes);
-        let mut core = Replica::start(genesis.service, me, options.rules, recovered, now);
-        let unwritten = |source| OwedError::Disk { action: "write", file: rounds::FILE, source };
-        log.first_rounds(debt.is_some() || core.is_dispensable())
+        let state = state.filter(|executor| executor.applied() >= base.height);
+        let has_state = state.is_some() || base == BlockRef::GENESIS;
+        let executor = state.unwrap_or_else(|| snapshots.spec().initial_state());
+        let offer = snapshots.on_log_opened(base, log.beginning());
+
+        let (election_timeout, window) = (options.rules.election, options.rules.window);
+        let consensus = CrashConsensus::start(genesis.service, me, options.rules, recovered, now);
+        let reservation = log.first_rounds(is_recovering || consensus.is_dispensable());
+        reservation
             .store(&*disk)
-            .map_err(unwritten)
-            .map_err(LogError::from)?;
+            .map_err(|source| LogError::from(OwedError::Disk { action: "write", file: reservation::FILE, source }))?;
         snapshots.complete_inventory(&*disk);
-        // Last: from now on it is damage if a file is missing that a start makes.
+        // This write comes last. From now on, the absence of any file that startup creates counts as damage.
         identity.note_log(&*disk)?;
-        let applied = Input::Applied { height: executor.applied(), digest: executor.digest() };
-        let mut effects = vec![core.step(now, applied)];
-        effects.push(core.step(now, Input::Offer(offer)));
-        let claim = Claim { boot: identity.boot, start: identity.start, holds: log.mark() };
-        let jobs = snapshots.begin_verifying(executor.applied()).into_iter().collect();
+
+        let mut outbox = Outbox::new(consensus.config().epoch());
+        outbox.report_damage(damage);
+        snapshots.start_verification(executor.applied(), &mut outbox);
+        let report = Claim { boot: identity.boot, start: identity.start, holds: log.mark() };
         let mut engine = Engine {
-            core,
-            executor,
+            requests: Requests::new(identity.boot, options.block_bytes),
             snapshots,
-            divergence,
-            scrubbing: Scrubbing::new(now, options.scrub_pause),
+            divergence: Divergence::new(identity.boot, options.compare, election_timeout, &executor),
+            scrubber: Scrubber::new(now, options.scrub_pause),
+            rollback: RollbackDetector::new(identity.replica, report, peer_records),
+            recovery: LogRecovery::new(is_recovering),
+            consensus,
             writer: Some(log.writer()),
             log,
-            promised: Promised::default(),
-            serve: VecDeque::new(),
-            requests: Requests::default(),
-            me: identity.replica,
-            claim,
-            witnessing: Witnessing::new(witness),
-            boot: identity.boot,
-            out: Output { damage, jobs, ..Output::default() },
-            election,
-            window,
-            block_bytes,
-            portions: options.portions,
-            debt,
-            put_off: false,
+            executor,
+            outbox,
+            held: HeldMessages::default(),
+            to_serve: VecDeque::new(),
+            apply_deferred: false,
+            limits: options.portions,
+            ready_lag_max: 2 * window,
         };
-        effects.into_iter().for_each(|effects| engine.absorb(effects));
-        match fence {
-            Some(fence) => engine.start_fenced(now, fence),
-            None if stateless => {
-                let why = engine.snapshots.why_no_state();
-                engine.start_without_state(now, why);
-            }
-            None => {}
-        }
+        engine.step_applied(now);
+        engine.step(now, Input::Offer(offer));
+        let action = match fence {
+            Some(fence) => Some(engine.divergence.start_fenced(now, fence, me)),
+            None if has_state => None,
+            None => Some(engine.divergence.start_without_state(now, base.height, engine.snapshots.why_no_state())),
+        };
+        engine.perform(now, action);
         Ok(engine)
-    }
-
-    /// The log's writer, for the thread that commits batches. Taken once.
-    pub fn take_writer(&mut self) -> Writer<D> {
-        self.writer.take().expect("the writer is taken once")
     }
 }
 
-/// What is wrong with the files that have a copy, before any but the identity is written anew.
-fn damage_of_small_files(disk: &impl Disk, identity: &Identity, fenced: bool, owes: bool) -> Vec<Damage> {
+/// Checks that the largest block fits into one log batch.
+fn check_segment_size(options: &EngineOptions) -> Result<(), StartError> {
+    let block = (HEADER_BYTES_MAX + options.block_bytes) as u64 + RECORD_OVERHEAD;
+    let batch = options.wal.max_batch_bytes();
+    if block > batch {
+        let least = lockstep_wal::Options::least_segment_bytes(block);
+        return Err(StartError::SegmentBytes { segment: options.wal.segment_bytes, batch, block, least });
+    }
+    Ok(())
+}
+
+/// The result of [`open_log`].
+struct OpenedLog<D: Disk> {
+    log: Log<D>,
+    recovered: Recovered,
+    peer_records: Witness,
+    /// Whether the data directory holds a recovery target, from this start or from an earlier one.
+    is_recovering: bool,
+    damage: Vec<Damage>,
+}
+
+/// Opens the log and retries until it fits the snapshots. Each failed attempt either truncates the log at the damage or
+/// drops the newest snapshot, in which case `state` falls back to the previous one.
+fn open_log<D: Disk>(
+    disk: &Arc<D>,
+    identity: &Identity,
+    genesis: &Genesis,
+    options: lockstep_wal::Options,
+    is_fenced: bool,
+    snapshots: &mut Snapshots,
+    state: &mut Option<Executor>,
+) -> Result<OpenedLog<D>, StartError> {
+    let (dir, replica) = (&**disk, identity.replica);
+    let id = wal_id(genesis, replica);
+    let mut target = Owed::load(dir).map_err(LogError::from)?;
+    let mut damage = small_file_damage(dir, identity, is_fenced, target.is_some());
+    let mut repair = |error: LogError, target| {
+        damage.extend(error.damage());
+        recovery::mend(dir, &id, error, target)
+    };
+
+    if target.is_none() {
+        Owed::forget_set_aside(dir).map_err(LogError::from)?;
+    }
+    // An interrupted repair may have quarantined the whole log. In any other case a missing log is damage.
+    let must_exist = identity.logged && !target.as_ref().is_some_and(Owed::is_going);
+    if must_exist && !lockstep_wal::is_begun(dir, &id).map_err(LogError::from)? {
+        target = Some(repair(LogError::Gone { replica }, target)?);
+    }
+    if let Some(target) = &target {
+        target.go_on(dir, &id)?;
+    }
+
+    let (log, recovered, peer_records) = loop {
+        let (bases, newest) = (snapshots.log_bases(), snapshots.newest_block());
+        match Log::open(Arc::clone(disk), genesis, replica, options, bases, newest, target.as_ref()) {
+            Ok(opened) => break opened,
+            Err(LogError::Beside { .. }) => *state = snapshots.drop_newest(dir, target.is_some())?,
+            Err(error) => target = Some(repair(error, target)?),
+        }
+    };
+
+    let is_recovering = target.is_some();
+    match target {
+        Some(target) => target.opened(dir).map_err(LogError::from)?,
+        // Truncating a damaged tail also removes metadata, so metadata corruption counts only outside of recovery.
+        None => damage.extend(log.blemished()),
+    }
+    Ok(OpenedLog { log, recovered, peer_records, is_recovering, damage })
+}
+
+/// Returns the damage to the small files that are stored twice. This must run before startup rewrites any of them.
+fn small_file_damage(disk: &impl Disk, identity: &Identity, is_fenced: bool, is_recovering: bool) -> Vec<Damage> {
     let mut damage = identity.damage.clone();
     if identity.logged {
-        damage.extend(sealed::damage(disk, rounds::FILE));
+        damage.extend(sealed::damage(disk, reservation::FILE));
     }
-    for file in fenced.then_some(fence::FILE).into_iter().chain(owes.then_some(owed::FILE)) {
+    for file in is_fenced.then_some(fence::FILE).into_iter().chain(is_recovering.then_some(recovery::FILE)) {
         damage.extend(sealed::damage_of_transient(disk, file));
     }
     damage

@@ -1,155 +1,181 @@
-//! Commands: proposed here or forwarded to the leader, and answered when their block is applied.
+//! The leader's side of a command: queued, proposed in a block, and answered when that block is applied.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
-use lockstep_consensus::{Input, Moment, RoleName};
-use lockstep_types::limits::BLOCK_COMMANDS_MAX;
-use lockstep_types::{Command, Digest, Height, LogTime, Outcome, Slot, block};
-use lockstep_wal::Disk;
+use lockstep_types::limits::{BLOCK_COMMANDS_MAX, REQUEST_BYTES_MAX};
+use lockstep_types::{BlockRef, Height, Outcome, Slot, View, block, planted};
 
-use super::{Answer, COMMAND_BYTES_MAX, Held, OPEN_BYTES_MAX, OPEN_MAX, Operation, Origin, Refusal, Token};
-use crate::engine::Engine;
+use super::pending::{PENDING_BYTES_MAX, PENDING_MAX, Pending};
+use crate::client::{Answer, Token};
 use crate::message::{ForwardResult, PeerMessage};
+use crate::output::Outbox;
 
-impl<D: Disk> Engine<D> {
-    /// Proposes what is queued, as far as the rules allow.
-    pub(crate) fn propose_queued(&mut self, now: Moment, wall: LogTime) {
-        // What would not be answered waits; else each of its attempts would be in the log.
-        while self.core.can_propose() && !self.requests.queue.is_empty() && !self.divergence.is_halted() {
-            let mut size = 4;
-            let mut commands = Vec::new();
-            let mut origins = Vec::new();
-            while let Some((_, command)) = self.requests.queue.front() {
-                size += 4 + command.len();
-                if !commands.is_empty() && (size > self.block_bytes || commands.len() == BLOCK_COMMANDS_MAX) {
-                    break;
-                }
-                let (origin, command) = self.requests.queue.pop_front().expect("just looked at");
-                self.requests.queue_bytes -= command.len();
-                commands.push(command);
-                origins.push(origin);
+/// The maximum size of a command: a request body plus its envelope.
+const COMMAND_BYTES_MAX: usize = REQUEST_BYTES_MAX + 64;
+/// The size of the count that starts a block body, and of the length that precedes each command.
+const PREFIX_BYTES: usize = 4;
+
+/// The party that waits for the outcome of a command.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Submitter {
+    /// A client of this replica.
+    Client(Token),
+    /// A peer that forwarded the command with this wire id.
+    Peer(Slot, u64),
+    /// The engine itself, which needs no answer.
+    Internal,
+}
+
+/// The submitters of the commands in one block, in order.
+#[derive(Debug)]
+pub(crate) struct Proposal(Vec<Submitter>);
+
+/// The commands that this replica has accepted as the leader.
+#[derive(Debug)]
+pub(super) struct Commands {
+    /// The maximum size of a block body.
+    block_bytes: usize,
+    /// Commands that are not proposed yet, in order.
+    queue: VecDeque<(Submitter, Bytes)>,
+    queue_bytes: usize,
+    /// Blocks that are proposed but not applied yet.
+    proposed: BTreeMap<Height, (BlockRef, Proposal)>,
+    /// The view of the last committed block at the last call of [`Self::retry_superseded`].
+    committed_view: View,
+    /// The forwarded commands in `queue` and `proposed`, to recognize duplicates.
+    forwarded: BTreeSet<(Slot, u64)>,
+}
+
+impl Commands {
+    pub fn new(block_bytes: usize) -> Self {
+        Commands {
+            block_bytes,
+            queue: VecDeque::new(),
+            queue_bytes: 0,
+            proposed: BTreeMap::new(),
+            committed_view: View::default(),
+            forwarded: BTreeSet::new(),
+        }
+    }
+
+    pub fn has_queued(&self) -> bool {
+        !self.queue.is_empty()
+    }
+
+    #[inline]
+    pub fn enqueue(&mut self, submitter: Submitter, command: Bytes) {
+        self.queue_bytes += command.len();
+        self.queue.push_back((submitter, command));
+    }
+
+    /// Queues a forwarded command, unless it is a duplicate or the queue is full.
+    pub fn on_forward(&mut self, from: Slot, id: u64, command: Bytes, out: &mut Outbox) {
+        // The reply to the first copy also answers a duplicate. A correct peer never forwards an oversized command.
+        if self.forwarded.contains(&(from, id)) || command.len() > COMMAND_BYTES_MAX {
+            return;
+        }
+        if self.queue_bytes + command.len() > PENDING_BYTES_MAX || self.queue.len() >= PENDING_MAX {
+            return out.send(from, PeerMessage::ForwardReply { id, result: ForwardResult::Overloaded });
+        }
+        self.forwarded.insert((from, id));
+        self.enqueue(Submitter::Peer(from, id), command);
+    }
+
+    /// Takes as many queued commands as fit into one block and returns the block's body.
+    pub fn next_proposal(&mut self) -> (Bytes, Proposal) {
+        let (mut commands, mut submitters, mut size) = (Vec::new(), Vec::new(), PREFIX_BYTES);
+        while let Some((_, command)) = self.queue.front() {
+            size += PREFIX_BYTES + command.len();
+            if !commands.is_empty() && (size > self.block_bytes || commands.len() == BLOCK_COMMANDS_MAX) {
+                break;
             }
-            let body = block::encode_body(&commands);
-            let effects = self.core.step(now, Input::Propose { body, wall });
-            let block = effects.proposed.expect("the rules said that it can propose");
-            let replaced = self.requests.proposed.insert(block.height, (block, origins));
-            self.absorb(effects);
-            // Proposed at this height in an earlier view of this leader, and replaced since.
-            for origin in replaced.into_iter().flat_map(|(_, origins)| origins) {
-                self.not_decided(origin);
+            let (submitter, command) = self.queue.pop_front().expect("the queue is not empty");
+            self.queue_bytes -= command.len();
+            commands.push(command);
+            submitters.push(submitter);
+        }
+        (block::encode_body(&commands), Proposal(submitters))
+    }
+
+    pub fn on_proposed(&mut self, proposal: Proposal, block: BlockRef, pending: &mut Pending, out: &mut Outbox) {
+        // An existing entry is a block from an earlier view of this leader that has since been replaced.
+        if let Some((_, replaced)) = self.proposed.insert(block.height, (block, proposal)) {
+            self.decline(replaced.0, pending, out);
+        }
+    }
+
+    /// Delivers the outcomes of an applied block, if it is the block that this replica proposed at that height.
+    pub fn on_applied(&mut self, block: BlockRef, outcomes: Vec<Outcome>, pending: &mut Pending, out: &mut Outbox) {
+        let Some((proposed, Proposal(submitters))) = self.proposed.remove(&block.height) else { return };
+        if proposed.hash != block.hash && !planted!("foreign-outcome") {
+            return self.decline(submitters, pending, out);
+        }
+        for (submitter, outcome) in submitters.into_iter().zip(outcomes) {
+            match submitter {
+                Submitter::Client(token) => pending.answer(token, Answer::Outcome(outcome), out),
+                Submitter::Peer(to, id) => self.reply_to_peer(to, id, ForwardResult::Outcome(outcome), out),
+                Submitter::Internal => {}
             }
         }
     }
 
-    /// Queues a snapshot for all, which no client asked for.
-    pub(crate) fn queue_snapshot(&mut self) {
-        let command = Command::Snapshot.encode();
-        self.requests.queue_bytes += command.len();
-        self.requests.queue.push_back((Origin::Own, command));
-    }
-
-    /// What these blocks answered is not known here, since the state of a snapshot took their place, or is in doubt.
-    pub(crate) fn skip_blocks(&mut self, upto: Height) {
-        let above = self.requests.proposed.split_off(&upto.next());
-        let skipped = std::mem::replace(&mut self.requests.proposed, above);
-        for origin in skipped.into_values().flat_map(|(_, origins)| origins) {
-            self.not_known(origin);
+    /// Reports an unknown outcome for the commands in all proposed blocks up to `height`.
+    pub fn on_outcomes_lost(&mut self, height: Height, pending: &mut Pending, out: &mut Outbox) {
+        let above = self.proposed.split_off(&height.next());
+        let lost = std::mem::replace(&mut self.proposed, above);
+        for submitter in lost.into_values().flat_map(|(_, proposal)| proposal.0) {
+            match submitter {
+                Submitter::Client(token) => pending.abandon_attempt(token, out),
+                Submitter::Peer(to, id) => self.reply_to_peer(to, id, ForwardResult::Unknown, out),
+                Submitter::Internal => {}
+            }
         }
     }
 
-    /// A later view has committed something: what was proposed above that in an earlier one never will be. It may take long until other
-    /// blocks come to these heights.
-    pub(super) fn give_up_replaced(&mut self) {
-        let committed = self.core.committed();
-        if committed.view == std::mem::replace(&mut self.requests.decided_in, committed.view) {
+    /// Declines the blocks that can never commit because a later view has committed a block below them. Waiting for
+    /// other blocks to take their heights could take indefinitely on an idle service.
+    pub fn retry_superseded(&mut self, committed: BlockRef, pending: &mut Pending, out: &mut Outbox) {
+        if committed.view == std::mem::replace(&mut self.committed_view, committed.view) {
             return;
         }
         let above = committed.height.next()..;
-        let replaced = self.requests.proposed.extract_if(above, |_, (block, _)| block.view < committed.view);
-        for origin in replaced.flat_map(|(_, (_, origins))| origins).collect::<Vec<_>>() {
-            self.not_decided(origin);
-        }
+        let superseded = self.proposed.extract_if(above, |_, (block, _)| block.view < committed.view);
+        let submitters: Vec<Submitter> = superseded.flat_map(|(_, (_, proposal))| proposal.0).collect();
+        self.decline(submitters, pending, out);
     }
 
-    /// A block was applied: answers those who asked for its commands, if it is the block that was proposed here.
-    pub(crate) fn answer_block(&mut self, height: Height, hash: Digest, outcomes: Vec<Outcome>) {
-        let Some((ours, origins)) = self.requests.proposed.remove(&height) else { return };
-        if ours.hash != hash && !lockstep_types::planted!("foreign-outcome") {
-            for origin in origins {
-                self.not_decided(origin);
+    /// Declines all queued commands, because this replica is not the leader.
+    pub fn return_queued(&mut self, pending: &mut Pending, out: &mut Outbox) {
+        self.queue_bytes = 0;
+        let queue = std::mem::take(&mut self.queue);
+        self.decline(queue.into_iter().map(|(submitter, _)| submitter), pending, out);
+    }
+
+    /// Removes the queued commands whose clients have already been answered.
+    pub fn drop_closed(&mut self, pending: &Pending) {
+        self.queue.retain(|(submitter, command)| {
+            let is_closed = matches!(submitter, Submitter::Client(token) if !pending.contains(*token));
+            if is_closed {
+                self.queue_bytes -= command.len();
             }
-            return;
-        }
-        for (origin, outcome) in origins.into_iter().zip(outcomes) {
-            match origin {
-                Origin::Client(token) => {
-                    if self.requests.close(token).is_some() {
-                        self.out.replies.push((token, Answer::Outcome(outcome)));
-                    }
-                }
-                Origin::Peer(to, id) => {
-                    self.requests.from_peers.remove(&(to, id));
-                    self.send(to, PeerMessage::ForwardReply { id, result: ForwardResult::Outcome(outcome) });
-                }
-                Origin::Own => {}
+            !is_closed
+        });
+    }
+
+    /// Tells the submitters that their attempts will never commit, so that they can safely retry.
+    fn decline(&mut self, submitters: impl IntoIterator<Item = Submitter>, pending: &mut Pending, out: &mut Outbox) {
+        for submitter in submitters {
+            match submitter {
+                Submitter::Client(token) => pending.retry(token),
+                Submitter::Peer(to, id) => self.reply_to_peer(to, id, ForwardResult::NotLeader, out),
+                Submitter::Internal => {}
             }
         }
     }
 
-    pub(crate) fn on_forward(&mut self, from: Slot, id: u64, command: Bytes) {
-        if self.core.role() != RoleName::Leader {
-            self.send(from, PeerMessage::ForwardReply { id, result: ForwardResult::NotLeader });
-        } else if self.requests.from_peers.contains(&(from, id)) || command.len() > COMMAND_BYTES_MAX {
-            // The answer to the first copy will do for both; and no replica of this release forwards one so large.
-        } else if self.requests.queue_bytes + command.len() > OPEN_BYTES_MAX || self.requests.queue.len() >= OPEN_MAX {
-            self.send(from, PeerMessage::ForwardReply { id, result: ForwardResult::Overloaded });
-        } else {
-            self.requests.from_peers.insert((from, id));
-            self.requests.queue_bytes += command.len();
-            self.requests.queue.push_back((Origin::Peer(from, id), command));
-        }
-    }
-
-    pub(crate) fn on_forward_reply(&mut self, from: Slot, id: u64, result: ForwardResult) {
-        let Some(token) = self.forwarded_as(id) else { return };
-        let open = &self.requests.open[&token];
-        let (first, asked) = (open.attempts == 1, open.is_held_by(from));
-        match result {
-            // Final, whoever says it: its connection may have broken and come back meanwhile.
-            ForwardResult::Outcome(outcome) if matches!(open.operation, Operation::Command(_)) => {
-                self.requests.close(token);
-                self.out.replies.push((token, Answer::Outcome(outcome)));
-            }
-            ForwardResult::Outcome(_) => {}
-            ForwardResult::Unknown if asked => self.lose(token),
-            ForwardResult::Unknown => {}
-            ForwardResult::Overloaded if first && asked => {
-                self.requests.close(token);
-                self.out.replies.push((token, Answer::Refused(Refusal::Overloaded)));
-            }
-            // An earlier attempt may have reached a log, so that it cannot be refused as one that did not.
-            ForwardResult::NotLeader | ForwardResult::Overloaded => self.on_returned(from, id),
-        }
-    }
-
-    /// This replica did not propose what it was asked to.
-    pub(crate) fn on_returned(&mut self, by: Slot, id: u64) {
-        let Some(token) = self.forwarded_as(id) else { return };
-        let leader = self.requests.leader;
-        let open = self.requests.open.get_mut(&token).expect("it is open");
-        let Held::By { holder, since } = open.held else { return };
-        if holder != by {
-            return;
-        }
-        // The next scan or the next leader sends it again.
-        open.held = Held::Returned { by, since };
-        if leader != Some(by) {
-            self.wait_again(token);
-        }
-    }
-
-    /// The request that was forwarded with this number, if it is still open.
-    fn forwarded_as(&self, id: u64) -> Option<Token> {
-        let token = Token::of_forward(id);
-        (id == self.wire_id(token.0) && self.requests.open.contains_key(&token)).then_some(token)
+    fn reply_to_peer(&mut self, to: Slot, id: u64, result: ForwardResult, out: &mut Outbox) {
+        self.forwarded.remove(&(to, id));
+        out.send(to, PeerMessage::ForwardReply { id, result });
     }
 }

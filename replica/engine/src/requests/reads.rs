@@ -1,110 +1,235 @@
-//! Reads: from which height on they may be answered, and answering them there.
+//! Linearizable reads with a read index.
+//!
+//! A read may be answered from the local state once that includes everything that was committed when the read arrived.
+//! The leader supplies this height, the read index, after it has confirmed that it still leads.
+//!
+//! Reads share read indexes in batches. The leader gives consensus one batch per poll. A follower keeps one request to
+//! the leader in flight, and reads that arrive meanwhile form the next batch. They must not join the request in flight,
+//! because its index may predate them. See `docs/protocol.md#reads`.
 
-use lockstep_consensus::{Input, Moment, ReadId, ReadOutcome};
-use lockstep_types::{Height, Slot};
-use lockstep_wal::Disk;
+use std::collections::BTreeMap;
 
-use super::{Answer, Operation, QUESTIONS_MAX, READ_BYTES, ReadOrigin, ReadsAsked, Refusal};
-use crate::engine::Engine;
+use lockstep_consensus::{Moment, ReadId, ReadOutcome};
+use lockstep_machine::Executor;
+use lockstep_types::{Height, Slot, planted};
+
+use super::pending::{Pending, RETRY_TIMEOUT};
+use crate::client::{Answer, Operation, Token, wire_id};
 use crate::message::PeerMessage;
+use crate::output::Outbox;
 
-impl<D: Disk> Engine<D> {
-    /// The state is in doubt: others may answer what would be read from it.
-    pub(crate) fn refuse_reads(&mut self) {
-        let open = self.requests.open.iter().filter(|(_, open)| matches!(open.operation, Operation::Read(_)));
-        for token in open.map(|(token, _)| *token).collect::<Vec<_>>() {
-            self.requests.close(token);
-            self.out.replies.push((token, Answer::Refused(Refusal::Fenced)));
+/// The bytes of read replies per poll. Further reads wait for the next poll.
+const REPLY_BYTES: usize = 1 << 20;
+/// The maximum number of read batches that wait for consensus.
+const CONFIRMING_MAX: usize = 4096;
+
+/// The reads in progress on this replica.
+#[derive(Debug, Default)]
+pub(super) struct Reads {
+    boot: u64,
+    /// The number of the last batch, whether it went to consensus or to the leader.
+    last_id: u64,
+    /// Reads for which no read index has been requested yet.
+    batch: Vec<Token>,
+    /// On the leader, the batches that consensus is confirming.
+    confirming: BTreeMap<ReadId, Reader>,
+    /// On a follower, the request to the leader that is in flight.
+    in_flight: Option<IndexRequest>,
+    /// Reads for which the leader refused a read index. The next scan or leader change retries them.
+    refused: Vec<Token>,
+    /// Reads that wait for their read index to be applied.
+    by_height: BTreeMap<Height, Vec<Token>>,
+}
+
+/// The party that waits for a read index from consensus.
+#[derive(Debug)]
+enum Reader {
+    Clients(Vec<Token>),
+    /// A peer, with the wire id of its request.
+    Peer(Slot, u64),
+}
+
+#[derive(Debug)]
+struct IndexRequest {
+    id: u64,
+    to: Slot,
+    sent: Moment,
+    tokens: Vec<Token>,
+}
+
+impl Reads {
+    pub fn new(boot: u64) -> Self {
+        Reads { boot, ..Reads::default() }
+    }
+
+    /// Adds a read to the next batch.
+    #[inline]
+    pub fn add(&mut self, token: Token) {
+        self.batch.push(token);
+    }
+
+    pub fn take_batch(&mut self) -> Vec<Token> {
+        std::mem::take(&mut self.batch)
+    }
+
+    /// On the leader, closes the current batch and returns its id for consensus.
+    pub fn confirm_batch(&mut self) -> Option<ReadId> {
+        // Consensus confirms nothing before the view's first block commits, so batches pile up while disks are stalled.
+        // Half of the capacity is reserved for peers.
+        if self.batch.is_empty() || self.confirming.len() >= CONFIRMING_MAX / 2 {
+            return None;
+        }
+        let tokens = self.take_batch();
+        Some(self.confirm(Reader::Clients(tokens)))
+    }
+
+    /// Registers a peer's request and returns its id for consensus. An excess request is dropped, and the peer retries
+    /// it.
+    pub fn confirm_for_peer(&mut self, from: Slot, id: u64) -> Option<ReadId> {
+        (self.confirming.len() < CONFIRMING_MAX).then(|| self.confirm(Reader::Peer(from, id)))
+    }
+
+    fn confirm(&mut self, reader: Reader) -> ReadId {
+        self.last_id += 1;
+        let id = ReadId(self.last_id);
+        self.confirming.insert(id, reader);
+        id
+    }
+
+    /// Handles the decision of consensus on a batch.
+    pub fn on_decided(&mut self, id: ReadId, outcome: ReadOutcome, pending: &mut Pending, out: &mut Outbox) {
+        let Some(reader) = self.confirming.remove(&id) else { return };
+        let height = match outcome {
+            ReadOutcome::At(height) => Some(height),
+            ReadOutcome::NotLeader => None,
+        };
+        match (reader, height) {
+            (Reader::Clients(tokens), Some(height)) => self.by_height.entry(height).or_default().extend(tokens),
+            (Reader::Clients(tokens), None) => tokens.into_iter().for_each(|token| pending.retry(token)),
+            (Reader::Peer(to, id), height) => out.send(to, PeerMessage::ReadIndexReply { id, height }),
         }
     }
 
-    /// Asks the leader from which height on the gathered reads may be answered, unless a question is under way.
-    pub(super) fn ask_leader(&mut self, now: Moment) {
-        if self.requests.reads_asked.is_some() || self.requests.reads_next.is_empty() {
+    /// Requests a read index for the current batch, unless a request is already in flight.
+    pub fn request_index(&mut self, now: Moment, leader: Slot, out: &mut Outbox) {
+        if self.in_flight.is_some() || self.batch.is_empty() {
             return;
         }
-        let Some(to) = self.leader(now) else { return };
-        self.requests.next_read += 1;
-        let id = self.wire_id(self.requests.next_read);
-        let tokens = std::mem::take(&mut self.requests.reads_next);
-        self.requests.reads_asked = Some(ReadsAsked { id, to, since: now, tokens });
-        self.send(to, PeerMessage::ReadIndex { id });
+        self.last_id += 1;
+        let id = wire_id(self.boot, self.last_id);
+        self.in_flight = Some(IndexRequest { id, to: leader, sent: now, tokens: self.take_batch() });
+        out.send(leader, PeerMessage::ReadIndex { id });
     }
 
-    pub(crate) fn on_read_index(&mut self, now: Moment, from: Slot, id: u64) {
-        if self.requests.reads.len() >= QUESTIONS_MAX {
-            // It asks again.
-            return;
-        }
-        self.ask_rules(now, ReadOrigin::Peer(from, id));
-    }
-
-    pub(crate) fn on_read_index_reply(&mut self, now: Moment, from: Slot, id: u64, height: Option<Height>) {
-        match &self.requests.reads_asked {
-            Some(asked) if asked.id == id && asked.to == from => {}
-            Some(_) | None => return,
-        }
-        let asked = self.requests.reads_asked.take().expect("just looked at");
-        match height {
-            Some(height) => self.requests.reads_at.entry(height).or_default().extend(asked.tokens),
-            // Where it leads all the same, its state is in doubt: asked again at once, it would say the same.
-            None => self.requests.put_off.extend(asked.tokens),
-        }
-        self.ask_leader(now);
-    }
-
-    pub(super) fn ask_rules(&mut self, now: Moment, origin: ReadOrigin) {
-        self.requests.next_read += 1;
-        let id = ReadId(self.requests.next_read);
-        self.requests.reads.insert(id, origin);
-        let effects = self.core.step(now, Input::Read(id));
-        self.absorb(effects);
-    }
-
-    pub(crate) fn on_read_decided(&mut self, id: ReadId, outcome: ReadOutcome) {
-        let Some(origin) = self.requests.reads.remove(&id) else { return };
-        match (origin, outcome) {
-            (ReadOrigin::Clients(tokens), ReadOutcome::At(height)) => {
-                self.requests.reads_at.entry(height).or_default().extend(tokens);
-            }
-            (ReadOrigin::Clients(tokens), ReadOutcome::NotLeader) => {
-                tokens.into_iter().for_each(|token| self.wait_again(token));
-            }
-            (ReadOrigin::Peer(to, id), ReadOutcome::At(height)) => {
-                self.send(to, PeerMessage::ReadIndexReply { id, height: Some(height) });
-            }
-            (ReadOrigin::Peer(to, id), ReadOutcome::NotLeader) => {
-                self.send(to, PeerMessage::ReadIndexReply { id, height: None });
-            }
-        }
-    }
-
-    /// Answers the reads whose height is applied, up to a bound. Returns whether more could be answered.
-    pub(crate) fn answer_reads(&mut self) -> bool {
-        if self.divergence.is_halted() && !lockstep_types::planted!("doubted-state-read") {
+    /// Handles a read index reply. Returns whether it answered the request in flight.
+    pub fn on_index_reply(&mut self, from: Slot, id: u64, height: Option<Height>) -> bool {
+        let Some(request) = self.in_flight.take_if(|request| request.id == id && request.to == from) else {
             return false;
+        };
+        match height {
+            Some(height) => self.by_height.entry(height).or_default().extend(request.tokens),
+            // The sender may be a fenced leader, which would refuse an immediate retry as well.
+            None => self.refused.extend(request.tokens),
         }
+        true
+    }
+
+    /// Answers the reads whose read index is applied. Returns true if it stopped at the size limit.
+    pub fn answer(&mut self, executor: &Executor, pending: &mut Pending, out: &mut Outbox) -> bool {
         let mut bytes = 0;
-        while let Some(first) = self.requests.reads_at.first_entry()
-            && (*first.key() <= self.executor.applied() || lockstep_types::planted!("read-before-apply"))
+        while let Some(lowest) = self.by_height.first_entry()
+            && (*lowest.key() <= executor.applied() || planted!("read-before-apply"))
         {
-            let (height, tokens) = first.remove_entry();
+            let (height, tokens) = lowest.remove_entry();
             let mut tokens = tokens.into_iter();
             while let Some(token) = tokens.next() {
-                if let Some(open) = self.requests.close(token) {
-                    let Operation::Read(body) = &open.operation else { unreachable!("only reads wait for a height") };
-                    let answer = self.executor.query(body);
-                    bytes += answer.len();
-                    self.out.replies.push((token, Answer::Read(answer)));
+                if let Some(operation) = pending.close(token) {
+                    let Operation::Read(query) = operation else { unreachable!("only reads wait for a height") };
+                    let reply = executor.query(&query);
+                    bytes += reply.len();
+                    out.reply(token, Answer::Read(reply));
                 }
-                if bytes > READ_BYTES {
+                if bytes > REPLY_BYTES {
                     if tokens.len() > 0 {
-                        self.requests.reads_at.insert(height, tokens.collect());
+                        self.by_height.insert(height, tokens.collect());
                     }
                     return true;
                 }
             }
         }
         false
+    }
+
+    /// After a leader change, retries the reads that depend on the previous leader.
+    pub fn retry_all(&mut self, pending: &mut Pending) {
+        let in_flight = self.in_flight.take().into_iter().flat_map(|request| request.tokens);
+        in_flight.chain(self.batch.drain(..)).chain(self.refused.drain(..)).for_each(|token| pending.retry(token));
+    }
+
+    /// Retries the refused reads, and those whose request to the leader has timed out.
+    pub fn retry_overdue(&mut self, now: Moment, pending: &mut Pending) {
+        let overdue = self.in_flight.take_if(|request| now.since(request.sent) >= RETRY_TIMEOUT);
+        let overdue = overdue.into_iter().flat_map(|request| request.tokens);
+        self.refused.drain(..).chain(overdue).for_each(|token| pending.retry(token));
+    }
+
+    /// Removes the reads whose clients have already been answered.
+    pub fn drop_closed(&mut self, pending: &Pending) {
+        let is_pending = |token: &Token| pending.contains(*token);
+        self.batch.retain(is_pending);
+        for reader in self.confirming.values_mut() {
+            if let Reader::Clients(tokens) = reader {
+                tokens.retain(is_pending);
+            }
+        }
+        self.by_height.retain(|_, tokens| {
+            tokens.retain(is_pending);
+            !tokens.is_empty()
+        });
+    }
+}
+
+/// A leaked read shows only in memory use, so these tests inspect the private state.
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+
+    use super::*;
+
+    const EXPIRED: Token = Token(1);
+    const WAITING: Token = Token(2);
+
+    /// Lets `place` store two reads, and returns the state after one of them has expired.
+    fn after_expiry(place: impl FnOnce(&mut Reads)) -> Reads {
+        let (mut pending, mut reads) = (Pending::new(0), Reads::new(0));
+        for token in [EXPIRED, WAITING] {
+            pending.insert(Moment::default(), token, Operation::Read(Bytes::new()), Moment::default());
+        }
+        place(&mut reads);
+        pending.close(EXPIRED);
+        reads.drop_closed(&pending);
+        reads
+    }
+
+    #[test]
+    fn expired_read_stops_waiting_for_its_height() {
+        // A halted replica answers no reads, so nothing else would remove the entry.
+        let (expired, waiting) = ((Height::new(1), vec![EXPIRED]), (Height::new(2), vec![WAITING]));
+        let reads = after_expiry(|reads| reads.by_height.extend([expired, waiting.clone()]));
+        assert_eq!(reads.by_height, BTreeMap::from([waiting]));
+    }
+
+    #[test]
+    fn expired_read_leaves_the_next_batch() {
+        let reads = after_expiry(|reads| reads.batch = vec![EXPIRED, WAITING]);
+        assert_eq!(reads.batch, [WAITING]);
+    }
+
+    #[test]
+    fn expired_read_leaves_a_batch_under_confirmation() {
+        let batch = (ReadId(1), Reader::Clients(vec![EXPIRED, WAITING]));
+        let reads = after_expiry(|reads| reads.confirming.extend([batch]));
+        let remaining = &reads.confirming[&ReadId(1)];
+        assert!(matches!(remaining, Reader::Clients(tokens) if *tokens == [WAITING]), "{remaining:?}");
     }
 }

@@ -1,0 +1,77 @@
+//! Client requests and their answers, as the host and the engine exchange them.
+
+use bytes::Bytes;
+use lockstep_types::Outcome;
+
+/// The host's identifier of a request. It must be below 2⁴⁰, and a process must never use it twice.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct Token(pub u64);
+
+/// The number of low bits of a wire id that hold the token. The remaining bits hold the sender's boot count.
+const TOKEN_BITS: u32 = 40;
+
+impl Token {
+    /// Returns the token that the forwarding replica uses for the request with this wire id.
+    // RENAME: from_wire_id
+    pub fn of_forward(id: u64) -> Token {
+        Token(id & ((1 << TOKEN_BITS) - 1))
+    }
+}
+
+/// Returns the id under which request `number` is sent to a peer. The id includes the boot count, so a late reply to an
+/// earlier process cannot be mistaken for a reply to this one.
+pub(crate) fn wire_id(boot: u64, number: u64) -> u64 {
+    (boot << TOKEN_BITS) | number
+}
+
+/// The operation that a client requests.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Operation {
+    /// A command for the log, in its canonical encoding.
+    Command(Bytes),
+    /// A linearizable read of the state machine.
+    Read(Bytes),
+}
+
+impl Operation {
+    /// The size of the payload in bytes.
+    pub(crate) fn size(&self) -> usize {
+        match self {
+            Operation::Command(bytes) | Operation::Read(bytes) => bytes.len(),
+        }
+    }
+}
+
+/// The answer to a client's request.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Answer {
+    /// The command was committed and applied.
+    Outcome(Outcome),
+    /// The state machine's reply to a read.
+    Read(Bytes),
+    /// The request ended without a result.
+    Refused(Refusal),
+}
+
+/// The reason why a request ended without a result. A command may still be executed, unless the variant says that it
+/// was never proposed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Refusal {
+    /// Too many requests are pending. This one was never proposed.
+    Overloaded,
+    /// No leader has been known for several seconds.
+    NoLeader {
+        /// The request did not reach any log.
+        never_proposed: bool,
+    },
+    /// The outcome of a command without a session is unknown. The replica that had it is gone, or it installed a
+    /// snapshot in place of executing the command's block.
+    LeaderLost,
+    /// This replica is fenced and does not serve reads.
+    Fenced,
+    /// The deadline passed.
+    Deadline {
+        /// The request did not reach any log.
+        never_proposed: bool,
+    },
+}

@@ -1,0 +1,202 @@
+//! The transitions that rebuild a suspect state or replace a missing one. [`Stage`] lists the steps of a rebuild.
+
+use lockstep_consensus::Moment;
+use lockstep_machine::Executor;
+use lockstep_types::{BlockRef, Height, Slot};
+
+use super::halt::{Dispute, Halt, NoState, Stage};
+use super::verdict::Mismatch;
+use super::writes::KeySearch;
+use super::{Action, Divergence};
+use crate::consensus::ConsensusView;
+use crate::fence::Fence;
+use crate::jobs::Job;
+use crate::output::Outbox;
+use crate::snapshot_files::manifest::Manifest;
+use crate::snapshots::{Snapshots, SuspectRange};
+
+/// Microseconds between two searches for a snapshot to fetch.
+const FETCH_RETRY: u64 = 1_000_000;
+/// The initial and the maximum microseconds between two attempts to load an unreadable snapshot.
+const LOAD_PAUSE: u64 = 1_000_000;
+const LOAD_PAUSE_MAX: u64 = 64_000_000;
+
+/// The reason why a local snapshot was loaded.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum LoadPurpose {
+    /// It is the starting point of a replay.
+    Rebuild,
+    /// It was unreadable at startup and would give the replica a state again.
+    Restore,
+}
+
+impl Divergence {
+    /// Restarts the rebuild of an earlier process that left a fence file.
+    pub fn start_fenced(&mut self, now: Moment, Fence { block, exact, digest }: Fence, me: Slot) -> Action {
+        // The file does not name the peer that differed.
+        let mismatch = Mismatch { block, exact, peer: me, digest };
+        let key_search = KeySearch::new(now, None);
+        self.halt = Some(Halt::Disputed(Dispute { mismatch, fenced: true, stage: Stage::Discarding, key_search }));
+        Action::Fence { discard: self.start_rebuild() }
+    }
+
+    /// Fences a replica that has an intact log but no readable snapshot for it. This needs no fence file, because the
+    /// next startup would find the same situation.
+    pub fn start_without_state(&mut self, now: Moment, log_base: Height, why: String) -> Action {
+        self.halt = Some(Halt::NoState(NoState {
+            log_base,
+            why,
+            fetch_at: now,
+            load_at: Some(now.plus(LOAD_PAUSE)),
+            load_pause: LOAD_PAUSE,
+            last_loaded: None,
+        }));
+        self.exchange.clear_local();
+        Action::Fence { discard: None }
+    }
+
+    /// Moves a halt to its next stage if that is due.
+    #[must_use]
+    pub fn advance(
+        &mut self,
+        now: Moment,
+        consensus: &impl ConsensusView,
+        snapshots: &Snapshots,
+        out: &mut Outbox,
+    ) -> Option<Action> {
+        if self.fence_retry_at.take_if(|at| now >= *at).is_some() {
+            out.start_job(Job::UpdateFence(self.halt.as_ref().and_then(Halt::fence)));
+        }
+        match self.halt.as_mut()? {
+            Halt::NoState(NoState { fetch_at, .. })
+            | Halt::Disputed(Dispute { stage: Stage::Fetching { fetch_at }, .. })
+                if now >= *fetch_at =>
+            {
+                *fetch_at = now.plus(FETCH_RETRY);
+                Some(Action::FetchSnapshot)
+            }
+            // No quorum has formed. A replay may settle the dispute, if there is a state to start it from.
+            Halt::Disputed(Dispute { stage: Stage::Waiting { until }, mismatch, .. }) if now >= *until => {
+                let base = consensus.chain().base();
+                if base == BlockRef::GENESIS || snapshots.catalog().trusted_below(mismatch.block, base.height).is_some()
+                {
+                    self.start_rebuild().map(Action::DiscardSnapshots)
+                } else {
+                    self.fetch_state(now);
+                    None
+                }
+            }
+            Halt::Disputed(Dispute { stage: Stage::Discarding, .. }) if snapshots.is_clean() => {
+                self.load_trusted_state(now, consensus, snapshots, out)
+            }
+            Halt::Disputed(_) | Halt::NoState(_) => None,
+        }
+    }
+
+    /// Gives up on the current state and returns the range of snapshots that must be discarded with it.
+    pub(super) fn start_rebuild(&mut self) -> Option<SuspectRange> {
+        let Some(Halt::Disputed(dispute)) = &mut self.halt else { return None };
+        dispute.stage = Stage::Discarding;
+        self.exchange.next_generation();
+        if dispute.fenced {
+            self.exchange.clear_local();
+        }
+        Some(SuspectRange { from: dispute.mismatch.block, exact: dispute.mismatch.exact })
+    }
+
+    /// Chooses the starting point of the replay: the newest agreed snapshot below the disputed block, or else the
+    /// genesis. If the log has been compacted past both, the state is fetched instead.
+    #[must_use]
+    pub fn load_trusted_state(
+        &mut self,
+        now: Moment,
+        consensus: &impl ConsensusView,
+        snapshots: &Snapshots,
+        out: &mut Outbox,
+    ) -> Option<Action> {
+        let (dispute, base) = (self.dispute()?, consensus.chain().base());
+        if let Some(manifest) = snapshots.catalog().trusted_below(dispute.mismatch.block, base.height) {
+            dispute.stage = Stage::Loading;
+            out.start_job(load_job(manifest, snapshots));
+            None
+        } else if base == BlockRef::GENESIS {
+            Some(self.replay_from(Box::new(snapshots.spec().initial_state())))
+        } else {
+            self.fetch_state(now);
+            None
+        }
+    }
+
+    /// Starts to replay the log on `executor`, up to the disputed block.
+    pub fn replay_from(&mut self, executor: Box<Executor>) -> Action {
+        self.exchange.restart_local(executor.applied(), executor.digest());
+        self.counters.rebuilds += 1;
+        if let Some(dispute) = self.dispute() {
+            dispute.stage = Stage::Replaying;
+        }
+        Action::ResetState(executor)
+    }
+
+    /// Switches to fetching the state from the peers. [`Self::advance`] then requests the fetch.
+    pub(super) fn fetch_state(&mut self, now: Moment) {
+        if let Some(dispute) = self.dispute() {
+            dispute.stage = Stage::Fetching { fetch_at: now };
+            self.exchange.send_soon(now);
+            self.needs_verdict = true;
+        }
+    }
+
+    /// On a replica without a state, tries to load one of the unreadable snapshots again, because the disk error may
+    /// have been transient. A fetch in progress takes precedence.
+    pub fn retry_load(&mut self, now: Moment, snapshots: &Snapshots, out: &mut Outbox) {
+        if let Some(Halt::NoState(halt)) = &mut self.halt
+            && halt.load_at.is_some_and(|at| now >= at)
+            && !snapshots.is_fetching()
+            && let Some(manifest) = snapshots.catalog().next_unreadable(halt.log_base, halt.last_loaded)
+        {
+            (halt.load_at, halt.last_loaded) = (None, Some(manifest.block.height));
+            out.start_job(load_job(manifest, snapshots));
+        }
+    }
+
+    /// Handles the end of a load job for the snapshot at `height`. Returns its purpose, if the result is still wanted.
+    pub fn on_load_finished(&mut self, now: Moment, height: Height) -> Option<LoadPurpose> {
+        match self.halt.as_mut()? {
+            Halt::Disputed(dispute) => (dispute.stage == Stage::Loading).then_some(LoadPurpose::Rebuild),
+            Halt::NoState(halt) => {
+                halt.load_pause = (2 * halt.load_pause).min(LOAD_PAUSE_MAX);
+                halt.load_at = Some(now.plus(halt.load_pause));
+                (height >= halt.log_base).then_some(LoadPurpose::Restore)
+            }
+        }
+    }
+
+    /// Handles the replacement of the state by an installed or a restored snapshot.
+    #[must_use]
+    pub fn on_state_replaced(&mut self, now: Moment, executor: &Executor, out: &mut Outbox) -> Option<Action> {
+        self.exchange.next_generation();
+        self.exchange.restart_local(executor.applied(), executor.digest());
+        match self.halt.as_mut()? {
+            Halt::Disputed(dispute) if executor.applied() < dispute.mismatch.block => {
+                dispute.stage = Stage::Replaying;
+                None
+            }
+            Halt::Disputed(_) => self.resume(now, out),
+            Halt::NoState(_) => {
+                self.counters.rebuilds += 1;
+                self.resume(now, out)
+            }
+        }
+    }
+
+    /// Records that a replica without a state now needs one at `log_base` or above.
+    pub fn on_log_compacted(&mut self, log_base: Height) {
+        if let Some(Halt::NoState(halt)) = &mut self.halt {
+            halt.log_base = log_base;
+        }
+    }
+}
+
+fn load_job(manifest: &Manifest, snapshots: &Snapshots) -> Job {
+    Job::Load(Box::new(manifest.clone()), Box::new(snapshots.spec().clone()))
+}

@@ -1,0 +1,190 @@
+//! Routes events, peer messages and job results to the components that own them.
+
+use lockstep_consensus::{Input, Moment};
+use lockstep_types::{Epoch, Slot};
+use lockstep_wal::{BatchSeq, Disk};
+
+use super::Engine;
+use crate::client::{Answer, Operation, Refusal, Token};
+use crate::consensus::Consensus;
+use crate::jobs::{FileError, Job, JobDone};
+use crate::message::PeerMessage;
+use crate::snapshots::Audience;
+
+/// Something that happened outside the engine.
+#[derive(Debug)]
+pub enum Event {
+    /// Time has passed.
+    Tick,
+    /// A peer sent a message. The engine validates its contents.
+    Peer {
+        /// The sender, as identified by the transport.
+        from: Slot,
+        /// The epoch of the sender's configuration.
+        epoch: Epoch,
+        /// The message.
+        message: PeerMessage,
+    },
+    /// A client sent a request. It is answered exactly once, in [`Output::replies`](crate::Output::replies).
+    Request {
+        /// The identifier of the request.
+        token: Token,
+        /// The requested operation.
+        operation: Operation,
+        /// The time at which the client stops waiting.
+        deadline: Moment,
+    },
+    /// This log batch is durable.
+    Written(BatchSeq),
+    /// A background job has finished.
+    Job(JobDone),
+    /// The connection from this peer has closed, and all of its messages have been passed in.
+    // RENAME: PeerDisconnected
+    Parted(Slot),
+    /// The host could not send the [`PeerMessage::Forward`] with this id to this peer.
+    Unsent(Slot, u64),
+    /// Leadership should be transferred to this voter. `None` selects the most up-to-date voter.
+    HandOver(Option<Slot>),
+}
+
+impl<D: Disk, C: Consensus> Engine<D, C> {
+    /// Processes one event. Events must be passed in the order in which they happened.
+    pub fn handle(&mut self, now: Moment, event: Event) {
+        if self.rollback.own_rollback().is_some() {
+            return;
+        }
+        match event {
+            Event::Tick => _ = self.step(now, Input::Tick),
+            Event::Peer { from, epoch, message } => self.on_peer_message(now, from, epoch, message),
+            Event::Request { token, operation: Operation::Read(_), .. } if self.divergence.is_fenced() => {
+                self.outbox.reply(token, Answer::Refused(Refusal::Fenced));
+            }
+            Event::Request { token, operation, deadline } => {
+                self.requests.on_request(now, token, operation, deadline, &self.consensus, &mut self.outbox);
+            }
+            Event::Written(batch) => self.on_written(now, batch),
+            Event::Job(done) => self.on_job_done(now, done),
+            Event::Parted(peer) => {
+                self.snapshots.on_peer_disconnected(peer);
+                self.step(now, Input::Parted(peer));
+            }
+            Event::Unsent(to, id) => self.requests.on_forward_failed(to, id),
+            Event::HandOver(target) => _ = self.step(now, Input::HandOver { target }),
+        }
+    }
+
+    fn on_peer_message(&mut self, now: Moment, from: Slot, epoch: Epoch, message: PeerMessage) {
+        let out = &mut self.outbox;
+        match message {
+            _ if self.rollback.distrusts(from) => {}
+            PeerMessage::Consensus(message) => {
+                if let Some(reject) = self.step(now, Input::Receive { from, epoch, message }).rejected {
+                    self.outbox.report_rejected(from, reject);
+                }
+            }
+            // Consensus checks the senders of its own messages. All other messages must come from a member too.
+            _ if !self.consensus.accepts(from, epoch) => {}
+
+            PeerMessage::Forward { id, command } => self.requests.on_forward(from, id, command, &self.consensus, out),
+            PeerMessage::ForwardReply { id, result } => self.requests.on_forward_reply(from, id, result, out),
+            PeerMessage::ReadIndex { id } => {
+                if let Some(read) = self.requests.on_read_index(from, id) {
+                    self.step(now, Input::Read(read));
+                }
+            }
+            PeerMessage::ReadIndexReply { id, height } => {
+                self.requests.on_read_index_reply(now, from, id, height, &self.consensus, out);
+            }
+
+            PeerMessage::Remembered(records) => {
+                let distrusted = self.rollback.on_gossip(now, records, self.log.mark(), &self.consensus);
+                self.discard_votes(now, distrusted);
+            }
+
+            PeerMessage::Snapshots { kept, asks, lacks } => {
+                self.snapshots.on_announcement(from, kept, asks, self.consensus.log_base(), out);
+                if lacks {
+                    self.propose_snapshot(now);
+                }
+                self.check_snapshots(now);
+            }
+            PeerMessage::FetchChunk { digest } => self.snapshots.on_chunk_request(now, from, digest),
+            PeerMessage::Chunk { digest, bytes } => self.snapshots.on_chunk(now, from, digest, bytes, out),
+
+            PeerMessage::Digests { round, first, digests, have } => {
+                self.divergence.on_digests(from, round, first, &digests, have);
+            }
+            PeerMessage::FetchWrites { height } => self.divergence.on_writes_request(from, height, out),
+            PeerMessage::Writes { height, writes } => self.divergence.on_writes(height, writes),
+        }
+    }
+
+    fn on_job_done(&mut self, now: Moment, done: JobDone) {
+        let out = &mut self.outbox;
+        match done {
+            // Taking a snapshot.
+            JobDone::ChunkWritten(write) => self.snapshots.on_chunk_written(write, out),
+            JobDone::Taken(snapshot) => {
+                if self.snapshots.on_taken(snapshot) {
+                    self.announce_snapshots(now, Audience::All);
+                }
+            }
+            JobDone::NotTaken(error) => self.snapshots.on_write_failed(&error),
+
+            // Transferring and loading snapshots.
+            JobDone::ChunkRead { to, digest, bytes } => {
+                if bytes.is_err() {
+                    self.scrubber.request_snapshots(now);
+                }
+                self.snapshots.on_chunk_read(to, digest, bytes, out);
+            }
+            JobDone::ChunkStored(digest, stored) => self.snapshots.on_chunk_stored(now, digest, stored),
+            JobDone::Installed(snapshot, executor) => self.on_snapshot_installed(now, snapshot, *executor),
+            JobDone::NotInstalled(error) => {
+                // The job may have removed the fence file before it failed.
+                self.divergence.rewrite_fence(out);
+                self.snapshots.on_install_failed(now, &error);
+            }
+            JobDone::Loaded(manifest, loaded) => self.on_snapshot_loaded(now, &manifest, loaded),
+            JobDone::BaseStored(snapshot, stored) => self.on_base_stored(now, snapshot, stored),
+
+            // Checking, repairing and removing files.
+            JobDone::Checked(target, checked) => {
+                if let Some(error) = self.scrubber.on_checked(now, target, checked, &self.log, &self.snapshots, out) {
+                    self.snapshots.record_damage(&error);
+                }
+            }
+            JobDone::Verified { damaged, rest } => {
+                if !damaged.is_empty() {
+                    self.scrubber.request_snapshots(now);
+                }
+                self.snapshots.on_verified(&damaged, rest, out);
+            }
+            JobDone::Repairing(repair) => out.start_job(Job::Repair(repair)),
+            JobDone::Repaired(outcome) => self.snapshots.on_repaired(now, outcome),
+            JobDone::Swept(swept) => self.snapshots.on_swept(now, swept, out),
+
+            // Updating small files.
+            JobDone::FenceUpdated(result) => {
+                if self.record_failure(result) {
+                    self.divergence.on_fence_update_failed(now);
+                }
+            }
+            JobDone::RecoveryFinished(result) => {
+                if self.record_failure(result) {
+                    self.recovery.on_cleanup_failed(now, &self.log);
+                }
+            }
+            JobDone::RoundsReserved(result) => {
+                let failed = self.record_failure(result);
+                self.log.noting.done(now, !failed);
+            }
+        }
+    }
+
+    /// Returns whether `result` is an error, and records it if so. The snapshot status carries the last error of any
+    /// background job.
+    fn record_failure(&mut self, result: Result<(), FileError>) -> bool {
+        result.inspect_err(|error| self.snapshots.record_error(error)).is_err()
+    }
+}

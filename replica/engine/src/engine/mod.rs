@@ -1,0 +1,229 @@
+//! The event loop of one replica.
+//!
+//! The [`Engine`] owns consensus, the log, the executor and the components, and it is the only code that changes more
+//! than one of them. [`Engine::handle`] routes an event to its owner. [`Engine::poll`] runs each component's due work
+//! in a fixed order and returns what the host must do.
+//!
+//! A write passes through the engine like this:
+//!
+//! 1. `handle` gives the request to the `requests` component. On the leader, that queues the command.
+//! 2. `poll` packs the queued commands into a block and steps consensus, which emits the block as a log record and as
+//!    messages to the followers. The same poll returns the messages and a log batch.
+//! 3. [`Event::Written`] and the followers' acknowledgements step consensus until the block is committed.
+//! 4. The next `poll` applies the block and gives the outcomes to `requests`, which replies to the client.
+//!
+//! | Module | Contents |
+//! |---|---|
+//! | `options`, `start` | Configuration, and startup from the data directory |
+//! | `step` | The only place that steps consensus and applies its effects |
+//! | `events` | The routing of peer messages and job results |
+//! | `blocks` | Applying, serving and compacting blocks |
+//! | `state` | Actions that span snapshots, divergence and the executor |
+//! | `status` | Status and readiness |
+
+mod blocks;
+mod events;
+mod options;
+mod start;
+mod state;
+mod status;
+mod step;
+
+use std::collections::VecDeque;
+
+use lockstep_consensus::{Input, Moment, Reject, Serve};
+use lockstep_machine::Executor;
+use lockstep_types::{Change, Epoch, Height, LogTime, ReplicaId, Slot};
+use lockstep_wal::{Disk, Writer};
+
+use crate::consensus::{Consensus, CrashConsensus};
+use crate::divergence::Divergence;
+use crate::jobs::Job;
+use crate::log::{Log, ReadError};
+use crate::message::PeerMessage;
+use crate::output::{NEVER, Outbox, Output};
+use crate::recovery::LogRecovery;
+use crate::requests::Requests;
+use crate::rollback::{Amnesia, Claim, RollbackDetector};
+use crate::scrubbing::Scrubber;
+use crate::snapshots::Snapshots;
+
+pub use events::Event;
+pub use options::{EngineOptions, Portions};
+pub use start::StartError;
+use step::HeldMessages;
+
+// TEMPORARY ALIAS
+pub use crate::output::{AppliedBlock, Outgoing};
+
+/// One replica of one service.
+pub struct Engine<D: Disk, C = CrashConsensus> {
+    consensus: C,
+    log: Log<D>,
+    /// The log's writer, until the host takes it.
+    writer: Option<Writer<D>>,
+    executor: Executor,
+
+    requests: Requests,
+    snapshots: Snapshots,
+    divergence: Divergence,
+    scrubber: Scrubber,
+    rollback: RollbackDetector,
+    recovery: LogRecovery,
+
+    outbox: Outbox,
+    /// Consensus messages that wait for a record to become durable.
+    held: HeldMessages,
+    /// Ranges of blocks that lagging peers have requested.
+    to_serve: VecDeque<Serve>,
+    /// Whether the last poll deferred applying blocks.
+    apply_deferred: bool,
+
+    limits: Portions,
+    /// The number of blocks by which a follower may lag and still be ready.
+    ready_lag_max: u64,
+}
+
+impl<D: Disk, C: Consensus> Engine<D, C> {
+    /// Runs all due work and returns what the host must do about the events since the last poll.
+    ///
+    /// # Errors
+    /// A block that this replica needs cannot be read back from the log. The process must stop.
+    pub fn poll(&mut self, now: Moment, wall: LogTime) -> Result<Output, ReadError> {
+        if let Some(rollback) = self.rollback.own_rollback() {
+            // Nothing that has accumulated may leave a replica whose data was rolled back.
+            self.outbox.take();
+            return Ok(Output { retired: Some(rollback), wake_at: NEVER, ..Output::default() });
+        }
+
+        // 1. Consensus timers come first, because they can change the leader that the other phases act on.
+        if now >= self.consensus.deadline() {
+            self.step(now, Input::Tick);
+        }
+
+        // 2. Requests are dispatched before blocks are proposed, so that they make it into this poll's block.
+        if let Some(read) = self.requests.poll(now, &self.consensus, &mut self.outbox) {
+            self.step(now, Input::Read(read));
+        }
+        self.propose_queued(now, wall);
+
+        // 3. Digests from peers are evaluated before anything is applied, because applying a block sends replies. The
+        //    digests of the new blocks are evaluated right afterwards, before any read sees the new state.
+        self.poll_divergence(now);
+        self.apply_deferred = self.should_defer_apply();
+        if !self.apply_deferred {
+            self.apply_committed(now)?;
+            self.check_digests(now);
+        }
+        let more_to_apply = self.has_blocks_to_apply();
+
+        // 4. Reads follow, because they wait for the applied height.
+        let more_to_read = self.requests.answer_reads(&self.executor, self.divergence.is_halted(), &mut self.outbox);
+
+        // 5. Background work. Blocks are served before the snapshot phase can compact them. The scrubber then chooses
+        //    among the files that remain.
+        self.serve_blocks(now)?;
+        self.poll_snapshots(now);
+        self.scrubber.poll(now, &self.log, &self.snapshots, &mut self.outbox);
+        self.poll_rollback(now);
+        if self.recovery.poll(now, self.consensus.is_recovering(), &self.log, &mut self.outbox) {
+            self.snapshots.drop_set_aside();
+        }
+
+        // 6. The log batch is sealed last, so that one sync covers the records of all phases.
+        let mut output = self.outbox.take();
+        self.flush_log(now, &mut output);
+        output.wake_at = if more_to_apply || more_to_read { now } else { self.deadline() };
+        Ok(output)
+    }
+
+    /// Proposes a membership change and returns the height of its block. The change is complete once
+    /// [`Engine::membership`] reports it as committed and settled.
+    ///
+    /// # Errors
+    /// This replica is not the leader, the current epoch is not `expected`, or the change is not possible now.
+    pub fn change(&mut self, now: Moment, change: Change, expected: Epoch) -> Result<Height, Reject> {
+        let suspects = self.divergence.suspects(self.consensus.me());
+        let stepped = self.step(now, Input::Change { change, expected, doubted: suspects });
+        match stepped.rejected {
+            Some(reject) => Err(reject),
+            None => Ok(stepped.proposed.expect("consensus either proposes or rejects a change").height),
+        }
+    }
+
+    /// Checks a peer's boot report. The host must call this before it passes in any message from that process.
+    ///
+    /// # Errors
+    /// The peer's data was rolled back. The host must refuse the connection.
+    // RENAME: admit_peer
+    pub fn meet(&mut self, now: Moment, replica: ReplicaId, report: Claim) -> Result<(), Amnesia> {
+        let (admitted, distrusted) = self.rollback.admit(now, replica, report, &self.consensus);
+        self.discard_votes(now, distrusted);
+        admitted
+    }
+
+    /// Takes the log's writer, for the thread that commits batches.
+    ///
+    /// # Panics
+    /// The writer has already been taken.
+    pub fn take_writer(&mut self) -> Writer<D> {
+        self.writer.take().expect("the writer is taken only once")
+    }
+
+    /// Proposes the queued commands, as far as the replication window allows.
+    fn propose_queued(&mut self, now: Moment, wall: LogTime) {
+        // A halted replica cannot answer commands. If it proposed them, every retry would add another copy to the log.
+        while self.requests.has_queued_commands() && self.consensus.can_propose() && !self.divergence.is_halted() {
+            let (body, proposal) = self.requests.next_proposal();
+            let proposed = self.step(now, Input::Propose { body, wall }).proposed;
+            self.requests.on_proposed(proposal, proposed.expect("consensus can propose"), &mut self.outbox);
+        }
+    }
+
+    /// Returns whether to leave committed blocks to the next poll, so that the disk and the peers get this poll's
+    /// output at once and work while this replica executes. Two polls in a row never defer, because under load there is
+    /// always output.
+    fn should_defer_apply(&self) -> bool {
+        let has_output = self.outbox.has_messages() || self.log.is_ready();
+        has_output && !self.apply_deferred && self.has_blocks_to_apply()
+    }
+
+    fn poll_rollback(&mut self, now: Moment) {
+        let Some(gossip) = self.rollback.poll(now, self.log.durable_mark(), &self.consensus) else { return };
+        for to in gossip.recipients {
+            self.outbox.send(to, PeerMessage::Remembered(gossip.records.clone()));
+        }
+    }
+
+    /// Makes consensus discard the votes of members whose data was rolled back.
+    fn discard_votes(&mut self, now: Moment, members: Vec<Slot>) {
+        for member in members {
+            self.step(now, Input::Forgot(member));
+        }
+    }
+
+    /// Adds the log's pending work to `output`: the next batch, a compaction and a round reservation.
+    fn flush_log(&mut self, now: Moment, output: &mut Output) {
+        // A replica that lost its log may not know the current members. Recovery starts only if the others were a
+        // quorum without it, so it stays dispensable until it has caught up.
+        let is_dispensable = || self.recovery.is_fetching() || self.consensus.is_dispensable();
+        output.write = self.log.next_batch(self.rollback.records(), is_dispensable);
+        output.cut = self.log.next_cut();
+        output.jobs.extend(self.log.next_rounds(now).map(Job::Note));
+        output.write_commands = self.log.syncing_commands();
+    }
+
+    /// The time of the earliest timer.
+    fn deadline(&self) -> Moment {
+        self.consensus
+            .deadline()
+            .min(self.requests.deadline())
+            .min(self.snapshots.deadline())
+            .min(self.divergence.deadline())
+            .min(self.rollback.deadline())
+            .min(self.scrubber.deadline())
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,67 @@
+//! The configuration of an engine.
+
+use std::sync::Arc;
+
+use lockstep_machine::{ChunkSizes, StateMachine};
+use lockstep_types::limits::BLOCK_BYTES_MAX;
+
+use crate::snapshots::SnapshotOptions;
+
+/// The configuration of an engine.
+#[derive(Clone, Debug)]
+pub struct EngineOptions {
+    /// The timeouts and limits of consensus.
+    // RENAME: consensus
+    pub rules: lockstep_consensus::Options,
+    /// The sizes of the log's files. A batch must be able to hold the largest block.
+    pub wal: lockstep_wal::Options,
+    /// The rates at which snapshots are served and announced.
+    pub snapshots: SnapshotOptions,
+    /// The maximum size of a block's commands, including their length prefixes. It must be the same on all replicas.
+    /// Only simulations, whose segments and commands are small, set it below [`BLOCK_BYTES_MAX`].
+    pub block_bytes: usize,
+    /// The number of blocks that are served or applied at a time.
+    // RENAME: batch_limits
+    pub portions: Portions,
+    /// The sizes of snapshot chunks. They must be the same on all replicas.
+    pub chunks: ChunkSizes,
+    /// Microseconds between two digest messages to a peer.
+    // RENAME: digest_interval
+    pub compare: u64,
+    /// Microseconds between two scrubbing passes.
+    pub scrub_pause: u64,
+    /// The state machine. `None` selects the built-in machine that the genesis names.
+    pub machine: Option<Arc<dyn StateMachine>>,
+}
+
+impl Default for EngineOptions {
+    fn default() -> Self {
+        EngineOptions {
+            rules: lockstep_consensus::Options::default(),
+            wal: lockstep_wal::Options::default(),
+            block_bytes: BLOCK_BYTES_MAX,
+            snapshots: SnapshotOptions::default(),
+            portions: Portions::default(),
+            chunks: ChunkSizes::default(),
+            compare: 200_000,
+            scrub_pause: 3_600_000_000,
+            machine: None,
+        }
+    }
+}
+
+/// Limits on the number of blocks that are processed at a time.
+#[derive(Clone, Copy, Debug)]
+// RENAME: BatchLimits
+pub struct Portions {
+    /// The maximum number of blocks in one reply to a lagging peer. At least 1.
+    pub serve: usize,
+    /// The maximum number of blocks applied in one poll. At least 1.
+    pub apply: usize,
+}
+
+impl Default for Portions {
+    fn default() -> Self {
+        Portions { serve: 1024, apply: 256 }
+    }
+}

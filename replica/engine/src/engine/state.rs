@@ -1,0 +1,190 @@
+//! Carries out what the snapshot and divergence components request from each other, from consensus and from the
+//! executor.
+//!
+//! The state is replaced in three situations, all of which are handled here: a peer's snapshot is installed, a suspect
+//! state is rebuilt, or a local snapshot that was unreadable at startup becomes readable.
+
+use std::sync::Arc;
+
+use lockstep_consensus::{Input, Moment};
+use lockstep_machine::Executor;
+use lockstep_wal::Disk;
+
+use super::Engine;
+use crate::consensus::Consensus;
+use crate::divergence::{Action, LoadPurpose};
+use crate::snapshot_files::SnapshotError;
+use crate::snapshot_files::manifest::{Manifest, Snapshot};
+use crate::snapshots::Audience;
+
+impl<D: Disk, C: Consensus> Engine<D, C> {
+    /// Runs the due work of the snapshot component.
+    pub(super) fn poll_snapshots(&mut self, now: Moment) {
+        let health = self.divergence.health();
+
+        if self.snapshots.is_announcement_due(now) {
+            if self.wants_snapshots(now) {
+                self.propose_snapshot(now);
+            }
+            self.snapshots.reread_damaged(now, health, self.consensus.log_base(), &mut self.outbox);
+            self.announce_snapshots(now, Audience::Unconfirmed);
+        }
+
+        // Agreement determines which snapshot is offered and how far the log is compacted.
+        if self.snapshots.update_agreement(&self.consensus) {
+            self.divergence.on_snapshot_agreed();
+        }
+        let offer = self.snapshots.catalog().offer(self.consensus.log_base());
+        if offer != self.consensus.offered_snapshot() {
+            self.step(now, Input::Offer(offer));
+        }
+
+        self.snapshots.serve(now, health, &mut self.outbox);
+        if self.snapshots.take_failed_fetch(now) {
+            self.step(now, Input::InstallFailed);
+        }
+        self.snapshots.start_work(now, health, &self.consensus, &self.log, &self.executor, &mut self.outbox);
+
+        if let Some(height) = self.snapshots.compaction_height(now, health, &self.consensus, &self.log) {
+            self.compact_applied(now, height);
+        }
+        self.snapshots.report_damage(&mut self.outbox);
+    }
+
+    /// Returns whether new snapshots are needed to replace damaged files. A halted replica takes no snapshots and does
+    /// not compact its log, so they would not help it.
+    fn wants_snapshots(&self, now: Moment) -> bool {
+        !self.divergence.is_halted() && self.scrubber.wants_snapshots(now, &self.log, &self.snapshots)
+    }
+
+    pub(super) fn announce_snapshots(&mut self, now: Moment, audience: Audience) {
+        let (health, wanted) = (self.divergence.health(), self.wants_snapshots(now));
+        self.snapshots.announce(now, audience, wanted, health, &self.consensus, &mut self.outbox);
+    }
+
+    /// On the leader, queues a command that makes all replicas take a snapshot. An idle service would otherwise never
+    /// reach the next snapshot point.
+    pub(super) fn propose_snapshot(&mut self, now: Moment) {
+        if self.consensus.is_leader() && !self.divergence.is_halted() && self.snapshots.admit_proposal(now) {
+            self.requests.queue_snapshot_command();
+        }
+    }
+
+    /// Runs the due work of the divergence component. Each part sees the results of the previous part's action.
+    pub(super) fn poll_divergence(&mut self, now: Moment) {
+        self.check_digests(now);
+        let action = self.divergence.advance(now, &self.consensus, &self.snapshots, &mut self.outbox);
+        self.perform(now, action);
+        self.divergence.retry_load(now, &self.snapshots, &mut self.outbox);
+        self.divergence.send_messages(now, &self.consensus, &mut self.outbox);
+    }
+
+    /// Compares the local execution digests with those of the peers.
+    pub(super) fn check_digests(&mut self, now: Moment) {
+        let applied = self.executor.applied();
+        let action = self.divergence.check_digests(now, applied, &self.consensus, &self.snapshots, &mut self.outbox);
+        self.perform(now, action);
+    }
+
+    /// Compares the local snapshots with those that the peers have announced.
+    pub(super) fn check_snapshots(&mut self, now: Moment) {
+        let action = self.divergence.check_snapshots(now, &self.consensus, &self.snapshots, &mut self.outbox);
+        self.perform(now, action);
+    }
+
+    /// Carries out a request of the divergence component.
+    pub(super) fn perform(&mut self, now: Moment, action: Option<Action>) {
+        let Some(action) = action else { return };
+        match action {
+            Action::Fence { discard } => {
+                self.step(now, Input::Fence(true));
+                self.requests.refuse_reads(&mut self.outbox);
+                self.perform(now, discard.map(Action::DiscardSnapshots));
+            }
+            Action::Unfence => _ = self.step(now, Input::Fence(false)),
+            Action::DiscardSnapshots(suspect) => self.snapshots.discard(suspect, self.consensus.log_base()),
+            Action::FetchSnapshot => self.snapshots.fetch_agreed(&self.consensus),
+            Action::ResetState(executor) => {
+                self.executor = *executor;
+                self.outbox.report_rebuilt(self.executor.applied());
+                self.step_applied(now);
+            }
+        }
+    }
+
+    /// Adopts a peer's snapshot, which is now durable on the local disk.
+    pub(super) fn on_snapshot_installed(&mut self, now: Moment, installed: Arc<Snapshot>, executor: Executor) {
+        let (snapshot, log_time) = (installed.reference, installed.manifest.log_time);
+        let (block, configuration) = (snapshot.block, installed.manifest.configuration.clone());
+        self.snapshots.on_installed(installed);
+
+        // The replica may have applied blocks beyond the snapshot during the transfer.
+        let replaces_state = block.height > self.executor.applied() || self.divergence.health().needs_snapshot;
+        if replaces_state {
+            self.replace_state(executor);
+            self.outbox.report_installed(snapshot);
+        }
+        let keeps_log = self.consensus.chain().holds(block) || self.consensus.log_base() >= block.height;
+        if !keeps_log {
+            self.log.start_above(block.height);
+        }
+        self.step(now, Input::Installed { snapshot, log_time, configuration });
+        self.step_applied(now);
+        if replaces_state {
+            self.restart_comparison(now);
+        }
+    }
+
+    /// Handles the result of loading a local snapshot for the divergence component.
+    pub(super) fn on_snapshot_loaded(
+        &mut self,
+        now: Moment,
+        manifest: &Manifest,
+        loaded: Result<Box<Executor>, SnapshotError>,
+    ) {
+        let height = manifest.block.height;
+        match (self.divergence.on_load_finished(now, height), loaded) {
+            (Some(LoadPurpose::Rebuild), Ok(executor)) => {
+                let action = self.divergence.replay_from(executor);
+                self.perform(now, Some(action));
+            }
+            (Some(LoadPurpose::Rebuild), Err(error)) => {
+                self.snapshots.mark_unreadable(manifest, &error);
+                let action =
+                    self.divergence.load_trusted_state(now, &self.consensus, &self.snapshots, &mut self.outbox);
+                self.perform(now, action);
+            }
+            (Some(LoadPurpose::Restore), Ok(executor)) => {
+                if self.snapshots.mark_readable(manifest) {
+                    self.replace_state(*executor);
+                    self.outbox.report_rebuilt(height);
+                    self.step_applied(now);
+                    self.restart_comparison(now);
+                }
+            }
+            (Some(LoadPurpose::Restore), Err(_)) | (None, _) => {}
+        }
+    }
+
+    /// Handles the end of a manifest-only fetch, which lets a fenced replica compact its log.
+    pub(super) fn on_base_stored(&mut self, now: Moment, snapshot: Arc<Snapshot>, stored: Result<(), SnapshotError>) {
+        let health = self.divergence.health();
+        if let Some(height) = self.snapshots.on_base_stored(snapshot, stored, health, self.consensus.chain()) {
+            self.compact(now, height);
+            self.divergence.on_log_compacted(height);
+        }
+    }
+
+    /// Replaces the state with that of a snapshot. The blocks that it covers are not executed here, so their outcomes
+    /// are unknown.
+    fn replace_state(&mut self, executor: Executor) {
+        self.executor = executor;
+        self.requests.on_outcomes_lost(self.executor.applied(), &mut self.outbox);
+    }
+
+    /// Restarts digest comparison from a replaced state, which may end a halt.
+    fn restart_comparison(&mut self, now: Moment) {
+        let action = self.divergence.on_state_replaced(now, &self.executor, &mut self.outbox);
+        self.perform(now, action);
+    }
+}

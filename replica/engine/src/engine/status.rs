@@ -1,0 +1,185 @@
+//! Read-only queries of an engine: status, progress and readiness.
+
+use lockstep_consensus::{Moment, Standing};
+use lockstep_types::{Epoch, Height, NotReadyCode, ReplicaId, Slot};
+use lockstep_wal::{Disk, TornTail};
+
+use super::Engine;
+use crate::consensus::{Consensus, Diagnostics};
+use crate::divergence::DivergenceStatus;
+use crate::rollback::{Claim, Mark, Remembered};
+use crate::snapshots::SnapshotStatus;
+use crate::status::{MemberStatus, MembershipStatus, Progress, Status};
+
+impl<D: Disk, C: Consensus> Engine<D, C> {
+    /// Returns the full status of this replica.
+    pub fn status(&self, now: Moment) -> Status {
+        let Progress { role, view, head, committed, applied, digest, divergences, snapshots: _, scrubbing: _ } =
+            self.progress();
+        let diagnostics = self.consensus.diagnostics(now);
+        let (not_ready_code, not_ready) = self.not_ready(now, &diagnostics).unzip();
+        Status {
+            slot: self.consensus.me(),
+            role,
+            view,
+            epoch: self.consensus.config().epoch(),
+            leader: self.leader(now),
+            head,
+            committed,
+            applied,
+            digest,
+            leader_head: diagnostics.leader_contact.map(|(_, head)| head.height),
+            leader_silent_us: diagnostics.leader_contact.map(|(contact, _)| now.since(contact)),
+            members: self.members(now),
+            membership: self.membership(),
+            standing: diagnostics.standing,
+            not_ready,
+            not_ready_code,
+            requests: self.requests.pending_count(),
+            queued_bytes: self.log.queued_bytes(),
+            log_bytes: self.log.bytes(),
+            machine: self.executor.stats(),
+            snapshots: self.snapshot_status(),
+            divergence: self.divergence.status(),
+            divergences,
+        }
+    }
+
+    /// Returns the part of the status that is cheap enough to read after every poll.
+    pub fn progress(&self) -> Progress {
+        Progress {
+            role: self.consensus.role(),
+            view: self.consensus.view(),
+            head: self.consensus.chain().head().height,
+            committed: self.consensus.committed().height,
+            applied: self.executor.applied(),
+            digest: self.executor.digest(),
+            snapshots: self.snapshots.counters(),
+            divergences: self.divergence.counters(),
+            scrubbing: self.scrubber.counters(),
+        }
+    }
+
+    /// Returns the leader, if it is this replica or has been heard from within the election timeout.
+    pub fn leader(&self, now: Moment) -> Option<Slot> {
+        self.consensus.leader(now)
+    }
+
+    /// Returns the current or the most recent divergence, or `None` if there has been none since startup.
+    pub fn divergence(&self) -> Option<DivergenceStatus> {
+        self.divergence.status()
+    }
+
+    /// Returns the membership of the service.
+    pub fn membership(&self) -> MembershipStatus {
+        let membership = self.consensus.membership();
+        MembershipStatus {
+            committed: membership.configuration.clone(),
+            height: membership.height,
+            settled: membership.settled,
+            newest: self.consensus.config().clone(),
+        }
+    }
+
+    /// Returns the committed epoch, the newest epoch, and whether the committed change is settled. This is a cheap way
+    /// to detect a change in [`Engine::membership`].
+    pub fn epochs(&self) -> (Epoch, Epoch, bool) {
+        let membership = self.consensus.membership();
+        (membership.configuration.epoch(), self.consensus.config().epoch(), membership.settled)
+    }
+
+    /// Returns the unsynced batch that startup truncated from the end of the log, if there was one.
+    pub fn torn_tail(&self) -> Option<TornTail> {
+        self.log.torn_tail()
+    }
+
+    /// Returns whether this replica still lacks blocks that it acknowledged before its log was damaged.
+    // RENAME: is_recovering
+    pub fn owes(&self) -> bool {
+        self.consensus.is_recovering()
+    }
+
+    /// Returns the boot report that this replica presents to its peers. It does not change while the process runs.
+    // RENAME: boot_report
+    pub fn claim(&self) -> Claim {
+        self.rollback.own_report()
+    }
+
+    /// Returns the watermark of this replica's log, including the batch in flight.
+    // RENAME: watermark
+    pub fn mark(&self) -> Mark {
+        self.log.mark()
+    }
+
+    /// Returns this replica's rollback detection record for another replica.
+    // RENAME: peer_record
+    pub fn remembers(&self, replica: ReplicaId) -> Option<Remembered> {
+        self.rollback.records().get(replica)
+    }
+
+    fn snapshot_status(&self) -> SnapshotStatus {
+        let status = self.snapshots.status(self.consensus.log_base());
+        SnapshotStatus { trouble: status.trouble.or_else(|| self.scrubber.describe_log_damage(&self.log)), ..status }
+    }
+
+    fn members(&self, now: Moment) -> Vec<MemberStatus> {
+        let config = self.consensus.config();
+        let status = |(slot, replica)| {
+            let progress = self.consensus.acknowledged(slot, now);
+            MemberStatus {
+                slot,
+                replica,
+                votes: config.voter(slot).is_some(),
+                acknowledged: progress.map(|(height, _)| height),
+                connected: progress.is_some_and(|(_, connected)| connected),
+            }
+        };
+        config.members().map(status).collect()
+    }
+
+    /// Returns why this replica should not receive client requests, or `None` if it is ready. A ready replica is a
+    /// healthy voter that either leads an established view or closely follows a live leader.
+    ///
+    /// Tools print the text after the name of the replica.
+    fn not_ready(&self, now: Moment, diagnostics: &Diagnostics) -> Option<(NotReadyCode, String)> {
+        let reason = |code, text: &str| Some((code, text.to_owned()));
+        match diagnostics.standing {
+            Standing::Voter => {}
+            Standing::Standby => {
+                return reason(NotReadyCode::Standby, "is a standby: it replicates the log but does not vote");
+            }
+            Standing::Joining => {
+                return reason(NotReadyCode::Joining, "is joining and has not yet fetched the change that added it");
+            }
+            Standing::Removed => return reason(NotReadyCode::Removed, "was permanently removed from the service"),
+        }
+        if self.divergence.is_halted() {
+            return self.divergence.status().map(|status| (NotReadyCode::Diverged, status.to_string()));
+        }
+        let view = self.consensus.view();
+        if self.consensus.is_recovering() {
+            let until = match view.is_nobodys() {
+                true => "a quorum of the other replicas has started a new view",
+                false => "it has fetched the blocks that it had acknowledged",
+            };
+            let text = format!("its log was damaged, and it does not vote until {until}");
+            return Some((NotReadyCode::RecoveringLog, text));
+        }
+        // Such a replica still applies what the others commit, so it looks healthy. But a write that needs its
+        // acknowledgement would block.
+        if let Some(stall) = diagnostics.disk_stall {
+            let text = format!("its disk has not finished a write for {} s", stall / 1_000_000);
+            return Some((NotReadyCode::DiskStalled, text));
+        }
+        if self.consensus.is_leader() {
+            let text = || format!("leads view {view}, whose first block is not committed yet");
+            return (self.consensus.committed().view != view).then(|| (NotReadyCode::ViewStarting, text()));
+        }
+        if self.leader(now).is_none() {
+            return reason(NotReadyCode::NoLeader, "has not heard from a leader recently");
+        }
+        let leader_head = diagnostics.leader_contact.map_or(Height::ZERO, |(_, head)| head.height);
+        let lag = leader_head.above(self.executor.applied());
+        (lag > self.ready_lag_max).then(|| (NotReadyCode::Lagging, format!("lags {lag} blocks behind the leader")))
+    }
+}

@@ -1,0 +1,212 @@
+//! Slow disk work that runs off the consensus thread.
+//!
+//! A component describes the work as a [`Job`], which owns all the data that it needs. The host takes it from
+//! [`Output::jobs`](crate::Output::jobs), calls [`Job::run`] and returns the [`JobDone`] to the engine. Jobs run one at
+//! a time and in order. Components rely on that: for example, a sweep cannot remove a chunk that an earlier job is yet
+//! to read. The exception is the round reservation, which the host runs on the log's thread because log writes may wait
+//! for it.
+//!
+//! Long tasks are split into steps of about one chunk. Each step returns the remaining work, which the component
+//! submits as a new job. A peer that waits for a chunk is therefore not delayed by a whole snapshot.
+
+mod repair;
+mod scrub;
+mod sweep;
+mod write;
+
+use std::io;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use lockstep_machine::Executor;
+use lockstep_types::{Digest, Slot};
+use lockstep_wal::{Disk, WalId};
+use thiserror::Error;
+
+use crate::fence::{self, Fence};
+use crate::log::recovery::Owed;
+use crate::log::reservation::{self, Rounds};
+use crate::snapshot_files::manifest::{Chunk, Manifest, Snapshot};
+use crate::snapshot_files::{
+    MachineSpec, SnapshotError, disk_remedy, load, read_chunk, with_context, write_chunk, write_manifest,
+};
+
+pub use repair::{ChunkRepair, RepairOutcome};
+pub use scrub::{Check, CheckFailure, CheckTarget, Checked};
+pub use sweep::{Retained, Sweep, Swept};
+pub use write::SnapshotWrite;
+
+/// A unit of disk work.
+#[derive(Debug)]
+pub enum Job {
+    /// Writes the next chunk of a snapshot, or its manifest after the last chunk.
+    Write(Box<SnapshotWrite>),
+    /// Reads a chunk for a peer.
+    ReadChunk {
+        /// The peer.
+        to: Slot,
+        /// The chunk's digest.
+        digest: Digest,
+    },
+    /// Writes a chunk that a peer sent.
+    StoreChunk {
+        /// The verified digest of `bytes`.
+        digest: Digest,
+        /// The chunk.
+        bytes: Bytes,
+        /// The bytes that must stay free on the disk.
+        reserve: u64,
+    },
+    /// Loads a fetched snapshot whose chunks are all on the disk. If it is valid, removes a fence that it supersedes
+    /// and writes the manifest.
+    Install(Arc<Manifest>, Box<MachineSpec>),
+    /// Loads a local snapshot to rebuild or restore the state.
+    Load(Box<Manifest>, Box<MachineSpec>),
+    /// Writes a manifest that serves only as the log base.
+    StoreBase(Box<Manifest>),
+    /// Reads a file, or a part of it, for the scrubber.
+    Check(WalId, Box<Check>),
+    /// Reads chunks that startup did not load.
+    Verify {
+        /// The chunks to read in this job.
+        chunks: Vec<Digest>,
+        /// The chunks for later jobs.
+        rest: Vec<Chunk>,
+    },
+    /// Performs one step of repairing damaged chunks.
+    Repair(Box<ChunkRepair>),
+    /// Performs one step of removing unused snapshot files.
+    Sweep(Sweep),
+    /// Writes the fence file, or removes it if `None`.
+    UpdateFence(Option<Fence>),
+    /// Removes the recovery target and the quarantined log segments.
+    FinishRecovery,
+    /// Writes the round reservation.
+    // RENAME: ReserveRounds
+    Note(Rounds),
+}
+
+/// The result of a [`Job`].
+#[derive(Debug)]
+pub enum JobDone {
+    /// One chunk of a snapshot is on the disk, and there is more to write.
+    ChunkWritten(Box<SnapshotWrite>),
+    /// A snapshot is completely on the disk.
+    Taken(Arc<Snapshot>),
+    /// Writing a snapshot failed. A sweep removes the chunks that were already written.
+    NotTaken(SnapshotError),
+    /// The result of reading a chunk for a peer.
+    ChunkRead {
+        /// The peer.
+        to: Slot,
+        /// The chunk's digest.
+        digest: Digest,
+        /// The chunk.
+        bytes: Result<Bytes, SnapshotError>,
+    },
+    /// The result of writing a chunk that a peer sent.
+    ChunkStored(Digest, Result<(), SnapshotError>),
+    /// A fetched snapshot is durable. The executor holds its state.
+    Installed(Arc<Snapshot>, Box<Executor>),
+    /// A fetched snapshot could not be installed.
+    NotInstalled(SnapshotError),
+    /// The result of loading a local snapshot.
+    Loaded(Box<Manifest>, Result<Box<Executor>, SnapshotError>),
+    /// The result of writing a manifest as the log base.
+    BaseStored(Arc<Snapshot>, Result<(), SnapshotError>),
+    /// The result of a scrubbing step.
+    Checked(CheckTarget, Result<Checked, CheckFailure>),
+    /// The result of a verification step.
+    Verified {
+        /// One error for each damaged chunk.
+        damaged: Vec<SnapshotError>,
+        /// The chunks that have not been read yet.
+        rest: Vec<Chunk>,
+    },
+    /// A repair has more steps.
+    Repairing(Box<ChunkRepair>),
+    /// A repair has ended.
+    Repaired(RepairOutcome),
+    /// The result of a sweep step.
+    Swept(Swept),
+    /// The result of writing or removing the fence file.
+    FenceUpdated(Result<(), FileError>),
+    /// The result of cleaning up after log recovery.
+    RecoveryFinished(Result<(), FileError>),
+    /// The result of writing the round reservation.
+    RoundsReserved(Result<(), FileError>),
+}
+
+/// A failed update of a file that is not part of a snapshot. The engine retries it.
+#[derive(Debug, Error)]
+#[error("failed to {action} {file}: {source}; {}; the replica keeps retrying", disk_remedy(.source))]
+pub struct FileError {
+    action: &'static str,
+    file: &'static str,
+    source: io::Error,
+}
+
+impl Job {
+    /// Runs the job. This blocks on the disk.
+    pub fn run(self, disk: &impl Disk) -> JobDone {
+        let failed_to = |action, file| move |source| FileError { action, file, source };
+        match self {
+            Job::Write(write) => write.step(disk),
+            Job::ReadChunk { to, digest } => JobDone::ChunkRead { to, digest, bytes: read_chunk(disk, digest) },
+            Job::StoreChunk { digest, bytes, reserve } => {
+                JobDone::ChunkStored(digest, write_chunk(disk, digest, &bytes, reserve))
+            }
+            Job::Install(manifest, spec) => match install(disk, &manifest, &spec) {
+                Ok(executor) => JobDone::Installed(Snapshot::new(Arc::unwrap_or_clone(manifest)), Box::new(executor)),
+                Err(error) => JobDone::NotInstalled(error),
+            },
+            Job::Load(manifest, spec) => {
+                let loaded = load(disk, &manifest, &spec).map(Box::new);
+                JobDone::Loaded(manifest, loaded)
+            }
+            Job::StoreBase(manifest) => {
+                let stored = write_manifest(disk, manifest.base_file(), &manifest);
+                JobDone::BaseStored(Snapshot::new(*manifest), stored)
+            }
+            Job::Check(id, check) => JobDone::Checked(check.target(), check.run(disk, &id)),
+            Job::Verify { chunks, rest } => JobDone::Verified { damaged: verify(disk, &chunks), rest },
+            Job::Repair(repair) => repair.step(disk),
+            Job::Sweep(sweep) => JobDone::Swept(sweep.run(disk)),
+            Job::UpdateFence(Some(fence)) => {
+                JobDone::FenceUpdated(fence.store(disk).map_err(failed_to("write", fence::FILE)))
+            }
+            Job::UpdateFence(None) => {
+                JobDone::FenceUpdated(Fence::remove(disk).map_err(failed_to("remove", fence::FILE)))
+            }
+            Job::FinishRecovery => {
+                JobDone::RecoveryFinished(Owed::settle(disk).map_err(failed_to("remove", "the files of log recovery")))
+            }
+            Job::Note(reservation) => {
+                JobDone::RoundsReserved(reservation.store(disk).map_err(failed_to("write", reservation::FILE)))
+            }
+        }
+    }
+}
+
+fn install(disk: &impl Disk, manifest: &Manifest, spec: &MachineSpec) -> Result<Executor, SnapshotError> {
+    let executor = load(disk, manifest, spec)?;
+    // The fence must go before the log can depend on this snapshot, because startup ignores snapshots at or above it.
+    if Fence::load(disk).ok().flatten().is_none_or(|fence| manifest.block.height >= fence.block) {
+        with_context("remove", fence::FILE, Fence::remove(disk))?;
+    }
+    write_manifest(disk, manifest.file(), manifest)?;
+    Ok(executor)
+}
+
+/// Returns an error for each chunk that is corrupt or missing.
+fn verify(disk: &impl Disk, chunks: &[Digest]) -> Vec<SnapshotError> {
+    let error_of = |chunk: &Digest| match read_chunk(disk, *chunk) {
+        // The whole device may be failing temporarily. The scrubber, which retries later, decides such cases.
+        Err(SnapshotError::Disk { source, .. }) if source.kind() != io::ErrorKind::NotFound => None,
+        read => read.err(),
+    };
+    chunks.iter().filter_map(error_of).collect()
+}
+
+#[cfg(test)]
+mod tests;

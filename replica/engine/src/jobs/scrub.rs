@@ -1,0 +1,118 @@
+//! Reads one file, or a part of one, from the device and verifies it for the scrubber.
+
+use lockstep_types::{Digest, Height};
+use lockstep_wal::{Disk, OpenError, SegmentCheck, WalId};
+
+use crate::damage::Damage;
+use crate::snapshot_files::{SnapshotError, read_chunk_uncached, write_file};
+
+/// The bytes of a segment that one job reads. The limit bounds the delay for other disk work.
+const SEGMENT_BYTES_PER_JOB: u64 = 1 << 20;
+
+/// A file that the scrubber checks. A pass visits the files in the order of this type.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum CheckTarget {
+    /// A full log segment.
+    Segment(u64),
+    /// The manifest of the snapshot at this height.
+    Manifest(Height),
+    /// A snapshot chunk.
+    Chunk(Digest),
+}
+
+/// One scrubbing step.
+#[derive(Debug)]
+pub enum Check {
+    /// Verifies the next part of a full log segment.
+    Segment {
+        /// The segment's number.
+        segment: u64,
+        /// The progress of earlier steps. `None` starts at the beginning.
+        progress: Option<Box<SegmentCheck>>,
+    },
+    /// Verifies a manifest, and rewrites it if it is damaged.
+    Manifest {
+        /// The snapshot's height.
+        height: Height,
+        /// The manifest's file.
+        file: String,
+        /// The correct contents of the file.
+        expected: Vec<u8>,
+    },
+    /// Verifies a chunk.
+    Chunk(Digest),
+}
+
+/// The result of a step that leaves its file intact.
+#[derive(Debug, Default)]
+pub struct Checked {
+    /// The number of bytes read.
+    pub bytes: u64,
+    /// The progress in a segment that has more to read.
+    pub progress: Option<Box<SegmentCheck>>,
+    /// The damage that was found in a manifest before it was rewritten.
+    pub repaired: Option<Damage>,
+}
+
+/// The result of a step that found its file damaged or unreadable.
+#[derive(Debug)]
+pub enum CheckFailure {
+    /// A log segment, with a description of the damage.
+    Segment(u64, String),
+    /// A manifest or a chunk.
+    Snapshot(SnapshotError),
+}
+
+impl Check {
+    pub(super) fn target(&self) -> CheckTarget {
+        match *self {
+            Check::Segment { segment, .. } => CheckTarget::Segment(segment),
+            Check::Manifest { height, .. } => CheckTarget::Manifest(height),
+            Check::Chunk(digest) => CheckTarget::Chunk(digest),
+        }
+    }
+
+    pub(super) fn run(self, disk: &impl Disk, id: &WalId) -> Result<Checked, CheckFailure> {
+        match self {
+            Check::Segment { segment, progress } => check_segment(disk, id, segment, progress).map_err(|error| {
+                let why = match error {
+                    OpenError::Faulty { offset, fault, .. } => format!("at byte {offset}: {fault}"),
+                    error => error.to_string(),
+                };
+                CheckFailure::Segment(segment, why)
+            }),
+            Check::Manifest { file, expected, .. } => {
+                check_manifest(disk, &file, &expected).map_err(CheckFailure::Snapshot)
+            }
+            Check::Chunk(digest) => match read_chunk_uncached(disk, digest) {
+                Ok(bytes) => Ok(Checked { bytes: bytes.len() as u64, ..Checked::default() }),
+                Err(error) => Err(CheckFailure::Snapshot(error)),
+            },
+        }
+    }
+}
+
+fn check_segment(
+    disk: &impl Disk,
+    id: &WalId,
+    segment: u64,
+    progress: Option<Box<SegmentCheck>>,
+) -> Result<Checked, OpenError> {
+    let mut check = progress.map_or_else(|| SegmentCheck::begin(disk, id, segment).map(Box::new), Ok)?;
+    let before = check.bytes();
+    let is_complete = check.go_on(disk, id, SEGMENT_BYTES_PER_JOB)?;
+    Ok(Checked { bytes: check.bytes() - before, progress: (!is_complete).then_some(check), repaired: None })
+}
+
+/// Compares a manifest with its copy in memory and rewrites it at once if they differ, because the log may depend on it
+/// as its base.
+fn check_manifest(disk: &impl Disk, file: &str, expected: &[u8]) -> Result<Checked, SnapshotError> {
+    let damage = match disk.drop_cache(file).and_then(|()| disk.read(file)) {
+        Ok(found) => (found != expected).then(|| Damage::new(file, "its contents differ from what was written")),
+        Err(error) => Some(Damage::unread(file, &error)),
+    };
+    if damage.is_some() {
+        write_file(disk, file, expected)?;
+    }
+    Ok(Checked { bytes: expected.len() as u64, progress: None, repaired: damage })
+}

@@ -1,0 +1,72 @@
+//! Writes a snapshot, one chunk per job.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use lockstep_machine::Chunks;
+use lockstep_types::{BlockRef, Digest};
+use lockstep_wal::Disk;
+
+use super::JobDone;
+use crate::planted;
+use crate::snapshot_files::manifest::{CHUNKS_MAX, Chunk, Manifest, Snapshot};
+use crate::snapshot_files::{SnapshotError, write_chunk, write_manifest};
+
+/// A snapshot that is being written.
+#[derive(Debug)]
+pub struct SnapshotWrite {
+    /// The manifest, with the chunks that have been processed so far.
+    manifest: Manifest,
+    /// The remaining chunks of the frozen state.
+    chunks: Chunks,
+    /// Snapshots on the disk whose chunks can be reused.
+    existing: Vec<Arc<Snapshot>>,
+    /// The chunks of `existing` that cannot be reused.
+    damaged: BTreeSet<Digest>,
+    written: BTreeSet<Digest>,
+    /// The bytes that must stay free on the disk.
+    reserve: u64,
+}
+
+impl SnapshotWrite {
+    pub(crate) fn new(
+        manifest: Manifest,
+        chunks: Chunks,
+        existing: Vec<Arc<Snapshot>>,
+        damaged: BTreeSet<Digest>,
+        reserve: u64,
+    ) -> Self {
+        SnapshotWrite { manifest, chunks, existing, damaged, written: BTreeSet::new(), reserve }
+    }
+
+    /// The last block that the snapshot covers.
+    pub fn block(&self) -> BlockRef {
+        self.manifest.block
+    }
+
+    /// Writes the next chunk, or the manifest if no chunk is left.
+    pub(super) fn step(mut self: Box<Self>, disk: &impl Disk) -> JobDone {
+        let result = match self.chunks.next() {
+            Some(bytes) => self.add_chunk(disk, &bytes).map(|()| JobDone::ChunkWritten(self)),
+            None => write_manifest(disk, self.manifest.file(), &self.manifest)
+                .map(|()| JobDone::Taken(Snapshot::new(self.manifest))),
+        };
+        result.unwrap_or_else(JobDone::NotTaken)
+    }
+
+    fn add_chunk(&mut self, disk: &impl Disk, bytes: &[u8]) -> Result<(), SnapshotError> {
+        if self.manifest.chunks.len() == CHUNKS_MAX {
+            return Err(SnapshotError::TooLarge { file: self.manifest.file(), max: CHUNKS_MAX });
+        }
+        let chunk = Chunk::of(bytes);
+        self.manifest.chunks.push(chunk);
+        planted::manifest_first(disk, &self.manifest);
+
+        let exists = self.existing.iter().any(|snapshot| snapshot.has(chunk.digest));
+        let is_reusable = exists && !self.damaged.contains(&chunk.digest);
+        if !is_reusable && self.written.insert(chunk.digest) {
+            write_chunk(disk, chunk.digest, bytes, self.reserve)?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,153 @@
+//! The result of a poll, and the outbox in which it accumulates.
+
+use lockstep_consensus::{Envelope, Moment, Reject};
+use lockstep_types::{BlockRef, Digest, Epoch, Height, SessionId, Slot, SnapshotRef};
+use lockstep_wal::{Cut, Prepared};
+
+use crate::client::{Answer, Token};
+use crate::damage::Damage;
+use crate::jobs::Job;
+use crate::message::PeerMessage;
+use crate::rollback::Amnesia;
+
+/// The deadline of a component that has no timer running.
+pub(crate) const NEVER: Moment = Moment::from_micros(u64::MAX);
+
+/// The work that the host must carry out after a poll, in the order of the fields.
+#[derive(Debug, Default)]
+pub struct Output {
+    /// Messages for peers. Their order per receiver matters for performance, but not for safety.
+    pub send: Vec<Outgoing>,
+    /// A batch for the log's writer. At most one batch is in flight at a time.
+    pub write: Option<Prepared>,
+    /// Log segments to delete once all earlier batches are committed.
+    pub cut: Option<Cut>,
+    /// The number of client commands in the batch in flight, for metrics.
+    pub write_commands: usize,
+    /// Jobs to run on another thread, one at a time and in order.
+    pub jobs: Vec<Job>,
+    /// Answers for clients.
+    pub replies: Vec<(Token, Answer)>,
+    /// A peer's snapshot that replaced the state before the blocks in `applied` were executed.
+    pub installed: Option<SnapshotRef>,
+    /// The height to which the state was reset for a rebuild before the blocks in `applied` were executed.
+    pub rebuilt: Option<Height>,
+    /// The blocks that were executed, in order. The simulator checks them.
+    pub applied: Vec<AppliedBlock>,
+    /// Files that were found damaged, during startup or since. The engine repairs them, and the host only reports them.
+    pub damage: Vec<Damage>,
+    /// Peer messages that consensus rejected, for metrics and logs.
+    pub rejected: Vec<RejectedMessage>,
+    /// Set if this replica's own data was rolled back. The host must retire the identity and drop the engine, which
+    /// ignores all further events.
+    pub retired: Option<Amnesia>,
+    /// The latest time for the next poll.
+    pub wake_at: Moment,
+}
+
+/// A message for a peer.
+#[derive(Clone, Debug)]
+pub struct Outgoing {
+    /// The receiver.
+    pub to: Slot,
+    /// The epoch of the sender's configuration.
+    pub epoch: Epoch,
+    /// The message.
+    pub message: PeerMessage,
+}
+
+/// A peer's message that consensus rejected.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct RejectedMessage {
+    /// The sender.
+    pub from: Slot,
+    /// The reason.
+    pub reject: Reject,
+}
+
+/// A block that was applied to the state.
+#[derive(Clone, Debug)]
+pub struct AppliedBlock {
+    /// The block.
+    pub block: BlockRef,
+    /// The rolling execution digest after the block.
+    pub digest: Digest,
+    /// The session requests that were executed, as session and sequence number. Duplicates are not included.
+    pub executed: Vec<(SessionId, u64)>,
+    /// The number of duplicate requests that were answered from the session table.
+    pub answered_from_table: u32,
+}
+
+/// An append-only builder of the next [`Output`].
+///
+/// Components append to the outbox instead of returning lists, so handling a request does not allocate a list of its
+/// own.
+#[derive(Debug)]
+pub(crate) struct Outbox {
+    /// The epoch with which messages are stamped.
+    epoch: Epoch,
+    output: Output,
+}
+
+impl Outbox {
+    pub fn new(epoch: Epoch) -> Self {
+        Outbox { epoch, output: Output::default() }
+    }
+
+    /// Sets the epoch for subsequent messages. Any consensus step can change it.
+    pub fn set_epoch(&mut self, epoch: Epoch) {
+        self.epoch = epoch;
+    }
+
+    #[inline]
+    pub fn send(&mut self, to: Slot, message: PeerMessage) {
+        self.output.send.push(Outgoing { to, epoch: self.epoch, message });
+    }
+
+    /// Sends a consensus message, which keeps the epoch in which it was created.
+    #[inline]
+    pub fn send_envelope(&mut self, Envelope { to, epoch, message }: Envelope) {
+        self.output.send.push(Outgoing { to, epoch, message: PeerMessage::Consensus(message) });
+    }
+
+    pub fn has_messages(&self) -> bool {
+        !self.output.send.is_empty()
+    }
+
+    #[inline]
+    pub fn reply(&mut self, token: Token, answer: Answer) {
+        self.output.replies.push((token, answer));
+    }
+
+    pub fn start_job(&mut self, job: Job) {
+        self.output.jobs.push(job);
+    }
+
+    pub fn report_damage(&mut self, damage: impl IntoIterator<Item = Damage>) {
+        self.output.damage.extend(damage);
+    }
+
+    pub fn report_rejected(&mut self, from: Slot, reject: Reject) {
+        self.output.rejected.push(RejectedMessage { from, reject });
+    }
+
+    pub fn report_applied(&mut self, block: AppliedBlock) {
+        self.output.applied.push(block);
+    }
+
+    /// Reports that a peer's snapshot replaced the state. This supersedes a rebuild since the last poll.
+    pub fn report_installed(&mut self, snapshot: SnapshotRef) {
+        (self.output.installed, self.output.rebuilt) = (Some(snapshot), None);
+    }
+
+    /// Reports that the state was reset to `height`. This supersedes an installation since the last poll.
+    pub fn report_rebuilt(&mut self, height: Height) {
+        (self.output.installed, self.output.rebuilt) = (None, Some(height));
+    }
+
+    /// Returns everything that has accumulated and empties the outbox.
+    #[inline]
+    pub fn take(&mut self) -> Output {
+        std::mem::take(&mut self.output)
+    }
+}

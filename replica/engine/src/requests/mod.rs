@@ -1,0 +1,275 @@
+//! Tracks client requests from arrival to reply.
+//!
+//! Any replica accepts any request. The leader proposes a command itself, and a follower forwards it to the leader. For
+//! a read, the replica obtains a read index from the leader and answers from its own state once that height is applied.
+//!
+//! A request stays pending until it is answered or its deadline passes. It is retried when the leader changes or does
+//! not respond. Retrying is always safe for reads and for commands in a session, which the session table deduplicates.
+//! A command without a session is retried only if it is known not to have been proposed. Otherwise the client learns
+//! that the outcome is unknown.
+//!
+//! The number and the size of pending requests are bounded. Excess requests are refused before they reach a log.
+//!
+//! | Module | Contents |
+//! |---|---|
+//! | `pending` | The requests of this replica's own clients, and the rules for retrying them |
+//! | `commands` | The leader's queue of commands and its proposed blocks |
+//! | `reads` | Batching of read index requests, and reads that wait for a height |
+
+mod commands;
+mod pending;
+mod reads;
+
+use bytes::Bytes;
+use lockstep_consensus::{Moment, ReadId, ReadOutcome};
+use lockstep_machine::Executor;
+use lockstep_types::{BlockRef, Command, Height, Outcome, Slot, planted};
+
+use crate::client::{Answer, Operation, Refusal, Token};
+use crate::consensus::ConsensusView;
+use crate::message::{ForwardResult, PeerMessage};
+use crate::output::{NEVER, Outbox};
+
+pub(crate) use commands::Proposal;
+use commands::{Commands, Submitter};
+use pending::Pending;
+use reads::Reads;
+
+/// Microseconds between two scans for expired and overdue requests.
+const SCAN_INTERVAL: u64 = 100_000;
+/// Microseconds that a request waits for a leader before it is refused.
+const NO_LEADER_TIMEOUT: u64 = 3_000_000;
+
+/// All requests in progress on this replica.
+#[derive(Debug)]
+pub(crate) struct Requests {
+    pending: Pending,
+    commands: Commands,
+    reads: Reads,
+    /// The leader as of the last poll.
+    leader: Option<Slot>,
+    /// The time at which `leader` last changed.
+    leader_since: Moment,
+    scan_at: Moment,
+}
+
+impl Requests {
+    pub fn new(boot: u64, block_bytes: usize) -> Self {
+        Requests {
+            pending: Pending::new(boot),
+            commands: Commands::new(block_bytes),
+            reads: Reads::new(boot),
+            leader: None,
+            leader_since: Moment::default(),
+            scan_at: Moment::default(),
+        }
+    }
+
+    pub fn pending_count(&self) -> usize {
+        self.pending.len()
+    }
+
+    pub fn deadline(&self) -> Moment {
+        if self.pending.is_empty() { NEVER } else { self.scan_at }
+    }
+
+    /// Accepts a request from a client of this replica.
+    pub fn on_request(
+        &mut self,
+        now: Moment,
+        token: Token,
+        operation: Operation,
+        deadline: Moment,
+        consensus: &impl ConsensusView,
+        out: &mut Outbox,
+    ) {
+        if !self.pending.has_capacity_for(&operation) {
+            return out.reply(token, Answer::Refused(Refusal::Overloaded));
+        }
+        if self.pending.is_empty() {
+            self.scan_at = now.plus(SCAN_INTERVAL);
+        }
+        self.pending.insert(now, token, operation, deadline);
+        match consensus.leader(now) {
+            Some(leader) => self.dispatch(now, token, leader, consensus.is_leader(), out),
+            None => self.pending.await_leader([token]),
+        }
+    }
+
+    /// Reacts to leader changes and timeouts, and dispatches waiting requests. Returns a batch of reads for consensus
+    /// to confirm.
+    #[must_use]
+    pub fn poll(&mut self, now: Moment, consensus: &impl ConsensusView, out: &mut Outbox) -> Option<ReadId> {
+        self.commands.retry_superseded(consensus.committed(), &mut self.pending, out);
+        let (leader, is_leader) = (consensus.leader(now), consensus.is_leader());
+        if leader != self.leader {
+            (self.leader, self.leader_since) = (leader, now);
+            self.on_leader_changed(is_leader, out);
+        }
+        if now >= self.scan_at {
+            self.scan_at = now.plus(SCAN_INTERVAL);
+            self.scan(now, out);
+        }
+
+        let Some(leader) = leader else {
+            self.pending.await_leader(self.reads.take_batch());
+            return None;
+        };
+        for token in self.pending.take_undispatched() {
+            self.dispatch(now, token, leader, is_leader, out);
+        }
+        if is_leader {
+            return self.reads.confirm_batch();
+        }
+        // Reads may have accumulated behind a request that has since been abandoned.
+        self.reads.request_index(now, leader, out);
+        None
+    }
+
+    /// Starts an attempt at a pending request.
+    fn dispatch(&mut self, now: Moment, token: Token, leader: Slot, is_leader: bool, out: &mut Outbox) {
+        let forward_to = (!is_leader).then_some(leader);
+        match self.pending.start_attempt(now, token, forward_to) {
+            Some(Operation::Command(command)) => {
+                let command = command.clone();
+                match forward_to {
+                    Some(to) => out.send(to, PeerMessage::Forward { id: self.pending.wire_id(token), command }),
+                    None => self.commands.enqueue(Submitter::Client(token), command),
+                }
+            }
+            Some(Operation::Read(_)) => {
+                self.reads.add(token);
+                if !is_leader {
+                    self.reads.request_index(now, leader, out);
+                }
+            }
+            None => {}
+        }
+    }
+
+    /// Retries what was in progress with the previous leader, where that is safe. Blocks that this replica has already
+    /// proposed are left alone, because the log decides their fate.
+    fn on_leader_changed(&mut self, is_leader: bool, out: &mut Outbox) {
+        if !is_leader {
+            self.commands.return_queued(&mut self.pending, out);
+        }
+        self.pending.retry_stale(self.leader);
+        self.reads.retry_all(&mut self.pending);
+    }
+
+    /// Expires and retries requests. A periodic scan is cheaper than an index by deadline, which every request would
+    /// have to update.
+    fn scan(&mut self, now: Moment, out: &mut Outbox) {
+        if self.pending.expire(now, out) {
+            // Expired requests would otherwise pile up on a replica that cannot propose or is halted.
+            self.reads.drop_closed(&self.pending);
+            self.commands.drop_closed(&self.pending);
+        }
+        if self.leader.is_none() && now.since(self.leader_since) >= NO_LEADER_TIMEOUT {
+            self.pending.refuse_undispatched(now, NO_LEADER_TIMEOUT, out);
+        }
+        self.pending.abandon_overdue(now, self.leader, out);
+        self.reads.retry_overdue(now, &mut self.pending);
+    }
+
+    // Commands.
+
+    pub fn has_queued_commands(&self) -> bool {
+        self.commands.has_queued()
+    }
+
+    /// Queues a command that makes all replicas take a snapshot.
+    pub fn queue_snapshot_command(&mut self) {
+        self.commands.enqueue(Submitter::Internal, Command::Snapshot.encode());
+    }
+
+    /// Takes one block's worth of queued commands. The caller proposes the body and then calls [`Self::on_proposed`].
+    pub fn next_proposal(&mut self) -> (Bytes, Proposal) {
+        self.commands.next_proposal()
+    }
+
+    /// Records the block that a proposal became.
+    pub fn on_proposed(&mut self, proposal: Proposal, block: BlockRef, out: &mut Outbox) {
+        self.commands.on_proposed(proposal, block, &mut self.pending, out);
+    }
+
+    /// Answers the commands of an applied block, if this replica proposed it.
+    pub fn on_applied(&mut self, block: BlockRef, outcomes: Vec<Outcome>, out: &mut Outbox) {
+        self.commands.on_applied(block, outcomes, &mut self.pending, out);
+    }
+
+    /// Gives up on the outcomes of all blocks up to `height`. A snapshot has replaced them, or they ran on a suspect
+    /// state.
+    pub fn on_outcomes_lost(&mut self, height: Height, out: &mut Outbox) {
+        self.commands.on_outcomes_lost(height, &mut self.pending, out);
+    }
+
+    /// Handles a command that a peer has forwarded.
+    pub fn on_forward(
+        &mut self,
+        from: Slot,
+        id: u64,
+        command: Bytes,
+        consensus: &impl ConsensusView,
+        out: &mut Outbox,
+    ) {
+        if consensus.is_leader() {
+            self.commands.on_forward(from, id, command, out);
+        } else {
+            out.send(from, PeerMessage::ForwardReply { id, result: ForwardResult::NotLeader });
+        }
+    }
+
+    /// Handles the reply to a command that this replica forwarded.
+    pub fn on_forward_reply(&mut self, from: Slot, id: u64, result: ForwardResult, out: &mut Outbox) {
+        self.pending.on_forward_reply(from, id, result, self.leader, out);
+    }
+
+    /// Handles a forwarded command that the host could not send.
+    pub fn on_forward_failed(&mut self, to: Slot, id: u64) {
+        self.pending.on_declined(to, id, self.leader);
+    }
+
+    // Reads.
+
+    /// Handles a peer's read index request. Returns the read for consensus to confirm.
+    #[must_use]
+    pub fn on_read_index(&mut self, from: Slot, id: u64) -> Option<ReadId> {
+        self.reads.confirm_for_peer(from, id)
+    }
+
+    /// Handles the leader's reply to a read index request, and sends the next request.
+    pub fn on_read_index_reply(
+        &mut self,
+        now: Moment,
+        from: Slot,
+        id: u64,
+        height: Option<Height>,
+        consensus: &impl ConsensusView,
+        out: &mut Outbox,
+    ) {
+        if self.reads.on_index_reply(from, id, height)
+            && let Some(leader) = consensus.leader(now)
+        {
+            self.reads.request_index(now, leader, out);
+        }
+    }
+
+    /// Handles the result of a read that was given to consensus.
+    pub fn on_read_decided(&mut self, id: ReadId, outcome: ReadOutcome, out: &mut Outbox) {
+        self.reads.on_decided(id, outcome, &mut self.pending, out);
+    }
+
+    /// Answers a bounded number of the reads whose height is applied. Returns whether more may be ready.
+    pub fn answer_reads(&mut self, executor: &Executor, is_halted: bool, out: &mut Outbox) -> bool {
+        if is_halted && !planted!("doubted-state-read") {
+            return false;
+        }
+        self.reads.answer(executor, &mut self.pending, out)
+    }
+
+    /// Refuses all pending reads because the replica has been fenced. The clients can then try another replica.
+    pub fn refuse_reads(&mut self, out: &mut Outbox) {
+        self.pending.refuse_reads(out);
+    }
+}

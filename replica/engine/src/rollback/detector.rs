@@ -1,0 +1,188 @@
+//! The rollback detection component: observes peers, gossips records, and decides which members to ignore.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use lockstep_consensus::Moment;
+use lockstep_types::{ReplicaId, Slot};
+
+use super::{Amnesia, Claim, Mark, Remembered, Witness};
+use crate::consensus::ConsensusView;
+
+/// Microseconds between two gossip rounds, if the records have changed.
+const GOSSIP_INTERVAL: u64 = 1_000_000;
+/// Microseconds after which unchanged records are sent again, in case a message was lost.
+const GOSSIP_REPEAT: u64 = 5 * GOSSIP_INTERVAL;
+/// Microseconds between two samples of the peers' acknowledgements and votes. It is short because a leader drops the
+/// acknowledgements when it steps down.
+const OBSERVE_INTERVAL: u64 = 50_000;
+
+/// Records to send to peers.
+pub(crate) struct Gossip {
+    pub recipients: BTreeSet<Slot>,
+    pub records: Vec<(ReplicaId, Remembered)>,
+}
+
+/// The rollback detection component.
+#[derive(Debug)]
+pub(crate) struct RollbackDetector {
+    me: ReplicaId,
+    own_report: Claim,
+    /// The evidence that this replica's own data was rolled back.
+    own_rollback: Option<Amnesia>,
+    records: Witness,
+    /// The last admitted boot report of each peer. Messages from the peer come from that process.
+    admitted: BTreeMap<ReplicaId, Claim>,
+    /// The members whose admitted process has since been rejected or superseded.
+    distrusted: BTreeSet<Slot>,
+    observe_at: Moment,
+    gossip_at: Moment,
+    /// The records in the last gossip round, and its time.
+    last_gossip: Vec<(ReplicaId, Remembered)>,
+    last_gossip_at: Moment,
+}
+
+impl RollbackDetector {
+    pub fn new(me: ReplicaId, own_report: Claim, records: Witness) -> Self {
+        RollbackDetector {
+            me,
+            own_report,
+            own_rollback: None,
+            records,
+            admitted: BTreeMap::new(),
+            distrusted: BTreeSet::new(),
+            observe_at: Moment::default(),
+            gossip_at: Moment::default(),
+            last_gossip: Vec::new(),
+            last_gossip_at: Moment::default(),
+        }
+    }
+
+    pub fn own_report(&self) -> Claim {
+        self.own_report
+    }
+
+    #[inline]
+    pub fn own_rollback(&self) -> Option<Amnesia> {
+        self.own_rollback
+    }
+
+    pub fn records(&self) -> &Witness {
+        &self.records
+    }
+
+    /// Returns whether all messages from this member must be ignored.
+    pub fn distrusts(&self, slot: Slot) -> bool {
+        self.distrusted.contains(&slot)
+    }
+
+    pub fn deadline(&self) -> Moment {
+        self.gossip_at
+    }
+
+    /// Checks a peer's boot report. Also returns the newly distrusted members, whose votes consensus must discard.
+    pub fn admit(
+        &mut self,
+        now: Moment,
+        replica: ReplicaId,
+        report: Claim,
+        consensus: &impl ConsensusView,
+    ) -> (Result<(), Amnesia>, Vec<Slot>) {
+        self.observe(now, consensus);
+        let admitted = self.records.admit(replica, report);
+        if admitted.is_ok() {
+            self.admitted.insert(replica, report);
+        }
+        // The peer may have been cut off from all gossip, and other replicas may have admitted it without these
+        // records.
+        self.gossip_soon(now);
+        (admitted, self.update_distrusted(now, consensus))
+    }
+
+    /// Merges a peer's records and checks the one about this replica against `own_watermark`. Returns the newly
+    /// distrusted members, whose votes consensus must discard.
+    #[must_use]
+    pub fn on_gossip(
+        &mut self,
+        now: Moment,
+        records: Vec<(ReplicaId, Remembered)>,
+        own_watermark: Mark,
+        consensus: &impl ConsensusView,
+    ) -> Vec<Slot> {
+        // Local observations go first. They may refute a boot that the sender trusts. They also give a new member a
+        // record of its admitted boot before the sender can report an earlier one.
+        self.observe(now, consensus);
+        for (replica, record) in records {
+            if replica == self.me {
+                let own = Remembered::new(self.own_report, own_watermark);
+                self.own_rollback = self.own_rollback.or(own.rollback_shown_by(&record));
+            } else if members(consensus).any(|(_, member)| member == replica) {
+                self.records.merge(replica, record);
+            }
+        }
+        self.update_distrusted(now, consensus)
+    }
+
+    /// Observes the peers and returns gossip if it is due. The gossip includes this replica's `durable` watermark,
+    /// because no peer sees a leader's acknowledgements of its own blocks.
+    pub fn poll(&mut self, now: Moment, durable: Mark, consensus: &impl ConsensusView) -> Option<Gossip> {
+        if now >= self.observe_at {
+            self.observe_at = now.plus(OBSERVE_INTERVAL);
+            self.observe(now, consensus);
+        }
+        if now < self.gossip_at {
+            return None;
+        }
+        self.gossip_at = now.plus(GOSSIP_INTERVAL);
+        self.records.retain(|replica| members(consensus).any(|(_, member)| member == replica));
+
+        let own = (self.me, Remembered::new(self.own_report, durable));
+        let records: Vec<_> = [own].into_iter().chain(self.records.iter()).collect();
+        if records == self.last_gossip && now < self.last_gossip_at.plus(GOSSIP_REPEAT) {
+            return None;
+        }
+        (self.last_gossip, self.last_gossip_at) = (records.clone(), now);
+        Some(Gossip { recipients: other_members(consensus).map(|(slot, _)| slot).collect(), records })
+    }
+
+    /// Makes the next poll gossip, even if the records are unchanged.
+    fn gossip_soon(&mut self, now: Moment) {
+        self.last_gossip.clear();
+        self.gossip_at = now;
+    }
+
+    /// Records the acknowledgements and votes that consensus has received from admitted peers.
+    fn observe(&mut self, now: Moment, consensus: &impl ConsensusView) {
+        for (slot, replica) in other_members(consensus).filter(|(slot, _)| !self.distrusted.contains(slot)) {
+            // The observation belongs to the admitted boot. The record may still name an earlier one if gossip is late.
+            let Some(&report) = self.admitted.get(&replica) else { continue };
+            let block = consensus.acknowledged(slot, now).and_then(|(height, _)| consensus.chain().at(height));
+            let acknowledged = Mark { rank: block.map(|block| block.rank()).unwrap_or_default(), ..Mark::default() };
+            let vote = consensus.last_vote(slot).map(|(view, block)| Mark { rank: block.rank(), promised: view });
+            self.records.merge(replica, Remembered::new(report, acknowledged.max(vote.unwrap_or_default())));
+        }
+    }
+
+    /// Recomputes the distrusted members and returns those that are new.
+    fn update_distrusted(&mut self, now: Moment, consensus: &impl ConsensusView) -> Vec<Slot> {
+        let is_distrusted =
+            |replica| self.admitted.get(&replica).is_some_and(|report| !self.records.trusts(replica, report.id()));
+        let distrusted: BTreeSet<Slot> =
+            members(consensus).filter(|(_, replica)| is_distrusted(*replica)).map(|(slot, _)| slot).collect();
+        let added: Vec<Slot> = distrusted.difference(&self.distrusted).copied().collect();
+        self.distrusted = distrusted;
+        if !added.is_empty() {
+            self.gossip_soon(now);
+        }
+        added
+    }
+}
+
+/// The members of the newest and of the last committed configuration, each once.
+fn members(consensus: &impl ConsensusView) -> impl Iterator<Item = (Slot, ReplicaId)> {
+    let (newest, committed) = (consensus.config(), consensus.membership().configuration);
+    newest.members().chain(committed.members().filter(|(slot, _)| newest.member(*slot).is_none()))
+}
+
+fn other_members(consensus: &impl ConsensusView) -> impl Iterator<Item = (Slot, ReplicaId)> {
+    members(consensus).filter(|(slot, _)| *slot != consensus.me())
+}

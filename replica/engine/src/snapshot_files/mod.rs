@@ -1,0 +1,111 @@
+//! The files of a snapshot, and how they are read and written.
+//!
+//! A snapshot consists of chunks and a [`manifest`]. A chunk is a piece of the encoded state, stored in a file that is
+//! named after its digest, so snapshots share the chunks that did not change between them. The manifest lists the
+//! chunks. It is written last, after every chunk is synced, so a manifest on the disk implies a complete snapshot. The
+//! [`inventory`] in turn lists the manifests.
+
+mod error;
+pub mod inventory;
+pub mod manifest;
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use lockstep_machine::{ChunkSizes, Chunks, Executor, RestoreError, Restoring, StateMachine};
+use lockstep_types::{Digest, Genesis, planted};
+use lockstep_wal::{Disk, forget_damaged};
+
+pub use error::SnapshotError;
+pub(crate) use error::{disk_remedy, with_context};
+use manifest::{Manifest, chunk_file};
+
+/// Everything that is needed to create, encode and restore the state of a service.
+#[derive(Clone, Debug)]
+pub struct MachineSpec {
+    /// The genesis of the service.
+    pub genesis: Genesis,
+    /// The state machine.
+    pub machine: Arc<dyn StateMachine>,
+    /// The sizes of snapshot chunks.
+    pub chunk_sizes: ChunkSizes,
+}
+
+impl MachineSpec {
+    /// Returns the state before the first block.
+    pub fn initial_state(&self) -> Executor {
+        Executor::with_machine(&self.genesis, Arc::clone(&self.machine))
+    }
+
+    /// Freezes the current state in constant time. The result encodes chunks on demand, on any thread.
+    pub(crate) fn chunks_of(&self, executor: &Executor) -> Chunks {
+        executor.freeze().chunks(self.chunk_sizes)
+    }
+}
+
+/// Restores the state from the chunks on the disk and verifies it against the manifest.
+pub(crate) fn load(disk: &impl Disk, manifest: &Manifest, spec: &MachineSpec) -> Result<Executor, SnapshotError> {
+    let snapshot = manifest.reference();
+    let restore_error = |source: RestoreError| match source.newer_version() {
+        Some((found, known)) => SnapshotError::Newer { file: snapshot.to_string(), found, known },
+        None => SnapshotError::Restore { snapshot, source: Box::new(source) },
+    };
+    let mut restoring = Restoring::with_machine(&spec.genesis, Arc::clone(&spec.machine), spec.chunk_sizes);
+    for chunk in &manifest.chunks {
+        restoring.chunk(read_chunk(disk, chunk.digest)?).map_err(restore_error)?;
+    }
+    let executor = restoring.finish().map_err(restore_error)?;
+    if executor.applied() != manifest.block.height || executor.digest() != manifest.digest {
+        return Err(SnapshotError::StateMismatch { snapshot });
+    }
+    Ok(executor)
+}
+
+/// Replaces a file atomically and durably.
+pub(crate) fn write_file(disk: &impl Disk, file: &str, bytes: &[u8]) -> Result<(), SnapshotError> {
+    with_context("write", file, disk.replace(file, bytes))
+}
+
+/// Writes a manifest to `file` and adds it to the inventory.
+pub(crate) fn write_manifest(disk: &impl Disk, file: String, manifest: &Manifest) -> Result<(), SnapshotError> {
+    write_file(disk, &file, &manifest.to_file())?;
+    inventory::add(disk, [file].into());
+    Ok(())
+}
+
+/// Writes a chunk if that leaves `reserve` bytes free for the log. If space is short, quarantined log segments are
+/// deleted first.
+pub(crate) fn write_chunk(disk: &impl Disk, digest: Digest, bytes: &[u8], reserve: u64) -> Result<(), SnapshotError> {
+    let file = chunk_file(digest);
+    let is_short = |free: &u64| *free < reserve.saturating_add(bytes.len() as u64);
+    let mut free = disk.free();
+    if free.as_ref().is_ok_and(is_short) && forget_damaged(disk).unwrap_or(false) {
+        free = disk.free();
+    }
+    match free {
+        Ok(free) if is_short(&free) => Err(SnapshotError::NoSpace { file, free, reserve }),
+        Ok(_) => write_file(disk, &file, bytes),
+        Err(source) => Err(SnapshotError::Disk { action: "check the free space for", file, source }),
+    }
+}
+
+/// Reads and verifies a chunk. A failed read is retried once from the device, because an error makes the chunk count as
+/// damaged and can cost the replica its state.
+pub(crate) fn read_chunk(disk: &impl Disk, digest: Digest) -> Result<Bytes, SnapshotError> {
+    read_verified(disk, &chunk_file(digest), digest).or_else(|_| read_chunk_uncached(disk, digest))
+}
+
+/// Reads and verifies a chunk, bypassing the page cache.
+pub(crate) fn read_chunk_uncached(disk: &impl Disk, digest: Digest) -> Result<Bytes, SnapshotError> {
+    let file = chunk_file(digest);
+    with_context("drop the cache of", &file, disk.drop_cache(&file))?;
+    read_verified(disk, &file, digest)
+}
+
+fn read_verified(disk: &impl Disk, file: &str, digest: Digest) -> Result<Bytes, SnapshotError> {
+    let bytes = with_context("read", file, disk.read(file)).map(Bytes::from)?;
+    if Digest::of(&bytes) != digest && !planted!("chunk-unchecked") {
+        return Err(SnapshotError::Damaged { file: file.to_owned() });
+    }
+    Ok(bytes)
+}

@@ -1,0 +1,108 @@
+//! The snapshots that peers have announced, and the pacing of snapshots that are taken on request.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use lockstep_consensus::Moment;
+use lockstep_types::{Digest, Height, Slot, SnapshotRef};
+
+use crate::consensus::ConsensusView;
+
+/// The maximum number of snapshots whose supporters are remembered.
+const HISTORY_MAX: usize = 256;
+/// The initial and the maximum microseconds between two snapshot commands.
+const PROPOSAL_PAUSE: u64 = 10_000_000;
+const PROPOSAL_PAUSE_MAX: u64 = 640_000_000;
+
+/// The announcements of peers, and the timer for this replica's own.
+#[derive(Debug, Default)]
+pub(super) struct Announcements {
+    /// The last announcement of each peer, oldest snapshot first.
+    latest: BTreeMap<Slot, Vec<SnapshotRef>>,
+    /// The peers that have announced each snapshot since startup. Agreement concerns the state and not its files, so it
+    /// includes peers that have since dropped the snapshot. Otherwise a slow writer would never find a quorum.
+    history: BTreeMap<SnapshotRef, BTreeSet<Slot>>,
+    announce_at: Moment,
+}
+
+impl Announcements {
+    /// The time of this replica's next announcement.
+    pub fn deadline(&self) -> Moment {
+        self.announce_at
+    }
+
+    pub fn schedule(&mut self, at: Moment) {
+        self.announce_at = at;
+    }
+
+    /// Records a peer's announcement. Snapshots below `log_base` are useless and do not enter the history.
+    pub fn record(&mut self, from: Slot, snapshots: Vec<SnapshotRef>, log_base: Height) {
+        self.history.retain(|snapshot, _| snapshot.block.height >= log_base);
+        for snapshot in snapshots.iter().filter(|snapshot| snapshot.block.height >= log_base) {
+            self.history.entry(*snapshot).or_default().insert(from);
+        }
+        while self.history.len() > HISTORY_MAX {
+            self.history.pop_first();
+        }
+        self.latest.insert(from, snapshots);
+    }
+
+    /// The snapshots in the history, oldest first.
+    pub fn known(&self) -> impl DoubleEndedIterator<Item = SnapshotRef> {
+        self.history.keys().copied()
+    }
+
+    /// The peers that have announced the snapshot at any time.
+    pub fn supporters(&self, snapshot: SnapshotRef) -> impl Iterator<Item = Slot> {
+        self.history.get(&snapshot).into_iter().flatten().copied()
+    }
+
+    /// The peers whose last announcement includes the snapshot.
+    pub fn holders(&self, snapshot: SnapshotRef) -> impl Iterator<Item = Slot> {
+        self.latest.iter().filter(move |(_, snapshots)| snapshots.contains(&snapshot)).map(|(slot, _)| *slot)
+    }
+
+    /// Assumes that no peer has the snapshot until one announces it again.
+    pub fn clear_holders(&mut self, snapshot: SnapshotRef) {
+        self.latest.values_mut().for_each(|snapshots| snapshots.retain(|other| *other != snapshot));
+    }
+
+    /// If a quorum of peers holds one and the same different snapshot for the block of `local`, returns one of them.
+    pub fn quorum_against(&self, local: SnapshotRef, consensus: &impl ConsensusView) -> Option<Slot> {
+        let mut sides: BTreeMap<Digest, BTreeSet<Slot>> = BTreeMap::new();
+        for (slot, snapshots) in &self.latest {
+            for other in snapshots.iter().filter(|other| other.block == local.block && other.manifest != local.manifest)
+            {
+                sides.entry(other.manifest).or_default().insert(*slot);
+            }
+        }
+        sides.into_values().find(|side| consensus.is_quorum(side))?.first().copied()
+    }
+}
+
+/// Limits how often a leader proposes a snapshot command for replicas that need a snapshot.
+#[derive(Debug)]
+pub(super) struct ProposalLimiter {
+    not_before: Moment,
+    pause: u64,
+}
+
+impl Default for ProposalLimiter {
+    fn default() -> Self {
+        ProposalLimiter { not_before: Moment::default(), pause: PROPOSAL_PAUSE }
+    }
+}
+
+impl ProposalLimiter {
+    /// Returns whether a proposal is allowed now, and if so starts the next pause.
+    ///
+    /// The pause doubles while the last snapshot `awaits_agreement`. Too few replicas are up in that case, so another
+    /// snapshot is unlikely to help.
+    pub fn admit(&mut self, now: Moment, awaits_agreement: bool) -> bool {
+        if now < self.not_before {
+            return false;
+        }
+        self.pause = if awaits_agreement { (2 * self.pause).min(PROPOSAL_PAUSE_MAX) } else { PROPOSAL_PAUSE };
+        self.not_before = now.plus(self.pause);
+        true
+    }
+}

@@ -1,0 +1,373 @@
+//! The in-memory record of the snapshots and chunks on the local disk.
+//!
+//! The catalog performs no I/O. A snapshot that leaves it stays on the disk until the next sweep.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use lockstep_types::{BlockRef, Digest, Height, SnapshotRef};
+
+use crate::jobs::Retained;
+use crate::snapshot_files::manifest::{Manifest, Snapshot};
+
+/// The number of agreed snapshots that are retained.
+const AGREED_KEPT: usize = 2;
+
+/// The snapshots and chunks on the local disk.
+#[derive(Debug, Default)]
+pub(crate) struct Catalog {
+    /// The snapshots, oldest first, at most one per height.
+    entries: Vec<Entry>,
+    /// Snapshots above the end of a damaged log. They are not used, but they stay until log recovery ends, because no
+    /// other replica may have them.
+    set_aside: Vec<Entry>,
+    /// Chunks that may not belong to any snapshot, for example from a failed fetch. The next fetch can reuse them, and
+    /// loading verifies them.
+    loose: BTreeSet<Digest>,
+    /// Chunks that are known to be damaged and must be written or fetched again.
+    damaged: BTreeSet<Digest>,
+    /// The lowest height whose manifest was damaged or missing at startup, until a new snapshot is added.
+    lost_manifest: Option<Height>,
+}
+
+#[derive(Debug)]
+struct Entry {
+    snapshot: Arc<Snapshot>,
+    /// A quorum has announced the snapshot. This is not persisted: after a restart it is known only for the log base,
+    /// until peers announce the others again.
+    agreed: bool,
+    /// The snapshot was written here and finished before the next snapshot point that this replica would have taken.
+    kept_up: bool,
+    condition: Condition,
+}
+
+/// The condition of a snapshot on the disk. One that is not complete can only serve as the log base, until newer
+/// snapshots replace it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Condition {
+    /// The manifest and all chunks were written.
+    Complete,
+    /// Loading it has failed.
+    Unreadable,
+    /// It holds a state that may differ from a quorum's.
+    Suspect,
+    /// Only the manifest was fetched. It is stored under a different file name.
+    ManifestOnly,
+}
+
+impl Condition {
+    /// The condition after the snapshot's state has come under suspicion.
+    pub fn suspected(self) -> Condition {
+        if self == Condition::ManifestOnly { self } else { Condition::Suspect }
+    }
+
+    /// The file name of a manifest in this condition.
+    pub fn file_name(self, manifest: &Manifest) -> String {
+        if self == Condition::ManifestOnly { manifest.base_file() } else { manifest.file() }
+    }
+}
+
+/// The heights at which the local state is suspect.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct SuspectRange {
+    /// The lowest height at which the state is known to differ.
+    pub from: Height,
+    /// The state is known to be correct below `from`. Otherwise every height is suspect.
+    pub exact: bool,
+}
+
+/// The number of snapshots that [`Catalog::prune`] dropped.
+pub(super) struct Pruned {
+    pub total: usize,
+    /// Those that were dropped before a quorum agreed on them, only because there were too many.
+    pub unagreed: usize,
+}
+
+impl Entry {
+    fn height(&self) -> Height {
+        self.snapshot.height()
+    }
+
+    fn file_name(&self) -> String {
+        self.condition.file_name(&self.snapshot.manifest)
+    }
+}
+
+// Queries.
+impl Catalog {
+    /// The complete snapshots without damaged chunks, oldest first. A snapshot becomes intact again when its damaged
+    /// chunks are rewritten.
+    fn intact_entries(&self) -> impl DoubleEndedIterator<Item = &Entry> {
+        let has_damage = |entry: &Entry| self.damaged.iter().any(|chunk| entry.snapshot.has(*chunk));
+        self.entries.iter().filter(move |entry| entry.condition == Condition::Complete && !has_damage(entry))
+    }
+
+    /// The intact snapshots, oldest first.
+    pub(super) fn intact(&self) -> impl DoubleEndedIterator<Item = &Snapshot> {
+        self.intact_entries().map(|entry| &*entry.snapshot)
+    }
+
+    /// The intact snapshots that a quorum agrees on, oldest first.
+    pub(super) fn agreed(&self) -> impl DoubleEndedIterator<Item = &Snapshot> {
+        self.intact_entries().filter(|entry| entry.agreed).map(|entry| &*entry.snapshot)
+    }
+
+    /// The intact snapshots that no quorum is known to agree on, oldest first.
+    pub(super) fn unagreed(&self) -> impl Iterator<Item = &Snapshot> {
+        self.intact_entries().filter(|entry| !entry.agreed).map(|entry| &*entry.snapshot)
+    }
+
+    /// The snapshots that have chunks on the disk, in any condition.
+    pub(super) fn with_chunks(&self) -> impl Iterator<Item = &Arc<Snapshot>> {
+        self.entries.iter().filter(|entry| entry.condition != Condition::ManifestOnly).map(|entry| &entry.snapshot)
+    }
+
+    /// All manifests with their conditions, oldest first.
+    pub(super) fn manifests(&self) -> impl DoubleEndedIterator<Item = (&Manifest, Condition)> {
+        self.entries.iter().map(|entry| (&entry.snapshot.manifest, entry.condition))
+    }
+
+    pub(super) fn contains(&self, snapshot: SnapshotRef) -> bool {
+        self.entries.iter().any(|entry| entry.snapshot.reference == snapshot)
+    }
+
+    pub fn has_height(&self, height: Height) -> bool {
+        self.entries.iter().any(|entry| entry.height() == height)
+    }
+
+    /// Returns whether the newest snapshot still waits for agreement.
+    pub(super) fn awaits_agreement(&self) -> bool {
+        self.entries.last().is_some_and(|entry| !entry.agreed)
+    }
+
+    /// The snapshot to offer to lagging peers: the newest agreed one, if the log continues from it.
+    pub fn offer(&self, log_base: Height) -> Option<SnapshotRef> {
+        self.agreed().next_back().map(|snapshot| snapshot.reference).filter(|offer| offer.block.height >= log_base)
+    }
+
+    /// The height of the second newest agreed snapshot, or zero. Nothing below it is needed.
+    pub(super) fn retention_floor(&self) -> Height {
+        self.agreed().nth_back(AGREED_KEPT - 1).map_or(Height::ZERO, Snapshot::height)
+    }
+
+    /// The newest agreed snapshot below `block` that the log continues from.
+    pub fn trusted_below(&self, block: Height, log_base: Height) -> Option<&Manifest> {
+        self.agreed()
+            .rfind(|snapshot| (log_base..block).contains(&snapshot.height()))
+            .map(|snapshot| &snapshot.manifest)
+    }
+
+    /// The highest height at which an agreed snapshot confirms the execution with the digests `digest_at`, or zero.
+    pub fn confirmed_height(&self, digest_at: impl Fn(Height) -> Option<Digest>) -> Height {
+        let confirms =
+            |entry: &&Entry| entry.agreed && digest_at(entry.height()) == Some(entry.snapshot.manifest.digest);
+        self.entries.iter().rfind(confirms).map_or(Height::ZERO, Entry::height)
+    }
+
+    /// The next unreadable snapshot to retry, among those that the log continues from. Retries cycle from new to old,
+    /// and `last` is the previous one. The first retry prefers an agreed snapshot, because that one can also be offered
+    /// to peers.
+    pub fn next_unreadable(&self, log_base: Height, last: Option<Height>) -> Option<&Manifest> {
+        let is_candidate = |entry: &&Entry| entry.condition == Condition::Unreadable && entry.height() >= log_base;
+        let candidates = || self.entries.iter().filter(is_candidate);
+        let preferred = candidates().rfind(|entry| last.map_or(entry.agreed, |last| entry.height() < last));
+        preferred.or_else(|| candidates().next_back()).map(|entry| &entry.snapshot.manifest)
+    }
+
+    /// The file name and the manifest of the lowest snapshot above `height`.
+    pub fn manifest_above(&self, height: Height) -> Option<(String, &Manifest)> {
+        let entry = self.entries.iter().find(|entry| entry.height() > height)?;
+        Some((entry.file_name(), &entry.snapshot.manifest))
+    }
+
+    /// The intact chunk with the lowest digest above `last`, among the chunks of all snapshots.
+    pub fn chunk_above(&self, last: Option<Digest>) -> Option<Digest> {
+        let next = |snapshot: &Arc<Snapshot>| snapshot.chunks_after(last).find(|chunk| self.has_intact_chunk(*chunk));
+        self.with_chunks().filter_map(next).min()
+    }
+
+    /// Returns whether the chunk belongs to a snapshot in the catalog.
+    pub(super) fn uses_chunk(&self, chunk: Digest) -> bool {
+        self.with_chunks().any(|snapshot| snapshot.has(chunk))
+    }
+
+    /// Returns whether the chunk is on the disk and not known to be damaged.
+    pub fn has_intact_chunk(&self, chunk: Digest) -> bool {
+        (self.loose.contains(&chunk) || self.uses_chunk(chunk)) && !self.damaged.contains(&chunk)
+    }
+
+    pub(super) fn damaged_chunks(&self) -> &BTreeSet<Digest> {
+        &self.damaged
+    }
+
+    /// Returns whether a chunk in use is damaged, or a lost manifest has not been replaced yet.
+    pub fn has_damage(&self) -> bool {
+        self.lost_manifest.is_some() || self.damaged.iter().any(|chunk| self.uses_chunk(*chunk))
+    }
+
+    /// Returns whether startup found a manifest at or below `height` damaged or missing.
+    pub(super) fn lost_manifest_up_to(&self, height: Height) -> bool {
+        self.lost_manifest.is_some_and(|lost| lost <= height)
+    }
+}
+
+// Changes to snapshots.
+impl Catalog {
+    /// Adds a snapshot that startup found on the disk.
+    pub(super) fn add_found(&mut self, snapshot: Arc<Snapshot>, condition: Condition) {
+        self.insert(Entry { snapshot, agreed: false, kept_up: false, condition });
+    }
+
+    /// Adds a snapshot that this replica has written.
+    pub(super) fn add_taken(&mut self, snapshot: Arc<Snapshot>, kept_up: bool) {
+        self.lost_manifest = None;
+        self.insert(Entry { snapshot, agreed: false, kept_up, condition: Condition::Complete });
+    }
+
+    /// Adds a snapshot that was fetched from peers, who offer only agreed ones.
+    pub(super) fn add_installed(&mut self, snapshot: Arc<Snapshot>) {
+        self.lost_manifest = None;
+        self.insert(Entry { snapshot, agreed: true, kept_up: false, condition: Condition::Complete });
+    }
+
+    /// Adds an agreed manifest as the new log base and drops the snapshots below it.
+    pub(super) fn add_base(&mut self, snapshot: Arc<Snapshot>) {
+        self.entries.retain(|entry| entry.height() > snapshot.height());
+        self.insert(Entry { snapshot, agreed: true, kept_up: false, condition: Condition::ManifestOnly });
+    }
+
+    fn insert(&mut self, entry: Entry) {
+        match self.entries.binary_search_by_key(&entry.height(), Entry::height) {
+            Ok(index) => self.entries[index] = entry,
+            Err(index) => self.entries.insert(index, entry),
+        }
+    }
+
+    /// Marks the complete snapshots for which `has_quorum` holds as agreed. Returns how many were marked, and how many
+    /// of those had kept up.
+    pub(super) fn mark_agreed(&mut self, has_quorum: impl Fn(SnapshotRef) -> bool) -> (usize, usize) {
+        let (mut marked, mut kept_up) = (0, 0);
+        for entry in &mut self.entries {
+            if entry.condition == Condition::Complete && !entry.agreed && has_quorum(entry.snapshot.reference) {
+                entry.agreed = true;
+                marked += 1;
+                kept_up += usize::from(entry.kept_up);
+            }
+        }
+        (marked, kept_up)
+    }
+
+    /// Sets whether the snapshot of the log base is agreed. Returns it if it can be offered.
+    pub(super) fn set_base_agreed(&mut self, base: BlockRef, agreed: bool) -> Option<SnapshotRef> {
+        let entry = self.entries.iter_mut().find(|entry| entry.snapshot.manifest.block == base)?;
+        entry.agreed = agreed;
+        (agreed && entry.condition == Condition::Complete).then_some(entry.snapshot.reference)
+    }
+
+    /// Marks a snapshot that failed to load. It stays in the catalog, because the log may need it as its base.
+    pub(super) fn mark_unreadable(&mut self, block: BlockRef) {
+        if let Some(entry) = self.entries.iter_mut().find(|entry| entry.snapshot.manifest.block == block) {
+            entry.condition = Condition::Unreadable;
+        }
+    }
+
+    /// Marks an unreadable snapshot and its chunks as intact. Returns false if there is no such snapshot.
+    pub(super) fn mark_readable(&mut self, manifest: &Manifest) -> bool {
+        let matches =
+            |entry: &&mut Entry| entry.condition == Condition::Unreadable && entry.snapshot.manifest == *manifest;
+        let Some(entry) = self.entries.iter_mut().find(matches) else { return false };
+        entry.condition = Condition::Complete;
+        self.damaged.retain(|chunk| !entry.snapshot.has(*chunk));
+        true
+    }
+
+    pub(super) fn record_lost_manifest(&mut self, height: Height) {
+        self.lost_manifest = Some(self.lost_manifest.map_or(height, |lost| lost.min(height)));
+    }
+
+    /// Drops the snapshots below the retention floor that are not `in_use`, and then the excess over `max`.
+    pub(super) fn prune(&mut self, max: usize, in_use: impl Fn(Height) -> bool) -> Pruned {
+        let (before, floor) = (self.entries.len(), self.retention_floor());
+        self.entries.retain(|entry| entry.height() >= floor || in_use(entry.height()));
+        let mut unagreed = 0;
+        while self.entries.len() > max {
+            // Agreed snapshots support the log and the offer, and the newest snapshot may be agreed next. Any other one
+            // is dropped first.
+            let spare = self.entries[..self.entries.len() - 1].iter().rposition(|entry| !entry.agreed);
+            unagreed += usize::from(spare.is_some());
+            self.entries.remove(spare.unwrap_or(0));
+        }
+        Pruned { total: before - self.entries.len(), unagreed }
+    }
+
+    /// Drops the snapshots in a suspect range, except for agreed ones. A suspect log base is only marked, because the
+    /// log cannot be opened without it.
+    pub(super) fn discard(&mut self, suspect: SuspectRange, log_base: Height) {
+        let is_trusted = |entry: &Entry| entry.agreed || (suspect.exact && entry.height() < suspect.from);
+        self.entries.retain(|entry| is_trusted(entry) || entry.height() == log_base);
+        self.set_aside.retain(is_trusted);
+        for entry in self.entries.iter_mut().filter(|entry| !is_trusted(entry)) {
+            entry.condition = entry.condition.suspected();
+        }
+    }
+
+    /// Drops the suspect snapshots other than the log base. Returns whether there were any.
+    pub(super) fn drop_suspect(&mut self, base: BlockRef) -> bool {
+        let before = self.entries.len();
+        self.entries.retain(|entry| entry.condition != Condition::Suspect || entry.snapshot.manifest.block == base);
+        self.entries.len() != before
+    }
+
+    /// Drops the newest snapshot. With `set_aside`, its files stay on the disk unless it is suspect.
+    pub(super) fn drop_newest(&mut self, set_aside: bool) {
+        let newest = self.entries.pop().expect("the log was rejected because of a snapshot");
+        if set_aside && newest.condition != Condition::Suspect {
+            self.set_aside.push(newest);
+        }
+    }
+
+    /// Drops the snapshots that were set aside. Returns whether there were any.
+    pub(super) fn drop_set_aside(&mut self) -> bool {
+        !std::mem::take(&mut self.set_aside).is_empty()
+    }
+}
+
+// Changes to chunks.
+impl Catalog {
+    /// Marks a chunk as damaged. Returns whether that is new.
+    pub(super) fn mark_chunk_damaged(&mut self, chunk: Digest) -> bool {
+        self.damaged.insert(chunk)
+    }
+
+    pub(super) fn mark_chunk_repaired(&mut self, chunk: Digest) {
+        self.damaged.remove(&chunk);
+    }
+
+    pub(super) fn mark_loose_damaged(&mut self) {
+        self.damaged.extend(&self.loose);
+    }
+
+    pub(super) fn add_loose(&mut self, chunks: impl IntoIterator<Item = Digest>) {
+        self.loose.extend(chunks);
+    }
+
+    pub(super) fn remove_loose(&mut self, chunks: impl IntoIterator<Item = Digest>) {
+        for chunk in chunks {
+            self.loose.remove(&chunk);
+        }
+    }
+
+    /// Lists the files that a sweep must keep. The loose chunks move into the result, and the sweep returns those that
+    /// it keeps.
+    pub(super) fn start_sweep(&mut self, fetching: Option<Arc<Manifest>>, keep_loose: bool) -> Retained {
+        let all = || self.entries.iter().chain(&self.set_aside);
+        let with_chunks = all().filter(|entry| entry.condition != Condition::ManifestOnly);
+        Retained {
+            manifests: all().map(Entry::file_name).collect(),
+            snapshots: with_chunks.map(|entry| Arc::clone(&entry.snapshot)).collect(),
+            fetching,
+            loose: std::mem::take(&mut self.loose),
+            keep_loose,
+        }
+    }
+}

@@ -1,0 +1,282 @@
+//! Handles the events of the snapshot component: snapshot points, peer messages and job results.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use lockstep_consensus::{Chain, Moment};
+use lockstep_machine::Executor;
+use lockstep_types::{BlockHeader, BlockRef, Digest, Height, Slot, SnapshotRef, planted};
+
+use super::transfer::Transfer;
+use super::{KEPT_MAX, Snapshots, StateHealth};
+use crate::jobs::{Job, RepairOutcome, SnapshotWrite, Sweep, Swept};
+use crate::message::PeerMessage;
+use crate::output::Outbox;
+use crate::snapshot_files::SnapshotError;
+use crate::snapshot_files::manifest::{Manifest, Snapshot, chunk_digest};
+
+// Taking snapshots.
+impl Snapshots {
+    /// Freezes the state after `block`, unless the point is skipped. `requested` says that a command in the block asked
+    /// for the snapshot.
+    pub fn on_snapshot_point(
+        &mut self,
+        header: &BlockHeader,
+        block: BlockRef,
+        requested: bool,
+        chain: &Chain,
+        executor: &Executor,
+    ) {
+        if !self.writer.admit(block.height, requested) {
+            return;
+        }
+        let height = if planted!("snapshot-old-members") { Height::ZERO } else { block.height };
+        let manifest = Manifest {
+            service: header.service,
+            block,
+            log_time: header.log_time,
+            configuration: chain.configuration_above(height).clone(),
+            digest: executor.digest(),
+            chunks: Vec::new(),
+        };
+        let (existing, damaged) = (self.catalog.with_chunks().cloned().collect(), self.catalog.damaged_chunks());
+        let write =
+            SnapshotWrite::new(manifest, self.spec.chunks_of(executor), existing, damaged.clone(), self.reserve);
+        self.writer.prepare(write, damaged.clone());
+    }
+
+    /// Returns whether the leader may propose a snapshot command now.
+    pub fn admit_proposal(&mut self, now: Moment) -> bool {
+        !self.writer.is_busy() && self.proposals.admit(now, self.catalog.awaits_agreement())
+    }
+
+    pub fn on_chunk_written(&mut self, write: Box<SnapshotWrite>, out: &mut Outbox) {
+        if self.writer.is_cancelled() {
+            self.abort_write();
+        } else {
+            out.start_job(Job::Write(write));
+        }
+    }
+
+    /// Handles a completed write. Returns whether the snapshot was added and should be announced.
+    #[must_use]
+    pub fn on_taken(&mut self, snapshot: Arc<Snapshot>) -> bool {
+        if self.writer.is_cancelled() {
+            self.abort_write();
+            return false;
+        }
+        let report = self.writer.finish();
+        // Damage that was found after the write began has not been repaired by it.
+        for chunk in report.damaged_at_start.into_iter().filter(|chunk| snapshot.has(*chunk)) {
+            self.catalog.mark_chunk_repaired(chunk);
+        }
+        self.catalog.add_taken(snapshot, report.kept_up);
+        self.on_snapshot_added();
+        true
+    }
+
+    pub fn on_write_failed(&mut self, error: &SnapshotError) {
+        if !self.writer.is_cancelled() {
+            self.record_error(error);
+            // The disk may be full.
+            self.sweeper.set_keep_loose(false);
+        }
+        self.abort_write();
+    }
+
+    fn abort_write(&mut self) {
+        self.writer.abort();
+        self.sweeper.request();
+    }
+
+    fn on_snapshot_added(&mut self) {
+        self.last_error = None;
+        self.sweeper.request();
+        self.prune();
+    }
+}
+
+// Answering peers.
+impl Snapshots {
+    /// Handles the list of snapshots that a peer has on its disk.
+    pub fn on_announcement(
+        &mut self,
+        from: Slot,
+        mut announced: Vec<SnapshotRef>,
+        wants_reply: bool,
+        log_base: Height,
+        out: &mut Outbox,
+    ) {
+        announced.truncate(KEPT_MAX);
+        let local = self.announceable();
+        let conflicts = |local: &&SnapshotRef| {
+            announced.iter().any(|other| other.block.height == local.block.height && other.manifest != local.manifest)
+        };
+        if let Some(conflict) = local.iter().find(conflicts) {
+            self.last_error = Some(format!("{from} has a different state at height {}", conflict.block.height));
+        }
+        if wants_reply {
+            out.send(from, PeerMessage::Snapshots { kept: local, asks: false, lacks: false });
+        }
+        if let Some(transfer) = self.fetcher.transfer_mut()
+            && announced.contains(&transfer.snapshot())
+        {
+            transfer.add_source(from);
+        }
+        self.announcements.record(from, announced, log_base);
+    }
+
+    /// The snapshots that this replica lists in its announcements.
+    pub(super) fn announceable(&self) -> Vec<SnapshotRef> {
+        self.catalog.intact().map(|snapshot| snapshot.reference).collect()
+    }
+
+    /// Queues a peer's request for a manifest or a chunk.
+    pub fn on_chunk_request(&mut self, now: Moment, from: Slot, digest: Digest) {
+        self.server.on_request(now, from, digest, &self.catalog);
+    }
+
+    pub fn on_chunk_read(&mut self, to: Slot, digest: Digest, bytes: Result<Bytes, SnapshotError>, out: &mut Outbox) {
+        // A damaged chunk does not affect the state in memory. An older snapshot is offered until the chunk is
+        // rewritten.
+        let bytes = bytes.inspect_err(|error| self.record_damage(error)).ok();
+        self.server.send_chunk(to, digest, bytes, out);
+    }
+}
+
+// Fetching snapshots.
+impl Snapshots {
+    pub fn on_peer_disconnected(&mut self, peer: Slot) {
+        if let Some(transfer) = self.fetcher.transfer_mut() {
+            transfer.on_disconnected(peer);
+        }
+    }
+
+    /// Handles a manifest or a chunk from a peer. `bytes` is `None` if the peer does not have it.
+    pub fn on_chunk(&mut self, now: Moment, from: Slot, digest: Digest, bytes: Option<Bytes>, out: &mut Outbox) {
+        let had_manifest = self.fetcher.transfer().and_then(Transfer::manifest).is_some();
+        if self.sweeper.is_running() && !had_manifest {
+            // The sweep may be removing chunks that this manifest lists. The manifest is requested again later.
+            return;
+        }
+        if let Some(bytes) = &bytes {
+            self.base_fetch.on_reply(digest, bytes, self.spec.genesis.service, out);
+        }
+        let Some(transfer) = self.fetcher.transfer_mut() else { return };
+        let chunk = transfer.on_reply(now, from, digest, bytes, |chunk| self.catalog.has_intact_chunk(chunk));
+        if !had_manifest && transfer.manifest().is_some() {
+            // It is now known which leftovers of earlier attempts are useless. They are removed before more chunks
+            // arrive.
+            self.sweeper.set_keep_loose(false);
+            self.sweeper.request();
+        }
+        if let Some((digest, bytes)) = chunk {
+            out.start_job(Job::StoreChunk { digest, bytes, reserve: self.reserve });
+        }
+    }
+
+    pub fn on_chunk_stored(&mut self, now: Moment, digest: Digest, result: Result<(), SnapshotError>) {
+        match (result, self.fetcher.transfer_mut()) {
+            (Ok(()), transfer) => {
+                self.catalog.add_loose([digest]);
+                self.catalog.mark_chunk_repaired(digest);
+                if let Some(transfer) = transfer {
+                    transfer.on_stored(digest);
+                }
+            }
+            (Err(error), Some(_)) => {
+                self.abort_fetch(now, Some(&error));
+                self.fetcher.back_off(now);
+            }
+            // Several chunks are stored at a time, and an earlier failure has already ended the transfer.
+            (Err(_), None) => {}
+        }
+    }
+
+    pub fn on_installed(&mut self, snapshot: Arc<Snapshot>) {
+        self.fetcher.finish();
+        self.catalog.add_installed(snapshot);
+        self.on_snapshot_added();
+    }
+
+    pub fn on_install_failed(&mut self, now: Moment, error: &SnapshotError) {
+        self.abort_fetch(now, Some(error));
+        if error.damaged_chunk().is_some() {
+            // The next attempt fetches only this chunk again.
+            self.record_damage(error);
+        } else if error.is_corruption() {
+            // It is not known which chunk is at fault, so the next attempt fetches them all again.
+            self.catalog.mark_loose_damaged();
+        } else {
+            // The failure is local and the chunks are fine. A pending sweep must not remove them.
+            self.sweeper.set_keep_loose(true);
+            self.fetcher.back_off(now);
+        }
+    }
+
+    /// Ends the current transfer, because of `error` or else because no source is left.
+    pub(super) fn abort_fetch(&mut self, now: Moment, error: Option<&SnapshotError>) {
+        let Some(snapshot) = self.fetcher.abort(now) else { return };
+        // Its holders may be down while other peers have an older snapshot. Live holders will announce it again.
+        self.announcements.clear_holders(snapshot);
+        self.last_error = Some(match error {
+            Some(error) => error.to_string(),
+            None => format!("no peer sends {snapshot}; this replica keeps retrying while it lags"),
+        });
+    }
+
+    /// Handles the end of a manifest-only fetch. Returns the height up to which the log is to be compacted.
+    #[must_use]
+    pub fn on_base_stored(
+        &mut self,
+        snapshot: Arc<Snapshot>,
+        result: Result<(), SnapshotError>,
+        health: StateHealth,
+        chain: &Chain,
+    ) -> Option<Height> {
+        self.base_fetch.finish();
+        result.inspect_err(|error| self.record_error(error)).ok()?;
+        self.sweeper.request();
+        // In the meantime the replica may have regained a state, or begun to fetch one, that needs the log below.
+        let block = snapshot.reference.block;
+        let fetches_older =
+            self.fetcher.transfer().is_some_and(|transfer| transfer.snapshot().block.height < block.height);
+        if !health.stuck || fetches_older || !chain.holds(block) {
+            return None;
+        }
+        self.catalog.add_base(snapshot);
+        Some(block.height)
+    }
+}
+
+// Maintenance.
+impl Snapshots {
+    pub fn on_repaired(&mut self, now: Moment, outcome: RepairOutcome) {
+        self.repairer.finish(now, &outcome);
+        outcome.repaired.into_iter().for_each(|chunk| self.catalog.mark_chunk_repaired(chunk));
+        if self.catalog.damaged_chunks().is_empty() {
+            self.last_error = None;
+        }
+        // The snapshots of the rewritten chunks may have been dropped in the meantime.
+        self.sweeper.request();
+    }
+
+    pub fn on_swept(&mut self, now: Moment, swept: Swept, out: &mut Outbox) {
+        let Swept { rest, loose, error, manifests_remain } = swept;
+        self.catalog.add_loose(loose);
+        // A chunk that was stored after the sweep was planned may be among those that it removes.
+        self.catalog.remove_loose(rest.iter().filter_map(|file| chunk_digest(file)));
+        if let Some(error) = error {
+            self.record_error(&error);
+        }
+        if manifests_remain {
+            // The next startup would use a leftover manifest, whereas leftover chunks only waste space.
+            self.sweeper.retry_later(now);
+        }
+        if rest.is_empty() {
+            self.sweeper.finish();
+        } else {
+            out.start_job(Job::Sweep(Sweep::Remove(rest)));
+        }
+    }
+}

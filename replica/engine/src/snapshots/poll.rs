@@ -1,0 +1,204 @@
+//! The work that the snapshot component does in a poll. The engine calls these methods in the order of this file.
+
+use lockstep_consensus::Moment;
+use lockstep_machine::Executor;
+use lockstep_types::{Height, SnapshotRef, planted};
+use lockstep_wal::Disk;
+
+use super::repairer::RepairMethod;
+use super::transfer::{Transfer, TransferStep};
+use super::{Snapshots, StateHealth};
+use crate::consensus::ConsensusView;
+use crate::jobs::{ChunkRepair, Job, Sweep};
+use crate::log::Log;
+use crate::message::PeerMessage;
+use crate::output::Outbox;
+
+/// The members that receive an announcement.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Audience {
+    /// The members that are not known to have the newest local snapshot.
+    Unconfirmed,
+    /// All members. A new snapshot is announced this way, because a faster member has asked for it too early and would
+    /// not learn of it otherwise.
+    All,
+}
+
+impl Snapshots {
+    pub fn is_announcement_due(&self, now: Moment) -> bool {
+        now >= self.announcements.deadline()
+    }
+
+    /// Rereads the damaged chunks that could not be repaired from the state.
+    pub fn reread_damaged(&mut self, now: Moment, health: StateHealth, log_base: Height, out: &mut Outbox) {
+        self.start_repair(now, None, health, log_base, out);
+    }
+
+    /// Announces the local snapshots. With `wants_new`, this also asks the leader to have a new snapshot taken.
+    pub fn announce(
+        &mut self,
+        now: Moment,
+        audience: Audience,
+        wants_new: bool,
+        health: StateHealth,
+        consensus: &impl ConsensusView,
+        out: &mut Outbox,
+    ) {
+        self.announcements.schedule(now.plus(self.options.announce));
+        let local = self.announceable();
+        let has_no_source = health.needs_snapshot && !self.is_fetching() && self.fetchable(consensus).is_none();
+        let wants_new = wants_new || has_no_source;
+        for (to, _) in consensus.config().members().filter(|(slot, _)| *slot != consensus.me()) {
+            let lacks = |newest: &SnapshotRef| self.announcements.holders(*newest).all(|holder| holder != to);
+            let wants_reply = health.needs_snapshot || local.last().is_some_and(lacks);
+            if wants_reply || wants_new || audience == Audience::All {
+                out.send(to, PeerMessage::Snapshots { kept: local.clone(), asks: wants_reply, lacks: wants_new });
+            }
+        }
+    }
+
+    /// Marks the snapshots that a quorum has announced as agreed. Returns whether there were new ones.
+    #[must_use]
+    pub fn update_agreement(&mut self, consensus: &impl ConsensusView) -> bool {
+        let (agreed, kept_up) = self.catalog.mark_agreed(|snapshot| {
+            let supporters = self.announcements.supporters(snapshot).chain([consensus.me()]);
+            consensus.config().is_quorum(supporters) || planted!("snapshot-unagreed")
+        });
+        if agreed == 0 {
+            return false;
+        }
+        (0..kept_up).for_each(|_| self.writer.speed_up());
+        // This replica is up to date, so no fetch is going to resume.
+        self.sweeper.set_keep_loose(false);
+        self.prune();
+        true
+    }
+
+    /// Serves the requests of peers and releases the snapshots that they have stopped fetching.
+    pub fn serve(&mut self, now: Moment, health: StateHealth, out: &mut Outbox) {
+        self.server.serve(now, &self.catalog, health.fenced, self.options.serve_bytes_per_second, out);
+        if self.server.expire_idle(now) {
+            self.prune();
+        }
+    }
+
+    /// Returns true when consensus must be informed that a fetch has failed.
+    #[must_use]
+    pub fn take_failed_fetch(&mut self, now: Moment) -> bool {
+        self.fetcher.take_failure(now)
+    }
+
+    /// Advances the transfer and starts the jobs that are due.
+    pub fn start_work(
+        &mut self,
+        now: Moment,
+        health: StateHealth,
+        consensus: &impl ConsensusView,
+        log: &Log<impl Disk>,
+        executor: &Executor,
+        out: &mut Outbox,
+    ) {
+        if !self.sweeper.is_running() {
+            self.advance_transfer(now, out);
+        }
+        // Until the log has durably recorded its new base, a restart needs the snapshots of the old one.
+        if self.sweeper.is_due(now) && log.stands() {
+            self.start_sweep(out);
+        }
+        if !self.sweeper.is_running()
+            && let Some(write) = self.writer.start(consensus.durable_height())
+        {
+            out.start_job(Job::Write(write));
+        }
+        self.start_repair(now, Some(executor), health, consensus.log_base(), out);
+        if self.base_fetch.poll_idle(now) && health.stuck && log.bytes() > self.options.retain_bytes {
+            self.fetch_base(now, consensus, out);
+        }
+    }
+
+    fn advance_transfer(&mut self, now: Moment, out: &mut Outbox) {
+        while let Some(step) = self.fetcher.next_step(now) {
+            match step {
+                TransferStep::Request(peer, digest) => out.send(peer, PeerMessage::FetchChunk { digest }),
+                TransferStep::Install(manifest) => out.start_job(Job::Install(manifest, Box::new(self.spec.clone()))),
+                TransferStep::Fail => self.abort_fetch(now, None),
+            }
+        }
+    }
+
+    /// Starts a sweep, unless some operation needs files that the sweep would not know about.
+    fn start_sweep(&mut self, out: &mut Outbox) {
+        let fetching = self.fetcher.transfer().map(Transfer::manifest);
+        let awaits_manifest = matches!(fetching, Some(None));
+        if awaits_manifest || self.writer.is_busy() || self.fetcher.is_installing() || self.base_fetch.is_storing() {
+            return;
+        }
+        let retained = self.catalog.start_sweep(fetching.flatten().cloned(), self.sweeper.keeps_loose());
+        self.sweeper.start();
+        out.start_job(Job::Sweep(Sweep::Scan(retained)));
+    }
+
+    /// Starts to repair damaged chunks from `state`, or only to reread them if it is `None`.
+    ///
+    /// Normally the next snapshot repairs them. This is for the case that no snapshot is left to offer: on an idle
+    /// service, a lagging peer would wait for the next one indefinitely.
+    fn start_repair(
+        &mut self,
+        now: Moment,
+        state: Option<&Executor>,
+        health: StateHealth,
+        log_base: Height,
+        out: &mut Outbox,
+    ) {
+        let damaged = self.catalog.damaged_chunks();
+        let is_busy = self.repairer.is_running() || self.writer.is_busy();
+        if damaged.is_empty() || health.halted || is_busy || self.catalog.offer(log_base).is_some() {
+            return;
+        }
+        let method = if state.is_some() { RepairMethod::FromState } else { RepairMethod::Reread };
+        let in_use = damaged.iter().copied().filter(|chunk| self.catalog.uses_chunk(*chunk));
+        if let Some(chunks) = self.repairer.start(now, method, in_use) {
+            let state = state.map(|executor| self.spec.chunks_of(executor));
+            out.start_job(Job::Repair(Box::new(ChunkRepair::new(state, chunks, self.reserve))));
+        }
+    }
+
+    /// Requests the manifest of the newest agreed snapshot up to which the log could be compacted.
+    fn fetch_base(&mut self, now: Moment, consensus: &impl ConsensusView, out: &mut Outbox) {
+        let heights = consensus.log_base().next()..=consensus.durable_height().min(consensus.committed().height);
+        let suitable =
+            |snapshot: SnapshotRef| heights.contains(&snapshot.block.height) && consensus.chain().holds(snapshot.block);
+        if let Some((snapshot, holders)) = self.newest_on_peers(consensus, suitable) {
+            self.base_fetch.request(now, snapshot, &holders, out);
+        }
+    }
+
+    /// Returns the height up to which the log can be compacted: that of the second newest agreed snapshot. Within the
+    /// retention limit, a leader also keeps the blocks that responsive followers still need.
+    pub fn compaction_height(
+        &self,
+        now: Moment,
+        health: StateHealth,
+        consensus: &impl ConsensusView,
+        log: &Log<impl Disk>,
+    ) -> Option<Height> {
+        // A rebuild replays the log from an older snapshot. `base_fetch` bounds the log of a replica that stays halted.
+        if health.halted {
+            return None;
+        }
+        let floor = self.catalog.retention_floor();
+        if floor <= consensus.log_base() {
+            return None;
+        }
+        if log.bytes() > self.options.retain_bytes {
+            return Some(floor);
+        }
+        let progress = consensus.config().members().filter_map(|(slot, _)| consensus.acknowledged(slot, now));
+        Some(progress.filter(|(_, responsive)| *responsive).map(|(height, _)| height).fold(floor, Height::min))
+    }
+
+    /// Passes newly found damage on to the host.
+    pub fn report_damage(&mut self, out: &mut Outbox) {
+        out.report_damage(self.unreported.drain(..));
+    }
+}

@@ -1,0 +1,255 @@
+//! Finds the snapshots on the disk at startup, loads the newest usable one, and verifies the others.
+//!
+//! The other snapshots are verified in the background right after startup. They are the fallback, and new snapshots
+//! reuse their chunks. Leaving them to the scrubber is not enough, because a replica that restarts often never
+//! completes a scrubbing pass.
+
+use std::collections::BTreeSet;
+
+use lockstep_consensus::Recovered;
+use lockstep_machine::Executor;
+use lockstep_types::{BlockRef, DecodeError, Height, ServiceId, SnapshotRef};
+use lockstep_wal::Disk;
+
+use super::catalog::Condition;
+use super::{SnapshotOptions, Snapshots};
+use crate::fence::Fence;
+use crate::jobs::Job;
+use crate::log::Beginning;
+use crate::output::Outbox;
+use crate::snapshot_files::manifest::{self, Chunk, Manifest, Snapshot};
+use crate::snapshot_files::{MachineSpec, SnapshotError, inventory, load, with_context};
+
+/// The bytes after which a verification job ends. The limit bounds the delay for other jobs.
+const VERIFY_BYTES_PER_JOB: u64 = 1 << 20;
+
+impl Snapshots {
+    /// Reads the manifests on the disk and returns the state of the newest snapshot that loads.
+    ///
+    /// A damaged manifest is reported and ignored. A snapshot that is unreadable, or at or above the `fence`, yields no
+    /// state but remains available as a log base. `reserve` is the disk space to leave free for the log.
+    /// `started_before` says that an earlier startup completed, so the inventory must exist.
+    ///
+    /// # Errors
+    /// The disk fails, or a newer release wrote a snapshot.
+    pub fn open(
+        disk: &impl Disk,
+        spec: MachineSpec,
+        options: SnapshotOptions,
+        reserve: u64,
+        fence: Option<Fence>,
+        started_before: bool,
+    ) -> Result<(Self, Option<Executor>), SnapshotError> {
+        let mut snapshots = Snapshots {
+            options,
+            spec,
+            reserve,
+            catalog: Default::default(),
+            announcements: Default::default(),
+            proposals: Default::default(),
+            writer: Default::default(),
+            server: Default::default(),
+            fetcher: Default::default(),
+            base_fetch: Default::default(),
+            repairer: Default::default(),
+            sweeper: Default::default(),
+            last_error: None,
+            unreported: Vec::new(),
+        };
+        let files = with_context("list", "the data directory", disk.list())?;
+        snapshots.catalog.add_loose(files.iter().filter_map(|file| manifest::chunk_digest(file)));
+        snapshots.read_manifests(disk, &files, fence)?;
+        snapshots.check_inventory(disk, &files, started_before);
+        let state = snapshots.load_newest(disk)?;
+        Ok((snapshots, state))
+    }
+
+    fn read_manifests(
+        &mut self,
+        disk: &impl Disk,
+        files: &[String],
+        fence: Option<Fence>,
+    ) -> Result<(), SnapshotError> {
+        // Complete snapshots come second, so that they replace a bare manifest of the same height.
+        let bases =
+            files.iter().filter(|file| manifest::is_beginning(file)).map(|file| (file, Condition::ManifestOnly));
+        let complete = files.iter().filter(|file| manifest::is_manifest(file)).map(|file| (file, Condition::Complete));
+        for (file, condition) in bases.chain(complete) {
+            match read_manifest(disk, file, condition, self.spec.genesis.service) {
+                Ok(manifest) => {
+                    let is_fenced = fence.is_some_and(|fence| manifest.block.height >= fence.block);
+                    let condition = if is_fenced { condition.suspected() } else { condition };
+                    self.catalog.add_found(Snapshot::new(manifest), condition);
+                }
+                // Neither error means that the manifest is lost. Treating it as lost could discard an intact log.
+                Err(error @ (SnapshotError::Newer { .. } | SnapshotError::Disk { .. })) => return Err(error),
+                Err(error) => self.record_lost_manifest(file, &error),
+            }
+        }
+        Ok(())
+    }
+
+    /// Reports the manifests that are in the inventory but not among `files`.
+    fn check_inventory(&mut self, disk: &impl Disk, files: &[String], must_exist: bool) {
+        match inventory::load(disk) {
+            Ok(expected) => {
+                for file in expected.into_iter().filter(|file| !files.contains(file)) {
+                    self.record_lost_manifest(&file, &SnapshotError::Missing { file: file.clone() });
+                }
+            }
+            Err(damage) => self.unreported.extend(must_exist.then_some(damage)),
+        }
+    }
+
+    fn record_lost_manifest(&mut self, file: &str, error: &SnapshotError) {
+        if let Some(height) = manifest::height_of(file) {
+            self.catalog.record_lost_manifest(height);
+        }
+        self.record_damage(error);
+    }
+
+    /// Returns the state of the newest snapshot that loads, and marks the newer ones as unreadable.
+    fn load_newest(&mut self, disk: &impl Disk) -> Result<Option<Executor>, SnapshotError> {
+        let loadable = self.catalog.manifests().rev().filter_map(|(manifest, condition)| match condition {
+            Condition::Complete | Condition::Unreadable => Some(manifest.clone()),
+            Condition::Suspect | Condition::ManifestOnly => None,
+        });
+        for manifest in loadable.collect::<Vec<_>>() {
+            match load(disk, &manifest, &self.spec) {
+                Ok(executor) => return Ok(Some(executor)),
+                Err(error @ SnapshotError::Newer { .. }) => return Err(error),
+                Err(error) => self.mark_unreadable(&manifest, &error),
+            }
+        }
+        Ok(None)
+    }
+
+    /// The possible bases of the log, lowest first: the genesis and each snapshot.
+    pub fn log_bases(&self) -> Vec<Recovered> {
+        let snapshots = self
+            .catalog
+            .manifests()
+            .map(|(manifest, _)| Recovered::above(manifest.block, manifest.log_time, manifest.configuration.clone()));
+        [Recovered::new(self.spec.genesis.configuration())].into_iter().chain(snapshots).collect()
+    }
+
+    /// The block of the newest snapshot, or the genesis.
+    pub fn newest_block(&self) -> BlockRef {
+        self.catalog.manifests().next_back().map_or(BlockRef::GENESIS, |(manifest, _)| manifest.block)
+    }
+
+    /// Drops the newest snapshot because the log does not reach it, and returns the state of the previous one.
+    ///
+    /// Either the process stopped between installing the snapshot and recording it in the log, or the log is damaged.
+    /// In the second case, `set_aside` keeps the snapshot's files until log recovery ends. In both cases a later fetch
+    /// can reuse its chunks.
+    ///
+    /// # Errors
+    /// A newer release wrote the previous snapshot.
+    pub fn drop_newest(&mut self, disk: &impl Disk, set_aside: bool) -> Result<Option<Executor>, SnapshotError> {
+        self.catalog.drop_newest(set_aside);
+        self.sweeper.request();
+        self.load_newest(disk)
+    }
+
+    /// Records the base that the log was opened with. Returns its snapshot if that can be offered to peers.
+    ///
+    /// Agreement is not persisted, but the log base implies it, because only agreed snapshots are installed or used for
+    /// compaction. A replica can therefore offer this snapshot even if all replicas have restarted or the others that
+    /// agreed are gone.
+    pub fn on_log_opened(&mut self, base: BlockRef, beginning: Beginning) -> Option<SnapshotRef> {
+        if self.catalog.drop_suspect(base) {
+            self.sweeper.request();
+        }
+        let agreed = match beginning {
+            Beginning::Installed => true,
+            // If a lower manifest is lost, the log may have been compacted for that one, and this one only stands in
+            // for it.
+            Beginning::Cut => !self.catalog.lost_manifest_up_to(base.height),
+            Beginning::Whole | Beginning::Unnamed => false,
+        };
+        self.catalog.set_base_agreed(base, agreed)
+    }
+
+    /// Adds all manifests to the inventory. This must wait until startup knows that no newer release owns the
+    /// directory.
+    pub fn complete_inventory(&self, disk: &impl Disk) {
+        inventory::add(
+            disk,
+            self.catalog.manifests().map(|(manifest, condition)| condition.file_name(manifest)).collect(),
+        );
+    }
+
+    /// Explains why no snapshot yields a state that the log continues from.
+    pub fn why_no_state(&self) -> String {
+        self.last_error.clone().unwrap_or_else(|| "the log was compacted while the replica was fenced".to_owned())
+    }
+
+    /// Starts to verify the chunks that startup did not read. `loaded` is the height of the loaded state.
+    pub fn start_verification(&self, loaded: Height, out: &mut Outbox) {
+        let loaded = self.catalog.with_chunks().find(|snapshot| snapshot.height() == loaded);
+        let was_read =
+            |chunk| self.catalog.damaged_chunks().contains(&chunk) || loaded.is_some_and(|loaded| loaded.has(chunk));
+        let all = self.catalog.with_chunks().flat_map(|snapshot| &snapshot.manifest.chunks);
+        let unread: BTreeSet<Chunk> = all.filter(|chunk| !was_read(chunk.digest)).copied().collect();
+        self.verify_next(unread.into_iter().collect(), out);
+    }
+
+    /// Handles the result of a verification job and starts the next one.
+    pub fn on_verified(&mut self, damaged: &[SnapshotError], rest: Vec<Chunk>, out: &mut Outbox) {
+        for error in damaged {
+            if error.damaged_chunk().is_some_and(|chunk| self.catalog.uses_chunk(chunk)) {
+                self.record_damage(error);
+            } else {
+                // The snapshot has been dropped, so there is nothing to repair. The disk has still lost data.
+                self.unreported.extend(error.damage());
+            }
+        }
+        self.verify_next(rest, out);
+    }
+
+    /// Starts a job for the next chunks that are still in use. Jobs run in order, so no sweep removes them first.
+    fn verify_next(&self, mut rest: Vec<Chunk>, out: &mut Outbox) {
+        let (mut chunks, mut bytes) = (Vec::new(), 0);
+        while bytes < VERIFY_BYTES_PER_JOB
+            && let Some(chunk) = rest.pop()
+        {
+            if self.catalog.uses_chunk(chunk.digest) {
+                bytes += u64::from(chunk.bytes);
+                chunks.push(chunk.digest);
+            }
+        }
+        if !chunks.is_empty() {
+            out.start_job(Job::Verify { chunks, rest });
+        }
+    }
+}
+
+/// Reads a manifest and checks that it belongs to `service` and matches its file name.
+fn read_manifest(
+    disk: &impl Disk,
+    file: &str,
+    condition: Condition,
+    service: ServiceId,
+) -> Result<Manifest, SnapshotError> {
+    let invalid = |why: String| SnapshotError::Manifest { file: file.to_owned(), why };
+    let mut bytes = vec![0; with_context("read", file, disk.len(file))? as usize];
+    if with_context("read", file, disk.read_damaged(file, 0, &mut bytes))? {
+        return Err(invalid("the device cannot read it".to_owned()));
+    }
+    // Corruption can produce any version number, but hardly together with the correct service id after it.
+    let has_service_id = bytes.get(2..18) == Some(&service.as_bytes()[..]);
+    let manifest = Manifest::from_file(bytes).map_err(|error| match error {
+        DecodeError::NewerVersion { what: _, found, known } if has_service_id => {
+            SnapshotError::Newer { file: file.to_owned(), found, known }
+        }
+        error => invalid(error.to_string()),
+    })?;
+    if manifest.service != service {
+        return Err(invalid(format!("it belongs to service {}", manifest.service)));
+    }
+    if condition.file_name(&manifest) != file {
+        return Err(invalid(format!("it describes the state at height {}", manifest.block.height)));
+    }
+    Ok(manifest)
+}

@@ -1,0 +1,109 @@
+//! Tracks the snapshot that is being written. There is at most one at a time.
+
+use std::collections::BTreeSet;
+
+use lockstep_types::{Digest, Height};
+
+use super::backoff::Backoff;
+use crate::jobs::SnapshotWrite;
+
+/// The state of snapshot writing.
+#[derive(Debug, Default)]
+pub(super) struct Writer {
+    current: Option<Attempt>,
+    backoff: Backoff,
+    taken: u64,
+    skipped: u64,
+}
+
+#[derive(Debug)]
+struct Attempt {
+    /// The job, until it is started.
+    waiting: Option<Box<SnapshotWrite>>,
+    /// The state has become suspect, so the result of the running job must be discarded.
+    cancelled: bool,
+    report: WriteReport,
+}
+
+/// Facts about the writing of one snapshot.
+#[derive(Debug)]
+pub(super) struct WriteReport {
+    /// No snapshot point was skipped because of this write.
+    pub kept_up: bool,
+    /// The chunks that were known to be damaged at the start. Those that are part of the snapshot have been rewritten.
+    pub damaged_at_start: BTreeSet<Digest>,
+}
+
+impl Writer {
+    pub fn is_busy(&self) -> bool {
+        self.current.is_some()
+    }
+
+    pub fn is_cancelled(&self) -> bool {
+        self.current.as_ref().is_some_and(|attempt| attempt.cancelled)
+    }
+
+    pub fn taken(&self) -> u64 {
+        self.taken
+    }
+
+    pub fn skipped(&self) -> u64 {
+        self.skipped
+    }
+
+    /// Returns whether to take the snapshot point at `height`. A point that a command `requested` is exempt from the
+    /// backoff.
+    pub fn admit(&mut self, height: Height, requested: bool) -> bool {
+        if !requested && !self.backoff.takes(height) {
+            return false;
+        }
+        let Some(attempt) = &mut self.current else { return true };
+        attempt.report.kept_up = false;
+        self.backoff.increase();
+        self.skipped += 1;
+        false
+    }
+
+    /// Holds the write of an admitted point until [`Self::start`] releases it.
+    pub fn prepare(&mut self, write: SnapshotWrite, damaged_at_start: BTreeSet<Digest>) {
+        let report = WriteReport { kept_up: true, damaged_at_start };
+        self.current = Some(Attempt { waiting: Some(Box::new(write)), cancelled: false, report });
+    }
+
+    /// Releases the prepared write once its block is durable in the local log. The other replicas may have committed
+    /// the block without this one, and startup rejects a snapshot that the log does not reach.
+    pub fn start(&mut self, durable: Height) -> Option<Box<SnapshotWrite>> {
+        self.current.as_mut()?.waiting.take_if(|write| write.block().height <= durable)
+    }
+
+    /// Ends the current write as a success.
+    pub fn finish(&mut self) -> WriteReport {
+        self.taken += 1;
+        self.current.take().expect("a snapshot is being written").report
+    }
+
+    /// Ends the current write as a skipped point.
+    pub fn abort(&mut self) {
+        self.current = None;
+        self.skipped += 1;
+    }
+
+    /// Cancels the current write. One that has already started ends when its job returns.
+    pub fn cancel(&mut self) {
+        match &mut self.current {
+            Some(Attempt { waiting: Some(_), .. }) => self.abort(),
+            Some(attempt) => attempt.cancelled = true,
+            None => {}
+        }
+    }
+
+    /// Halves the share of snapshot points that are taken.
+    pub fn slow_down(&mut self) {
+        self.backoff.increase();
+    }
+
+    /// Doubles the share of snapshot points that are taken.
+    pub fn speed_up(&mut self) {
+        self.backoff.decrease();
+    }
+}
