@@ -1,4 +1,4 @@
-# Three replicas of a key-value store that agree on every write, and survive the loss of any one of them.
+# A key-value store with three replicas. It stays available and loses no acknowledged write if one replica fails.
 apiVersion: lockstep.dev/v1alpha1
 kind: ReplicatedService
 metadata:

@@ -1,16 +1,14 @@
-//! The commands: their names and helps, what all of them start with, and how they end.
-//!
-//! Not here: what a command does (its own module), what several share (module [`options`](crate::options)).
+//! The command tree with its help texts, and the code that runs a command and reports its result.
 
 use std::io::IsTerminal as _;
 use std::process::ExitCode;
 
-use clap::{Parser, Subcommand};
+use clap::{CommandFactory, Parser, Subcommand};
 
 use crate::options::{ServiceOptions, TokenOptions};
 use crate::{CliError, bench, bundle, completion, dev, kv, load, members, snapshot, status, transfer, why};
 
-/// Read and write a Lockstep service, look at its replicas, run one locally.
+/// Read, write and inspect a Lockstep service, or run one locally.
 #[derive(Debug, Parser)]
 #[command(
     name = "lockstep",
@@ -19,23 +17,24 @@ use crate::{CliError, bench, bundle, completion, dev, kv, load, members, snapsho
     max_term_width = 100,
     after_help = "\
 Exit codes:
-    0  it worked
-    1  it failed; of status: nobody answers, or the service does not serve
-    2  the command makes no sense
-    3  the service answered that a key is missing, or not as expected
-  130  interrupted by Ctrl-C (128 and a signal's number); 141 if nobody reads the output any more
+  0    success
+  1    failure
+  2    usage error
+  3    key not found, or condition not met
+  130  interrupted (128 plus the signal number)
+  141  broken pipe
 
-Examples, beside `lockstep dev examples/kv.yaml`:
+Examples (with `lockstep dev` running):
   lockstep kv put colour blue
   lockstep status"
 )]
 pub struct Cli {
-    /// What is to be done.
+    /// The command to run.
     #[command(subcommand)]
     pub command: Command,
 }
 
-/// What the command line can do.
+/// The commands of `lockstep`.
 #[derive(Debug, Subcommand)]
 pub enum Command {
     /// Read and write keys of a key-value service.
@@ -44,106 +43,113 @@ Examples:
   lockstep kv put colour blue
   lockstep kv get colour --output json")]
     Kv(kv::KvArgs),
-    /// Show what each replica says about itself.
+    /// Show the status of each replica.
     ///
-    /// Exit code 1 if nobody answers, no replica is ready, or the leader hears no quorum.
+    /// Exits with 1 if no replica is reachable, no replica is ready, or the leader is not connected to a quorum.
     #[command(after_help = "\
-ADDRESS is where it answers, REPLICA its slot and the first digits of its identity.
-ROLE is leader, follower or candidate; standby while it has no vote yet, removed if it never returns.
-VIEW is round.slot: attempts to find a leader so far, and whose turn it is.
-HEAD is the highest block of the log, COMMITTED and APPLIED how far it is decided and executed.
-LAG is how many blocks of the leader the replica has not executed: 0 or a few while all is well.
-SNAPSHOT is the height of the newest one, or → height chunks/of while it is fetched.
-READY says whether it serves, and why not.
+Columns:
+  ADDRESS    the replica's client address
+  REPLICA    its slot and the first digits of its ID
+  ROLE       leader, follower, candidate, standby (non-voting member) or removed
+  VIEW       ROUND.SLOT: the election round and the slot of that view's leader
+  HEAD       the height of the last block in its log
+  COMMITTED  the height of the last committed block
+  APPLIED    the height of the last applied block
+  LAG        the number of the leader's blocks that it has not applied; normally close to 0
+  SNAPSHOT   the height of its latest snapshot, or →HEIGHT CHUNKS/TOTAL while it fetches one
+  READY      yes, or the reason why it does not serve clients
 
 Examples:
   lockstep status --endpoints 127.0.0.1:7400
   lockstep status --output yaml
   lockstep status --watch --interval 1s")]
     Status(status::StatusArgs),
-    /// Make every replica take a snapshot now, and wait until a quorum has it.
+    /// Take a snapshot on every replica, and wait until a quorum has it.
     ///
-    /// Snapshots come by themselves with the bytes that are written; this one comes now: before an upgrade, or to let go of
-    /// log. Writes go on meanwhile.
+    /// Replicas take snapshots automatically as the log grows. Use this command to take one now, for example before an
+    /// upgrade or to allow log compaction. Writes continue in the meantime. A snapshot is not a backup: it stays in
+    /// each replica's data directory.
     #[command(after_help = "\
-Example, beside `lockstep dev examples/kv.yaml`:
+Example (with `lockstep dev` running):
   lockstep snapshot --admin-token-file .lockstep/kv/admin-token")]
     Snapshot(snapshot::SnapshotArgs),
-    /// Make another replica lead, and wait until it does.
+    /// Transfer leadership to another replica, and wait until it leads.
     #[command(after_help = "\
-Examples, beside `lockstep dev examples/kv.yaml`:
+Examples (with `lockstep dev` running):
   lockstep transfer --admin-token-file .lockstep/kv/admin-token
   lockstep transfer r2 --admin-token-file .lockstep/kv/admin-token")]
     Transfer(transfer::TransferArgs),
-    /// Show, add, promote and remove the replicas that belong to the service.
+    /// List, add, promote and remove members.
     ///
-    /// One that lost its disk comes back as a new replica: add it, and remove the old one.
+    /// A replica that lost its disk must rejoin as a new member: add the new one, then remove the old one.
     #[command(after_help = "\
 Example:
   lockstep members list")]
     Members(members::MembersArgs),
-    /// Write without pause, then verify that each write was executed exactly once.
+    /// Write continuously, then verify that each write was executed exactly once.
     ///
-    /// Progress goes to standard error, the result to standard output. Exit code 1 if a write was lost or executed twice.
+    /// Progress goes to standard error and the result to standard output. Exits with 1 if a write was lost or
+    /// duplicated.
     #[command(after_help = "\
 Examples:
   lockstep load --duration 10s
   lockstep load --count 1000 --concurrency 8 --output json --progress none")]
     Load(load::LoadArgs),
-    /// Say what is wrong with the service, most important first, and what to do next.
+    /// Diagnose the service: list its problems by severity, each with a next step.
     ///
-    /// Exit code 0 if nothing is wrong, 1 if something is.
+    /// Exits with 1 if it finds a problem.
     #[command(after_help = "\
 Examples:
   lockstep why
   lockstep why --endpoints 127.0.0.1:7400 --output json")]
     Why(why::WhyArgs),
-    /// Gather logs and states into an archive, without secrets, for whoever is to find out what went wrong.
+    /// Collect logs and statuses in an archive for troubleshooting.
     ///
-    /// Admin tokens and what looks like a secret are left out; keys' values are never read. Look through it before you pass
-    /// it on.
+    /// Admin tokens and anything that looks like a secret are redacted. Stored values are never read. Review the
+    /// archive before you share it.
     #[command(after_help = "\
-Example, beside `lockstep dev examples/kv.yaml`:
+Example (with `lockstep dev` running):
   lockstep bundle --data-dir .lockstep/kv")]
     Bundle(bundle::BundleArgs),
-    /// Measure how fast the service answers.
+    /// Measure the throughput and latency of the service.
     ///
-    /// The whole path is measured, from the call in this process to its answer: the client library, this process's own cost
-    /// with all its clients, the network, and the service. Keys are written under bench/ and eight random
-    /// digits, and deleted afterwards.
+    /// Latency is measured end to end, so it includes the client library, this process and the network. The benchmark
+    /// writes keys under bench/RUN-ID/ and deletes them afterwards.
     ///
-    /// Progress goes to standard error, the result to standard output. Ctrl-C ends it early, with what was measured so far.
+    /// Progress goes to standard error and the result to standard output. Ctrl-C stops the run early and prints the
+    /// results so far.
     #[command(after_help = "\
 Examples:
   lockstep bench --duration 5s
   lockstep bench --clients 1 --in-flight 1 --read-share 0 --duration 1s
   lockstep bench --rate 500 --value-size 1000 --duration 2s --output json")]
     Bench(bench::BenchArgs),
-    /// Run a whole service on this machine.
+    /// Run a service on this machine, with one process per replica.
     ///
-    /// Its data stays in .lockstep/NAME below the current directory, or where --data-dir says, and is found again.
+    /// Without FILE, runs a key-value service named kv with three replicas. Data is stored in .lockstep/NAME under the
+    /// current directory, or in --data-dir, and is reused on the next run.
     #[command(after_help = "\
 Examples:
-  lockstep dev examples/kv.yaml
-  lockstep dev examples/kv.yaml --port-base 9000 --data-dir .lockstep/other
-  lockstep dev examples/kv.yaml --demo --kills 2")]
+  lockstep dev
+  lockstep dev --demo --kills 2
+  lockstep dev examples/kv.yaml --port-base 9000 --data-dir .lockstep/other")]
     Dev(dev::DevArgs),
-    /// Print a script that lets a shell complete commands and options.
+    /// Print a shell completion script.
     #[command(after_help = "\
 Examples:
   lockstep completion bash > ~/.local/share/bash-completion/completions/lockstep
   lockstep completion zsh > ~/.zfunc/_lockstep
   lockstep completion fish > ~/.config/fish/completions/lockstep.fish
 
-bash needs the package bash-completion; zsh needs ~/.zfunc in fpath, before compinit.")]
+bash needs the bash-completion package. zsh needs ~/.zfunc in fpath before compinit runs.")]
     Completion(completion::CompletionArgs),
-    /// One replica, as `dev` starts it.
+    /// Run a single replica. `lockstep dev` uses this command.
     #[command(hide = true)]
     Replica(lockstep_replica::Args),
 }
 
 impl Command {
-    /// Where the service is that this command is about; none if it is about none.
+    /// Returns the options that locate the service, if the command connects to one.
     pub fn service_mut(&mut self) -> Option<&mut ServiceOptions> {
         match self {
             Command::Kv(args) => Some(&mut args.service),
@@ -159,7 +165,7 @@ impl Command {
         }
     }
 
-    /// The admin token of this command; none if it needs none.
+    /// Returns the admin token options, if the command needs a token.
     pub fn token_mut(&mut self) -> Option<&mut TokenOptions> {
         match self {
             Command::Snapshot(args) => Some(&mut args.token),
@@ -178,36 +184,38 @@ impl Command {
     }
 }
 
-/// Runs one command and says on standard error why it failed, if it did, as the program `program`. Must be called on the main
-/// thread, which starts the replicas of `dev`.
+/// Runs a command and prints any error to standard error, prefixed with `program`.
+///
+/// Must be called on the main thread, because the replicas of `lockstep dev` are killed when the thread that spawned
+/// them exits.
 pub fn run(program: &str, command: Command) -> ExitCode {
-    // It has logs and a runtime of its own.
+    // A replica sets up its own logging and runtime.
     if let Command::Replica(args) = command {
         return lockstep_replica::main(args);
     }
     block_on(program, execute(command))
 }
 
-/// Does asynchronous work that is a command's, with its logs on standard error and its threads, and tells its end as [`run`].
+/// Sets up logging and a runtime, runs `work`, and reports its result as [`run`] does.
 pub fn block_on(program: &str, work: impl Future<Output = Result<(), CliError>>) -> ExitCode {
-    // What goes wrong with a call is told where it matters, in words.
-    let usual = "warn,kube_client=off";
-    let filter = tracing_subscriber::EnvFilter::try_from_default_env().unwrap_or_else(|_| usual.into());
+    // The commands report failed Kubernetes API calls themselves.
+    let default_filter = "warn,kube_client=off";
+    let filter = tracing_subscriber::EnvFilter::try_from_default_env().unwrap_or_else(|_| default_filter.into());
     let colours = std::io::stderr().is_terminal();
     tracing_subscriber::fmt().with_env_filter(filter).with_ansi(colours).with_writer(std::io::stderr).init();
     let runtime = match tokio::runtime::Runtime::new() {
         Ok(runtime) => runtime,
         Err(error) => {
-            eprintln!("{program}: cannot start threads: {error}");
+            eprintln!("{program}: failed to start the async runtime: {error}");
             return ExitCode::FAILURE;
         }
     };
-    let done = runtime.block_on(work);
-    // A name that is still being looked up must not hold us up.
+    let result = runtime.block_on(work);
+    // Do not wait for blocking tasks, such as a pending DNS lookup.
     runtime.shutdown_background();
-    match done {
+    match result {
         Ok(()) => ExitCode::SUCCESS,
-        Err(error @ (CliError::OutputClosed | CliError::Told)) => ExitCode::from(error.code()),
+        Err(error @ (CliError::OutputClosed | CliError::Reported)) => ExitCode::from(error.code()),
         Err(error) => {
             eprintln!("{program}: {error}");
             ExitCode::from(error.code())
@@ -215,10 +223,10 @@ pub fn block_on(program: &str, work: impl Future<Output = Result<(), CliError>>)
     }
 }
 
-/// Does what one command says, within a runtime.
+/// Executes a command on the current runtime.
 ///
 /// # Errors
-/// Those of the command.
+/// Returns the command's error.
 pub async fn execute(command: Command) -> Result<(), CliError> {
     match command {
         Command::Kv(args) => kv::run(args).await,
@@ -231,7 +239,7 @@ pub async fn execute(command: Command) -> Result<(), CliError> {
         Command::Bundle(args) => bundle::run(args).await,
         Command::Bench(args) => bench::run(args).await,
         Command::Dev(args) => dev::run(args).await,
-        Command::Completion(args) => completion::run(&args),
-        Command::Replica(_) => unreachable!("a replica is run by run"),
+        Command::Completion(args) => completion::run(&args, Cli::command()),
+        Command::Replica(_) => unreachable!("`run` starts replicas outside the runtime"),
     }
 }

@@ -1,32 +1,31 @@
-//! `lockstep completion`: a script that lets a shell complete commands and options.
+//! `lockstep completion`: prints a shell completion script.
 
 use std::io::Write;
 
-use clap::{Args, CommandFactory};
+use clap::{Args, Command};
 use clap_complete::{Shell, generate};
 
-use crate::{Cli, CliError};
+use crate::CliError;
 
 /// Arguments of `completion`.
 #[derive(Debug, Args)]
 pub struct CompletionArgs {
-    /// The shell.
+    /// The shell to generate the script for.
     #[arg(value_enum)]
     shell: Shell,
 }
 
-/// Prints the script for a shell.
+/// Prints the completion script for `command`.
 ///
 /// # Errors
-/// Standard output is closed, or its disk is full.
-pub fn run(args: &CompletionArgs) -> Result<(), CliError> {
+/// Fails if standard output cannot be written.
+pub fn run(args: &CompletionArgs, command: Command) -> Result<(), CliError> {
     let mut out = std::io::stdout().lock();
-    out.write_all(&script(args.shell))?;
+    out.write_all(&script(args.shell, command))?;
     Ok(out.flush()?)
 }
 
-fn script(shell: Shell) -> Vec<u8> {
-    let mut command = Cli::command();
+fn script(shell: Shell, mut command: Command) -> Vec<u8> {
     let name = command.get_name().to_owned();
     let mut script = Vec::new();
     generate(shell, &mut command, name, &mut script);
@@ -35,19 +34,20 @@ fn script(shell: Shell) -> Vec<u8> {
 
 #[cfg(test)]
 mod tests {
-    use clap::ValueEnum;
+    use clap::{CommandFactory, ValueEnum};
 
     use super::*;
+    use crate::Cli;
 
-    /// All commands below this one, those within others included.
-    fn names(command: &clap::Command) -> Vec<String> {
+    /// Returns the names of all visible subcommands, recursively.
+    fn names(command: &Command) -> Vec<String> {
         let shown = command.get_subcommands().filter(|inner| !inner.is_hide_set());
         shown.flat_map(|inner| [vec![inner.get_name().to_owned()], names(inner)].concat()).collect()
     }
 
     #[test]
-    fn script_for_bash_names_every_command() {
-        let script = String::from_utf8(script(Shell::Bash)).expect("a text");
+    fn bash_script_names_every_command() {
+        let script = String::from_utf8(script(Shell::Bash, Cli::command())).expect("text");
         let names = names(&Cli::command());
         assert!(names.len() > 15 && names.contains(&"promote".to_owned()), "{names:?}");
         for name in names {
@@ -56,9 +56,9 @@ mod tests {
     }
 
     #[test]
-    fn script_for_each_shell_knows_the_program() {
+    fn every_shell_has_a_script() {
         for shell in Shell::value_variants() {
-            let script = String::from_utf8(script(*shell)).expect("a text");
+            let script = String::from_utf8(script(*shell, Cli::command())).expect("text");
             assert!(script.contains("lockstep") && script.contains("snapshot"), "{shell}");
         }
     }

@@ -1,52 +1,62 @@
-//! How a command fails: what to say, and the exit code.
+//! Command errors and their exit codes.
 
 use lockstep_client::ClientError;
 use thiserror::Error;
 
-/// Why a command did not work. Shown to people as it is.
+/// The reason why a command failed. The message is shown to the user verbatim.
 #[derive(Debug, Error)]
 pub enum CliError {
-    /// It was tried and failed. Exit code 1.
+    /// The operation failed. Exit code 1.
     #[error("{0}")]
     Failed(String),
-    /// The service answered, and what was asked for is not so: no such key, or not as expected. Exit code 3.
+    /// The service responded, but the key does not exist or a condition was not met. Exit code 3.
     #[error("{0}")]
     Unmet(String),
-    /// The command makes no sense. Exit code 2.
+    /// The arguments are invalid. Exit code 2.
     #[error("{0}")]
     Usage(String),
-    /// Something ended it before its work was done. Exit code as a shell has it: 128 and the signal's number.
-    #[error("{words}")]
+    /// A signal interrupted the command. The exit code is 128 plus the signal number.
+    #[error("{message}")]
     Interrupted {
         /// The exit code.
         code: u8,
-        /// What was not done.
-        words: String,
+        /// The effect of the interruption.
+        message: String,
     },
-    /// Something is wrong, and standard output says what. Exit code 1.
-    #[error("something is wrong")]
-    Told,
-    /// Whoever read the output has gone, as `head` does; nothing is said. Exit code as of SIGPIPE.
-    #[error("nobody reads the output")]
+    /// The command found a problem and has already printed it. Exit code 1.
+    #[error("problems were found")]
+    Reported,
+    /// Standard output was closed, as by `head`. Nothing is printed. Exit code 141, as for SIGPIPE.
+    #[error("standard output was closed")]
     OutputClosed,
 }
 
 impl CliError {
-    /// A failure in these words.
-    pub fn failed(words: impl ToString) -> Self {
-        CliError::Failed(words.to_string())
+    /// Creates a [`CliError::Failed`] with the given message.
+    pub fn failed(message: impl ToString) -> Self {
+        CliError::Failed(message.to_string())
     }
 
-    /// The exit code.
+    /// Returns the exit code.
     pub fn code(&self) -> u8 {
         match self {
-            CliError::Failed(_) | CliError::Told => 1,
+            CliError::Failed(_) | CliError::Reported => 1,
             CliError::Usage(_) => 2,
             CliError::Unmet(_) => 3,
             CliError::Interrupted { code, .. } => *code,
             CliError::OutputClosed => 141,
         }
     }
+}
+
+/// Describes a client error for a command-line user. For an unknown outcome, the library's own message refers to its
+/// API, which the command line does not offer.
+pub(crate) fn describe_client_error(error: &ClientError) -> String {
+    let ClientError::Unknown { request, waited, tried, .. } = error else { return error.to_string() };
+    let request = request.map_or_else(|| "the request".to_owned(), |id| format!("request {id}"));
+    format!(
+        "no replica confirmed {request} within {waited:?}; tried {tried}; the write may or may not have been applied"
+    )
 }
 
 impl From<ClientError> for CliError {
@@ -59,7 +69,7 @@ impl From<ClientError> for CliError {
             | ClientError::Lost { .. }
             | ClientError::Rejected { .. }
             | ClientError::Reply { .. }
-            | ClientError::Closed => CliError::failed(error),
+            | ClientError::Closed => CliError::Failed(describe_client_error(&error)),
         }
     }
 }
@@ -69,6 +79,6 @@ impl From<std::io::Error> for CliError {
         if error.kind() == std::io::ErrorKind::BrokenPipe {
             return CliError::OutputClosed;
         }
-        CliError::Failed(format!("writing the output failed: {error}"))
+        CliError::Failed(format!("failed to write the output: {error}"))
     }
 }

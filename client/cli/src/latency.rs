@@ -1,14 +1,14 @@
-//! Latencies as commands count them. Not here: what they are of (modules `bench` and `load`).
+//! A latency histogram, shared by `bench` and `load`.
 
 use std::time::Duration;
 
 use hdrhistogram::Histogram;
 
-/// Latencies are kept in microseconds up to an hour, three digits of each.
+/// Latencies are recorded in microseconds, up to one hour, with three significant digits.
 const MICROS_MAX: u64 = 3_600_000_000;
 const DIGITS: u8 = 3;
 
-/// How long each of many things took.
+/// A histogram of latencies, with the exact maximum.
 #[derive(Clone, Debug)]
 pub struct Latencies {
     micros: Histogram<u64>,
@@ -23,29 +23,29 @@ impl Default for Latencies {
 }
 
 impl Latencies {
-    /// Counts one.
+    /// Records one latency.
     pub fn add(&mut self, latency: Duration) {
         self.micros.saturating_record(u64::try_from(latency.as_micros()).unwrap_or(MICROS_MAX));
         self.max = self.max.max(latency);
     }
 
-    /// How many were counted.
+    /// Returns the number of recorded latencies.
     pub fn count(&self) -> u64 {
         self.micros.len()
     }
 
-    /// What this share of all does not exceed, in milliseconds; 0 if nothing was counted.
+    /// Returns a quantile in milliseconds, or 0 if the histogram is empty.
     pub fn quantile(&self, quantile: f64) -> f64 {
-        // The last digit is rounded up, and nothing took longer than the longest.
+        // The histogram rounds up, so cap the result at the exact maximum.
         (self.micros.value_at_quantile(quantile) as f64 / 1e3).min(self.max())
     }
 
-    /// The longest, in milliseconds.
+    /// Returns the maximum in milliseconds.
     pub fn max(&self) -> f64 {
         self.max.as_secs_f64() * 1e3
     }
 
-    /// These and those.
+    /// Returns the union of two histograms.
     pub fn plus(&self, other: &Latencies) -> Latencies {
         let mut micros = self.micros.clone();
         micros += &other.micros;

@@ -1,8 +1,7 @@
-//! The command line of Lockstep: read and write a service, look at its replicas, write without pause, run one locally.
+//! The Lockstep command line: the `lockstep` binary and the `kubectl lockstep` plugin.
 //!
-//! Exit codes: 0 it worked; 1 it failed; 2 the command makes no sense; 3 the service answered that a key is missing or not as
-//! expected; 128 and a signal's number if that ended it first, or if nobody reads the output any more.
-//! Not here: retry and fail-over (crate `client`).
+//! [`Cli`] defines the commands and [`run`] executes one. Each command has its own module. Retries and failover are the
+//! job of `lockstep-client`. [`CliError`] defines the exit codes.
 
 mod bench;
 mod bundle;
@@ -10,9 +9,9 @@ mod commands;
 mod completion;
 mod dev;
 mod error;
+mod k8s;
 pub mod kubectl;
 mod kv;
-mod last_words;
 mod latency;
 mod load;
 mod members;
@@ -20,6 +19,8 @@ mod names;
 mod options;
 mod output;
 mod replacement;
+mod replica_messages;
+mod shell;
 mod snapshot;
 mod status;
 mod survey;

@@ -1,4 +1,4 @@
-//! `lockstep`. Not here: anything but its start, see the library.
+//! Entry point of the `lockstep` binary.
 
 use std::process::ExitCode;
 

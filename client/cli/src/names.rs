@@ -1,4 +1,4 @@
-//! What people call a replica: its slot, its address, or the first digits of its identity.
+//! Resolves the names by which users refer to a replica: its slot, its address, or a prefix of its ID.
 
 use lockstep_client::ReplicaStatus;
 use lockstep_types::{ReplicaId, Slot};
@@ -6,70 +6,67 @@ use lockstep_types::{ReplicaId, Slot};
 use crate::CliError;
 use crate::survey::Row;
 
-/// Digits of an identity that name it at least; less is a slot.
+/// The minimum length of an ID prefix. A shorter number is a slot.
 const PREFIX_MIN: usize = 4;
 
-/// A replica by all its names.
+/// A member with all the names that identify it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Named {
-    /// Its slot.
+    /// The slot.
     pub slot: Slot,
-    /// Its identity.
+    /// The replica ID.
     pub replica: ReplicaId,
-    /// Where clients reach it; none if nobody knows that.
+    /// The client address, if known.
     pub address: Option<String>,
 }
 
 impl Named {
-    fn is_called(&self, name: &str) -> bool {
+    fn matches(&self, name: &str) -> bool {
         let slot = name.strip_prefix('r').unwrap_or(name);
         let by_slot = slot.len() < PREFIX_MIN && slot.parse() == Ok(self.slot.get());
         let by_identity = name.len() >= PREFIX_MIN && self.replica.to_string().starts_with(&name.to_ascii_lowercase());
         by_slot || by_identity || self.address.as_deref() == Some(name)
     }
 
-    /// All its names, for people.
+    /// Formats the slot, the short ID and the address.
     pub fn names(&self) -> String {
-        let address = self.address.as_deref().unwrap_or("at no known address");
+        let address = self.address.as_deref().unwrap_or("(address unknown)");
         format!("{} {} {address}", self.slot, &self.replica.to_string()[..8])
     }
 }
 
-/// A replica with the address at which it was asked.
+/// Builds a [`Named`], taking the address from `rows`.
 pub fn named(slot: Slot, replica: ReplicaId, rows: &[Row]) -> Named {
     let row = rows.iter().find(|row| row.replica == Some(replica));
     Named { slot, replica, address: row.map(|row| row.address.clone()) }
 }
 
-/// The voters as this replica, the leader, knows them.
+/// Returns the voters that `leader` reports.
 pub fn voters(leader: &ReplicaStatus, rows: &[Row]) -> Vec<Named> {
     let voters = leader.members.iter().filter(|member| member.votes);
     voters.map(|voter| named(voter.slot, voter.replica, rows)).collect()
 }
 
-/// All members as this replica, the leader, knows them.
+/// Returns all members that `leader` reports.
 pub fn members(leader: &ReplicaStatus, rows: &[Row]) -> Vec<Named> {
     leader.members.iter().map(|member| named(member.slot, member.replica, rows)).collect()
 }
 
-/// The one of that name. `what` it is stands in the errors.
+/// Finds the replica that `name` identifies. `what` is the noun for error messages, such as `voter`.
 ///
 /// # Errors
-/// No replica, or several, have that name.
+/// Fails if no replica or more than one matches.
 pub fn find<'a>(what: &str, name: &str, among: &'a [Named]) -> Result<&'a Named, CliError> {
-    let called: Vec<&Named> = among.iter().filter(|replica| replica.is_called(name)).collect();
-    match called[..] {
+    let matching: Vec<&Named> = among.iter().filter(|replica| replica.matches(name)).collect();
+    match matching[..] {
         [one] => Ok(one),
         [] => {
             let names: Vec<String> = among.iter().map(Named::names).collect();
-            Err(CliError::Usage(format!("no {what} is called {name:?}; they are {}", names.join(", "))))
+            Err(CliError::Usage(format!("no {what} matches {name:?}; the {what}s are {}", names.join(", "))))
         }
         _ => {
-            let names: Vec<String> = called.into_iter().map(Named::names).collect();
-            Err(CliError::Usage(format!(
-                "{name:?} is the name of several {what}s: {}; give more digits",
-                names.join(", ")
-            )))
+            let names: Vec<String> = matching.into_iter().map(Named::names).collect();
+            Err(CliError::Usage(format!("{name:?} matches several {what}s: {}; use a longer prefix", names.join(", "))))
         }
     }
 }
@@ -96,7 +93,7 @@ mod tests {
     }
 
     #[test]
-    fn voter_is_found_by_each_of_its_names() {
+    fn voter_is_found_by_any_name() {
         for (name, found) in
             [("r1", 1), ("2", 2), ("r12", 12), ("127.0.0.1:7410", 2), ("ab10", 1), ("AB2003", 12), ("ab20020000", 2)]
         {
@@ -105,24 +102,24 @@ mod tests {
     }
 
     #[test]
-    fn voter_that_is_not_there_is_told_with_those_that_are() {
+    fn unknown_name_lists_the_voters() {
         for name in ["r3", "3", "ab1", "ab11", "127.0.0.1:7420", ""] {
             assert_eq!(
                 slot(name),
                 Err(format!(
-                    "no voter is called {name:?}; they are r1 ab100100 127.0.0.1:7400, r2 ab200200 127.0.0.1:7410, \
-                     r12 ab200300 at no known address"
+                    "no voter matches {name:?}; the voters are r1 ab100100 127.0.0.1:7400, r2 ab200200 127.0.0.1:7410, \
+                     r12 ab200300 (address unknown)"
                 ))
             );
         }
     }
 
     #[test]
-    fn voter_whose_digits_are_those_of_another_is_refused() {
+    fn ambiguous_prefix_is_rejected() {
         assert_eq!(
             slot("ab20"),
-            Err("\"ab20\" is the name of several voters: r2 ab200200 127.0.0.1:7410, r12 ab200300 at no known address; \
-                 give more digits"
+            Err("\"ab20\" matches several voters: r2 ab200200 127.0.0.1:7410, r12 ab200300 (address unknown); use a \
+                 longer prefix"
                 .to_owned())
         );
     }

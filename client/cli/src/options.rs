@@ -1,21 +1,26 @@
-//! Options that several commands share. Not here: how results are printed (module [`output`](crate::output)).
+//! Options that several commands share, and their parsers.
 
 use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
+use jiff::fmt::friendly::SpanParser;
 use lockstep_client::{AdminClient, AdminError, Client, ClientError, ClientOptions, Routes};
 use lockstep_types::ServiceId;
+use regex::Regex;
 
-use crate::{CliError, survey};
+use crate::CliError;
 
-/// Where the first replica of `lockstep dev` is.
+/// The address of the first replica of `lockstep dev`.
 const DEFAULT_ENDPOINT: &str = "127.0.0.1:7400";
 
-/// Where the service is.
+/// The longest accepted duration. Adding it to an `Instant` cannot overflow.
+const DURATION_MAX: Duration = Duration::from_millis(u64::MAX);
+
+/// Options that locate a service.
 #[derive(Clone, Debug, Args)]
 pub struct ServiceOptions {
-    /// Replicas, or the service, as host:port, separated by commas. A name with several addresses stands for all of them.
+    /// Comma-separated addresses of replicas or of the service. A host name may resolve to several replicas.
     #[arg(
         long,
         global = true,
@@ -26,22 +31,22 @@ pub struct ServiceOptions {
     )]
     pub endpoints: Vec<String>,
 
-    /// How long an operation may take, retries included, as 500ms, 10s or 2m.
+    /// Timeout for an operation, including retries, such as 500ms, 10s or 1m30s.
     #[arg(long, global = true, default_value = "10s", value_parser = duration, value_name = "DURATION")]
     pub timeout: Duration,
 
-    /// The service that is meant, as 32 hexadecimal digits. Without it: whichever answers.
+    /// Expected service ID, as 32 hexadecimal digits. By default, any service is accepted.
     #[arg(long, global = true, value_parser = service_id, value_name = "ID")]
     pub service_id: Option<ServiceId>,
 
-    /// Where replicas are reached if not at their own addresses. No option: who made the ways to them sets it.
+    /// Local routes to replicas that are not directly reachable. The kubectl plugin sets this field; it is not a flag.
     #[arg(skip)]
     pub routes: Routes,
 }
 
 impl ServiceOptions {
-    /// The endpoints as they are meant: without spaces, and without the nothing behind a last comma. A variable that is
-    /// empty is as good as none.
+    /// Returns the endpoints without whitespace and empty entries. Falls back to the default if none remains, as when
+    /// the environment variable is empty.
     pub fn endpoints(&self) -> Vec<String> {
         let given: Vec<String> = self
             .endpoints
@@ -52,24 +57,10 @@ impl ServiceOptions {
         if given.is_empty() { vec![DEFAULT_ENDPOINT.to_owned()] } else { given }
     }
 
-    /// Whether any replica that answers is of the service that is meant, if one is: waiting would not change that.
+    /// Creates a client for the service.
     ///
     /// # Errors
-    /// All that answer are of another service.
-    pub async fn check_service(&self) -> Result<(), CliError> {
-        if self.service_id.is_none() {
-            return Ok(());
-        }
-        let rows = survey::survey(self, self.timeout.min(survey::PATIENCE) / 3).await?;
-        let is_meant = |row: &survey::Row| row.status().is_none_or(|status| status.service == self.service_id);
-        let (meant, others): (Vec<_>, Vec<_>) = rows.into_iter().partition(is_meant);
-        if meant.is_empty() { survey::is_meant(&others, self.service_id) } else { Ok(()) }
-    }
-
-    /// A client of that service.
-    ///
-    /// # Errors
-    /// An endpoint that is not `host:port`.
+    /// Fails if an endpoint is not `host:port`.
     pub fn client(&self) -> Result<Client, ClientError> {
         Client::connect(ClientOptions {
             endpoints: self.endpoints(),
@@ -79,48 +70,48 @@ impl ServiceOptions {
         })
     }
 
-    /// Admin calls to the replica at an address that was given or told.
+    /// Creates an admin client for the replica at `address`.
     ///
     /// # Errors
-    /// An address that is not `host:port`, or a token that is not printable ASCII.
+    /// Fails if the address is not `host:port` or the token is not printable ASCII.
     pub fn admin(&self, address: &str, token: Option<&str>) -> Result<AdminClient, AdminError> {
         AdminClient::connect_by(&self.routes, address, token)
     }
 }
 
-/// What calls need that change a service as a whole. The replicas' options have the same names.
+/// Options that supply the admin token. The replica has options of the same names.
 #[derive(Clone, Debug, Args)]
 pub struct TokenOptions {
-    /// File with the service's admin token. `lockstep dev` keeps it in .lockstep/NAME/admin-token, the operator in the Secret
-    /// NAME-admin, key token.
+    /// File that holds the service's admin token. `lockstep dev` writes it to .lockstep/NAME/admin-token. The operator
+    /// stores it in the Secret NAME-admin, under the key token.
     #[arg(long, env = "LOCKSTEP_ADMIN_TOKEN_FILE", value_name = "FILE", value_parser = path)]
     pub admin_token_file: Option<PathBuf>,
 
-    /// The token itself; prefer the file or the environment variable, others can see a command line.
+    /// The admin token. Prefer the file or the environment variable, because other users can see command lines.
     #[arg(long, env = "LOCKSTEP_ADMIN_TOKEN", value_name = "TOKEN", hide_env_values = true)]
     pub admin_token: Option<String>,
 }
 
 impl TokenOptions {
-    /// The token.
+    /// Returns the admin token.
     ///
     /// # Errors
-    /// No token is given, or two, or its file cannot be read.
+    /// Fails if no token or two tokens are given, or the file is unreadable or empty.
     pub fn token(&self) -> Result<String, CliError> {
-        // A variable that is empty is as good as none.
+        // An empty environment variable counts as unset.
         let file = self.admin_token_file.as_ref().filter(|file| !file.as_os_str().is_empty());
         let token = match (file, self.admin_token.as_ref().filter(|token| !token.is_empty())) {
             (Some(path), Some(_)) => {
                 return Err(CliError::Usage(format!(
-                    "two admin tokens are given: in the file {}, by --admin-token-file or LOCKSTEP_ADMIN_TOKEN_FILE, and by \
-                     --admin-token or LOCKSTEP_ADMIN_TOKEN; leave one out (unset the variable of the other)",
+                    "two admin tokens were given: the file {} (--admin-token-file or LOCKSTEP_ADMIN_TOKEN_FILE) and a \
+                     value (--admin-token or LOCKSTEP_ADMIN_TOKEN); remove or unset one of them",
                     path.display()
                 )));
             }
             (Some(path), None) => std::fs::read_to_string(path).map_err(|error| {
                 let path = path.display();
                 CliError::Usage(format!(
-                    "failed to read the admin token from {path}: {error}; name its file with --admin-token-file"
+                    "failed to read the admin token from {path}: {error}; check --admin-token-file"
                 ))
             })?,
             (None, Some(token)) => token.clone(),
@@ -128,13 +119,13 @@ impl TokenOptions {
         };
         match (token.trim(), file) {
             ("", Some(file)) => Err(CliError::Usage(format!(
-                "the file {} holds no admin token; name the one that `lockstep dev` or the operator wrote with --admin-token-file",
+                "the admin token file {} is empty; point --admin-token-file at the token that `lockstep dev` or the \
+                 operator generated",
                 file.display()
             ))),
             ("", None) => Err(CliError::Usage(
-                "this command needs the service's admin token: name its file with --admin-token-file, or set \
-                 LOCKSTEP_ADMIN_TOKEN; `lockstep dev` keeps it in .lockstep/NAME/admin-token, the operator in the Secret \
-                 NAME-admin"
+                "this command needs the service's admin token: pass --admin-token-file or set LOCKSTEP_ADMIN_TOKEN; \
+                 `lockstep dev` stores it in .lockstep/NAME/admin-token, and the operator in the Secret NAME-admin"
                     .to_owned(),
             )),
             (token, _) => Ok(token.to_owned()),
@@ -142,31 +133,38 @@ impl TokenOptions {
     }
 }
 
-/// Reads a duration: a whole number and `ms`, `s`, `m` or `h`.
+/// Parses a duration such as `500ms`, `1.5s` or `1m30s`.
 ///
 /// # Errors
-/// Anything else.
+/// Fails if the text is malformed, or the duration is negative or longer than [`DURATION_MAX`].
 pub fn duration(text: &str) -> Result<Duration, String> {
-    let digits = text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
-    let wrong = || format!("{text:?} is not a duration; write 500ms, 10s, 2m or 1h");
-    let count: u64 = text[..digits].parse().map_err(|_| wrong())?;
-    let millis = match &text[digits..] {
-        "ms" => 1,
-        "s" => 1_000,
-        "m" => 60_000,
-        "h" => 3_600_000,
-        _ => return Err(wrong()),
+    // jiff also accepts prose such as "1 hour ago", which makes no sense for a timeout.
+    let parse = |text: &str| {
+        SpanParser::new().parse_unsigned_duration(text).ok().filter(|_| !text.contains(char::is_whitespace))
     };
-    count.checked_mul(millis).map(Duration::from_millis).ok_or_else(wrong)
+    // jiff limits the number of digits, and counts leading zeros.
+    let zeros = text.len() - text.trim_start_matches('0').len();
+    if let Some(duration) = parse(&text[zeros.saturating_sub(1)..]).filter(|duration| *duration <= DURATION_MAX) {
+        return Ok(duration);
+    }
+    // jiff's errors do not separate bad values from bad syntax, so check the syntax with every number set to 1.
+    let shape = Regex::new("[0-9]+").expect("a valid pattern").replace_all(text, "1");
+    Err(if parse(&shape).is_some() {
+        format!("duration {text:?} is out of range")
+    } else if shape.strip_prefix('-').and_then(parse).is_some() {
+        format!("duration {text:?} must not be negative")
+    } else {
+        format!("{text:?} is not a valid duration; use a number and a unit, such as 500ms, 10s, 2m or 1h")
+    })
 }
 
-/// A path, also one that is empty, as of a variable that is.
+/// Parses a path. Unlike clap's own parser, it accepts the empty value of an empty environment variable.
 fn path(text: &str) -> Result<PathBuf, std::convert::Infallible> {
     Ok(PathBuf::from(text))
 }
 
 fn service_id(text: &str) -> Result<ServiceId, String> {
-    ServiceId::parse(text).ok_or_else(|| format!("{text:?} is not 32 hexadecimal digits"))
+    ServiceId::parse(text).ok_or_else(|| format!("{text:?} is not a valid service ID; expected 32 hexadecimal digits"))
 }
 
 #[cfg(test)]
@@ -174,15 +172,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn duration_with_unit_is_read() {
+    fn duration_units_are_parsed() {
         assert_eq!(duration("500ms"), Ok(Duration::from_millis(500)));
         assert_eq!(duration("10s"), Ok(Duration::from_secs(10)));
         assert_eq!(duration("2m"), Ok(Duration::from_secs(120)));
         assert_eq!(duration("1h"), Ok(Duration::from_secs(3600)));
+        assert_eq!(duration("0s"), Ok(Duration::ZERO));
+        assert_eq!(duration("0000000000000000000000007m"), Ok(Duration::from_secs(420)));
+        assert_eq!(duration("1.5s"), Ok(Duration::from_millis(1500)));
+        assert_eq!(duration("1m30s"), Ok(Duration::from_secs(90)));
+        assert_eq!(duration("18446744073709551615ms"), Ok(DURATION_MAX));
+        assert_eq!(duration("5124095576030h"), Ok(Duration::from_secs(5_124_095_576_030 * 3600)));
     }
 
     #[test]
-    fn endpoints_with_spaces_and_a_last_comma_are_those_that_are_meant() {
+    fn endpoints_are_trimmed_and_defaulted() {
         let of = |endpoints: &[&str]| ServiceOptions {
             endpoints: endpoints.iter().map(|endpoint| (*endpoint).to_owned()).collect(),
             timeout: Duration::ZERO,
@@ -194,9 +198,16 @@ mod tests {
     }
 
     #[test]
-    fn duration_otherwise_is_refused() {
-        for text in ["", "10", "s", "-1s", "1.5s", "10 s", "99999999999999999999s", "18446744073709551615h"] {
-            assert!(duration(text).is_err(), "{text:?}");
+    fn invalid_duration_is_rejected_with_its_cause() {
+        for (texts, cause) in [
+            (&["", "10", "s", "10 s", "1d", "soon"][..], "is not a valid duration"),
+            (&["-1s"], "must not be negative"),
+            (&["99999999999999999999s", "18446744073709551615h", "5124095576031h"], "is out of range"),
+        ] {
+            for text in texts {
+                let error = duration(text).expect_err(text);
+                assert!(error.contains(cause), "{error}");
+            }
         }
     }
 }

@@ -1,6 +1,6 @@
-//! How results are printed: one option for all commands, and one place that writes what it asks for.
+//! The `--output` option and the code that prints results.
 //!
-//! Each result has two forms: a text for people, and a value for programs, whose fields are camelCase and keep their names.
+//! Every result has a text form and a structured form. The structured form's field names are camelCase and stable.
 
 use std::io::{IsTerminal, Write};
 
@@ -10,32 +10,32 @@ use serde::Serialize;
 
 use crate::CliError;
 
-/// How results are printed.
+/// The output format.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
 pub enum Output {
-    /// For people.
+    /// Human-readable text.
     #[default]
     #[value(alias = "text")]
     Table,
     /// One JSON value on one line.
     Json,
-    /// The same as YAML.
+    /// YAML with the same fields as JSON.
     Yaml,
 }
 
-/// The option of all commands that have a result.
+/// The output option of every command that prints a result.
 #[derive(Clone, Copy, Debug, Args)]
 pub struct OutputOptions {
-    /// How to print the result. The fields of json and yaml keep their names.
+    /// Output format. Field names in json and yaml are stable across releases.
     #[arg(short, long, global = true, value_enum, default_value_t, value_name = "FORMAT")]
     pub output: Output,
 }
 
 impl Output {
-    /// Prints one result and ends the line.
+    /// Prints `text` or `value`, depending on the format, followed by a newline.
     ///
     /// # Errors
-    /// Standard output is closed, or its disk is full.
+    /// Fails if standard output cannot be written.
     pub fn print(self, text: &[u8], value: &impl Serialize) -> Result<(), CliError> {
         let mut out = std::io::stdout().lock();
         match self.structured(value)? {
@@ -48,10 +48,10 @@ impl Output {
         Ok(out.flush()?)
     }
 
-    /// The value as it is printed, with the end of its last line; none if a text for people is wanted.
+    /// Serializes `value` with a trailing newline. Returns `None` for the text format.
     ///
     /// # Errors
-    /// The value has no such form.
+    /// Fails if the value cannot be serialized.
     pub fn structured(self, value: &impl Serialize) -> Result<Option<String>, CliError> {
         match self {
             Output::Table => Ok(None),
@@ -64,7 +64,7 @@ impl Output {
     }
 }
 
-/// Whether standard output takes colours: it is a terminal that does, and neither NO_COLOR nor CLICOLOR=0 is set.
+/// Returns `true` if standard output is a colour terminal and neither `NO_COLOR` nor `CLICOLOR=0` is set.
 pub fn has_colours() -> bool {
     let out = std::io::stdout();
     out.is_terminal() && AutoStream::choice(&out) != ColorChoice::Never
@@ -78,20 +78,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn output_in_each_form_holds_the_same() {
+    fn json_and_yaml_hold_the_same_value() {
         let value =
             json!({"height": 7, "replicas": [{"slot": 1, "address": "127.0.0.1:7400"}], "trouble": null, "no": "no"});
         assert_eq!(Output::Table.structured(&value).expect("nothing"), None);
-        let json = Output::Json.structured(&value).expect("JSON").expect("a text");
+        let json = Output::Json.structured(&value).expect("JSON").expect("text");
         assert!(json.ends_with("}\n") && json.lines().count() == 1, "{json}");
         assert_eq!(serde_json::from_str::<serde_json::Value>(&json).expect("JSON"), value);
-        let yaml = Output::Yaml.structured(&value).expect("YAML").expect("a text");
+        let yaml = Output::Yaml.structured(&value).expect("YAML").expect("text");
         assert!(yaml.contains("height: 7\n"), "{yaml}");
         assert_eq!(serde_saphyr::from_str::<serde_json::Value>(&yaml).expect("YAML"), value);
     }
 
     #[test]
-    fn output_text_is_the_old_name_of_table() {
+    fn text_is_an_alias_of_table() {
         assert_eq!(Output::from_str("text", false), Ok(Output::Table));
     }
 }

@@ -1,38 +1,36 @@
-//! The commands that put a new replica in the place of one whose data is lost or counts no more, filled in, for a shell.
-//!
-//! Not here: who has to be replaced (modules [`dev`](crate::dev) and [`why`](crate::why)), and what the commands do
-//! ([`members`](crate::members)).
+//! Builds the shell commands that replace a replica whose data is lost or unusable. `dev` and `why` print them as
+//! advice.
 
 use std::path::{Path, PathBuf};
 
 use lockstep_types::Slot;
 
-use crate::kubectl::tools::quoted;
+use crate::shell::{absolute, quoted};
 
-/// One replica for another, at the same address.
+/// The replacement of a replica by a new one at the same address.
 #[derive(Debug)]
 pub struct Replacement<'a> {
-    /// Where clients reach it.
+    /// The client address of the replica.
     pub address: &'a str,
-    /// Where they reach the others.
+    /// The client addresses of the other replicas.
     pub others: &'a [String],
-    /// The file with the service's token, if it is known; else the commands take it from their variables, or ask for it.
+    /// The admin token file, if known. Otherwise the commands need the token from the environment.
     pub token: Option<&'a Path>,
-    /// The old one's data, if that must go out of the way first.
+    /// The old data directory, if it must be moved away first.
     pub data: Option<&'a Path>,
-    /// The member that goes once the new one votes, if it is one still.
+    /// The member to remove once the new replica votes. `None` if it has already been removed.
     pub old: Option<Slot>,
 }
 
 impl Replacement<'_> {
-    /// The commands, one a line, for a shell in any directory that gets all of them at once: each runs only if the one before it
-    /// worked, so that no vote goes before the new one is there.
+    /// Returns the commands, one per line. They can be pasted together into a shell in any directory. They are joined
+    /// by `&&`, so the old voter is removed only after the new one was added.
     pub fn commands(&self) -> Vec<String> {
         let options = options(self.others, self.token);
         let mut commands = Vec::new();
         if let Some(data) = self.data {
             let data = absolute(data);
-            commands.push(format!("mv {} {}", quoted(data.display()), quoted(free(&data).display())));
+            commands.push(format!("mv {} {}", quoted(data.display()), quoted(backup_path(&data).display())));
         }
         commands.push(format!("lockstep members add {} --voter{options}", self.address));
         commands.extend(self.old.map(|old| removal(old, self.others, self.token)));
@@ -42,7 +40,7 @@ impl Replacement<'_> {
     }
 }
 
-/// The command that removes a member whose place another one has taken.
+/// Returns the command that removes a replaced member.
 pub fn removal(old: Slot, others: &[String], token: Option<&Path>) -> String {
     format!("lockstep members remove {old}{}", options(others, token))
 }
@@ -52,16 +50,11 @@ fn options(others: &[String], token: Option<&Path>) -> String {
     format!(" --endpoints {}{}", others.join(","), token.unwrap_or_default())
 }
 
-/// The path for a shell in any directory.
-pub fn absolute(path: &Path) -> PathBuf {
-    std::path::absolute(path).unwrap_or_else(|_| path.to_owned())
-}
-
-/// A name beside the folder that nothing has.
-fn free(data: &Path) -> PathBuf {
-    let named = |ending: String| {
+/// Returns an unused path next to `data`, ending in `.old` or `.old-N`.
+fn backup_path(data: &Path) -> PathBuf {
+    let named = |suffix: String| {
         let mut name = data.as_os_str().to_owned();
-        name.push(ending);
+        name.push(suffix);
         PathBuf::from(name)
     };
     let first = named(".old".to_owned());
@@ -76,7 +69,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn commands_name_what_is_there_quote_it_and_follow_each_other() {
+    fn commands_are_quoted_and_chained() {
         let others = ["127.0.0.1:9000".to_owned(), "127.0.0.1:9020".to_owned()];
         let replacement = Replacement {
             address: "127.0.0.1:9010",
@@ -98,11 +91,11 @@ mod tests {
     }
 
     #[test]
-    fn folder_goes_where_nothing_is() {
-        let place = tempfile::tempdir().expect("a folder");
-        let data = place.path().join("r2");
-        assert_eq!(free(&data), place.path().join("r2.old"));
-        std::fs::create_dir(place.path().join("r2.old")).expect("room");
-        assert_eq!(free(&data), place.path().join("r2.old-2"));
+    fn backup_path_is_unused() {
+        let temp = tempfile::tempdir().expect("a temporary directory");
+        let data = temp.path().join("r2");
+        assert_eq!(backup_path(&data), temp.path().join("r2.old"));
+        std::fs::create_dir(temp.path().join("r2.old")).expect("a writable directory");
+        assert_eq!(backup_path(&data), temp.path().join("r2.old-2"));
     }
 }

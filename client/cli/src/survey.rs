@@ -1,180 +1,205 @@
-//! Asks every replica of a service what it says of itself, also those that only other replicas know of.
+//! Fetches the status of every replica of a service.
+//!
+//! A survey starts at the given endpoints and then follows the member addresses that those replicas report, so a single
+//! endpoint is enough to find the whole service.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::time::Duration;
 
 use lockstep_client::{AdminClient, AdminError, Membership, ReplicaStatus, Role, Routes, Way};
-use lockstep_types::{ReplicaId, ServiceId};
+use lockstep_types::{ReplicaId, ServiceId, Slot};
 use tokio::task::JoinSet;
 
 use crate::CliError;
 use crate::options::ServiceOptions;
 
-/// A replica answers this at once, or not at all.
-pub const PATIENCE: Duration = Duration::from_secs(3);
+/// The timeout for a status call. A live replica responds immediately.
+pub const STATUS_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// What was asked, and what came back.
+/// The result of querying one address.
 pub struct Row {
-    /// Where it was asked.
+    /// The address that was queried.
     pub address: String,
-    /// Who is there, by its own word or that of the others.
+    /// The replica at the address, according to itself or to the other replicas.
     pub replica: Option<ReplicaId>,
-    /// What it says, or why it says nothing.
-    pub answer: Result<ReplicaStatus, String>,
+    /// The replica's status, or the reason why it is unreachable.
+    pub response: Result<ReplicaStatus, String>,
 }
 
 impl Row {
-    /// What it says, if it does.
+    /// Returns the status if the replica responded.
     pub fn status(&self) -> Option<&ReplicaStatus> {
-        self.answer.as_ref().ok()
+        self.response.as_ref().ok()
     }
 
-    /// Its slot if that is known, else its address.
+    /// Returns the slot if it is known, or else the address.
     pub fn name(&self) -> String {
         let slot = self.status().and_then(|status| status.slot);
         slot.map_or_else(|| self.address.clone(), |slot| slot.to_string())
     }
 }
 
-/// One row a replica, in the order of slots; those that do not answer last. Each has `timeout` to answer.
+/// Returns one row per replica, ordered by slot, with unreachable replicas last. `timeout` applies to each call.
 ///
 /// # Errors
-/// An endpoint that is not `host:port`.
+/// Fails if an endpoint is not `host:port`.
 pub async fn survey(service: &ServiceOptions, timeout: Duration) -> Result<Vec<Row>, CliError> {
     let (mut addresses, mut rows) = resolve(service).await?;
-    let mut told: BTreeMap<ReplicaId, String> = BTreeMap::new();
+    let mut advertised: BTreeMap<ReplicaId, String> = BTreeMap::new();
     while !addresses.is_empty() {
-        let mut asking: JoinSet<_> = std::mem::take(&mut addresses)
+        let mut requests: JoinSet<_> = std::mem::take(&mut addresses)
             .into_iter()
-            .map(|address| ask(service.routes.clone(), address, timeout))
+            .map(|address| query(service.routes.clone(), address, timeout))
             .collect();
-        while let Some(asked) = asking.join_next().await {
-            let (row, members) = asked.map_err(CliError::failed)?;
+        while let Some(response) = requests.join_next().await {
+            let (row, members) = response.map_err(CliError::failed)?;
             rows.push(row);
-            told.extend(members);
+            advertised.extend(members);
         }
-        // Members that nobody of those asked so far is, by their identity: one replica has many addresses.
+        // Query the members that have not been found yet. Compare IDs, because a replica can have several addresses.
         let known: BTreeSet<ReplicaId> = rows.iter().filter_map(|row| row.replica).collect();
-        let asked: BTreeSet<&String> = rows.iter().map(|row| &row.address).collect();
+        let queried: BTreeSet<&String> = rows.iter().map(|row| &row.address).collect();
         let is_new =
-            |(replica, address): &(&ReplicaId, &String)| !known.contains(*replica) && !asked.contains(*address);
-        addresses = told.iter().filter(is_new).map(|(_, address)| address.clone()).collect();
+            |(replica, address): &(&ReplicaId, &String)| !known.contains(*replica) && !queried.contains(*address);
+        addresses = advertised.iter().filter(is_new).map(|(_, address)| address.clone()).collect();
     }
     for row in rows.iter_mut().filter(|row| row.replica.is_none()) {
-        row.replica = told.iter().find(|(_, address)| **address == row.address).map(|(replica, _)| *replica);
+        row.replica = advertised.iter().find(|(_, address)| **address == row.address).map(|(replica, _)| *replica);
     }
     dedup(&mut rows);
-    let displaced = displaced(&rows, &told);
+    let displaced = displaced(&rows, &advertised);
     rows.extend(displaced);
     Ok(rows)
 }
 
-/// Members whose address another replica has by now: what they stored there is gone, or out of the way.
-fn displaced(rows: &[Row], told: &BTreeMap<ReplicaId, String>) -> Vec<Row> {
+/// Returns a row for each member whose address now belongs to another replica, which means that its data was lost or
+/// moved.
+fn displaced(rows: &[Row], advertised: &BTreeMap<ReplicaId, String>) -> Vec<Row> {
     let members = membership(rows).into_iter().flat_map(|newest| newest.configuration.members());
     let missing = members.filter(|(_, replica)| rows.iter().all(|row| row.replica != Some(*replica)));
     let displaced = missing.filter_map(|(_, replica)| {
-        let address = told.get(&replica)?.clone();
-        Some(Row { address, replica: Some(replica), answer: Err("another replica has its address".to_owned()) })
+        let address = advertised.get(&replica)?.clone();
+        Some(Row { address, replica: Some(replica), response: Err("another replica now has its address".to_owned()) })
     });
     displaced.collect()
 }
 
-/// The same, where something is to be done with the service: one replica at least answers, and they are of the service that
-/// is meant.
+/// Surveys a service for a command that acts on it.
 ///
 /// # Errors
-/// Nobody answers, or who does is of another service.
+/// Fails if no replica is reachable, or one belongs to an unexpected service.
 pub async fn survey_service(service: &ServiceOptions) -> Result<Vec<Row>, CliError> {
-    // One that hangs must leave time for what is to be done.
-    let rows = survey(service, service.timeout.min(PATIENCE) / 3).await?;
-    answered(&rows, &service.endpoints())?;
-    is_meant(&rows, service.service_id)?;
+    // A hung replica must not use up the time that the command itself needs.
+    let rows = survey(service, service.timeout.min(STATUS_TIMEOUT) / 3).await?;
+    check_reachable(&rows, &service.endpoints())?;
+    check_service_id(&rows, service.service_id)?;
     Ok(rows)
 }
 
-/// Whether all that answer are of the service that is meant, if one is.
+/// Fails fast if `--service-id` is given and every endpoint is a replica of a different service. The client would
+/// otherwise retry until its timeout.
 ///
 /// # Errors
-/// One is of another service, or of none yet.
-pub fn is_meant(rows: &[Row], meant: Option<ServiceId>) -> Result<(), CliError> {
-    let Some(meant) = meant else { return Ok(()) };
-    match rows.iter().find(|row| row.status().is_some_and(|status| status.service != Some(meant))) {
+/// Fails if all replicas respond and none belongs to the expected service.
+pub async fn check_service(service: &ServiceOptions) -> Result<(), CliError> {
+    if service.service_id.is_none() {
+        return Ok(());
+    }
+    let rows = survey(service, service.timeout.min(STATUS_TIMEOUT) / 3).await?;
+    let may_match = |row: &Row| row.status().is_none_or(|status| status.service == service.service_id);
+    if rows.iter().any(may_match) { Ok(()) } else { check_service_id(&rows, service.service_id) }
+}
+
+/// Checks that every reachable replica belongs to the expected service, if one is given.
+///
+/// # Errors
+/// Fails if a replica belongs to a different service or is not bootstrapped.
+pub fn check_service_id(rows: &[Row], expected: Option<ServiceId>) -> Result<(), CliError> {
+    let Some(expected) = expected else { return Ok(()) };
+    match rows.iter().find(|row| row.status().is_some_and(|status| status.service != Some(expected))) {
         None => Ok(()),
         Some(row) => Err(CliError::Usage(format!(
-            "replica {} is not of service {meant}; check --endpoints and --service-id, `lockstep status` shows the service",
+            "replica {} does not belong to service {expected}; check --endpoints and --service-id (`lockstep status` \
+             shows the service ID)",
             row.address
         ))),
     }
 }
 
-/// Whether anybody who answers may be of the service that is meant, if one is: an empty replica is of none yet.
+/// Checks that at least one replica belongs to the expected service, or that none is bootstrapped yet.
 ///
 /// # Errors
-/// All that are of a service are of another one.
-pub fn any_is_meant(rows: &[Row], meant: Option<ServiceId>) -> Result<(), CliError> {
+/// Fails if all bootstrapped replicas belong to other services.
+pub fn check_any_service_id(rows: &[Row], expected: Option<ServiceId>) -> Result<(), CliError> {
     let mut services = rows.iter().filter_map(|row| row.status()?.service).peekable();
-    if services.peek().is_none() || services.any(|service| Some(service) == meant) {
+    if services.peek().is_none() || services.any(|service| Some(service) == expected) {
         Ok(())
     } else {
-        is_meant(rows, meant)
+        check_service_id(rows, expected)
     }
 }
 
-/// Whether anybody answers.
+/// Checks that at least one replica responded.
 ///
 /// # Errors
-/// Nobody does.
-pub fn answered(rows: &[Row], endpoints: &[String]) -> Result<(), CliError> {
-    if rows.iter().any(|row| row.answer.is_ok()) {
+/// Fails if none did.
+pub fn check_reachable(rows: &[Row], endpoints: &[String]) -> Result<(), CliError> {
+    if rows.iter().any(|row| row.response.is_ok()) {
         return Ok(());
     }
     let endpoints = endpoints.join(",");
     Err(CliError::Failed(format!(
-        "no replica of {endpoints} answers; is --endpoints (LOCKSTEP_ENDPOINTS) right, is a replica running?"
+        "no replica is reachable at {endpoints}; check --endpoints (LOCKSTEP_ENDPOINTS) and that the service is running"
     )))
 }
 
-/// The one that leads the highest view.
+/// Returns the leader with the highest view.
 pub fn leader(rows: &[Row]) -> Option<(&Row, &ReplicaStatus)> {
-    let answered = rows.iter().filter_map(|row| Some((row, row.status()?)));
-    answered.filter(|(_, status)| status.role == Role::Leader).max_by_key(|(_, status)| status.view)
+    let reachable = rows.iter().filter_map(|row| Some((row, row.status()?)));
+    reachable.filter(|(_, status)| status.role == Role::Leader).max_by_key(|(_, status)| status.view)
 }
 
-/// The same where nothing can be done without one.
+/// Like [`leader`], for commands that cannot proceed without one.
 ///
 /// # Errors
-/// No replica leads.
-pub fn need_leader(rows: &[Row]) -> Result<(&Row, &ReplicaStatus), CliError> {
+/// Fails if there is no leader.
+pub fn require_leader(rows: &[Row]) -> Result<(&Row, &ReplicaStatus), CliError> {
     leader(rows).ok_or_else(|| {
-        let words =
-            "no replica leads: a majority of the replicas must be up and reach each other, see `lockstep status`";
-        CliError::Failed(words.to_owned())
+        CliError::failed(
+            "there is no leader: a majority of the voters must be running and connected; run `lockstep why` for \
+             details",
+        )
     })
 }
 
-/// The newest membership that is known to be committed, by anybody's word.
+/// Returns the newest committed membership that any replica reports.
 pub fn membership(rows: &[Row]) -> Option<&Membership> {
     let known = rows.iter().filter_map(|row| row.status()?.membership.as_ref());
     known.max_by_key(|membership| (membership.configuration.epoch(), membership.settled))
 }
 
-/// What a replica is: its role in its view if it votes, else what it is instead.
-pub fn part(status: &ReplicaStatus, newest: Option<&Membership>) -> String {
-    let Some((slot, now)) = status.slot.zip(newest.map(|newest| &newest.configuration)) else {
+/// Returns `true` if `slot` is a voter in `membership`.
+pub fn is_voter(membership: &Membership, slot: Slot) -> bool {
+    membership.configuration.voter(slot).is_some()
+}
+
+/// Returns the role to display: `standby`, `removed`, or a voter's consensus role.
+pub fn role(status: &ReplicaStatus, newest: Option<&Membership>) -> String {
+    let Some((slot, membership)) = status.slot.zip(newest.map(|newest| &newest.configuration)) else {
         return status.role.to_string();
     };
-    if now.is_removed(slot) {
+    if membership.is_removed(slot) {
         "removed".to_owned()
-    } else if now.standbys().contains_key(&slot) {
+    } else if membership.standbys().contains_key(&slot) {
         "standby".to_owned()
     } else {
         status.role.to_string()
     }
 }
 
-/// All addresses behind the endpoints. A single one keeps its name.
+/// Resolves the endpoints to addresses, and returns a failed row for each name that does not resolve. A name with a
+/// single address is kept as it is.
 async fn resolve(service: &ServiceOptions) -> Result<(Vec<String>, Vec<Row>), CliError> {
     let (mut addresses, mut rows) = (Vec::new(), Vec::new());
     for endpoint in service.endpoints() {
@@ -192,16 +217,17 @@ async fn resolve(service: &ServiceOptions) -> Result<(Vec<String>, Vec<Row>), Cl
                 }
             }
             Err(error) => {
-                let answer = Err(format!("the name does not resolve: {error}"));
-                rows.push(Row { address: endpoint.clone(), replica: None, answer });
+                let response = Err(format!("failed to resolve the name: {error}"));
+                rows.push(Row { address: endpoint.clone(), replica: None, response });
             }
         }
     }
     Ok((addresses, rows))
 }
 
-async fn ask(routes: Routes, address: String, timeout: Duration) -> (Row, Vec<(ReplicaId, String)>) {
-    let (answer, located) = match AdminClient::connect_by(&routes, &address, None) {
+/// Fetches one replica's status and the member addresses that it knows.
+async fn query(routes: Routes, address: String, timeout: Duration) -> (Row, Vec<(ReplicaId, String)>) {
+    let (response, located) = match AdminClient::connect_by(&routes, &address, None) {
         Ok(client) => {
             let client = client.with_timeout(timeout);
             tokio::join!(client.status(), client.locate())
@@ -210,37 +236,37 @@ async fn ask(routes: Routes, address: String, timeout: Duration) -> (Row, Vec<(R
     };
     let members = located.map(|located| [located.voters, located.standbys].concat()).unwrap_or_default();
     let members = members.into_iter().filter(|member| !member.address.is_empty());
-    let answer = answer.map_err(words);
-    let replica = answer.as_ref().ok().map(|status| status.replica);
-    (Row { address, replica, answer }, members.map(|member| (member.replica, member.address)).collect())
+    let response = response.map_err(error_message);
+    let replica = response.as_ref().ok().map(|status| status.replica);
+    (Row { address, replica, response }, members.map(|member| (member.replica, member.address)).collect())
 }
 
-/// What a replica said, or why it did not, where its address stands already.
-pub fn words(error: AdminError) -> String {
+/// Returns an admin error's message without the address, for contexts that already show it.
+pub fn error_message(error: AdminError) -> String {
     match error {
         AdminError::Unreachable { reason, .. } | AdminError::Other { reason, .. } => reason,
         AdminError::Refused { message, .. } => message,
     }
 }
 
-/// One row a replica, in the order of slots; those that do not answer last.
+/// Sorts the rows by slot, with unreachable replicas last, and keeps one row per replica.
 fn dedup(rows: &mut Vec<Row>) {
-    rows.sort_by_key(|row| match &row.answer {
+    rows.sort_by_key(|row| match &row.response {
         Ok(status) => (status.slot.is_none(), status.slot, Some(status.replica), row.address.clone()),
         Err(_) => (true, None, None, row.address.clone()),
     });
-    rows.sort_by_key(|row| row.answer.is_err());
-    rows.dedup_by(|a, b| matches!((&a.answer, &b.answer), (Ok(a), Ok(b)) if a.replica == b.replica));
+    rows.sort_by_key(|row| row.response.is_err());
+    rows.dedup_by(|a, b| matches!((&a.response, &b.response), (Ok(a), Ok(b)) if a.replica == b.replica));
 }
 
 #[cfg(test)]
 pub mod tests {
     use lockstep_client::SnapshotsStatus;
-    use lockstep_types::{FaultModel, Genesis, Height, Slot, View};
+    use lockstep_types::{FaultModel, Genesis, Height, View};
 
     use super::*;
 
-    /// Of three voters, numbered from 1.
+    /// Returns a genesis with three voters, whose IDs repeat the bytes 1, 2 and 3.
     pub fn genesis() -> Genesis {
         Genesis {
             service: ServiceId::from_bytes([9; 16]),
@@ -254,22 +280,22 @@ pub mod tests {
     }
 
     #[test]
-    fn member_whose_address_another_replica_has_is_shown_there() {
+    fn displaced_member_is_shown_at_its_address() {
         let mut rows: Vec<Row> = [1, 2, 7].map(|number| row(number, SnapshotsStatus::default())).into();
-        let told =
+        let advertised =
             BTreeMap::from([1, 2, 3, 5].map(|number| (ReplicaId::from_bytes([number; 16]), "host-7:7400".to_owned())));
-        assert!(displaced(&rows, &told).is_empty(), "nobody tells who is a member");
-        if let Ok(status) = &mut rows[0].answer {
+        assert!(displaced(&rows, &advertised).is_empty(), "no membership is known");
+        if let Ok(status) = &mut rows[0].response {
             let configuration = genesis().configuration();
             status.membership = Some(Membership { configuration, height: Height::ZERO, settled: true });
         }
-        let displaced = displaced(&rows, &told);
+        let displaced = displaced(&rows, &advertised);
         let found: Vec<_> =
             displaced.iter().map(|row| (row.address.as_str(), row.replica, row.status().is_some())).collect();
         assert_eq!(found, [("host-7:7400", Some(ReplicaId::from_bytes([3; 16])), false)]);
     }
 
-    /// A follower that answers.
+    /// Returns the row of a ready follower.
     pub fn row(slot: u32, snapshots: SnapshotsStatus) -> Row {
         let status = ReplicaStatus {
             version: "1.2.3".to_owned(),
@@ -283,6 +309,6 @@ pub mod tests {
             snapshots,
             ..ReplicaStatus::unborn(ReplicaId::from_bytes([slot as u8; 16]), 1)
         };
-        Row { address: format!("host-{slot}:7400"), replica: Some(status.replica), answer: Ok(status) }
+        Row { address: format!("host-{slot}:7400"), replica: Some(status.replica), response: Ok(status) }
     }
 }

@@ -1,21 +1,21 @@
-//! Tables of text: columns as wide as their widest cell, two spaces between them, colours where they are wanted.
+//! Renders text tables with aligned columns and optional colours.
 
 use std::fmt::Write;
 
 use anstyle::{AnsiColor, Style};
 
-/// What a cell means, for its colour.
+/// The meaning of a cell, which determines its colour.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Tone {
-    /// Nothing in particular.
+    /// Neutral.
     Plain,
-    /// As it should be.
+    /// Healthy.
     Good,
-    /// Worth a look.
+    /// Worth attention.
     Notable,
-    /// Wrong.
+    /// Unhealthy.
     Bad,
-    /// A header.
+    /// A column header.
     Head,
 }
 
@@ -31,17 +31,17 @@ impl Tone {
     }
 }
 
-/// A cell: its text, and what it means.
+/// A table cell.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Cell {
-    /// Its text, one line.
+    /// The text, without newlines.
     pub text: String,
-    /// What it means.
+    /// The tone.
     pub tone: Tone,
 }
 
 impl Cell {
-    /// A text that means this.
+    /// Creates a cell.
     pub fn new(text: impl Into<String>, tone: Tone) -> Self {
         Cell { text: text.into(), tone }
     }
@@ -53,15 +53,15 @@ impl<T: Into<String>> From<T> for Cell {
     }
 }
 
-/// From so many blocks on, a lag stands out: what a replica lags behind a busy leader for a moment does not.
+/// The lag in blocks from which a cell is highlighted. A brief lag behind a busy leader stays below it.
 const LAG_NOTABLE: u64 = 1000;
 
-/// What it means to lag so many blocks.
+/// Returns the tone for a lag in blocks.
 pub fn lag_tone(lag: u64) -> Tone {
     if lag < LAG_NOTABLE { Tone::Plain } else { Tone::Notable }
 }
 
-/// The header and one line for each row, each with its end.
+/// Renders the header and the rows. Every line ends with a newline.
 pub fn render<const COLUMNS: usize>(header: [&str; COLUMNS], rows: &[[Cell; COLUMNS]], colours: bool) -> String {
     let header = header.map(|name| Cell::new(name, Tone::Head));
     let lines: Vec<&[Cell; COLUMNS]> = std::iter::once(&header).chain(rows).collect();
@@ -72,7 +72,7 @@ pub fn render<const COLUMNS: usize>(header: [&str; COLUMNS], rows: &[[Cell; COLU
         let last = line.iter().rposition(|cell| !cell.text.is_empty()).unwrap_or(0);
         for (column, cell) in line[..=last].iter().enumerate() {
             let style = if colours { cell.tone.style() } else { Style::new() };
-            // A string takes all that is written to it.
+            // Writing to a `String` cannot fail.
             let _ = write!(text, "{style}{}{style:#}", cell.text);
             if column < last {
                 text.extend(std::iter::repeat_n(' ', widths[column] - cell.text.chars().count() + 2));
@@ -88,13 +88,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn table_columns_are_as_wide_as_their_widest_cell() {
+    fn columns_fit_their_widest_cell() {
         let rows = [["r1".into(), Cell::new("yes", Tone::Good)], ["replica".into(), "".into()]];
         assert_eq!(render(["A", "READY"], &rows, false), "A        READY\nr1       yes\nreplica\n");
     }
 
     #[test]
-    fn table_colours_a_cell_and_not_the_space_beside_it() {
+    fn colours_exclude_padding() {
         let rows = [[Cell::new("no", Tone::Bad), "x".into()]];
         let text = render(["READY", "B"], &rows, true);
         assert!(text.ends_with("\n\u{1b}[31mno\u{1b}[0m     x\n"), "{text:?}");

@@ -1,4 +1,4 @@
-//! `lockstep transfer`: asks the leader to hand over.
+//! `lockstep transfer`: transfers leadership to another voter.
 
 use clap::Args;
 use serde_json::json;
@@ -12,8 +12,8 @@ use crate::survey;
 /// Arguments of `transfer`.
 #[derive(Debug, Args)]
 pub struct TransferArgs {
-    /// Who is to lead, as `lockstep status` shows it: an address, a slot as r2 or 2, or the first digits of an identity, four
-    /// at least. Without it: whoever is caught up best.
+    /// The new leader: its address, its slot (r2 or 2), or at least four leading digits of its ID. Defaults to the most
+    /// up-to-date voter.
     #[arg(value_name = "REPLICA")]
     replica: Option<String>,
     #[command(flatten)]
@@ -24,14 +24,14 @@ pub struct TransferArgs {
     output: OutputOptions,
 }
 
-/// Asks the leader, and waits until another replica leads.
+/// Requests a leadership transfer and waits for it to complete.
 ///
 /// # Errors
-/// No token, nobody leads, no voter of that name, or nobody took over.
+/// Fails if the token is missing, there is no leader, the target is not a voter, or the transfer fails.
 pub async fn run(args: TransferArgs) -> Result<(), CliError> {
     let token = args.token.token()?;
     let rows = survey::survey_service(&args.service).await?;
-    let (row, status) = survey::need_leader(&rows)?;
+    let (row, status) = survey::require_leader(&rows)?;
     let voters = names::voters(status, &rows);
     let target = args.replica.as_deref().map(|name| names::find("voter", name, &voters)).transpose()?;
     let client = args.service.admin(&row.address, Some(&token)).map_err(CliError::failed)?;
@@ -40,12 +40,12 @@ pub async fn run(args: TransferArgs) -> Result<(), CliError> {
 
     let voter = voters.iter().find(|voter| voter.replica == leader);
     let name = voter.map_or_else(|| leader.to_string(), Named::names);
-    let already = if leader == status.replica { " already" } else { "" };
+    let adverb = if leader == status.replica { "already" } else { "now" };
     let value = json!({
         "leader": leader.to_string(),
         "slot": voter.map(|voter| voter.slot.get()),
         "address": voter.and_then(|voter| voter.address.clone()),
         "leaderBefore": status.replica.to_string(),
     });
-    args.output.output.print(format!("{name} leads{already}").as_bytes(), &value)
+    args.output.output.print(format!("{name} is {adverb} the leader").as_bytes(), &value)
 }

@@ -1,4 +1,4 @@
-//! The binary itself, where no service is needed.
+//! Tests of the binary that need no running service.
 
 use std::process::{Command, Output};
 
@@ -15,7 +15,7 @@ fn stderr(output: &Output) -> String {
 }
 
 #[test]
-fn kv_without_a_service_fails_with_what_was_tried() {
+fn kv_without_service_lists_what_was_tried() {
     let output = lockstep(&["kv", "get", "a", "--endpoints", "127.0.0.1:1", "--timeout", "300ms"]);
     assert_eq!(output.status.code(), Some(1));
     let text = stderr(&output);
@@ -23,25 +23,25 @@ fn kv_without_a_service_fails_with_what_was_tried() {
 }
 
 #[test]
-fn kv_endpoint_malformed_is_a_usage_error() {
+fn malformed_endpoint_is_a_usage_error() {
     let output = lockstep(&["kv", "get", "a", "--endpoints", "here"]);
     assert_eq!(output.status.code(), Some(2));
     assert_eq!(
         stderr(&output),
-        "lockstep: endpoint \"here\" is not host:port: the port is missing; clients use 7400\n"
+        "lockstep: endpoint \"here\" is not host:port: the port is missing; the default client port is 7400\n"
     );
 }
 
 #[test]
-fn kv_endpoint_whose_port_is_none_says_so() {
+fn invalid_port_is_a_usage_error() {
     let output = lockstep(&["kv", "get", "a", "--endpoints", "127.0.0.1:99999"]);
     assert_eq!(output.status.code(), Some(2));
-    let words = "99999 is no port; ports are 1 to 65535, and clients use 7400\n";
-    assert!(stderr(&output).ends_with(words), "{}", stderr(&output));
+    let expected = "port 99999 is not in the range 1 to 65535; the default client port is 7400\n";
+    assert!(stderr(&output).ends_with(expected), "{}", stderr(&output));
 }
 
 #[test]
-fn variable_that_is_empty_is_as_good_as_none() {
+fn empty_variable_counts_as_unset() {
     let mut command = Command::new(env!("CARGO_BIN_EXE_lockstep"));
     command.args(["transfer", "--timeout", "300ms"]);
     for name in ["LOCKSTEP_ENDPOINTS", "LOCKSTEP_ADMIN_TOKEN", "LOCKSTEP_ADMIN_TOKEN_FILE"] {
@@ -52,16 +52,16 @@ fn variable_that_is_empty_is_as_good_as_none() {
 }
 
 #[test]
-fn token_file_that_is_empty_is_named() {
+fn empty_token_file_is_a_usage_error() {
     let file = tempfile::NamedTempFile::new().unwrap();
     let output = lockstep(&["snapshot", "--admin-token-file", file.path().to_str().unwrap()]);
     assert_eq!(output.status.code(), Some(2));
-    let words = format!("lockstep: the file {} holds no admin token; ", file.path().display());
-    assert!(stderr(&output).starts_with(&words), "{}", stderr(&output));
+    let expected = format!("lockstep: the admin token file {} is empty; ", file.path().display());
+    assert!(stderr(&output).starts_with(&expected), "{}", stderr(&output));
 }
 
 #[test]
-fn value_is_given_once() {
+fn value_must_be_given_exactly_once() {
     for args in [&["kv", "put", "a"][..], &["kv", "put", "a", "b", "--value-file", "c"]] {
         assert_eq!(lockstep(args).status.code(), Some(2), "{args:?}");
     }
@@ -78,21 +78,36 @@ fn cas_without_an_expectation_is_a_usage_error() {
 }
 
 #[test]
-fn txn_malformed_is_a_usage_error_in_words() {
-    for (args, words) in [
+fn malformed_txn_or_scan_is_a_usage_error() {
+    for (args, expected) in [
         (&["kv", "txn"][..], "--if <CONDITION>|--then <OPERATION>|--else <OPERATION>"),
         (
             &["kv", "txn", "--if", "lock"],
-            "\"lock\" is no condition; write KEY=version:3, KEY=value:x, KEY=exists or KEY=missing",
+            "\"lock\" is not a valid condition; use KEY=version:3, KEY=value:x, KEY=exists or KEY=missing",
         ),
-        (&["kv", "txn", "--if", "lock=version:x"], "\"x\" is no version; versions are whole numbers"),
-        (&["kv", "txn", "--then", "take lock"], "\"take lock\" is no operation; write 'put KEY VALUE', 'get KEY'"),
-        (&["kv", "txn", "--else", "get 'k"], "the quotes in \"get 'k\" do not match"),
-        (&["kv", "scan", "--limit", "0"], "invalid value '0' for '--limit <COUNT>'"),
+        (&["kv", "txn", "--if", "lock=version:x"], "\"x\" is not a valid version; expected a whole number"),
+        (
+            &["kv", "txn", "--then", "take lock"],
+            "\"take lock\" is not a valid operation; use 'put KEY VALUE', 'get KEY'",
+        ),
+        (&["kv", "txn", "--else", "get 'k"], "unbalanced quotes in \"get 'k\""),
+        (
+            &["kv", "scan", "--limit", "0"],
+            "invalid value '0' for '--limit <COUNT>': expected a whole number of at least 1",
+        ),
     ] {
         let output = lockstep(args);
         assert_eq!(output.status.code(), Some(2), "{args:?}");
-        assert!(stderr(&output).contains(words), "{}", stderr(&output));
+        assert!(stderr(&output).contains(expected), "{}", stderr(&output));
+    }
+}
+
+#[test]
+fn usage_line_shows_key_before_value() {
+    for command in ["put", "cas"] {
+        let help = String::from_utf8(lockstep(&["kv", command, "--help"]).stdout).unwrap();
+        let usage = help.lines().find(|line| line.starts_with("Usage:")).unwrap();
+        assert!(usage.ends_with(" <KEY> [VALUE]"), "{usage}");
     }
 }
 
@@ -106,19 +121,19 @@ fn kv_commands_show_an_example_in_their_help() {
 }
 
 #[test]
-fn status_without_a_service_lists_why() {
+fn status_without_service_shows_the_cause() {
     let output = lockstep(&["status", "--endpoints", "127.0.0.1:1"]);
     assert_eq!(output.status.code(), Some(1));
     let table = String::from_utf8(output.stdout.clone()).unwrap();
-    assert!(table.contains("127.0.0.1:1") && table.contains("does not answer: Connection refused"), "{table}");
-    assert!(stderr(&output).starts_with("lockstep: no replica of 127.0.0.1:1 answers; "));
+    assert!(table.contains("127.0.0.1:1") && table.contains("unreachable: Connection refused"), "{table}");
+    assert!(stderr(&output).starts_with("lockstep: no replica is reachable at 127.0.0.1:1; "));
 }
 
 #[test]
-fn timeout_malformed_is_a_usage_error() {
+fn malformed_timeout_is_a_usage_error() {
     let output = lockstep(&["status", "--timeout", "soon"]);
     assert_eq!(output.status.code(), Some(2));
-    assert!(stderr(&output).contains("write 500ms, 10s, 2m or 1h"));
+    assert!(stderr(&output).contains("such as 500ms, 10s, 2m or 1h"));
 }
 
 #[test]
@@ -128,43 +143,47 @@ fn snapshot_and_transfer_without_a_token_are_usage_errors() {
         assert_eq!(output.status.code(), Some(2));
         assert_eq!(
             stderr(&output),
-            "lockstep: this command needs the service's admin token: name its file with --admin-token-file, or set \
-             LOCKSTEP_ADMIN_TOKEN; `lockstep dev` keeps it in .lockstep/NAME/admin-token, the operator in the Secret \
-             NAME-admin\n"
+            "lockstep: this command needs the service's admin token: pass --admin-token-file or set \
+             LOCKSTEP_ADMIN_TOKEN; `lockstep dev` stores it in .lockstep/NAME/admin-token, and the operator in the \
+             Secret NAME-admin\n"
         );
     }
 }
 
 #[test]
-fn token_file_that_is_missing_is_a_usage_error() {
+fn missing_token_file_is_a_usage_error() {
     let output = lockstep(&["snapshot", "--admin-token-file", "/nowhere/token"]);
     assert_eq!(output.status.code(), Some(2));
     assert_eq!(
         stderr(&output),
-        "lockstep: failed to read the admin token from /nowhere/token: No such file or directory (os error 2); \
-         name its file with --admin-token-file\n"
+        "lockstep: failed to read the admin token from /nowhere/token: No such file or directory (os error 2); check \
+         --admin-token-file\n"
     );
 }
 
 #[test]
 fn token_given_twice_is_a_usage_error() {
-    // One of them is from an environment that was forgotten: which is meant, nobody can guess.
+    // One of the two may come from a forgotten environment variable, so neither takes precedence.
     let output = lockstep(&["snapshot", "--admin-token-file", "/nowhere/token", "--admin-token", "any"]);
     assert_eq!(output.status.code(), Some(2));
-    assert!(stderr(&output).starts_with("lockstep: two admin tokens are given: in the file /nowhere/token, "));
+    assert!(stderr(&output).starts_with("lockstep: two admin tokens were given: the file /nowhere/token "));
 }
 
 #[test]
-fn snapshot_and_transfer_without_a_service_fail_with_where_it_was_looked_for() {
+fn snapshot_and_transfer_report_unreachable_service() {
     for command in ["snapshot", "transfer"] {
         let output = lockstep(&[command, "--endpoints", "127.0.0.1:1", "--admin-token", "any"]);
         assert_eq!(output.status.code(), Some(1));
-        assert!(stderr(&output).starts_with("lockstep: no replica of 127.0.0.1:1 answers; "), "{}", stderr(&output));
+        assert!(
+            stderr(&output).starts_with("lockstep: no replica is reachable at 127.0.0.1:1; "),
+            "{}",
+            stderr(&output)
+        );
     }
 }
 
 #[test]
-fn help_of_snapshot_and_transfer_shows_how() {
+fn snapshot_and_transfer_help_has_examples() {
     for command in ["snapshot", "transfer"] {
         let output = lockstep(&[command, "--help"]);
         let text = String::from_utf8(output.stdout).unwrap();
@@ -174,24 +193,27 @@ fn help_of_snapshot_and_transfer_shows_how() {
 }
 
 #[test]
-fn members_without_a_token_or_a_service_say_what_is_missing() {
+fn members_reports_missing_token_or_service() {
     for args in [["add", "127.0.0.1:1"], ["promote", "r4"], ["remove", "r2"]] {
-        let [command, who] = args;
-        let output = lockstep(&["members", command, who, "--endpoints", "127.0.0.1:1"]);
+        let [command, target] = args;
+        let output = lockstep(&["members", command, target, "--endpoints", "127.0.0.1:1"]);
         assert_eq!(output.status.code(), Some(2));
         assert!(stderr(&output).starts_with("lockstep: this command needs the service's admin token"), "{output:?}");
     }
     let output = lockstep(&["members", "list", "--endpoints", "127.0.0.1:1"]);
     assert_eq!(output.status.code(), Some(1));
-    assert!(stderr(&output).starts_with("lockstep: no replica of 127.0.0.1:1 answers; "), "{output:?}");
+    assert!(stderr(&output).starts_with("lockstep: no replica is reachable at 127.0.0.1:1; "), "{output:?}");
     let output = lockstep(&["members", "add", "127.0.0.1:1", "--admin-token", "any", "--timeout", "300ms"]);
     assert_eq!(output.status.code(), Some(1));
     let text = stderr(&output);
-    assert!(text.ends_with("start it with an empty data directory and the service's admin token first\n"), "{text}");
+    assert!(
+        text.ends_with("start the replica first, with an empty data directory and the service's admin token\n"),
+        "{text}"
+    );
 }
 
 #[test]
-fn help_of_each_members_command_shows_how() {
+fn members_help_has_examples() {
     for command in ["list", "add", "promote", "remove"] {
         let output = lockstep(&["members", command, "--help"]);
         let help = String::from_utf8(output.stdout).unwrap();

@@ -1,10 +1,9 @@
-//! Help texts: each command shows how it is used, and means it. What the examples do is tested beside a service, in
-//! `dev/examples.rs`.
+//! Checks that every command's help has examples that parse. `dev/examples.rs` runs them.
 
 use clap::{Command, CommandFactory, Parser};
 use lockstep_cli::Cli;
 
-/// Each command that is shown, with what it is called.
+/// Returns each visible command with its full name.
 fn shown(command: &Command, path: &str) -> Vec<(String, Command)> {
     let path = if path.is_empty() { command.get_name().to_owned() } else { format!("{path} {}", command.get_name()) };
     let inner = command.get_subcommands().filter(|inner| !inner.is_hide_set());
@@ -19,7 +18,7 @@ fn examples(command: &Command) -> Vec<String> {
 }
 
 #[test]
-fn help_of_every_command_ends_with_an_example_of_it() {
+fn every_command_has_its_own_example() {
     let commands = shown(&Cli::command(), "");
     assert!(commands.len() > 15, "{}", commands.len());
     for (path, command) in commands {
@@ -31,11 +30,11 @@ fn help_of_every_command_ends_with_an_example_of_it() {
 }
 
 #[test]
-fn examples_in_help_are_commands_that_make_sense() {
+fn help_examples_parse() {
     for (path, command) in shown(&Cli::command(), "") {
         for example in examples(&command) {
             let line = example.split_once(" > ").map_or(&*example, |(line, _)| line);
-            let words = shlex::split(line).expect("quotes that match");
+            let words = shlex::split(line).expect("balanced quotes");
             if let Err(error) = Cli::try_parse_from(words) {
                 panic!("{path}: {example}: {error}");
             }
@@ -44,10 +43,10 @@ fn examples_in_help_are_commands_that_make_sense() {
 }
 
 #[test]
-fn options_and_arguments_of_every_command_say_what_they_are() {
+fn every_argument_has_help() {
     for (path, command) in shown(&Cli::command(), "") {
         for argument in command.get_arguments().filter(|argument| !argument.is_hide_set()) {
-            assert!(argument.get_help().is_some(), "{path}: {} says nothing of itself", argument.get_id());
+            assert!(argument.get_help().is_some(), "{path}: {} has no help", argument.get_id());
         }
     }
 }

@@ -1,4 +1,4 @@
-//! The keys of a measurement: written before, deleted afterwards, many in each transaction.
+//! The keys that a benchmark uses. They are written before the run and deleted after it, in batched transactions.
 
 use bytes::Bytes;
 use lockstep_client::{Client, KvOperation, Transaction};
@@ -6,16 +6,16 @@ use lockstep_client::{Client, KvOperation, Transaction};
 use super::Workload;
 use crate::CliError;
 
-/// What all keys begin with, before a slash and the run's own folder.
-const FOLDER: &str = "bench";
-/// Operations of a transaction at most, as the key-value machine has it.
+/// The first path segment of every benchmark key.
+const ROOT: &str = "bench";
+/// The key-value state machine's limit on operations per transaction.
 const OPERATIONS_MAX: usize = 128;
-/// Bytes that a transaction may have at most, about: well below what a request takes.
+/// The approximate size limit of one transaction, well below the request size limit.
 const TRANSACTION_BYTES: usize = 512 << 10;
-/// Bytes that a key and its place in a transaction take at most.
+/// An upper bound on the encoded size of a key and its operation header.
 const KEY_BYTES: usize = 64;
 
-/// The keys of one run. No other run has the same ones, nor has a user: what is deleted afterwards was written here.
+/// The keys of one run. They share a random prefix, so the cleanup cannot delete the keys of a user or of another run.
 #[derive(Clone, Debug)]
 pub(super) struct Keys {
     run: u32,
@@ -23,22 +23,22 @@ pub(super) struct Keys {
 }
 
 impl Keys {
-    /// So many keys, none of which is there yet.
+    /// Chooses a prefix for `count` keys, without writing them.
     pub(super) fn new(count: u32) -> Self {
         Keys { run: rand::random(), count }
     }
 
-    /// What all of them begin with.
-    pub(super) fn folder(&self) -> String {
-        format!("{FOLDER}/{:08x}/", self.run)
+    /// Returns the prefix that all keys of this run share.
+    pub(super) fn prefix(&self) -> String {
+        format!("{ROOT}/{:08x}/", self.run)
     }
 
-    /// The name of a key by its number.
+    /// Returns the key with the given index.
     pub(super) fn name(&self, key: u32) -> String {
-        format!("{}{key:05}", self.folder())
+        format!("{}{key:05}", self.prefix())
     }
 
-    /// Reads a key, so that the client has its connections.
+    /// Reads one key, which makes the client open its connections.
     pub(super) async fn touch(self, client: Client) -> Result<(), CliError> {
         client.kv().get(self.name(0)).await?;
         Ok(())
@@ -48,15 +48,20 @@ impl Keys {
     pub(super) async fn write(&self, client: &Client, workload: &Workload) -> Result<(), CliError> {
         let value = value(workload);
         let batch = (TRANSACTION_BYTES / (value.len() + KEY_BYTES)).clamp(1, OPERATIONS_MAX);
-        self.all(client, batch, |key| KvOperation::put(self.name(key), value.clone())).await
+        self.apply_in_batches(client, batch, |key| KvOperation::put(self.name(key), value.clone())).await
     }
 
-    /// Deletes all keys, also those that are not there.
+    /// Deletes all keys, whether or not they exist.
     pub(super) async fn delete(&self, client: &Client) -> Result<(), CliError> {
-        self.all(client, OPERATIONS_MAX, |key| KvOperation::delete(self.name(key))).await
+        self.apply_in_batches(client, OPERATIONS_MAX, |key| KvOperation::delete(self.name(key))).await
     }
 
-    async fn all(&self, client: &Client, batch: usize, operation: impl Fn(u32) -> KvOperation) -> Result<(), CliError> {
+    async fn apply_in_batches(
+        &self,
+        client: &Client,
+        batch: usize,
+        operation: impl Fn(u32) -> KvOperation,
+    ) -> Result<(), CliError> {
         let kv = client.kv();
         for first in (0..self.count).step_by(batch) {
             let keys = (first..self.count).take(batch);
@@ -67,7 +72,7 @@ impl Keys {
     }
 }
 
-/// A value of the size that is wanted.
+/// Returns a value of the workload's size.
 pub(super) fn value(workload: &Workload) -> Bytes {
     Bytes::from("x".repeat(workload.value_size as usize))
 }
@@ -77,10 +82,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn keys_of_each_run_are_in_a_folder_of_its_own() {
+    fn each_run_has_its_own_prefix() {
         let (one, other) = (Keys { run: 0xab, count: 2 }, Keys::new(2));
-        assert_eq!((one.folder().as_str(), one.name(1).as_str()), ("bench/000000ab/", "bench/000000ab/00001"));
-        assert!(other.name(0).starts_with(&other.folder()) && other.folder().len() == one.folder().len());
-        assert_ne!(other.folder(), Keys::new(2).folder());
+        assert_eq!((one.prefix().as_str(), one.name(1).as_str()), ("bench/000000ab/", "bench/000000ab/00001"));
+        assert!(other.name(0).starts_with(&other.prefix()) && other.prefix().len() == one.prefix().len());
+        assert_ne!(other.prefix(), Keys::new(2).prefix());
     }
 }

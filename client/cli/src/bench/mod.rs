@@ -1,16 +1,11 @@
-//! `lockstep bench`: how fast a service answers, as its clients see it.
+//! `lockstep bench`: measures the throughput and latency of a service from the client's side.
 //!
-//! | module | what it does |
-//! |---|---|
-//! | [`work`] | the clients: what they send, and when |
-//! | [`tally`] | what came of it: counts and latencies |
-//! | [`keys`] | the keys: written before, deleted afterwards |
-//!
-//! Not here: the comparison with other systems (tests/bench), the proof that nothing is lost (module `load`).
+//! [`keys`] writes and deletes the benchmark's keys, [`worker`] sends the requests, and [`stats`] records the results.
+//! The command does not check correctness; `lockstep load` does.
 
 mod keys;
-mod tally;
-mod work;
+mod stats;
+mod worker;
 
 use std::io::Write;
 use std::sync::Arc;
@@ -22,12 +17,12 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
-use crate::CliError;
 use crate::load::Progress;
 use crate::options::{ServiceOptions, duration};
 use crate::output::{OutputOptions, has_colours};
+use crate::{CliError, survey};
 use keys::Keys;
-use tally::Tally;
+use stats::Stats;
 
 /// Arguments of `bench`.
 #[derive(Debug, Args)]
@@ -38,53 +33,55 @@ pub struct BenchArgs {
     output: OutputOptions,
     #[command(flatten)]
     workload: Workload,
-    /// Leave the keys there that were written, under bench/ and eight digits of the run's own.
+    /// Keep the keys after the run. They are stored under bench/RUN-ID/.
     #[arg(long)]
     keep: bool,
-    /// What to print on standard error each second.
+    /// Format of the progress line that is printed to standard error every second.
     #[arg(long, value_enum, default_value_t)]
     progress: Progress,
 }
 
-/// What is sent.
+/// The shape of the load that a benchmark generates.
 #[derive(Clone, Debug, Args)]
 pub struct Workload {
-    /// Clients, each with a session and connections of its own.
+    /// Number of clients. Each has its own session and connections.
     #[arg(long, default_value_t = 4, value_name = "COUNT", value_parser = clap::value_parser!(u32).range(1..=1_000))]
     clients: u32,
-    /// Requests that each client has under way at a time.
+    /// Number of concurrent requests per client.
     #[arg(long, default_value_t = 16, value_name = "COUNT", value_parser = clap::value_parser!(u32).range(1..=10_000))]
     in_flight: u32,
-    /// Bytes of a value.
-    #[arg(long, default_value_t = 100, value_name = "BYTES", value_parser = clap::value_parser!(u32).range(0..=1_000_000))]
+    /// Size of each value in bytes.
+    #[arg(long, default_value_t = 100, value_name = "BYTES")]
+    #[arg(value_parser = clap::value_parser!(u32).range(0..=1_000_000))]
     value_size: u32,
-    /// Keys that are written and read, at random.
-    #[arg(long, default_value_t = 1_000, value_name = "COUNT", value_parser = clap::value_parser!(u32).range(1..=100_000))]
+    /// Number of keys. Each request picks one at random.
+    #[arg(long, default_value_t = 1_000, value_name = "COUNT")]
+    #[arg(value_parser = clap::value_parser!(u32).range(1..=100_000))]
     keys: u32,
-    /// Of a hundred requests, how many read.
+    /// Percentage of requests that are reads.
     #[arg(long, default_value_t = 50, value_name = "PERCENT", value_parser = clap::value_parser!(u32).range(0..=100))]
     read_share: u32,
-    /// How long to measure, as 10s or 2m.
+    /// How long to measure, such as 10s or 2m.
     #[arg(long, default_value = "10s", value_parser = duration, value_name = "DURATION")]
     duration: Duration,
-    /// Requests per second, over all clients. Each is due at its own moment, and its latency counts from then on, whether or
-    /// not the service kept up. Without it: each client sends the next request when one is answered.
+    /// Requests per second across all clients. Latency is measured from each request's scheduled time, even if the
+    /// service falls behind. By default, a client sends its next request as soon as one completes.
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u32).range(1..))]
     rate: Option<u32>,
 }
 
-/// After an interrupt, how long answers are still waited for.
-const LAST_ANSWERS: Duration = Duration::from_secs(1);
+/// How long to wait for outstanding responses after an interrupt.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Measures until the time is up or a signal comes, and prints what was measured.
+/// Runs the benchmark until the duration elapses or a signal arrives, then prints the result.
 ///
 /// # Errors
-/// The service does not answer, or answered nothing while it was measured; or a signal ended it, after the result is printed.
+/// Fails if the service is unreachable or no request succeeded. An interrupted run prints its result and then fails.
 pub async fn run(args: BenchArgs) -> Result<(), CliError> {
-    args.service.check_service().await?;
+    survey::check_service(&args.service).await?;
     let clients = (0..args.workload.clients).map(|_| args.service.client()).collect::<Result<Vec<_>, _>>()?;
     let keys = Keys::new(args.workload.keys);
-    let stopped = stop_by_signal()?;
+    let stopped = watch_signals()?;
     let mut stop = stopped.clone();
     let measured = tokio::select! {
         prepared = prepare(&clients, &args.workload, &keys) => match prepared {
@@ -93,7 +90,7 @@ pub async fn run(args: BenchArgs) -> Result<(), CliError> {
         },
         _ = stop.wait_for(Option::is_some) => Ok(None),
     };
-    // A service that did not take the keys does not answer, or refuses: deleting would only take as long again.
+    // If the keys could not be written, the service is down or refusing requests. A cleanup would only time out too.
     let deleted = if args.keep || measured.is_err() { Ok(()) } else { keys.delete(&clients[0]).await };
     let mut closing: JoinSet<()> =
         clients.into_iter().map(|client| client.with_timeout(Duration::from_secs(1)).close()).collect();
@@ -102,25 +99,25 @@ pub async fn run(args: BenchArgs) -> Result<(), CliError> {
     let interrupted = *stopped.borrow();
     let measured = measured?;
     if let Err(error) = deleted {
-        eprintln!("lockstep: keys are left under {}: {error}; delete them", keys.folder());
+        eprintln!("lockstep: failed to delete the keys under {}: {error}; delete them manually", keys.prefix());
     }
-    let Some(tally) = measured else {
-        let words = "interrupted before anything was measured".to_owned();
-        return Err(CliError::Interrupted { code: interrupted.unwrap_or(130), words });
+    let Some(stats) = measured else {
+        let message = "interrupted before anything was measured".to_owned();
+        return Err(CliError::Interrupted { code: interrupted.unwrap_or(130), message });
     };
-    let report = tally.report(&args.workload, interrupted.is_some());
+    let report = stats.report(&args.workload, interrupted.is_some());
     args.output.output.print(report.text(has_colours()).as_bytes(), &report)?;
     match interrupted {
         Some(code) => {
-            let words = format!("interrupted after {:.1} s; the numbers are of that time", report.seconds());
-            Err(CliError::Interrupted { code, words })
+            let message = format!("interrupted after {:.1} s; the results cover only that time", report.seconds());
+            Err(CliError::Interrupted { code, message })
         }
         None => report.check(),
     }
 }
 
-/// The exit code of the signal that came, once one has. A second one ends at once, as if there were no handler.
-fn stop_by_signal() -> Result<watch::Receiver<Option<u8>>, CliError> {
+/// Returns a channel that receives the exit code of the first SIGINT or SIGTERM. A second signal exits immediately.
+fn watch_signals() -> Result<watch::Receiver<Option<u8>>, CliError> {
     let (stop, stopped) = watch::channel(None);
     let mut terminate = signal(SignalKind::terminate())?;
     let mut interrupt = signal(SignalKind::interrupt())?;
@@ -139,7 +136,7 @@ fn stop_by_signal() -> Result<watch::Receiver<Option<u8>>, CliError> {
     Ok(stopped)
 }
 
-/// Makes the connections and sessions, and writes the keys that are read: neither is part of what is measured.
+/// Opens the connections and sessions, and writes the keys that will be read. This work is not measured.
 async fn prepare(clients: &[Client], workload: &Workload, keys: &Keys) -> Result<(), CliError> {
     let mut connecting: JoinSet<_> = clients.iter().cloned().map(|client| keys.clone().touch(client)).collect();
     while let Some(connected) = connecting.join_next().await {
@@ -149,7 +146,7 @@ async fn prepare(clients: &[Client], workload: &Workload, keys: &Keys) -> Result
         return Ok(());
     }
     let written = keys.write(&clients[0], workload).await;
-    written.inspect_err(|_| eprintln!("lockstep: keys may be left under {}", keys.folder()))
+    written.inspect_err(|_| eprintln!("lockstep: some keys may remain under {}", keys.prefix()))
 }
 
 async fn measure(
@@ -157,42 +154,42 @@ async fn measure(
     args: &BenchArgs,
     keys: &Keys,
     mut stopped: watch::Receiver<Option<u8>>,
-) -> Arc<Tally> {
-    let tally = Arc::new(Tally::new());
+) -> Arc<Stats> {
+    let stats = Arc::new(Stats::new());
     let (halt, halted) = watch::channel(false);
-    let mut workers = work::start(clients, &args.workload, keys, &tally, halted);
-    let telling = tokio::spawn(tell(Arc::clone(&tally), args.progress));
+    let mut workers = worker::start(clients, &args.workload, keys, &stats, halted);
+    let reporter = tokio::spawn(print_progress(Arc::clone(&stats), args.progress));
     let interrupted = tokio::select! {
         () = tokio::time::sleep(args.workload.duration) => false,
         _ = stopped.wait_for(Option::is_some) => true,
     };
-    // The workers start nothing any more, and end with their last answer.
+    // The workers send no new requests, and exit when their outstanding ones complete.
     let _ = halt.send(true);
-    tally.end();
-    let patience = if interrupted { LAST_ANSWERS } else { args.service.timeout + LAST_ANSWERS };
+    stats.end();
+    let drain_timeout = if interrupted { DRAIN_TIMEOUT } else { args.service.timeout + DRAIN_TIMEOUT };
     let all = async { while workers.join_next().await.is_some() {} };
     tokio::select! {
-        _ = tokio::time::timeout(patience, all) => {}
+        _ = tokio::time::timeout(drain_timeout, all) => {}
         _ = stopped.wait_for(Option::is_some), if !interrupted => {}
     }
-    telling.abort();
-    tally
+    reporter.abort();
+    stats
 }
 
-async fn tell(tally: Arc<Tally>, progress: Progress) {
-    let mut second = tokio::time::interval(Duration::from_secs(1));
-    second.tick().await;
+async fn print_progress(stats: Arc<Stats>, progress: Progress) {
+    let mut ticks = tokio::time::interval(Duration::from_secs(1));
+    ticks.tick().await;
     loop {
-        second.tick().await;
+        ticks.tick().await;
         let line = match progress {
             Progress::None => return,
-            Progress::Text => tally.progress().text(),
-            Progress::Json => match serde_json::to_string(&tally.progress()) {
+            Progress::Text => stats.progress().text(),
+            Progress::Json => match serde_json::to_string(&stats.progress()) {
                 Ok(line) => line,
                 Err(_) => return,
             },
         };
-        // A reader that went away does not stop the measurement.
+        // A closed standard error does not stop the benchmark.
         let _ = writeln!(std::io::stderr(), "{line}");
     }
 }

@@ -1,4 +1,4 @@
-//! `kubectl lockstep`, which kubectl finds by this name. Not here: anything but its start, see the library.
+//! Entry point of the `kubectl lockstep` plugin. kubectl finds it by the binary's name.
 
 use std::process::ExitCode;
 

@@ -1,4 +1,4 @@
-//! A bundle of a service on Kubernetes: its objects, their events, logs of replicas and operator, states and metrics.
+//! Collects the bundle of a service on Kubernetes: objects, events, replica and operator logs, statuses and metrics.
 
 use std::fmt::Debug;
 use std::path::PathBuf;
@@ -18,64 +18,69 @@ use super::log::Log;
 use super::redact::Redactor;
 use super::{add_replicas, begin};
 use crate::CliError;
-use crate::kubectl::access::Access;
-use crate::kubectl::forward::{METRICS_PORT, page};
-use crate::kubectl::gather::{self, OPERATOR, OPERATOR_LABELS, REPLICA, words};
+use crate::k8s::access::Access;
+use crate::k8s::forward::{METRICS_PORT, page};
+use crate::k8s::gather::{
+    self, ClusterState, OPERATOR, OPERATOR_LABELS, REPLICA, api_message, event_summary, event_time,
+};
 use crate::survey::Row;
-use crate::why::{self, Diagnosis, Seen, when};
+use crate::why::Diagnosis;
 
-/// How long one page of metrics may take.
-const PAGE_WITHIN: Duration = Duration::from_secs(5);
-/// The newest events, so many of them.
+/// The timeout for fetching one replica's metrics.
+const METRICS_TIMEOUT: Duration = Duration::from_secs(5);
+/// The maximum number of events in a bundle. The newest are kept.
 const EVENTS_MAX: usize = 5_000;
-/// The largest page of metrics.
-const PAGE_BYTES_MAX: u64 = 4 << 20;
+/// The size at which a metrics page is truncated.
+const METRICS_BYTES_MAX: usize = 4 << 20;
 
-/// Gathers it. `rows` is what the replicas say, or why they cannot be asked.
+/// Writes the bundle. `rows` holds the replicas' statuses, or the reason why they could not be queried.
 ///
 /// # Errors
-/// The archive cannot be written.
+/// Fails if the archive cannot be written.
 pub async fn of_cluster(
     access: &Access,
-    seen: &Seen,
+    state: &ClusterState,
     rows: Result<&[Row], &str>,
     diagnosis: &Diagnosis,
     file: Option<PathBuf>,
 ) -> Result<Contents, CliError> {
-    let name = seen.resource.name_any();
-    // Known only in order to be left out; who may not read it has no other way to it either.
+    let name = state.resource.name_any();
+    // The token is read only so that it can be redacted. If the user may not read it, redaction relies on patterns.
     let token = access.token(&name).await.ok();
     let mut archive = begin(file, &name, Redactor::new(token))?;
     add_replicas(&mut archive, rows.unwrap_or_default(), diagnosis)?;
     if let Err(why) = rows {
-        archive.lacks("replicas/*.status.json", why);
+        archive.note_missing("replicas/*.status.json", why);
     }
     if let Ok(version) = access.client.apiserver_version().await {
         archive.add("kubernetes-version.txt", &version.git_version)?;
     }
     let redactor = archive.redactor().clone();
     let redactor = &redactor;
-    archive.add("resource.yaml", &yaml(redactor, &seen.resource)?)?;
-    archive.add("events.txt", &events(&seen.events))?;
-    let whole = format!("app.kubernetes.io/name=lockstep,app.kubernetes.io/instance={name}");
+    archive.add("resource.yaml", &yaml(redactor, &state.resource)?)?;
+    archive.add("events.txt", &events(&state.events))?;
+    let labels = format!("app.kubernetes.io/name=lockstep,app.kubernetes.io/instance={name}");
     let namespace = access.namespace.as_str();
     let client = || access.client.clone();
-    archive.add_or_note(
+    archive.add_or_note_missing(
         "statefulsets.yaml",
-        all(redactor, Api::<StatefulSet>::namespaced(client(), namespace), &whole).await,
-    )?;
-    archive.add_or_note("pods.yaml", all(redactor, Api::<Pod>::namespaced(client(), namespace), &whole).await)?;
-    archive.add_or_note(
-        "persistentvolumeclaims.yaml",
-        all(redactor, Api::<PersistentVolumeClaim>::namespaced(client(), namespace), &whole).await,
+        all(redactor, Api::<StatefulSet>::namespaced(client(), namespace), &labels).await,
     )?;
     archive
-        .add_or_note("services.yaml", all(redactor, Api::<Service>::namespaced(client(), namespace), &whole).await)?;
-    archive.add_or_note(
-        "poddisruptionbudgets.yaml",
-        all(redactor, Api::<PodDisruptionBudget>::namespaced(client(), namespace), &whole).await,
+        .add_or_note_missing("pods.yaml", all(redactor, Api::<Pod>::namespaced(client(), namespace), &labels).await)?;
+    archive.add_or_note_missing(
+        "persistentvolumeclaims.yaml",
+        all(redactor, Api::<PersistentVolumeClaim>::namespaced(client(), namespace), &labels).await,
     )?;
-    for pod in seen.pods.iter().flatten() {
+    archive.add_or_note_missing(
+        "services.yaml",
+        all(redactor, Api::<Service>::namespaced(client(), namespace), &labels).await,
+    )?;
+    archive.add_or_note_missing(
+        "poddisruptionbudgets.yaml",
+        all(redactor, Api::<PodDisruptionBudget>::namespaced(client(), namespace), &labels).await,
+    )?;
+    for pod in state.pods.iter().flatten() {
         add_logs(&mut archive, access, ("replicas", REPLICA), namespace, pod).await?;
         add_metrics(&mut archive, access, &pod.name_any()).await?;
     }
@@ -83,12 +88,12 @@ pub async fn of_cluster(
     archive.finish()
 }
 
-/// Objects of a kind, without what may be secret in them.
+/// Lists the objects that match `labels` and returns them as redacted YAML.
 async fn all<K>(redactor: &Redactor, api: Api<K>, labels: &str) -> Result<String, String>
 where
     K: Clone + DeserializeOwned + Debug + Serialize,
 {
-    let found = api.list(&ListParams::default().labels(labels)).await.map_err(|error| words(&error))?;
+    let found = api.list(&ListParams::default().labels(labels)).await.map_err(|error| api_message(&error))?;
     let texts: Result<Vec<String>, CliError> = found.items.iter().map(|object| yaml(redactor, object)).collect();
     texts.map(|texts| texts.join("---\n")).map_err(|error| error.to_string())
 }
@@ -98,57 +103,57 @@ fn yaml<K: Serialize>(redactor: &Redactor, object: &K) -> Result<String, CliErro
     serde_saphyr::to_string(&redactor.object(value)).map_err(CliError::failed)
 }
 
-/// Events in the order in which they were last seen, the newest if there are too many.
+/// Formats the newest [`EVENTS_MAX`] events, ordered by when they were last seen.
 fn events(events: &[Event]) -> String {
     let mut events: Vec<&Event> = events.iter().collect();
-    events.sort_by_key(|event| when(event));
+    events.sort_by_key(|event| event_time(event));
     let line = |event: &&Event| {
         let (kind, name) = (event.involved_object.kind.as_deref(), event.involved_object.name.as_deref());
         format!(
             "{}  {}  {}/{}  {}\n",
-            when(event).map(|time| time.to_string()).unwrap_or_default(),
+            event_time(event).map(|time| time.to_string()).unwrap_or_default(),
             event.type_.as_deref().unwrap_or("-"),
             kind.unwrap_or("-"),
             name.unwrap_or("-"),
-            why::words(event)
+            event_summary(event)
         )
     };
     let older = events.len().saturating_sub(EVENTS_MAX);
-    let head = if older > 0 { format!("{older} older events are left out\n") } else { String::new() };
+    let head = if older > 0 { format!("{older} older events omitted\n") } else { String::new() };
     head + &events[older..].iter().map(line).collect::<String>()
 }
 
 async fn add_logs(
     archive: &mut Archive,
     access: &Access,
-    (folder, container): (&str, &str),
+    (directory, container): (&str, &str),
     namespace: &str,
     pod: &Pod,
 ) -> Result<(), CliError> {
     let api: Api<Pod> = Api::namespaced(access.client.clone(), namespace);
     let name = pod.name_any();
     let restarted = gather::container(pod, container).is_some_and(|container| container.restart_count > 0);
-    for (previous, ending) in [(false, "log"), (true, "previous.log")] {
+    for (previous, suffix) in [(false, "log"), (true, "previous.log")] {
         if previous && !restarted {
             continue;
         }
         let log = Log::of_pod(&api, &name, container, previous).await;
-        archive.add_log(&format!("{folder}/{name}.{ending}"), log)?;
+        archive.add_log(&format!("{directory}/{name}.{suffix}"), log)?;
     }
     Ok(())
 }
 
 async fn add_metrics(archive: &mut Archive, access: &Access, pod: &str) -> Result<(), CliError> {
-    let read = timeout(PAGE_WITHIN, page(access, pod, METRICS_PORT, "/metrics", PAGE_BYTES_MAX)).await;
-    let read = read.unwrap_or_else(|_| Err(format!("no answer within {PAGE_WITHIN:?}")));
+    let read = timeout(METRICS_TIMEOUT, page(access, pod, METRICS_PORT, "/metrics", METRICS_BYTES_MAX)).await;
+    let read = read.unwrap_or_else(|_| Err(format!("no response within {METRICS_TIMEOUT:?}")));
     let text = read.map(|bytes| String::from_utf8_lossy(&bytes).into_owned());
-    archive.add_or_note(&format!("replicas/{pod}.metrics.txt"), text)
+    archive.add_or_note_missing(&format!("replicas/{pod}.metrics.txt"), text)
 }
 
 async fn add_operator(archive: &mut Archive, access: &Access) -> Result<(), CliError> {
     let api: Api<Deployment> = Api::all(access.client.clone());
     let deployments = all(archive.redactor(), api, OPERATOR_LABELS).await;
-    archive.add_or_note("operator/deployments.yaml", deployments)?;
+    archive.add_or_note_missing("operator/deployments.yaml", deployments)?;
     let pods: Api<Pod> = Api::all(access.client.clone());
     match pods.list(&ListParams::default().labels(OPERATOR_LABELS)).await {
         Ok(found) => {
@@ -157,7 +162,7 @@ async fn add_operator(archive: &mut Archive, access: &Access) -> Result<(), CliE
                 add_logs(archive, access, ("operator", OPERATOR), &namespace, pod).await?;
             }
         }
-        Err(error) => archive.lacks("operator/*.log", &words(&error)),
+        Err(error) => archive.note_missing("operator/*.log", &api_message(&error)),
     }
     Ok(())
 }
@@ -169,7 +174,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn object_as_yaml_holds_no_value_of_a_variable() {
+    fn yaml_omits_environment_values() {
         let pod: Pod = serde_json::from_value(json!({
             "metadata": {"name": "kv-0"},
             "spec": {"containers": [{"name": "replica", "env": [{"name": "TOKEN", "value": "planted-0123456789"}]}]},
@@ -180,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn events_come_in_the_order_of_time() {
+    fn events_are_sorted_by_time() {
         let event = |name: &str, time: &str| -> Event {
             serde_json::from_value(json!({"metadata": {}, "type": "Warning", "reason": "Failed", "message": "no image",
                 "involvedObject": {"kind": "Pod", "name": name}, "lastTimestamp": time}))
@@ -193,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn events_that_are_too_many_are_the_newest() {
+    fn oldest_events_are_dropped_at_limit() {
         let events_of = |count: usize| -> Vec<Event> {
             let event = |number: usize| {
                 let time = format!("2027-01-15T{:02}:{:02}:{:02}Z", number / 3600, number / 60 % 60, number % 60);
@@ -204,8 +209,8 @@ mod tests {
             (0..count).map(event).collect()
         };
         let text = events(&events_of(EVENTS_MAX + 2));
-        assert!(text.starts_with("2 older events are left out\n2027-01-15T00:00:02Z"), "{}", &text[..80]);
+        assert!(text.starts_with("2 older events omitted\n2027-01-15T00:00:02Z"), "{}", &text[..80]);
         assert!(text.contains("message 5001") && text.lines().count() == EVENTS_MAX + 1);
-        assert!(!events(&events_of(2)).contains("left out"));
+        assert!(!events(&events_of(2)).contains("omitted"));
     }
 }

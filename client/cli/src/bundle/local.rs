@@ -1,4 +1,4 @@
-//! A bundle of a service that `lockstep dev` runs: the resource, the replicas' logs and what they say.
+//! Collects the bundle of a service that `lockstep dev` runs: its resource, replica logs and replica statuses.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -8,103 +8,103 @@ use lockstep_types::ServiceId;
 use super::archive::{Archive, Contents};
 use super::log::Log;
 use super::redact::Redactor;
-use super::{BundleArgs, add_replicas, begin, tell};
+use super::{BundleArgs, add_replicas, begin, print};
 use crate::CliError;
-use crate::dev::{SERVICES, service_of};
+use crate::dev::{SERVICES_DIR, service_of};
 use crate::survey::{self, Row};
-use crate::why::{self, Caller};
+use crate::why::{self, Context};
 
-/// Gathers it.
+/// Runs `lockstep bundle`.
 ///
 /// # Errors
-/// There is no such folder, or the archive cannot be written.
+/// Fails if the service directory is not found or the archive cannot be written.
 pub async fn run(args: BundleArgs) -> Result<(), CliError> {
-    let folder = folder(args.data_dir.clone(), Path::new(SERVICES))?;
-    let rows = why::ask(&args.service).await?;
-    survey::any_is_meant(&rows, args.service.service_id)?;
-    let contents = gather(&folder, rows, args.file)?;
-    tell(args.output.output, &contents)
+    let directory = select_directory(args.data_dir.clone(), Path::new(SERVICES_DIR))?;
+    let rows = why::fetch_statuses(&args.service).await?;
+    survey::check_any_service_id(&rows, args.service.service_id)?;
+    let contents = gather(&directory, rows, args.file)?;
+    print(args.output.output, &contents)
 }
 
-/// The folder that is meant.
-fn folder(given: Option<PathBuf>, services: &Path) -> Result<PathBuf, CliError> {
-    let is_one = |folder: &Path| folder.join("service.json").is_file();
+/// Returns the given service directory, or else the only one under `services`.
+fn select_directory(given: Option<PathBuf>, services: &Path) -> Result<PathBuf, CliError> {
+    let is_service_dir = |directory: &Path| directory.join("service.json").is_file();
     if let Some(given) = given {
-        return match is_one(&given) {
+        return match is_service_dir(&given) {
             true => Ok(given),
             false => Err(CliError::Usage(format!(
-                "{} is no folder of `lockstep dev`: it holds no service.json; name one with --data-dir",
+                "{} is not a `lockstep dev` data directory: it has no service.json; check --data-dir",
                 given.display()
             ))),
         };
     }
     let entries = fs::read_dir(services).into_iter().flatten().flatten();
-    let mut found: Vec<PathBuf> = entries.map(|entry| entry.path()).filter(|path| is_one(path)).collect();
+    let mut found: Vec<PathBuf> = entries.map(|entry| entry.path()).filter(|path| is_service_dir(path)).collect();
     found.sort();
     match found.len() {
         1 => Ok(found.remove(0)),
         0 => Err(CliError::Usage(format!(
-            "{} holds no service of `lockstep dev`; name its folder with --data-dir, or use `kubectl lockstep bundle` for a \
-             service on Kubernetes",
+            "no `lockstep dev` service found in {}; select its directory with --data-dir, or use `kubectl lockstep \
+             bundle` for a service on Kubernetes",
             services.display()
         ))),
         _ => {
             let names: Vec<String> = found.iter().map(|path| path.display().to_string()).collect();
-            Err(CliError::Usage(format!("there are several services: {}; name one with --data-dir", names.join(", "))))
+            Err(CliError::Usage(format!("found several services: {}; select one with --data-dir", names.join(", "))))
         }
     }
 }
 
-fn gather(folder: &Path, rows: Vec<Row>, file: Option<PathBuf>) -> Result<Contents, CliError> {
-    let name = folder.file_name().map(|name| name.to_string_lossy().into_owned()).unwrap_or_default();
-    // Known only in order to be left out.
-    let token = fs::read_to_string(folder.join("admin-token")).ok();
+fn gather(directory: &Path, rows: Vec<Row>, file: Option<PathBuf>) -> Result<Contents, CliError> {
+    let name = directory.file_name().map(|name| name.to_string_lossy().into_owned()).unwrap_or_default();
+    // The token is read only so that it can be redacted.
+    let token = fs::read_to_string(directory.join("admin-token")).ok();
     let mut archive = begin(file, &name, Redactor::new(token))?;
-    let rows = &own(&mut archive, service_of(folder), rows);
-    add_replicas(&mut archive, rows, &why::of_replicas(rows, &Caller::local()))?;
-    let resource = fs::read_to_string(folder.join("service.json")).map_err(|error| error.to_string());
+    let rows = &own_replicas(&mut archive, service_of(directory), rows);
+    add_replicas(&mut archive, rows, &why::of_replicas(rows, &Context::local()))?;
+    let resource = fs::read_to_string(directory.join("service.json")).map_err(|error| error.to_string());
     let resource = resource.and_then(|text| serde_json::from_str(&text).map_err(|error| error.to_string()));
     let resource = resource.map(|value| format!("{:#}", archive.redactor().object(value)));
-    archive.add_or_note("service.json", resource)?;
-    archive.add("files.txt", &listing(folder))?;
-    add_logs(&mut archive, folder)?;
+    archive.add_or_note_missing("service.json", resource)?;
+    archive.add("files.txt", &listing(directory))?;
+    add_logs(&mut archive, directory)?;
     archive.finish()
 }
 
-/// The replicas of this service, and those that say nothing. One that is of another service is no part of the bundle: the endpoints
-/// are not the folder's. One that is of none yet may be a standby.
-fn own(archive: &mut Archive, service: Result<ServiceId, String>, rows: Vec<Row>) -> Vec<Row> {
+/// Drops the replicas that belong to a different service than the directory, which happens if the endpoints are wrong.
+/// Unreachable replicas are kept. So are replicas without a service, which may be about to join.
+fn own_replicas(archive: &mut Archive, service: Result<ServiceId, String>, rows: Vec<Row>) -> Vec<Row> {
     let service = match service {
         Ok(service) => service,
         Err(why) => {
-            let lack = "which service the folder is of cannot be told, so replicas that are of one are left out";
-            archive.lacks("genesis", &format!("{why}; {lack}"));
-            // Nobody is of it.
+            let consequence = "the directory's service is unknown, so all bootstrapped replicas are omitted";
+            archive.note_missing("genesis", &format!("{why}; {consequence}"));
             return rows.into_iter().filter(|row| row.status().is_none_or(|status| status.service.is_none())).collect();
         }
     };
-    let mut own = Vec::new();
+    let mut own_replicas = Vec::new();
     for row in rows {
         match row.status().and_then(|status| status.service).filter(|other| *other != service) {
-            None => own.push(row),
-            Some(other) => archive.lacks(
+            None => own_replicas.push(row),
+            Some(other) => archive.note_missing(
                 &format!("replicas/{}.status.json", row.address.replace(':', "_")),
                 &format!(
-                    "the replica is of service {other}, the folder of {service}; check --endpoints and --data-dir"
+                    "the replica belongs to service {other}, but the directory holds {service}; check --endpoints and \
+                     --data-dir"
                 ),
             ),
         }
     }
-    own
+    own_replicas
 }
 
-fn add_logs(archive: &mut Archive, folder: &Path) -> Result<(), CliError> {
-    let entries = fs::read_dir(folder).into_iter().flatten().flatten();
+fn add_logs(archive: &mut Archive, directory: &Path) -> Result<(), CliError> {
+    let entries = fs::read_dir(directory).into_iter().flatten().flatten();
     let mut logs: Vec<PathBuf> = entries.map(|entry| entry.path()).collect();
     logs.retain(|path| path.extension().is_some_and(|extension| extension == "log") && path.is_file());
     logs.sort();
     if logs.is_empty() {
-        archive.lacks("replicas/*.log", &format!("{} holds no logs", folder.display()));
+        archive.note_missing("replicas/*.log", &format!("no logs found in {}", directory.display()));
     }
     for path in logs {
         let name = path.file_name().map(|name| name.to_string_lossy().into_owned()).unwrap_or_default();
@@ -113,18 +113,18 @@ fn add_logs(archive: &mut Archive, folder: &Path) -> Result<(), CliError> {
     Ok(())
 }
 
-/// Names and sizes of what is in the folder and in the replicas' own; what they hold is not looked at.
-fn listing(folder: &Path) -> String {
+/// Lists the names and sizes of all files under the directory, without reading them.
+fn listing(directory: &Path) -> String {
     let mut lines = Vec::new();
-    let mut folders = vec![folder.to_owned()];
-    while let Some(next) = folders.pop() {
+    let mut directories = vec![directory.to_owned()];
+    while let Some(next) = directories.pop() {
         for entry in fs::read_dir(&next).into_iter().flatten().flatten() {
             let Ok(meta) = entry.metadata() else { continue };
             let path = entry.path();
             if meta.is_dir() {
-                folders.push(path);
+                directories.push(path);
             } else {
-                let shown = path.strip_prefix(folder).unwrap_or(&path).display().to_string();
+                let shown = path.strip_prefix(directory).unwrap_or(&path).display().to_string();
                 lines.push(format!("{:>12}  {shown}\n", meta.len()));
             }
         }
@@ -146,11 +146,11 @@ mod tests {
     const VALUE: &str = "what-a-user-stored";
 
     #[test]
-    fn bundle_of_a_folder_holds_logs_and_states_and_neither_token_nor_data() {
-        let place = tempfile::tempdir().expect("a folder");
-        let folder = place.path().join("kv");
-        fs::create_dir_all(folder.join("r1")).expect("room");
-        let write = |name: &str, text: &str| fs::write(folder.join(name), text).expect("room");
+    fn bundle_has_logs_and_statuses_but_no_secrets() {
+        let temp = tempfile::tempdir().expect("a temporary directory");
+        let directory = temp.path().join("kv");
+        fs::create_dir_all(directory.join("r1")).expect("a writable directory");
+        let write = |name: &str, text: &str| fs::write(directory.join(name), text).expect("a writable directory");
         write(
             "service.json",
             &format!("{{\"kind\":\"ReplicatedService\",\"env\":[{{\"name\":\"A\",\"value\":\"{TOKEN}\"}}]}}"),
@@ -172,14 +172,15 @@ mod tests {
         write("r2.log", "follows\n");
         let of = |slot: u32, service: u8| {
             let mut row = row(slot, SnapshotsStatus::default());
-            let status = row.answer.as_mut().expect("it answers");
+            let status = row.response.as_mut().expect("a reachable replica");
             status.service = Some(ServiceId::from_bytes([service; 16]));
             row
         };
-        let silent = || Row { address: "127.0.0.1:7410".to_owned(), replica: None, answer: Err("refused".to_owned()) };
-        let rows = || vec![of(1, 9), of(4, 8), silent()];
-        let file = place.path().join("lockstep-bundle-kv.tar.gz");
-        let contents = gather(&folder, rows(), Some(file.clone())).expect("a bundle");
+        let unreachable =
+            || Row { address: "127.0.0.1:7410".to_owned(), replica: None, response: Err("refused".to_owned()) };
+        let rows = || vec![of(1, 9), of(4, 8), unreachable()];
+        let file = temp.path().join("lockstep-bundle-kv.tar.gz");
+        let contents = gather(&directory, rows(), Some(file.clone())).expect("a bundle");
 
         let all = unpack(&file);
         for (path, text) in &all {
@@ -190,34 +191,34 @@ mod tests {
         assert_eq!(at("replicas/r2.log"), "follows\n");
         assert!(at("replicas/r1.status.json").contains("\"version\": \"1.2.3\""));
         assert!(at("files.txt").contains("r1/wal-000000000001.log") && at("why.txt").contains("next: "));
-        assert!(at("missing.txt").contains("127.0.0.1_7410.status.json: the replica does not answer: refused"));
-        assert!(contents.text().contains("not in it:"), "{}", contents.text());
-        // What answers at the endpoints is of another service.
+        assert!(at("missing.txt").contains("127.0.0.1_7410.status.json: the replica is unreachable: refused"));
+        assert!(contents.text().contains("not collected:"), "{}", contents.text());
+        // One of the endpoints is a replica of another service.
         assert!(!all.keys().any(|path| path.contains("4.status.json")) && !at("status.txt").contains("host-4"));
-        assert!(at("missing.txt").contains("host-4_7400.status.json: the replica is of service 0808"));
-        // Without its genesis the folder is of no service that could be told.
-        fs::remove_file(folder.join("genesis")).expect("the file");
-        let file = place.path().join("other.tar.gz");
-        gather(&folder, rows(), Some(file.clone())).expect("a bundle");
+        assert!(at("missing.txt").contains("host-4_7400.status.json: the replica belongs to service 0808"));
+        // Without the genesis, the directory's service is unknown.
+        fs::remove_file(directory.join("genesis")).expect("the file");
+        let file = temp.path().join("other.tar.gz");
+        gather(&directory, rows(), Some(file.clone())).expect("a bundle");
         let all = unpack(&file);
         assert!(!all.keys().any(|path| path.contains("status.json")), "{:?}", all.keys());
-        assert!(all["other/missing.txt"].contains("which service the folder is of cannot be told"));
+        assert!(all["other/missing.txt"].contains("the directory's service is unknown"));
     }
 
     #[test]
-    fn folder_is_the_one_that_is_named_or_the_only_one_there_is() {
-        let place = tempfile::tempdir().expect("a folder");
-        let services = place.path();
-        let error = |given| folder(given, services).expect_err("none is meant").to_string();
-        assert!(error(None).contains("holds no service of `lockstep dev`"));
+    fn directory_is_given_or_unique() {
+        let temp = tempfile::tempdir().expect("a temporary directory");
+        let services = temp.path();
+        let error = |given| select_directory(given, services).expect_err("no unique directory").to_string();
+        assert!(error(None).contains("no `lockstep dev` service found"));
         for name in ["kv", "locks"] {
-            fs::create_dir(services.join(name)).expect("room");
+            fs::create_dir(services.join(name)).expect("a writable directory");
         }
-        assert!(error(Some(services.join("kv"))).contains("holds no service.json"));
-        fs::write(services.join("kv/service.json"), "{}").expect("room");
-        assert_eq!(folder(None, services).ok(), Some(services.join("kv")));
-        fs::write(services.join("locks/service.json"), "{}").expect("room");
+        assert!(error(Some(services.join("kv"))).contains("has no service.json"));
+        fs::write(services.join("kv/service.json"), "{}").expect("a writable directory");
+        assert_eq!(select_directory(None, services).ok(), Some(services.join("kv")));
+        fs::write(services.join("locks/service.json"), "{}").expect("a writable directory");
         assert!(error(None).contains("several services"));
-        assert_eq!(folder(Some(services.join("locks")), services).ok(), Some(services.join("locks")));
+        assert_eq!(select_directory(Some(services.join("locks")), services).ok(), Some(services.join("locks")));
     }
 }

@@ -1,15 +1,15 @@
-//! `bundle`: all that tells what went wrong, in one archive, without secrets.
+//! `lockstep bundle`: collects diagnostic data in one archive, with secrets redacted.
 //!
-//! | module | what it does |
+//! | Module | Purpose |
 //! |---|---|
-//! | [`redact`] | takes secrets out of texts and objects |
-//! | [`value`] | where a secret ends in a text |
-//! | [`log`] | the end of a log, cut after the secrets are out |
-//! | [`archive`] | the .tar.gz, with a list of what is in it and what is missing |
-//! | [`local`] | what there is of a service that `lockstep dev` runs |
-//! | [`cluster`] | what there is of a service on Kubernetes |
+//! | [`local`] | collects the data of a service that `lockstep dev` runs |
+//! | [`cluster`] | collects the data of a service on Kubernetes |
+//! | [`archive`] | writes the .tar.gz file and records what is missing |
+//! | [`log`] | reads the tail of a log |
+//! | [`redact`] | removes secrets from text and objects |
+//! | [`value`] | finds where a secret value ends |
 //!
-//! Never in it: what Secrets hold, values of keys, values of environment variables, and the data directories of replicas.
+//! A bundle never includes the contents of Secrets, stored values, environment variable values or replica data files.
 
 mod archive;
 mod cluster;
@@ -38,10 +38,10 @@ use redact::Redactor;
 /// Arguments of `bundle`.
 #[derive(Debug, Args)]
 pub struct BundleArgs {
-    /// The folder of the service that `lockstep dev` runs. Without it: the only one in .lockstep/.
+    /// Data directory of the `lockstep dev` service. Defaults to the only one in .lockstep/.
     #[arg(long, value_name = "DIR")]
     pub(crate) data_dir: Option<PathBuf>,
-    /// The archive. Without it: lockstep-bundle-, the service's name and the time, in the current directory.
+    /// Path of the archive. Defaults to lockstep-bundle-SERVICE-TIME.tar.gz in the current directory.
     #[arg(long, value_name = "FILE")]
     pub(crate) file: Option<PathBuf>,
     #[command(flatten)]
@@ -50,18 +50,18 @@ pub struct BundleArgs {
     pub(crate) output: OutputOptions,
 }
 
-/// Begins the archive of a service.
+/// Creates the archive and adds `versions.txt`.
 fn begin(file: Option<PathBuf>, service: &str, redactor: Redactor) -> Result<Archive, CliError> {
     let now = Timestamp::now();
     let name = || PathBuf::from(format!("lockstep-bundle-{service}-{}.tar.gz", now.strftime("%Y%m%dT%H%M%SZ")));
     let mut archive =
         Archive::create(&file.unwrap_or_else(name), redactor, u64::try_from(now.as_second()).unwrap_or_default())?;
     let version = env!("CARGO_PKG_VERSION");
-    archive.add("versions.txt", &format!("gathered at {now} by lockstep {version}\n{}\n", std::env::consts::OS))?;
+    archive.add("versions.txt", &format!("collected at {now} by lockstep {version}\n{}\n", std::env::consts::OS))?;
     Ok(archive)
 }
 
-/// What replicas say, and what follows from it.
+/// Adds the diagnosis, the status table and each replica's status.
 fn add_replicas(archive: &mut Archive, rows: &[Row], diagnosis: &Diagnosis) -> Result<(), CliError> {
     archive.add("why.txt", &diagnosis.text())?;
     archive.add("status.txt", &crate::status::table::table(rows, false))?;
@@ -70,21 +70,21 @@ fn add_replicas(archive: &mut Archive, rows: &[Row], diagnosis: &Diagnosis) -> R
         let name = row.address.split(['.', ':']).next().filter(|_| row.address.contains(".svc:"));
         let name = name.map_or_else(|| row.name().replace(':', "_"), str::to_owned);
         let file = format!("replicas/{name}.status.json");
-        match &row.answer {
+        match &row.response {
             Ok(_) => {
                 let value = crate::status::value::value(row, newest);
                 archive.add(&file, &serde_json::to_string_pretty(&value).map_err(CliError::failed)?)?;
             }
-            Err(why) => archive.lacks(&file, &format!("the replica does not answer: {why}")),
+            Err(why) => archive.note_missing(&file, &format!("the replica is unreachable: {why}")),
         }
     }
     Ok(())
 }
 
-/// Tells what became of it.
+/// Prints the summary of a finished archive.
 ///
 /// # Errors
-/// Standard output is closed, or its disk is full.
-pub fn tell(output: Output, contents: &Contents) -> Result<(), CliError> {
+/// Fails if standard output cannot be written.
+pub fn print(output: Output, contents: &Contents) -> Result<(), CliError> {
     output.print(contents.text().trim_end().as_bytes(), contents)
 }

@@ -1,7 +1,7 @@
-//! Takes secrets out of what goes into a bundle. Everything passes through here, whatever it is and wherever it came from.
+//! Removes secrets from everything that goes into a bundle.
 //!
-//! Three nets: values that are known (the service's admin token), what looks like a secret in a text, and fields of Kubernetes
-//! objects in which users put secrets. Where a value in a text ends, [`super::value`] tells.
+//! Redaction has three layers: known values (the service's admin token), patterns that indicate a secret in text, and
+//! the fields of Kubernetes objects in which users store secrets. [`super::value`] finds where a value ends.
 
 use k8s_openapi::ByteString;
 use regex::Regex;
@@ -9,79 +9,79 @@ use serde_json::Value;
 
 use super::value;
 
-/// What stands in the place of a secret.
+/// The replacement for a secret.
 pub const REDACTED: &str = "[redacted]";
 
-/// A value shorter than this is no token, and would be found everywhere.
+/// Shorter known values are ignored: they are not tokens, and would match unrelated text.
 const KNOWN_BYTES_MIN: usize = 8;
-/// A private key whose beginning was cut off is taken to begin this many bytes before its end, at most.
+/// The number of bytes that are redacted before the end marker of a private key whose beginning was cut off.
 const KEY_BYTES_MAX: usize = 16 << 10;
 
-/// How secrets are called. Not `secretName`, nor `--admin-token-file`.
+/// The pattern for names of secrets. It does not match the whole of `secretName` or `--admin-token-file`.
 const NAME: &str = "(?:token|password|passwd|passphrase|secret|credential|cookie|[_-]pass|\
                     (?:api|private|access|client|signing|encryption)[_-]?key)s?\
                     (?:[_-]?(?:access[_-]?key|key|base|data|value|base64|b64))*";
-/// What stands between a name and its value; the first group, if there is one, ends where the value begins. `\\*` are the
-/// backslashes of JSON within JSON.
-const BETWEEN: [&str; 5] = [
+/// Patterns for a secret's name and the separator that follows it. The value starts at the end of the first capture
+/// group, or else at the end of the match. `\\*` allows for the escapes of JSON nested in JSON.
+const NAME_PATTERNS: [&str; 5] = [
     // token=…, "password": "…", LOCKSTEP_ADMIN_TOKEN=…, 'token' => '…'.
     r#"NAME\\*["'`]?[ \t]*(?:=>|:=|[:=]|%3[AD])[ \t]*"#,
     // name: PASSWORD, value: ….
     r#"NAME\\*["'`]?[ \t]*,?(?:\s|\\+[rnt])*\\*["'`]?value\\*["'`]?[ \t]*[:=][ \t]*"#,
     // AdminToken("…"), token Some("…").
     r#"(NAME[ \t]*(?:[A-Za-z]\w*)?)\(\\*["']"#,
-    // --admin-token …, ["--admin-token", "…"], and as two items of a list; not --admin-token --peers.
+    // --admin-token …, ["--admin-token", "…"], or two YAML list items; but not --admin-token --peers.
     r#"(\B--?[A-Za-z0-9_.-]*NAME\\*["'`]?(?:[ \t]+(?:\\\r?\n\s*)?|[ \t]*,(?:\s|\\+[rnt])*|[ \t]*(?:\r?\n|\\+n)[ \t]*-[ \t]+))(?:[^-\s]|-[^-\s])"#,
-    // Authorization, whatever the scheme.
+    // An Authorization header with any scheme.
     r#"authorization\\*["'`]?[ \t]*[:=][ \t]*"#,
 ];
-/// The one of them whose value may have blanks.
+/// The index of the only pattern in [`NAME_PATTERNS`] whose unquoted value may contain spaces.
 const AUTHORIZATION: usize = 4;
-/// What is a secret by its form alone: the first group stays, what follows goes.
-const FORMS: [&str; 5] = [
+/// Patterns that identify a secret by its format alone. The first capture group is kept and the rest is redacted.
+const FORMAT_PATTERNS: [&str; 5] = [
     r"()-----BEGIN [A-Z ]*PRIVATE KEY-----[\s\S]*?(?:-----END [A-Z ]*PRIVATE KEY-----|\z)",
-    // The same in base64, and tokens of JSON.
+    // A base64-encoded PEM block, then a JSON Web Token.
     r"()LS0tLS1CRUdJTi[A-Za-z0-9+/_=-]+",
     r"()\beyJ[A-Za-z0-9_-]{8,}\.[A-Za-z0-9_-]+\.[A-Za-z0-9_-]*",
     r"(?i)(\b(?:bearer|basic)[ \t]+)[A-Za-z0-9._~+/=-]{8,}",
-    // Credentials in an address.
+    // Credentials in a URL.
     r#"(?i)([a-z][a-z0-9+.-]*://)[^/?#\s"'\\]+@"#,
 ];
 const KEY_END: &str = "-----END [A-Z ]*PRIVATE KEY-----";
 
-/// Colours, which stand between a name and its value as well.
+/// ANSI colour codes, which can appear between a name and its value.
 const COLOURS: &str = r"(?:\x1b|\\+u001b)\[[0-9;]*m";
 
-/// What is known to be secret, and what looks like it.
+/// Redacts known secrets and text that looks like a secret.
 #[derive(Clone)]
 pub struct Redactor {
     known: Vec<String>,
     forms: Vec<Regex>,
     colours: Regex,
     key_end: Regex,
-    between: Vec<Regex>,
+    name_patterns: Vec<Regex>,
     name: Regex,
     flag: Regex,
 }
 
 impl Redactor {
-    /// One that knows these values.
+    /// Creates a redactor that also removes the given values.
     pub fn new(known: impl IntoIterator<Item = String>) -> Self {
-        let regex = |pattern: &str| Regex::new(pattern).expect("a pattern that tests compile");
+        let regex = |pattern: &str| Regex::new(pattern).expect("the patterns are constant and tested");
         let named = |pattern: &str| regex(&format!("(?i){}", pattern.replace("NAME", NAME)));
         let known = known.into_iter().map(|value| value.trim().to_owned());
         Redactor {
-            known: known.filter(|value| value.len() >= KNOWN_BYTES_MIN).flat_map(|value| spellings(&value)).collect(),
-            forms: FORMS.iter().map(|form| regex(form)).collect(),
+            known: known.filter(|value| value.len() >= KNOWN_BYTES_MIN).flat_map(|value| encodings(&value)).collect(),
+            forms: FORMAT_PATTERNS.iter().map(|form| regex(form)).collect(),
             colours: regex(COLOURS),
             key_end: regex(KEY_END),
-            between: BETWEEN.iter().map(|between| named(between)).collect(),
+            name_patterns: NAME_PATTERNS.iter().map(|pattern| named(pattern)).collect(),
             name: named(r"NAME\z"),
             flag: named(r"\A--?[A-Za-z0-9_.-]*NAME\z"),
         }
     }
 
-    /// A text without what is secret in it.
+    /// Returns `text` with its secrets redacted.
     pub fn text(&self, text: &str) -> String {
         let mut text = self.colours.replace_all(text, "").into_owned();
         for value in &self.known {
@@ -91,13 +91,13 @@ impl Redactor {
             text = form.replace_all(&text, format!("${{1}}{REDACTED}")).into_owned();
         }
         text = self.without_key_ends(&text);
-        for (index, between) in self.between.iter().enumerate() {
-            text = without_values(&text, between, index == AUTHORIZATION);
+        for (index, pattern) in self.name_patterns.iter().enumerate() {
+            text = without_values(&text, pattern, index == AUTHORIZATION);
         }
         text
     }
 
-    /// What is left of private keys whose beginning was cut off.
+    /// Redacts the remains of private keys whose beginning was cut off.
     fn without_key_ends(&self, text: &str) -> String {
         let (mut clean, mut from) = (String::new(), 0);
         for end in self.key_end.find_iter(text) {
@@ -109,8 +109,8 @@ impl Redactor {
         clean + &text[from..]
     }
 
-    /// A Kubernetes object without the fields that may hold secrets: values of environment variables, copies of the object, all of a
-    /// Secret's or ConfigMap's data, and what is secret in any string. What names a secret stays: it tells where to look.
+    /// Redacts a Kubernetes object: environment variable values, annotations that copy the object, all Secret and
+    /// ConfigMap data, and secrets in any string. References to Secrets are kept because they help with debugging.
     pub fn object(&self, mut object: Value) -> Value {
         self.walk(&mut object);
         object
@@ -159,48 +159,49 @@ impl Redactor {
     }
 }
 
-/// Whether an annotation of this name holds a whole copy of the object, as kubectl, kapp and Rancher write them.
+/// Checks if an annotation holds a copy of the whole object, as written by kubectl, kapp and Rancher.
 fn is_copy(name: &str) -> bool {
     let name = name.rsplit('/').next().unwrap_or(name);
     name.ends_with("applied") || name.ends_with("original") || name.contains("last-applied")
 }
 
-/// A value as it is, and as base64 has it, wherever in what was encoded it stood.
-fn spellings(value: &str) -> Vec<String> {
-    let mut spellings = vec![value.to_owned()];
+/// Returns `value` and its base64 encodings at each of the three possible byte alignments.
+fn encodings(value: &str) -> Vec<String> {
+    let mut encodings = vec![value.to_owned()];
     for (before, skipped) in [(0, 0), (1, 2), (2, 3)] {
         let bytes = [&vec![0; before], value.as_bytes()].concat();
-        // Letters that bits of what follows are in as well are left aside.
-        let letters = bytes.len() * 8 / 6;
+        // Drop the characters that also encode bits of the neighbouring bytes.
+        let length = bytes.len() * 8 / 6;
         let encoded = serde_json::to_value(ByteString(bytes)).expect("a string");
-        let encoded = &encoded.as_str().unwrap_or_default()[skipped..letters];
-        spellings.extend([encoded.to_owned(), encoded.replace('+', "-").replace('/', "_")]);
+        let encoded = &encoded.as_str().unwrap_or_default()[skipped..length];
+        encodings.extend([encoded.to_owned(), encoded.replace('+', "-").replace('/', "_")]);
     }
-    spellings
+    encodings
 }
 
-fn without_values(text: &str, between: &Regex, blanks: bool) -> String {
-    let (mut clean, mut from, mut look) = (String::new(), 0, 0);
-    while let Some(found) = between.captures_at(text, look) {
+/// Redacts the value after each match of `pattern`.
+fn without_values(text: &str, pattern: &Regex, allow_spaces: bool) -> String {
+    let (mut clean, mut from, mut search_from) = (String::new(), 0, 0);
+    while let Some(found) = pattern.captures_at(text, search_from) {
         let whole = found.get(0).expect("a match");
         let start = found.get(1).map_or(whole.end(), |kept| kept.end());
-        look = start;
+        search_from = start;
         if text[start..].starts_with(REDACTED) {
             continue;
         }
         let line = text[..whole.start()].rfind('\n').map_or(0, |index| index + 1);
         let before = text[line..whole.start()].trim_start().trim_start_matches("- ");
-        let is_first = before.chars().all(|letter| letter.is_alphanumeric() || "_.-/\"'".contains(letter));
+        let is_first = before.chars().all(|c| c.is_alphanumeric() || "_.-/\"'".contains(c));
         let whole_line =
             is_first && whole.as_str().trim_end_matches([' ', '\t']).ends_with(':') && whole.end() == start;
-        let found = match blanks && !text[start..].starts_with(['"', '\'', '\\']) {
+        let found = match allow_spaces && !text[start..].starts_with(['"', '\'', '\\']) {
             true => Some(start..start + text[start..].find(['"', '\r', '\n']).unwrap_or(text.len() - start)),
             false => value::span(text, line, start, whole_line),
         };
         if let Some(value) = found.filter(|value| !value.is_empty()) {
             clean += &text[from..value.start];
             clean += REDACTED;
-            (from, look) = (value.end, value.end);
+            (from, search_from) = (value.end, value.end);
         }
     }
     clean + &text[from..]
@@ -215,7 +216,7 @@ mod tests {
     const TOKEN: &str = "c0ffee-planted-0123456789abcdef";
 
     #[test]
-    fn known_value_is_gone_wherever_it_stands() {
+    fn known_value_is_redacted_anywhere() {
         let redactor = Redactor::new([format!("{TOKEN}\n")]);
         for text in [TOKEN.to_owned(), format!("x{TOKEN}y"), format!("{{\"message\":\"got {TOKEN}\"}}")] {
             let clean = redactor.text(&text);
@@ -224,7 +225,7 @@ mod tests {
     }
 
     #[test]
-    fn value_that_nobody_told_of_is_known_by_its_looks() {
+    fn unknown_secret_is_recognized_by_pattern() {
         let redactor = Redactor::new([]);
         for form in [
             "authorization: Bearer X",
@@ -293,12 +294,12 @@ mod tests {
             let text = form.replace('X', TOKEN);
             let clean = redactor.text(&text);
             assert!(!clean.contains(TOKEN) && clean.contains(REDACTED), "{text} becomes {clean}");
-            assert_eq!(redactor.text(&clean), clean, "what was taken out once");
+            assert_eq!(redactor.text(&clean), clean, "redaction is idempotent");
         }
     }
 
     #[test]
-    fn what_stands_beside_a_secret_stays() {
+    fn text_around_secret_is_kept() {
         let redactor = Redactor::new([]);
         for (text, clean) in [
             (r#"{"token":"X","level":"INFO"}"#, r#"{"token":"[redacted]","level":"INFO"}"#),
@@ -313,7 +314,7 @@ mod tests {
     }
 
     #[test]
-    fn known_value_in_base64_is_gone_wherever_it_stands_in_what_was_encoded() {
+    fn known_value_is_redacted_in_base64() {
         let redactor = Redactor::new([TOKEN.to_owned()]);
         for (before, after) in [("", ""), ("a", "\n"), ("ab", "z"), ("user:", ""), ("", "\n")] {
             let encoded =
@@ -324,7 +325,7 @@ mod tests {
     }
 
     #[test]
-    fn text_without_secrets_is_left_as_it_is() {
+    fn text_without_secrets_is_unchanged() {
         let redactor = Redactor::new([String::new(), "short".to_owned()]);
         for text in [
             "--admin-token-file=/etc/lockstep/admin/token",
@@ -345,7 +346,7 @@ mod tests {
     }
 
     #[test]
-    fn object_loses_values_of_variables_copies_and_data_and_keeps_names() {
+    fn object_loses_secret_values_but_keeps_names() {
         let pod = json!({
             "kind": "Pod",
             "metadata": {

@@ -1,8 +1,8 @@
-//! The processes of a service: started, watched, started again, stopped. None outlives this one: the kernel kills them when
-//! this process is gone, and each looks after it itself as well.
+//! Supervises the replica processes: starts them, restarts them when they exit, and stops them.
 //!
-//! One that does not start is no reason to end as long as the others may serve; what is to be done about it says module
-//! [`trouble`](super::trouble).
+//! No replica outlives `lockstep dev`. The kernel kills a replica when its parent exits, and each replica also watches
+//! its parent. A replica that fails to start is not fatal while the others have a quorum; [`faults`](super::faults)
+//! decides whether it must be replaced.
 
 use std::future::{Future, poll_fn};
 use std::path::{Path, PathBuf};
@@ -19,49 +19,50 @@ use rustix::process::{Pid, Signal, kill_process};
 use tokio::process::Child;
 use tokio::time::{sleep_until, timeout};
 
-use super::folder::Folder;
+use super::console::{closed, print_event};
+use super::directory::ServiceDir;
+use super::faults::Fault;
 use super::ports::Ports;
-use super::process::{Interrupt, Signals, last_words_in, spawn};
-use super::say::{closed, say_now};
-use super::trouble::Trouble;
+use super::process::{Interrupt, Signals, exit_reason, spawn};
 use crate::CliError;
 
-/// A replica on this machine answers this fast, or is gone.
-pub(super) const ANSWER: Duration = Duration::from_millis(500);
-/// How long replicas may take to stop.
-const STOP: Duration = Duration::from_secs(5);
-/// Pauses before a replica that does not stay up is started again: the first, and the longest.
-const PAUSE_MIN: Duration = Duration::from_millis(200);
-const PAUSE_MAX: Duration = Duration::from_secs(5);
-/// One that was up for this long stayed up.
-const STAYED: Duration = Duration::from_secs(10);
-/// Bytes of one file of the log: small, since a laptop has no volume of its own for each replica.
+/// The timeout for admin calls. A live replica on this machine responds well within it.
+pub(super) const ADMIN_TIMEOUT: Duration = Duration::from_millis(500);
+/// The time that replicas get to shut down before they are killed.
+const STOP_TIMEOUT: Duration = Duration::from_secs(5);
+/// The first and the longest delay before restarting a replica that keeps exiting.
+const BACKOFF_MIN: Duration = Duration::from_millis(200);
+const BACKOFF_MAX: Duration = Duration::from_secs(5);
+/// The uptime after which a replica's restart backoff is reset.
+const STABLE_UPTIME: Duration = Duration::from_secs(10);
+/// The size of a log segment. It is small because all replicas share one disk.
 const SEGMENT_BYTES: u64 = 16 << 20;
 
-/// Why the service does not run any more.
+/// The reason why the service stopped.
 #[derive(Debug)]
-pub enum Ended {
-    /// By Ctrl-C or a signal.
+pub enum StopReason {
+    /// Ctrl-C was pressed, or another signal arrived.
     Interrupted(Interrupt),
-    /// Nobody reads what it says.
+    /// Standard output was closed.
     OutputClosed,
-    /// Something is wrong.
+    /// An error occurred.
     Failed(CliError),
 }
 
-impl From<CliError> for Ended {
+impl From<CliError> for StopReason {
     fn from(error: CliError) -> Self {
-        Ended::Failed(error)
+        StopReason::Failed(error)
     }
 }
 
-/// All replicas of the service.
+/// The replica processes of one service.
 pub struct Fleet {
     pub(super) replicas: Vec<Replica>,
     pub(super) ports: Ports,
-    pub(super) folder: PathBuf,
+    pub(super) directory: PathBuf,
     pub(super) token: PathBuf,
-    /// Until it serves for the first time: ends are part of the reasons why it does not, and not told one by one.
+    /// Set until the service first has a ready leader. During startup, exits are collected for the startup error
+    /// instead of being printed one by one.
     pub(super) starting: bool,
     signals: Signals,
 }
@@ -72,59 +73,59 @@ pub(super) struct Replica {
     pub(super) data: PathBuf,
     pub(super) log: PathBuf,
     pub(super) process: Process,
-    /// Starts in a row after which it did not stay up.
+    /// The number of consecutive starts that ended in an early exit.
     failures: u32,
     killed: Killed,
-    /// Why it does not run, as `does not start: …`, until it is ready.
-    pub(super) trouble: Option<String>,
-    /// What was told of its last end.
-    end_told: Option<String>,
-    /// When it answered last.
-    pub(super) heard: Instant,
-    /// What was told of how it is.
-    pub(super) told: Told,
-    /// What it said last of its state or its log that is not as it should be.
-    pub(super) doubt: Option<String>,
-    /// The slot that it has, or that the one before it in this folder had; none until that is known.
+    /// The reason why the replica is not running, such as `failed to start: …`. Cleared when it becomes ready.
+    pub(super) start_failure: Option<String>,
+    /// The message for the replica's last exit, kept to suppress repeats.
+    last_exit_message: Option<String>,
+    /// The time of the replica's last status response.
+    pub(super) last_response: Instant,
+    /// The health that was last printed.
+    pub(super) reported: ReportedHealth,
+    /// The last printed warning about divergence or log recovery.
+    pub(super) warning: Option<String>,
+    /// The slot of this replica, or of its predecessor in the same directory, once known.
     pub(super) slot: Option<Slot>,
-    /// What was advised.
-    pub(super) advised: Option<(Trouble, Option<Slot>)>,
+    /// The fault for which replacement advice was last printed, and the slot to remove.
+    pub(super) advised: Option<(Fault, Option<Slot>)>,
 }
 
-/// What was told of how a replica is, so that each is told once, and its end too.
+/// The health of a replica as last printed, so that each problem and each recovery is printed once.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Told {
-    /// Nothing, or that it is ready.
-    Well,
-    /// It ended, is no part of the service, or its state or log is in doubt.
-    Wrong,
-    /// Its process runs and answers nothing.
-    Hangs,
+pub(super) enum ReportedHealth {
+    /// No problem was printed, or the replica has since become ready.
+    Healthy,
+    /// The replica exited, must be replaced, may have diverged, or is recovering its log.
+    Unhealthy,
+    /// The process is running but does not respond.
+    Hung,
 }
 
-/// Whether a replica was killed on purpose.
+/// The state of a deliberate kill.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Killed {
     No,
-    /// And stays down until it is let up.
+    /// Killed, and stays down until [`Fleet::restart`] is called.
     Down,
-    /// And is started again without a word.
-    Up,
+    /// Killed, and restarts silently once the exit is observed.
+    Restarting,
 }
 
-/// A replica's process.
+/// The state of a replica's process.
 pub(super) enum Process {
-    Runs { child: Child, since: Instant },
-    Waits { until: Instant },
+    Running { child: Child, since: Instant },
+    Waiting { until: Instant },
     Down,
 }
 
 impl Fleet {
-    /// Starts all replicas. Must be called on the main thread: the kernel kills the replicas when the thread that started
-    /// them is gone.
-    pub fn start(folder: &Folder, service: &ReplicatedService, ports: Ports) -> Result<Self, CliError> {
+    /// Starts all replicas. Must be called on the main thread, because the kernel kills a replica when the thread that
+    /// spawned it exits.
+    pub fn start(directory: &ServiceDir, service: &ReplicatedService, ports: Ports) -> Result<Self, CliError> {
         let failed = |error| CliError::Failed(format!("failed to read the admin token: {error}"));
-        let token = folder.token().map_err(failed)?;
+        let token = directory.token().map_err(failed)?;
         let signals =
             Signals::new().map_err(|error| CliError::Failed(format!("failed to listen for signals: {error}")))?;
         let peers: Vec<String> = (0..ports.replicas).map(|index| ports.peer(index).to_string()).collect();
@@ -132,12 +133,12 @@ impl Fleet {
         let mut replicas = Vec::new();
         for index in 0..ports.replicas {
             let options = vec![
-                format!("--data-dir={}", folder.data(index).display()),
+                format!("--data-dir={}", directory.data(index).display()),
                 format!("--client-listen={}", ports.client(index)),
                 format!("--peer-listen={}", ports.peer(index)),
                 format!("--metrics-listen={}", ports.metrics(index)),
                 format!("--peers={}", peers.join(",")),
-                format!("--admin-token-file={}", folder.token_file().display()),
+                format!("--admin-token-file={}", directory.token_file().display()),
                 format!("--log-level={}", service.spec.log_level.as_deref().unwrap_or("info")),
                 format!("--segment-bytes={SEGMENT_BYTES}"),
                 format!("--retain-bytes={retain}"),
@@ -146,24 +147,24 @@ impl Fleet {
             let admin =
                 AdminClient::connect(&ports.client(index).to_string(), Some(&token)).map_err(CliError::failed)?;
             replicas.push(Replica {
-                admin: admin.with_timeout(ANSWER),
+                admin: admin.with_timeout(ADMIN_TIMEOUT),
                 options,
-                data: folder.data(index),
-                log: folder.log(index),
-                process: Process::Waits { until: Instant::now() },
+                data: directory.data(index),
+                log: directory.log(index),
+                process: Process::Waiting { until: Instant::now() },
                 failures: 0,
                 killed: Killed::No,
-                trouble: None,
-                end_told: None,
-                heard: Instant::now(),
-                told: Told::Well,
-                doubt: None,
-                slot: lockstep_replica::identity_of(&folder.data(index)).and_then(|found| found.slot),
+                start_failure: None,
+                last_exit_message: None,
+                last_response: Instant::now(),
+                reported: ReportedHealth::Healthy,
+                warning: None,
+                slot: lockstep_replica::identity_of(&directory.data(index)).and_then(|found| found.slot),
                 advised: None,
             });
         }
-        let (folder, token) = (folder.path().to_owned(), folder.token_file());
-        let mut fleet = Fleet { replicas, ports, folder, token, starting: true, signals };
+        let (directory, token) = (directory.path().to_owned(), directory.token_file());
+        let mut fleet = Fleet { replicas, ports, directory, token, starting: true, signals };
         fleet.start_due()?;
         Ok(fleet)
     }
@@ -180,66 +181,66 @@ impl Fleet {
         &self.replicas[index].log
     }
 
-    /// What people call a replica: its slot, as all other commands do, and its folder if that is called otherwise. A replica that
-    /// took the place of another one has the next slot that is free, and the old folder.
+    /// Returns a replica's display name: its slot, plus its directory if the names differ. They differ after a
+    /// replacement, because the new replica gets the next free slot but reuses the old directory.
     pub fn name(&self, index: usize) -> String {
-        let folder = index + 1;
+        let directory = index + 1;
         match self.replicas[index].slot {
-            Some(slot) if usize::try_from(slot.get()) != Ok(folder) => format!("{slot} (folder r{folder})"),
-            Some(_) | None => format!("r{folder}"),
+            Some(slot) if usize::try_from(slot.get()) != Ok(directory) => format!("{slot} (directory r{directory})"),
+            Some(_) | None => format!("r{directory}"),
         }
     }
 
-    /// As `kill -9`. It stays down until it is let up.
-    pub fn kill(&mut self, index: usize) -> Result<(), Ended> {
-        if matches!(self.replicas[index].process, Process::Runs { .. }) {
+    /// Sends SIGKILL to a replica and keeps it down until [`Self::restart`] is called.
+    pub fn kill(&mut self, index: usize) -> Result<(), StopReason> {
+        if matches!(self.replicas[index].process, Process::Running { .. }) {
             self.replicas[index].killed = Killed::Down;
         }
-        self.end(index)
+        self.send_sigkill(index)
     }
 
-    /// As `kill -9`. It is started again.
-    pub(super) fn end(&mut self, index: usize) -> Result<(), Ended> {
+    /// Sends SIGKILL to a replica. Unless it is marked as killed, it restarts as after any other exit.
+    pub(super) fn send_sigkill(&mut self, index: usize) -> Result<(), StopReason> {
         let name = self.name(index);
-        if let Process::Runs { child, .. } = &mut self.replicas[index].process {
+        if let Process::Running { child, .. } = &mut self.replicas[index].process {
             child.start_kill().map_err(|error| CliError::Failed(format!("failed to kill {name}: {error}")))?;
         }
         Ok(())
     }
 
-    /// Starts a replica that was killed.
-    pub fn let_up(&mut self, index: usize) -> Result<(), Ended> {
+    /// Restarts a replica that [`Self::kill`] stopped.
+    pub fn restart(&mut self, index: usize) -> Result<(), StopReason> {
         let replica = &mut self.replicas[index];
         match replica.process {
             Process::Down => {
                 replica.killed = Killed::No;
                 replica.process =
-                    Process::Runs { child: spawn(&replica.options, &replica.log)?, since: Instant::now() };
+                    Process::Running { child: spawn(&replica.options, &replica.log)?, since: Instant::now() };
             }
-            // Its end was not noticed yet.
-            Process::Runs { .. } if replica.killed == Killed::Down => replica.killed = Killed::Up,
-            Process::Runs { .. } | Process::Waits { .. } => {}
+            // The exit has not been observed yet.
+            Process::Running { .. } if replica.killed == Killed::Down => replica.killed = Killed::Restarting,
+            Process::Running { .. } | Process::Waiting { .. } => {}
         }
         Ok(())
     }
 
-    /// Watches the processes until `work` is done.
-    pub async fn during<T>(&mut self, work: impl Future<Output = T>) -> Result<T, Ended> {
+    /// Supervises the processes until `work` completes, a signal arrives or standard output is closed.
+    pub async fn supervise_until<T>(&mut self, work: impl Future<Output = T>) -> Result<T, StopReason> {
         let mut work = pin!(work);
         loop {
             let next_start = self.next_start();
-            let ended = {
+            let exited = {
                 let Fleet { replicas, signals, .. } = self;
                 tokio::select! {
                     done = &mut work => return Ok(done),
-                    interrupt = signals.next() => return Err(Ended::Interrupted(interrupt)),
-                    () = closed() => return Err(Ended::OutputClosed),
-                    ended = exit(replicas) => Some(ended),
+                    interrupt = signals.next() => return Err(StopReason::Interrupted(interrupt)),
+                    () = closed() => return Err(StopReason::OutputClosed),
+                    exited = next_exit(replicas) => Some(exited),
                     () = sleep_until(next_start.unwrap_or_else(Instant::now).into()), if next_start.is_some() => None,
                 }
             };
-            match ended {
-                Some((index, status)) => self.ended(index, status)?,
+            match exited {
+                Some((index, status)) => self.handle_exit(index, status)?,
                 None => self.start_due()?,
             }
         }
@@ -247,106 +248,110 @@ impl Fleet {
 
     fn next_start(&self) -> Option<Instant> {
         let due = |replica: &Replica| match replica.process {
-            Process::Waits { until } => Some(until),
-            Process::Runs { .. } | Process::Down => None,
+            Process::Waiting { until } => Some(until),
+            Process::Running { .. } | Process::Down => None,
         };
         self.replicas.iter().filter_map(due).min()
     }
 
-    fn ended(&mut self, index: usize, status: io::Result<ExitStatus>) -> Result<(), Ended> {
+    fn handle_exit(&mut self, index: usize, status: io::Result<ExitStatus>) -> Result<(), StopReason> {
         let name = self.name(index);
-        let status = status.map_err(|error| CliError::Failed(format!("failed to watch {name}: {error}")))?;
+        let status = status.map_err(|error| CliError::Failed(format!("failed to wait for {name}: {error}")))?;
         let replica = &mut self.replicas[index];
         match std::mem::replace(&mut replica.killed, Killed::No) {
             Killed::Down => {
                 replica.process = Process::Down;
                 return Ok(());
             }
-            Killed::Up => replica.failures = 0,
+            Killed::Restarting => replica.failures = 0,
             Killed::No => {
-                let stayed = matches!(&replica.process, Process::Runs { since, .. } if since.elapsed() >= STAYED);
-                replica.failures = if stayed { 0 } else { replica.failures + 1 };
-                let said = last_words_in(&replica.log);
+                let was_stable =
+                    matches!(&replica.process, Process::Running { since, .. } if since.elapsed() >= STABLE_UPTIME);
+                replica.failures = if was_stable { 0 } else { replica.failures + 1 };
+                let reason = exit_reason(&replica.log);
                 let failed = status.code().is_some_and(|code| code != 0);
-                // One that has just retired starts again, to say so.
-                let retired = || lockstep_replica::identity_of(&replica.data).is_some_and(|who| who.retired.is_some());
+                // A replica that has just retired exits, then restarts in order to report its retirement.
+                let retired =
+                    || lockstep_replica::identity_of(&replica.data).is_some_and(|identity| identity.retired.is_some());
                 if (self.starting || failed && replica.failures > 1) && !retired() {
-                    replica.trouble = Some(format!("does not start: {said}"));
+                    replica.start_failure = Some(format!("failed to start: {reason}"));
                 }
-                let last = if failed { format!(": {said}") } else { String::new() };
-                let end = format!("{name} ended ({status}){last}; starting it again");
-                let again = failed && replica.failures > 1 && replica.end_told.as_ref() == Some(&end);
-                if !self.starting && !again {
-                    say_now!("{end}");
-                    replica.told = Told::Wrong;
+                let last = if failed { format!(": {reason}") } else { String::new() };
+                let message = format!("{name} exited ({status}){last}; restarting it");
+                let repeated = failed && replica.failures > 1 && replica.last_exit_message.as_ref() == Some(&message);
+                if !self.starting && !repeated {
+                    print_event!("{message}");
+                    replica.reported = ReportedHealth::Unhealthy;
                 }
-                replica.end_told = Some(end);
+                replica.last_exit_message = Some(message);
             }
         }
-        let pause = match replica.failures {
+        let backoff = match replica.failures {
             0 => Duration::ZERO,
-            failures => (PAUSE_MIN * 2_u32.saturating_pow(failures - 1)).min(PAUSE_MAX),
+            failures => (BACKOFF_MIN * 2_u32.saturating_pow(failures - 1)).min(BACKOFF_MAX),
         };
-        replica.process = Process::Waits { until: Instant::now() + pause };
-        self.start_due().map_err(Ended::from)
+        replica.process = Process::Waiting { until: Instant::now() + backoff };
+        self.start_due().map_err(StopReason::from)
     }
 
     fn start_due(&mut self) -> Result<(), CliError> {
         for index in 0..self.replicas.len() {
-            if !matches!(self.replicas[index].process, Process::Waits { until } if until <= Instant::now()) {
+            if !matches!(self.replicas[index].process, Process::Waiting { until } if until <= Instant::now()) {
                 continue;
             }
-            let copied = self.copied(index);
+            let original = self.original_of(index);
             let replica = &mut self.replicas[index];
-            replica.process = match copied {
-                // Both would say to be the same replica, and neither would be listened to any more.
+            replica.process = match original {
+                // Two processes with one identity would make the others reject both.
                 Some(other) => {
-                    let why = format!("is not started: it holds a copy of the data in folder r{}", other + 1);
-                    (replica.trouble, replica.slot) = (Some(why), None);
-                    Process::Waits { until: Instant::now() + PAUSE_MAX }
+                    let why = format!("was not started: its data is a copy of directory r{}", other + 1);
+                    (replica.start_failure, replica.slot) = (Some(why), None);
+                    Process::Waiting { until: Instant::now() + BACKOFF_MAX }
                 }
-                None => Process::Runs { child: spawn(&replica.options, &replica.log)?, since: Instant::now() },
+                None => Process::Running { child: spawn(&replica.options, &replica.log)?, since: Instant::now() },
             };
         }
         Ok(())
     }
 
-    /// The replica whose data this one's folder holds, if it is another's.
-    fn copied(&self, index: usize) -> Option<usize> {
+    /// If this replica's directory is a copy of another replica's, returns the index of the original.
+    fn original_of(&self, index: usize) -> Option<usize> {
         let own = lockstep_replica::identity_of(&self.replicas[index].data)?;
         let holds = |other: &usize| {
             let found = lockstep_replica::identity_of(&self.replicas[*other].data);
             found.is_some_and(|found| found.replica == own.replica)
         };
-        // One of them was born there; or else, since replicas are replaced, the folder that was made first has the original.
+        // The original is the directory in which the identity was bootstrapped. For a replica that joined later, it is
+        // the directory that was created first.
         let age = |index: usize| {
-            let born_elsewhere = own.genesis.as_ref().is_none_or(|it| it.voters.get(index) != Some(&own.replica));
-            let made = fs::metadata(&self.replicas[index].data).and_then(|folder| folder.created()).ok();
-            (born_elsewhere, made, index)
+            let bootstrapped_elsewhere =
+                own.genesis.as_ref().is_none_or(|it| it.voters.get(index) != Some(&own.replica));
+            let created = fs::metadata(&self.replicas[index].data).and_then(|directory| directory.created()).ok();
+            (bootstrapped_elsewhere, created, index)
         };
         (0..self.replicas.len()).filter(|other| *other != index && age(*other) < age(index)).find(holds)
     }
 
-    /// Tells all replicas to stop, and kills those that take too long.
+    /// Sends SIGTERM to all replicas, and kills those that do not exit within [`STOP_TIMEOUT`].
     pub async fn stop(mut self) {
         for replica in &self.replicas {
-            if let Process::Runs { child, .. } = &replica.process
+            if let Process::Running { child, .. } = &replica.process
                 && let Some(pid) = child.id().and_then(|id| Pid::from_raw(i32::try_from(id).ok()?))
             {
-                // One that ended just now is as good as stopped.
+                // An error means that the process has already exited.
                 let _ = kill_process(pid, Signal::TERM);
             }
         }
         let all = async {
             for replica in &mut self.replicas {
-                if let Process::Runs { child, .. } = &mut replica.process {
+                if let Process::Running { child, .. } = &mut replica.process {
                     let _ = child.wait().await;
                 }
             }
         };
-        if timeout(STOP, all).await.is_err() {
+        if timeout(STOP_TIMEOUT, all).await.is_err() {
             for replica in &mut self.replicas {
-                if let Process::Runs { child, .. } = &mut replica.process {
+                if let Process::Running { child, .. } = &mut replica.process {
                     let _ = child.kill().await;
                 }
             }
@@ -354,11 +359,11 @@ impl Fleet {
     }
 }
 
-/// The next process that ends.
-async fn exit(replicas: &mut [Replica]) -> (usize, io::Result<ExitStatus>) {
+/// Waits until any replica process exits.
+async fn next_exit(replicas: &mut [Replica]) -> (usize, io::Result<ExitStatus>) {
     poll_fn(|cx| {
         for (index, replica) in replicas.iter_mut().enumerate() {
-            if let Process::Runs { child, .. } = &mut replica.process
+            if let Process::Running { child, .. } = &mut replica.process
                 && let Poll::Ready(status) = pin!(child.wait()).poll(cx)
             {
                 return Poll::Ready((index, status));

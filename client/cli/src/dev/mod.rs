@@ -1,29 +1,30 @@
-//! `lockstep dev`: the service of a custom resource as processes on this machine, without a cluster.
+//! `lockstep dev`: runs a `ReplicatedService` as local processes, without Kubernetes.
 //!
-//! The same resource, replica and protocol as in Kubernetes: replicas are processes of this very binary (`lockstep replica`),
-//! and this command does what the operator does: one genesis, a restart for whoever ended, an orderly stop.
+//! The resource, the replica and the protocol are the same as on a cluster. Each replica is a child process of this
+//! binary (`lockstep replica`). This command takes the operator's role: it bootstraps the service, restarts replicas
+//! that exit, and shuts them down cleanly.
 //!
-//! | module | what it does |
+//! | Module | Purpose |
 //! |---|---|
-//! | [`folder`] | what outlives a run: the resource, the genesis, the admin token, each replica's data |
-//! | [`running`] | how other commands find all that |
-//! | [`fleet`] | the processes: start, watch, start again, stop |
-//! | [`service`] | what the replicas say: waited for and told |
-//! | [`process`] | how one is started, and what ends `dev` |
-//! | [`ports`] | where they listen |
-//! | [`trouble`] | who is no part of the service, and why |
-//! | [`say`] | lines on standard output |
-//! | [`demo`] | `--demo`: writes, kills leaders, proves that nothing was lost or done twice |
+//! | [`directory`] | the files that persist between runs |
+//! | [`running`] | lets other commands find a running service |
+//! | [`fleet`] | starts, restarts and stops the replica processes |
+//! | [`monitor`] | polls the replicas and prints what changes |
+//! | [`faults`] | decides which replicas must be replaced |
+//! | [`process`] | spawns a replica and handles signals |
+//! | [`ports`] | assigns the ports |
+//! | [`console`] | prints to standard output |
+//! | [`demo`] | the `--demo` failover check |
 
+mod console;
 mod demo;
+mod directory;
+mod faults;
 mod fleet;
-mod folder;
+mod monitor;
 mod ports;
 mod process;
 mod running;
-mod say;
-mod service;
-mod trouble;
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -35,106 +36,112 @@ use lockstep_client::ReplicaStatus;
 use lockstep_types::{FaultModel, Genesis, ServiceId};
 
 use crate::CliError;
-use crate::kubectl::tools::quoted;
-use crate::replacement::absolute;
-use fleet::{Ended, Fleet};
-use folder::Folder;
+use crate::shell::{absolute, quoted};
+use console::print_line;
+use directory::ServiceDir;
+use fleet::{Fleet, StopReason};
 use ports::Ports;
-use say::say;
 
-pub use running::{Kept, Running, SERVICES, service_of};
+pub use running::{LocalReplica, RunningService, SERVICES_DIR, service_of};
 
-/// How long replicas may take to start, and to find a leader.
-const PATIENCE: Duration = Duration::from_secs(30);
+/// The timeout for the replicas to start, and again for them to elect a leader.
+const STARTUP_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The service that runs when no file is given.
+const DEFAULT_SERVICE: &str = include_str!("../../../../examples/kv.yaml");
 
 /// Arguments of `dev`.
 #[derive(Debug, Args)]
 pub struct DevArgs {
-    /// File with the ReplicatedService, as for kubectl apply.
+    /// YAML file with a ReplicatedService, as for `kubectl apply`. Defaults to a key-value service named kv with three
+    /// replicas.
     #[arg(value_name = "FILE")]
-    file: PathBuf,
-    /// Where the data is kept. Without it: .lockstep/ and the service's name.
+    file: Option<PathBuf>,
+    /// Directory for the service's data. Defaults to .lockstep/NAME.
     #[arg(long, value_name = "DIR")]
     data_dir: Option<PathBuf>,
-    /// The first replica's port; its peers' port and its metrics follow, and each further replica has them ten higher.
+    /// Client port of the first replica. Its peer and metrics ports are the next two. Each further replica adds 10.
     #[arg(long, default_value_t = 7400, value_name = "PORT")]
     port_base: u16,
-    /// Write without pause, kill the leader again and again, check that nothing was lost or done twice, then stop. It writes
-    /// over the keys demo/0 to demo/63, and leaves them there.
+    /// Write continuously while killing the leader repeatedly, verify that no write was lost or duplicated, then exit.
+    /// Overwrites the keys demo/0 to demo/63 and leaves them in place.
     #[arg(long)]
     demo: bool,
-    /// How many leaders --demo kills.
+    /// Number of times that --demo kills the leader.
     #[arg(long, default_value_t = 5, value_name = "COUNT", requires = "demo")]
     kills: u32,
 }
 
-/// Runs the service until it is interrupted, or through the demo.
+/// Runs the service until it is interrupted or the demo finishes.
 ///
 /// # Errors
-/// It cannot be started, or the demo found that something is wrong.
+/// Fails if the service cannot start or the demo fails.
 pub async fn run(args: DevArgs) -> Result<(), CliError> {
-    let service = read(&args)?;
+    let service = read_service(args.file.as_deref())?;
     let name = service.metadata.name.clone().unwrap_or_default();
     let replicas = usize::try_from(service.spec.replicas).unwrap_or_default();
-    let ports = Ports::of(args.port_base, replicas).map_err(CliError::Usage)?;
-    let dir = args.data_dir.clone().unwrap_or_else(|| Path::new(SERVICES).join(&name));
-    let folder = Folder::open(dir, &service).map_err(CliError::Failed)?;
-    let found = folder.genesis().map_err(CliError::Failed)?;
+    let ports = Ports::new(args.port_base, replicas).map_err(CliError::Usage)?;
+    let dir = args.data_dir.clone().unwrap_or_else(|| Path::new(SERVICES_DIR).join(&name));
+    let directory = ServiceDir::open(dir, &service).map_err(CliError::Failed)?;
+    let saved = directory.genesis().map_err(CliError::Failed)?;
     ports.check_free().map_err(CliError::Failed)?;
-    folder.keep_port(args.port_base).map_err(CliError::Failed)?;
+    directory.save_port(args.port_base).map_err(CliError::Failed)?;
 
-    let again = if found.is_some() { ", from an earlier run" } else { "" };
+    let origin = if saved.is_some() { ", from an earlier run" } else { "" };
     let noun = if replicas == 1 { "replica" } else { "replicas" };
-    say!("service {name}: {replicas} {noun}, data in {}{again}", folder.path().display());
+    print_line!("service {name}: {replicas} {noun}, data in {}{origin}", directory.path().display());
     let started = Instant::now();
-    let mut fleet = Fleet::start(&folder, &service, ports)?;
-    let done = serve(&args, &service, &folder, found, &mut fleet, started).await;
+    let mut fleet = Fleet::start(&directory, &service, ports)?;
+    let result = serve(&args, &service, &directory, saved, &mut fleet, started).await;
     fleet.stop().await;
-    match done {
+    match result {
         Ok(()) => Ok(()),
-        Err(Ended::Interrupted(interrupt)) if args.demo => {
-            Err(CliError::Interrupted { code: interrupt.code(), words: "interrupted: nothing is verified".to_owned() })
-        }
-        Err(Ended::Interrupted(_)) => {
-            say!("stopped; the data stays in {}", folder.path().display());
+        Err(StopReason::Interrupted(interrupt)) if args.demo => Err(CliError::Interrupted {
+            code: interrupt.code(),
+            message: "interrupted before the writes were verified".to_owned(),
+        }),
+        Err(StopReason::Interrupted(_)) => {
+            print_line!("stopped; the data remains in {}", directory.path().display());
             Ok(())
         }
-        Err(Ended::OutputClosed) => Err(CliError::OutputClosed),
-        Err(Ended::Failed(error)) => Err(error),
+        Err(StopReason::OutputClosed) => Err(CliError::OutputClosed),
+        Err(StopReason::Failed(error)) => Err(error),
     }
 }
 
+/// Bootstraps the replicas if necessary, waits for a leader, then runs the demo or monitors the service.
 async fn serve(
     args: &DevArgs,
     service: &ReplicatedService,
-    folder: &Folder,
-    found: Option<Genesis>,
+    directory: &ServiceDir,
+    saved: Option<Genesis>,
     fleet: &mut Fleet,
     started: Instant,
-) -> Result<(), Ended> {
-    let answers = fleet.first_answers().await?;
-    let genesis = match found {
+) -> Result<(), StopReason> {
+    let statuses = fleet.wait_for_startup().await?;
+    let genesis = match saved {
         Some(genesis) => genesis,
         None => {
-            let genesis = match answers.iter().flatten().find_map(|status| status.genesis.clone()) {
+            let genesis = match statuses.iter().flatten().find_map(|status| status.genesis.clone()) {
                 Some(known) => known,
-                None => birth(service, &fleet.need_all(answers.clone())?)?,
+                None => new_genesis(service, &fleet.require_all(statuses.clone())?)?,
             };
-            // Written down before the first replica sees it: a run that is killed in between goes on with the same.
-            folder.keep_genesis(&genesis).map_err(CliError::Failed)?;
+            // Save the genesis before any replica receives it, so that a run killed here resumes with the same one.
+            directory.save_genesis(&genesis).map_err(CliError::Failed)?;
             genesis
         }
     };
     let mut refused = Vec::new();
-    for (index, status) in answers.iter().enumerate().filter_map(|(index, answer)| Some((index, answer.as_ref()?))) {
+    for (index, status) in statuses.iter().enumerate().filter_map(|(index, response)| Some((index, response.as_ref()?)))
+    {
         if status.genesis.as_ref() != Some(&genesis) && genesis.voters.contains(&status.replica) {
-            refused.extend(fleet.give(index, &genesis).await?.err());
+            refused.extend(fleet.send_genesis(index, &genesis).await?.err());
         }
     }
     if refused.len() > genesis.fault_model.tolerated(genesis.voters.len()) {
         return Err(CliError::Failed(refused.join("; ")).into());
     }
-    let leader = fleet.leader(&genesis, PATIENCE).await?;
+    let leader = fleet.leader(&genesis, STARTUP_TIMEOUT).await?;
     print_ready(args, fleet, leader, started.elapsed());
     if args.demo {
         return demo::run(fleet, args.kills).await;
@@ -142,15 +149,19 @@ async fn serve(
     fleet.watch().await
 }
 
-fn read(args: &DevArgs) -> Result<ReplicatedService, CliError> {
-    let file = args.file.display();
-    let yaml = std::fs::read_to_string(&args.file).map_err(|error| {
-        CliError::Usage(format!("failed to read {file}: {error}; examples/kv.yaml is one to start with"))
+/// Parses the resource in `file`, or [`DEFAULT_SERVICE`] if there is no file.
+fn read_service(file: Option<&Path>) -> Result<ReplicatedService, CliError> {
+    let Some(path) = file else {
+        return Ok(lockstep_api::parse(DEFAULT_SERVICE).expect("the default service is valid"));
+    };
+    let file = path.display();
+    let yaml = std::fs::read_to_string(path).map_err(|error| {
+        CliError::Usage(format!("failed to read {file}: {error}; omit the file to run the default service"))
     })?;
-    lockstep_api::parse(&yaml).map_err(|refusals| CliError::Usage(format!("{file}: {}", refusals.join("; "))))
+    lockstep_api::parse(&yaml).map_err(|errors| CliError::Usage(format!("{file}: {}", errors.join("; "))))
 }
 
-fn birth(service: &ReplicatedService, statuses: &[ReplicaStatus]) -> Result<Genesis, CliError> {
+fn new_genesis(service: &ReplicatedService, statuses: &[ReplicaStatus]) -> Result<Genesis, CliError> {
     let fault_model = match service.spec.fault_model {
         lockstep_api::FaultModel::Crash => FaultModel::Crash,
     };
@@ -169,40 +180,37 @@ fn print_ready(args: &DevArgs, fleet: &Fleet, leader: usize, took: Duration) {
     let names: Vec<String> = (0..fleet.len()).map(|index| fleet.name(index)).collect();
     let width = names.iter().map(String::len).max().unwrap_or_default();
     for (index, name) in names.iter().enumerate() {
-        let leads = if index == leader { "  leads" } else { "" };
-        say!(
-            "  {name:width$}  clients {}  metrics http://{}/metrics  log {}{leads}",
+        let role = if index == leader { "  leader" } else { "" };
+        print_line!(
+            "  {name:width$}  clients {}  metrics http://{}/metrics  log {}{role}",
             fleet.ports().client(index),
             fleet.ports().metrics(index),
             fleet.log(index).display()
         );
     }
-    say!("ready after {:.1} s", took.as_secs_f64());
+    print_line!("ready after {:.1} s", took.as_secs_f64());
     if args.demo {
         return;
     }
     let endpoints: Vec<String> = (0..fleet.len()).map(|index| fleet.ports().client(index).to_string()).collect();
-    say!("\nIn another terminal:");
-    say!("  export LOCKSTEP_ENDPOINTS={}", endpoints.join(","));
+    print_line!("\nIn another terminal:");
+    print_line!("  export LOCKSTEP_ENDPOINTS={}", endpoints.join(","));
     if args.data_dir.is_some() {
-        // Other commands look for it below the usual folder only.
-        say!("  export LOCKSTEP_ADMIN_TOKEN_FILE={}", quoted(absolute(&fleet.token).display()));
+        // Other commands find the token automatically only in the default directory.
+        print_line!("  export LOCKSTEP_ADMIN_TOKEN_FILE={}", quoted(absolute(&fleet.token).display()));
     }
-    say!("  lockstep kv put colour blue");
-    say!("  lockstep kv get colour");
-    say!("  lockstep status");
-    say!(
-        "`cargo install --locked --path client/cli` makes the command; `cargo run --release -p lockstep --` does as well."
-    );
-    say!("Kill a replica and see it come back. Ctrl-C stops all; the data stays.\n");
+    print_line!("  lockstep kv put colour blue");
+    print_line!("  lockstep kv get colour");
+    print_line!("  lockstep status");
+    print_line!("Replicas restart if you kill them. Ctrl-C stops the service and keeps its data.\n");
 }
 
-/// Hexadecimal digits of `bytes`.
+/// Encodes `bytes` as lowercase hexadecimal.
 fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-/// Bytes of hexadecimal digits.
+/// Decodes hexadecimal text, ignoring surrounding whitespace.
 fn unhex(text: &str) -> Option<Bytes> {
     let digits = text.trim().as_bytes();
     if !digits.len().is_multiple_of(2) {
@@ -217,7 +225,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn hex_of_bytes_reads_back() {
+    fn hex_round_trips() {
         let bytes = [0, 1, 0x7f, 0x80, 0xff];
         assert_eq!(hex(&bytes), "00017f80ff");
         assert_eq!(unhex("00017f80ff\n"), Some(Bytes::copy_from_slice(&bytes)));

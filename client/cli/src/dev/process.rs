@@ -1,4 +1,4 @@
-//! One replica's process: how it is started, what it said last; and what ends this one.
+//! Spawning of replica processes, and the signals that stop `lockstep dev`.
 
 use std::fs;
 use std::io;
@@ -9,21 +9,21 @@ use tokio::process::{Child, Command};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use crate::CliError;
-use crate::last_words::last_words;
+use crate::replica_messages::last_log_error;
 
-/// What was sent to end this process.
+/// A signal that stops this process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Interrupt {
-    /// By its keys on a terminal.
+    /// SIGINT.
     CtrlC,
-    /// As by `kill`.
+    /// SIGTERM.
     Terminate,
-    /// The terminal is gone.
+    /// SIGHUP, sent when the terminal closes.
     HangUp,
 }
 
 impl Interrupt {
-    /// The exit code of a command that did not do its work because of it, as a shell has it.
+    /// Returns the conventional exit code: 128 plus the signal number.
     pub fn code(self) -> u8 {
         match self {
             Interrupt::HangUp => 129,
@@ -33,7 +33,7 @@ impl Interrupt {
     }
 }
 
-/// Listens for what is sent to end this process.
+/// A listener for every [`Interrupt`].
 pub struct Signals {
     interrupt: Signal,
     terminate: Signal,
@@ -58,10 +58,10 @@ impl Signals {
     }
 }
 
-/// Starts a replica with these options. What it says goes to the end of `log`.
+/// Starts a replica with `options`, appending its standard error to `log`.
 pub fn spawn(options: &[String], log: &Path) -> Result<Child, CliError> {
     let failed = |what: String| move |error: io::Error| CliError::Failed(format!("failed to {what}: {error}"));
-    // What runs now, also after the file was built anew.
+    // /proc/self/exe refers to the running binary even after a rebuild has replaced the file.
     let program = if cfg!(target_os = "linux") {
         PathBuf::from("/proc/self/exe")
     } else {
@@ -72,18 +72,18 @@ pub fn spawn(options: &[String], log: &Path) -> Result<Child, CliError> {
     let mut command = Command::new(program);
     command.arg0("lockstep").arg("replica").args(options);
     for (name, _) in std::env::vars_os() {
-        // Options of this command must not become options of replicas.
+        // The replica must not pick up this command's environment variables as its own options.
         if name.to_string_lossy().starts_with("LOCKSTEP_") {
             command.env_remove(name);
         }
     }
-    // A group of their own, so that Ctrl-C comes here and replicas are stopped in order.
+    // A separate process group keeps Ctrl-C from reaching the replica, so that this process controls the shutdown.
     command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(file).process_group(0).kill_on_drop(true);
     command.spawn().map_err(failed("start a replica".to_owned()))
 }
 
-/// Why a replica ended, by its log.
-pub fn last_words_in(log: &Path) -> String {
+/// Returns the reason why a replica exited, according to its log.
+pub fn exit_reason(log: &Path) -> String {
     let text = fs::read_to_string(log).unwrap_or_default();
-    last_words(&text).unwrap_or("it said nothing").to_owned()
+    last_log_error(&text).unwrap_or("its log is empty").to_owned()
 }

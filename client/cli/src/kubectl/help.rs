@@ -1,21 +1,21 @@
-//! The commands of `lockstep` as `kubectl lockstep` offers them: what it sees to itself is no option, what runs on this machine is
-//! not shown, and examples say what is to be typed here.
+//! Adapts the `lockstep` command tree to the kubectl plugin. It hides the local-only commands, rejects the options that
+//! the plugin sets itself, and rewrites the examples.
 
 use clap::builder::Resettable;
 use clap::{Arg, Command};
 use regex::Regex;
 
-/// Commands that are about this machine.
+/// The commands that only make sense without a cluster.
 const LOCAL: [&str; 3] = ["completion", "dev", "replica"];
-/// Options that are seen to here, and by what.
-const OWN: [(&str, &str); 4] = [
-    ("endpoints", "kubectl lockstep finds the pods itself: name the service with --service"),
-    ("admin_token_file", "kubectl lockstep takes the admin token from the Secret of the service"),
-    ("admin_token", "kubectl lockstep takes the admin token from the Secret of the service"),
-    ("data_dir", "kubectl lockstep reads the cluster: name the service with --service"),
+/// The options that the plugin sets itself, each with the error for a user who passes it.
+const MANAGED_OPTIONS: [(&str, &str); 4] = [
+    ("endpoints", "kubectl lockstep finds the pods itself; select the service with --service"),
+    ("admin_token_file", "kubectl lockstep reads the admin token from the service's Secret"),
+    ("admin_token", "kubectl lockstep reads the admin token from the service's Secret"),
+    ("data_dir", "kubectl lockstep reads from the cluster; select the service with --service"),
 ];
 
-/// The command line with all that.
+/// Adapts all subcommands of `command`.
 pub fn adapt(command: Command) -> Command {
     command.mut_subcommands(adapt_one)
 }
@@ -25,15 +25,15 @@ fn adapt_one(command: Command) -> Command {
         return command.hide(true);
     }
     let command = match command.get_after_help().map(ToString::to_string) {
-        Some(help) => command.after_help(example(&help)),
+        Some(help) => command.after_help(adapt_examples(&help)),
         None => command,
     };
-    command.mut_args(own).mut_subcommands(adapt_one)
+    command.mut_args(reject_if_managed).mut_subcommands(adapt_one)
 }
 
-/// An option that is none here: whoever gives it is told why.
-fn own(arg: Arg) -> Arg {
-    let Some((_, why)) = OWN.iter().find(|(id, _)| arg.get_id() == id) else { return arg };
+/// Hides an option in [`MANAGED_OPTIONS`] and makes it fail with an explanation. Other options are unchanged.
+fn reject_if_managed(arg: Arg) -> Arg {
+    let Some((_, why)) = MANAGED_OPTIONS.iter().find(|(id, _)| arg.get_id() == id) else { return arg };
     let arg = arg.hide(true).env(Resettable::Reset).default_value(Resettable::Reset);
     let id = arg.get_id().to_string();
     if id == "admin_token_file" || id == "data_dir" {
@@ -43,12 +43,12 @@ fn own(arg: Arg) -> Arg {
     }
 }
 
-/// An example of `lockstep` as it is typed here.
-fn example(help: &str) -> String {
+/// Rewrites the examples in a help text for the plugin.
+fn adapt_examples(help: &str) -> String {
     let options = Regex::new(r"\s+--(?:endpoints|admin-token-file|admin-token|data-dir)[ =]\S+").expect("a pattern");
     let program = Regex::new(r"(^|[^\w/.`-])lockstep (\w)").expect("a pattern");
-    let beside = Regex::new(r",? beside `lockstep dev [^`]*`").expect("a pattern");
-    let text = beside.replace_all(help, "");
+    let dev_hint = Regex::new(r" \(with `lockstep dev` running\)").expect("a pattern");
+    let text = dev_hint.replace_all(help, "");
     let text = options.replace_all(&text, "");
     program.replace_all(&text, "${1}kubectl lockstep $2").into_owned()
 }
@@ -65,7 +65,7 @@ mod tests {
     }
 
     #[test]
-    fn command_line_is_sound_and_takes_the_cluster_anywhere() {
+    fn cluster_options_are_accepted_anywhere() {
         adapt(Kubectl::command()).debug_assert();
         for line in [
             "kubectl-lockstep -n apps -s kv status",
@@ -80,20 +80,20 @@ mod tests {
     }
 
     #[test]
-    fn option_that_is_seen_to_is_refused_with_what_to_do_instead() {
-        for (option, words) in [
-            ("status --endpoints a:1", "name the service with --service"),
-            ("snapshot --admin-token-file x", "from the Secret"),
-            ("snapshot --admin-token x", "from the Secret"),
-            ("bundle --data-dir x", "name the service with --service"),
+    fn managed_option_is_rejected_with_a_hint() {
+        for (option, expected) in [
+            ("status --endpoints a:1", "select the service with --service"),
+            ("snapshot --admin-token-file x", "from the service's Secret"),
+            ("snapshot --admin-token x", "from the service's Secret"),
+            ("bundle --data-dir x", "select the service with --service"),
         ] {
             let error = parse(&format!("kubectl-lockstep {option}")).expect_err(option).to_string();
-            assert!(error.contains(words), "{option}: {error}");
+            assert!(error.contains(expected), "{option}: {error}");
         }
     }
 
     #[test]
-    fn help_shows_neither_what_is_seen_to_nor_what_runs_here() {
+    fn help_hides_managed_options_and_local_commands() {
         let mut command = adapt(Kubectl::command());
         let all = command.render_long_help().to_string();
         assert!(!all.contains("  dev ") && all.contains("  why "), "{all}");
@@ -107,15 +107,16 @@ mod tests {
     }
 
     #[test]
-    fn example_is_what_is_typed_here() {
-        for (there, here) in [
+    fn examples_are_rewritten_for_the_plugin() {
+        for (original, adapted) in [
             ("Example: lockstep status --endpoints 127.0.0.1:7400", "Example: kubectl lockstep status"),
             (
-                "Examples, beside `lockstep dev examples/kv.yaml`:\n  lockstep transfer r2 --admin-token-file .lockstep/kv/admin-token",
+                "Examples (with `lockstep dev` running):\n  lockstep transfer r2 --admin-token-file \
+                 .lockstep/kv/admin-token",
                 "Examples:\n  kubectl lockstep transfer r2",
             ),
         ] {
-            assert_eq!(example(there), here);
+            assert_eq!(adapt_examples(original), adapted);
         }
     }
 }

@@ -1,4 +1,4 @@
-//! `kubectl lockstep list`: the services that there are.
+//! `kubectl lockstep list`: lists the services in a namespace or cluster.
 
 use clap::Args;
 use kube::ResourceExt;
@@ -11,25 +11,25 @@ use crate::table::{Cell, Tone, render};
 /// Arguments of `list`.
 #[derive(Debug, Args)]
 pub struct ListArgs {
-    /// All namespaces.
+    /// List the services in all namespaces.
     #[arg(short = 'A', long)]
     pub all_namespaces: bool,
     #[command(flatten)]
     pub output: OutputOptions,
 }
 
-/// A service in a list.
+/// One service in the list.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Listed {
     namespace: String,
     name: String,
-    /// `True`, `False`, or none before the operator looked at it.
+    /// The status of the Ready condition. `None` until the operator has reconciled the service.
     ready: Option<String>,
     replicas: i32,
     ready_replicas: i32,
     leader: Option<String>,
-    /// Why it is not ready.
+    /// The reason why the service is not ready.
     why: Option<String>,
 }
 
@@ -49,11 +49,11 @@ impl From<&ReplicatedService> for Listed {
     }
 }
 
-/// For people.
+/// Formats the list as a table.
 pub fn table(services: &[Listed], namespace: Option<&str>, colours: bool) -> String {
     if services.is_empty() {
-        let place = namespace.map_or_else(|| "any namespace".to_owned(), |namespace| format!("namespace {namespace}"));
-        return format!("no ReplicatedService in {place}\n");
+        let scope = namespace.map_or_else(|| "any namespace".to_owned(), |namespace| format!("namespace {namespace}"));
+        return format!("no ReplicatedService in {scope}\n");
     }
     let lines: Vec<[Cell; 5]> = services.iter().map(cells).collect();
     render(["NAMESPACE", "NAME", "REPLICAS", "LEADER", "READY"], &lines, colours)
@@ -63,7 +63,7 @@ fn cells(service: &Listed) -> [Cell; 5] {
     let ready = match (&service.ready, &service.why) {
         (Some(ready), _) if ready == "True" => Cell::new("yes", Tone::Good),
         (_, Some(why)) => Cell::new(format!("no: {why}"), Tone::Bad),
-        (_, None) => Cell::new("no: the operator has not looked at it yet", Tone::Bad),
+        (_, None) => Cell::new("no: not reconciled by the operator yet", Tone::Bad),
     };
     [
         service.namespace.as_str().into(),
@@ -79,7 +79,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn services_are_listed_with_why_they_are_not_ready() {
+    fn list_shows_why_services_are_not_ready() {
         let service = |name: &str, ready: Option<&str>, why: Option<&str>| Listed {
             namespace: "apps".to_owned(),
             name: name.to_owned(),
@@ -98,7 +98,7 @@ mod tests {
 NAMESPACE  NAME   REPLICAS  LEADER   READY
 apps       kv     2/3       kv-0     yes
 apps       locks  2/3       locks-0  no: waiting until locks-2 is ready
-apps       new    2/3       -        no: the operator has not looked at it yet
+apps       new    2/3       -        no: not reconciled by the operator yet
 ";
         assert_eq!(table(&services, None, false), expected);
         assert_eq!(table(&[], Some("apps"), false), "no ReplicatedService in namespace apps\n");

@@ -1,22 +1,11 @@
-//! `kubectl lockstep`: the commands of `lockstep` for a service on Kubernetes, named as kubectl names things.
+//! The `kubectl lockstep` plugin: runs the `lockstep` commands against a service on Kubernetes.
 //!
-//! | module | what it does |
-//! |---|---|
-//! | [`access`] | cluster, namespace and service, by the user's kubeconfig and with the user's rights |
-//! | [`forward`] | ways to the pods through the API server |
-//! | [`gather`] | reads what Kubernetes knows of the service, for `why` and `bundle` |
-//! | [`list`] | the services that there are |
-//! | [`tools`] | how commands begin that are printed for pasting |
-//! | [`help`] | the help texts of the commands in the words of kubectl |
-//!
-//! Not here: what the commands do (their own modules).
+//! The plugin finds the service through the user's kubeconfig, reads the admin token from its Secret, and reaches the
+//! replicas through port forwarding (see [`crate::k8s`]). [`help`] adapts the command tree, and [`list`] implements the
+//! one command that only the plugin has.
 
-pub(crate) mod access;
-pub(crate) mod forward;
-pub(crate) mod gather;
 mod help;
 mod list;
-pub(crate) mod tools;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::process::ExitCode;
@@ -28,22 +17,23 @@ use kube::{Api, ResourceExt};
 use lockstep_api::ReplicatedService;
 use lockstep_types::{ReplicaId, ServiceId};
 
+use crate::k8s::access::{self, Access, ClusterOptions};
+use crate::k8s::forward::Forwards;
+use crate::k8s::gather::{self, ClusterState};
 use crate::options::ServiceOptions;
 use crate::output::has_colours;
 use crate::survey::Row;
-use crate::why::{self, Caller, Seen};
+use crate::why::{self, Context};
 use crate::{CliError, Command, bundle, commands};
-use access::{Access, ClusterOptions};
-use forward::Forwards;
 use list::{ListArgs, Listed};
 
-/// Look at the Lockstep services of a cluster, read and write them, find out what is wrong.
+/// Read, write, inspect and diagnose the Lockstep services in a cluster.
 #[derive(Debug, Parser)]
 #[command(name = "kubectl-lockstep", bin_name = "kubectl lockstep", version, propagate_version = true)]
 #[command(
     max_term_width = 100,
     after_help = "\
-It uses your kubeconfig and your rights; docs/kubectl.md lists those that each command needs.\n\n\
+The plugin uses your kubeconfig. docs/cli.md lists the permissions that each command needs.\n\n\
 Examples:\n  kubectl lockstep list -A\n  kubectl lockstep status -s kv\n  kubectl lockstep kv put hello world\n  \
 kubectl lockstep why -n apps -s kv"
 )]
@@ -56,14 +46,14 @@ struct Kubectl {
 
 #[derive(Debug, Subcommand)]
 enum KubectlCommand {
-    /// List the services of the namespace.
+    /// List the services in the namespace.
     #[command(after_help = "Example: kubectl lockstep list -A")]
     List(ListArgs),
     #[command(flatten)]
     Service(Box<Command>),
 }
 
-/// Runs what the command line says.
+/// Parses the command line and runs the command.
 pub fn main() -> ExitCode {
     let matches = help::adapt(<Kubectl as clap::CommandFactory>::command()).get_matches();
     let kubectl = Kubectl::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
@@ -76,18 +66,20 @@ async fn run(Kubectl { cluster, command }: Kubectl) -> Result<(), CliError> {
         KubectlCommand::Service(command) => *command,
     };
     match command {
-        Command::Dev(_) | Command::Completion(_) | Command::Replica(_) => Err(CliError::Usage(
-            "this is for this machine alone: use `lockstep` instead of `kubectl lockstep`".to_owned(),
-        )),
+        Command::Dev(_) | Command::Completion(_) | Command::Replica(_) => {
+            Err(CliError::Usage("this command runs locally; use `lockstep` instead of `kubectl lockstep`".to_owned()))
+        }
         Command::Why(args) => {
-            let found = look(&cluster, args.service).await?;
-            why::tell(args.output.output, &found.diagnosis())
+            let inspection = inspect(&cluster, args.service).await?;
+            why::print(args.output.output, &inspection.diagnosis())
         }
         Command::Bundle(args) => {
-            let found = look(&cluster, args.service).await?;
-            let rows = found.rows.as_deref().map_err(String::as_str);
-            let contents = bundle::of_cluster(&found.access, &found.seen, rows, &found.diagnosis(), args.file).await?;
-            bundle::tell(args.output.output, &contents)
+            let inspection = inspect(&cluster, args.service).await?;
+            let rows = inspection.rows.as_deref().map_err(String::as_str);
+            let contents =
+                bundle::of_cluster(&inspection.access, &inspection.state, rows, &inspection.diagnosis(), args.file)
+                    .await?;
+            bundle::print(args.output.output, &contents)
         }
         command @ (Command::Kv(_)
         | Command::Status(_)
@@ -107,7 +99,7 @@ async fn list(cluster: &ClusterOptions, args: &ListArgs) -> Result<(), CliError>
     args.output.output.print(text.trim_end().as_bytes(), &services)
 }
 
-/// Runs a command of `lockstep` on a service, through forwards.
+/// Runs a `lockstep` command against the selected service through port forwarding.
 async fn forwarded(cluster: &ClusterOptions, mut command: Command) -> Result<(), CliError> {
     let access = cluster.access().await?;
     let service = access.service(cluster.service.as_deref()).await?;
@@ -119,30 +111,30 @@ async fn forwarded(cluster: &ClusterOptions, mut command: Command) -> Result<(),
     let pods = pods(&access, &service).await?;
     if pods.is_empty() {
         return Err(CliError::Failed(format!(
-            "service {name} has no pods; `{} why -n {} -s {name}` says why",
+            "service {name} has no pods; run `{} why -n {} -s {name}` to find out why",
             access.tools.lockstep, access.namespace
         )));
     }
     let forwards = Forwards::open(&access, &name, &pods).await?;
     if let Some(options) = command.service_mut() {
-        forwards.lead(options, &service);
+        forwards.apply_to(options, &service);
     }
-    let done = commands::execute(command).await;
-    if done.is_err() {
+    let result = commands::execute(command).await;
+    if result.is_err() {
         for (pod, reason) in forwards.broken() {
-            eprintln!("kubectl lockstep: no way to pod {pod}: {reason}");
+            eprintln!("kubectl lockstep: port forwarding to pod {pod} failed: {reason}");
         }
     }
-    done
+    result
 }
 
-/// The pods there are, and those that members had, which may come back.
+/// Returns the names of the existing pods, and of the members' pods that are missing and may return.
 async fn pods(access: &Access, service: &ReplicatedService) -> Result<Vec<String>, CliError> {
     let api: Api<Pod> = Api::namespaced(access.client.clone(), &access.namespace);
     let labelled = ListParams::default().labels(&gather::selector(&service.name_any()));
-    let found = api.list(&labelled).await;
-    let found = found.map_err(|error| access::refused("list pods", &access.namespace, &error))?;
-    Ok(known_pods(service, &found.items))
+    let listed = api.list(&labelled).await;
+    let listed = listed.map_err(|error| access::refused("list pods", &access.namespace, &error))?;
+    Ok(known_pods(service, &listed.items))
 }
 
 fn known_pods(service: &ReplicatedService, pods: &[Pod]) -> Vec<String> {
@@ -151,51 +143,51 @@ fn known_pods(service: &ReplicatedService, pods: &[Pod]) -> Vec<String> {
     names.into_iter().collect()
 }
 
-/// All that `why` and `bundle` need.
-struct Found {
+/// The input of `why` and `bundle`.
+struct Inspection {
     access: Access,
-    seen: Seen,
+    state: ClusterState,
     rows: Result<Vec<Row>, String>,
 }
 
-async fn look(cluster: &ClusterOptions, mut options: ServiceOptions) -> Result<Found, CliError> {
+async fn inspect(cluster: &ClusterOptions, mut options: ServiceOptions) -> Result<Inspection, CliError> {
     let access = cluster.access().await?;
     let service = access.service(cluster.service.as_deref()).await?;
-    let seen = gather::gather(&access, service).await?;
-    let name = seen.resource.name_any();
-    let pods = known_pods(&seen.resource, seen.pods.as_deref().unwrap_or_default());
-    let rows = if pods.is_empty() && seen.pods.is_none() {
-        Err("which pods it has is not known".to_owned())
+    let state = gather::gather(&access, service).await?;
+    let name = state.resource.name_any();
+    let pods = known_pods(&state.resource, state.pods.as_deref().unwrap_or_default());
+    let rows = if pods.is_empty() && state.pods.is_none() {
+        Err("the service's pods are unknown".to_owned())
     } else if pods.is_empty() {
         Ok(Vec::new())
     } else {
         let forwards = Forwards::open(&access, &name, &pods).await?;
-        forwards.lead(&mut options, &seen.resource);
-        // The replicas' own word on whose they are is what is looked at.
+        forwards.apply_to(&mut options, &state.resource);
+        // Accept replicas of any service, so that the diagnosis can report a mismatch.
         options.service_id = None;
-        let rows = why::ask(&options).await?;
-        match forwards.refusal().filter(|_| rows.iter().all(|row| row.answer.is_err())) {
+        let rows = why::fetch_statuses(&options).await?;
+        match forwards.refusal().filter(|_| rows.iter().all(|row| row.response.is_err())) {
             Some(reason) => Err(reason),
             None => Ok(forwards.explained(rows)),
         }
     };
-    Ok(Found { access, seen, rows })
+    Ok(Inspection { access, state, rows })
 }
 
-impl Found {
+impl Inspection {
     fn diagnosis(&self) -> why::Diagnosis {
-        let (namespace, name) = (&self.access.namespace, self.seen.resource.name_any());
-        let members = self.seen.resource.status.iter().flat_map(|status| &status.members);
+        let (namespace, name) = (&self.access.namespace, self.state.resource.name_any());
+        let members = self.state.resource.status.iter().flat_map(|status| &status.members);
         let pods: BTreeMap<ReplicaId, String> =
             members.filter_map(|member| Some((ReplicaId::parse(&member.replica_id)?, member.pod.clone()?))).collect();
-        let caller = Caller::of_cluster(&self.access.tools, namespace, &name, pods);
-        why::of_cluster(&self.seen, self.rows.as_deref().map_err(String::as_str), &caller)
+        let context = Context::of_cluster(&self.access.tools, namespace, &name, pods);
+        why::of_cluster(&self.state, self.rows.as_deref().map_err(String::as_str), &context)
     }
 }
 
 impl Forwards {
-    /// Leads a command's calls through these forwards.
-    fn lead(&self, options: &mut ServiceOptions, service: &ReplicatedService) {
+    /// Routes a command's connections through these forwards, and defaults its service ID to the resource's.
+    fn apply_to(&self, options: &mut ServiceOptions, service: &ReplicatedService) {
         options.endpoints.clone_from(&self.endpoints);
         options.routes = self.routes.clone();
         let known = service.status.as_ref().and_then(|status| status.service_id.as_deref());

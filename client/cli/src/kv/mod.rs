@@ -8,15 +8,20 @@ use std::io::Read;
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
-use lockstep_client::{CasOutcome, Client, Expected, Versioned};
+use lockstep_client::{CasOutcome, Client, ClientError, Expected, Versioned};
 use serde_json::{Map, json};
 
-use crate::CliError;
+use crate::error::describe_client_error;
 use crate::options::ServiceOptions;
 use crate::output::{Output, OutputOptions};
+use crate::shell::quoted;
+use crate::{CliError, survey};
 
-/// What is read of a value at most: more than a request takes, so that a longer one is refused and not cut.
+/// The read limit for a value file. It exceeds the request size limit, so an oversized value is rejected, not
+/// truncated.
 const VALUE_BYTES_READ: u64 = 2 << 20;
+/// The length at which a value is truncated in an error message.
+const VALUE_CHARS_SHOWN: usize = 200;
 
 /// Arguments of `kv`.
 #[derive(Debug, Args)]
@@ -31,58 +36,60 @@ pub struct KvArgs {
 
 #[derive(Debug, Subcommand)]
 enum KvCommand {
-    /// Write a key. Prints its new version.
+    /// Write a key and print its new version.
     #[command(after_help = "\
 Examples:
   lockstep kv put colour blue
   lockstep kv put photo --value-file photo.jpg")]
     Put {
-        /// The key.
+        /// The key to write.
         key: String,
         #[command(flatten)]
         value: NewValue,
     },
-    /// Print the value of a key. Exit code 3 if there is no such key.
+    /// Print the value of a key. Exits with 3 if the key does not exist.
     #[command(after_help = "Example:\n  lockstep kv get colour")]
     Get {
-        /// The key.
+        /// The key to read.
         key: String,
     },
-    /// Remove a key. Exit code 3 if there is no such key.
+    /// Delete a key. Exits with 3 if the key does not exist.
     #[command(after_help = "Example:\n  lockstep kv delete colour")]
     Delete {
-        /// The key.
+        /// The key to delete.
         key: String,
     },
-    /// Write a key only if it is as expected. Exit code 3 if it is not.
+    /// Write a key only if it is in the expected state (compare-and-swap). Exits with 3 if it is not.
     #[command(after_help = "\
 Examples:
   lockstep kv cas colour --expect-version 3 red
   lockstep kv cas lock --expect-absent me")]
     Cas {
-        /// The key.
+        /// The key to write.
         key: String,
         #[command(flatten)]
         expect: Expect,
         #[command(flatten)]
         value: NewValue,
     },
-    /// Print keys and values in the order of the keys, a tab between them.
+    /// List keys and values in key order, separated by a tab.
     #[command(after_help = "Example:\n  lockstep kv scan --prefix user/ --limit 10")]
     Scan(scan::ScanArgs),
-    /// Compare, then do one thing or the other; all of it or nothing. Exit code 3 if the conditions do not hold.
+    /// Run an atomic if/then/else transaction. Exits with 3 if a condition is not met.
     #[command(
-        after_help = "Example:\n  lockstep kv txn --if 'lock=missing' --then 'put lock me' --then 'get config' --else 'get lock'"
+        after_help = "Example:\n  lockstep kv txn --if 'lock=missing' --then 'put lock me' --then 'get config' --else \
+                      'get lock'"
     )]
     Txn(txn::TxnArgs),
 }
 
+// A required argument group would be shorter, but clap would then print the value before the key in the usage line.
 #[derive(Debug, Args)]
-#[group(id = "new-value", required = true, multiple = false)]
 struct NewValue {
-    /// Its new value.
+    /// The new value. Required unless --value-file is given.
+    #[arg(required_unless_present = "value_file", conflicts_with = "value_file")]
     value: Option<String>,
-    /// File with the new value, - for standard input: as it is, up to a MiB. A shell takes 128 KiB on a command line.
+    /// Read the value from FILE (`-` for standard input), at most 1 MiB.
     #[arg(long, value_name = "FILE")]
     value_file: Option<PathBuf>,
 }
@@ -91,18 +98,13 @@ impl NewValue {
     fn read(self) -> Result<Vec<u8>, CliError> {
         let Some(file) = self.value_file else { return Ok(self.value.unwrap_or_default().into_bytes()) };
         let failed = |error: std::io::Error| {
-            CliError::Usage(format!(
-                "failed to read the value from {}: {error}; name its file with --value-file",
-                file.display()
-            ))
+            CliError::Usage(format!("failed to read the value from {}: {error}; check --value-file", file.display()))
         };
         let mut bytes = Vec::new();
-        // A little more than a request takes is enough for being refused.
-        let most = VALUE_BYTES_READ;
         if file.as_os_str() == "-" {
-            std::io::stdin().lock().take(most).read_to_end(&mut bytes).map_err(failed)?;
+            std::io::stdin().lock().take(VALUE_BYTES_READ).read_to_end(&mut bytes).map_err(failed)?;
         } else {
-            File::open(&file).and_then(|file| file.take(most).read_to_end(&mut bytes)).map_err(failed)?;
+            File::open(&file).and_then(|file| file.take(VALUE_BYTES_READ).read_to_end(&mut bytes)).map_err(failed)?;
         }
         Ok(bytes)
     }
@@ -111,16 +113,16 @@ impl NewValue {
 #[derive(Debug, Args)]
 #[group(required = true, multiple = false)]
 struct Expect {
-    /// The key has this version.
+    /// Write only if the key has this version.
     #[arg(long, value_name = "VERSION")]
     expect_version: Option<u64>,
-    /// The key has this value.
+    /// Write only if the key has this value.
     #[arg(long, value_name = "VALUE")]
     expect_value: Option<String>,
-    /// The key exists, whatever its value.
+    /// Write only if the key exists.
     #[arg(long)]
     expect_exists: bool,
-    /// There is no such key.
+    /// Write only if the key does not exist.
     #[arg(long)]
     expect_absent: bool,
 }
@@ -136,51 +138,70 @@ impl Expect {
     }
 }
 
-/// Runs one operation.
+/// Runs one key-value command.
 ///
 /// # Errors
-/// The operation failed, the key is missing or not as expected.
+/// Fails if the request fails, the key does not exist, or a condition is not met.
 pub async fn run(args: KvArgs) -> Result<(), CliError> {
     let client = args.service.client()?;
-    args.service.check_service().await?;
-    let done = operate(&client, args.command, args.output.output).await;
-    // The outcome is known; closing only spares the service an idle session.
+    survey::check_service(&args.service).await?;
+    let result = operate(&client, args.command, args.output.output).await;
+    // Closing only frees the session early, so it gets a short timeout.
     client.with_timeout(std::time::Duration::from_secs(1)).close().await;
-    done
+    result
 }
 
 async fn operate(client: &Client, command: KvCommand, output: Output) -> Result<(), CliError> {
     let kv = client.kv();
     match command {
         KvCommand::Put { key, value } => {
-            let version = kv.put(key.clone(), value.read()?).await?;
+            let version = kv.put(key.clone(), value.read()?).await.map_err(write_error(&key))?;
             output.print(version.to_string().as_bytes(), &json!({"key": key, "version": version}))
         }
         KvCommand::Get { key } => match kv.get(key.clone()).await? {
             Some(found) => output.print(&found.value, &describe(&key, &found)),
             None => Err(missing(&key)),
         },
-        KvCommand::Delete { key } => match kv.delete(key.clone()).await? {
+        KvCommand::Delete { key } => match kv.delete(key.clone()).await.map_err(write_error(&key))? {
             true => output.print(b"deleted", &json!({"key": key, "deleted": true})),
             false => Err(missing(&key)),
         },
-        KvCommand::Cas { key, expect, value } => match kv.cas(key.clone(), expect.expected(), value.read()?).await? {
-            CasOutcome::Written { version } => {
-                output.print(version.to_string().as_bytes(), &json!({"key": key, "version": version}))
+        KvCommand::Cas { key, expect, value } => {
+            let outcome = kv.cas(key.clone(), expect.expected(), value.read()?).await.map_err(write_error(&key))?;
+            match outcome {
+                CasOutcome::Written { version } => {
+                    output.print(version.to_string().as_bytes(), &json!({"key": key, "version": version}))
+                }
+                CasOutcome::Mismatch { current } => Err(mismatch(&key, current.as_ref())),
             }
-            CasOutcome::Mismatch { current: None } => {
-                Err(CliError::Unmet(format!("key {key:?} does not exist; nothing was written")))
-            }
-            CasOutcome::Mismatch { current: Some(current) } => {
-                let value = String::from_utf8_lossy(&current.value);
-                let version = current.version;
-                let words = format!("key {key:?} has version {version} and value {value:?}; nothing was written");
-                Err(CliError::Unmet(words))
-            }
-        },
+        }
         KvCommand::Scan(args) => scan::run(&kv, args, output).await,
         KvCommand::Txn(args) => txn::run(&kv, args, output).await,
     }
+}
+
+/// Returns a converter for the errors of a write to `key`. If the outcome is unknown, the message says how to check it.
+fn write_error(key: &str) -> impl FnOnce(ClientError) -> CliError {
+    move |error| {
+        if !matches!(error, ClientError::Unknown { .. } | ClientError::Lost { .. }) {
+            return error.into();
+        }
+        let (cause, key) = (describe_client_error(&error), quoted(key));
+        CliError::Failed(format!("{cause}; check with `lockstep kv get {key}` before you retry"))
+    }
+}
+
+/// Returns the error for a compare-and-swap that found `current` instead of the expected state.
+fn mismatch(key: &str, current: Option<&Versioned>) -> CliError {
+    let Some(Versioned { value, version }) = current else {
+        return CliError::Unmet(format!("key {key:?} does not exist; nothing was written"));
+    };
+    let text = String::from_utf8_lossy(value);
+    let shown = match text.char_indices().nth(VALUE_CHARS_SHOWN) {
+        Some((end, _)) => format!("{:?}... ({} bytes)", &text[..end], value.len()),
+        None => format!("{text:?}"),
+    };
+    CliError::Unmet(format!("key {key:?} has version {version} and value {shown}; nothing was written"))
 }
 
 fn missing(key: &str) -> CliError {
@@ -193,7 +214,8 @@ fn describe(key: &str, found: &Versioned) -> serde_json::Value {
     serde_json::Value::from(Map::from_iter(fields))
 }
 
-/// A field of JSON: the bytes as text, or under `NAMEHex` as digits if they are none.
+/// Returns a JSON field with the bytes as a string. If they are not UTF-8, the field is `{name}Hex` and holds
+/// hexadecimal.
 fn text_or_hex(name: &str, bytes: &[u8]) -> (String, serde_json::Value) {
     match std::str::from_utf8(bytes) {
         Ok(text) => (name.to_owned(), json!(text)),
@@ -201,5 +223,34 @@ fn text_or_hex(name: &str, bytes: &[u8]) -> (String, serde_json::Value) {
             let hex: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
             (format!("{name}Hex"), json!(hex))
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn unknown_outcome_advises_reading_the_key() {
+        let ticket = lockstep_client::Ticket(1);
+        let waited = std::time::Duration::from_secs(3);
+        let unknown = ClientError::Unknown { ticket, request: None, waited, tried: "a:1 (timed out)".to_owned() };
+        assert_eq!(
+            write_error("my key")(unknown).to_string(),
+            "no replica confirmed the request within 3s; tried a:1 (timed out); the write may or may not have been \
+             applied; check with `lockstep kv get 'my key'` before you retry"
+        );
+        assert_eq!(write_error("k")(ClientError::Closed).to_string(), ClientError::Closed.to_string());
+    }
+
+    #[test]
+    fn mismatch_truncates_a_long_value() {
+        let message = |value: String| mismatch("k", Some(&Versioned { value: value.into(), version: 3 })).to_string();
+        assert_eq!(message("blue".to_owned()), "key \"k\" has version 3 and value \"blue\"; nothing was written");
+        let shown = "ä".repeat(VALUE_CHARS_SHOWN);
+        assert_eq!(
+            message("ä".repeat(1000)),
+            format!("key \"k\" has version 3 and value \"{shown}\"... (2000 bytes); nothing was written")
+        );
     }
 }

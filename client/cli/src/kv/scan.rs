@@ -1,4 +1,4 @@
-//! `lockstep kv scan`: keys in their order, page after page.
+//! `lockstep kv scan`: lists a range of keys in order, one page at a time.
 
 use std::io::Write;
 
@@ -14,19 +14,19 @@ use crate::output::Output;
 /// Arguments of `kv scan`.
 #[derive(Debug, Args)]
 pub struct ScanArgs {
-    /// Only keys that begin with this.
+    /// List only keys with this prefix.
     #[arg(long, value_name = "PREFIX", default_value = "")]
     prefix: String,
-    /// The first key, if it exists.
+    /// Start key (inclusive).
     #[arg(long, value_name = "KEY", default_value = "")]
     from: String,
-    /// The first key that is not wanted any more.
+    /// End key (exclusive).
     #[arg(long, value_name = "KEY", default_value = "")]
     to: String,
-    /// So many keys at most. Without it: all.
-    #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u64).range(1..))]
+    /// Maximum number of keys. By default, all keys in the range are listed.
+    #[arg(long, value_name = "COUNT", value_parser = parse_limit)]
     limit: Option<u64>,
-    /// Print no values.
+    /// Print keys without their values.
     #[arg(long)]
     keys_only: bool,
 }
@@ -39,24 +39,31 @@ impl ScanArgs {
     }
 }
 
-/// Prints the keys of the range. Each page is read linearizably, at a moment of its own.
+fn parse_limit(text: &str) -> Result<u64, &'static str> {
+    text.parse()
+        .ok()
+        .filter(|limit| *limit > 0)
+        .ok_or("expected a whole number of at least 1; omit --limit to list all keys")
+}
+
+/// Prints the keys in the range. Each page is a separate linearizable read, so a multi-page scan is not atomic.
 ///
 /// # Errors
-/// The service does not answer, or the output cannot be written.
+/// Fails if a request fails or the output cannot be written.
 pub async fn run(kv: &Kv, args: ScanArgs, output: Output) -> Result<(), CliError> {
     let mut range = args.range();
-    let mut left = args.limit.unwrap_or(u64::MAX);
+    let mut remaining = args.limit.unwrap_or(u64::MAX);
     let mut found = Vec::new();
     let next = loop {
-        range.limit = u32::try_from(left).map_or(SCAN_ENTRIES_MAX, |left| left.min(SCAN_ENTRIES_MAX));
+        range.limit = u32::try_from(remaining).map_or(SCAN_ENTRIES_MAX, |remaining| remaining.min(SCAN_ENTRIES_MAX));
         let page = kv.scan(range.clone()).await?;
-        left -= page.entries.len() as u64;
+        remaining -= page.entries.len() as u64;
         match output {
             Output::Table => std::io::stdout().lock().write_all(&lines(&page, args.keys_only))?,
             Output::Json | Output::Yaml => found.extend(values(&page, args.keys_only)),
         }
         match page.next {
-            Some(start) if left > 0 => range.start = start,
+            Some(start) if remaining > 0 => range.start = start,
             next => break next,
         }
     };
@@ -64,7 +71,7 @@ pub async fn run(kv: &Kv, args: ScanArgs, output: Output) -> Result<(), CliError
         (Output::Table, None) => {}
         (Output::Table, Some(next)) => {
             let next = String::from_utf8_lossy(&next);
-            eprintln!("lockstep: more keys follow; go on with --from {next:?}");
+            eprintln!("lockstep: more keys follow; continue with --from {next:?}");
         }
         (Output::Json | Output::Yaml, next) => {
             let mut all = Map::from_iter([("entries".to_owned(), Value::from(found))]);
@@ -75,7 +82,7 @@ pub async fn run(kv: &Kv, args: ScanArgs, output: Output) -> Result<(), CliError
     Ok(())
 }
 
-/// One line for each key: the key, a tab and the value, as they are.
+/// Formats one line per entry: the raw key, a tab and the raw value.
 fn lines(page: &Page, keys_only: bool) -> Vec<u8> {
     let mut lines = Vec::new();
     for entry in &page.entries {
@@ -115,13 +122,13 @@ mod tests {
     }
 
     #[test]
-    fn scan_as_text_is_a_line_for_each_key() {
+    fn text_output_has_one_line_per_key() {
         assert_eq!(lines(&page(), false), b"a\t1\nb\t\xff\n");
         assert_eq!(lines(&page(), true), b"a\nb\n");
     }
 
     #[test]
-    fn scan_as_json_shows_what_is_no_text_as_hex() {
+    fn json_output_encodes_binary_as_hex() {
         let values: Vec<Value> = values(&page(), false).collect();
         assert_eq!(
             values,
@@ -130,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn scan_arguments_make_one_range() {
+    fn arguments_combine_into_one_range() {
         let args = ScanArgs {
             prefix: "user/".to_owned(),
             from: "user/b".to_owned(),

@@ -1,11 +1,11 @@
-//! `lockstep kv txn`: compares and operations on the command line, and what came of them.
+//! `lockstep kv txn`: parses a transaction from the command line, runs it and prints the results.
 
 use bytes::Bytes;
 use clap::Args;
 use lockstep_client::{Compare, Kv, KvOperation, OperationReply, Transaction, TransactionReply};
 use serde_json::{Map, Value, json};
 
-use super::text_or_hex;
+use super::{text_or_hex, write_error};
 use crate::CliError;
 use crate::output::Output;
 
@@ -13,70 +13,79 @@ use crate::output::Output;
 #[derive(Debug, Args)]
 #[group(required = true, multiple = true)]
 pub struct TxnArgs {
-    /// What must hold: KEY=version:N, KEY=value:TEXT, KEY=exists or KEY=missing. May be given several times; all must hold.
+    /// Condition: KEY=version:N, KEY=value:TEXT, KEY=exists or KEY=missing. May be repeated; all must be met.
     #[arg(long = "if", value_name = "CONDITION", value_parser = condition)]
     compares: Vec<Compare>,
-    /// What to do if it holds: 'put KEY VALUE', 'get KEY' or 'delete KEY', quoted as in a shell. In the order given.
+    /// Operation to run if the conditions are met: 'put KEY VALUE', 'get KEY' or 'delete KEY', with shell quoting. May
+    /// be repeated; operations run in order.
     #[arg(long, value_name = "OPERATION", value_parser = operation)]
     then: Vec<KvOperation>,
-    /// What to do if it does not hold.
+    /// Operation to run if a condition is not met. May be repeated.
     #[arg(long = "else", value_name = "OPERATION", value_parser = operation)]
     otherwise: Vec<KvOperation>,
 }
 
-/// Executes the transaction and prints what each operation did.
+/// Runs the transaction and prints the result of each operation.
 ///
 /// # Errors
-/// The service does not answer, the output cannot be written, or the compares do not hold.
+/// Fails if the request fails, the output cannot be written, or a condition is not met.
 pub async fn run(kv: &Kv, args: TxnArgs, output: Output) -> Result<(), CliError> {
     let TxnArgs { compares, then, otherwise } = args;
-    let done = kv.transaction(Transaction { compares, then: then.clone(), otherwise: otherwise.clone() }).await?;
-    let operations = if done.held { &then } else { &otherwise };
-    // Each line has its end already; the last one gets it when it is printed.
-    let text = lines(operations, &done.replies);
+    let transaction = Transaction { compares, then: then.clone(), otherwise: otherwise.clone() };
+    let result = kv.transaction(transaction).await.map_err(|error| {
+        let written = then.iter().chain(&otherwise).find(|operation| !matches!(operation, KvOperation::Get { .. }));
+        match written {
+            Some(operation) => write_error(&String::from_utf8_lossy(operation.key()))(error),
+            None => error.into(),
+        }
+    })?;
+    let operations = if result.held { &then } else { &otherwise };
+    // `print` adds the final newline.
+    let text = lines(operations, &result.replies);
     match (output, text.strip_suffix(b"\n")) {
         (Output::Table, None) => {}
-        (_, text) => output.print(text.unwrap_or_default(), &value(operations, &done))?,
+        (_, text) => output.print(text.unwrap_or_default(), &value(operations, &result))?,
     }
-    match done.held {
+    match result.held {
         true => Ok(()),
         false if otherwise.is_empty() => {
-            Err(CliError::Unmet("the conditions do not hold; nothing was done".to_owned()))
+            Err(CliError::Unmet("a condition was not met; nothing was changed".to_owned()))
         }
-        false => Err(CliError::Unmet("the conditions do not hold; the operations of --else were done".to_owned())),
+        false => Err(CliError::Unmet("a condition was not met; the --else operations were executed".to_owned())),
     }
 }
 
-/// Reads `KEY=…`. The first `=` after which something is said of the key ends it.
+/// Parses a condition. The key may contain `=`; it ends at the first `=` that is followed by a valid predicate.
 fn condition(text: &str) -> Result<Compare, String> {
-    for (place, _) in text.match_indices('=').filter(|(place, _)| *place > 0) {
-        let (key, said) = (text[..place].to_owned(), &text[place + 1..]);
-        if let Some(version) = said.strip_prefix("version:") {
+    for (index, _) in text.match_indices('=').filter(|(index, _)| *index > 0) {
+        let (key, predicate) = (text[..index].to_owned(), &text[index + 1..]);
+        if let Some(version) = predicate.strip_prefix("version:") {
             let version =
-                version.parse().map_err(|_| format!("{version:?} is no version; versions are whole numbers"))?;
+                version.parse().map_err(|_| format!("{version:?} is not a valid version; expected a whole number"))?;
             return Ok(Compare::version(key, version));
         }
-        if let Some(value) = said.strip_prefix("value:") {
+        if let Some(value) = predicate.strip_prefix("value:") {
             return Ok(Compare::value(key, value.to_owned()));
         }
-        match said {
+        match predicate {
             "exists" => return Ok(Compare::exists(key)),
             "missing" => return Ok(Compare::missing(key)),
             _ => {}
         }
     }
-    Err(format!("{text:?} is no condition; write KEY=version:3, KEY=value:x, KEY=exists or KEY=missing"))
+    Err(format!("{text:?} is not a valid condition; use KEY=version:3, KEY=value:x, KEY=exists or KEY=missing"))
 }
 
 fn operation(text: &str) -> Result<KvOperation, String> {
-    let words = shlex::split(text).ok_or_else(|| format!("the quotes in {text:?} do not match"))?;
+    let words = shlex::split(text).ok_or_else(|| format!("unbalanced quotes in {text:?}"))?;
     let words: Vec<&str> = words.iter().map(String::as_str).collect();
     match words[..] {
         ["put", key, value] => Ok(KvOperation::put(key.to_owned(), value.to_owned())),
         ["get", key] => Ok(KvOperation::get(key.to_owned())),
         ["delete", key] => Ok(KvOperation::delete(key.to_owned())),
         _ => Err(format!(
-            "{text:?} is no operation; write 'put KEY VALUE', 'get KEY' or 'delete KEY', with quotes around what holds spaces"
+            "{text:?} is not a valid operation; use 'put KEY VALUE', 'get KEY' or 'delete KEY', and quote arguments \
+             that contain spaces"
         )),
     }
 }
@@ -89,7 +98,7 @@ fn name(operation: &KvOperation) -> &'static str {
     }
 }
 
-/// One line for each operation: what it was, and what came of it.
+/// Formats one line per operation, with its result.
 fn lines(operations: &[KvOperation], replies: &[OperationReply]) -> Vec<u8> {
     let mut lines = Vec::new();
     for (operation, reply) in operations.iter().zip(replies) {
@@ -110,8 +119,8 @@ fn lines(operations: &[KvOperation], replies: &[OperationReply]) -> Vec<u8> {
     lines
 }
 
-fn value(operations: &[KvOperation], done: &TransactionReply) -> Value {
-    let replies = operations.iter().zip(&done.replies).map(|(operation, reply)| {
+fn value(operations: &[KvOperation], result: &TransactionReply) -> Value {
+    let replies = operations.iter().zip(&result.replies).map(|(operation, reply)| {
         let key: &Bytes = operation.key();
         let mut value = Map::from_iter([("operation".into(), json!(name(operation))), text_or_hex("key", key)]);
         match reply {
@@ -124,7 +133,7 @@ fn value(operations: &[KvOperation], done: &TransactionReply) -> Value {
         }
         Value::from(value)
     });
-    json!({"held": done.held, "replies": replies.collect::<Vec<_>>()})
+    json!({"held": result.held, "replies": replies.collect::<Vec<_>>()})
 }
 
 #[cfg(test)]
@@ -134,7 +143,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn condition_each_kind_is_read() {
+    fn conditions_are_parsed() {
         assert_eq!(condition("k=version:3"), Ok(Compare::version("k", 3)));
         assert_eq!(condition("k=value:a=b c"), Ok(Compare::value("k", "a=b c")));
         assert_eq!(condition("k=value:"), Ok(Compare::value("k", "")));
@@ -143,17 +152,17 @@ mod tests {
     }
 
     #[test]
-    fn condition_malformed_is_refused_in_words() {
+    fn malformed_condition_is_rejected() {
         for text in ["", "k", "k=", "=missing", "k=missin", "k=version"] {
-            let words =
-                format!("{text:?} is no condition; write KEY=version:3, KEY=value:x, KEY=exists or KEY=missing");
-            assert_eq!(condition(text), Err(words));
+            let expected =
+                format!("{text:?} is not a valid condition; use KEY=version:3, KEY=value:x, KEY=exists or KEY=missing");
+            assert_eq!(condition(text), Err(expected));
         }
-        assert_eq!(condition("k=version:x"), Err("\"x\" is no version; versions are whole numbers".to_owned()));
+        assert_eq!(condition("k=version:x"), Err("\"x\" is not a valid version; expected a whole number".to_owned()));
     }
 
     #[test]
-    fn operation_each_kind_is_read() {
+    fn operations_are_parsed() {
         assert_eq!(operation("put k v"), Ok(KvOperation::put("k", "v")));
         assert_eq!(operation(r#"put "my key" 'two words'"#), Ok(KvOperation::put("my key", "two words")));
         assert_eq!(operation("put k ''"), Ok(KvOperation::put("k", "")));
@@ -162,18 +171,18 @@ mod tests {
     }
 
     #[test]
-    fn operation_malformed_is_refused_in_words() {
+    fn malformed_operation_is_rejected() {
         for text in ["", "get", "get a b", "put k", "put k two words", "set k v"] {
             assert!(
-                operation(text).is_err_and(|words| words.contains("is no operation; write 'put KEY VALUE'")),
+                operation(text).is_err_and(|error| error.contains("is not a valid operation; use 'put KEY VALUE'")),
                 "{text}"
             );
         }
-        assert_eq!(operation("get 'k"), Err("the quotes in \"get 'k\" do not match".to_owned()));
+        assert_eq!(operation("get 'k"), Err("unbalanced quotes in \"get 'k\"".to_owned()));
     }
 
     #[test]
-    fn transaction_done_prints_each_operation() {
+    fn result_shows_each_operation() {
         let operations = ["put a 1", "get a", "get b", "delete a", "delete b"].map(|text| operation(text).unwrap());
         let replies = vec![
             OperationReply::Put { version: 4 },

@@ -1,9 +1,10 @@
-//! `lockstep load`: writers without pause, and the proof that each of their writes was executed exactly once.
+//! `lockstep load`: writes continuously, then verifies that each write was executed exactly once.
 //!
-//! Each put raises its key's version by one, so at the end the versions must add up to the writes that were acknowledged and
-//! those that resolving found to be executed. Used as a client pod in tests and by `dev --demo`.
+//! Every put increments its key's version. At the end, each version must therefore have grown by the number of
+//! acknowledged writes, plus the timed-out writes that turned out to be executed. `lockstep dev --demo` and the
+//! end-to-end tests use the same check.
 
-mod tally;
+mod stats;
 
 use std::io::Write;
 use std::sync::Arc;
@@ -21,7 +22,7 @@ use crate::CliError;
 use crate::options::{ServiceOptions, duration};
 use crate::output::OutputOptions;
 
-pub use tally::Tally;
+pub use stats::Stats;
 
 /// Arguments of `load`.
 #[derive(Debug, Args)]
@@ -32,90 +33,90 @@ pub struct LoadArgs {
     options: LoadOptions,
     #[command(flatten)]
     output: OutputOptions,
-    /// What to print on standard error each second.
+    /// Format of the progress line that is printed to standard error every second.
     #[arg(long, value_enum, default_value_t)]
     progress: Progress,
 }
 
-/// What to write.
+/// The parameters of a load run.
 #[derive(Clone, Debug, Args)]
 pub struct LoadOptions {
-    /// Keys to write to.
+    /// Number of keys to write to.
     #[arg(long, default_value_t = 16, value_parser = clap::value_parser!(u32).range(1..=100_000))]
     pub keys: u32,
-    /// What the keys begin with. Two runs at a time must not share it.
+    /// Key prefix. Concurrent runs must use different prefixes.
     #[arg(long, default_value = "load/")]
     pub prefix: String,
-    /// Writers, each with one write in flight.
+    /// Number of writers. Each has one write in flight.
     #[arg(long, default_value_t = 4, value_parser = clap::value_parser!(u32).range(1..=10_000))]
     pub concurrency: u32,
-    /// Bytes of a value.
+    /// Size of each value in bytes.
     #[arg(long, default_value_t = 16, value_parser = clap::value_parser!(u32).range(0..=1_000_000))]
     pub value_bytes: u32,
-    /// Stop after this long. Without --duration and --count: on SIGTERM or SIGINT.
+    /// Stop after this time. Without --duration or --count, the run continues until SIGINT or SIGTERM.
     #[arg(long, value_parser = duration, value_name = "DURATION")]
     pub duration: Option<Duration>,
-    /// Stop after so many writes.
+    /// Stop after this many writes.
     #[arg(long)]
     pub count: Option<u64>,
-    /// Writes per second at most, over all writers. 0: as many as are answered.
+    /// Maximum writes per second across all writers. 0 means unlimited.
     #[arg(long, default_value_t = 0)]
     pub rate: u32,
-    /// How long to wait at the end for unknown outcomes and for the versions.
+    /// How long to wait at the end to resolve unknown outcomes and read the versions.
     #[arg(long, default_value = "30s", value_parser = duration, value_name = "DURATION")]
     pub settle: Duration,
 }
 
-/// How progress is told.
+/// The format of progress lines.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
 pub enum Progress {
-    /// Nothing.
+    /// No progress output.
     None,
-    /// A line for people.
+    /// One line of text.
     #[default]
     Text,
-    /// For programs: a JSON object a line.
+    /// One JSON object per line.
     Json,
 }
 
-/// What a run did.
+/// The result of a load run.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Report {
     /// Writes that were acknowledged.
     pub acknowledged: u64,
-    /// Writes whose outcome was not known when their time was up.
+    /// Writes whose outcome was unknown when they timed out.
     pub unknown: u64,
-    /// Of those, found to be executed.
+    /// Unknown writes that turned out to be executed.
     pub resolved_executed: u64,
-    /// Of those, found to be not executed, for good.
+    /// Unknown writes that were cancelled and can never be executed.
     pub resolved_cancelled: u64,
-    /// Of those, not known for good: the session was evicted, or nobody answered within the settle time.
+    /// Unknown writes that were not resolved, because the session was evicted or `--settle` expired.
     pub unresolved: u64,
     /// Writes that failed and were certainly not executed.
     pub errors: u64,
     /// The last of those errors.
     pub last_error: Option<String>,
-    /// The longest time without an acknowledgement, the end included.
+    /// The longest interval without an acknowledgement, including the one at the end of the run.
     pub longest_gap_ms: u64,
-    /// Half of the acknowledged writes were faster.
+    /// The median latency of acknowledged writes.
     pub p50_ms: f64,
-    /// All but one in a hundred were faster.
+    /// The 99th percentile latency.
     pub p99_ms: f64,
-    /// The slowest.
+    /// The maximum latency.
     pub max_ms: f64,
-    /// How long the run wrote.
+    /// The duration of the write phase.
     pub elapsed_ms: u64,
-    /// What the versions of all keys grew by.
+    /// The total growth of all keys' versions.
     pub versions: u64,
-    /// Each key's version is what the acknowledged and the resolved writes say.
+    /// Set if every key's version matches its acknowledged and resolved writes.
     pub verified: bool,
-    /// What is wrong, if it is not.
+    /// One message for each key whose version does not match.
     pub mismatches: Vec<String>,
 }
 
 impl Report {
-    /// For people.
+    /// Formats the report as text.
     fn text(&self) -> String {
         let verdict = match self.verified {
             true => "verified: each write was executed exactly once".to_owned(),
@@ -130,21 +131,21 @@ impl Report {
         text += &format!("latency p50 {} ms, p99 {} ms, max {:.2} ms\n", self.p50_ms, self.p99_ms, self.max_ms);
         if self.unknown > 0 {
             text += &format!(
-                "{} unknown: {} had been executed, {} had not, {} stay unknown\n",
+                "{} unknown: {} were executed, {} were cancelled, {} remain unknown\n",
                 self.unknown, self.resolved_executed, self.resolved_cancelled, self.unresolved
             );
         }
         if let Some(error) = &self.last_error {
-            text += &format!("{} errors, not executed; the last: {error}\n", self.errors);
+            text += &format!("{} writes failed and were not executed; last error: {error}\n", self.errors);
         }
         text + &verdict
     }
 }
 
-/// Runs the load until it is told to stop, prints the report.
+/// Runs the load and prints the report.
 ///
 /// # Errors
-/// The versions do not add up, or cannot be read.
+/// Fails if the versions do not match or cannot be read.
 pub async fn run(args: LoadArgs) -> Result<(), CliError> {
     let client = args.service.client()?;
     let (stop, stopped) = watch::channel(false);
@@ -156,17 +157,17 @@ pub async fn run(args: LoadArgs) -> Result<(), CliError> {
             _ = interrupt.recv() => {}
         }
         let _ = stop.send(true);
-        // A second signal ends at once, as if there were no handler.
+        // A second signal exits immediately.
         tokio::select! {
             _ = terminate.recv() => {}
             _ = interrupt.recv() => {}
         }
         std::process::exit(130);
     });
-    let tally = Arc::new(Tally::new(args.options.keys));
-    let telling = tokio::spawn(tell(tally.clone(), args.progress));
-    let report = write(&client, &args.options, &tally, stopped).await;
-    telling.abort();
+    let stats = Arc::new(Stats::new(args.options.keys));
+    let reporter = tokio::spawn(print_progress(stats.clone(), args.progress));
+    let report = write(&client, &args.options, &stats, stopped).await;
+    reporter.abort();
     client.with_timeout(Duration::from_secs(1)).close().await;
     let report = report?;
     args.output.output.print(report.text().as_bytes(), &report)?;
@@ -176,30 +177,31 @@ pub async fn run(args: LoadArgs) -> Result<(), CliError> {
     }
 }
 
-/// Writes until `stopped`, the duration or the count; then resolves, reads the versions and compares.
+/// Writes until `stopped` is set or the duration or count is reached. Then resolves unknown outcomes and checks the
+/// versions.
 ///
 /// # Errors
-/// The versions cannot be read, at the start or at the end.
+/// Fails if the versions cannot be read at the start or at the end.
 pub async fn write(
     client: &Client,
     options: &LoadOptions,
-    tally: &Arc<Tally>,
+    stats: &Arc<Stats>,
     mut stopped: watch::Receiver<bool>,
 ) -> Result<Report, CliError> {
     let before = tokio::select! {
         versions = versions(client, options) => versions?,
         _ = stopped.wait_for(|stopped| *stopped) => return Ok(Report { verified: true, ..Report::default() }),
     };
-    tally.start();
+    stats.start();
     let (halt, halted) = watch::channel(false);
     let mut writers = JoinSet::new();
-    let left = Arc::new(AtomicU64::new(options.count.unwrap_or(u64::MAX)));
+    let remaining = Arc::new(AtomicU64::new(options.count.unwrap_or(u64::MAX)));
     for writer in 0..options.concurrency {
         let write = Writer {
             client: client.clone(),
             options: options.clone(),
-            tally: tally.clone(),
-            left: left.clone(),
+            stats: stats.clone(),
+            remaining: remaining.clone(),
             halted: halted.clone(),
             resolving: JoinSet::new(),
         };
@@ -218,17 +220,17 @@ pub async fn write(
         resolvers.push(done.map_err(CliError::failed)?);
     }
     halting.abort();
-    tally.end();
+    stats.end();
 
-    let settled = Instant::now() + options.settle;
+    let deadline = Instant::now() + options.settle;
     for mut resolving in resolvers {
-        let rest = settled.saturating_duration_since(Instant::now());
+        let rest = deadline.saturating_duration_since(Instant::now());
         let all = async { while resolving.join_next().await.is_some() {} };
         let _ = tokio::time::timeout(rest, all).await;
     }
-    let rest = settled.saturating_duration_since(Instant::now()).max(Duration::from_secs(1));
+    let rest = deadline.saturating_duration_since(Instant::now()).max(Duration::from_secs(1));
     let after = versions(&client.with_timeout(rest), options).await?;
-    Ok(tally.report(options, &before, &after))
+    Ok(stats.report(options, &before, &after))
 }
 
 async fn versions(client: &Client, options: &LoadOptions) -> Result<Vec<u64>, CliError> {
@@ -240,7 +242,7 @@ async fn versions(client: &Client, options: &LoadOptions) -> Result<Vec<u64>, Cl
     let mut versions = vec![0; options.keys as usize];
     while let Some(read) = reads.join_next().await {
         let (key, found) = read.map_err(CliError::failed)?;
-        let found = found.map_err(|error| CliError::Failed(format!("cannot read the keys' versions: {error}")))?;
+        let found = found.map_err(|error| CliError::Failed(format!("failed to read the keys' versions: {error}")))?;
         versions[key as usize] = found.map_or(0, |found| found.version);
     }
     Ok(versions)
@@ -253,14 +255,14 @@ fn name(options: &LoadOptions, key: u32) -> String {
 struct Writer {
     client: Client,
     options: LoadOptions,
-    tally: Arc<Tally>,
-    left: Arc<AtomicU64>,
+    stats: Arc<Stats>,
+    remaining: Arc<AtomicU64>,
     halted: watch::Receiver<bool>,
     resolving: JoinSet<()>,
 }
 
 impl Writer {
-    /// Writes until halted. Gives what still waits for an unknown outcome.
+    /// Writes until halted. Returns the tasks that are still resolving unknown outcomes.
     async fn run(mut self, writer: u32) -> JoinSet<()> {
         let kv = self.client.kv();
         let mut key = writer % self.options.keys;
@@ -270,15 +272,15 @@ impl Writer {
         while !*self.halted.borrow() && self.take() {
             let started = Instant::now();
             match kv.put(name(&self.options, key), value.clone()).await {
-                Ok(_) => self.tally.acknowledged(key, started.elapsed()),
+                Ok(_) => self.stats.acknowledged(key, started.elapsed()),
                 Err(ClientError::Unknown { ticket, .. }) => {
-                    self.tally.unknown(key);
-                    self.resolving.spawn(resolve(self.client.clone(), self.tally.clone(), key, ticket));
+                    self.stats.unknown(key);
+                    self.resolving.spawn(resolve(self.client.clone(), self.stats.clone(), key, ticket));
                 }
-                Err(ClientError::Lost { .. }) => self.tally.unknown(key),
+                Err(ClientError::Lost { .. }) => self.stats.unknown(key),
                 Err(error) => {
-                    self.tally.failed(&error);
-                    // Mostly the error took its time; one that comes at once must not turn into a busy loop.
+                    self.stats.failed(&error);
+                    // Pause so that immediate failures do not cause a busy loop.
                     self.pause(Duration::from_millis(100)).await;
                 }
             }
@@ -290,8 +292,9 @@ impl Writer {
         self.resolving
     }
 
+    /// Claims one write from the shared `--count` budget. Returns `false` if none remains.
     fn take(&self) -> bool {
-        self.left.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(1)).is_ok()
+        self.remaining.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |remaining| remaining.checked_sub(1)).is_ok()
     }
 
     async fn pause(&mut self, pause: Duration) {
@@ -302,27 +305,27 @@ impl Writer {
     }
 }
 
-async fn resolve(client: Client, tally: Arc<Tally>, key: u32, ticket: Ticket) {
+async fn resolve(client: Client, stats: Arc<Stats>, key: u32, ticket: Ticket) {
     loop {
         match client.resolve(ticket).await {
-            Ok(Resolution::Executed(_)) => return tally.resolved(key, true),
-            Ok(Resolution::Cancelled) => return tally.resolved(key, false),
+            Ok(Resolution::Executed(_)) => return stats.resolved(key, true),
+            Ok(Resolution::Cancelled) => return stats.resolved(key, false),
             Err(ClientError::Unknown { .. }) => {}
             Err(_) => return,
         }
     }
 }
 
-async fn tell(tally: Arc<Tally>, progress: Progress) {
-    let mut second = tokio::time::interval(Duration::from_secs(1));
+async fn print_progress(stats: Arc<Stats>, progress: Progress) {
+    let mut ticks = tokio::time::interval(Duration::from_secs(1));
     loop {
-        second.tick().await;
+        ticks.tick().await;
         let line = match progress {
             Progress::None => return,
-            Progress::Text => tally.line(),
-            Progress::Json => tally.json(),
+            Progress::Text => stats.line(),
+            Progress::Json => stats.json(),
         };
-        // A reader that went away does not stop the load.
+        // A closed standard error does not stop the load.
         let _ = writeln!(std::io::stderr(), "{line}");
     }
 }

@@ -1,4 +1,5 @@
-//! `lockstep members list`: the members as the leader knows them; without a leader, as the one who knows most does.
+//! `lockstep members list`: shows the members as the leader sees them. Without a leader, it uses the replica with the
+//! highest epoch.
 
 use lockstep_client::{MemberStatus, ReplicaStatus, Role};
 use serde_json::{Value, json};
@@ -10,16 +11,19 @@ use crate::output::{Output, has_colours};
 use crate::survey::{self, Row};
 use crate::table::{Cell, Tone, lag_tone, render};
 
-/// Asks all replicas and prints what the leader says.
+/// Queries the replicas and prints the members.
 ///
 /// # Errors
-/// No replica answers, or none was born.
+/// Fails if no replica is reachable or none knows the membership.
 pub async fn run(service: &ServiceOptions, output: Output) -> Result<(), CliError> {
     let rows = survey::survey_service(service).await?;
-    let born = rows.iter().filter_map(Row::status).filter(|status| status.membership.is_some());
-    let knows = survey::leader(&rows).map(|(_, status)| status).or_else(|| born.max_by_key(|status| status.epoch));
-    let Some(status) = knows else {
-        return Err(CliError::Failed("the replicas have no genesis yet, or read their logs; ask again".to_owned()));
+    let bootstrapped = rows.iter().filter_map(Row::status).filter(|status| status.membership.is_some());
+    let source =
+        survey::leader(&rows).map(|(_, status)| status).or_else(|| bootstrapped.max_by_key(|status| status.epoch));
+    let Some(status) = source else {
+        return Err(CliError::Failed(
+            "no replica knows the membership yet: they are starting or not bootstrapped; try again".to_owned(),
+        ));
     };
     output.print(table(status, &rows, has_colours()).as_bytes(), &value(status, &rows))
 }
@@ -27,7 +31,8 @@ pub async fn run(service: &ServiceOptions, output: Output) -> Result<(), CliErro
 const COLUMNS: usize = 7;
 const HEADER: [&str; COLUMNS] = ["SLOT", "REPLICA", "ADDRESS", "MEMBER", "ACKNOWLEDGED", "LAG", "CONNECTED"];
 
-/// Blocks that the leader has and this member has not acknowledged; none if the one that was asked does not lead.
+/// Returns the number of the leader's blocks that `member` has not acknowledged, or `None` if `status` is not the
+/// leader's.
 fn lag(status: &ReplicaStatus, member: &MemberStatus) -> Option<u64> {
     (status.role == Role::Leader).then(|| status.head.above(member.acknowledged))
 }
@@ -35,25 +40,25 @@ fn lag(status: &ReplicaStatus, member: &MemberStatus) -> Option<u64> {
 fn table(status: &ReplicaStatus, rows: &[Row], colours: bool) -> String {
     let service = status.service.map(|service| service.to_string()).unwrap_or_default();
     let mut text = format!("service {service}");
-    if let Some(now) = survey::membership(rows) {
-        let settled = if now.settled { "settled" } else { "not settled: who left must not go yet" };
-        text += &format!("  epoch {}, {settled}", now.configuration.epoch().get());
+    if let Some(membership) = survey::membership(rows) {
+        let settled = if membership.settled { "settled" } else { "not settled: keep removed replicas running" };
+        text += &format!("  epoch {}, {settled}", membership.configuration.epoch().get());
     }
     text += "\n\n";
     let lines: Vec<[Cell; COLUMNS]> = status.members.iter().map(|member| cells(status, member, rows)).collect();
     text += &render(HEADER, &lines, colours);
     if status.role != Role::Leader {
-        text += "\nno replica leads, so nobody knows who is connected; see `lockstep status`\n";
+        text += "\nthere is no leader, so connection states are unknown; see `lockstep status`\n";
     }
     text.trim_end().to_owned()
 }
 
 fn cells(status: &ReplicaStatus, member: &MemberStatus, rows: &[Row]) -> [Cell; COLUMNS] {
     let dash = || "-".to_owned();
-    let leads = status.role == Role::Leader;
-    let connected = match (leads, member.replica == status.replica, member.connected) {
+    let is_leader = status.role == Role::Leader;
+    let connected = match (is_leader, member.replica == status.replica, member.connected) {
         (false, _, _) => dash().into(),
-        (true, true, _) => "leads".into(),
+        (true, true, _) => "leader".into(),
         (true, false, true) => Cell::new("yes", Tone::Good),
         (true, false, false) => Cell::new("no", Tone::Bad),
     };
@@ -63,33 +68,33 @@ fn cells(status: &ReplicaStatus, member: &MemberStatus, rows: &[Row]) -> [Cell; 
         (&member.replica.to_string()[..8]).into(),
         named(member.slot, member.replica, rows).address.unwrap_or_else(dash).into(),
         if member.votes { "voter" } else { "standby" }.into(),
-        if leads { member.acknowledged.to_string() } else { dash() }.into(),
+        if is_leader { member.acknowledged.to_string() } else { dash() }.into(),
         lag.map_or_else(|| dash().into(), |lag| Cell::new(lag.to_string(), lag_tone(lag))),
         connected,
     ]
 }
 
 fn value(status: &ReplicaStatus, rows: &[Row]) -> Value {
-    let leads = status.role == Role::Leader;
-    let now = survey::membership(rows);
+    let is_leader = status.role == Role::Leader;
+    let membership = survey::membership(rows);
     let member = |member: &MemberStatus| {
         json!({
             "slot": member.slot.get(),
             "replica": member.replica.to_string(),
             "address": named(member.slot, member.replica, rows).address,
             "votes": member.votes,
-            "leads": leads && member.replica == status.replica,
-            "acknowledged": leads.then(|| member.acknowledged.get()),
+            "leads": is_leader && member.replica == status.replica,
+            "acknowledged": is_leader.then(|| member.acknowledged.get()),
             "lag": lag(status, member),
-            "connected": leads.then_some(member.connected),
+            "connected": is_leader.then_some(member.connected),
         })
     };
-    let removed = now.into_iter().flat_map(|now| now.configuration.removed());
+    let removed = membership.into_iter().flat_map(|membership| membership.configuration.removed());
     let removed = removed.map(|(slot, replica)| json!({"slot": slot.get(), "replica": replica.to_string()}));
     json!({
         "service": status.service.map(|service| service.to_string()),
-        "epoch": now.map(|now| now.configuration.epoch().get()),
-        "settled": now.map(|now| now.settled),
+        "epoch": membership.map(|membership| membership.configuration.epoch().get()),
+        "settled": membership.map(|membership| membership.settled),
         "members": status.members.iter().map(member).collect::<Vec<_>>(),
         "removed": removed.collect::<Vec<_>>(),
     })
@@ -112,18 +117,18 @@ mod tests {
             votes,
         };
         let members = vec![member(1, 30, true, true), member(2, 28, false, true), member(4, 9, true, false)];
-        let status = row(1, SnapshotsStatus::default()).answer.expect("it answers");
+        let status = row(1, SnapshotsStatus::default()).response.expect("a reachable replica");
         ReplicaStatus { role: Role::Leader, members, ..status }
     }
 
     #[test]
-    fn members_are_listed_with_what_the_leader_knows_of_each() {
+    fn table_shows_replication_progress() {
         let rows = [row(1, SnapshotsStatus::default()), row(4, SnapshotsStatus::default())];
         let expected = "\
 service 
 
 SLOT  REPLICA   ADDRESS      MEMBER   ACKNOWLEDGED  LAG  CONNECTED
-r1    01010101  host-1:7400  voter    30            0    leads
+r1    01010101  host-1:7400  voter    30            0    leader
 r2    02020202  -            voter    28            2    no
 r4    04040404  host-4:7400  standby  9             21   yes";
         assert_eq!(table(&leader(), &rows, false), expected);
@@ -133,10 +138,13 @@ r4    04040404  host-4:7400  standby  9             21   yes";
     }
 
     #[test]
-    fn members_without_a_leader_are_listed_without_what_only_it_knows() {
+    fn table_without_leader_omits_progress() {
         let status = ReplicaStatus { role: Role::Follower, ..leader() };
         let text = table(&status, &[], false);
         assert!(text.contains("r2    02020202  -        voter    -             -    -"), "{text}");
-        assert!(text.ends_with("no replica leads, so nobody knows who is connected; see `lockstep status`"), "{text}");
+        assert!(
+            text.ends_with("there is no leader, so connection states are unknown; see `lockstep status`"),
+            "{text}"
+        );
     }
 }

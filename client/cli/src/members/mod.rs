@@ -1,9 +1,4 @@
-//! `lockstep members`: who belongs to the service, and how that changes.
-//!
-//! | module | what it does |
-//! |---|---|
-//! | [`list`] | who is in, and how far each one is |
-//! | [`change`] | adds, promotes and removes |
+//! `lockstep members`: lists the members of a service ([`list`]) and changes them ([`change`]).
 
 mod change;
 mod list;
@@ -28,7 +23,7 @@ pub struct MembersArgs {
 }
 
 impl MembersArgs {
-    /// The admin token; none if the members are only shown.
+    /// Returns the admin token options, or `None` for `list`, which needs no token.
     pub(crate) fn token_mut(&mut self) -> Option<&mut TokenOptions> {
         match &mut self.command {
             MembersCommand::List => None,
@@ -40,27 +35,28 @@ impl MembersArgs {
 
 #[derive(Debug, Subcommand)]
 enum MembersCommand {
-    /// Show who belongs to the service, and how far each one is.
+    /// List the members and their replication progress.
     #[command(after_help = "Example:\n  lockstep members list --endpoints 127.0.0.1:7400")]
     List,
-    /// Make the replica at an address a member, and wait until it has caught up.
+    /// Add the replica at an address, and wait until it has caught up.
     ///
-    /// It runs with an empty data directory and the service's admin token, names the others with --peers, and itself with
-    /// --advertise-peer if they do not know its address. It becomes a standby: told everything, counted nowhere. Asking again
-    /// goes on where it stopped.
+    /// Start the replica first, with an empty data directory, the service's admin token and --peers. It also needs
+    /// --advertise-peer if the other replicas do not know its address.
+    ///
+    /// It joins as a standby (non-voting member). If the command is interrupted, run it again to resume.
     #[command(after_help = "\
 Example:
   lockstep members add 127.0.0.1:7410 --voter --admin-token-file .lockstep/kv/admin-token")]
     Add(AddArgs),
-    /// Make a standby that has caught up a voter.
+    /// Promote a standby that has caught up to a voter.
     #[command(after_help = "\
 Example:
   lockstep members promote r4 --admin-token-file .lockstep/kv/admin-token")]
     Promote(ChangeArgs),
-    /// Remove a voter or a standby. Its identity never returns.
+    /// Remove a voter or standby permanently.
     ///
-    /// If it leads, it hands over first. It may be stopped and its data may go once this command is done. One voter less
-    /// may mean that the service survives fewer failures; the command says how many.
+    /// A leader transfers leadership first. When the command completes, you can stop the replica and delete its data.
+    /// The command prints how many failures the remaining voters tolerate.
     #[command(after_help = "\
 Example:
   lockstep members remove r2 --admin-token-file .lockstep/kv/admin-token")]
@@ -69,13 +65,13 @@ Example:
 
 #[derive(Debug, Args)]
 struct AddArgs {
-    /// Where clients reach the new replica, as host:port.
+    /// Client address of the new replica, as host:port.
     #[arg(value_name = "ADDRESS")]
     address: String,
-    /// Make it a voter once it has caught up.
+    /// Promote the replica to a voter once it has caught up.
     #[arg(long)]
     voter: bool,
-    /// How long it may take to catch up, as 30s, 10m or 1h.
+    /// How long to wait for the replica to catch up, such as 30s, 10m or 1h.
     #[arg(long, default_value = "5m", value_parser = duration, value_name = "DURATION")]
     wait: Duration,
     #[command(flatten)]
@@ -84,18 +80,18 @@ struct AddArgs {
 
 #[derive(Debug, Args)]
 struct ChangeArgs {
-    /// Who is meant, as `lockstep members list` shows it: an address, a slot as r2 or 2, or the first digits of an identity,
-    /// four at least.
+    /// The member: its address, its slot (r2 or 2), or at least four leading digits of its ID. See `lockstep members
+    /// list`.
     #[arg(value_name = "REPLICA")]
     replica: String,
     #[command(flatten)]
     token: TokenOptions,
 }
 
-/// Shows the members or changes them.
+/// Runs a `members` subcommand.
 ///
 /// # Errors
-/// No token, nobody leads, no member of that name, or the replicas refuse the change.
+/// Fails if the token is missing, there is no leader, the member is unknown, or the change is rejected.
 pub async fn run(args: MembersArgs) -> Result<(), CliError> {
     let MembersArgs { service, output: OutputOptions { output }, command } = args;
     match command {

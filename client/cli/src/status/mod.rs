@@ -1,10 +1,6 @@
-//! `lockstep status`: what each replica says about itself, and which ones say nothing.
+//! `lockstep status`: shows the status of every replica, including unreachable ones.
 //!
-//! | module | what it does |
-//! |---|---|
-//! | [`table`] | the text for people |
-//! | [`value`] | the value for programs |
-//! | [`watch`] | `--watch`: again and again |
+//! [`table`] formats the text output, [`value`] builds the structured output, and [`watch`] implements `--watch`.
 
 pub(crate) mod table;
 pub(crate) mod value;
@@ -19,7 +15,7 @@ use serde_json::Value;
 use crate::CliError;
 use crate::options::{ServiceOptions, duration};
 use crate::output::{Output, OutputOptions, has_colours};
-use crate::survey::{self, PATIENCE, Row, answered, survey};
+use crate::survey::{self, Row, STATUS_TIMEOUT, check_reachable, survey};
 
 /// Arguments of `status`.
 #[derive(Debug, Args)]
@@ -28,80 +24,81 @@ pub struct StatusArgs {
     pub(crate) service: ServiceOptions,
     #[command(flatten)]
     output: OutputOptions,
-    /// Ask again and again, until Ctrl-C. A terminal shows the newest answers; elsewhere each table follows the one before,
-    /// under the time.
+    /// Refresh until Ctrl-C. On a terminal, the table is redrawn in place; otherwise each table is printed with a
+    /// timestamp.
     #[arg(short, long)]
     watch: bool,
-    /// How long --watch waits between two looks, as 500ms, 2s or 1m.
+    /// Refresh interval of --watch, such as 500ms, 2s or 1m.
     #[arg(long, default_value = "2s", value_parser = duration, value_name = "DURATION", requires = "watch")]
     interval: Duration,
 }
 
-/// Asks every replica, also those that only other replicas know of.
+/// Queries and prints every replica, including those that are only known through other replicas.
 ///
 /// # Errors
-/// No replica answers, one is not of the service that is meant, or none serves.
+/// Fails if no replica is reachable, one belongs to an unexpected service, or the service is unavailable.
 pub async fn run(args: StatusArgs) -> Result<(), CliError> {
     if args.watch {
         return watch::run(&args).await;
     }
-    let rows = look(&args).await?;
-    std::io::stdout().write_all(form(args.output.output, &rows)?.as_bytes())?;
-    judge(&args, &rows)
+    let rows = fetch(&args).await?;
+    std::io::stdout().write_all(render(args.output.output, &rows)?.as_bytes())?;
+    check(&args, &rows)
 }
 
-/// What all replicas say now.
-async fn look(args: &StatusArgs) -> Result<Vec<Row>, CliError> {
-    let mut rows = survey(&args.service, args.service.timeout.min(PATIENCE)).await?;
-    rows.extend(unheard(&rows));
+/// Fetches the status of every member.
+async fn fetch(args: &StatusArgs) -> Result<Vec<Row>, CliError> {
+    let mut rows = survey(&args.service, args.service.timeout.min(STATUS_TIMEOUT)).await?;
+    rows.extend(missing_members(&rows));
     Ok(rows)
 }
 
-/// What is printed of it.
-fn form(output: Output, rows: &[Row]) -> Result<String, CliError> {
+/// Formats the statuses for printing.
+fn render(output: Output, rows: &[Row]) -> Result<String, CliError> {
     let newest = survey::membership(rows);
     let value = Value::Array(rows.iter().map(|row| value::value(row, newest)).collect());
     Ok(output.structured(&value)?.unwrap_or_else(|| table::table(rows, has_colours())))
 }
 
-/// Whether the service that is meant serves, as far as the replicas can tell.
-fn judge(args: &StatusArgs, rows: &[Row]) -> Result<(), CliError> {
-    answered(rows, &args.service.endpoints())?;
-    survey::is_meant(rows, args.service.service_id)?;
-    serves(rows)
+/// Checks that the expected service is available, according to its replicas.
+fn check(args: &StatusArgs, rows: &[Row]) -> Result<(), CliError> {
+    check_reachable(rows, &args.service.endpoints())?;
+    survey::check_service_id(rows, args.service.service_id)?;
+    check_available(rows)
 }
 
-/// Whether a replica is ready, and whoever leads hears a quorum. A leader may be out of reach from here, as behind a
-/// port-forward: that the others hear it is enough.
-fn serves(rows: &[Row]) -> Result<(), CliError> {
+/// Checks that a replica is ready and that the leader is connected to a quorum. The leader itself may be unreachable
+/// from here, for example behind a port forward; a ready follower is then sufficient.
+fn check_available(rows: &[Row]) -> Result<(), CliError> {
     if !rows.iter().filter_map(Row::status).any(|status| status.is_ready()) {
-        survey::need_leader(rows)?;
-        return Err(CliError::failed("no replica is ready; the column READY says why"));
+        survey::require_leader(rows)?;
+        return Err(CliError::failed("no replica is ready; see the READY column"));
     }
     let Some((row, status)) = survey::leader(rows) else { return Ok(()) };
-    let Some(now) = &status.membership else { return Ok(()) };
-    let heard = status.members.iter().filter(|member| member.connected || member.replica == status.replica);
-    let heard = heard.filter(|member| now.configuration.voter(member.slot).is_some()).count();
-    let needed = now.configuration.quorum();
-    if heard >= needed {
+    let Some(membership) = &status.membership else { return Ok(()) };
+    let connected = status.members.iter().filter(|member| member.connected || member.replica == status.replica);
+    let connected = connected.filter(|member| membership.configuration.voter(member.slot).is_some()).count();
+    let needed = membership.configuration.quorum();
+    if connected >= needed {
         return Ok(());
     }
-    let voters = now.configuration.voters().len();
+    let voters = membership.configuration.voters().len();
     let name = row.name();
     Err(CliError::Failed(format!(
-        "{name} leads and hears {heard} of {voters} voters, itself included; {needed} are needed, so bring the others back"
+        "leader {name} is connected to {connected} of {voters} voters, including itself, but a quorum is {needed}; \
+         restore the other voters"
     )))
 }
 
-/// Members of which no address is known, or none that answers: a table without them would hide that they are missing.
-pub(crate) fn unheard(rows: &[Row]) -> Vec<Row> {
+/// Returns a row for each member that `rows` lacks, so that a member without a known address does not go unnoticed.
+pub(crate) fn missing_members(rows: &[Row]) -> Vec<Row> {
     let newest = survey::membership(rows);
     let members = newest.into_iter().flat_map(|newest| newest.configuration.members());
     let missing = members.filter(|(_, replica)| rows.iter().all(|row| row.replica != Some(*replica)));
     let row = |(_, replica)| Row {
         address: "-".to_owned(),
         replica: Some(replica),
-        answer: Err("no address of it is known".to_owned()),
+        response: Err("its address is unknown".to_owned()),
     };
     missing.map(row).collect()
 }
@@ -127,16 +124,15 @@ mod tests {
             row(1, SnapshotsStatus { newest, trouble, ..SnapshotsStatus::default() }),
             row(2, SnapshotsStatus { newest, fetching, ..SnapshotsStatus::default() }),
             row(3, SnapshotsStatus::default()),
-            Row { address: "host-4:7400".to_owned(), replica: None, answer: Err("timed out".to_owned()) },
+            Row { address: "host-4:7400".to_owned(), replica: None, response: Err("timed out".to_owned()) },
         ]
     }
 
     #[test]
-    fn state_that_differs_is_named_below_the_table() {
+    fn divergence_is_shown_below_the_table() {
         let mut rows: Vec<Row> = [1, 2].map(|slot| row(slot, SnapshotsStatus::default())).into();
-        let text =
-            "is fenced: its state differs from that of a quorum at block 57, key \"a\"; the state is being built anew";
-        if let Ok(status) = &mut rows[1].answer {
+        let text = "is fenced: its state differs from that of a quorum at block 57, key \"a\"; rebuilding the state";
+        if let Ok(status) = &mut rows[1].response {
             status.divergence = Some(Divergence {
                 doubt: StateDoubt::Fenced,
                 block: Height::new(57),
@@ -154,35 +150,36 @@ mod tests {
     }
 
     #[test]
-    fn member_that_nobody_hears_is_shown_as_missing() {
+    fn member_without_address_is_shown() {
         let mut rows: Vec<Row> = [1, 2].map(|slot| row(slot, SnapshotsStatus::default())).into();
         let configuration = genesis().configuration();
-        if let Ok(status) = &mut rows[0].answer {
+        if let Ok(status) = &mut rows[0].response {
             status.membership = Some(Membership { configuration, height: Height::new(0), settled: true });
         }
-        rows.extend(unheard(&rows));
+        rows.extend(missing_members(&rows));
         let table = table(&rows, false);
         let last = table.lines().last().expect("a row for each");
         assert!(last.starts_with("-            r3 03030303  -"), "{table}");
-        assert!(last.ends_with("does not answer: no address of it is known"), "{table}");
+        assert!(last.ends_with("unreachable: its address is unknown"), "{table}");
         assert_eq!(value(&rows[2], None)["replica"], "03".repeat(16));
     }
 
     #[test]
-    fn role_of_a_standby_and_of_a_removed_replica_is_what_they_are() {
+    fn role_shows_standby_and_removed() {
         let first = genesis().configuration();
-        let next = |now: Configuration, change: &Change| now.apply(change).expect("a change that can be");
+        let next = |membership: Configuration, change: &Change| membership.apply(change).expect("a valid change");
         let changes =
             [Change::AddStandby { replica: ReplicaId::from_bytes([4; 16]) }, Change::Remove { slot: Slot::new(2) }];
         let configuration = changes.iter().fold(first, next);
         let newest = Membership { configuration, height: Height::new(9), settled: true };
-        let part =
-            |slot| survey::part(row(slot, SnapshotsStatus::default()).status().expect("it answers"), Some(&newest));
-        assert_eq!([1, 2, 3, 4].map(part), ["follower", "removed", "follower", "standby"]);
+        let role = |slot| {
+            survey::role(row(slot, SnapshotsStatus::default()).status().expect("a reachable replica"), Some(&newest))
+        };
+        assert_eq!([1, 2, 3, 4].map(role), ["follower", "removed", "follower", "standby"]);
     }
 
     #[test]
-    fn service_serves_if_its_leader_hears_a_quorum() {
+    fn service_is_available_if_leader_has_quorum() {
         let follower = || row(2, SnapshotsStatus::default());
         let leader = |connected: &[u32]| {
             let configuration = genesis().configuration();
@@ -193,25 +190,25 @@ mod tests {
                 connected: connected.contains(&slot),
                 votes: true,
             };
-            let status = row(1, SnapshotsStatus::default()).answer.expect("it answers");
+            let status = row(1, SnapshotsStatus::default()).response.expect("a reachable replica");
             let status = ReplicaStatus {
                 role: Role::Leader,
                 members: (1..=3).map(member).collect(),
                 membership: Some(Membership { configuration, height: Height::new(0), settled: true }),
                 ..status
             };
-            Row { address: "host-1:7400".to_owned(), replica: Some(status.replica), answer: Ok(status) }
+            Row { address: "host-1:7400".to_owned(), replica: Some(status.replica), response: Ok(status) }
         };
-        serves(&[leader(&[2]), follower()]).expect("two of three");
-        serves(&[follower()]).expect("it hears a leader that is out of reach from here");
+        check_available(&[leader(&[2]), follower()]).expect("two of three");
+        check_available(&[follower()]).expect("a ready follower implies a leader");
         assert_eq!(
-            serves(&[leader(&[])]).expect_err("one of three").to_string(),
-            "r1 leads and hears 1 of 3 voters, itself included; 2 are needed, so bring the others back"
+            check_available(&[leader(&[])]).expect_err("one of three").to_string(),
+            "leader r1 is connected to 1 of 3 voters, including itself, but a quorum is 2; restore the other voters"
         );
         let mut alone = follower();
-        if let Ok(status) = &mut alone.answer {
-            status.not_ready = Some("has heard no leader recently".to_owned());
+        if let Ok(status) = &mut alone.response {
+            status.not_ready = Some("has no leader".to_owned());
         }
-        assert!(serves(&[alone]).expect_err("nobody leads").to_string().starts_with("no replica leads: "));
+        assert!(check_available(&[alone]).expect_err("no leader").to_string().starts_with("there is no leader: "));
     }
 }

@@ -1,8 +1,9 @@
-//! `lockstep status` for people: a line for each replica, and below what is wrong with any.
+//! The text output of `lockstep status`: one row per replica, followed by any storage errors and divergences.
 
 use lockstep_client::{Membership, SnapshotsStatus};
 use lockstep_types::ReplicaId;
 
+use crate::replica_messages::{describe_storage_error, with_subject};
 use crate::survey::{self, Row};
 use crate::table::{Cell, Tone, lag_tone, render};
 
@@ -10,11 +11,12 @@ const COLUMNS: usize = 10;
 const HEADER: [&str; COLUMNS] =
     ["ADDRESS", "REPLICA", "ROLE", "VIEW", "HEAD", "COMMITTED", "APPLIED", "LAG", "SNAPSHOT", "READY"];
 
-/// All that the replicas say, for people.
+/// Formats the statuses as a table.
 pub(crate) fn table(rows: &[Row], colours: bool) -> String {
     let mut text = String::new();
     let newest = survey::membership(rows);
-    if let Some(status) = rows.iter().find_map(|row| row.answer.as_ref().ok().filter(|status| status.service.is_some()))
+    if let Some(status) =
+        rows.iter().find_map(|row| row.response.as_ref().ok().filter(|status| status.service.is_some()))
     {
         let service = status.service.map(|service| service.to_string()).unwrap_or_default();
         text += &format!("service {service}  {}", status.state_machine);
@@ -26,21 +28,20 @@ pub(crate) fn table(rows: &[Row], colours: bool) -> String {
     }
     let lines: Vec<[Cell; COLUMNS]> = rows.iter().map(|row| cells(row, newest)).collect();
     text += &render(HEADER, &lines, colours);
-    let troubles = rows.iter().filter_map(|row| Some((row, row.status()?.snapshots.trouble.as_ref()?)));
-    for (index, (row, trouble)) in troubles.enumerate() {
-        let apart = if index == 0 { "\n" } else { "" };
-        text += &format!("{apart}{} has trouble with its data: {trouble}\n", row.name());
+    let errors = rows.iter().filter_map(|row| Some((row, row.status()?.snapshots.trouble.as_ref()?)));
+    for (index, (row, error)) in errors.enumerate() {
+        let separator = if index == 0 { "\n" } else { "" };
+        text += &format!("{separator}{}: {}\n", row.name(), describe_storage_error(error));
     }
-    let found = rows.iter().filter_map(|row| Some((row, row.status()?.divergence.as_ref()?)));
-    for (index, (row, divergence)) in found.enumerate() {
-        let apart = if index == 0 { "\n" } else { "" };
-        let says = if divergence.text.starts_with("its ") { ":" } else { "" };
-        text += &format!("{apart}{}{says} {}\n", row.name(), divergence.text);
+    let divergences = rows.iter().filter_map(|row| Some((row, row.status()?.divergence.as_ref()?)));
+    for (index, (row, divergence)) in divergences.enumerate() {
+        let separator = if index == 0 { "\n" } else { "" };
+        text += &format!("{separator}{}\n", with_subject(&row.name(), &divergence.text));
     }
     text
 }
 
-/// Height of the newest one, or what is there of one that is being fetched.
+/// Formats the SNAPSHOT column: the progress of a fetch, or else the height of the latest snapshot.
 fn snapshot(snapshots: &SnapshotsStatus) -> String {
     match (snapshots.fetching, snapshots.newest) {
         (Some(fetch), _) => format!("→{} {}/{}", fetch.height, fetch.chunks, fetch.of),
@@ -50,11 +51,11 @@ fn snapshot(snapshots: &SnapshotsStatus) -> String {
 }
 
 fn cells(row: &Row, newest: Option<&Membership>) -> [Cell; COLUMNS] {
-    let status = match &row.answer {
+    let status = match &row.response {
         Ok(status) => status,
         Err(reason) => {
             let dash = || Cell::from("-");
-            let why = Cell::new(format!("does not answer: {reason}"), Tone::Bad);
+            let why = Cell::new(format!("unreachable: {reason}"), Tone::Bad);
             let name = row.replica.map_or_else(dash, |replica| name(replica, newest).into());
             return [row.address.as_str().into(), name, dash(), dash(), dash(), dash(), dash(), dash(), dash(), why];
         }
@@ -68,7 +69,7 @@ fn cells(row: &Row, newest: Option<&Membership>) -> [Cell; COLUMNS] {
     [
         row.address.as_str().into(),
         format!("{slot}{}", &replica[..8]).into(),
-        survey::part(status, newest).into(),
+        survey::role(status, newest).into(),
         status.view.to_string().into(),
         status.head.to_string().into(),
         status.committed.to_string().into(),
@@ -79,7 +80,7 @@ fn cells(row: &Row, newest: Option<&Membership>) -> [Cell; COLUMNS] {
     ]
 }
 
-/// Slot, if it is a member, and the first digits of the identity.
+/// Formats the slot, if the replica is a member, and the short ID.
 fn name(replica: ReplicaId, newest: Option<&Membership>) -> String {
     let slot = newest.and_then(|newest| newest.configuration.slot_of(replica));
     let slot = slot.map(|slot| format!("{slot} ")).unwrap_or_default();
@@ -92,21 +93,21 @@ mod tests {
     use crate::status::tests::rows;
 
     #[test]
-    fn table_shows_the_snapshot_or_what_is_fetched_and_trouble_below() {
+    fn table_shows_snapshots_and_storage_errors() {
         let expected = "\
 ADDRESS      REPLICA      ROLE      VIEW  HEAD  COMMITTED  APPLIED  LAG  SNAPSHOT  READY
 host-1:7400  r1 01010101  follower  2.1   30    20         10       0    7         yes
 host-2:7400  r2 02020202  follower  2.1   30    20         10       0    →25 3/12  yes
 host-3:7400  r3 03030303  follower  2.1   30    20         10       0    -         yes
-host-4:7400  -            -         -     -     -          -        -    -         does not answer: timed out
+host-4:7400  -            -         -     -     -          -        -    -         unreachable: timed out
 
-r1 has trouble with its data: failed to write snapshot-25: no space left
+r1: low on disk space: failed to write snapshot-25: no space left
 ";
         assert_eq!(table(&rows(), false), expected);
     }
 
     #[test]
-    fn columns_are_explained_in_the_help_and_in_the_document() {
+    fn columns_are_documented_in_help_and_docs() {
         let command = <crate::Cli as clap::CommandFactory>::command();
         let help = command.find_subcommand("status").and_then(clap::Command::get_after_help).map(ToString::to_string);
         let help = help.expect("a help");
@@ -118,7 +119,7 @@ r1 has trouble with its data: failed to write snapshot-25: no space left
     }
 
     #[test]
-    fn table_with_colours_says_the_same() {
+    fn colours_do_not_change_the_text() {
         let plain = table(&rows(), false);
         let coloured = table(&rows(), true);
         assert!(coloured.contains("\u{1b}[32myes\u{1b}[0m"), "{coloured:?}");

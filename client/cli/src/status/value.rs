@@ -1,13 +1,13 @@
-//! `lockstep status` for programs: all that a replica says, field by field.
+//! The structured (JSON and YAML) output of `lockstep status`.
 
 use lockstep_client::{Divergence, Membership, SnapshotsStatus, StateDoubt};
 use serde_json::{Value, json};
 
 use crate::survey::{self, Row};
 
-/// What one replica says, or why it says nothing.
+/// Returns one replica's status, or the reason why it is unreachable.
 pub(crate) fn value(row: &Row, newest: Option<&Membership>) -> Value {
-    let status = match &row.answer {
+    let status = match &row.response {
         Ok(status) => status,
         Err(error) => {
             let replica = row.replica.map(|replica| replica.to_string());
@@ -20,7 +20,7 @@ pub(crate) fn value(row: &Row, newest: Option<&Membership>) -> Value {
         "service": status.service.map(|service| service.to_string()),
         "version": status.version,
         "boot": status.boot,
-        "role": survey::part(status, newest),
+        "role": survey::role(status, newest),
         "view": {"round": status.view.round, "leaderSlot": status.view.leader.get()},
         "slot": status.slot.map(|slot| slot.get()),
         "epoch": status.epoch.map(|epoch| epoch.get()),
@@ -79,7 +79,7 @@ mod tests {
     use crate::status::tests::rows;
 
     #[test]
-    fn json_holds_all_that_is_known_of_snapshots() {
+    fn json_includes_snapshot_details() {
         let rows = rows();
         let snapshots = &value(&rows[1], None)["snapshots"];
         assert_eq!(snapshots["height"], 7);

@@ -1,17 +1,17 @@
-//! `lockstep why`: asks the replicas and tells what was found.
+//! The `lockstep why` command: queries the replicas and prints the diagnosis.
 
 use std::path::Path;
 
 use clap::Args;
 
-use super::home::Home;
-use super::{Caller, Diagnosis, of_replicas};
+use super::local::LocalService;
+use super::{Context, Diagnosis, of_replicas};
 use crate::CliError;
-use crate::dev::SERVICES;
+use crate::dev::SERVICES_DIR;
 use crate::options::ServiceOptions;
 use crate::output::{Output, OutputOptions};
-use crate::status::unheard;
-use crate::survey::{self, PATIENCE, Row, survey};
+use crate::status::missing_members;
+use crate::survey::{self, Row, STATUS_TIMEOUT, survey};
 
 /// Arguments of `why`.
 #[derive(Debug, Args)]
@@ -22,32 +22,32 @@ pub struct WhyArgs {
     pub(crate) output: OutputOptions,
 }
 
-/// Asks every replica, and says what is wrong.
+/// Diagnoses the service from its replicas' statuses.
 ///
 /// # Errors
-/// Something is wrong, or only replicas of another service answer than the one that is meant.
+/// Fails if a problem is found, or if all reachable replicas belong to an unexpected service.
 pub async fn run(args: WhyArgs) -> Result<(), CliError> {
-    let rows = ask(&args.service).await?;
-    survey::any_is_meant(&rows, args.service.service_id)?;
-    let caller = Caller { home: Home::of(&rows, Path::new(SERVICES)), ..Caller::local() };
-    tell(args.output.output, &of_replicas(&rows, &caller))
+    let rows = fetch_statuses(&args.service).await?;
+    survey::check_any_service_id(&rows, args.service.service_id)?;
+    let context = Context { local_service: LocalService::of(&rows, Path::new(SERVICES_DIR)), ..Context::local() };
+    print(args.output.output, &of_replicas(&rows, &context))
 }
 
-/// What all replicas say, those among them that nobody hears.
+/// Fetches the status of every member, with a failed row for each member that is unreachable.
 ///
 /// # Errors
-/// An endpoint that is not `host:port`.
-pub async fn ask(service: &ServiceOptions) -> Result<Vec<Row>, CliError> {
-    let mut rows = survey(service, service.timeout.min(PATIENCE)).await?;
-    rows.extend(unheard(&rows));
+/// Fails if an endpoint is not `host:port`.
+pub async fn fetch_statuses(service: &ServiceOptions) -> Result<Vec<Row>, CliError> {
+    let mut rows = survey(service, service.timeout.min(STATUS_TIMEOUT)).await?;
+    rows.extend(missing_members(&rows));
     Ok(rows)
 }
 
 /// Prints a diagnosis.
 ///
 /// # Errors
-/// Something is wrong, which then was said.
-pub fn tell(output: Output, diagnosis: &Diagnosis) -> Result<(), CliError> {
+/// Returns [`CliError::Reported`] if the diagnosis contains a problem.
+pub fn print(output: Output, diagnosis: &Diagnosis) -> Result<(), CliError> {
     output.print(diagnosis.text().trim_end().as_bytes(), diagnosis)?;
-    if diagnosis.fine { Ok(()) } else { Err(CliError::Told) }
+    if diagnosis.fine { Ok(()) } else { Err(CliError::Reported) }
 }

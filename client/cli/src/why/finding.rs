@@ -1,146 +1,147 @@
-//! What a look at a service found: what is so, how bad that is, and what to do next.
+//! Findings and their presentation. A finding states a problem, its severity and the next step.
 //!
-//! Not here: finding it ([`super::replicas`], [`super::cluster`]).
+//! The serialized names of these types are part of the JSON output and must not change.
 
 use serde::Serialize;
 
-/// How bad it is, worst first.
+/// The severity of a finding, ordered from most to least severe.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub enum Severity {
-    /// Requests are not answered.
+    /// The service is unavailable.
     Down,
-    /// Requests are answered, and something is wrong that does not go by itself.
+    /// The service is available, but has a problem that may need intervention.
     Wrong,
-    /// Something is on its way, or good to know. Nothing has to be done.
+    /// Information or an operation in progress. No action is needed.
     Note,
 }
 
-/// What it is, for programs. The order is that of importance among findings of one severity.
+/// The machine-readable cause of a finding. Findings of equal severity are sorted in this order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 pub enum Reason {
-    /// The resource makes no sense as it stands.
+    /// The resource is invalid.
     InvalidSpec,
-    /// No replica answers.
+    /// No replica is reachable.
     NoAnswer,
-    /// Too few voters answer.
+    /// Fewer than a quorum of voters are reachable.
     QuorumLost,
-    /// The service is not born yet.
+    /// The service is not bootstrapped.
     NoGenesis,
-    /// Nobody leads although enough voters answer.
+    /// A quorum is reachable, but there is no leader.
     NoLeader,
-    /// Replicas differ, and no side has a majority.
+    /// The replicas' states differ, and no quorum agrees on one.
     StateInDoubt,
-    /// The operator needs a choice that it may not make.
+    /// The operator needs a decision from the user.
     Refused,
-    /// The operator does not run.
+    /// The operator is not running.
     OperatorAbsent,
-    /// The operator has not answered the newest change of the resource.
+    /// The operator has not reconciled the latest generation of the resource.
     OperatorBehind,
     /// A volume claim lost its volume.
     ClaimLost,
-    /// A volume claim is being deleted under its pod.
+    /// A volume claim is being deleted while its pod still uses it.
     ClaimBeingDeleted,
-    /// No volume was made for a claim.
+    /// No volume has been provisioned for a claim.
     ClaimPending,
     /// A disk is full.
     DiskFull,
     /// An image cannot be pulled.
     ImageNotPulled,
-    /// No node takes a pod.
+    /// A pod cannot be scheduled.
     Unschedulable,
     /// A container cannot be created.
     ContainerNotCreated,
-    /// A replica ends again and again.
+    /// A container is in a crash loop.
     Crashes,
-    /// A pod is on its way out for longer than it may take.
+    /// A pod has been terminating for too long.
     PodStuck,
-    /// A pod is not there.
+    /// A member's pod does not exist.
     PodMissing,
-    /// Fewer failures are survived than once were.
+    /// The service tolerates fewer failures than when it was bootstrapped.
     FewVoters,
-    /// A replica serves another service than the others.
+    /// The replicas belong to different services.
     OtherService,
-    /// A replica forgot what it had promised and is listened to no more.
+    /// A replica retired because its data was rolled back.
     Retired,
-    /// A replica that was removed still runs.
+    /// A removed replica is still running.
     Removed,
-    /// A replica's state differs again after it was built anew.
+    /// A replica's state diverged again after it was rebuilt.
     NotDeterministic,
-    /// A replica's state is in doubt and is being built anew.
+    /// A replica is fenced and is rebuilding its state.
     StateFenced,
-    /// A voter does not answer.
+    /// A member is unreachable.
     ReplicaSilent,
-    /// A replica has executed much less than the leader.
+    /// A replica lags far behind the leader.
     ReplicaBehind,
-    /// A replica answers and is not ready.
+    /// A replica is reachable but not ready.
     ReplicaNotReady,
-    /// A replica that belongs to nothing, beside a service that runs.
+    /// A replica is empty and is not a member of the running service.
     ReplicaUnborn,
-    /// Snapshots are not written or fetched.
+    /// A replica cannot write or fetch snapshots.
     SnapshotTrouble,
-    /// The operator says that something is wrong, in its own words.
+    /// The resource has a Degraded condition that no other finding explains.
     Degraded,
-    /// A standby or a replica takes in what the others have.
+    /// A replica or standby is catching up.
     CatchingUp,
-    /// A change of the members is on its way.
+    /// A membership change is in progress.
     MembersChanging,
-    /// The operator is changing something.
+    /// The operator is applying a change.
     Progressing,
     /// Replicas run different releases.
     ReleasesDiffer,
-    /// Something could not be looked at.
+    /// Some information could not be read.
     Unread,
 }
 
-/// One thing that was found.
+/// One problem or note.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Finding {
-    /// How bad it is.
+    /// The severity.
     pub severity: Severity,
-    /// What it is.
+    /// The cause.
     pub reason: Reason,
-    /// The pod, replica, claim or service that it is about.
+    /// The pod, replica, claim or service concerned.
     pub about: String,
-    /// What is so.
-    pub says: String,
-    /// What to do next, or that there is nothing to do.
+    /// The description.
+    #[serde(rename = "says")]
+    pub message: String,
+    /// The recommended next step.
     pub next: String,
-    /// The command for it, if there is one; several, a line each, for a shell that gets them together.
+    /// The shell commands for the next step, one per line. They can be pasted together.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub command: Option<String>,
 }
 
 impl Finding {
-    /// Without a command.
-    pub fn new(severity: Severity, reason: Reason, about: &str, says: impl Into<String>, next: &str) -> Self {
+    /// Creates a finding without a command.
+    pub fn new(severity: Severity, reason: Reason, about: &str, message: impl Into<String>, next: &str) -> Self {
         let (about, next) = (about.to_owned(), next.to_owned());
-        Finding { severity, reason, about, says: says.into(), next, command: None }
+        Finding { severity, reason, about, message: message.into(), next, command: None }
     }
 
-    /// With this command.
+    /// Attaches the command for the next step.
     #[must_use]
-    pub fn run(mut self, command: impl Into<String>) -> Self {
+    pub fn with_command(mut self, command: impl Into<String>) -> Self {
         self.command = Some(command.into());
         self
     }
 }
 
-/// All that was found, most important first.
+/// All findings for a service, most important first.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Diagnosis {
-    /// The service, as the caller calls it.
+    /// The service's display name.
     pub service: String,
-    /// Nothing is wrong; there may be notes.
+    /// Set if there are no problems. There may still be notes.
     pub fine: bool,
-    /// What was found.
+    /// The findings.
     pub findings: Vec<Finding>,
 }
 
 impl Diagnosis {
-    /// Puts findings in order. What is the same of several is said once.
+    /// Sorts the findings, and merges those that differ only in their subject.
     pub fn new(service: &str, mut findings: Vec<Finding>) -> Self {
         findings.sort_by(|a, b| (a.severity, a.reason, &a.about).cmp(&(b.severity, b.reason, &b.about)));
         findings.dedup_by(|next, before| {
@@ -154,27 +155,27 @@ impl Diagnosis {
         Diagnosis { service: service.to_owned(), fine, findings }
     }
 
-    /// For people: a headline, then each finding with what to do.
+    /// Formats a summary line, followed by each finding and its next step.
     pub fn text(&self) -> String {
-        let (wrong, notes): (Vec<_>, Vec<_>) =
+        let (problems, notes): (Vec<_>, Vec<_>) =
             self.findings.iter().partition(|finding| finding.severity != Severity::Note);
-        let down = wrong.iter().any(|finding| finding.severity == Severity::Down);
+        let down = problems.iter().any(|finding| finding.severity == Severity::Down);
         let service = &self.service;
-        let mut text = match (down, wrong.len()) {
-            (true, _) => format!("{service} does not answer requests\n"),
-            (false, 0) => format!("nothing is wrong with {service}\n"),
-            (false, 1) => format!("{service} answers requests; one thing is wrong\n"),
-            (false, count) => format!("{service} answers requests; {count} things are wrong\n"),
+        let mut text = match (down, problems.len()) {
+            (true, _) => format!("{service} is unavailable\n"),
+            (false, 0) => format!("{service} has no known problems\n"),
+            (false, 1) => format!("{service} is available, but has 1 problem\n"),
+            (false, count) => format!("{service} is available, but has {count} problems\n"),
         };
-        for (number, finding) in (1..).zip(wrong) {
-            text += &format!("\n{number}. {}: {}\n   next: {}\n", finding.about, finding.says, finding.next);
+        for (number, finding) in (1..).zip(problems) {
+            text += &format!("\n{number}. {}: {}\n   next: {}\n", finding.about, finding.message, finding.next);
             for line in finding.command.iter().flat_map(|command| command.lines()) {
                 text += &format!("         {line}\n");
             }
         }
         for (index, finding) in notes.into_iter().enumerate() {
-            let apart = if index == 0 { "\n" } else { "" };
-            text += &format!("{apart}note: {}: {}; {}\n", finding.about, finding.says, finding.next);
+            let separator = if index == 0 { "\n" } else { "" };
+            text += &format!("{separator}note: {}: {}; {}\n", finding.about, finding.message, finding.next);
         }
         text
     }

@@ -1,49 +1,51 @@
-//! `why`: says what is wrong with a service, most important first, and what to do next.
+//! `lockstep why`: lists a service's problems by severity, each with a next step.
 //!
-//! | module | what it does |
+//! The diagnosis is a pure function of the replicas' statuses and, on Kubernetes, of the service's objects. It never
+//! changes anything.
+//!
+//! | Module | Purpose |
 //! |---|---|
-//! | [`finding`] | what a finding is, and how findings are told |
-//! | [`replicas`] | from what replicas say to findings |
-//! | [`replacing`] | who does not answer, who comes in whose place, and what comes next |
-//! | [`home`] | what this machine knows of a service that `lockstep dev` runs |
-//! | [`others`] | whether a replica can be spared, before anybody is told to delete what it stored |
-//! | [`command`] | `lockstep why` |
-//! | [`cluster`], [`pods`] | from what Kubernetes knows to findings |
-//!
-//! Not here: reading all that (`survey`, `kubectl::gather`), and repairing anything.
+//! | [`command`] | the `lockstep why` command |
+//! | [`finding`] | findings and their presentation |
+//! | [`context`] | how replicas and commands are named in the advice |
+//! | [`local`] | the files of a service that `lockstep dev` runs |
+//! | [`replicas`] | findings from the replicas' statuses |
+//! | [`replacing`] | findings about unreachable members and their replacements |
+//! | [`cluster`], [`pods`] | findings from Kubernetes objects |
+//! | [`redundancy`] | the safety check before any advice to delete data |
 
 mod cluster;
 mod command;
+mod context;
 mod finding;
-mod home;
-mod others;
+mod local;
 mod pods;
+mod redundancy;
 mod replacing;
 mod replicas;
 
-pub use cluster::{Seen, when, words};
-pub use command::{WhyArgs, ask, run, tell};
+pub use command::{WhyArgs, fetch_statuses, print, run};
+pub use context::Context;
 pub use finding::Diagnosis;
-pub use replicas::Caller;
-pub(crate) use replicas::lacks_log;
 
+use crate::k8s::gather::ClusterState;
 use crate::survey::Row;
-use others::Others;
+use redundancy::Redundancy;
 
-/// A service that nobody but its replicas knows.
-pub fn of_replicas(rows: &[Row], caller: &Caller) -> Diagnosis {
-    Diagnosis::new(&caller.service, replicas::findings(rows, caller, &Others::of(Some(rows), Some(&[]), caller)))
+/// Diagnoses a service from its replicas' statuses alone.
+pub fn of_replicas(rows: &[Row], context: &Context) -> Diagnosis {
+    Diagnosis::new(&context.service, replicas::findings(rows, context, &Redundancy::of(Some(rows), Some(&[]), context)))
 }
 
-/// A service on Kubernetes; `rows` is what its replicas say, or why they cannot be asked.
-pub fn of_cluster(seen: &Seen, rows: Result<&[Row], &str>, caller: &Caller) -> Diagnosis {
-    let others = Others::of(rows.ok(), seen.claims.as_deref(), caller);
-    let known = cluster::findings(seen, caller, &others);
+/// Diagnoses a service on Kubernetes. `rows` holds the replicas' statuses, or the reason why they could not be queried.
+pub fn of_cluster(state: &ClusterState, rows: Result<&[Row], &str>, context: &Context) -> Diagnosis {
+    let redundancy = Redundancy::of(rows.ok(), state.claims.as_deref(), context);
+    let from_cluster = cluster::findings(state, context, &redundancy);
     let findings = match rows {
-        Ok(rows) => cluster::join(seen, known, replicas::findings(rows, caller, &others), &others),
-        Err(why) => cluster::alone(known, seen, why),
+        Ok(rows) => cluster::join(state, from_cluster, replicas::findings(rows, context, &redundancy), &redundancy),
+        Err(why) => cluster::without_replicas(from_cluster, state, why),
     };
-    Diagnosis::new(&caller.service, findings)
+    Diagnosis::new(&context.service, findings)
 }
 
 #[cfg(test)]

@@ -1,37 +1,37 @@
-//! Pods that do not do what they should, and why. Pure: it asks nobody.
+//! Derives findings from the pods' statuses. All functions are pure.
 
 use k8s_openapi::api::core::v1::{ContainerStatus, Pod};
 use kube::ResourceExt;
 
-use super::cluster::{Seen, words};
+use super::context::Context;
 use super::finding::{Finding, Reason, Severity};
-use super::replicas::{Caller, is_full};
-use crate::kubectl::gather::REPLICA;
+use crate::k8s::gather::{ClusterState, REPLICA, event_summary};
+use crate::replica_messages::is_disk_full;
 
-/// A pod has 30 s to end; from so many seconds on its node does not answer.
-const ENDS_WITHIN_SECONDS: i64 = 60;
+/// The time past a pod's deletion timestamp after which its node counts as unresponsive. The grace period is 30 s.
+const STUCK_AFTER_SECONDS: i64 = 60;
 
-/// What is to be said of the pods.
-pub fn findings(seen: &Seen, caller: &Caller) -> Vec<Finding> {
-    // Of pods that could not be read nothing is known, least of all that they are gone.
-    let Some(pods) = &seen.pods else { return Vec::new() };
-    let mut found: Vec<Finding> = pods.iter().filter_map(|pod| one(seen, caller, pod)).collect();
-    found.extend(missing(seen, caller, pods));
+/// Returns the findings about failing and missing pods.
+pub fn findings(state: &ClusterState, context: &Context) -> Vec<Finding> {
+    // If the pods could not be listed, they must not be reported as missing.
+    let Some(pods) = &state.pods else { return Vec::new() };
+    let mut found: Vec<Finding> = pods.iter().filter_map(|pod| check_pod(state, context, pod)).collect();
+    found.extend(missing(state, context, pods));
     found
 }
 
-fn one(seen: &Seen, caller: &Caller, pod: &Pod) -> Option<Finding> {
-    let kubectl = &caller.kubectl;
-    let (name, namespace) = (pod.name_any(), seen.namespace());
+fn check_pod(state: &ClusterState, context: &Context, pod: &Pod) -> Option<Finding> {
+    let kubectl = &context.kubectl;
+    let (name, namespace) = (pod.name_any(), state.namespace());
     let describe = format!("{kubectl} describe pod {name} -n {namespace}");
-    let wrong = |reason, says: String, next: &str| Finding::new(Severity::Wrong, reason, &name, says, next);
+    let problem = |reason, message: String, next: &str| Finding::new(Severity::Wrong, reason, &name, message, next);
     if let Some(since) = &pod.metadata.deletion_timestamp {
-        let seconds = seen.now.as_second() - since.0.as_second();
+        let seconds = state.now.as_second() - since.0.as_second();
         let node = pod.spec.as_ref().and_then(|spec| spec.node_name.clone()).unwrap_or_default();
-        return (seconds > ENDS_WITHIN_SECONDS).then(|| {
-            let says = format!("the pod should have ended {seconds} s ago; its node {node} does not answer");
-            let next = "bring the node back; if it is gone for good, delete the node or set spec.storage.replaceAfter";
-            wrong(Reason::PodStuck, says, next).run(format!("{kubectl} describe node {node}"))
+        return (seconds > STUCK_AFTER_SECONDS).then(|| {
+            let message = format!("the pod should have terminated {seconds} s ago; its node {node} is not responding");
+            let next = "restore the node; if it is permanently lost, delete the node or set spec.storage.replaceAfter";
+            problem(Reason::PodStuck, message, next).with_command(format!("{kubectl} describe node {node}"))
         });
     }
     let status = pod.status.as_ref()?;
@@ -41,93 +41,103 @@ fn one(seen: &Seen, caller: &Caller, pod: &Pod) -> Option<Finding> {
             && condition.reason.as_deref() == Some("Unschedulable")
     });
     if let Some(condition) = unscheduled {
-        let why = condition.message.as_deref().unwrap_or("no reason is given");
-        let next = "give it a node that is not cordoned, with room, labels and tolerations as spec.pod asks for, and that reaches its volume";
-        return Some(wrong(Reason::Unschedulable, format!("no node takes the pod: {why}"), next).run(describe));
+        let why = condition.message.as_deref().unwrap_or("no reason given");
+        let next = "provide a node that is not cordoned, can reach the pod's volume, and fits the resources, node \
+                    selector and tolerations in spec.pod";
+        return Some(
+            problem(Reason::Unschedulable, format!("the pod cannot be scheduled: {why}"), next).with_command(describe),
+        );
     }
-    // What the replica itself does comes before what runs beside it.
-    let (own, beside): (Vec<_>, Vec<_>) =
+    // Check the replica's container before any sidecars.
+    let (own, sidecars): (Vec<_>, Vec<_>) =
         status.container_statuses.iter().flatten().partition(|container| container.name == REPLICA);
-    own.into_iter().chain(beside).find_map(|container| contained(seen, caller, &name, container))
+    own.into_iter().chain(sidecars).find_map(|container| check_container(state, context, &name, container))
 }
 
-fn contained(seen: &Seen, caller: &Caller, name: &str, container: &ContainerStatus) -> Option<Finding> {
-    let kubectl = &caller.kubectl;
-    let (service, namespace) = (seen.resource.name_any(), seen.namespace());
-    let wrong = |reason, says: String, next: &str| Finding::new(Severity::Wrong, reason, name, says, next);
+fn check_container(
+    state: &ClusterState,
+    context: &Context,
+    name: &str,
+    container: &ContainerStatus,
+) -> Option<Finding> {
+    let kubectl = &context.kubectl;
+    let (service, namespace) = (state.resource.name_any(), state.namespace());
+    let problem = |reason, message: String, next: &str| Finding::new(Severity::Wrong, reason, name, message, next);
     let describe = format!("{kubectl} describe pod {name} -n {namespace}");
-    let state = container.state.as_ref();
-    let waiting = state.and_then(|state| state.waiting.as_ref());
+    let container_state = container.state.as_ref();
+    let waiting = container_state.and_then(|state| state.waiting.as_ref());
     let detail = || match waiting.and_then(|waiting| waiting.message.as_deref()).map(str::trim) {
         Some(message) if !message.is_empty() => format!(": {message}"),
-        _ => seen.warning("Pod", name).map(|event| format!(": {}", words(event))).unwrap_or_default(),
+        _ => state.warning("Pod", name).map(|event| format!(": {}", event_summary(event))).unwrap_or_default(),
     };
     match waiting.and_then(|waiting| waiting.reason.as_deref()) {
         Some("ErrImagePull" | "ImagePullBackOff" | "ErrImageNeverPull" | "InvalidImageName") => {
-            let says = format!("image {} cannot be pulled{}", container.image, detail());
+            let message = format!("image {} cannot be pulled{}", container.image, detail());
             let next =
-                "name an image that its node can pull (spec.image, spec.imagePullPolicy, spec.pod.imagePullSecrets)";
+                "use an image that the node can pull (spec.image, spec.imagePullPolicy, spec.pod.imagePullSecrets)";
             let command = format!("{kubectl} edit replicatedservice {service} -n {namespace}");
-            return Some(wrong(Reason::ImageNotPulled, says, next).run(command));
+            return Some(problem(Reason::ImageNotPulled, message, next).with_command(command));
         }
         Some("CreateContainerConfigError" | "CreateContainerError" | "RunContainerError") => {
-            let says = format!("its container cannot be created{}", detail());
-            return Some(
-                wrong(Reason::ContainerNotCreated, says, "see what it asks for that is not there").run(describe),
-            );
+            let message = format!("the container cannot be created{}", detail());
+            let next = "check the pod's events for a missing Secret or other dependency";
+            return Some(problem(Reason::ContainerNotCreated, message, next).with_command(describe));
         }
         _ => {}
     }
-    let ended = state.and_then(|state| state.terminated.as_ref());
-    let last = ended.or_else(|| container.last_state.as_ref().and_then(|state| state.terminated.as_ref()))?;
+    let terminated = container_state.and_then(|state| state.terminated.as_ref());
+    let last = terminated.or_else(|| container.last_state.as_ref().and_then(|state| state.terminated.as_ref()))?;
     if container.ready || container.restart_count == 0 || last.exit_code == 0 {
         return None;
     }
     let own = container.name == REPLICA;
-    let killed = own && last.reason.as_deref() == Some("OOMKilled");
-    let said = seen.last_words.get(name).filter(|_| own);
+    let out_of_memory = own && last.reason.as_deref() == Some("OOMKilled");
+    let log_error = state.last_log_errors.get(name).filter(|_| own);
     let times = container.restart_count;
-    let says = match said {
-        _ if killed => format!("it needs more memory than it may have, and was killed; started again {times} times"),
-        Some(said) => format!("its process ended and was started again {times} times; it said: {said}"),
+    let message = match log_error {
+        _ if out_of_memory => format!("the replica exceeded its memory limit and was killed; restarted {times} times"),
+        Some(log_error) => format!("the replica exited and was restarted {times} times; last error: {log_error}"),
         None if !own => {
             format!(
-                "container {}, beside the replica, ended with exit code {} and was started again {times} times",
+                "sidecar container {} exited with code {} and was restarted {times} times",
                 container.name, last.exit_code
             )
         }
-        None => format!("its process ended with exit code {} and was started again {times} times", last.exit_code),
+        None => format!("the replica exited with code {} and was restarted {times} times", last.exit_code),
     };
     let logs = format!("{kubectl} logs {name} -c {} -n {namespace} --previous", container.name);
-    Some(match said {
-        _ if killed => {
-            let next = "raise the memory limit in spec.pod.resources: all of the state is in memory";
-            wrong(Reason::Crashes, says, next).run(format!("{kubectl} edit replicatedservice {service} -n {namespace}"))
+    Some(match log_error {
+        _ if out_of_memory => {
+            let next = "raise the memory limit in spec.pod.resources; the whole state must fit in memory";
+            problem(Reason::Crashes, message, next)
+                .with_command(format!("{kubectl} edit replicatedservice {service} -n {namespace}"))
         }
-        Some(said) if is_full(said) => {
-            let next = "let the volumes grow: raise spec.storage.size, if their storage class allows it";
-            wrong(Reason::DiskFull, says, next)
-                .run(format!("{kubectl} edit replicatedservice {service} -n {namespace}"))
+        Some(log_error) if is_disk_full(log_error) => {
+            let next = "raise spec.storage.size; the storage class must allow volume expansion";
+            problem(Reason::DiskFull, message, next)
+                .with_command(format!("{kubectl} edit replicatedservice {service} -n {namespace}"))
         }
-        Some(_) => wrong(Reason::Crashes, says, "do what it says; its log has more").run(logs),
-        None => wrong(Reason::Crashes, says, "read what it said last").run(logs),
+        Some(_) => {
+            problem(Reason::Crashes, message, "fix the cause in the error; the log has details").with_command(logs)
+        }
+        None => problem(Reason::Crashes, message, "read the log of the previous container").with_command(logs),
     })
 }
 
-/// Members whose pod is not there, with why it is not made.
-fn missing(seen: &Seen, caller: &Caller, pods: &[Pod]) -> Vec<Finding> {
-    let kubectl = &caller.kubectl;
-    let (service, namespace) = (seen.resource.name_any(), seen.namespace());
-    let refused = seen.warning("StatefulSet", &service);
-    let members = seen.resource.status.iter().flat_map(|status| &status.members);
+/// Returns a finding for each member whose pod does not exist, with the StatefulSet's latest warning.
+fn missing(state: &ClusterState, context: &Context, pods: &[Pod]) -> Vec<Finding> {
+    let kubectl = &context.kubectl;
+    let (service, namespace) = (state.resource.name_any(), state.namespace());
+    let warning = state.warning("StatefulSet", &service);
+    let members = state.resource.status.iter().flat_map(|status| &status.members);
     let expected = members.filter_map(|member| member.pod.clone());
-    let gone = expected.filter(|pod| pods.iter().all(|there| there.name_any() != *pod));
+    let gone = expected.filter(|pod| pods.iter().all(|existing| existing.name_any() != *pod));
     gone.map(|pod| {
-        let why = refused.map(|event| format!(": {}", words(event))).unwrap_or_default();
-        let says = format!("the pod is not there{why}");
-        let next = "see why its StatefulSet does not make it";
-        Finding::new(Severity::Wrong, Reason::PodMissing, &pod, says, next)
-            .run(format!("{kubectl} describe statefulset {service} -n {namespace}"))
+        let why = warning.map(|event| format!(": {}", event_summary(event))).unwrap_or_default();
+        let message = format!("the pod does not exist{why}");
+        let next = "find out why the StatefulSet does not create it";
+        Finding::new(Severity::Wrong, Reason::PodMissing, &pod, message, next)
+            .with_command(format!("{kubectl} describe statefulset {service} -n {namespace}"))
     })
     .collect()
 }

@@ -1,4 +1,4 @@
-//! What is found in services that were made up.
+//! Tests of the diagnosis on synthetic replica statuses and Kubernetes objects.
 
 mod cluster;
 mod replacing;
@@ -9,7 +9,7 @@ use lockstep_types::{Change, Configuration, Height, ReplicaId};
 
 use super::finding::{Finding, Reason, Severity};
 use super::*;
-use crate::kubectl::tools::Tools;
+use crate::k8s::tools::Tools;
 use crate::survey::{self, tests::genesis};
 
 fn id(number: u8) -> ReplicaId {
@@ -17,14 +17,14 @@ fn id(number: u8) -> ReplicaId {
 }
 
 fn with_standby() -> Configuration {
-    genesis().configuration().apply(&Change::AddStandby { replica: id(4) }).expect("a change that can be")
+    genesis().configuration().apply(&Change::AddStandby { replica: id(4) }).expect("a valid change")
 }
 
-/// A replica of the pod kv-(SLOT-1) that is well and follows r1, or is r1 and leads.
+/// Returns a healthy replica in pod `kv-(slot - 1)`. Replica r1 is the leader.
 fn replica(slot: u8) -> Row {
     let mut row = survey::tests::row(u32::from(slot), SnapshotsStatus::default());
     row.address = format!("kv-{}.kv-peers.apps.svc:7400", slot - 1);
-    if let Ok(status) = &mut row.answer {
+    if let Ok(status) = &mut row.response {
         let configuration = genesis().configuration();
         status.service = Some(genesis().service);
         status.membership = Some(Membership { configuration, height: Height::ZERO, settled: true });
@@ -37,29 +37,29 @@ fn replica(slot: u8) -> Row {
 
 fn with(slot: u8, change: impl FnOnce(&mut lockstep_client::ReplicaStatus)) -> Row {
     let mut row = replica(slot);
-    change(row.answer.as_mut().expect("it answers"));
+    change(row.response.as_mut().expect("a reachable replica"));
     row
 }
 
-fn silent(slot: u8) -> Row {
+fn unreachable(slot: u8) -> Row {
     let row = replica(slot);
-    Row { answer: Err("connection refused".to_owned()), ..row }
+    Row { response: Err("connection refused".to_owned()), ..row }
 }
 
-fn caller(operated: bool) -> Caller {
-    match operated {
-        true => Caller::of_cluster(&Tools::new(None, None), "apps", "kv", Default::default()),
-        false => Caller { service: "kv".to_owned(), ..Caller::local() },
+fn context(has_operator: bool) -> Context {
+    match has_operator {
+        true => Context::of_cluster(&Tools::new(None, None), "apps", "kv", Default::default()),
+        false => Context { service: "kv".to_owned(), ..Context::local() },
     }
 }
 
 fn local(rows: &[Row]) -> Diagnosis {
-    of_replicas(rows, &caller(false))
+    of_replicas(rows, &context(false))
 }
 
 #[track_caller]
 fn first(diagnosis: &Diagnosis, severity: Severity, reason: Reason) -> Finding {
-    let finding = diagnosis.findings.first().cloned().expect("something is found");
+    let finding = diagnosis.findings.first().cloned().expect("at least one finding");
     assert_eq!((finding.severity, finding.reason), (severity, reason), "{}", diagnosis.text());
     assert_eq!(diagnosis.fine, severity == Severity::Note);
     finding

@@ -1,4 +1,5 @@
-//! An API server that knows one service, whose pods are the replicas of `lockstep dev`: enough of it for `kubectl lockstep`.
+//! A fake Kubernetes API server for testing `kubectl lockstep`. It serves one service, whose pods are the replicas of a
+//! `lockstep dev` process.
 
 use std::fs;
 use std::net::{Ipv4Addr, TcpListener};
@@ -14,19 +15,19 @@ use tokio_tungstenite::accept_hdr_async;
 use tokio_tungstenite::tungstenite::Message;
 use tokio_tungstenite::tungstenite::handshake::server::{ErrorResponse, Request, Response};
 
-/// What is there, and where the replicas are.
+/// The contents of the fake cluster.
 pub struct Cluster {
-    /// The first port of `lockstep dev`.
+    /// The base port of `lockstep dev`.
     pub base: u16,
-    /// In the Secret of the service.
+    /// The admin token in the service's Secret.
     pub token: String,
-    /// What every pod's log says.
+    /// The log of every pod.
     pub log: String,
-    /// Why the container of the last pod waits, if it does.
-    pub waits: Option<&'static str>,
+    /// The waiting reason of the last pod's container, if any.
+    pub waiting_reason: Option<&'static str>,
 }
 
-/// One that answers from now on, until the process ends. Gives the kubeconfig that leads to it.
+/// Starts a server that runs until the test process exits, and returns the path of a kubeconfig for it.
 pub fn serve(dir: &Path, cluster: Cluster) -> PathBuf {
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
     let port = listener.local_addr().unwrap().port();
@@ -59,10 +60,10 @@ async fn connection(mut stream: TcpStream, cluster: Arc<Cluster>) {
     if path.contains("/portforward") {
         return forward(stream, &path, &cluster).await;
     }
-    // Requests without a body: what was looked at is all of it.
-    let mut taken = vec![0; bytes];
-    stream.read_exact(&mut taken).await.unwrap();
-    let (status, body) = match cluster.answer(path.split('?').next().unwrap_or_default()) {
+    // Requests have no body, so the peeked bytes are the whole request.
+    let mut request = vec![0; bytes];
+    stream.read_exact(&mut request).await.unwrap();
+    let (status, body) = match cluster.response(path.split('?').next().unwrap_or_default()) {
         Some(body) => ("200 OK", body),
         None => (
             "404 Not Found",
@@ -72,25 +73,25 @@ async fn connection(mut stream: TcpStream, cluster: Arc<Cluster>) {
     };
     let length = body.len();
     let kind = if body.starts_with('{') { "application/json" } else { "text/plain" };
-    let answer = format!(
+    let response = format!(
         "HTTP/1.1 {status}\r\nContent-Type: {kind}\r\nContent-Length: {length}\r\nConnection: close\r\n\r\n{body}"
     );
-    let _ = stream.write_all(answer.as_bytes()).await;
+    let _ = stream.write_all(response.as_bytes()).await;
 }
 
-/// One port of one pod, framed as the API server does: a byte for the channel, data on the first one, errors on the second.
+/// Forwards one pod port over WebSocket. Each message starts with a channel byte: 0 for data and 1 for errors.
 async fn forward(stream: TcpStream, path: &str, cluster: &Cluster) {
     let ordinal: u16 = path.split("/kv-").nth(1).and_then(|rest| rest.split('/').next()?.parse().ok()).unwrap();
     let port: u16 = path.split("ports=").nth(1).and_then(|rest| rest.split('&').next()?.parse().ok()).unwrap();
-    let place = cluster.base + 10 * ordinal + (port - 7400);
-    #[allow(clippy::result_large_err, reason = "the signature is the library's")]
+    let local_port = cluster.base + 10 * ordinal + (port - 7400);
+    #[allow(clippy::result_large_err, reason = "tungstenite defines the signature")]
     let protocol = |_: &Request, mut response: Response| -> Result<Response, ErrorResponse> {
         response.headers_mut().insert("Sec-WebSocket-Protocol", "v4.channel.k8s.io".parse().unwrap());
         Ok(response)
     };
     let Ok(socket) = accept_hdr_async(stream, protocol).await else { return };
     let (mut to_client, mut from_client) = socket.split();
-    let Ok(replica) = TcpStream::connect((Ipv4Addr::LOCALHOST, place)).await else { return };
+    let Ok(replica) = TcpStream::connect((Ipv4Addr::LOCALHOST, local_port)).await else { return };
     let [low, high] = port.to_le_bytes();
     for channel in [0, 1] {
         to_client.send(Message::Binary(vec![channel, low, high].into())).await.unwrap();
@@ -125,7 +126,7 @@ async fn forward(stream: TcpStream, path: &str, cluster: &Cluster) {
 }
 
 impl Cluster {
-    fn answer(&self, path: &str) -> Option<String> {
+    fn response(&self, path: &str) -> Option<String> {
         let list = |items: Vec<Value>| json!({"kind": "List", "apiVersion": "v1", "metadata": {}, "items": items});
         let core = path.strip_prefix("/api/v1/namespaces/apps/");
         let of_services = path.strip_prefix("/apis/lockstep.dev/v1alpha1/namespaces/apps/replicatedservices");
@@ -135,7 +136,8 @@ impl Cluster {
             (Some("pods"), _) => list((0..3).map(|ordinal| self.pod(ordinal)).collect()),
             (Some("secrets/kv-admin"), _) => {
                 let token = ByteString(self.token.clone().into_bytes());
-                json!({"kind": "Secret", "apiVersion": "v1", "metadata": {"name": "kv-admin"}, "data": {"token": token}})
+                json!({"kind": "Secret", "apiVersion": "v1", "metadata": {"name": "kv-admin"},
+                       "data": {"token": token}})
             }
             (Some(rest), _) if rest.ends_with("/log") => return Some(self.log.clone()),
             (Some("persistentvolumeclaims" | "events" | "services"), _) => list(vec![]),
@@ -150,8 +152,8 @@ impl Cluster {
         let yaml = fs::read_to_string(super::support::example()).unwrap();
         let mut service: Value = serde_saphyr::from_str(&yaml).unwrap();
         service["metadata"] = json!({"name": "kv", "namespace": "apps", "generation": 1});
-        let ready = json!({"type": "Ready", "status": "True", "reason": "AllReplicasReady", "message": "all 3 are ready",
-            "lastTransitionTime": "2027-01-15T08:00:00Z"});
+        let ready = json!({"type": "Ready", "status": "True", "reason": "AllReplicasReady",
+                           "message": "all 3 are ready", "lastTransitionTime": "2027-01-15T08:00:00Z"});
         service["status"] =
             json!({"observedGeneration": 1, "readyReplicas": 3, "leader": "kv-0", "conditions": [ready]});
         service
@@ -159,7 +161,7 @@ impl Cluster {
 
     fn pod(&self, ordinal: u16) -> Value {
         let name = format!("kv-{ordinal}");
-        let state = match self.waits.filter(|_| ordinal == 2) {
+        let state = match self.waiting_reason.filter(|_| ordinal == 2) {
             Some(reason) => json!({"state": {"waiting": {"reason": reason}}, "ready": false}),
             None => json!({"state": {"running": {}}, "ready": true}),
         };

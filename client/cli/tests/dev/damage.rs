@@ -1,4 +1,5 @@
-//! Replicas whose data is damaged, gone or another's: the others serve, and it is said how to replace the one.
+//! Tests with a replica whose data is damaged, lost or copied. The other replicas must keep serving, and the printed
+//! replacement commands must work.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -11,42 +12,42 @@ use tempfile::TempDir;
 
 use crate::support::*;
 
-/// The folder of a replica.
+/// Returns a replica's data directory.
 fn data(dir: &TempDir, name: &str) -> PathBuf {
     dir.path().join(".lockstep/kv").join(name)
 }
 
-/// A service that ran once and was stopped in order.
-fn stopped(dir: &TempDir, base: u16) {
+/// Runs a service, writes some keys and stops it cleanly.
+fn run_and_stop(dir: &TempDir, base: u16) {
     let mut dev = Dev::start(dir, base);
-    dev.says("ready after");
+    dev.wait_for("ready after");
     put(base, "colour", "blue");
     for index in 0..10 {
         put(base, &format!("key-{index}"), "value");
     }
     dev.signal(Signal::INT);
-    assert_eq!(dev.ended(), Some(0));
+    assert_eq!(dev.exit_code(), Some(0));
 }
 
 fn copy(from: &Path, to: &Path) {
-    let done = Command::new("cp").arg("-a").args([from, to]).status().unwrap();
-    assert!(done.success());
+    let result = Command::new("cp").arg("-a").args([from, to]).status().unwrap();
+    assert!(result.success());
 }
 
-/// Writes for so long that the replicas tell each other how far they came, which they do once a second, and keep that with what is
-/// written next.
-fn write_on(base: u16) {
+/// Writes for long enough that the replicas exchange their watermarks, which happens once a second, and persist them
+/// with a later write.
+fn write_until_watermarks_persist(base: u16) {
     let began = Instant::now();
     while began.elapsed() < Duration::from_millis(2500) {
         put(base, "colour", "red");
     }
 }
 
-/// What `lockstep why` says in the folder that `dev` was started in.
+/// Returns the output of `lockstep why`, run in the directory in which `dev` was started.
 fn why(dir: &TempDir, base: u16) -> String {
     let mut command = Command::new(env!("CARGO_BIN_EXE_lockstep"));
-    let done = command.args(["why", "--endpoints", &format!("127.0.0.1:{base}")]).current_dir(dir.path()).output();
-    String::from_utf8(done.unwrap().stdout).unwrap()
+    let result = command.args(["why", "--endpoints", &format!("127.0.0.1:{base}")]).current_dir(dir.path()).output();
+    String::from_utf8(result.unwrap().stdout).unwrap()
 }
 
 fn segments(dir: &Path) -> Vec<PathBuf> {
@@ -61,25 +62,25 @@ fn change_log(dir: &Path, change: impl FnOnce(&mut Vec<u8>)) {
     fs::write(&file, bytes).unwrap();
 }
 
-fn lose(dir: &Path, file: &str) {
+fn delete_with_copy(dir: &Path, file: &str) {
     [file.to_owned(), format!("{file}.copy")].iter().for_each(|file| fs::remove_file(dir.join(file)).unwrap());
 }
 
-/// Takes the end of the log away, and with it what the replica had promised last.
-fn cut_short(dir: &Path) {
+/// Truncates the log, which also destroys the replica's latest hard state.
+fn truncate_log(dir: &Path) {
     change_log(dir, |bytes| bytes.truncate(bytes.len() / 2));
 }
 
-/// The same, and what stands in for that promise: nobody can make that good.
-fn lose_promises(dir: &Path) {
-    cut_short(dir);
-    lose(dir, "rounds");
+/// Truncates the log and deletes the round reservation, which makes the hard state unrecoverable.
+fn destroy_hard_state(dir: &Path) {
+    truncate_log(dir);
+    delete_with_copy(dir, "rounds");
 }
 
-/// The commands that `dev` gives for a replica, in their order.
-fn advised(dev: &mut Dev, replica: &str) -> (String, Vec<String>) {
-    let why = dev.says(&format!("{replica} "));
-    dev.says("to replace it");
+/// Waits for `dev` to report a faulty replica. Returns the reason and the replacement commands.
+fn read_advice(dev: &mut Dev, replica: &str) -> (String, Vec<String>) {
+    let why = dev.wait_for(&format!("{replica} "));
+    dev.wait_for("to replace it");
     let mut commands = Vec::new();
     while let Some(command) = dev.next_line().strip_prefix("    ") {
         commands.push(command.to_owned());
@@ -87,228 +88,230 @@ fn advised(dev: &mut Dev, replica: &str) -> (String, Vec<String>) {
     (why, commands)
 }
 
-/// Waits until `lockstep why` gives the commands that `dev` gave: a replica that does not start answers now and then.
-fn tells_the_same(dir: &TempDir, base: u16, commands: &[String]) {
-    let all = |said: String| commands.iter().all(|command| said.contains(command));
-    until("why gives the same commands", || all(why(dir, base)).then_some(()));
+/// Waits until `lockstep why` prints the same commands as `dev`. It polls because a crashing replica responds
+/// intermittently.
+fn assert_why_agrees(dir: &TempDir, base: u16, commands: &[String]) {
+    let all = |text: String| commands.iter().all(|command| text.contains(command));
+    until("why prints the same commands", || all(why(dir, base)).then_some(()));
 }
 
-/// Runs what was advised in a shell, all at once as when it is pasted, and waits until the three votes are whole.
-fn follow(dir: &TempDir, base: u16, commands: &[String]) {
+/// Runs the commands together in a shell, as if pasted, and checks that there are three voters and the data is intact.
+fn run_advice(dir: &TempDir, base: u16, commands: &[String]) {
     let commands = commands.join("\n");
     let program = Path::new(env!("CARGO_BIN_EXE_lockstep")).parent().unwrap();
     let path = format!("{}:{}", program.display(), std::env::var("PATH").unwrap());
-    let done = Command::new("sh").args(["-c", &commands]).env("PATH", path).current_dir("/").output().unwrap();
-    assert!(done.status.success(), "{commands}: {}", String::from_utf8_lossy(&done.stderr));
+    let result = Command::new("sh").args(["-c", &commands]).env("PATH", path).current_dir("/").output().unwrap();
+    assert!(result.status.success(), "{commands}: {}", String::from_utf8_lossy(&result.stderr));
     let list = json(dir, base, &["members", "list"]);
     let members = list["members"].as_array().unwrap();
     assert_eq!(members.iter().filter(|member| member["votes"] == true).count(), 3, "{list}");
     assert_eq!(get(base, "colour"), "blue");
 }
 
-/// Damages a replica of a service that is down, starts it, and does what it says.
-fn replaced(harm: impl FnOnce(&TempDir), replica: &str, why: &str) {
+/// Damages a stopped service, restarts it, and replaces the faulty replica as advised.
+fn assert_replaceable(damage: impl FnOnce(&TempDir), replica: &str, why: &str) {
     let dir = TempDir::new().unwrap();
     let base = ports();
-    stopped(&dir, base);
-    harm(&dir);
+    run_and_stop(&dir, base);
+    damage(&dir);
     let mut dev = Dev::start(&dir, base);
-    dev.says("ready after");
-    let (said, commands) = advised(&mut dev, replica);
-    assert!(said.contains(why), "{said}");
+    dev.wait_for("ready after");
+    let (reason, commands) = read_advice(&mut dev, replica);
+    assert!(reason.contains(why), "{reason}");
     assert!(commands.len() >= 3, "{commands:?}");
     let other = if replica == "r1" { base + 10 } else { base };
-    // Whose place a copy was put in only `dev` knows.
+    // Only `dev` knows which replica a copied directory displaced.
     if !why.contains("copy") {
-        tells_the_same(&dir, other, &commands);
+        assert_why_agrees(&dir, other, &commands);
     }
-    follow(&dir, other, &commands);
+    run_advice(&dir, other, &commands);
     dev.signal(Signal::INT);
-    assert_eq!(dev.ended(), Some(0));
+    assert_eq!(dev.exit_code(), Some(0));
     let mut dev = Dev::start(&dir, base);
-    dev.says("ready after");
+    dev.wait_for("ready after");
     assert_eq!(get(base, "colour"), "blue");
 }
 
-/// Damages r2 of a service that is down, starts it, and waits until r2 is as before.
-fn made_good(harm: impl FnOnce(&Path)) {
+/// Damages r2 of a stopped service, restarts the service, and waits until r2 has repaired itself.
+fn assert_self_repair(damage: impl FnOnce(&Path)) {
     let dir = TempDir::new().unwrap();
     let base = ports();
-    stopped(&dir, base);
-    harm(&data(&dir, "r2"));
+    run_and_stop(&dir, base);
+    damage(&data(&dir, "r2"));
     let mut dev = Dev::start(&dir, base);
-    dev.says("ready after");
-    until("r2 has all of it again, and nothing is kept aside", || {
+    dev.wait_for("ready after");
+    until("r2 has recovered and removed its recovery files", || {
         let status = statuses(&dir, base)?;
         let ready = |member: &Value| member["ready"] == true;
         let kept = |path: &Path| path.join("owed").exists() || path.join("damaged-wal-000000000001.log").exists();
-        let whole = status.iter().all(ready) && !kept(&data(&dir, "r2"));
+        let recovered = status.iter().all(ready) && !kept(&data(&dir, "r2"));
         put(base, "colour", "blue");
-        whole.then_some(())
+        recovered.then_some(())
     });
     assert_eq!(get(base + 10, "colour"), "blue");
 }
 
 #[test]
-fn replica_with_a_damaged_log_and_identity_is_made_good_with_nobodys_help() {
-    made_good(|data| {
-        // In one of the first batches, far from the end of the log.
+fn damaged_log_and_identity_are_repaired() {
+    assert_self_repair(|data| {
+        // Flip a bit in an early batch, far from the end of the log.
         change_log(data, |bytes| bytes[4096 + 4096 + 300] ^= 1);
         fs::write(data.join("identity"), b"noise").unwrap();
     });
 }
 
 #[test]
-fn replica_whose_log_lost_its_end_is_made_good_with_nobodys_help() {
-    made_good(cut_short);
+fn truncated_log_is_repaired() {
+    assert_self_repair(truncate_log);
 }
 
 #[test]
-fn replica_that_knows_nothing_of_its_promises_is_named_and_the_others_serve() {
-    replaced(|dir| lose_promises(&data(dir, "r2")), "r2", "r2 does not start: ");
+fn replica_without_hard_state_is_replaced() {
+    assert_replaceable(|dir| destroy_hard_state(&data(dir, "r2")), "r2", "r2 failed to start: ");
 }
 
 #[test]
-fn replica_without_its_identity_is_named_and_the_others_serve() {
-    replaced(|dir| lose(&data(dir, "r2"), "identity"), "r2", "but no file identity");
+fn replica_without_identity_is_replaced() {
+    assert_replaceable(|dir| delete_with_copy(&data(dir, "r2"), "identity"), "r2", "but no file identity");
 }
 
 #[test]
-fn replica_without_its_log_is_named_and_the_others_serve() {
-    let harm = |dir: &TempDir| {
+fn replica_without_log_is_replaced() {
+    let damage = |dir: &TempDir| {
         segments(&data(dir, "r2")).into_iter().for_each(|log| fs::remove_file(log).unwrap());
-        lose(&data(dir, "r2"), "rounds");
+        delete_with_copy(&data(dir, "r2"), "rounds");
     };
-    replaced(harm, "r2", " is gone from the data directory");
+    assert_replaceable(damage, "r2", " is gone from the data directory");
 }
 
 #[test]
-fn replica_that_is_a_copy_of_another_is_not_started_and_the_others_serve() {
-    let harm = |dir: &TempDir| {
+fn copied_replica_is_not_started_and_is_replaced() {
+    let damage = |dir: &TempDir| {
         fs::remove_dir_all(data(dir, "r2")).unwrap();
         copy(&data(dir, "r1"), &data(dir, "r2"));
     };
-    replaced(harm, "r2", "r2 is not started: it holds a copy of the data in folder r1");
+    assert_replaceable(damage, "r2", "r2 was not started: its data is a copy of directory r1");
 }
 
 #[test]
-fn copy_of_a_replica_that_had_replaced_another_is_not_started_and_the_others_serve() {
-    let harm = |dir: &TempDir| {
-        lose(&data(dir, "r2"), "identity");
+fn copy_of_a_replacement_is_not_started() {
+    let damage = |dir: &TempDir| {
+        delete_with_copy(&data(dir, "r2"), "identity");
         let base = ports();
         let mut dev = Dev::start(dir, base);
-        dev.says("ready after");
-        let (_, commands) = advised(&mut dev, "r2");
-        follow(dir, base, &commands);
+        dev.wait_for("ready after");
+        let (_, commands) = read_advice(&mut dev, "r2");
+        run_advice(dir, base, &commands);
         dev.signal(Signal::INT);
-        assert_eq!(dev.ended(), Some(0));
+        assert_eq!(dev.exit_code(), Some(0));
         fs::remove_dir_all(data(dir, "r1")).unwrap();
         copy(&data(dir, "r2"), &data(dir, "r1"));
     };
-    replaced(harm, "r1", "r1 is not started: it holds a copy of the data in folder r2");
+    assert_replaceable(damage, "r1", "r1 was not started: its data is a copy of directory r2");
 }
 
 #[test]
-fn replica_restored_from_an_old_copy_is_named_and_the_others_serve() {
-    let harm = |dir: &TempDir| {
-        // What the copy does not hold was promised in between.
+fn replica_restored_from_old_copy_is_replaced() {
+    let damage = |dir: &TempDir| {
+        // The copy lacks the writes that the replica acknowledges below.
         let old = dir.path().join("old");
         copy(&data(dir, "r1"), &old);
         let base = ports();
         let mut dev = Dev::start(dir, base);
-        dev.says("ready after");
-        write_on(base);
+        dev.wait_for("ready after");
+        write_until_watermarks_persist(base);
         put(base, "colour", "blue");
         dev.signal(Signal::INT);
-        assert_eq!(dev.ended(), Some(0));
+        assert_eq!(dev.exit_code(), Some(0));
         fs::remove_dir_all(data(dir, "r1")).unwrap();
         copy(&old, &data(dir, "r1"));
     };
-    replaced(harm, "r1", " has retired: ");
+    assert_replaceable(damage, "r1", " has retired: ");
 }
 
 #[test]
-fn replica_wiped_while_dev_runs_is_named_with_what_to_do() {
+fn replica_wiped_while_running_is_replaced() {
     let dir = TempDir::new().unwrap();
     let base = ports();
     let mut dev = Dev::start(&dir, base);
-    dev.says("ready after");
+    dev.wait_for("ready after");
     put(base, "colour", "blue");
     fs::remove_dir_all(data(&dir, "r3")).unwrap();
     kill_process(dev.children()[2], Signal::KILL).unwrap();
-    dev.says("starting it again");
-    let (said, commands) = advised(&mut dev, "r3");
-    assert!(said.contains("UTC r3 has lost its data and is a new replica"), "{said}");
+    dev.wait_for("restarting it");
+    let (reason, commands) = read_advice(&mut dev, "r3");
+    assert!(reason.contains("UTC r3 has lost its data and is a new replica"), "{reason}");
     assert_eq!(commands.len(), 2, "{commands:?}");
-    tells_the_same(&dir, base, &commands);
-    follow(&dir, base, &commands);
-    // It has another slot than its folder's name says.
-    dev.says("UTC r4 (folder r3) is ready");
+    assert_why_agrees(&dir, base, &commands);
+    run_advice(&dir, base, &commands);
+    // The new replica's slot differs from its directory's name.
+    dev.wait_for("UTC r4 (directory r3) is ready");
     dev.signal(Signal::INT);
-    assert_eq!(dev.ended(), Some(0));
+    assert_eq!(dev.exit_code(), Some(0));
     let mut dev = Dev::start(&dir, base);
-    dev.says("  r4 (folder r3)  clients ");
+    dev.wait_for("  r4 (directory r3)  clients ");
 }
 
 #[test]
-fn folder_restored_as_a_whole_goes_on_from_the_moment_of_its_copy() {
+fn whole_service_can_be_restored_from_a_copy() {
     let dir = TempDir::new().unwrap();
     let base = ports();
-    stopped(&dir, base);
-    let (folder, kept) = (dir.path().join(".lockstep/kv"), dir.path().join("kv-copy"));
-    copy(&folder, &kept);
+    run_and_stop(&dir, base);
+    let (directory, kept) = (dir.path().join(".lockstep/kv"), dir.path().join("kv-copy"));
+    copy(&directory, &kept);
     let mut dev = Dev::start(&dir, base);
-    dev.says("ready after");
-    write_on(base);
+    dev.wait_for("ready after");
+    write_until_watermarks_persist(base);
     dev.signal(Signal::INT);
-    assert_eq!(dev.ended(), Some(0));
-    fs::remove_dir_all(&folder).unwrap();
-    copy(&kept, &folder);
+    assert_eq!(dev.exit_code(), Some(0));
+    fs::remove_dir_all(&directory).unwrap();
+    copy(&kept, &directory);
     let mut dev = Dev::start(&dir, base);
-    dev.says("ready after");
+    dev.wait_for("ready after");
     assert_eq!(get(base, "colour"), "blue");
-    // As long as it would take them to find one that forgot.
-    write_on(base);
-    until("nothing is wrong", || (why(&dir, base) == "nothing is wrong with the service\n").then_some(()));
-    assert!(!dev.said.iter().any(|line| line.contains("retired")), "{:?}", dev.said);
+    // Allow enough time for rollback detection to trigger, if it were going to.
+    write_until_watermarks_persist(base);
+    until("why finds no problems", || (why(&dir, base) == "the service has no known problems\n").then_some(()));
+    assert!(!dev.output.iter().any(|line| line.contains("retired")), "{:?}", dev.output);
 }
 
 #[test]
-fn replicas_that_leave_no_quorum_are_all_named_with_their_reasons() {
+fn startup_without_quorum_lists_every_cause() {
     let dir = TempDir::new().unwrap();
     let base = ports();
-    stopped(&dir, base);
-    lose(&data(&dir, "r1"), "identity");
-    lose_promises(&data(&dir, "r3"));
-    let done = command(&dir, base, &[]).output().unwrap();
-    assert_eq!(done.status.code(), Some(1));
-    let text = String::from_utf8(done.stderr).unwrap();
-    for words in ["r1 does not start: ", "but no file identity", "r3 does not start: ", " is damaged", "kv/r3.log"] {
-        assert!(text.contains(words), "{text}");
+    run_and_stop(&dir, base);
+    delete_with_copy(&data(&dir, "r1"), "identity");
+    destroy_hard_state(&data(&dir, "r3"));
+    let result = command(&dir, base, &[]).output().unwrap();
+    assert_eq!(result.status.code(), Some(1));
+    let text = String::from_utf8(result.stderr).unwrap();
+    for expected in ["r1 failed to start: ", "but no file identity", "r3 failed to start: ", " is damaged", "kv/r3.log"]
+    {
+        assert!(text.contains(expected), "{text}");
     }
 }
 
 #[test]
-fn disk_that_is_full_at_the_first_start_is_named_with_the_log() {
+fn full_disk_at_first_start_is_reported() {
     let dir = TempDir::new().unwrap();
-    let folder = dir.path().join("small");
-    fs::create_dir(&folder).unwrap();
-    // A file system of its own, in a namespace of its own: too small for the first file of the log.
+    let directory = dir.path().join("small");
+    fs::create_dir(&directory).unwrap();
+    // Mount a private file system that is too small for the first log segment.
     let script = format!(
         "mount -t tmpfs -o size=1m none {0} && exec {1} dev {2} --port-base {3} --data-dir {0}/kv",
-        folder.display(),
+        directory.display(),
         env!("CARGO_BIN_EXE_lockstep"),
         example().display(),
         ports()
     );
-    let done = Command::new("unshare").args(["--user", "--map-root-user", "--mount", "sh", "-c", &script]).output();
-    let done = done.unwrap();
-    let text = String::from_utf8(done.stderr).unwrap();
+    let result = Command::new("unshare").args(["--user", "--map-root-user", "--mount", "sh", "-c", &script]).output();
+    let result = result.unwrap();
+    let text = String::from_utf8(result.stderr).unwrap();
     if text.contains("unshare") || text.contains("mount:") {
-        eprintln!("skipped: no right to make namespaces, so no small disk");
+        eprintln!("skipped: creating a mount namespace is not permitted");
         return;
     }
-    assert_eq!(done.status.code(), Some(1), "{text}");
+    assert_eq!(result.status.code(), Some(1), "{text}");
     assert!(text.contains("no space left for log segment") || text.contains("No space left"), "{text}");
     assert!(text.contains("kv/r") && text.contains(".log"), "{text}");
 }

@@ -1,7 +1,7 @@
-//! The commands of the tutorial and of the README, run as they stand there, beside what they say that is printed.
+//! Runs the commands in the tutorial and the README, and compares their output with what the documents show.
 //!
-//! `cargo` is stood in for, since what it would build is what is tested; `lockstep dev` takes other ports, and `pkill` finds
-//! no replicas but those of this test.
+//! Three programs are replaced by scripts: `cargo` runs the binary under test, `lockstep dev` uses free ports, and
+//! `pkill` only matches this test's replicas.
 
 use std::fs;
 use std::os::unix::fs::symlink;
@@ -17,15 +17,13 @@ use tempfile::TempDir;
 use crate::support::*;
 
 const HEADING: &str = "## On your machine";
-/// What starts a service and stays.
-const DEV: &str = "dev examples/kv.yaml";
 
-/// A reader: a folder like a clone of the repository, and the programs that the reader has.
+/// A simulated reader, with a directory that resembles a clone of the repository.
 struct Reader {
     dir: TempDir,
     programs: PathBuf,
     base: u16,
-    /// The process of `lockstep dev`.
+    /// The running `lockstep dev` process.
     dev: Option<Dev>,
 }
 
@@ -40,7 +38,7 @@ impl Reader {
         let lockstep = env!("CARGO_BIN_EXE_lockstep");
         let dev = format!("if [[ $1 == dev ]]; then set -- \"$@\" --port-base {base}; fi\nexec {lockstep} \"$@\"");
         stand_in(&programs, "lockstep", &dev).unwrap();
-        let run = program_that_cargo_runs("lockstep").expect("cargo run -p lockstep asks which program is meant");
+        let run = program_that_cargo_runs("lockstep").expect("the package has a default-run binary");
         let cargo = format!(
             "case \"$*\" in\n'install --locked --path client/cli') ;;\n\
              'run --release -p lockstep -- '*) shift 5 && exec {run} \"$@\" ;;\n\
@@ -51,7 +49,7 @@ impl Reader {
         Reader { dir, programs, base, dev: None }
     }
 
-    /// Bash with these commands, with the ports of this test.
+    /// Returns a Bash command for `script`, with the default ports replaced by this test's.
     fn bash(&self, script: &str) -> Command {
         let address = Regex::new(r"127\.0\.0\.1:74([0-9]{2})\b").unwrap();
         let here = |found: &Captures<'_>| format!("127.0.0.1:{}", self.base + found[1].parse::<u16>().unwrap());
@@ -64,36 +62,41 @@ impl Reader {
     }
 
     fn follow(&mut self, block: &Block) {
-        if block.commands.contains(DEV) && !block.commands.contains("--demo") {
+        if starts_service(&block.commands) {
             return self.start(block);
         }
-        let done = self.bash(&block.script()).output().unwrap();
-        let said = String::from_utf8(done.stdout).unwrap();
+        let result = self.bash(&block.script()).output().unwrap();
+        let stdout = String::from_utf8(result.stdout).unwrap();
         let commands = &block.commands;
-        assert!(done.status.success(), "{commands}ends with {}:\n{said}", done.status);
-        let missing = block.missing(&said);
-        assert!(missing.is_empty(), "{commands}does not say\n{}\nbut\n{said}", missing.join("\n"));
+        assert!(result.status.success(), "{commands}failed with {}:\n{stdout}", result.status);
+        let missing = block.missing(&stdout);
+        assert!(missing.is_empty(), "{commands}did not print\n{}\nbut\n{stdout}", missing.join("\n"));
     }
 
-    /// Starts what stays in the foreground of a terminal of its own.
+    /// Starts a long-running command, as if in its own terminal.
     fn start(&mut self, block: &Block) {
-        // So that the process is that of `lockstep` itself.
+        // `exec` makes signals reach `lockstep` itself.
         let mut dev = Dev::run(&mut self.bash(&format!("exec {}", block.commands)));
-        while !block.missing(&dev.said.join("\n")).is_empty() || dev.said.is_empty() {
+        while !block.missing(&dev.output.join("\n")).is_empty() || dev.output.is_empty() {
             dev.next_line();
         }
         self.dev = Some(dev);
     }
 
-    /// Ctrl-C.
+    /// Stops the service with Ctrl-C.
     fn stop(mut self) {
         let dev = self.dev.as_mut().expect("a service was started");
         dev.signal(Signal::INT);
-        assert_eq!(dev.ended(), Some(0));
+        assert_eq!(dev.exit_code(), Some(0));
     }
 }
 
-/// What `cargo run` starts of a package that has several programs.
+/// Returns `true` if the commands run `lockstep dev` until it is interrupted.
+fn starts_service(commands: &str) -> bool {
+    Regex::new(r"(?m)^[^#]*(lockstep|--) dev(\s|$)").unwrap().is_match(commands) && !commands.contains("--demo")
+}
+
+/// Returns the binary that `cargo run` starts for a package with several binaries.
 fn program_that_cargo_runs(package: &str) -> Option<String> {
     let package = packages().into_iter().find(|found| found["name"] == package)?;
     Some(package["default_run"].as_str()?.to_owned())
@@ -104,7 +107,7 @@ fn document(name: &str) -> Vec<Block> {
 }
 
 #[test]
-fn tutorial_on_this_machine_does_what_it_says() {
+fn tutorial_commands_work_as_shown() {
     let blocks = document("docs/tutorial.md");
     assert!(blocks.len() > 10 && blocks.iter().filter(|block| !block.expected.is_empty()).count() > 10, "{blocks:?}");
     let mut reader = Reader::new();
@@ -113,15 +116,15 @@ fn tutorial_on_this_machine_does_what_it_says() {
 }
 
 #[test]
-fn readme_on_this_machine_does_what_it_says() {
+fn readme_commands_work_as_shown() {
     let blocks = document("README.md");
     let (demo, rest) = blocks.split_first().expect("the demo comes first");
     assert!(demo.commands.contains("--demo") && demo.expected.len() > 5 && !rest.is_empty(), "{blocks:?}");
     let mut reader = Reader::new();
     reader.follow(demo);
-    let stays = Block { commands: demo.commands.replace(" --demo", ""), expected: vec![], ..demo.clone() };
-    reader.start(&stays);
-    reader.dev.as_mut().unwrap().says("ready after");
+    let long_running = Block { commands: demo.commands.replace(" --demo", ""), expected: vec![], ..demo.clone() };
+    reader.start(&long_running);
+    reader.dev.as_mut().unwrap().wait_for("ready after");
     rest.iter().for_each(|block| reader.follow(block));
     reader.stop();
 }

@@ -1,4 +1,4 @@
-//! The examples in the help of all commands, run beside a service.
+//! Runs the examples from every help text against a live service.
 
 use std::fs;
 use std::io::{BufRead, BufReader};
@@ -10,7 +10,7 @@ use tempfile::TempDir;
 
 use crate::support::*;
 
-/// All lines in help texts that are commands.
+/// Returns the example commands in all help texts.
 fn examples(command: &clap::Command) -> Vec<String> {
     let text = command.get_after_help().map(ToString::to_string).unwrap_or_default();
     let lines = text.lines().filter(|line| line.starts_with("  lockstep ")).map(|line| line.trim().to_owned());
@@ -18,39 +18,39 @@ fn examples(command: &clap::Command) -> Vec<String> {
     lines.chain(shown.flat_map(examples)).collect()
 }
 
-/// Whether a test can run it: not what runs a service of its own, or needs a fourth replica. That those make sense says
-/// `help.rs`.
+/// Returns `false` for examples that start their own service or need a fourth replica. `help.rs` checks that those
+/// parse.
 fn is_runnable(example: &str) -> bool {
-    let without = ["lockstep dev ", "lockstep members add ", "lockstep members promote "];
-    !without.iter().any(|without| example.starts_with(without))
+    let excluded = ["lockstep dev", "lockstep members add ", "lockstep members promote "];
+    !excluded.iter().any(|excluded| example.starts_with(excluded))
 }
 
-/// The turn of what may be done only once.
-const LAST: u8 = 3;
+/// The phase of the examples that remove a member.
+const LAST_PHASE: u8 = 3;
 
-/// When it runs: what writes first, what takes a replica away last.
-fn turn(example: &str) -> u8 {
+/// Returns the phase in which an example runs: writes first, removals last.
+fn phase(example: &str) -> u8 {
     match example {
         _ if example.starts_with("lockstep kv put ") => 0,
         _ if example.starts_with("lockstep kv delete ") => 2,
-        _ if example.starts_with("lockstep members remove ") => LAST,
+        _ if example.starts_with("lockstep members remove ") => LAST_PHASE,
         _ => 1,
     }
 }
 
 #[test]
-fn examples_in_help_work_beside_a_service() {
+fn help_examples_work_against_a_service() {
     let dir = TempDir::new().unwrap();
     let base = ports();
     let mut dev = Dev::start(&dir, base);
-    dev.says("ready after");
+    dev.wait_for("ready after");
     fs::write(dir.path().join("photo.jpg"), [0xff, 0xd8, 0xff]).unwrap();
     let mut examples: Vec<String> = examples(&Cli::command()).into_iter().filter(|line| is_runnable(line)).collect();
-    examples.sort_by_key(|example| turn(example));
+    examples.sort_by_key(|example| phase(example));
     assert!(examples.len() > 20, "{examples:?}");
     for example in &examples {
-        if turn(example) == LAST {
-            // Those that the examples made lead and follow may not have heard each other yet.
+        if phase(example) == LAST_PHASE {
+            // After the leadership transfers, the members may still be reconnecting.
             until("all members are connected", || {
                 let listed = json(&dir, base, &["members", "list"]);
                 listed["members"].as_array().unwrap().iter().all(|member| member["connected"] == true).then_some(())
@@ -65,11 +65,11 @@ fn examples_in_help_work_beside_a_service() {
             assert_shows_two_tables(&mut command);
             continue;
         }
-        let done = command.output().unwrap();
-        // The service may also answer that a key is not as the example expects.
-        let is_fine = done.status.success() || (done.status.code() == Some(3) && words[1] == "kv");
-        assert!(is_fine, "{example}: {}", String::from_utf8_lossy(&done.stderr));
-        assert!(!done.stdout.is_empty() || words[1] == "kv", "{example} says nothing");
+        let result = command.output().unwrap();
+        // Exit code 3 is acceptable, because a key may not be in the state that an example assumes.
+        let is_ok = result.status.success() || (result.status.code() == Some(3) && words[1] == "kv");
+        assert!(is_ok, "{example}: {}", String::from_utf8_lossy(&result.stderr));
+        assert!(!result.stdout.is_empty() || words[1] == "kv", "{example} printed nothing");
     }
 }
 
@@ -78,6 +78,6 @@ fn assert_shows_two_tables(command: &mut Command) {
     let lines = BufReader::new(child.stdout.take().unwrap()).lines().map_while(Result::ok);
     let tables: Vec<String> = lines.filter(|line| line.starts_with("ADDRESS ")).take(2).collect();
     assert_eq!(tables.len(), 2);
-    // Its output is closed by now, and it ends by itself.
-    assert_eq!(until("it ends", || child.try_wait().unwrap()).code(), Some(141));
+    // The pipe is now closed, so the command exits.
+    assert_eq!(until("the watch exits", || child.try_wait().unwrap()).code(), Some(141));
 }

@@ -1,4 +1,4 @@
-//! `kubectl lockstep`: what it finds in a cluster, and that its forwards lead to the replicas.
+//! Tests of `kubectl lockstep` against a fake API server that forwards to real replicas.
 
 use std::fs::{self, File};
 use std::io::Read;
@@ -14,47 +14,47 @@ use crate::support::*;
 
 fn kubectl(kubeconfig: &Path, args: &[&str]) -> Output {
     let mut command = Command::new(env!("CARGO_BIN_EXE_kubectl-lockstep"));
-    // Where nobody listens: what is set for `lockstep` is not meant here.
+    // The plugin must ignore LOCKSTEP_ENDPOINTS, so point it at a closed port.
     command.env("LOCKSTEP_ENDPOINTS", "127.0.0.1:1").env("KUBECONFIG", kubeconfig);
     command.args(args).output().unwrap()
 }
 
 #[track_caller]
-fn said(kubeconfig: &Path, args: &[&str]) -> String {
-    let done = kubectl(kubeconfig, args);
-    assert!(done.status.success(), "{args:?}: {}", String::from_utf8_lossy(&done.stderr));
-    String::from_utf8(done.stdout).unwrap()
+fn stdout_of(kubeconfig: &Path, args: &[&str]) -> String {
+    let result = kubectl(kubeconfig, args);
+    assert!(result.status.success(), "{args:?}: {}", String::from_utf8_lossy(&result.stderr));
+    String::from_utf8(result.stdout).unwrap()
 }
 
-fn cluster(dir: &TempDir, base: u16, waits: Option<&'static str>) -> Cluster {
+fn cluster(dir: &TempDir, base: u16, waiting_reason: Option<&'static str>) -> Cluster {
     let token = fs::read_to_string(dir.path().join(".lockstep/kv/admin-token")).unwrap().trim().to_owned();
     let log = format!("{{\"level\":\"INFO\"}}\na caller came with {token}\n");
-    Cluster { base, token, log, waits }
+    Cluster { base, token, log, waiting_reason }
 }
 
 #[test]
-fn service_on_a_cluster_is_found_read_written_and_judged_through_forwards() {
+fn plugin_commands_work_through_port_forwarding() {
     let dir = TempDir::new().unwrap();
     let base = ports();
     let mut dev = Dev::start(&dir, base);
-    dev.says("ready after");
+    dev.wait_for("ready after");
     let kubeconfig = serve(dir.path(), cluster(&dir, base, None));
 
-    let list = said(&kubeconfig, &["list"]);
+    let list = stdout_of(&kubeconfig, &["list"]);
     assert_eq!(list, "NAMESPACE  NAME  REPLICAS  LEADER  READY\napps       kv    3/3       kv-0    yes\n");
-    let rows: Value = serde_json::from_str(&said(&kubeconfig, &["status", "-s", "kv", "-o", "json"])).unwrap();
+    let rows: Value = serde_json::from_str(&stdout_of(&kubeconfig, &["status", "-s", "kv", "-o", "json"])).unwrap();
     let addresses: Vec<&str> = rows.as_array().unwrap().iter().map(|row| row["address"].as_str().unwrap()).collect();
     let own: Vec<String> = (0..3).map(|ordinal| format!("kv-{ordinal}.kv-peers.apps.svc:7400")).collect();
-    assert_eq!(addresses, own, "each is told by its own address, however it is reached");
-    assert_eq!(said(&kubeconfig, &["kv", "put", "colour", "blue"]), "1\n");
-    assert_eq!(said(&kubeconfig, &["kv", "get", "colour"]), "blue\n");
-    assert!(said(&kubeconfig, &["snapshot"]).contains("a quorum has it"), "the token comes from the Secret");
-    assert_eq!(said(&kubeconfig, &["why"]), "nothing is wrong with kv\n");
+    assert_eq!(addresses, own, "replicas are shown by their advertised addresses");
+    assert_eq!(stdout_of(&kubeconfig, &["kv", "put", "colour", "blue"]), "1\n");
+    assert_eq!(stdout_of(&kubeconfig, &["kv", "get", "colour"]), "blue\n");
+    assert!(stdout_of(&kubeconfig, &["snapshot"]).contains("a quorum has it"), "the token comes from the Secret");
+    assert_eq!(stdout_of(&kubeconfig, &["why"]), "kv has no known problems\n");
 
     let wrong = kubectl(&kubeconfig, &["status", "-s", "vk"]);
     assert_eq!(wrong.status.code(), Some(2));
-    let words = String::from_utf8(wrong.stderr).unwrap();
-    assert_eq!(words, "kubectl lockstep: namespace apps has no ReplicatedService vk; there are kv\n");
+    let stderr = String::from_utf8(wrong.stderr).unwrap();
+    assert_eq!(stderr, "kubectl lockstep: namespace apps has no ReplicatedService vk; available: kv\n");
 
     let kubeconfig = serve(dir.path(), cluster(&dir, base, Some("ImagePullBackOff")));
     let bad = kubectl(&kubeconfig, &["why"]);
@@ -65,16 +65,16 @@ fn service_on_a_cluster_is_found_read_written_and_judged_through_forwards() {
 }
 
 #[test]
-fn bundle_of_a_cluster_holds_no_token_wherever_it_stands() {
+fn cluster_bundle_never_contains_the_token() {
     let dir = TempDir::new().unwrap();
     let base = ports();
     let mut dev = Dev::start(&dir, base);
-    dev.says("ready after");
+    dev.wait_for("ready after");
     let cluster = cluster(&dir, base, None);
     let token = cluster.token.clone();
     let kubeconfig = serve(dir.path(), cluster);
     let file = dir.path().join("bundle.tar.gz");
-    let contents = said(&kubeconfig, &["bundle", "--file", &file.display().to_string()]);
+    let contents = stdout_of(&kubeconfig, &["bundle", "--file", &file.display().to_string()]);
     assert!(contents.contains("replicas/kv-0.log") && !contents.contains(&token), "{contents}");
 
     let mut tar = tar::Archive::new(GzDecoder::new(File::open(&file).unwrap()));
@@ -91,7 +91,7 @@ fn bundle_of_a_cluster_holds_no_token_wherever_it_stands() {
         "== bundle/replicas/kv-2.status.json",
         "== bundle/replicas/kv-1.metrics.txt",
         "# TYPE lockstep_",
-        "== bundle/why.txt\nnothing is wrong with kv",
+        "== bundle/why.txt\nkv has no known problems",
     ] {
         assert!(all.contains(wanted), "no {wanted}: {all}");
     }

@@ -1,25 +1,25 @@
-//! `lockstep dev`: real processes on this machine.
+//! Integration tests that run `lockstep dev` with real replica processes.
 //!
-//! | module | what it tests |
+//! | Module | Subject |
 //! |---|---|
-//! | `serving` | start, stop, keys, snapshots |
-//! | `members` | who leads and who belongs |
-//! | `damage` | data that is damaged, gone or another's |
-//! | `ending` | what ends it, its demo and other commands before their time |
-//! | `output` | what is printed for programs, and measurements |
-//! | `examples`, `documents` | the examples in help texts, the tutorial and the README |
-//! | `kubectl`, `api` | `kubectl lockstep`, and the API server that it speaks to |
-//! | `folders` | ports, folders and resources that are refused |
-//! | `support` | what the others share |
+//! | `serving` | startup, shutdown, keys and snapshots |
+//! | `members` | leadership transfer and membership changes |
+//! | `damage` | damaged, lost and copied data |
+//! | `interruption` | signals, hung replicas and closed pipes |
+//! | `output` | structured output and benchmarks |
+//! | `examples`, `documents` | the examples in the help texts, the tutorial and the README |
+//! | `kubectl`, `api` | the kubectl plugin and its fake API server |
+//! | `validation` | rejected ports, directories and resources |
+//! | `support` | shared helpers |
 
 mod api;
 mod damage;
 mod documents;
-mod ending;
 mod examples;
-mod folders;
+mod interruption;
 mod kubectl;
 mod members;
 mod output;
 mod serving;
 mod support;
+mod validation;

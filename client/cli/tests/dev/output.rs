@@ -1,4 +1,4 @@
-//! What is printed for programs, and measurements.
+//! Tests of the structured output formats and of `lockstep bench`.
 
 use std::process::{Command, Stdio};
 
@@ -8,7 +8,7 @@ use tempfile::TempDir;
 
 use crate::support::*;
 
-/// Field names in a value, at any depth.
+/// Returns the field names in a value, recursively.
 fn names(value: &Value) -> Vec<String> {
     match value {
         Value::Object(fields) => {
@@ -20,18 +20,18 @@ fn names(value: &Value) -> Vec<String> {
 }
 
 #[test]
-fn output_as_json_and_yaml_has_the_same_camel_case_fields() {
+fn json_and_yaml_have_the_same_camel_case_fields() {
     let dir = TempDir::new().unwrap();
     let base = ports();
     let mut dev = Dev::start(&dir, base);
-    dev.says("ready after");
+    dev.wait_for("ready after");
     let yaml = |args: &[&str]| {
         let token = dir.path().join(".lockstep/kv/admin-token");
         let mut command = Command::new(env!("CARGO_BIN_EXE_lockstep"));
         command.args(args).args(["-o", "yaml", "--endpoints", &format!("127.0.0.1:{base}")]);
-        let done = command.env("LOCKSTEP_ADMIN_TOKEN_FILE", token).output().unwrap();
-        assert!(done.status.success(), "{args:?}: {}", String::from_utf8_lossy(&done.stderr));
-        serde_saphyr::from_str::<Value>(std::str::from_utf8(&done.stdout).unwrap()).unwrap()
+        let result = command.env("LOCKSTEP_ADMIN_TOKEN_FILE", token).output().unwrap();
+        assert!(result.status.success(), "{args:?}: {}", String::from_utf8_lossy(&result.stderr));
+        serde_saphyr::from_str::<Value>(std::str::from_utf8(&result.stdout).unwrap()).unwrap()
     };
     for args in [
         &["kv", "put", "colour", "blue"][..],
@@ -54,7 +54,7 @@ fn output_as_json_and_yaml_has_the_same_camel_case_fields() {
     }
     let table = lockstep(&["status", "--endpoints", &format!("127.0.0.1:{base}"), "--output", "text"]);
     let table = String::from_utf8(table.stdout).unwrap();
-    assert!(table.contains("ADDRESS ") && !table.contains('\u{1b}'), "no colours where nobody sees them: {table}");
+    assert!(table.contains("ADDRESS ") && !table.contains('\u{1b}'), "a pipe gets no colours: {table}");
 }
 
 #[test]
@@ -62,7 +62,7 @@ fn bench_counts_add_up_and_leave_no_keys() {
     let dir = TempDir::new().unwrap();
     let base = ports();
     let mut dev = Dev::start(&dir, base);
-    dev.says("ready after");
+    dev.wait_for("ready after");
     json(&dir, base, &["kv", "put", "bench/00000", "mine"]);
     let args =
         ["bench", "--duration", "1s", "--clients", "2", "--in-flight", "4", "--keys", "200", "--progress", "none"];
@@ -80,7 +80,7 @@ fn bench_counts_add_up_and_leave_no_keys() {
     assert!((1000..5000).contains(&elapsed), "{found}");
     let keys =
         |prefix: &str| json(&dir, base, &["kv", "scan", "--prefix", prefix])["entries"].as_array().unwrap().len();
-    // What a user has there stays.
+    // The user's own key under bench/ survives.
     assert_eq!(keys("bench/"), 1);
     assert_eq!(json(&dir, base, &["kv", "scan", "--prefix", "bench/"])["entries"][0]["value"], "mine");
 
@@ -89,22 +89,22 @@ fn bench_counts_add_up_and_leave_no_keys() {
 }
 
 #[test]
-fn bench_interrupted_prints_what_was_measured() {
+fn interrupted_bench_prints_partial_results() {
     let dir = TempDir::new().unwrap();
     let base = ports();
     let mut dev = Dev::start(&dir, base);
-    dev.says("ready after");
+    dev.wait_for("ready after");
     let mut command = Command::new(env!("CARGO_BIN_EXE_lockstep"));
     command.args(["bench", "--duration", "1h", "--output", "json", "--endpoints", &format!("127.0.0.1:{base}")]);
     let mut bench = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
-    // It measures once it tells of a second.
+    // The first progress line shows that the measurement has started.
     let mut progress = std::io::BufReader::new(bench.stderr.take().unwrap());
     let mut line = String::new();
     std::io::BufRead::read_line(&mut progress, &mut line).unwrap();
     assert!(line.contains("/s  p50 "), "{line}");
     kill_process(Pid::from_child(&bench), Signal::INT).unwrap();
-    let done = bench.wait_with_output().unwrap();
-    assert_eq!(done.status.code(), Some(130));
-    let found: Value = serde_json::from_slice(&done.stdout).unwrap();
+    let result = bench.wait_with_output().unwrap();
+    assert_eq!(result.status.code(), Some(130));
+    let found: Value = serde_json::from_slice(&result.stdout).unwrap();
     assert!(found["interrupted"] == true && found["total"]["answered"].as_u64().unwrap() > 0, "{found}");
 }

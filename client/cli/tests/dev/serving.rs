@@ -1,4 +1,4 @@
-//! A service that starts, serves and stops.
+//! Tests of a service that starts, serves requests and stops.
 
 use std::fs;
 use std::process::Command;
@@ -10,59 +10,75 @@ use tempfile::TempDir;
 use crate::support::*;
 
 #[test]
-fn demo_with_leaders_killed_passes() {
+fn demo_without_a_file_passes_in_an_empty_directory() {
     let dir = TempDir::new().unwrap();
-    let done = command(&dir, ports(), &["--demo", "--kills", "2"]).output().unwrap();
-    let said = String::from_utf8(done.stdout).unwrap();
-    let wrong = String::from_utf8(done.stderr).unwrap();
-    assert!(done.status.success(), "{said}{wrong}");
-    assert!(said.contains("\n1/2: killed r") && said.contains("\n2/2: killed r"), "{said}");
-    let last = said.lines().last().unwrap();
+    let result = command_without_file(&dir, ports(), &["--demo", "--kills", "2"]).output().unwrap();
+    let stdout = String::from_utf8(result.stdout).unwrap();
+    let stderr = String::from_utf8(result.stderr).unwrap();
+    assert!(result.status.success(), "{stdout}{stderr}");
+    assert!(stdout.contains("\n1/2: killed r") && stdout.contains("\n2/2: killed r"), "{stdout}");
+    let last = stdout.lines().last().unwrap();
     assert!(
-        last.starts_with("PASS: ") && last.contains(" 2 leaders killed, 0 lost, 0 done twice, longest gap "),
+        last.starts_with("PASS: ") && last.contains(" 2 leaders killed, 0 lost, 0 duplicated, longest gap "),
         "{last}"
     );
 }
 
 #[test]
-fn dev_stopped_and_started_again_finds_its_data() {
+fn default_service_shares_its_data_with_the_example() {
+    let dir = TempDir::new().unwrap();
+    let base = ports();
+    let mut dev = Dev::run(&mut command_without_file(&dir, base, &[]));
+    assert_eq!(dev.next_line(), "service kv: 3 replicas, data in .lockstep/kv");
+    dev.wait_for("ready after");
+    put(base, "colour", "blue");
+    dev.signal(Signal::INT);
+    assert_eq!(dev.exit_code(), Some(0));
+
+    let mut dev = Dev::start(&dir, base);
+    dev.wait_for("ready after");
+    assert_eq!(get(base, "colour"), "blue");
+}
+
+#[test]
+fn restarted_dev_keeps_its_data() {
     let dir = TempDir::new().unwrap();
     let base = ports();
     let mut dev = Dev::start(&dir, base);
-    dev.says("ready after");
+    dev.wait_for("ready after");
     put(base, "colour", "blue");
     let genesis = fs::read(dir.path().join(".lockstep/kv/genesis")).unwrap();
     let replicas = dev.children();
     assert_eq!(replicas.len(), 3);
     dev.signal(Signal::INT);
-    dev.says("stopped; the data stays in .lockstep/kv");
-    assert_eq!(dev.ended(), Some(0));
-    assert!(!replicas.into_iter().any(lives));
+    dev.wait_for("stopped; the data remains in .lockstep/kv");
+    assert_eq!(dev.exit_code(), Some(0));
+    assert!(!replicas.into_iter().any(is_alive));
 
     let mut dev = Dev::start(&dir, base);
-    dev.says("data in .lockstep/kv, from an earlier run");
-    dev.says("ready after");
+    dev.wait_for("data in .lockstep/kv, from an earlier run");
+    dev.wait_for("ready after");
     assert_eq!(get(base, "colour"), "blue");
     assert_eq!(fs::read(dir.path().join(".lockstep/kv/genesis")).unwrap(), genesis);
 }
 
 #[test]
-fn kv_scan_and_txn_print_what_they_found() {
+fn kv_scan_and_txn_print_their_results() {
     let dir = TempDir::new().unwrap();
     let base = ports();
     let mut dev = Dev::start(&dir, base);
-    dev.says("ready after");
+    dev.wait_for("ready after");
     let endpoint = format!("127.0.0.1:{base}");
     let kv = |args: &[&str]| {
-        let done = lockstep(&[&["kv", "--endpoints", &endpoint], args].concat());
+        let result = lockstep(&[&["kv", "--endpoints", &endpoint], args].concat());
         let text = |bytes: Vec<u8>| String::from_utf8(bytes).unwrap();
-        (done.status.code(), text(done.stdout), text(done.stderr))
+        (result.status.code(), text(result.stdout), text(result.stderr))
     };
     let nothing = String::new;
     let lock =
         ["txn", "--if", "lock=missing", "--then", "put lock 'it is me'", "--then", "put use/1 a", "--else", "get lock"];
     assert_eq!(kv(&lock), (Some(0), "put lock: version 1\nput use/1: version 1\n".to_owned(), nothing()));
-    let refusal = "lockstep: the conditions do not hold; the operations of --else were done\n";
+    let refusal = "lockstep: a condition was not met; the --else operations were executed\n";
     assert_eq!(kv(&lock), (Some(3), "get lock: it is me\n".to_owned(), refusal.to_owned()));
     let more = [
         "txn",
@@ -80,7 +96,11 @@ fn kv_scan_and_txn_print_what_they_found() {
     assert_eq!(kv(&["scan"]), (Some(0), "lock\tit is me\nuse/1\ta\nuse/2\tb\nuse/3\tc\n".to_owned(), nothing()));
     assert_eq!(
         kv(&["scan", "--prefix", "use/", "--limit", "2", "--keys-only"]),
-        (Some(0), "use/1\nuse/2\n".to_owned(), "lockstep: more keys follow; go on with --from \"use/3\"\n".to_owned())
+        (
+            Some(0),
+            "use/1\nuse/2\n".to_owned(),
+            "lockstep: more keys follow; continue with --from \"use/3\"\n".to_owned()
+        )
     );
     assert_eq!(
         kv(&["scan", "--from", "m", "--to", "use/2", "-o", "json"]),
@@ -94,100 +114,101 @@ fn kv_scan_and_txn_print_what_they_found() {
 }
 
 #[test]
-fn dev_killed_leaves_no_replica_running() {
+fn killed_dev_leaves_no_replica_running() {
     let dir = TempDir::new().unwrap();
     let base = ports();
     let mut dev = Dev::start(&dir, base);
-    dev.says("ready after");
+    dev.wait_for("ready after");
     put(base, "colour", "blue");
     let replicas = dev.children();
-    assert!(replicas.len() == 3 && replicas.iter().copied().all(lives));
+    assert!(replicas.len() == 3 && replicas.iter().copied().all(is_alive));
     dev.signal(Signal::KILL);
-    assert_eq!(dev.ended(), None);
-    until("no replica runs", || (!replicas.iter().copied().any(lives)).then_some(()));
+    assert_eq!(dev.exit_code(), None);
+    until("no replica runs", || (!replicas.iter().copied().any(is_alive)).then_some(()));
 
     let mut dev = Dev::start(&dir, base);
-    dev.says("ready after");
+    dev.wait_for("ready after");
     assert_eq!(get(base, "colour"), "blue");
 }
 
 #[test]
-fn replica_that_ends_is_started_again() {
+fn exited_replica_is_restarted() {
     let dir = TempDir::new().unwrap();
     let base = ports();
     let mut dev = Dev::start(&dir, base);
-    dev.says("ready after");
+    dev.wait_for("ready after");
     let before = dev.children();
     kill_process(before[1], Signal::KILL).unwrap();
-    let line = dev.says(" ended ");
-    assert!(line.ends_with("signal: 9 (SIGKILL)); starting it again"), "{line}");
+    let line = dev.wait_for(" exited ");
+    assert!(line.ends_with("signal: 9 (SIGKILL)); restarting it"), "{line}");
     until("three replicas run", || (dev.children().len() == 3).then_some(()));
     put(base, "colour", "blue");
     assert_eq!(get(base + 10, "colour"), "blue");
 }
 
 #[test]
-fn replica_that_hangs_is_named_once_and_said_to_be_ready_again() {
+fn hung_replica_is_reported_once_and_recovers() {
     let dir = TempDir::new().unwrap();
     let base = ports();
     let mut dev = Dev::start(&dir, base);
-    dev.says("ready after");
+    dev.wait_for("ready after");
     let pid = dev.children()[1];
     kill_process(pid, Signal::STOP).unwrap();
-    let line = dev.says(" does not answer");
-    let (time, words) = line.split_once(" UTC ").unwrap();
+    let line = dev.wait_for(" is not responding");
+    let (time, message) = line.split_once(" UTC ").unwrap();
     assert_eq!(time.split(':').map(str::len).collect::<Vec<_>>(), [2, 2, 2], "{line}");
     let pid = pid.as_raw_nonzero();
-    assert!(words.starts_with(&format!("r2 does not answer, and its process {pid} runs")), "{line}");
-    assert!(words.contains(&format!("`kill -CONT {pid}` lets it go on")), "{line}");
+    assert!(message.starts_with(&format!("r2 is not responding, but its process {pid} is running")), "{line}");
+    assert!(message.contains(&format!("resume it with `kill -CONT {pid}`")), "{line}");
     put(base, "colour", "blue");
     kill_process(dev.children()[1], Signal::CONT).unwrap();
-    dev.says("UTC r2 is ready");
-    assert_eq!(dev.said.iter().filter(|line| line.contains("does not answer")).count(), 1, "{:?}", dev.said);
+    dev.wait_for("UTC r2 is ready");
+    assert_eq!(dev.output.iter().filter(|line| line.contains("is not responding")).count(), 1, "{:?}", dev.output);
 }
 
 #[test]
-fn replica_that_executes_something_else_is_named() {
+fn diverged_replica_is_reported() {
     let dir = TempDir::new().unwrap();
     let base = ports();
     let file = dir.path().join("faulty.yaml");
     fs::write(&file, fs::read_to_string(example()).unwrap().replace("KeyValue", "KeyValueWithFaults")).unwrap();
     let mut dev = Dev::start_of(&file, &dir, base);
-    dev.says("ready after");
+    dev.wait_for("ready after");
     put(base, "fault/always/r2", "right");
-    let line = dev.says(" UTC r2 is fenced");
+    let line = dev.wait_for(" UTC r2 is fenced");
     assert!(line.contains("differs from that of a quorum"), "{line}");
     put(base, "colour", "blue");
 }
 
 #[test]
-fn service_id_of_another_service_is_refused_by_every_command_that_takes_one() {
+fn wrong_service_id_is_rejected_by_every_command() {
     let dir = TempDir::new().unwrap();
     let base = ports();
     let mut dev = Dev::start(&dir, base);
-    dev.says("ready after");
+    dev.wait_for("ready after");
     let endpoint = format!("127.0.0.1:{base}");
     let id = json(&dir, base, &["members", "list"])["service"].as_str().unwrap().to_owned();
     for command in [&["status"][..], &["why"], &["members", "list"], &["kv", "scan"]] {
         let of = |id: &str| lockstep(&[command, &["--service-id", id, "--endpoints", &endpoint]].concat());
-        until("its own id is taken", || of(&id).status.success().then_some(()));
+        until("the correct ID is accepted", || of(&id).status.success().then_some(()));
         let refused = of(&"07".repeat(16));
         assert_eq!(refused.status.code(), Some(2), "{command:?}");
-        assert!(String::from_utf8_lossy(&refused.stderr).contains("is not of service 0707"), "{refused:?}");
+        assert!(String::from_utf8_lossy(&refused.stderr).contains("does not belong to service 0707"), "{refused:?}");
     }
 }
 
 #[test]
-fn snapshot_of_a_running_service_is_taken_and_shown() {
+fn snapshot_is_taken_and_shown_in_status() {
     let dir = TempDir::new().unwrap();
     let base = ports();
     let mut dev = Dev::start(&dir, base);
-    dev.says("ready after");
+    dev.wait_for("ready after");
     put(base, "colour", "blue");
     let taken = json(&dir, base, &["snapshot"]);
     let height = taken["height"].as_u64().unwrap();
     let replicas = taken["replicas"].as_array().unwrap();
-    // One of them says that a quorum has it. Another one may have been asked just before it had, or be slow to answer.
+    // One replica reports that a quorum has the snapshot. The others may have been queried earlier or may respond
+    // slowly.
     assert!(replicas.len() == 3 && replicas.iter().any(|row| row["has"] == true), "{taken}");
     until("all replicas show it", || {
         let rows = statuses(&dir, base)?;
@@ -196,24 +217,27 @@ fn snapshot_of_a_running_service_is_taken_and_shown() {
     });
     let table = lockstep(&["status", "--endpoints", &format!("127.0.0.1:{base}")]);
     let table = String::from_utf8(table.stdout).unwrap();
-    assert!(table.contains("SNAPSHOT") && !table.contains("trouble"), "{table}");
+    assert!(
+        table.contains("SNAPSHOT") && !table.contains("storage problem") && !table.contains("low on disk"),
+        "{table}"
+    );
 
     let guess = ["snapshot", "--admin-token", "a guess", "--endpoints", &format!("127.0.0.1:{base}")];
     let refused = lockstep(&guess);
     assert_eq!(refused.status.code(), Some(1));
     let text = String::from_utf8(refused.stderr).unwrap();
-    assert!(text.ends_with(" refused: this is not the service's admin token\n"), "{text}");
+    assert!(text.ends_with(" refused: invalid admin token\n"), "{text}");
 }
 
 #[test]
-fn dev_of_a_resource_with_small_snapshots_takes_one_by_itself() {
+fn snapshot_settings_reach_the_replicas() {
     let dir = TempDir::new().unwrap();
     let base = ports();
     let file = dir.path().join("small.yaml");
     let small = "spec:\n  snapshots: {everyBytes: 4Ki, retainLogBytes: 1Mi}\n";
     fs::write(&file, fs::read_to_string(example()).unwrap().replace("spec:\n", small)).unwrap();
     let mut dev = Dev::start_of(&file, &dir, base);
-    dev.says("ready after");
+    dev.wait_for("ready after");
     for pid in dev.children() {
         let command = fs::read_to_string(format!("/proc/{}/cmdline", pid.as_raw_nonzero())).unwrap();
         assert!(command.contains("\0--retain-bytes=1048576\0"), "{command:?}");
@@ -227,11 +251,11 @@ fn dev_of_a_resource_with_small_snapshots_takes_one_by_itself() {
 }
 
 #[test]
-fn snapshot_without_a_majority_says_who_was_tried() {
+fn snapshot_without_quorum_lists_what_was_tried() {
     let dir = TempDir::new().unwrap();
     let base = ports();
     let mut dev = Dev::start(&dir, base);
-    dev.says("ready after");
+    dev.wait_for("ready after");
     for pid in &dev.children()[1..] {
         kill_process(*pid, Signal::STOP).unwrap();
     }
@@ -241,15 +265,15 @@ fn snapshot_without_a_majority_says_who_was_tried() {
     let failed = lockstep(&[&["snapshot"], &options[..]].concat());
     assert_eq!(failed.status.code(), Some(1));
     let text = String::from_utf8(failed.stderr).unwrap();
-    assert!(text.starts_with(&format!("lockstep: no replica took the call; tried {endpoint} (")), "{text}");
+    assert!(text.starts_with(&format!("lockstep: no replica accepted the request; tried {endpoint} (")), "{text}");
 }
 
 #[test]
-fn value_from_a_file_or_standard_input_may_be_as_large_as_a_request() {
+fn large_value_is_read_from_file_or_stdin() {
     let dir = TempDir::new().unwrap();
     let base = ports();
     let mut dev = Dev::start(&dir, base);
-    dev.says("ready after");
+    dev.wait_for("ready after");
     let endpoint = format!("127.0.0.1:{base}");
     let file = dir.path().join("value");
     fs::write(&file, [b'a', 0, 0xff].repeat(300_000)).unwrap();
@@ -265,51 +289,51 @@ fn value_from_a_file_or_standard_input_may_be_as_large_as_a_request() {
     fs::write(&file, vec![b'a'; 1 << 20]).unwrap();
     let refused = lockstep(&["kv", "put", "file", "--value-file", file.to_str().unwrap(), "--endpoints", &endpoint]);
     assert_eq!(refused.status.code(), Some(1));
-    assert!(String::from_utf8_lossy(&refused.stderr).contains("at most"), "{refused:?}");
+    assert!(String::from_utf8_lossy(&refused.stderr).contains("the limit is"), "{refused:?}");
 
     let other = ["kv", "get", "file", "--service-id", &"07".repeat(16), "--endpoints", &endpoint];
     let refused = lockstep(&other);
-    assert_eq!(refused.status.code(), Some(2), "it does not wait for what no waiting changes");
-    assert!(String::from_utf8_lossy(&refused.stderr).contains("is not of service 0707"), "{refused:?}");
+    assert_eq!(refused.status.code(), Some(2), "a wrong service ID fails without retries");
+    assert!(String::from_utf8_lossy(&refused.stderr).contains("does not belong to service 0707"), "{refused:?}");
 }
 
 #[test]
-fn port_that_is_not_for_clients_is_told_as_that() {
+fn non_client_port_is_recognized() {
     let dir = TempDir::new().unwrap();
     let base = ports();
     let mut dev = Dev::start(&dir, base);
-    dev.says("ready after");
-    for (port, whose) in [(base + 1, "peers"), (base + 2, "metrics")] {
+    dev.wait_for("ready after");
+    for (port, kind) in [(base + 1, "peers"), (base + 2, "metrics")] {
         let endpoint = format!("127.0.0.1:{port}");
-        let hint = "it serves no Lockstep clients; is this the port for clients? That is 7400, peers have 7401 and metrics 7402";
+        let hint = "this is not a Lockstep client port (defaults: 7400 clients, 7401 peers, 7402 metrics)";
         let status = lockstep(&["status", "--endpoints", &endpoint]);
-        assert_eq!(status.status.code(), Some(1), "{whose}");
+        assert_eq!(status.status.code(), Some(1), "{kind}");
         let table = String::from_utf8(status.stdout).unwrap();
-        assert!(table.contains(&format!("does not answer: {hint}")), "{whose}: {table}");
+        assert!(table.contains(&format!("unreachable: {hint}")), "{kind}: {table}");
         let put = lockstep(&["kv", "put", "a", "b", "--timeout", "1s", "--endpoints", &endpoint]);
-        assert_eq!(put.status.code(), Some(1), "{whose}");
-        assert!(String::from_utf8(put.stderr).unwrap().contains(hint), "{whose}");
+        assert_eq!(put.status.code(), Some(1), "{kind}");
+        assert!(String::from_utf8(put.stderr).unwrap().contains(hint), "{kind}");
     }
 }
 
 #[test]
-fn status_without_a_quorum_is_a_failure() {
+fn status_without_quorum_fails() {
     let dir = TempDir::new().unwrap();
     let base = ports();
     let mut dev = Dev::start(&dir, base);
-    dev.says("ready after");
+    dev.wait_for("ready after");
     let status = || lockstep(&["status", "--timeout", "1s", "--endpoints", &format!("127.0.0.1:{base}")]);
     let before = status();
     assert!(before.status.success(), "{}", String::from_utf8_lossy(&before.stderr));
     for pid in &dev.children()[1..] {
         kill_process(*pid, Signal::STOP).unwrap();
     }
-    let after = until("status fails", || Some(status()).filter(|done| done.status.code() == Some(1)));
-    let said = String::from_utf8(after.stderr).unwrap();
+    let after = until("status fails", || Some(status()).filter(|result| result.status.code() == Some(1)));
+    let stderr = String::from_utf8(after.stderr).unwrap();
     assert!(
-        said.starts_with("lockstep: no replica leads: ") || said.contains(" of 3 voters, itself included; "),
-        "{said}"
+        stderr.starts_with("lockstep: there is no leader: ") || stderr.contains(" of 3 voters, including itself, "),
+        "{stderr}"
     );
     let table = String::from_utf8(after.stdout).unwrap();
-    assert!(table.contains("ADDRESS "), "it is shown all the same: {table}");
+    assert!(table.contains("ADDRESS "), "the table is still printed: {table}");
 }

@@ -1,4 +1,4 @@
-//! Counts and latencies of a measurement, and what is said of them.
+//! Request counts and latencies of a benchmark, and the report that summarizes them.
 
 use std::sync::{Mutex, MutexGuard};
 use std::time::{Duration, Instant};
@@ -10,27 +10,27 @@ use crate::CliError;
 use crate::latency::Latencies;
 use crate::table::{Cell, Tone, render};
 
-/// What a request does.
+/// The type of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Kind {
+pub(super) enum RequestKind {
     Read,
     Write,
 }
 
-/// What came of a request.
+/// The result of a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Outcome {
-    /// It was answered after this time.
+    /// The request succeeded with this latency.
     Answered(Duration),
-    /// It failed for this reason, and changed nothing.
+    /// The request failed and had no effect.
     Failed(String),
-    /// It may have been executed.
+    /// The request may or may not have been executed.
     Unknown(String),
 }
 
-/// Counts that all workers share.
+/// Statistics that all workers share.
 #[derive(Debug)]
-pub(super) struct Tally(Mutex<State>);
+pub(super) struct Stats(Mutex<State>);
 
 #[derive(Debug)]
 struct State {
@@ -38,7 +38,7 @@ struct State {
     ended: Option<Instant>,
     reads: Counts,
     writes: Counts,
-    /// Latencies since progress was told.
+    /// Latencies since the last progress line.
     recent: Latencies,
     last_error: Option<String>,
 }
@@ -65,10 +65,10 @@ impl Counts {
         }
     }
 
-    fn report(&self, elapsed: Duration) -> Requests {
+    fn report(&self, elapsed: Duration) -> RequestStats {
         let answered = self.latencies.count();
         let at = |quantile| self.latencies.quantile(quantile);
-        Requests {
+        RequestStats {
             sent: self.sent,
             answered,
             errors: self.errors,
@@ -84,8 +84,8 @@ impl Counts {
     }
 }
 
-impl Tally {
-    /// Nothing yet; the time begins.
+impl Stats {
+    /// Creates empty statistics and starts the clock.
     pub(super) fn new() -> Self {
         let state = State {
             started: Instant::now(),
@@ -95,47 +95,47 @@ impl Tally {
             recent: Latencies::default(),
             last_error: None,
         };
-        Tally(Mutex::new(state))
+        Stats(Mutex::new(state))
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.0.lock().expect("no worker panics while it counts")
+        self.0.lock().expect("workers do not panic while holding the lock")
     }
 
-    /// A request is sent.
-    pub(super) fn sent(&self, kind: Kind) {
-        self.state().of(kind).sent += 1;
+    /// Records that a request was sent.
+    pub(super) fn sent(&self, kind: RequestKind) {
+        self.state().counts_mut(kind).sent += 1;
     }
 
-    /// The same request is done.
-    pub(super) fn done(&self, kind: Kind, outcome: Outcome) {
+    /// Records the outcome of a request.
+    pub(super) fn done(&self, kind: RequestKind, outcome: Outcome) {
         let mut state = self.state();
         match outcome {
             Outcome::Answered(latency) => {
-                state.of(kind).latencies.add(latency);
+                state.counts_mut(kind).latencies.add(latency);
                 state.recent.add(latency);
             }
             Outcome::Failed(error) => {
-                state.of(kind).errors += 1;
+                state.counts_mut(kind).errors += 1;
                 state.last_error = Some(error);
             }
             Outcome::Unknown(error) => {
-                state.of(kind).unknown += 1;
+                state.counts_mut(kind).unknown += 1;
                 state.last_error = Some(error);
             }
         }
     }
 
-    /// The time ends; answers to what was sent before still count.
+    /// Stops the clock. Responses to requests that were already sent still count.
     pub(super) fn end(&self) {
         self.state().ended = Some(Instant::now());
     }
 
-    /// What happened since this was asked last.
-    pub(super) fn progress(&self) -> Told {
+    /// Returns the progress since the previous call.
+    pub(super) fn progress(&self) -> ProgressLine {
         let mut state = self.state();
         let recent = std::mem::take(&mut state.recent);
-        Told {
+        ProgressLine {
             elapsed_ms: u64::try_from(state.started.elapsed().as_millis()).unwrap_or(u64::MAX),
             answered: recent.count(),
             p50_ms: recent.quantile(0.50),
@@ -145,7 +145,7 @@ impl Tally {
         }
     }
 
-    /// All that was measured.
+    /// Returns the report for the whole run.
     pub(super) fn report(&self, workload: &Workload, interrupted: bool) -> Report {
         let state = self.state();
         let elapsed = state.ended.unwrap_or_else(Instant::now) - state.started;
@@ -167,18 +167,18 @@ impl Tally {
 }
 
 impl State {
-    fn of(&mut self, kind: Kind) -> &mut Counts {
+    fn counts_mut(&mut self, kind: RequestKind) -> &mut Counts {
         match kind {
-            Kind::Read => &mut self.reads,
-            Kind::Write => &mut self.writes,
+            RequestKind::Read => &mut self.reads,
+            RequestKind::Write => &mut self.writes,
         }
     }
 }
 
-/// What is said each second.
+/// One progress line. `errors` and `unknown` are totals; the rest covers the time since the previous line.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize)]
 #[serde(rename_all = "camelCase")]
-pub(super) struct Told {
+pub(super) struct ProgressLine {
     elapsed_ms: u64,
     answered: u64,
     p50_ms: f64,
@@ -187,10 +187,10 @@ pub(super) struct Told {
     unknown: u64,
 }
 
-impl Told {
-    /// For people.
+impl ProgressLine {
+    /// Formats the line as text.
     pub(super) fn text(self) -> String {
-        let Told { elapsed_ms, answered, p50_ms, p99_ms, errors, unknown } = self;
+        let ProgressLine { elapsed_ms, answered, p50_ms, p99_ms, errors, unknown } = self;
         let seconds = elapsed_ms / 1_000;
         format!(
             "{seconds:>4} s  {answered}/s  p50 {p50_ms:.2} ms  p99 {p99_ms:.2} ms  {errors} errors  {unknown} unknown"
@@ -198,15 +198,16 @@ impl Told {
     }
 }
 
-/// Requests of one kind. Latencies are those of the answered ones, in milliseconds; 0 if none was.
+/// Statistics for one type of request. Latencies are in milliseconds and cover successful requests; they are 0 if there
+/// were none.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 #[serde(rename_all = "camelCase")]
-pub(super) struct Requests {
+pub(super) struct RequestStats {
     sent: u64,
     answered: u64,
     errors: u64,
     unknown: u64,
-    /// Still under way when nobody waited for them any more.
+    /// Requests that were still in flight when the benchmark stopped waiting.
     unfinished: u64,
     per_second: f64,
     p50_ms: f64,
@@ -216,7 +217,7 @@ pub(super) struct Requests {
     max_ms: f64,
 }
 
-/// What was measured, and with what.
+/// The parameters and results of a benchmark.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub(super) struct Report {
@@ -228,9 +229,9 @@ pub(super) struct Report {
     rate: Option<u32>,
     elapsed_ms: u64,
     interrupted: bool,
-    writes: Requests,
-    reads: Requests,
-    total: Requests,
+    writes: RequestStats,
+    reads: RequestStats,
+    total: RequestStats,
     last_error: Option<String>,
 }
 
@@ -239,16 +240,16 @@ const HEADER: [&str; COLUMNS] =
     ["", "ANSWERED", "PER SECOND", "ERRORS", "UNKNOWN", "P50 MS", "P90 MS", "P99 MS", "P99.9 MS", "MAX MS"];
 
 impl Report {
-    /// How long it was measured.
+    /// Returns the duration of the measurement in seconds.
     pub(super) fn seconds(&self) -> f64 {
         self.elapsed_ms as f64 / 1e3
     }
 
-    /// For people, without the end of the last line.
+    /// Formats the report as text, without a trailing newline.
     pub(super) fn text(&self, colours: bool) -> String {
         let rate = self.rate.map(|rate| format!(", rate {rate}/s")).unwrap_or_default();
         let mut text = format!(
-            "clients {}, in flight each {}, keys {}, value size {} bytes, read share {} %{rate}; measured for {:.1} s\n\n",
+            "clients {}, in flight per client {}, keys {}, value size {} bytes, reads {}%{rate}; ran for {:.1} s\n\n",
             self.clients,
             self.in_flight,
             self.keys,
@@ -260,29 +261,29 @@ impl Report {
         let rows: Vec<_> = rows.into_iter().filter(|(_, requests)| requests.sent > 0).map(cells).collect();
         text += &render(HEADER, &rows, colours);
         if self.total.unfinished > 0 {
-            text += &format!("\nunder way at the end, and counted nowhere: {}\n", self.total.unfinished);
+            text += &format!("\nstill in flight at the end (not counted): {}\n", self.total.unfinished);
         }
         if let Some(error) = &self.last_error {
-            text += &format!("\nthe last error: {error}\n");
+            text += &format!("\nlast error: {error}\n");
         }
         text.trim_end().to_owned()
     }
 
-    /// Whether anything was answered.
+    /// Checks that at least one request succeeded.
     ///
     /// # Errors
-    /// Nothing was.
+    /// Fails with the last request error if none did.
     pub(super) fn check(&self) -> Result<(), CliError> {
         if self.total.answered > 0 {
             return Ok(());
         }
-        let error = self.last_error.as_deref().unwrap_or("no answer came within --duration");
-        Err(CliError::Failed(format!("no request was answered: {error}")))
+        let error = self.last_error.as_deref().unwrap_or("no response within --duration");
+        Err(CliError::Failed(format!("no request succeeded: {error}")))
     }
 }
 
-fn cells((name, requests): (&str, &Requests)) -> [Cell; COLUMNS] {
-    let count = |count: u64, wrong: Tone| Cell::new(count.to_string(), if count == 0 { Tone::Plain } else { wrong });
+fn cells((name, requests): (&str, &RequestStats)) -> [Cell; COLUMNS] {
+    let count = |count: u64, tone: Tone| Cell::new(count.to_string(), if count == 0 { Tone::Plain } else { tone });
     let time = |millis: f64| Cell::from(format!("{millis:.2}"));
     [
         name.into(),
@@ -315,20 +316,20 @@ mod tests {
     }
 
     #[test]
-    fn report_of_each_outcome_adds_up() {
-        let tally = Tally::new();
+    fn report_counts_add_up() {
+        let stats = Stats::new();
         for micros in 1..=1000 {
-            tally.sent(Kind::Write);
-            tally.done(Kind::Write, Outcome::Answered(Duration::from_micros(micros * 1000)));
+            stats.sent(RequestKind::Write);
+            stats.done(RequestKind::Write, Outcome::Answered(Duration::from_micros(micros * 1000)));
         }
-        tally.sent(Kind::Write);
-        tally.done(Kind::Write, Outcome::Unknown("no majority".to_owned()));
-        tally.sent(Kind::Read);
-        tally.done(Kind::Read, Outcome::Failed("nobody leads".to_owned()));
-        tally.sent(Kind::Read);
-        tally.end();
-        let report = tally.report(&workload(), true);
-        let Requests { sent, answered, errors, unknown, unfinished, .. } = report.total;
+        stats.sent(RequestKind::Write);
+        stats.done(RequestKind::Write, Outcome::Unknown("no majority".to_owned()));
+        stats.sent(RequestKind::Read);
+        stats.done(RequestKind::Read, Outcome::Failed("no leader".to_owned()));
+        stats.sent(RequestKind::Read);
+        stats.end();
+        let report = stats.report(&workload(), true);
+        let RequestStats { sent, answered, errors, unknown, unfinished, .. } = report.total;
         assert_eq!((sent, answered, errors, unknown, unfinished), (1003, 1000, 1, 1, 1));
         let close = |found: f64, expected: f64| (found - expected).abs() <= expected * 0.002;
         let writes = &report.writes;
@@ -339,27 +340,26 @@ mod tests {
         assert_eq!(report.reads.max_ms, 0.0);
         let text = report.text(false);
         assert!(
-            text.contains("under way at the end, and counted nowhere: 1")
-                && text.ends_with("the last error: nobody leads"),
+            text.contains("still in flight at the end (not counted): 1") && text.ends_with("last error: no leader"),
             "{text}"
         );
     }
 
     #[test]
-    fn progress_counts_what_is_new() {
-        let tally = Tally::new();
-        tally.sent(Kind::Read);
-        tally.done(Kind::Read, Outcome::Answered(Duration::from_millis(2)));
-        assert_eq!(tally.progress().answered, 1);
-        assert_eq!(tally.progress().answered, 0);
+    fn progress_counts_only_new_responses() {
+        let stats = Stats::new();
+        stats.sent(RequestKind::Read);
+        stats.done(RequestKind::Read, Outcome::Answered(Duration::from_millis(2)));
+        assert_eq!(stats.progress().answered, 1);
+        assert_eq!(stats.progress().answered, 0);
     }
 
     #[test]
-    fn report_without_an_answer_is_a_failure() {
-        let tally = Tally::new();
-        tally.sent(Kind::Read);
-        tally.done(Kind::Read, Outcome::Failed("nobody leads".to_owned()));
-        let failed = tally.report(&workload(), false).check().expect_err("nothing was answered");
-        assert_eq!(failed.to_string(), "no request was answered: nobody leads");
+    fn report_without_successes_fails() {
+        let stats = Stats::new();
+        stats.sent(RequestKind::Read);
+        stats.done(RequestKind::Read, Outcome::Failed("no leader".to_owned()));
+        let failed = stats.report(&workload(), false).check().expect_err("no request succeeded");
+        assert_eq!(failed.to_string(), "no request succeeded: no leader");
     }
 }

@@ -1,4 +1,4 @@
-//! The counts of a load.
+//! Per-key write counts of a load run, and their comparison with the keys' versions.
 
 use std::sync::{Mutex, MutexGuard};
 use std::time::{Duration, Instant};
@@ -9,13 +9,13 @@ use serde_json::json;
 use super::{LoadOptions, Report, name};
 use crate::latency::Latencies;
 
-/// Counts that writers share.
+/// Statistics that all writers share.
 #[derive(Debug)]
-pub struct Tally(Mutex<Counts>);
+pub struct Stats(Mutex<Counts>);
 
 #[derive(Debug)]
 struct Counts {
-    keys: Vec<Key>,
+    keys: Vec<KeyCounts>,
     errors: u64,
     last_error: Option<String>,
     started: Instant,
@@ -23,23 +23,24 @@ struct Counts {
     last_acknowledged: Instant,
     longest_gap: Duration,
     latencies: Latencies,
-    told: u64,
+    /// The number of acknowledged writes at the last progress line.
+    reported: u64,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
-struct Key {
+struct KeyCounts {
     acknowledged: u64,
     unknown: u64,
     executed: u64,
     cancelled: u64,
 }
 
-impl Tally {
-    /// Counts of so many keys, all zero.
+impl Stats {
+    /// Creates empty statistics for `keys` keys.
     pub fn new(keys: u32) -> Self {
         let now = Instant::now();
-        Tally(Mutex::new(Counts {
-            keys: vec![Key::default(); keys as usize],
+        Stats(Mutex::new(Counts {
+            keys: vec![KeyCounts::default(); keys as usize],
             errors: 0,
             last_error: None,
             started: now,
@@ -47,12 +48,12 @@ impl Tally {
             last_acknowledged: now,
             longest_gap: Duration::ZERO,
             latencies: Latencies::default(),
-            told: 0,
+            reported: 0,
         }))
     }
 
     fn counts(&self) -> MutexGuard<'_, Counts> {
-        self.0.lock().expect("no writer panics while it counts")
+        self.0.lock().expect("writers do not panic while holding the lock")
     }
 
     pub(super) fn start(&self) {
@@ -96,7 +97,7 @@ impl Tally {
         counts.last_error = Some(error.to_string());
     }
 
-    /// Compares the versions of all keys with the counts.
+    /// Builds the report by comparing each key's version with its counts. An unresolved write may or may not count.
     pub(super) fn report(&self, options: &LoadOptions, before: &[u64], after: &[u64]) -> Report {
         let counts = self.counts();
         let mut mismatches = Vec::new();
@@ -108,7 +109,7 @@ impl Tally {
                 mismatches.push(format!("key {:?} has version {after}, expected {expected}", name(options, index)));
             }
         }
-        let sum = |count: fn(&Key) -> u64| counts.keys.iter().map(count).sum::<u64>();
+        let sum = |count: fn(&KeyCounts) -> u64| counts.keys.iter().map(count).sum::<u64>();
         let (executed, cancelled, unknown) =
             (sum(|key| key.executed), sum(|key| key.cancelled), sum(|key| key.unknown));
         let ended = counts.ended.unwrap_or_else(Instant::now);
@@ -131,7 +132,7 @@ impl Tally {
         }
     }
 
-    /// Progress for people.
+    /// Returns a progress line as text.
     pub fn line(&self) -> String {
         let mut counts = self.counts();
         let (acknowledged, rate) = counts.progress();
@@ -144,7 +145,7 @@ impl Tally {
         )
     }
 
-    /// Progress for programs.
+    /// Returns a progress line as JSON.
     pub fn json(&self) -> String {
         let mut counts = self.counts();
         let (acknowledged, rate) = counts.progress();
@@ -162,15 +163,15 @@ impl Tally {
 }
 
 impl Counts {
-    /// All that was acknowledged, and how much since the last look.
+    /// Returns the number of acknowledged writes, in total and since the previous call.
     fn progress(&mut self) -> (u64, u64) {
         let acknowledged = self.keys.iter().map(|key| key.acknowledged).sum();
-        let rate = acknowledged - self.told;
-        self.told = acknowledged;
+        let rate = acknowledged - self.reported;
+        self.reported = acknowledged;
         (acknowledged, rate)
     }
 
-    /// The longest gap, the one under way included.
+    /// Returns the longest gap between acknowledgements, including the current one.
     fn gap(&self) -> Duration {
         self.longest_gap.max(self.last_acknowledged.elapsed())
     }
@@ -180,7 +181,7 @@ fn millis(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// In milliseconds, as people read them.
+/// Rounds to two decimal places.
 fn hundredths(millis: f64) -> f64 {
     (millis * 100.0).round() / 100.0
 }
@@ -203,41 +204,41 @@ mod tests {
     }
 
     #[test]
-    fn report_versions_as_counted_is_verified() {
-        let tally = Tally::new(2);
-        tally.acknowledged(0, Duration::from_millis(1));
-        tally.unknown(1);
-        tally.resolved(1, true);
-        tally.unknown(1);
-        tally.resolved(1, false);
-        let report = tally.report(&options(), &[7, 0], &[8, 1]);
+    fn matching_versions_are_verified() {
+        let stats = Stats::new(2);
+        stats.acknowledged(0, Duration::from_millis(1));
+        stats.unknown(1);
+        stats.resolved(1, true);
+        stats.unknown(1);
+        stats.resolved(1, false);
+        let report = stats.report(&options(), &[7, 0], &[8, 1]);
         assert!(report.verified, "{report:?}");
         assert_eq!((report.versions, report.unknown, report.unresolved), (2, 2, 0));
     }
 
     #[test]
-    fn report_write_lost_is_a_mismatch() {
-        let tally = Tally::new(2);
-        tally.acknowledged(1, Duration::from_millis(1));
-        let report = tally.report(&options(), &[0, 3], &[0, 3]);
+    fn lost_write_is_a_mismatch() {
+        let stats = Stats::new(2);
+        stats.acknowledged(1, Duration::from_millis(1));
+        let report = stats.report(&options(), &[0, 3], &[0, 3]);
         assert!(!report.verified);
         assert_eq!(report.mismatches, ["key \"k1\" has version 3, expected 4"]);
     }
 
     #[test]
-    fn report_write_doubled_on_one_key_and_lost_on_another_is_a_mismatch() {
-        let tally = Tally::new(2);
-        tally.acknowledged(0, Duration::from_millis(1));
-        tally.acknowledged(1, Duration::from_millis(1));
-        assert!(!tally.report(&options(), &[0, 0], &[2, 0]).verified);
+    fn duplicate_does_not_cancel_out_a_loss() {
+        let stats = Stats::new(2);
+        stats.acknowledged(0, Duration::from_millis(1));
+        stats.acknowledged(1, Duration::from_millis(1));
+        assert!(!stats.report(&options(), &[0, 0], &[2, 0]).verified);
     }
 
     #[test]
-    fn report_unresolved_allows_either() {
-        let tally = Tally::new(2);
-        tally.unknown(0);
-        assert!(tally.report(&options(), &[0, 0], &[0, 0]).verified);
-        assert!(tally.report(&options(), &[0, 0], &[1, 0]).verified);
-        assert!(!tally.report(&options(), &[0, 0], &[2, 0]).verified);
+    fn unresolved_write_allows_either_outcome() {
+        let stats = Stats::new(2);
+        stats.unknown(0);
+        assert!(stats.report(&options(), &[0, 0], &[0, 0]).verified);
+        assert!(stats.report(&options(), &[0, 0], &[1, 0]).verified);
+        assert!(!stats.report(&options(), &[0, 0], &[2, 0]).verified);
     }
 }

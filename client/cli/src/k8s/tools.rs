@@ -1,40 +1,37 @@
-//! How the commands begin that are printed for pasting: with the flags that lead to the cluster that was looked at. Without them
-//! a command that deletes something would run against whatever cluster is current.
+//! Prefixes for the commands that are printed as advice.
+//!
+//! Each prefix carries the `--context` and `--kubeconfig` flags that the user gave. Without them, a pasted command
+//! could delete something in a different cluster.
 
 use std::path::Path;
 
-/// The tools with those flags, each as a shell takes it.
+use crate::shell::quoted;
+
+/// The shell-quoted command prefix of each tool.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Tools {
-    /// `kubectl`.
+    /// The prefix for `kubectl`.
     pub kubectl: String,
-    /// `kubectl lockstep`.
+    /// The prefix for `kubectl lockstep`.
     pub lockstep: String,
-    /// `helm`.
+    /// The prefix for `helm`.
     pub helm: String,
 }
 
 impl Tools {
-    /// For the cluster of this context and kubeconfig; whatever is left out, the shell that was asked in has as well.
+    /// Builds the prefixes. An omitted flag falls back to the user's environment, as it did for this command.
     pub fn new(context: Option<&str>, kubeconfig: Option<&Path>) -> Self {
-        let begin = |program: &str, context_flag: &str| {
+        let prefix = |program: &str, context_flag: &str| {
             let context = context.map(|context| format!(" {context_flag} {}", quoted(context)));
             let file = kubeconfig.map(|file| format!(" --kubeconfig {}", quoted(file.display())));
             [program.to_owned(), context.unwrap_or_default(), file.unwrap_or_default()].concat()
         };
         Tools {
-            kubectl: begin("kubectl", "--context"),
-            lockstep: begin("kubectl lockstep", "--context"),
-            helm: begin("helm", "--kube-context"),
+            kubectl: prefix("kubectl", "--context"),
+            lockstep: prefix("kubectl lockstep", "--context"),
+            helm: prefix("helm", "--kube-context"),
         }
     }
-}
-
-/// As a shell takes it for one word, for commands that are printed.
-pub(crate) fn quoted(word: impl ToString) -> String {
-    let word = word.to_string();
-    // Only a NUL cannot be quoted, which no argument holds.
-    shlex::try_quote(&word).map(|quoted| quoted.into_owned()).unwrap_or(word)
 }
 
 #[cfg(test)]
@@ -42,7 +39,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn tools_have_the_flags_that_were_given_each_as_one_word() {
+    fn prefixes_include_quoted_flags() {
         let tools = Tools::new(Some("prod eu"), Some(Path::new("my config")));
         assert_eq!(tools.kubectl, "kubectl --context 'prod eu' --kubeconfig 'my config'");
         assert_eq!(tools.lockstep, "kubectl lockstep --context 'prod eu' --kubeconfig 'my config'");

@@ -1,5 +1,7 @@
-//! What outlives a run: `service.json`, `genesis`, `admin-token`, and for each replica `rN/` and `rN.log`. `LOCK` is held while it
-//! runs, and says at which port. Not here: how other commands find that (module [`running`](super::running)).
+//! The directory in which `lockstep dev` keeps a service between runs.
+//!
+//! It holds `service.json`, `genesis`, `admin-token`, and `rN/` and `rN.log` for each replica. `LOCK` is locked while
+//! the service runs and contains its base port, which [`running`](super::running) reads for other commands.
 
 use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io::{self, Write};
@@ -16,20 +18,23 @@ const SERVICE: &str = "service.json";
 pub(super) const GENESIS: &str = "genesis";
 pub(super) const TOKEN: &str = "admin-token";
 
-/// The folder of one service, locked for this run.
+/// The directory of one service, locked by this process.
 #[derive(Debug)]
-pub struct Folder {
+pub struct ServiceDir {
     path: PathBuf,
     lock: File,
 }
 
-impl Folder {
-    /// Takes the folder, making it if need be, and checks that it holds what `service` says, or nothing.
+impl ServiceDir {
+    /// Creates the directory if needed and locks it. If it already holds a service, checks that `service` is a valid
+    /// update.
     pub fn open(path: PathBuf, service: &ReplicatedService) -> Result<Self, String> {
         let shown = path.display().to_string();
         let failed = |what: &'static str| {
             let shown = shown.clone();
-            move |error: io::Error| format!("failed to {what} {shown}: {error}; choose another folder with --data-dir")
+            move |error: io::Error| {
+                format!("failed to {what} {shown}: {error}; choose another directory with --data-dir")
+            }
         };
         fs::create_dir_all(&path).map_err(failed("create"))?;
         let lock = OpenOptions::new().create(true).truncate(false).write(true).open(path.join(LOCK));
@@ -38,20 +43,20 @@ impl Folder {
             Ok(()) => {}
             Err(TryLockError::WouldBlock) => {
                 return Err(format!(
-                    "another `lockstep dev` runs from {shown}; stop that one, or choose another folder with --data-dir"
+                    "another `lockstep dev` is using {shown}; stop it, or choose another directory with --data-dir"
                 ));
             }
             Err(TryLockError::Error(error)) => return Err(failed("lock")(error)),
         }
-        let folder = Folder { path, lock };
-        folder.check(service)?;
-        folder.keep_token().map_err(failed("write to"))?;
-        let text = serde_json::to_string_pretty(service).expect("a resource that was read can be written");
-        folder.replace(SERVICE, &text).map_err(failed("write to"))?;
-        Ok(folder)
+        let directory = ServiceDir { path, lock };
+        directory.check(service)?;
+        directory.ensure_token().map_err(failed("write to"))?;
+        let text = serde_json::to_string_pretty(service).expect("a parsed resource is serializable");
+        directory.replace(SERVICE, &text).map_err(failed("write to"))?;
+        Ok(directory)
     }
 
-    /// The rules of the API server for a change: what a genesis fixed stays.
+    /// Validates `service` as an update of the stored resource, by the same rules as the API server.
     fn check(&self, service: &ReplicatedService) -> Result<(), String> {
         let file = self.path.join(SERVICE);
         let text = match fs::read_to_string(&file) {
@@ -59,41 +64,41 @@ impl Folder {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
             Err(error) => return Err(format!("failed to read {}: {error}", file.display())),
         };
-        let remove = format!("to start a new service, remove {}", self.path.display());
+        let remove = format!("remove {} to start a new service", self.path.display());
         let old: ReplicatedService = serde_json::from_str(&text)
-            .map_err(|error| format!("{} is damaged: {error}; {}", file.display(), only(&file)))?;
+            .map_err(|error| format!("{} is damaged: {error}; {}", file.display(), regenerate_hint(&file)))?;
         if service.spec.replicas != old.spec.replicas {
             return Err(format!(
-                "{} holds {} replicas, and this resource asks for {}: `lockstep dev` does not change their number; set \
-                 spec.replicas back to {}, choose another folder with --data-dir, or {remove}",
+                "{} holds {} replicas, but the resource specifies {}, and `lockstep dev` cannot scale a service; set \
+                 spec.replicas back to {}, choose another directory with --data-dir, or {remove}",
                 self.path.display(),
                 old.spec.replicas,
                 service.spec.replicas,
                 old.spec.replicas
             ));
         }
-        lockstep_api::validate_update(service, &old).map_err(|refusals| {
+        lockstep_api::validate_update(service, &old).map_err(|errors| {
             format!(
-                "{} holds a service that cannot become this one: {}; set that back, choose another folder with --data-dir, or \
-                 {remove}",
+                "the service in {} cannot be updated to this resource: {}; revert the change, choose another directory \
+                 with --data-dir, or {remove}",
                 self.path.display(),
-                refusals.join("; ")
+                errors.join("; ")
             )
         })
     }
 
-    fn keep_token(&self) -> io::Result<()> {
+    fn ensure_token(&self) -> io::Result<()> {
         let file = self.path.join(TOKEN);
-        let made = OpenOptions::new().create_new(true).write(true).mode(0o600).open(&file);
-        let mut made = match made {
-            Ok(made) => made,
+        let created = OpenOptions::new().create_new(true).write(true).mode(0o600).open(&file);
+        let mut created = match created {
+            Ok(created) => created,
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => return Ok(()),
             Err(error) => return Err(error),
         };
-        writeln!(made, "{}", hex(&rand::random::<[u8; 32]>()))
+        writeln!(created, "{}", hex(&rand::random::<[u8; 32]>()))
     }
 
-    /// The genesis of an earlier run.
+    /// Reads the genesis that an earlier run saved, if any.
     pub fn genesis(&self) -> Result<Option<Genesis>, String> {
         let file = self.path.join(GENESIS);
         let text = match fs::read_to_string(&file) {
@@ -101,23 +106,24 @@ impl Folder {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
             Err(error) => return Err(format!("failed to read {}: {error}", file.display())),
         };
-        let damaged = || format!("{} is damaged; {}", file.display(), only(&file));
+        let damaged = || format!("{} is damaged; {}", file.display(), regenerate_hint(&file));
         let bytes = unhex(&text).ok_or_else(damaged)?;
         Genesis::decode(bytes).map(Some).map_err(|_| damaged())
     }
 
-    /// Writes the genesis down, before any replica sees it.
-    pub fn keep_genesis(&self, genesis: &Genesis) -> Result<(), String> {
+    /// Saves the genesis. Must be called before any replica receives it.
+    pub fn save_genesis(&self, genesis: &Genesis) -> Result<(), String> {
         self.replace(GENESIS, &hex(&genesis.encode()))
             .map_err(|error| format!("failed to write the genesis to {}: {error}", self.path.display()))
     }
 
-    /// Writes down at which port the first replica is, for as long as this run has the folder.
-    pub fn keep_port(&self, base: u16) -> Result<(), String> {
+    /// Records the base port in the lock file.
+    pub fn save_port(&self, base: u16) -> Result<(), String> {
         let written = self.lock.set_len(0).and_then(|()| write!(&self.lock, "{base}"));
         written.map_err(|error| format!("failed to write to {}: {error}", self.path.join(LOCK).display()))
     }
 
+    /// Replaces a file atomically and durably.
     fn replace(&self, name: &str, text: &str) -> io::Result<()> {
         let temporary = self.path.join(format!("{name}.tmp"));
         let mut file = File::create(&temporary)?;
@@ -139,18 +145,18 @@ impl Folder {
         fs::read_to_string(self.token_file())
     }
 
-    /// The data of the replica with this index.
+    /// Returns the data directory of the replica at `index`.
     pub fn data(&self, index: usize) -> PathBuf {
         self.path.join(format!("r{}", index + 1))
     }
 
-    /// The log of the replica with this index.
+    /// Returns the log file of the replica at `index`.
     pub fn log(&self, index: usize) -> PathBuf {
         self.path.join(format!("r{}.log", index + 1))
     }
 }
 
-/// What to do about a file that can be had again from the resource, or from the replicas.
-fn only(file: &Path) -> String {
-    format!("remove only this file ({}), and it is written anew: the service's data does not need it", file.display())
+/// Returns the remedy for a damaged file that can be regenerated from the resource or from the replicas.
+fn regenerate_hint(file: &Path) -> String {
+    format!("remove only this file ({}); it will be regenerated without data loss", file.display())
 }

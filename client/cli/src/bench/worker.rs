@@ -1,4 +1,4 @@
-//! The clients of a measurement: what they send, and when.
+//! The benchmark's workers, each of which sends one request at a time.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -13,12 +13,13 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use super::Workload;
 use super::keys::{self, Keys};
-use super::tally::{Kind, Outcome, Tally};
+use super::stats::{Outcome, RequestKind, Stats};
+use crate::error::describe_client_error;
 
-/// After an error: one that comes at once must not turn into a busy loop.
-const PAUSE: Duration = Duration::from_millis(100);
+/// The pause after an error, so that immediate failures do not cause a busy loop.
+const ERROR_BACKOFF: Duration = Duration::from_millis(100);
 
-/// Requests at their moments, over all clients.
+/// The send times of a fixed-rate run, shared by all workers.
 #[derive(Debug)]
 struct Schedule {
     started: Instant,
@@ -27,30 +28,30 @@ struct Schedule {
 }
 
 impl Schedule {
-    /// When the next request is due.
+    /// Claims the next send time.
     fn take(&self) -> Instant {
         let number = self.next.fetch_add(1, Ordering::Relaxed);
         self.started + Duration::from_secs_f64(number as f64 / self.per_second)
     }
 }
 
-/// One request after the other.
+/// A task that sends requests sequentially.
 struct Worker {
     client: Client,
     workload: Workload,
     keys: Keys,
     value: Bytes,
-    tally: Arc<Tally>,
+    stats: Arc<Stats>,
     schedule: Option<Arc<Schedule>>,
     halted: watch::Receiver<bool>,
 }
 
-/// Starts as many workers as there may be requests under way. They end once halted, each with its last answer.
+/// Starts one worker per concurrent request. After a halt, each worker exits when its current request completes.
 pub(super) fn start(
     clients: &[Client],
     workload: &Workload,
     keys: &Keys,
-    tally: &Arc<Tally>,
+    stats: &Arc<Stats>,
     halted: watch::Receiver<bool>,
 ) -> JoinSet<()> {
     let schedule = |rate| Schedule { started: Instant::now(), per_second: f64::from(rate), next: AtomicU64::new(0) };
@@ -64,7 +65,7 @@ pub(super) fn start(
                 workload: workload.clone(),
                 keys: keys.clone(),
                 value: value.clone(),
-                tally: Arc::clone(tally),
+                stats: Arc::clone(stats),
                 schedule: schedule.clone(),
                 halted: halted.clone(),
             };
@@ -90,38 +91,38 @@ impl Worker {
             };
             if !self.request(due).await {
                 tokio::select! {
-                    () = sleep(PAUSE) => {}
+                    () = sleep(ERROR_BACKOFF) => {}
                     _ = self.halted.wait_for(|halted| *halted) => {}
                 }
             }
         }
     }
 
-    /// Sends one request that was due at this moment. False if it failed.
+    /// Sends one request and measures its latency from `due`. Returns `false` if the request failed.
     async fn request(&self, due: Instant) -> bool {
-        let (reads, key) = {
+        let (is_read, key) = {
             let mut random = rand::rng();
             (random.random_range(0..100) < self.workload.read_share, random.random_range(0..self.workload.keys))
         };
-        let (kind, kv) = (if reads { Kind::Read } else { Kind::Write }, self.client.kv());
-        self.tally.sent(kind);
-        let answer = match kind {
-            Kind::Read => kv.get(self.keys.name(key)).await.map(drop),
-            Kind::Write => kv.put(self.keys.name(key), self.value.clone()).await.map(drop),
+        let (kind, kv) = (if is_read { RequestKind::Read } else { RequestKind::Write }, self.client.kv());
+        self.stats.sent(kind);
+        let response = match kind {
+            RequestKind::Read => kv.get(self.keys.name(key)).await.map(drop),
+            RequestKind::Write => kv.put(self.keys.name(key), self.value.clone()).await.map(drop),
         };
-        let outcome = match answer {
+        let outcome = match response {
             Ok(()) => Outcome::Answered(due.elapsed()),
             Err(error) => outcome_of(&error),
         };
         let answered = matches!(outcome, Outcome::Answered(_));
-        self.tally.done(kind, outcome);
+        self.stats.done(kind, outcome);
         answered
     }
 }
 
 fn outcome_of(error: &ClientError) -> Outcome {
     match error {
-        ClientError::Unknown { .. } | ClientError::Lost { .. } => Outcome::Unknown(error.to_string()),
+        ClientError::Unknown { .. } | ClientError::Lost { .. } => Outcome::Unknown(describe_client_error(error)),
         ClientError::NeverSent { .. }
         | ClientError::Unanswered { .. }
         | ClientError::Rejected { .. }

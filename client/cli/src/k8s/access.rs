@@ -1,6 +1,4 @@
-//! The cluster that the user's kubeconfig names, and the service that is meant there. No right but the user's own is used.
-//!
-//! Not here: ways to the pods ([`super::forward`]).
+//! Connects to the cluster in the user's kubeconfig and selects a service. Only the user's own permissions are used.
 
 use std::path::PathBuf;
 
@@ -13,35 +11,35 @@ use lockstep_api::ReplicatedService;
 use super::tools::Tools;
 use crate::CliError;
 
-/// The key of the token in the Secret NAME-admin.
+/// The key of the token in the Secret `NAME-admin`.
 const TOKEN_KEY: &str = "token";
 
-/// Which cluster, namespace and service are meant. The first three as in kubectl.
+/// Options that select the cluster, the namespace and the service. All but `--service` work as in kubectl.
 #[derive(Clone, Debug, Args)]
 #[command(next_help_heading = "Cluster")]
 pub struct ClusterOptions {
-    /// The service: the name of a ReplicatedService. May be left out where the namespace has just one.
+    /// Name of the ReplicatedService. Optional if the namespace has only one.
     #[arg(short, long, global = true, value_name = "NAME")]
     pub service: Option<String>,
 
-    /// The namespace; that of the kubeconfig's context if left out.
+    /// Namespace of the service. Defaults to the namespace of the kubeconfig context.
     #[arg(short, long, global = true, value_name = "NAMESPACE")]
     pub namespace: Option<String>,
 
-    /// The context of the kubeconfig; its current one if left out.
+    /// Kubeconfig context to use. Defaults to the current context.
     #[arg(long, global = true, value_name = "CONTEXT")]
     pub context: Option<String>,
 
-    /// The kubeconfig; those of the variable KUBECONFIG or ~/.kube/config if left out.
+    /// Path of the kubeconfig. Defaults to $KUBECONFIG or ~/.kube/config.
     #[arg(long, global = true, value_name = "FILE")]
     pub kubeconfig: Option<PathBuf>,
 }
 
 impl ClusterOptions {
-    /// A client with the rights of the kubeconfig's user. Asks nothing yet.
+    /// Creates an API client from the kubeconfig, without sending a request.
     ///
     /// # Errors
-    /// The kubeconfig cannot be read, or has no such context.
+    /// Fails if the kubeconfig cannot be read or lacks the context.
     pub async fn access(&self) -> Result<Access, CliError> {
         let options = KubeConfigOptions { context: self.context.clone(), ..KubeConfigOptions::default() };
         let config = match &self.kubeconfig {
@@ -53,40 +51,41 @@ impl ClusterOptions {
         };
         let config = config.map_err(|error| {
             CliError::Usage(format!(
-                "no cluster can be told from the kubeconfig: {}; check --kubeconfig (KUBECONFIG) and --context, \
-                 `{} config get-contexts` shows what there is",
+                "failed to load the kubeconfig: {}; check --kubeconfig (KUBECONFIG) and --context, or list the \
+                 contexts with `{} config get-contexts`",
                 causes(&error),
                 Tools::new(None, self.kubeconfig.as_deref()).kubectl
             ))
         })?;
         let namespace = self.namespace.clone().unwrap_or_else(|| config.default_namespace.clone());
-        let client = Client::try_from(config)
-            .map_err(|error| CliError::failed(format!("the kubeconfig makes no client: {}", causes(&error))))?;
+        let client = Client::try_from(config).map_err(|error| {
+            CliError::failed(format!("failed to create a client from the kubeconfig: {}", causes(&error)))
+        })?;
         Ok(Access { client, namespace, tools: self.tools() })
     }
 
-    /// How commands begin that are meant for this cluster.
+    /// Returns the command prefixes that target this cluster.
     fn tools(&self) -> Tools {
         Tools::new(self.context.as_deref(), self.kubeconfig.as_deref())
     }
 }
 
-/// A cluster with the namespace that is meant.
+/// An API client with a selected namespace.
 #[derive(Clone)]
 pub struct Access {
-    /// The API server.
+    /// The API client.
     pub client: Client,
-    /// The namespace.
+    /// The selected namespace.
     pub namespace: String,
-    /// How commands begin that are meant for this cluster.
+    /// The command prefixes that target this cluster.
     pub tools: Tools,
 }
 
 impl Access {
-    /// The services of the namespace, or of all of them.
+    /// Lists the services in the namespace, or in all namespaces.
     ///
     /// # Errors
-    /// The API server does not answer or refuses.
+    /// Fails if the API server is unreachable or rejects the request.
     pub async fn services(&self, all: bool) -> Result<Vec<ReplicatedService>, CliError> {
         let api: Api<ReplicatedService> =
             if all { Api::all(self.client.clone()) } else { Api::namespaced(self.client.clone(), &self.namespace) };
@@ -94,10 +93,10 @@ impl Access {
         Ok(found.map_err(|error| refused("list replicatedservices", &self.namespace, &error))?.items)
     }
 
-    /// The service of this name, or the only one there is.
+    /// Returns the service called `name`, or the only service in the namespace.
     ///
     /// # Errors
-    /// There is none of that name, or several and no name is given.
+    /// Fails if there is no such service, or if there are several and `name` is `None`.
     pub async fn service(&self, name: Option<&str>) -> Result<ReplicatedService, CliError> {
         if let Some(name) = name {
             let api: Api<ReplicatedService> = Api::namespaced(self.client.clone(), &self.namespace);
@@ -109,10 +108,10 @@ impl Access {
         choose(self.services(false).await?, name, &self.namespace, &self.tools)
     }
 
-    /// The service's admin token, out of its Secret.
+    /// Reads the service's admin token from its Secret.
     ///
     /// # Errors
-    /// The Secret may not be read, is not there, or has no token.
+    /// Fails if the Secret is forbidden, missing or has no token.
     pub async fn token(&self, service: &str) -> Result<String, CliError> {
         let api: Api<Secret> = Api::namespaced(self.client.clone(), &self.namespace);
         let name = format!("{service}-admin");
@@ -121,14 +120,15 @@ impl Access {
         let token = bytes.and_then(|bytes| String::from_utf8(bytes.0).ok());
         token.filter(|token| !token.trim().is_empty()).ok_or_else(|| {
             CliError::failed(format!(
-                "Secret {name} in namespace {} holds no admin token; the operator makes it: is it running?",
+                "no admin token in Secret {name} in namespace {}; check that the operator, which creates it, is \
+                 running",
                 self.namespace
             ))
         })
     }
 }
 
-/// The one that is meant.
+/// Selects the service called `name`, or the only one. The error lists the alternatives.
 fn choose(
     mut services: Vec<ReplicatedService>,
     name: Option<&str>,
@@ -143,53 +143,53 @@ fn choose(
     match (name, services.len()) {
         (None, 1) => Ok(services.swap_remove(0)),
         (None, 0) => Err(CliError::Usage(format!(
-            "namespace {namespace} has no ReplicatedService; name another one with --namespace, \
-             `{program} list -A` shows all"
+            "namespace {namespace} has no ReplicatedService; select another namespace with --namespace, or list all \
+             services with `{program} list -A`"
         ))),
         (None, _) => Err(CliError::Usage(format!(
-            "namespace {namespace} has several services: {}; name one with --service",
+            "namespace {namespace} has several services: {}; select one with --service",
             names.join(", ")
         ))),
         (Some(name), 0) => Err(CliError::Usage(format!(
-            "namespace {namespace} has no ReplicatedService {name}, nor any other; name another one with --namespace, \
-             `{program} list -A` shows all"
+            "namespace {namespace} has no ReplicatedService {name}, nor any other; select another namespace with \
+             --namespace, or list all services with `{program} list -A`"
         ))),
         (Some(name), _) => Err(CliError::Usage(format!(
-            "namespace {namespace} has no ReplicatedService {name}; there are {}",
+            "namespace {namespace} has no ReplicatedService {name}; available: {}",
             names.join(", ")
         ))),
     }
 }
 
-/// What the API server did not do, with its words and a way out.
-pub fn refused(act: &str, namespace: &str, error: &kube::Error) -> CliError {
+/// Converts an API error into a message with a remedy. `action` is the attempted action, such as `list pods`.
+pub fn refused(action: &str, namespace: &str, error: &kube::Error) -> CliError {
     match error {
         kube::Error::Api(status) if status.code == 403 => CliError::failed(format!(
-            "your kubeconfig's user may not {act} in namespace {namespace}: {}; docs/kubectl.md lists the rights that \
-             each command needs",
+            "you are not allowed to {action} in namespace {namespace}: {}; docs/cli.md lists the permissions that each \
+             command needs",
             status.message
         )),
-        kube::Error::Api(status) if status.code == 404 && act.contains("replicatedservices") => CliError::failed(
+        kube::Error::Api(status) if status.code == 404 && action.contains("replicatedservices") => CliError::failed(
             "the ReplicatedService CRD is not installed; apply crds/ or install charts/lockstep-crds".to_owned(),
         ),
         kube::Error::Api(status) => {
-            CliError::failed(format!("the API server does not {act} in namespace {namespace}: {}", status.message))
+            CliError::failed(format!("failed to {action} in namespace {namespace}: {}", status.message))
         }
         error => CliError::failed(format!(
-            "the API server does not answer: {}; is --context right, and is the cluster up?",
+            "the API server is unreachable: {}; check --context and that the cluster is running",
             causes(error)
         )),
     }
 }
 
-/// An error with its causes on one line, each said once.
+/// Formats an error and its sources on one line, without repetitions.
 pub fn causes(error: &dyn std::error::Error) -> String {
     let mut text = error.to_string();
     let mut source = error.source();
     while let Some(cause) = source {
-        let words = cause.to_string();
-        if !text.contains(&words) {
-            text += &format!(": {words}");
+        let message = cause.to_string();
+        if !text.contains(&message) {
+            text += &format!(": {message}");
         }
         source = cause.source();
     }
@@ -216,21 +216,21 @@ mod tests {
     }
 
     #[test]
-    fn service_that_is_named_or_alone_is_chosen() {
+    fn named_or_only_service_is_chosen() {
         assert_eq!(chosen(&["kv"], None).as_deref(), Ok("kv"));
         assert_eq!(chosen(&["kv", "locks"], Some("locks")).as_deref(), Ok("locks"));
     }
 
     #[test]
-    fn service_that_is_not_there_or_not_clear_is_told_with_those_there_are() {
-        for (names, name, words) in [
-            (&["kv", "locks"][..], None, "several services: kv, locks; name one with --service"),
-            (&["kv", "locks"], Some("vk"), "no ReplicatedService vk; there are kv, locks"),
-            (&[], Some("kv"), "no ReplicatedService kv, nor any other; name another one with --namespace"),
-            (&[], None, "`kubectl lockstep --context prod list -A` shows all"),
+    fn missing_or_ambiguous_service_lists_alternatives() {
+        for (names, name, message) in [
+            (&["kv", "locks"][..], None, "several services: kv, locks; select one with --service"),
+            (&["kv", "locks"], Some("vk"), "no ReplicatedService vk; available: kv, locks"),
+            (&[], Some("kv"), "no ReplicatedService kv, nor any other; select another namespace with --namespace"),
+            (&[], None, "list all services with `kubectl lockstep --context prod list -A`"),
         ] {
-            let error = chosen(names, name).expect_err(words);
-            assert!(error.contains(words) && error.contains("namespace apps"), "{error}");
+            let error = chosen(names, name).expect_err(message);
+            assert!(error.contains(message) && error.contains("namespace apps"), "{error}");
         }
     }
 }

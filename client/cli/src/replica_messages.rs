@@ -1,0 +1,84 @@
+//! Recognizes messages that replicas write for people.
+//!
+//! The command line may run against replicas of an older release, so a phrase stays here for as long as any supported
+//! release uses it.
+
+/// The prefix of the line that a replica prints when it exits with an error.
+const FATAL_PREFIX: &str = "lockstep replica: ";
+/// The number of trailing lines that are searched for that line. Other threads may log after it.
+const TAIL_LINES: usize = 4;
+/// Lowercase phrases that indicate a full or nearly full disk.
+const DISK_FULL: [&str; 3] = ["no space left", "disk quota exceeded", "are free on the disk"];
+
+/// Returns the fatal error at the end of a log, or else its last line. Returns `None` for an empty log.
+pub fn last_log_error(log: &str) -> Option<&str> {
+    fatal_error(log).or_else(|| tail(log).next())
+}
+
+/// Returns the fatal error at the end of a log, if the replica exited with one.
+pub fn fatal_error(log: &str) -> Option<&str> {
+    tail(log).find_map(|line| line.strip_prefix(FATAL_PREFIX))
+}
+
+/// Returns the last non-empty lines, newest first.
+fn tail(log: &str) -> impl Iterator<Item = &str> {
+    log.lines().rev().map(str::trim).filter(|line| !line.is_empty()).take(TAIL_LINES)
+}
+
+/// Returns `true` if a replica's reason for not being ready is that it is recovering its log.
+pub fn is_log_recovery(reason: &str) -> bool {
+    reason.contains("log was damaged")
+}
+
+/// Returns `true` if an error means that the replica's disk is full or nearly full.
+pub fn is_disk_full(error: &str) -> bool {
+    let error = error.to_lowercase();
+    DISK_FULL.iter().any(|phrase| error.contains(phrase))
+}
+
+/// Prefixes a replica's storage error with a short summary of its kind.
+pub fn describe_storage_error(error: &str) -> String {
+    let summary = if is_disk_full(error) { "low on disk space" } else { "storage problem" };
+    format!("{summary}: {error}")
+}
+
+/// Joins a replica's name and one of its status texts. Such a text is either a predicate ("is fenced") or a clause
+/// ("its log was damaged").
+pub fn with_subject(name: &str, text: &str) -> String {
+    let separator = if text.starts_with("its ") { ": " } else { " " };
+    format!("{name}{separator}{text}")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn storage_errors_are_classified() {
+        for (error, summary) in [
+            (
+                "chunk-7 was not written: 9 bytes are free on the disk, of which 16 are kept for the log",
+                "low on disk space",
+            ),
+            ("failed to write chunk-7: Disk quota exceeded (os error 122)", "low on disk space"),
+            ("failed to write chunk-7: Input/output error (os error 5)", "storage problem"),
+        ] {
+            assert_eq!(describe_storage_error(error), format!("{summary}: {error}"));
+        }
+    }
+
+    #[test]
+    fn subject_is_joined_to_a_predicate_or_a_clause() {
+        assert_eq!(with_subject("r2", "is fenced"), "r2 is fenced");
+        assert_eq!(with_subject("r2", "its log was damaged"), "r2: its log was damaged");
+    }
+
+    #[test]
+    fn fatal_error_is_found_before_later_lines() {
+        let log = "up\nlockstep replica: log batch 6 is damaged\nWARN failed to accept a connection\n\n";
+        assert_eq!(last_log_error(log), Some("log batch 6 is damaged"));
+        assert_eq!(fatal_error(log), Some("log batch 6 is damaged"));
+        assert_eq!((last_log_error("one\ntwo\n"), fatal_error("one\ntwo\n")), (Some("two"), None));
+        assert_eq!(last_log_error("\n"), None);
+    }
+}
