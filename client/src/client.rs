@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use lockstep_session::{Doubt, Outcome, Rejection, Ticket};
+use lockstep_session::{Outcome, Rejection, Ticket, UnknownReason};
 use lockstep_types::ServiceId;
 use lockstep_types::limits::REQUEST_BYTES_MAX;
 use tokio::sync::{mpsc, oneshot};
@@ -202,10 +202,10 @@ fn outcome_of(ticket: Ticket, reply: Reply, waited: Duration) -> Result<Bytes, C
         Outcome::Unknown { reason } => reason,
     };
     let reason = match reason {
-        Doubt::Unconfirmed => return Err(ClientError::Unknown { ticket, request, waited, tried }),
-        Doubt::Evicted => "the service evicted the session while the request was in flight",
-        Doubt::Forgotten => "the client has no record of this request",
-        Doubt::Closed => "the client was closed while the request was in flight",
+        UnknownReason::Unconfirmed => return Err(ClientError::Unknown { ticket, request, waited, tried }),
+        UnknownReason::Evicted => "the service evicted the session while the request was in flight",
+        UnknownReason::Forgotten => "the client has no record of this request",
+        UnknownReason::Closed => "the client was closed while the request was in flight",
     };
     Err(ClientError::Lost { ticket, reason: reason.to_owned() })
 }

@@ -8,8 +8,8 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use lockstep_session::{
-    Action, Answer, AttemptId, Doubt, Input, Micros, Operation, Options, Outcome, Refusal, RefusalKind, Session,
-    Target, Ticket,
+    Action, Answer, AttemptId, Input, Micros, Operation, Options, Outcome, Refusal, RefusalKind, Session, Target,
+    Ticket, UnknownReason,
 };
 use lockstep_types::RequestId;
 use lockstep_wire::v1::refusal::Reason;
@@ -292,7 +292,7 @@ impl Driver {
             Outcome::Committed { .. } => String::new(),
             Outcome::Rejected { .. } | Outcome::Unknown { .. } => self.pool.tried(),
         };
-        let resolvable = matches!(outcome, Outcome::Unknown { reason: Doubt::Unconfirmed });
+        let resolvable = matches!(outcome, Outcome::Unknown { reason: UnknownReason::Unconfirmed });
         let request = if resolvable { self.session.request_id(ticket) } else { None };
         let resolvers = self.resolving.remove(&ticket);
         // A caller of `resolve` holds the ticket and may ask again, even if it has stopped waiting.

@@ -152,14 +152,14 @@ async fn out_of_range_request_is_rejected_locally() {
     let client = connect(&replicas);
     let kv = client.kv();
     let rejected = |reason: &str| ClientError::Rejected { reason: reason.to_owned() };
-    assert_eq!(kv.get("").await, Err(rejected("a key has 1 to 4096 bytes, not 0")));
-    assert_eq!(kv.put("k".repeat(4097), "").await, Err(rejected("a key has 1 to 4096 bytes, not 4097")));
+    assert_eq!(kv.get("").await, Err(rejected("a key must have 1 to 4096 bytes, not 0")));
+    assert_eq!(kv.put("k".repeat(4097), "").await, Err(rejected("a key must have 1 to 4096 bytes, not 4097")));
     let scan = Scan { limit: 0, ..Scan::all() };
-    assert_eq!(kv.scan(scan).await, Err(rejected("a scan gives 1 to 10000 keys at a time, not 0")));
+    assert_eq!(kv.scan(scan).await, Err(rejected("a scan limit must be 1 to 10000 keys, not 0")));
     let then = vec![KvOperation::get("k"); 129];
     assert_eq!(
         kv.transaction(Transaction { then, ..Transaction::default() }).await,
-        Err(rejected("a transaction has at most 128 operations if they hold, not 129; make it several"))
+        Err(rejected("a transaction may have at most 128 operations in its then branch, not 129; split it up"))
     );
     assert_eq!(replicas[0].faults.requests.load(Ordering::SeqCst), 0);
 }
@@ -468,7 +468,7 @@ async fn oversized_request_is_rejected() {
     let error = client.kv().put("a", vec![0; 1 << 20]).await.unwrap_err();
     assert_eq!(
         error.to_string(),
-        "the request was rejected and not executed: the request has 1048586 bytes; at most 1048576 are taken"
+        "the request was rejected and not executed: the request has 1048586 bytes; the limit is 1048576"
     );
     assert_eq!(client.kv().put("a", vec![0; (1 << 20) - 100]).await, Ok(1));
 }

@@ -7,7 +7,9 @@ use lockstep_types::{Outcome as LogOutcome, SessionId};
 
 use crate::session::{Attempt, Closing, Lifecycle, Subject, TicketState, complete};
 use crate::window::{Phase, Window};
-use crate::{Action, Answer, AttemptId, Doubt, Micros, Outcome, Refusal, RefusalKind, Rejection, Session, Ticket};
+use crate::{
+    Action, Answer, AttemptId, Micros, Outcome, Refusal, RefusalKind, Rejection, Session, Ticket, UnknownReason,
+};
 
 /// How long one replica may refuse a read as overloaded before the read moves to another replica. This client's own
 /// earlier reads have finished by then, so they cannot be the cause.
@@ -118,7 +120,7 @@ impl Session {
                 self.retry_later(now, attempt, latest);
             }
             LogOutcome::AlreadyAcknowledged => {
-                self.settle(sequence, Outcome::Unknown { reason: Doubt::Forgotten }, out);
+                self.settle(sequence, Outcome::Unknown { reason: UnknownReason::Forgotten }, out);
             }
             LogOutcome::Evicted => {
                 self.release_attempt(attempt, true);
@@ -166,7 +168,7 @@ impl Session {
                     // An earlier attempt may have reached a log, so rejecting the request could be wrong.
                     write.phase = Phase::Resolving;
                     self.tickets.insert(ticket, TicketState::Resolving { sequence, watched: None });
-                    complete(out, ticket, Outcome::Unknown { reason: Doubt::Unconfirmed });
+                    complete(out, ticket, Outcome::Unknown { reason: UnknownReason::Unconfirmed });
                 }
                 self.supersede(Subject::Sequence(sequence));
             }
@@ -241,7 +243,7 @@ impl Session {
         for write in window.writes.into_values() {
             let unproposed = write.is_unproposed() || lockstep_types::planted!("eviction-reissued");
             let (ticket, phase) = (write.request.ticket, write.phase);
-            let unknown = Outcome::Unknown { reason: Doubt::Evicted };
+            let unknown = Outcome::Unknown { reason: UnknownReason::Evicted };
             match phase {
                 Phase::Executing if unproposed => {
                     self.tickets.insert(ticket, TicketState::Waiting { order: write.request.order });

@@ -222,7 +222,7 @@ pub enum Outcome {
     /// The request may have been executed, or may still be.
     Unknown {
         /// The reason why the outcome is not known.
-        reason: Doubt,
+        reason: UnknownReason,
     },
 }
 
@@ -246,8 +246,7 @@ pub enum Rejection {
 
 /// The reason why an outcome is not known.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-// RENAME: UnknownReason
-pub enum Doubt {
+pub enum UnknownReason {
     /// The request was not confirmed by its deadline. It is being resolved, and [`Input::Resolve`] returns the result.
     Unconfirmed,
     /// The session was evicted while the request was in flight. The outcome remains unknown permanently.
@@ -258,12 +257,12 @@ pub enum Doubt {
     Closed,
 }
 
-impl Doubt {
+impl UnknownReason {
     /// Returns true if [`Input::Resolve`] may still determine the outcome.
     pub fn is_resolvable(self) -> bool {
         match self {
-            Doubt::Unconfirmed => true,
-            Doubt::Evicted | Doubt::Forgotten | Doubt::Closed => false,
+            UnknownReason::Unconfirmed => true,
+            UnknownReason::Evicted | UnknownReason::Forgotten | UnknownReason::Closed => false,
         }
     }
 }

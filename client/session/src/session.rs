@@ -8,7 +8,7 @@ use lockstep_types::{RequestId, SessionId};
 use crate::random::Random;
 use crate::router::Router;
 use crate::window::{Phase, Request, Window};
-use crate::{Action, AttemptId, Doubt, Input, Micros, Options, Outcome, Rejection, Target, Ticket};
+use crate::{Action, AttemptId, Input, Micros, Options, Outcome, Rejection, Target, Ticket, UnknownReason};
 
 /// A client session. It is opened when the first write needs it, and replaced if the service evicts it.
 ///
@@ -157,7 +157,7 @@ impl Session {
             if let Input::Submit { ticket, .. } | Input::SubmitRead { ticket, .. } = input {
                 complete(&mut out, ticket, Outcome::Rejected { reason: Rejection::Closed });
             } else if let Input::Resolve { ticket, .. } = input {
-                complete(&mut out, ticket, Outcome::Unknown { reason: Doubt::Closed });
+                complete(&mut out, ticket, Outcome::Unknown { reason: UnknownReason::Closed });
             }
             return out;
         }
@@ -266,7 +266,7 @@ impl Session {
             Some(TicketState::Resolving { .. }) => {}
             // The ticket has not completed yet, and its completion answers this resolve too.
             Some(TicketState::Waiting { .. } | TicketState::Executing { .. } | TicketState::Reading) => {}
-            None => complete(out, ticket, Outcome::Unknown { reason: Doubt::Forgotten }),
+            None => complete(out, ticket, Outcome::Unknown { reason: UnknownReason::Forgotten }),
         }
     }
 
@@ -337,7 +337,7 @@ impl Session {
                 } else {
                     write.phase = Phase::Resolving;
                     *state = TicketState::Resolving { sequence, watched: None };
-                    complete(out, ticket, Outcome::Unknown { reason: Doubt::Unconfirmed });
+                    complete(out, ticket, Outcome::Unknown { reason: UnknownReason::Unconfirmed });
                 }
                 // Resolve the sequence number in either case. Otherwise it would leave a gap that blocks later writes.
                 write.request.body = Bytes::new();
@@ -351,7 +351,7 @@ impl Session {
             }
             TicketState::Resolving { watched, .. } => {
                 *watched = None;
-                complete(out, ticket, Outcome::Unknown { reason: Doubt::Unconfirmed });
+                complete(out, ticket, Outcome::Unknown { reason: UnknownReason::Unconfirmed });
             }
             TicketState::Known(_) => unreachable!("an outcome has no deadline"),
         }
@@ -388,13 +388,13 @@ impl Session {
         for write in self.window.writes.values().filter(|write| write.phase == Phase::Executing) {
             let outcome = match write.is_unproposed() {
                 true => Outcome::Rejected { reason: Rejection::Closed },
-                false => Outcome::Unknown { reason: Doubt::Closed },
+                false => Outcome::Unknown { reason: UnknownReason::Closed },
             };
             complete(out, write.request.ticket, outcome);
         }
         for (ticket, state) in &self.tickets {
             if let TicketState::Resolving { watched: Some(_), .. } = state {
-                complete(out, *ticket, Outcome::Unknown { reason: Doubt::Closed });
+                complete(out, *ticket, Outcome::Unknown { reason: UnknownReason::Closed });
             }
         }
     }

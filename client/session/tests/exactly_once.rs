@@ -9,8 +9,8 @@ use std::collections::{BTreeMap, VecDeque};
 use bytes::Bytes;
 use lockstep_machine::Executor;
 use lockstep_session::{
-    Action, Answer, AttemptId, Doubt, Input, Micros, Operation, Options, Outcome, Refusal, RefusalKind, Rejection,
-    Session, Target, Ticket,
+    Action, Answer, AttemptId, Input, Micros, Operation, Options, Outcome, Refusal, RefusalKind, Rejection, Session,
+    Target, Ticket, UnknownReason,
 };
 use lockstep_types::block::encode_body;
 use lockstep_types::kv::{KvReply, KvRequest};
@@ -286,7 +286,7 @@ fn run(seed: u64, faults: Faults, requests: u64) {
     let unconfirmed: Vec<Ticket> = world
         .outcomes
         .iter()
-        .filter(|(_, outcome)| **outcome == Outcome::Unknown { reason: Doubt::Unconfirmed })
+        .filter(|(_, outcome)| **outcome == Outcome::Unknown { reason: UnknownReason::Unconfirmed })
         .map(|(ticket, _)| *ticket)
         .collect();
     for ticket in unconfirmed {

@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 use lockstep_session::{
-    Action, Answer, AttemptId, Doubt, Input, Operation, Options, Outcome, Refusal, RefusalKind, Rejection, Session,
-    Target, Ticket,
+    Action, Answer, AttemptId, Input, Operation, Options, Outcome, Refusal, RefusalKind, Rejection, Session, Target,
+    Ticket, UnknownReason,
 };
 use lockstep_types::limits::SESSION_WINDOW;
 use lockstep_types::{Command, Height, Outcome as LogOutcome, SessionId};
@@ -112,7 +112,7 @@ fn nonce(sent: &Sent) -> [u8; 16] {
     }
 }
 
-fn unknown(ticket: u64, reason: Doubt) -> (u64, Outcome) {
+fn unknown(ticket: u64, reason: UnknownReason) -> (u64, Outcome) {
     (ticket, Outcome::Unknown { reason })
 }
 
@@ -231,7 +231,7 @@ fn gap_below_acknowledged_ends_the_session() {
     harness.submit(1);
     let sent = harness.take();
     harness.answer(&sent[0], LogOutcome::Gap { expected: 1 });
-    assert_eq!(harness.outcomes(), [unknown(1, Doubt::Evicted)]);
+    assert_eq!(harness.outcomes(), [unknown(1, UnknownReason::Evicted)]);
     assert_eq!(harness.session.id(), None);
 }
 
@@ -275,13 +275,13 @@ fn possibly_proposed_request_is_unknown_then_resolved() {
     harness.refuse(&sent[0], RefusalKind::Overloaded, false, None);
     harness.now = DEADLINE;
     harness.step(Input::Tick);
-    assert_eq!(harness.outcomes(), [unknown(1, Doubt::Unconfirmed)]);
+    assert_eq!(harness.outcomes(), [unknown(1, UnknownReason::Unconfirmed)]);
     let resolve = harness.take();
     assert_eq!(sequences(&resolve), "r2");
 
     harness.step(Input::Resolve { ticket: Ticket(1), deadline: DEADLINE + 1_000 });
     harness.wait(2_000);
-    assert_eq!(harness.outcomes(), [unknown(1, Doubt::Unconfirmed)], "no answer yet");
+    assert_eq!(harness.outcomes(), [unknown(1, UnknownReason::Unconfirmed)], "no answer yet");
 
     harness.step(Input::Resolve { ticket: Ticket(1), deadline: harness.now + 1_000 });
     harness.answer(&resolve[0], LogOutcome::Cancelled);
@@ -290,7 +290,7 @@ fn possibly_proposed_request_is_unknown_then_resolved() {
     assert_eq!(harness.outcomes(), [rejected(1, Rejection::Cancelled)], "the result is kept");
     harness.step(Input::Forget { ticket: Ticket(1) });
     harness.step(Input::Resolve { ticket: Ticket(1), deadline: harness.now + 1_000 });
-    assert_eq!(harness.outcomes(), [unknown(1, Doubt::Forgotten)]);
+    assert_eq!(harness.outcomes(), [unknown(1, UnknownReason::Forgotten)]);
 }
 
 #[test]
@@ -315,7 +315,7 @@ fn request_on_a_lost_connection_is_unknown() {
     }
     harness.now = DEADLINE;
     harness.step(Input::Unsent { ids: harness.sent.iter().map(|sent| sent.id).collect() });
-    assert_eq!(harness.outcomes(), [unknown(1, Doubt::Unconfirmed)]);
+    assert_eq!(harness.outcomes(), [unknown(1, UnknownReason::Unconfirmed)]);
 }
 
 #[test]
@@ -349,7 +349,7 @@ fn eviction_moves_only_unsent_writes_to_a_new_session() {
     let in_flight = sent.len() as u64;
     harness.answer(&sent[0], LogOutcome::Evicted);
     let outcomes = harness.outcomes();
-    assert_eq!(outcomes, (1..=in_flight).map(|ticket| unknown(ticket, Doubt::Evicted)).collect::<Vec<_>>());
+    assert_eq!(outcomes, (1..=in_flight).map(|ticket| unknown(ticket, UnknownReason::Evicted)).collect::<Vec<_>>());
     let open = harness.take();
     assert_eq!(sequences(&open), "open");
 
@@ -361,7 +361,7 @@ fn eviction_moves_only_unsent_writes_to_a_new_session() {
     assert_eq!(sent.len() as u64, 100 - in_flight);
     assert!(sequences(&sent).starts_with("1 2 3"));
     harness.step(Input::Resolve { ticket: Ticket(1), deadline: harness.now + 1 });
-    assert_eq!(harness.outcomes(), [unknown(1, Doubt::Evicted)]);
+    assert_eq!(harness.outcomes(), [unknown(1, UnknownReason::Evicted)]);
 }
 
 #[test]
@@ -412,7 +412,7 @@ fn close_gives_up_at_its_deadline() {
     harness.submit(1);
     harness.step(Input::Close { deadline: 5_000_000 });
     harness.wait(5_000_000);
-    assert_eq!(harness.outcomes(), [unknown(1, Doubt::Closed)]);
+    assert_eq!(harness.outcomes(), [unknown(1, UnknownReason::Closed)]);
     assert!(harness.closed);
 }
 
