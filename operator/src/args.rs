@@ -1,63 +1,63 @@
-//! The command line.
+//! The operator's command-line flags.
 
 use std::net::SocketAddr;
 use std::time::Duration;
 
 use clap::{Parser, ValueEnum};
 
-/// Runs replicated services: watches ReplicatedService resources and keeps their replicas as they shall be.
+/// Runs the Lockstep operator, which watches ReplicatedService resources and manages their replicas.
 ///
-/// Speaks to the cluster of the pod that it runs in, or of the current kubeconfig context.
+/// Connects to the cluster that its pod runs in, or to the current kubeconfig context.
 #[derive(Clone, Debug, Parser)]
 #[command(name = "lockstep-operator", version, max_term_width = 110)]
 pub struct Args {
-    /// Watch this namespace only. Needs no rights beyond it. All namespaces if left out.
+    /// Watch only this namespace, which needs no permissions outside it. Defaults to all namespaces.
     #[arg(long, env = "LOCKSTEP_NAMESPACE", value_name = "NAMESPACE")]
     pub namespace: Option<String>,
 
-    /// Image of the replicas of services that name none.
+    /// Replica image for services that do not set spec.image.
     #[arg(long, env = "LOCKSTEP_IMAGE", value_name = "IMAGE", default_value = "localhost/lockstep:dev")]
     pub image: String,
 
-    /// Where to serve /metrics, /healthz and /readyz.
+    /// Address on which to serve /metrics, /healthz and /readyz.
     #[arg(long, env = "LOCKSTEP_LISTEN", value_name = "ADDRESS", default_value = "0.0.0.0:8080")]
     pub listen: SocketAddr,
 
-    /// Run without a lease. Only where nothing else can run an operator for the same resources.
+    /// Run without leader election. Safe only if no other operator can manage the same resources.
     #[arg(long, env = "LOCKSTEP_NO_LEADER_ELECTION")]
     pub no_leader_election: bool,
 
-    /// Name of the lease by which one operator at a time is chosen.
+    /// Name of the Lease used for leader election.
     #[arg(long, env = "LOCKSTEP_LEASE_NAME", value_name = "NAME", default_value = "lockstep-operator")]
     pub lease_name: String,
 
-    /// Namespace of the lease. The pod's own, the watched one, or `default`, if left out.
+    /// Namespace of the Lease. Defaults to the watched namespace, then to that of the pod or kubeconfig context.
     #[arg(long, env = "LOCKSTEP_LEASE_NAMESPACE", value_name = "NAMESPACE")]
     pub lease_namespace: Option<String>,
 
-    /// How this process calls itself in the lease and in events. Made up if left out.
+    /// Name of this process in the Lease and in events. Defaults to a random name.
     #[arg(long, env = "POD_NAME", value_name = "NAME")]
     pub identity: Option<String>,
 
-    /// Seconds between two looks at a service at rest.
+    /// Seconds between two reconciles of an idle service.
     #[arg(long, env = "LOCKSTEP_POLL", value_name = "SECONDS", default_value = "10", value_parser = seconds)]
     pub poll: Duration,
 
-    /// How many services are looked at at a time.
+    /// Maximum number of services that are reconciled at the same time.
     #[arg(long, env = "LOCKSTEP_CONCURRENCY", value_name = "NUMBER", default_value_t = 8,
           value_parser = clap::value_parser!(u16).range(1..=256))]
     pub concurrency: u16,
 
-    /// How many services have their pods replaced at a time. Sick pods are replaced at any time.
+    /// Maximum number of services with a rollout in progress. Replacing an unhealthy pod does not count.
     #[arg(long, env = "LOCKSTEP_CONCURRENT_ROLLS", value_name = "NUMBER", default_value_t = 4,
           value_parser = clap::value_parser!(u16).range(1..))]
     pub concurrent_rolls: u16,
 
-    /// What to log: a level, or directives such as info,lockstep_operator=debug.
+    /// Log level, or filter directives such as info,lockstep_operator=debug.
     #[arg(long, env = "LOCKSTEP_LOG_LEVEL", value_name = "LEVEL", default_value = "info")]
     pub log_level: String,
 
-    /// How to log: text for people, json for machines, one object a line.
+    /// Log format: text, or json for one object per line.
     #[arg(
         long,
         env = "LOCKSTEP_LOG_FORMAT",
@@ -68,12 +68,12 @@ pub struct Args {
     pub log_format: LogFormat,
 }
 
-/// How to log.
+/// The format of log lines.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum LogFormat {
-    /// For people.
+    /// Human-readable text.
     Text,
-    /// One JSON object a line.
+    /// One JSON object per line.
     Json,
 }
 

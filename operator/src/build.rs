@@ -1,107 +1,59 @@
-//! From a [`Service`] to the objects that it needs. Pure: no client, no clock, the same objects for the same service.
+//! Builds the desired objects of a service. The same inputs always give the same objects.
 //!
-//! All are named after the resource, labelled alike, and go with it by owner references. The StatefulSet makes the claims, which
-//! get such a reference only where `onDelete` asks for it (`decide/volumes.rs`).
+//! A service has a ServiceAccount, two Services, a PodDisruptionBudget and a StatefulSet, plus a Secret that is
+//! created once. All are named after the resource and owned by it. The StatefulSet creates the pods and volume claims.
+//!
+//! Changing the pod template restarts the replicas of every service when the operator is upgraded. A test pins the
+//! hashes of the objects, so that this cannot happen by accident.
 
+mod metadata;
 mod network;
 mod pod;
 mod set;
 
 use std::collections::BTreeMap;
 
-use k8s_openapi::api::core::v1::{Secret, Service as KubernetesService, ServiceAccount};
+use k8s_openapi::api::apps::v1::StatefulSet;
+use k8s_openapi::api::core::v1::{Secret, ServiceAccount};
 use k8s_openapi::api::policy::v1::{PodDisruptionBudget, PodDisruptionBudgetSpec};
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, ObjectMeta};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
-use k8s_openapi::{ByteString, Metadata, Resource};
-use kube::core::ApiResource;
-use lockstep_types::FaultModel;
+use k8s_openapi::{ByteString, Metadata};
 use serde::Serialize;
-use serde_json::Value;
 
 use crate::drift;
+use crate::object::{HASH, Object};
 use crate::validate::Service;
 
+pub use metadata::selector_text;
+use metadata::{int, label_selector, meta};
 pub use pod::{CLIENT_PORT, TOKEN_KEY};
-pub use set::ClaimTemplate;
+use set::ClaimTemplate;
 
-/// Who applies, creates and deletes. Also the value of the label `app.kubernetes.io/managed-by`.
-pub const MANAGER: &str = "lockstep-operator";
-/// The annotation that holds the hash of the object as built. Tells a field that is no longer wanted from one of others.
-pub const HASH: &str = "lockstep.dev/built-hash";
-
-/// The annotation of a claim that names the service on its volume: it is known before anything runs on that volume again.
-pub const SERVICE_ID: &str = "lockstep.dev/service-id";
-/// The annotation of a claim that names the resource for which its StatefulSet made it, by uid: nothing was on its volume before.
-pub const MADE_FOR: &str = "lockstep.dev/made-for";
-
-/// The annotation of a claim that tells since when its volume is out of reach, and of what: a [`Note`](crate::world::Note).
-pub const STRANDED: &str = "lockstep.dev/stranded";
-/// The annotation of a claim that is being replaced together with a pod, with that pod's uid. Written before the claim is deleted,
-/// so that whoever looks next ends what was begun.
-pub const REPLACING: &str = "lockstep.dev/replacing";
-
-/// All objects of one service but the Secret, which is created once and never applied.
-#[derive(Clone, Debug)]
-pub struct Objects {
-    account: ServiceAccount,
-    peers: KubernetesService,
-    clients: KubernetesService,
-    budget: PodDisruptionBudget,
-    set: k8s_openapi::api::apps::v1::StatefulSet,
+/// The values in the objects that depend on the service's current membership.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Sizing {
+    /// The StatefulSet's `spec.replicas`.
+    pub pods: usize,
+    /// The disruption budget's `spec.minAvailable`.
+    pub min_available: usize,
 }
 
-/// One object as it shall be, ready to be compared or applied.
-#[derive(Clone, Debug)]
-pub struct Desired {
-    /// Its kind.
-    pub kind: &'static str,
-    /// Its name.
-    pub name: String,
-    /// How to reach its kind.
-    pub resource: ApiResource,
-    /// The object, with its hash.
-    pub object: Value,
-}
-
-impl Objects {
-    /// With a budget that keeps so many ready pods from eviction.
-    #[must_use]
-    pub fn guarding(mut self, ready: usize) -> Self {
-        let spec = self.budget.spec.as_mut().expect("it was built with one");
-        spec.min_available = Some(IntOrString::Int(int(ready)));
-        self
-    }
-
-    /// With so many pods.
-    #[must_use]
-    pub fn running(mut self, pods: usize) -> Self {
-        let spec = self.set.spec.as_mut().expect("it was built with one");
-        spec.replicas = Some(int(pods));
-        self
-    }
-
-    /// In the order in which they are applied: the pods name what comes first.
-    pub fn desired(&self) -> Vec<Desired> {
-        let Objects { account, peers, clients, budget, set } = self;
-        // The set comes last: its pods need the account and their DNS names when they start.
-        vec![erase(account), erase(peers), erase(clients), erase(budget), erase(set)]
-    }
-}
-
-/// Builds all objects. `existing` is the StatefulSet as it stands: its claim template cannot change.
-pub fn build(service: &Service, existing: Option<&Value>) -> Objects {
+/// Builds the objects, in the order in which they are applied. `existing` is the StatefulSet in the cluster, whose
+/// claim template cannot be changed.
+pub fn build(service: &Service, sizing: Sizing, existing: Option<&StatefulSet>) -> Vec<Object> {
     let template = existing.and_then(ClaimTemplate::read).unwrap_or_else(|| ClaimTemplate::new(service));
-    Objects {
-        account: account(service),
-        peers: network::peers(service),
-        clients: network::clients(service),
-        budget: budget(service),
-        set: set::stateful_set(service, template),
-    }
+    vec![
+        Object::ServiceAccount(with_hash(account(service))),
+        Object::Service(with_hash(network::peers(service))),
+        Object::Service(with_hash(network::clients(service))),
+        Object::PodDisruptionBudget(with_hash(budget(service, sizing.min_available))),
+        // The StatefulSet comes last, because its pods need the account and their DNS names when they start.
+        Object::StatefulSet(with_hash(set::stateful_set(service, sizing.pods, template))),
+    ]
 }
 
-/// The Secret with a fresh admin token.
+/// Builds the Secret that holds the admin token.
 pub fn token_secret(service: &Service, token: &str) -> Secret {
     Secret {
         metadata: meta(service, service.token_name()),
@@ -111,42 +63,7 @@ pub fn token_secret(service: &Service, token: &str) -> Secret {
     }
 }
 
-/// The labels of every object of the service.
-pub fn labels(service: &Service) -> BTreeMap<String, String> {
-    let mut labels = selector(&service.name);
-    labels.insert("app.kubernetes.io/managed-by".to_owned(), MANAGER.to_owned());
-    labels
-}
-
-/// The labels that select the pods and claims of the service. Never changes: a StatefulSet's selector cannot.
-pub fn selector(name: &str) -> BTreeMap<String, String> {
-    BTreeMap::from([
-        ("app.kubernetes.io/name".to_owned(), "lockstep".to_owned()),
-        ("app.kubernetes.io/instance".to_owned(), name.to_owned()),
-        ("app.kubernetes.io/component".to_owned(), "replica".to_owned()),
-    ])
-}
-
-/// The same in the form that the API takes.
-pub fn selector_text(name: &str) -> String {
-    selector(name).iter().map(|(key, value)| format!("{key}={value}")).collect::<Vec<_>>().join(",")
-}
-
-fn label_selector(service: &Service) -> LabelSelector {
-    LabelSelector { match_labels: Some(selector(&service.name)), match_expressions: None }
-}
-
-fn meta(service: &Service, name: String) -> ObjectMeta {
-    ObjectMeta {
-        name: Some(name),
-        namespace: Some(service.namespace.clone()),
-        labels: Some(labels(service)),
-        owner_references: Some(vec![service.owner.clone()]),
-        ..Default::default()
-    }
-}
-
-/// The pods' account has no rights at all, and no token is mounted: it only keeps them off the namespace's default account.
+/// Builds the pods' ServiceAccount. It has no permissions and only keeps the pods off the namespace's default account.
 fn account(service: &Service) -> ServiceAccount {
     ServiceAccount {
         metadata: meta(service, service.name.clone()),
@@ -155,19 +72,13 @@ fn account(service: &Service) -> ServiceAccount {
     }
 }
 
-/// How many ready pods evictions leave of so many members: a quorum. A single one tolerates no loss anyway, and must not block a
-/// drain for good.
-pub fn least(fault_model: FaultModel, members: usize) -> usize {
-    if members > 1 { fault_model.quorum(members) } else { 0 }
-}
-
-fn budget(service: &Service) -> PodDisruptionBudget {
+fn budget(service: &Service, min_available: usize) -> PodDisruptionBudget {
     PodDisruptionBudget {
         metadata: meta(service, service.name.clone()),
         spec: Some(PodDisruptionBudgetSpec {
-            min_available: Some(IntOrString::Int(int(least(service.fault_model, service.replicas)))),
-            // One that is not ready must not block a drain for good. It may be needed all the same: a fenced voter or a laggard still
-            // votes, so such an eviction can take the quorum.
+            min_available: Some(IntOrString::Int(int(min_available))),
+            // A pod that is not ready must not block a node drain forever. The price is that a fenced or lagging
+            // replica, which still votes, can be evicted even if the quorum needs it.
             unhealthy_pod_eviction_policy: Some("AlwaysAllow".to_owned()),
             selector: Some(label_selector(service)),
             ..Default::default()
@@ -176,97 +87,116 @@ fn budget(service: &Service) -> PodDisruptionBudget {
     }
 }
 
-fn int(number: usize) -> i32 {
-    i32::try_from(number).expect("a handful of replicas")
-}
-
-fn erase<K>(object: &K) -> Desired
-where
-    K: Resource + Metadata<Ty = ObjectMeta> + Serialize + kube::Resource<DynamicType = ()>,
-{
-    let mut value = serde_json::to_value(object).expect("a Kubernetes object serializes");
-    let hash = drift::hash(&value);
-    value["metadata"]["annotations"][HASH] = Value::String(hash);
-    Desired {
-        kind: <K as Resource>::KIND,
-        name: Metadata::metadata(object).name.clone().unwrap_or_default(),
-        resource: ApiResource::erase::<K>(&()),
-        object: value,
-    }
+/// Annotates an object with its own hash, for drift detection.
+fn with_hash<K: Metadata<Ty = ObjectMeta> + Serialize>(mut object: K) -> Box<K> {
+    let hash = drift::hash(&serde_json::to_value(&object).expect("a Kubernetes object serializes"));
+    object.metadata_mut().annotations.get_or_insert_default().insert(HASH.to_owned(), hash);
+    Box::new(object)
 }
 
 #[cfg(test)]
-mod tests {
+pub mod tests {
+    use serde_json::{Value, json};
+
     use super::*;
+    use crate::decide;
+    use crate::object::{Kind, ObjectKey};
+    use crate::observed::Observed;
     use crate::validate::tests::{example, service};
 
-    fn single() -> Service {
-        service(&include_str!("../../examples/kv.yaml").replace("replicas: 3", "replicas: 1"))
+    /// Returns the sizing of a service that is not bootstrapped yet, which follows its spec.
+    pub fn initial_sizing(service: &Service) -> Sizing {
+        decide::sizing(&Service { recorded: None, ..service.clone() }, &Observed::default())
+    }
+
+    /// Returns the objects of a new service.
+    pub fn objects(service: &Service) -> Vec<Object> {
+        build(service, initial_sizing(service), None)
+    }
+
+    fn with_replicas(replicas: usize) -> Service {
+        service(&include_str!("../../examples/kv.yaml").replace("replicas: 3", &format!("replicas: {replicas}")))
     }
 
     #[test]
-    fn objects_built_twice_are_equal() {
-        let (first, second) = (build(&example(), None).desired(), build(&example(), None).desired());
-        let objects = |desired: Vec<Desired>| desired.into_iter().map(|d| d.object).collect::<Vec<_>>();
-        assert_eq!(objects(first), objects(second));
+    fn objects_are_deterministic() {
+        assert_eq!(objects(&example()), objects(&example()));
+    }
+
+    /// The hashes cover the whole JSON that is applied, including the hash annotation.
+    #[test]
+    fn objects_match_their_pinned_hashes() {
+        let hashes = |objects: Vec<Object>| objects.iter().map(|it| drift::hash(&it.to_json())).collect::<Vec<_>>();
+        assert_eq!(
+            hashes(objects(&example())),
+            ["ff273fe6e40a1968", "390054043eb331c5", "6545b095eb370d72", "20536374edaa8ebd", "1b95639147890f01"]
+        );
+        let template = json!({"spec": {"resources": {"requests": {"storage": "512Mi"}}}});
+        let existing = serde_json::from_value(json!({"spec": {"volumeClaimTemplates": [template]}})).expect("a set");
+        assert_eq!(
+            hashes(build(&example(), Sizing { pods: 4, min_available: 3 }, Some(&existing)))[3..],
+            ["e56dc38b394c4491", "154caca6abb0caf2"]
+        );
     }
 
     #[test]
-    fn objects_all_go_with_the_resource_and_carry_its_labels() {
-        for Desired { kind, object, .. } in build(&example(), None).desired() {
-            assert_eq!(object["metadata"]["namespace"], "apps", "{kind}");
+    fn objects_are_owned_by_the_resource_and_labelled() {
+        for object in objects(&example()) {
+            let (key, object) = (object.key(), object.to_json());
+            assert_eq!(object["metadata"]["namespace"], "apps", "{key}");
             let owner = &object["metadata"]["ownerReferences"][0];
-            assert_eq!(owner["kind"], "ReplicatedService", "{kind}");
-            assert_eq!(owner["controller"], true, "{kind}");
-            assert_eq!(object["metadata"]["labels"]["app.kubernetes.io/instance"], "kv", "{kind}");
-            assert!(object["metadata"]["annotations"][HASH].is_string(), "{kind}");
+            assert_eq!(owner["kind"], "ReplicatedService", "{key}");
+            assert_eq!(owner["controller"], true, "{key}");
+            assert_eq!(object["metadata"]["labels"]["app.kubernetes.io/instance"], "kv", "{key}");
+            assert!(object["metadata"]["annotations"][HASH].is_string(), "{key}");
         }
     }
 
     #[test]
-    fn objects_listed_have_the_set_last() {
-        let kinds: Vec<_> = build(&example(), None).desired().iter().map(|d| (d.kind, d.name.clone())).collect();
+    fn stateful_set_is_applied_last() {
+        let keys: Vec<_> = objects(&example()).iter().map(Object::key).collect();
         let expected = [
-            ("ServiceAccount", "kv"),
-            ("Service", "kv-peers"),
-            ("Service", "kv"),
-            ("PodDisruptionBudget", "kv"),
-            ("StatefulSet", "kv"),
+            (Kind::ServiceAccount, "kv"),
+            (Kind::Service, "kv-peers"),
+            (Kind::Service, "kv"),
+            (Kind::PodDisruptionBudget, "kv"),
+            (Kind::StatefulSet, "kv"),
         ];
-        assert_eq!(kinds, expected.map(|(kind, name)| (kind, name.to_owned())));
+        assert_eq!(keys, expected.map(|(kind, name)| ObjectKey { kind, name: name.to_owned() }));
     }
 
     #[test]
-    fn budget_of_three_keeps_two() {
-        let budget = budget(&example()).spec.expect("a budget");
+    fn budget_of_three_replicas_keeps_two() {
+        let budget = budget(&example(), initial_sizing(&example()).min_available).spec.expect("a spec");
         assert_eq!(budget.min_available, Some(IntOrString::Int(2)));
         assert_eq!(budget.unhealthy_pod_eviction_policy.as_deref(), Some("AlwaysAllow"));
-        assert_eq!(budget.selector.and_then(|s| s.match_labels), Some(selector("kv")));
+        assert_eq!(budget.selector.and_then(|s| s.match_labels), Some(metadata::selector("kv")));
     }
 
     #[test]
-    fn budget_told_what_to_keep_keeps_it() {
-        let kept = build(&example(), None).guarding(3).budget.spec.and_then(|spec| spec.min_available);
-        assert_eq!(kept, Some(IntOrString::Int(3)));
+    fn sizing_overrides_the_spec() {
+        let objects = build(&example(), Sizing { pods: 4, min_available: 3 }, None);
+        assert_eq!(objects.iter().find_map(Object::min_available), Some(3));
+        assert_eq!(objects.iter().find_map(Object::replicas), Some(4));
     }
 
     #[test]
-    fn budget_of_one_lets_it_go() {
-        let least = budget(&single()).spec.expect("a budget").min_available;
-        assert_eq!(least, Some(IntOrString::Int(0)));
+    fn budget_of_a_single_replica_allows_eviction() {
+        assert_eq!(objects(&with_replicas(1)).iter().find_map(Object::min_available), Some(0));
     }
 
     #[test]
-    fn pods_of_another_number_of_replicas_have_the_same_template() {
-        let template = |objects: Objects| objects.set.spec.expect("a spec").template;
-        let five = service(&include_str!("../../examples/kv.yaml").replace("replicas: 3", "replicas: 5"));
-        assert_eq!(template(build(&five, None)), template(build(&example(), None)));
-        let pods = build(&example(), None).running(4).set.spec.and_then(|spec| spec.replicas);
-        assert_eq!(pods, Some(4));
+    fn pod_template_does_not_depend_on_the_number_of_replicas() {
+        let template = |replicas: usize| {
+            let objects = objects(&with_replicas(replicas));
+            let set = objects.iter().find_map(Object::as_stateful_set).expect("the StatefulSet");
+            set.spec.clone().expect("a spec").template
+        };
+        assert_eq!(template(5), template(3));
     }
 
     #[test]
-    fn account_of_the_pods_mounts_no_token() {
+    fn service_account_mounts_no_token() {
         assert_eq!(account(&example()).automount_service_account_token, Some(false));
     }
 
@@ -275,7 +205,7 @@ mod tests {
         let rules = include_str!("../../charts/lockstep/templates/_helpers.tpl");
         let granted = format!("- apiGroups: [{}]\n  resources: [replicatedservices]", lockstep_api::GROUP);
         assert!(rules.contains(&granted), "charts/lockstep/templates/_helpers.tpl does not grant {granted:?}");
-        // What replaceAfter is judged by: cluster-wide, so not for an operator of one namespace.
+        // `replaceAfter` needs these cluster-scoped permissions, which an operator for one namespace does not get.
         let (_, more) = rules.split_once("{{- if not .Values.watchNamespace }}").expect("rules beyond a namespace");
         let (more, _) = more.split_once("{{- end }}").expect("their end");
         for granted in ["[nodes]\n  verbs: [get, list]", "[persistentvolumes]\n  verbs: [get]"] {

@@ -1,4 +1,7 @@
-//! From what was seen and decided to the status. Pure, and quiet: the same world gives the same status, to the byte.
+//! Computes the resource's status from the observed state and the decision.
+//!
+//! The same inputs always give the same status. Messages therefore contain nothing that changes on its own, such as a
+//! lag or an elapsed time, and an idle service causes no writes.
 
 mod claims;
 mod divergence;
@@ -8,83 +11,97 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 use lockstep_api::ReplicatedServiceStatus;
 use lockstep_api::status::{Member, OperationKind};
 use lockstep_types::Genesis;
+use std::borrow::Cow;
 
 use crate::build;
 use crate::decide::{Action, Decision, Purpose, Wait, is_current};
+use crate::history::History;
+use crate::observed::Observed;
 use crate::validate::{Invalid, Service, write_genesis};
-use crate::world::World;
 pub use claims::CLAIMS_UNMARKED;
 use claims::unmarked;
 use divergence::diverged;
 pub use divergence::{STATE_DIVERGED, STATE_REBUILT};
 
-/// All replicas are up to date and ready.
+/// The condition that all replicas are up to date and ready.
 pub const READY: &str = "Ready";
-/// Requests commit.
+/// The condition that a quorum is ready, so that requests commit.
 pub const AVAILABLE: &str = "Available";
-/// One more replica may fail.
+/// The condition that the service stays available if one more replica fails.
 pub const FAULT_TOLERANT: &str = "FaultTolerant";
-/// The operator is changing something.
+/// The condition that the operator is changing the service.
 pub const PROGRESSING: &str = "Progressing";
-/// Something is wrong, and a human may have to choose.
+/// The condition that something is wrong and may need an administrator.
 pub const DEGRADED: &str = "Degraded";
 
-/// The reason of a failed act.
+/// The reason after an action has failed.
 pub const FAILED: &str = "ActionFailed";
 
-/// How long replicas may take from their genesis to their first leader before that counts as trouble, in seconds.
-const BIRTH_SECONDS: i64 = 60;
+/// The seconds that a bootstrapping service may take to become ready before it counts as degraded.
+const BOOTSTRAP_SECONDS: i64 = 60;
 
-/// Whether this status says Ready.
+/// Returns true if the Ready condition holds.
 pub fn is_ready(status: &ReplicatedServiceStatus) -> bool {
     status.condition(READY).is_some_and(|condition| condition.status == "True")
 }
 
-/// The status of `service` after `decision`. `failure` is what the last act ended with, if it failed.
+/// Returns the decision that the status should describe: normally its [`Decision::visible`] part.
+///
+/// A failed update of outage annotations is reported, although a successful one does not appear in the status.
+pub fn subject<'a>(decision: &'a Decision, history: &History) -> Cow<'a, Decision> {
+    match (&history.last_error, decision) {
+        (Some(_), Decision::Act(Action::RecordOutages { .. })) => Cow::Borrowed(decision),
+        (Some(_) | None, _) => Cow::Owned(decision.visible(history)),
+    }
+}
+
+/// Returns the status that describes `decision`. `failure` is the error of the previous action, if it failed.
+///
+/// The status of [`Action::RecordGenesis`] contains the new genesis, so writing it carries out that action.
 pub fn status(
     service: &Service,
-    world: &World,
+    observed: &Observed,
     decision: &Decision,
     failure: Option<&str>,
     now: &Time,
 ) -> ReplicatedServiceStatus {
     let previous = &service.status;
-    // What is done to claims beside changes nothing of what there is to tell.
-    let (told, tending) = match decision {
-        Decision::Act(action @ (Action::OwnVolumes { beside, .. } | Action::GrowVolumes { beside, .. })) => {
-            (&**beside, Some(action))
+    // Maintenance of claims runs alongside another decision, and must not hide that decision.
+    let (main, maintenance) = match decision {
+        Decision::Act(action @ (Action::OwnVolumes { underlying, .. } | Action::GrowVolumes { underlying, .. })) => {
+            (&**underlying, Some(action))
         }
         Decision::Act(_) | Decision::Wait(_) | Decision::Refuse(_) | Decision::Converged => (decision, None),
     };
-    let genesis = match told {
+    let genesis = match main {
         Decision::Act(Action::RecordGenesis { genesis, .. }) => Some(genesis),
         _ => service.recorded.as_ref(),
     };
-    let ready = genesis.map_or(0, |genesis| world.ready(genesis));
+    let ready = genesis.map_or(0, |genesis| observed.ready(genesis));
     let mut list = List { previous: &previous.conditions, generation: service.generation, now, conditions: vec![] };
-    let newborn = is_newborn(service, told, now);
-    conditions(&mut list, service, world, told, failure.filter(|_| tending.is_none()), ready, newborn);
-    if let Some(action) = tending {
-        claims::tended(&mut list, service, action, failure);
+    let bootstrapping = is_bootstrapping(service, main, now);
+    conditions(&mut list, service, observed, main, failure.filter(|_| maintenance.is_none()), ready, bootstrapping);
+    if let Some(action) = maintenance {
+        report_maintenance(&mut list, service, action, failure);
     }
-    let under_way = if *told == Decision::Converged { decision } else { told };
+    let under_way = if *main == Decision::Converged { decision } else { main };
     ReplicatedServiceStatus {
         observed_generation: service.generation,
-        replicas: count(world.pods.len()),
+        replicas: count(observed.pods.len()),
         ready_replicas: count(ready),
-        voters: count(genesis.map_or(0, |genesis| world.members(genesis).configuration.voters().len())),
+        voters: count(genesis.map_or(0, |genesis| observed.members(genesis).configuration.voters().len())),
         selector: Some(build::selector_text(&service.name)),
         service_id: genesis.map(|genesis| genesis.service.to_string()),
         genesis: genesis.map(write_genesis),
-        leader: genesis.and_then(|genesis| world.leader(genesis)).map(|ordinal| service.pod_name(ordinal)),
-        members: genesis.map(|genesis| members(service, world, genesis)).unwrap_or_default(),
-        operation: operation::operation(service, world, under_way, genesis.is_some() && !newborn, now),
-        volume_size: claims::granted(world),
+        leader: genesis.and_then(|genesis| observed.leader(genesis)).map(|ordinal| service.pod_name(ordinal)),
+        members: genesis.map(|genesis| members(service, observed, genesis)).unwrap_or_default(),
+        operation: operation::operation(service, observed, under_way, genesis.is_some() && !bootstrapping, now),
+        volume_size: claims::granted(observed),
         conditions: list.conditions,
     }
 }
 
-/// The status of a resource that makes no sense: what is known stays, and the conditions say what is wrong.
+/// Returns the status of an invalid resource. The conditions report the error, and the other fields are preserved.
 pub fn invalid(
     previous: &ReplicatedServiceStatus,
     generation: Option<i64>,
@@ -95,10 +112,10 @@ pub fn invalid(
     let text = invalid.to_string();
     list.push(READY, false, invalid.reason(), &text);
     for type_ in [AVAILABLE, FAULT_TOLERANT] {
-        // The replicas go on without the operator; nobody looked at them.
+        // The replicas keep running, but they were not observed, so these conditions stay as they are.
         list.conditions.extend(previous.condition(type_).cloned());
     }
-    list.push(PROGRESSING, false, invalid.reason(), "waiting for a change of the resource");
+    list.push(PROGRESSING, false, invalid.reason(), "waiting for the resource to be corrected");
     list.push(DEGRADED, true, invalid.reason(), &text);
     ReplicatedServiceStatus { observed_generation: generation, conditions: list.conditions, ..previous.clone() }
 }
@@ -106,13 +123,13 @@ pub fn invalid(
 fn conditions(
     list: &mut List<'_>,
     service: &Service,
-    world: &World,
+    observed: &Observed,
     decision: &Decision,
     failure: Option<&str>,
     ready: usize,
-    newborn: bool,
+    bootstrapping: bool,
 ) {
-    let members = service.recorded.as_ref().map(|genesis| world.members(genesis).configuration);
+    let members = service.recorded.as_ref().map(|genesis| observed.members(genesis).configuration);
     let (n, quorum) = members
         .as_ref()
         .map_or((service.replicas, service.quorum()), |members| (members.voters().len(), members.quorum()));
@@ -129,69 +146,66 @@ fn conditions(
     };
 
     let refused = matches!(decision, Decision::Refuse(_));
-    // Nothing may be about to change under the pods.
+    // Applying objects may make the pods outdated, so the service is not Ready in the meantime.
     let changing = matches!(decision, Decision::Act(Action::Apply(_) | Action::CreateToken));
-    if complete && ready == n && !changing && is_current(service, world) && !refused {
+    if complete && ready == n && !changing && is_current(service, observed) && !refused {
         let message = if n == 1 { "the replica is ready".to_owned() } else { format!("all {n} replicas are ready") };
         list.push(READY, true, "AllReplicasReady", &message);
     } else {
         list.push(READY, false, reason, &message);
     }
 
-    let of = format!("{ready} of {n} replicas are ready");
-    let born = service.recorded.is_some() && (!newborn || ready >= quorum);
-    match born {
-        false => {
-            list.push(AVAILABLE, false, "NoGenesis", "the service is not born yet");
-            list.push(FAULT_TOLERANT, false, "NoGenesis", "the service is not born yet");
+    let counted = format!("{ready} of {n} replicas are ready");
+    let bootstrapped = service.recorded.is_some() && (!bootstrapping || ready >= quorum);
+    if bootstrapped {
+        if ready >= quorum {
+            list.push(AVAILABLE, true, "QuorumReady", &format!("{counted}; {quorum} are enough"));
+        } else {
+            list.push(AVAILABLE, false, "NoQuorum", &format!("{counted}; {quorum} are needed"));
         }
-        true => {
-            if ready >= quorum {
-                list.push(AVAILABLE, true, "QuorumReady", &format!("{of}; {quorum} are enough"));
-            } else {
-                list.push(AVAILABLE, false, "NoQuorum", &format!("{of}; {quorum} are needed"));
-            }
-            if n == 1 {
-                list.push(FAULT_TOLERANT, false, "SingleReplica", "a single replica survives no failure");
-            } else if ready > quorum {
-                let spare = ready - quorum;
-                list.push(FAULT_TOLERANT, true, "SpareReplicas", &format!("{of}; {spare} more may fail"));
-            } else {
-                list.push(FAULT_TOLERANT, false, "NoSpareReplica", &format!("{of}; none may fail"));
-            }
+        if n == 1 {
+            list.push(FAULT_TOLERANT, false, "SingleReplica", "a single replica cannot tolerate a failure");
+        } else if ready > quorum {
+            let spare = ready - quorum;
+            list.push(FAULT_TOLERANT, true, "SpareReplicas", &format!("{counted}; {spare} more may fail"));
+        } else {
+            list.push(FAULT_TOLERANT, false, "NoSpareReplica", &format!("{counted}; none may fail"));
         }
+    } else {
+        list.push(AVAILABLE, false, "NoGenesis", "the service is not bootstrapped yet");
+        list.push(FAULT_TOLERANT, false, "NoGenesis", "the service is not bootstrapped yet");
     }
 
     let failed = reason == FAILED;
     match decision {
         Decision::Act(_) => list.push(PROGRESSING, true, reason, &message),
-        Decision::Wait(Wait::NotReady(_)) if !newborn => {
+        Decision::Wait(Wait::NotReady(_)) if !bootstrapping => {
             list.push(PROGRESSING, false, reason, "nothing for the operator to do")
         }
         Decision::Wait(_) => list.push(PROGRESSING, true, reason, &message),
-        Decision::Refuse(_) => list.push(PROGRESSING, false, reason, "waiting for a choice"),
+        Decision::Refuse(_) => list.push(PROGRESSING, false, reason, "waiting for an administrator"),
         Decision::Converged => list.push(PROGRESSING, false, reason, &message),
     }
-    // A roll that waits for a replica in transition is as expected; one that waits for a sick one is not.
-    let long = world.pods.values().any(|pod| pod.lasting);
-    let stuck = world.pods.values().any(|pod| pod.stuck.is_some() && pod.replica.is_none());
-    let wrong = diverged(service, world, false);
+    // A rollout is expected to wait for a restarting replica. It is degraded only once a pod is overdue.
+    let any_overdue = observed.pods.values().any(|pod| pod.overdue);
+    let stuck = observed.pods.values().any(|pod| pod.stuck.is_some() && pod.replica.is_none());
+    let divergence = diverged(service, observed, false);
     match decision {
         Decision::Refuse(_) => list.push(DEGRADED, true, reason, &message),
-        _ if wrong.is_some() => list.push(DEGRADED, true, STATE_DIVERGED, &wrong.unwrap_or_default()),
-        Decision::Wait(Wait::NotReady(_)) if !newborn => list.push(DEGRADED, true, reason, &message),
+        _ if divergence.is_some() => list.push(DEGRADED, true, STATE_DIVERGED, &divergence.unwrap_or_default()),
+        Decision::Wait(Wait::NotReady(_)) if !bootstrapping => list.push(DEGRADED, true, reason, &message),
         Decision::Act(_) if failed => list.push(DEGRADED, true, reason, &message),
         Decision::Wait(wait) if stuck || wait.is_overdue() => list.push(DEGRADED, true, "PodsStuck", &message),
-        Decision::Wait(Wait::Rolling(_) | Wait::NoneToSpare(..)) if long => {
+        Decision::Wait(Wait::Rolling(_) | Wait::NoSpareVoter(..)) if any_overdue => {
             list.push(DEGRADED, true, "ReplicasNotReady", &message)
         }
-        // Pods that come or go with scaling are not ready for as long as it takes.
-        Decision::Wait(Wait::Members(told, ..)) if long && (told.purpose == Purpose::Replace || ready < n) => {
+        // During scaling, a pod that is not a voter may stay not ready for long without degrading the service.
+        Decision::Wait(Wait::Members(plan, ..)) if any_overdue && (plan.purpose == Purpose::Replace || ready < n) => {
             list.push(DEGRADED, true, "ReplicasNotReady", &message)
         }
-        Decision::Act(_) | Decision::Wait(_) | Decision::Converged => match diverged(service, world, true) {
+        Decision::Act(_) | Decision::Wait(_) | Decision::Converged => match diverged(service, observed, true) {
             Some(rebuilt) => list.push(DEGRADED, false, STATE_REBUILT, &rebuilt),
-            None => match unmarked(service, world) {
+            None => match unmarked(service, observed) {
                 Some(unmarked) => list.push(DEGRADED, false, CLAIMS_UNMARKED, &unmarked),
                 None => list.push(DEGRADED, false, "AsExpected", "nothing is wrong"),
             },
@@ -199,26 +213,42 @@ fn conditions(
     }
 }
 
-/// Whether the replicas are still on their way from the genesis to their first leader.
-fn is_newborn(service: &Service, decision: &Decision, now: &Time) -> bool {
+/// Adds a claim maintenance `action`, or its failure, to the conditions without replacing what they already report.
+fn report_maintenance(list: &mut List<'_>, service: &Service, action: &Action, failure: Option<&str>) {
+    let (reason, message) = match (failure, action.progress(service)) {
+        (Some(failure), _) => (FAILED, failure.to_owned()),
+        (None, progress) => progress,
+    };
+    if list.holds(PROGRESSING).is_none() {
+        list.push(PROGRESSING, true, reason, &message);
+    }
+    match (failure, list.holds(DEGRADED)) {
+        (Some(failure), Some((reason, cause))) => list.push(DEGRADED, true, &reason, &format!("{cause}; {failure}")),
+        (Some(failure), None) => list.push(DEGRADED, true, FAILED, failure),
+        (None, _) => {}
+    }
+}
+
+/// Returns true while the bootstrap is in progress and has not exceeded [`BOOTSTRAP_SECONDS`].
+fn is_bootstrapping(service: &Service, decision: &Decision, now: &Time) -> bool {
     let bootstraps = service.status.operation.as_ref().is_some_and(|it| it.kind == OperationKind::Bootstrap);
     let since = service.status.condition(PROGRESSING).map(|condition| &condition.last_transition_time);
-    let recent = since.is_none_or(|since| now.0.as_second() - since.0.as_second() <= BIRTH_SECONDS);
+    let recent = since.is_none_or(|since| now.0.as_second() - since.0.as_second() <= BOOTSTRAP_SECONDS);
     bootstraps && recent && matches!(decision, Decision::Act(_) | Decision::Wait(_))
 }
 
-fn members(service: &Service, world: &World, genesis: &Genesis) -> Vec<Member> {
-    let known = world.members_are_known(genesis);
+fn members(service: &Service, observed: &Observed, genesis: &Genesis) -> Vec<Member> {
+    let known = observed.members_are_known(genesis);
     if !known && !service.status.members.is_empty() {
         return service.status.members.clone();
     }
-    let configuration = world.members(genesis).configuration;
+    let configuration = observed.members(genesis).configuration;
     configuration
         .members()
         .map(|(slot, id)| {
             let replica_id = id.to_string();
-            let seen = world.pod_of(id).map(|ordinal| service.pod_name(ordinal));
-            // A replica that does not answer right now is still where it was.
+            let seen = observed.pod_of(id).map(|ordinal| service.pod_name(ordinal));
+            // A member that does not respond keeps its last known pod.
             let before = service.status.members.iter().find(|member| member.replica_id == replica_id);
             let pod = seen.or_else(|| before.and_then(|member| member.pod.clone()));
             let standby = configuration.voter(slot).is_none();
@@ -227,7 +257,7 @@ fn members(service: &Service, world: &World, genesis: &Genesis) -> Vec<Member> {
         .collect()
 }
 
-/// Conditions in the making. A transition time changes only with the status itself.
+/// A builder for the conditions. A condition keeps its transition time unless its status changes.
 struct List<'a> {
     previous: &'a [Condition],
     generation: Option<i64>,
@@ -236,7 +266,7 @@ struct List<'a> {
 }
 
 impl List<'_> {
-    /// Tells a condition, in the place of what was told of it before.
+    /// Sets a condition, replacing an earlier value of the same type.
     fn push(&mut self, type_: &str, holds: bool, reason: &str, message: &str) {
         let status = if holds { "True" } else { "False" }.to_owned();
         let before = self.previous.iter().find(|condition| condition.type_ == type_ && condition.status == status);
@@ -248,16 +278,16 @@ impl List<'_> {
             reason: reason.to_owned(),
             status,
         };
-        match self.conditions.iter_mut().find(|told| told.type_ == type_) {
-            Some(told) => *told = condition,
+        match self.conditions.iter_mut().find(|existing| existing.type_ == type_) {
+            Some(existing) => *existing = condition,
             None => self.conditions.push(condition),
         }
     }
 
-    /// The reason and the message of a condition, if it is true.
+    /// Returns the reason and the message of a condition if its status is true.
     fn holds(&self, type_: &str) -> Option<(String, String)> {
-        let told = self.conditions.iter().find(|told| told.type_ == type_ && told.status == "True")?;
-        Some((told.reason.clone(), told.message.clone()))
+        let condition = self.conditions.iter().find(|it| it.type_ == type_ && it.status == "True")?;
+        Some((condition.reason.clone(), condition.message.clone()))
     }
 }
 

@@ -1,4 +1,6 @@
-//! The driver: when to look, and the steps of one look in order. Decides nothing about a service.
+//! The controller loop: watches the cluster, runs [`reconcile`] for each resource, and schedules the next reconcile.
+//!
+//! Watch events trigger a reconcile at once. Replicas produce no such events, so every service is also polled.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -14,32 +16,28 @@ use kube::runtime::reflector::ObjectRef;
 use kube::runtime::watcher;
 use kube::{Client, Resource, ResourceExt};
 use lockstep_api::ReplicatedService;
-use lockstep_types::ServiceId;
 
-use crate::apply::Outcome;
-use crate::build::{self, MANAGER};
-use crate::conditions;
-use crate::context::{Context, Error};
-use crate::decide::{self, Action, Decision, Wait, decide};
-use crate::observe::observe;
-use crate::validate::validate;
-use crate::{apply, observe, report};
+use crate::context::Context;
+use crate::decide::{Action, Wait};
+use crate::error::Error;
+use crate::metrics::ReconcileResult;
+use crate::object::MANAGER;
+use crate::reconcile::{Outcome, Target, reconcile};
+use crate::state::ServiceState;
 
+/// A resource that may fail to deserialize. Without the guard, one malformed resource would break the whole watch.
 type Guarded = DeserializeGuard<ReplicatedService>;
 
-/// Between the steps of something under way.
+/// The delay while Kubernetes or the replicas are working on something.
 const SOON: Duration = Duration::from_secs(1);
-/// After an act: its effect shows at once, or with the next event.
+/// The delay after an action whose effect is visible immediately, and after a conflict.
 const AT_ONCE: Duration = Duration::from_millis(100);
 
-/// Objects in one answer when a watch begins. An answer is in memory as a whole, and what was needed once is hardly ever given back.
+/// The page size of a watch's initial list. A page is held in memory as a whole, and the allocator rarely returns that
+/// memory to the system.
 const PAGE: u32 = 50;
 
-/// What is said when there is nothing to watch.
-pub const NO_CRD: &str =
-    "the ReplicatedService CRD is not installed; apply crds/ or install charts/lockstep-crds (trying again every 5 s)";
-
-/// Waits until the CRD is installed, saying so now and then.
+/// Waits until the CRD is installed, and logs an error once a minute until then.
 pub async fn wait_for_crd(client: &Client, namespace: Option<&str>) {
     let api: Api<Guarded> = scoped(client, namespace);
     let mut attempts = 0_u32;
@@ -48,17 +46,20 @@ pub async fn wait_for_crd(client: &Client, namespace: Option<&str>) {
             Ok(_) => return,
             Err(kube::Error::Api(status)) if status.code == 404 => {
                 if attempts.is_multiple_of(12) {
-                    tracing::error!("{NO_CRD}");
+                    tracing::error!(
+                        "the ReplicatedService CRD is not installed; apply crds/ or install charts/lockstep-crds \
+                         (trying again every 5 s)"
+                    );
                 }
             }
-            Err(error) => tracing::error!(%error, "failed to list ReplicatedServices; trying again"),
+            Err(error) => tracing::error!(%error, "failed to list ReplicatedServices; retrying"),
         }
         attempts = attempts.wrapping_add(1);
         tokio::time::sleep(Duration::from_secs(5)).await;
     }
 }
 
-/// Watches and reconciles until `stop`.
+/// Watches and reconciles until `stop` completes.
 pub async fn run(
     context: Arc<Context>,
     namespace: Option<&str>,
@@ -76,11 +77,11 @@ pub async fn run(
         .watches(scoped::<PartialObjectMeta<Pod>>(&client, namespace), ours, |pod| service_of(&pod))
         .with_config(Config::default().concurrency(concurrency))
         .graceful_shutdown_on(stop)
-        .run(reconcile, on_error, context)
+        .run(on_trigger, on_error, context)
         .for_each(async |result| {
             if let Err(error) = result {
-                // A reconcile error was told where it happened; what is left are watches and objects that went away.
-                tracing::debug!(%error, "controller");
+                // `on_error` has logged reconcile errors. The rest concern watches and deleted objects.
+                tracing::debug!(%error, "controller error");
             }
         })
         .await;
@@ -96,188 +97,119 @@ where
     }
 }
 
-/// A pod belongs to the StatefulSet; its labels name the service.
+/// Maps a pod to its resource by label, because the pod's owner is the StatefulSet.
 fn service_of(pod: &PartialObjectMeta<Pod>) -> Option<ObjectRef<Guarded>> {
     let name = pod.labels().get("app.kubernetes.io/instance")?;
     Some(ObjectRef::new(name).within(&pod.namespace()?))
 }
 
-async fn reconcile(seen: Arc<Guarded>, context: Arc<Context>) -> Result<Next, Error> {
-    let uid = seen.meta().uid.clone().unwrap_or_default();
-    let began = Instant::now();
-    let passed = pass(&seen, &context).await;
-    context.metrics.took(began.elapsed());
-    match passed {
-        Ok(next) => {
-            context.went_well(&uid);
-            Ok(next)
+/// Runs one reconcile with the resource's state, and schedules the next.
+async fn on_trigger(cached: Arc<Guarded>, context: Arc<Context>) -> Result<Next, Error> {
+    let target = Target {
+        namespace: cached.namespace().unwrap_or_default(),
+        name: cached.name_any(),
+        uid: cached.uid().unwrap_or_default(),
+    };
+    let mut state = context.take_state(&target.uid);
+    let started = Instant::now();
+    let result = reconcile(&context, &target, &mut state).await;
+    context.metrics.observe_duration(started.elapsed());
+
+    let next = match result {
+        Ok(Outcome::Gone) => {
+            context.rollouts().release(&target.uid);
+            context.metrics.remove_resource(&target.namespace, &target.name);
+            return Ok(Next::await_change());
+        }
+        Ok(outcome) => {
+            state.reconcile_succeeded();
+            if let Some(result) = metric_label(&outcome) {
+                context.metrics.count_reconcile(result);
+            }
+            let delay = delay(&outcome, &mut state, context.poll, Instant::now(), rand::random());
+            Ok(delay.map_or_else(Next::await_change, Next::requeue))
         }
         Err(error) if error.is_conflict() => {
-            context.metrics.pass("conflict");
+            context.metrics.count_reconcile(ReconcileResult::Conflict);
             Ok(Next::requeue(AT_ONCE))
         }
         Err(error) => Err(error),
+    };
+    context.put_state(target.uid, state);
+    next
+}
+
+/// Schedules the retry of a failed reconcile.
+fn on_error(cached: Arc<Guarded>, error: &Error, context: Arc<Context>) -> Next {
+    let uid = cached.uid().unwrap_or_default();
+    let mut state = context.take_state(&uid);
+    let attempts = state.reconcile_failed();
+    context.put_state(uid, state);
+    let retry_in = backoff(attempts, rand::random());
+    let (service, namespace) = (cached.name_any(), cached.namespace().unwrap_or_default());
+    tracing::warn!(%service, %namespace, %error, attempts, ?retry_in, "reconcile failed");
+    context.metrics.count_reconcile(ReconcileResult::Failed);
+    Next::requeue(retry_in)
+}
+
+fn metric_label(outcome: &Outcome) -> Option<ReconcileResult> {
+    match outcome {
+        Outcome::Gone | Outcome::NotAdmitted => None,
+        Outcome::Unreadable => Some(ReconcileResult::Unreadable),
+        Outcome::Invalid => Some(ReconcileResult::Invalid),
+        Outcome::Acted(_) => Some(ReconcileResult::Acted),
+        Outcome::Waiting(_) => Some(ReconcileResult::Waiting),
+        Outcome::Refused => Some(ReconcileResult::Refused),
+        Outcome::Converged => Some(ReconcileResult::Converged),
     }
 }
 
-/// One look at one resource, and at most one act.
-async fn pass(seen: &Guarded, context: &Context) -> Result<Next, Error> {
-    let (name, namespace) = (seen.name_any(), seen.namespace().unwrap_or_default());
-    let uid = seen.meta().uid.clone().unwrap_or_default();
-    // The watch may lag behind what this very process wrote a moment ago, so the resource is read again.
-    let Some(DeserializeGuard(resource)) = observe::resource(context, &namespace, &name).await? else {
-        context.forget(&uid);
-        context.metrics.gone(&namespace, &name);
-        return Ok(Next::await_change());
+/// Returns the delay until the next reconcile, or `None` if only a change of the resource can make a difference.
+///
+/// The longer the service has been in the same wait, the longer the delay, up to the `poll` interval of an idle
+/// service.
+fn delay(outcome: &Outcome, state: &mut ServiceState, poll: Duration, now: Instant, random: u8) -> Option<Duration> {
+    let (wait, fixed) = match outcome {
+        Outcome::Gone | Outcome::Unreadable | Outcome::Invalid => return None,
+        Outcome::NotAdmitted => return Some(AT_ONCE),
+        Outcome::Acted(action) => (None, Some(delay_after(action))),
+        // This wait lasts only seconds, and no watch event marks its end.
+        Outcome::Waiting(wait @ Wait::Stabilizing(_)) => (Some(wait.reason()), Some(SOON)),
+        Outcome::Waiting(wait) => (Some(wait.reason()), None),
+        Outcome::Refused | Outcome::Converged => (None, Some(poll)),
     };
-    let resource = match resource {
-        Ok(resource) => resource,
-        Err(unreadable) => {
-            report::unreadable(context, &unreadable.metadata, &unreadable.error).await?;
-            context.metrics.ready(&namespace, &name, false);
-            context.metrics.pass("unreadable");
-            return Ok(Next::await_change());
-        }
-    };
-    if resource.metadata.deletion_timestamp.is_some() {
-        // Everything goes by owner references, the volumes as well if they have one.
-        context.forget(&uid);
-        context.metrics.gone(&namespace, &name);
-        return Ok(Next::await_change());
-    }
-    let service = match validate(&resource, &context.defaults) {
-        Ok(service) => service,
-        Err(invalid) => {
-            let previous = resource.status.clone().unwrap_or_default();
-            let status = conditions::invalid(&previous, resource.metadata.generation, &invalid, &report::now());
-            report::status(context, &resource, status).await?;
-            context.metrics.ready(&namespace, &name, false);
-            context.metrics.pass("invalid");
-            return Ok(Next::await_change());
-        }
-    };
-
-    let names = build::build(&service, None).desired();
-    let mut seen = observe(context, &service, &names).await?;
-    seen.world.held_back = context.held_back(&uid);
-    seen.world.crowded = context.turns.lock().expect("never poisoned").crowded(&uid, Instant::now());
-    let existing = seen.world.objects.get(&("StatefulSet", service.name.clone()));
-    let objects = build::build(&service, existing).guarding(decide::guarded(&service, &seen.world));
-    let desired = objects.running(decide::size(&service, &seen.world)).desired();
-    let decision = decide(&service, &desired, &seen.world, ServiceId::from_bytes(rand::random()));
-    tracing::debug!(service = %service.name, namespace = %service.namespace, %decision, "decided");
-
-    let rolls = matches!(&decision, Decision::Act(action) if action.takes_turn());
-    if rolls && !context.turns.lock().expect("never poisoned").take(&uid, Instant::now()) {
-        // Another service was faster, after our look.
-        return Ok(Next::requeue(AT_ONCE));
-    }
-    // Volumes that have yet to grow keep no other service waiting.
-    if decision == Decision::Converged || decide::is_rolled(&service, &seen.world) {
-        context.turns.lock().expect("never poisoned").end(&uid);
-    }
-
-    // What is about to happen is written down before it happens; for the genesis this is the act itself.
-    let failure = context.failure(&uid);
-    let mut told = match (&failure, &decision) {
-        // What fails is told, even if it would change nothing that is told.
-        (Some(_), Decision::Act(Action::NoteStrands { .. })) => decision.clone(),
-        (Some(_) | None, _) => decide::told(decision.clone(), &seen.world),
-    };
-    let status = conditions::status(&service, &seen.world, &told, failure.as_deref(), &report::now());
-    context.metrics.ready(&namespace, &name, conditions::is_ready(&status));
-    report::status(context, &resource, status).await?;
-    if let Decision::Act(action) = &decision {
-        match apply::apply(context, &service, &desired, &seen, action).await {
-            Ok(Outcome::Done) => {
-                context.hold_back(&uid, None);
-                if rolls {
-                    context.turns.lock().expect("never poisoned").stepped(&uid, Instant::now());
-                }
-                report::acted(context, &resource, &service, action).await;
-                told = decision;
-            }
-            Ok(Outcome::HeldBack) => {
-                if let Action::ReplacePod { ordinal, uid: pod, .. } = action {
-                    context.hold_back(&uid, Some(pod));
-                    told = Decision::Wait(Wait::HeldBack(*ordinal));
-                }
-            }
-            // Nothing failed: there is something else to judge now.
-            Err(error) if error.is_conflict() => return Err(error),
-            Err(error) => {
-                context.act_failed(&uid, error.to_string());
-                return Err(error);
-            }
-        }
-    }
-    context.metrics.pass(word(&told));
-    let wait = match &told {
-        Decision::Wait(wait) => Some(wait.reason()),
-        Decision::Act(_) | Decision::Refuse(_) | Decision::Converged => None,
-    };
-    let waited = context.waits.lock().expect("never poisoned").waited(&uid, wait, Instant::now());
-    Ok(Next::requeue(pause(&told, waited, context.poll, rand::random())))
+    let waited = state.record_wait(wait, now);
+    Some(fixed.unwrap_or_else(|| jitter((waited / 4).min(poll).max(SOON), random)))
 }
 
-fn word(decision: &Decision) -> &'static str {
-    match decision {
-        Decision::Act(_) => "acted",
-        Decision::Wait(_) => "waiting",
-        Decision::Refuse(_) => "refused",
-        Decision::Converged => "converged",
+fn delay_after(action: &Action) -> Duration {
+    match action {
+        Action::ReplacePod { .. }
+        | Action::ReplaceVolume { .. }
+        | Action::DeleteClaims { .. }
+        | Action::OwnVolumes { .. }
+        | Action::GrowVolumes { .. } => SOON,
+        Action::CreateToken
+        | Action::Apply(_)
+        | Action::RecordGenesis { .. }
+        | Action::SendGenesis { .. }
+        | Action::MarkVolumes { .. }
+        | Action::RecordOutages { .. }
+        | Action::HandOver { .. }
+        | Action::ChangeMembers { .. }
+        | Action::Join { .. } => AT_ONCE,
     }
 }
 
-/// How long until the next look, if nothing happens: an event of a watch is looked at as it comes. Looks cost the API server
-/// reads, never a write. What has been waited for is looked at ever more seldom, in the end like a service at rest.
-fn pause(decision: &Decision, waited: Duration, poll: Duration, chance: u8) -> Duration {
-    match decision {
-        Decision::Act(
-            Action::ReplacePod { .. }
-            | Action::ReplaceVolume { .. }
-            | Action::DeleteClaims { .. }
-            | Action::OwnVolumes { .. }
-            | Action::GrowVolumes { .. },
-        ) => SOON,
-        Decision::Act(
-            Action::CreateToken
-            | Action::Apply(_)
-            | Action::RecordGenesis { .. }
-            | Action::SendGenesis { .. }
-            | Action::MarkVolumes { .. }
-            | Action::NoteStrands { .. }
-            | Action::HandOver { .. }
-            | Action::ChangeMembers { .. }
-            | Action::Join { .. },
-        ) => AT_ONCE,
-        // It is over in seconds, and nothing happens then that a watch would tell.
-        Decision::Wait(Wait::Proving(_)) => SOON,
-        Decision::Wait(_) => spread((waited / 4).min(poll).max(SOON), chance),
-        Decision::Refuse(_) | Decision::Converged => poll,
-    }
-}
-
-fn on_error(object: Arc<Guarded>, error: &Error, context: Arc<Context>) -> Next {
-    let attempts = context.pass_failed(&object.meta().uid.clone().unwrap_or_default());
-    let pause = backoff(attempts, rand::random());
-    tracing::warn!(
-        service = %object.name_any(), namespace = %object.namespace().unwrap_or_default(), %error, attempts,
-        "pass failed; next try in {pause:?}"
-    );
-    context.metrics.pass("failed");
-    Next::requeue(pause)
-}
-
-/// Half a second, doubled with each failure up to a minute, and up to a quarter more by chance.
-fn backoff(attempts: u32, chance: u8) -> Duration {
+/// Returns half a second, doubled for each further failure up to a minute, plus jitter.
+fn backoff(attempts: u32, random: u8) -> Duration {
     let base = Duration::from_millis(500) * 2_u32.saturating_pow(attempts.saturating_sub(1).min(7));
-    spread(base.min(Duration::from_secs(60)), chance)
+    jitter(base.min(Duration::from_secs(60)), random)
 }
 
-/// Up to a quarter more by chance, so that what began together does not stay together.
-fn spread(pause: Duration, chance: u8) -> Duration {
-    pause + pause / 4 * u32::from(chance) / 255
+/// Adds up to a quarter to `delay`, so that services that started waiting together drift apart.
+fn jitter(delay: Duration, random: u8) -> Duration {
+    delay + delay / 4 * u32::from(random) / 255
 }
 
 #[cfg(test)]
@@ -293,23 +225,25 @@ mod tests {
     }
 
     #[test]
-    fn wait_is_looked_at_ever_more_seldom_and_no_more_seldom_than_a_service_at_rest() {
-        let poll = Duration::from_secs(10);
-        let after = |seconds: u64, chance: u8| {
-            pause(&Decision::Wait(Wait::NoLeader), Duration::from_secs(seconds), poll, chance)
+    fn delay_of_a_wait_grows_up_to_the_poll_interval() {
+        let (start, poll, mut state) = (Instant::now(), Duration::from_secs(10), ServiceState::default());
+        let mut at = |second: u64, outcome: Outcome, random: u8| {
+            delay(&outcome, &mut state, poll, start + Duration::from_secs(second), random).expect("a delay")
         };
-        assert_eq!(after(0, 0), SOON);
-        assert_eq!(after(4, 0), SOON);
-        assert_eq!(after(20, 0), Duration::from_secs(5));
-        assert_eq!(after(3600, 0), poll);
-        assert_eq!(after(3600, 255), poll + poll / 4);
-        assert_eq!(pause(&Decision::Converged, Duration::ZERO, poll, 255), poll);
-        // Ready for long enough a moment from now, however long it took to get ready.
-        assert_eq!(pause(&Decision::Wait(Wait::Proving(vec![2])), Duration::from_secs(3600), poll, 255), SOON);
+        let waiting = || Outcome::Waiting(Wait::NoLeader);
+        assert_eq!(at(0, waiting(), 0), SOON);
+        assert_eq!(at(4, waiting(), 0), SOON);
+        assert_eq!(at(20, waiting(), 0), Duration::from_secs(5));
+        assert_eq!(at(3600, waiting(), 0), poll);
+        assert_eq!(at(3600, waiting(), 255), poll + poll / 4);
+        // A pod becomes stable within seconds, however long it took to become ready.
+        assert_eq!(at(3600, Outcome::Waiting(Wait::Stabilizing(vec![2])), 255), SOON);
+        assert_eq!(at(3600, Outcome::Converged, 255), poll);
+        assert_eq!(at(3601, waiting(), 0), SOON, "a new wait starts from zero");
     }
 
     #[test]
-    fn pod_names_its_service_by_its_labels() {
+    fn pod_maps_to_its_resource_by_label() {
         let pod: PartialObjectMeta<Pod> = serde_json::from_value(serde_json::json!({
             "metadata": {"name": "kv-0", "namespace": "apps", "labels": {"app.kubernetes.io/instance": "kv"}}
         }))

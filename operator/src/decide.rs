@@ -1,184 +1,181 @@
-//! What to do next: at most one action, or a named wait, or a named refusal. Pure: no client, no clock, no randomness; a fresh
-//! service id is an argument.
+//! Decides the next step for a service: one action, a wait, a refusal, or nothing.
 //!
-//! Invariants, which the tests check for every combination of pods that a small service can be in:
+//! [`decide`] is a pure function. It uses no client, clock or random numbers, so its tests can enumerate every
+//! combination of pod states and model-check whole operations. It considers these steps in order, and takes the first
+//! that applies:
+//!
+//! 1. Create the Secret and apply the objects that are missing or have drifted.
+//! 2. Replace outdated pods that cannot run at all ([`rollout`]).
+//! 3. Record a genesis if there is none ([`bootstrap`]), and send it to the initial voters.
+//! 4. Check what the volumes hold, mark their claims, and replace unusable ones ([`volumes`]).
+//! 5. Change the membership, to replace lost replicas or to scale ([`members`]).
+//! 6. Roll out the current template ([`rollout`]).
+//!
+//! If there is nothing else to do, it also corrects the owners and the size of claims.
+//!
+//! # Invariants
+//!
 //! - A converged service gets no action.
-//! - No pod of a service with a genesis is deleted while another one is not ready, unless it cannot run at all, or has long not
-//!   been ready and nothing else is in motion. A ready pod goes only while all others are.
-//! - The genesis is recorded at most once, before any replica sees it, and only that one is ever sent (PROTOCOL §5, L6).
-//! - The leader goes last, after a hand-over.
-//! - No pod that works, or did a minute ago, is given to a template that does not run, or gets nobody ready, where it was tried.
-//! - Members change one at a time, only on the word of a leader with a ready quorum that the change leaves ready, and no lost one
-//!   is removed before another one votes in its place.
-//! - The number of voters changes only while all that stay are ready, and no pod or volume goes before its replica has. One that
-//!   goes and is not ready is waited for never.
-//! - No pod goes that votes unless the others that are ready are a quorum, or it is the only voter. One voter becomes three at once.
-//! - The disruption budget lets no eviction take the quorum of the members in force, and falls only after they have.
-//! - No pod is deleted that keeps a claim alive which is being deleted, and no genesis is recorded over such a claim; but a
-//!   replacement of both that was begun is ended, once the others are a quorum.
-//! - A pod that does not answer is taken away only once it has been silent at several looks, and to the leader as well.
+//! - The genesis is recorded at most once, before any replica receives it, and no other genesis is ever sent
+//!   (counterexample "unrecorded-genesis").
+//! - A ready voter is restarted only while all other voters are ready and form a quorum, or if it is the only voter.
+//!   The leader is restarted last, after a leadership transfer.
+//! - While another voter is not ready, a pod is restarted only if it cannot run at all, or if it is overdue and no
+//!   other pod is in transition.
+//! - A pod that works, or worked within the last minute, never gets a template that has failed on another pod.
+//! - The membership changes one step at a time. Each step needs a leader and a quorum that is ready before and after.
+//!   A lost voter is removed only when its replacement votes or it is not needed.
+//! - Scaling proceeds only while all remaining voters are ready, except to remove a voter that is not ready. A pod or a
+//!   volume is scaled away only after its member has been removed. A single voter scales up only with two standbys.
+//! - The disruption budget allows no eviction that would lose the quorum, and shrinks only after the membership has.
+//! - A pod whose claim is being deleted is kept, and no genesis is recorded while there is one. The exception is the
+//!   operator's own interrupted replacement, which is completed once the other voters form a quorum.
+//! - A pod that does not respond is deleted only once it is confirmed down ([`liveness`]).
 
-mod action;
 mod bootstrap;
 mod budget;
-mod census;
+mod change;
+mod decision;
+mod liveness;
 mod members;
+mod placement;
+mod readiness;
 mod refusal;
-mod roll;
-mod silence;
+mod rollout;
+mod text;
 mod volumes;
 mod wait;
 
-use std::collections::BTreeMap;
-use std::fmt;
-
 use lockstep_types::{Genesis, ServiceId};
 
-use crate::build::Desired;
+use crate::build::Sizing;
 use crate::drift;
+use crate::history::History;
+use crate::object::{Kind, Object, ObjectKey, controller};
+use crate::observed::{Observed, Owner, Token};
 use crate::validate::{REPLICAS_MAX, Service};
-use crate::world::{self, Owner, Pod, Token, World};
 
-pub use action::{Action, Removal, Useless};
-pub use budget::guarded;
-pub use census::size;
 #[cfg(test)]
-pub use members::Pending;
-pub use members::{MemberChange, Purpose, Step};
+pub use change::Blocker;
+pub use change::{ChangeStep, MemberChange, Purpose};
+pub use decision::{Action, Decision, Removal, ReplaceReason};
+pub use liveness::unreachable_pods;
 pub use refusal::Refusal;
-pub use silence::unheard;
+use text::PodReasons;
 pub use wait::Wait;
 
-/// Why a pod is replaced about which there is nothing else to say.
-const OUTDATED: &str = "it is not of the current template";
-
-/// What [`decide`] says.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Decision {
-    /// Do this, then look again.
-    Act(Action),
-    /// Nothing to do until the world moves.
-    Wait(Wait),
-    /// Nothing may be done until a human chooses.
-    Refuse(Refusal),
-    /// All is as it shall be.
-    Converged,
+/// Returns the size of the StatefulSet and of the disruption budget. Both follow the membership, which lags behind
+/// `spec.replicas` during scaling.
+pub fn sizing(service: &Service, observed: &Observed) -> Sizing {
+    Sizing { pods: placement::size(service, observed), min_available: budget::min_available(service, observed) }
 }
 
-/// The next step for `service`, whose objects shall be `desired`, in the world as seen. `fresh` becomes the id of the service
-/// if it is to be born now.
-pub fn decide(service: &Service, desired: &[Desired], world: &World, fresh: ServiceId) -> Decision {
-    match objects(service, desired, world) {
-        Some(decision) => tend(service, world, decision),
-        None => pods(service, world, fresh),
+/// Returns the next step for `service`, whose objects should be `desired`. `fresh` becomes the service ID if the
+/// decision is to record a new genesis.
+pub fn decide(
+    service: &Service,
+    desired: &[Object],
+    observed: &Observed,
+    history: &History,
+    fresh: ServiceId,
+) -> Decision {
+    match decide_objects(service, desired, observed, history) {
+        Some(decision) => with_claim_maintenance(service, observed, history, decision),
+        None => decide_pods(service, observed, history, fresh),
     }
 }
 
-/// The decision, or what there is to do to claims while nothing else can be done: a full volume can be why a replica is not ready.
-fn tend(service: &Service, world: &World, decision: Decision) -> Decision {
-    match told(decision.clone(), world) {
-        // Claims may be somebody else's as well.
-        Decision::Wait(Wait::FormerObject { .. }) | Decision::Refuse(Refusal::NameTaken { .. }) => decision,
-        // An eviction that is held back goes on being tried; and probation is over in seconds, while growth can fail at every look,
-        // after which the next one is further away.
-        Decision::Wait(Wait::HeldBack(_) | Wait::Proving(_)) => volumes::own(service, world, decision),
-        Decision::Act(_) => decision,
-        Decision::Wait(_) | Decision::Refuse(_) | Decision::Converged => {
-            volumes::grow(service, world, volumes::own(service, world, decision))
-        }
-    }
+/// Returns true if all pods within `spec.replicas` have the current template. That is unknown, and the result is false,
+/// until the StatefulSet controller has processed the latest spec.
+pub fn is_current(service: &Service, observed: &Observed) -> bool {
+    observed.revision.as_ref().is_some_and(|revision| revision.up_to_date)
+        && observed.outdated().iter().all(|ordinal| *ordinal >= service.replicas)
 }
 
-/// What the status says of a decision. An eviction that was held back is tried at every look, and told as what it is: a wait. A note
-/// changes nothing that a status would tell.
-pub fn told(decision: Decision, world: &World) -> Decision {
-    match decision {
-        Decision::Act(Action::NoteStrands { beside, .. }) => told(*beside, world),
-        Decision::Act(Action::ReplacePod { ordinal, uid, by: Removal::Eviction, .. })
-            if Some(&uid) == world.held_back.as_ref() =>
-        {
-            Decision::Wait(Wait::HeldBack(ordinal))
-        }
-        Decision::Act(_) | Decision::Wait(_) | Decision::Refuse(_) | Decision::Converged => decision,
-    }
+/// Returns true if the pods have the current template and all voters are ready.
+pub fn is_rolled_out(service: &Service, observed: &Observed) -> bool {
+    is_current(service, observed) && service.recorded.as_ref().is_some_and(|genesis| observed.all_are_ready(genesis))
 }
 
-/// What is next once the objects are as built.
-fn pods(service: &Service, world: &World, fresh: ServiceId) -> Decision {
-    let decision = others(service, world)
-        .or_else(|| {
-            roll::stuck(service, world).map(|decision| silence::patient(service, world, decision, Wait::Rolling))
-        })
-        .or_else(|| match &service.recorded {
-            None => {
-                let decision = bootstrap::bootstrap(service, world, fresh);
-                Some(silence::patient(service, world, decision, Wait::Starting))
-            }
-            Some(genesis) => settle(service, genesis, world),
-        })
-        .unwrap_or(Decision::Converged);
-    tend(service, world, decision)
-}
-
-/// Pods in the place of ours: nothing is decided on what runs in them.
-fn others(service: &Service, world: &World) -> Option<Decision> {
-    world.others.iter().find_map(|(ordinal, owner)| {
-        let (kind, name) = ("Pod", service.pod_name(*ordinal));
-        match owner {
-            Owner::Set => None,
-            Owner::FormerSet { overdue } => Some(Decision::Wait(Wait::FormerObject { kind, name, overdue: *overdue })),
-            // The StatefulSet takes in what has its labels.
-            Owner::Nobody => Some(Decision::Wait(Wait::Kubernetes)),
-            Owner::Another => Some(Decision::Refuse(Refusal::NameTaken { kind, name })),
-        }
-    })
-}
-
-/// The Secret and the objects, before anything else: pods cannot start without them.
-fn objects(service: &Service, desired: &[Desired], world: &World) -> Option<Decision> {
-    for ((kind, name), object) in &world.objects {
-        let owner = world::controller(object);
-        let ours = owner.is_some_and(|owner| owner["uid"] == service.owner.uid.as_str());
-        let former =
-            owner.is_some_and(|owner| owner["kind"] == lockstep_api::KIND && owner["name"] == service.name.as_str());
-        if object["metadata"]["deletionTimestamp"].is_string() || (former && !ours) {
-            return Some(Decision::Wait(Wait::FormerObject { kind, name: name.clone(), overdue: false }));
+/// Decides about the Secret and the objects. They come first because pods cannot start without them.
+fn decide_objects(service: &Service, desired: &[Object], observed: &Observed, history: &History) -> Option<Decision> {
+    for (ObjectKey { kind, name }, object) in &observed.objects {
+        let owner = controller(object.metadata());
+        let ours = owner.is_some_and(|owner| owner.uid == service.owner.uid);
+        let same_name = owner.is_some_and(|owner| owner.kind == lockstep_api::KIND && owner.name == service.name);
+        if object.metadata().deletion_timestamp.is_some() || (same_name && !ours) {
+            return Some(Decision::Wait(Wait::FormerObject { kind: *kind, name: name.clone(), overdue: false }));
         }
         if !ours {
-            return Some(Decision::Refuse(Refusal::NameTaken { kind, name: name.clone() }));
+            return Some(Decision::Refuse(Refusal::NameTaken { kind: *kind, name: name.clone() }));
         }
     }
-    match world.token {
+    match observed.token {
         Token::Missing => return Some(Decision::Act(Action::CreateToken)),
         Token::Malformed => return Some(Decision::Refuse(Refusal::TokenMalformed)),
         Token::Present(_) => {}
     }
-    if let Some(refusal) = volumes::kept(service, world) {
+    if let Some(refusal) = volumes::foreign(service, observed) {
         return Some(Decision::Refuse(refusal));
     }
-    let stale: Vec<_> = desired
+    let drifted: Vec<_> = desired
         .iter()
         .filter_map(|wanted| {
-            let path = match world.objects.get(&(wanted.kind, wanted.name.clone())) {
+            let key = wanted.key();
+            let path = match observed.objects.get(&key) {
                 None => "missing".to_owned(),
-                Some(found) => {
-                    let settled = world.settled.contains(&(wanted.kind, wanted.name.clone()));
-                    drift::difference(&wanted.object, found, settled)?
-                }
+                Some(found) => drift::difference(wanted, found, history.unchanged_objects.contains(&key))?,
             };
-            Some((wanted.kind, wanted.name.clone(), path))
+            Some((key, path))
         })
         .collect();
-    (!stale.is_empty()).then_some(Decision::Act(Action::Apply(stale)))
+    (!drifted.is_empty()).then_some(Decision::Act(Action::Apply(drifted)))
 }
 
-/// From a recorded genesis to a converged service.
-fn settle(service: &Service, genesis: &Genesis, world: &World) -> Option<Decision> {
+/// Decides the next step once the objects are up to date.
+fn decide_pods(service: &Service, observed: &Observed, history: &History, fresh: ServiceId) -> Decision {
+    let decision = foreign_pods(service, observed)
+        .or_else(|| {
+            let stuck = rollout::stuck(service, observed)?;
+            Some(confirm_down(service, observed, history, stuck, Wait::Rolling))
+        })
+        .or_else(|| match &service.recorded {
+            None => {
+                let decision = bootstrap::bootstrap(service, observed, history, fresh);
+                Some(confirm_down(service, observed, history, decision, Wait::Starting))
+            }
+            Some(genesis) => decide_bootstrapped(service, genesis, observed, history),
+        })
+        .unwrap_or(Decision::Converged);
+    with_claim_maintenance(service, observed, history, decision)
+}
+
+/// Waits or refuses while a pod with a replica's name has another owner.
+fn foreign_pods(service: &Service, observed: &Observed) -> Option<Decision> {
+    observed.foreign_pods.iter().find_map(|(ordinal, owner)| {
+        let (kind, name) = (Kind::Pod, service.pod_name(*ordinal));
+        match owner {
+            Owner::Set => None,
+            Owner::FormerSet { overdue } => Some(Decision::Wait(Wait::FormerObject { kind, name, overdue: *overdue })),
+            // The StatefulSet adopts an orphaned pod that has its labels.
+            Owner::Orphan => Some(Decision::Wait(Wait::Kubernetes)),
+            Owner::Foreign => Some(Decision::Refuse(Refusal::NameTaken { kind, name })),
+        }
+    })
+}
+
+/// Decides the next step for a service with a recorded genesis. Returns `None` if it has converged.
+fn decide_bootstrapped(
+    service: &Service,
+    genesis: &Genesis,
+    observed: &Observed,
+    history: &History,
+) -> Option<Decision> {
     if let Some(wanted) = service.adopt.filter(|wanted| *wanted != genesis.service) {
         return Some(Decision::Refuse(Refusal::IsAnother { wanted, recorded: genesis.service }));
     }
-    let members = world.members(genesis);
-    let targets: Vec<usize> = world
+    let members = observed.members(genesis);
+    let targets: Vec<usize> = observed
         .replicas()
         .filter(|(_, replica)| replica.service.is_none() && genesis.voters.contains(&replica.id))
         .filter(|(_, replica)| members.configuration.slot_of(replica.id).is_some())
@@ -187,13 +184,13 @@ fn settle(service: &Service, genesis: &Genesis, world: &World) -> Option<Decisio
     if !targets.is_empty() {
         return Some(Decision::Act(Action::SendGenesis { genesis: genesis.clone(), targets }));
     }
-    if let Some(refusal) = duplicates(world).or_else(|| strangers(service, genesis, world)) {
+    if let Some(refusal) = volumes::cloned(observed).or_else(|| foreign_replicas(service, genesis, observed)) {
         return Some(Decision::Refuse(refusal));
     }
     let marked = |ordinal: &usize| {
-        world.claims.get(ordinal).is_none_or(|claim| claim.terminating || claim.service == Some(genesis.service))
+        observed.claims.get(ordinal).is_none_or(|claim| claim.terminating || claim.service == Some(genesis.service))
     };
-    let unmarked: Vec<usize> = world
+    let unmarked: Vec<usize> = observed
         .replicas()
         .filter(|(ordinal, replica)| replica.service == Some(genesis.service) && !marked(ordinal))
         .filter(|(_, replica)| members.configuration.slot_of(replica.id).is_some())
@@ -202,85 +199,22 @@ fn settle(service: &Service, genesis: &Genesis, world: &World) -> Option<Decisio
     if !unmarked.is_empty() {
         return Some(Decision::Act(Action::MarkVolumes { service: genesis.service, claims: unmarked }));
     }
-    let notes = volumes::notes(service, world);
-    // One that retired is a human's to replace. The others are healed, and their number is changed, all the same.
-    let next = match (work(service, genesis, world), retired(world)) {
+    // An administrator must replace a retired replica, but that does not hold up actions on the others.
+    let next = match (converge(service, genesis, observed, history), retired_replicas(observed)) {
         (next @ Some(Decision::Act(_)), _) | (next, None) => next,
         (_, Some(refusal)) => Some(Decision::Refuse(refusal)),
     };
-    if !notes.is_empty() {
-        let beside = Box::new(next.unwrap_or(Decision::Converged));
-        return Some(Decision::Act(Action::NoteStrands { notes, beside }));
+    let outages = volumes::outages(service, observed);
+    if !outages.is_empty() {
+        let underlying = Box::new(next.unwrap_or(Decision::Converged));
+        return Some(Decision::Act(Action::RecordOutages { outages, underlying }));
     }
     next
 }
 
-/// Replicas that forgot what they had promised.
-fn retired(world: &World) -> Option<Refusal> {
-    let found: Vec<_> = world.replicas().filter(|(_, replica)| replica.retired).map(|(at, it)| (at, it.id)).collect();
-    (!found.is_empty()).then_some(Refusal::RetiredReplica { found })
-}
-
-/// What is next once it is known what is on the volumes, and that is noted on them.
-fn work(service: &Service, genesis: &Genesis, world: &World) -> Option<Decision> {
-    if let Some(replace) = volumes::useless(service, genesis, world) {
-        return Some(replace);
-    }
-    let changing = members::next(service, genesis, world);
-    if let Some(Decision::Act(_) | Decision::Refuse(_)) = changing {
-        return changing;
-    }
-    if let Some(delete) = volumes::left_over(service, genesis, world) {
-        return Some(delete);
-    }
-    let roll = || roll::roll(service, genesis, world);
-    let rolling = volumes::dying(world).map(Decision::Refuse).or_else(roll);
-    let rolling = rolling.map(|decision| silence::patient(service, world, decision, Wait::Rolling));
-    // While members change no pod goes that is well.
-    if matches!(rolling, Some(Decision::Act(Action::ReplacePod { by: Removal::Deletion, .. }))) {
-        return rolling;
-    }
-    changing.or(rolling).or_else(|| unfinished(service, genesis, world))
-}
-
-/// What is waited for although nothing is left to be done.
-fn unfinished(service: &Service, genesis: &Genesis, world: &World) -> Option<Decision> {
-    let waiting = not_ready(service, world, |ordinal| world.is_ready(ordinal, genesis));
-    let voters = world.members(genesis).configuration.voters().len();
-    let told = |ordinal: &usize| world.size.is_some_and(|size| *ordinal < size) || world.pods.contains_key(ordinal);
-    let leaving: Vec<usize> = (service.replicas..REPLICAS_MAX).filter(told).collect();
-    let wait = match (waiting.is_empty(), leaving.is_empty()) {
-        (true, true) => {
-            let unused: Vec<usize> = volumes::unused(service, genesis, world).collect();
-            let growing = volumes::growing(service, world);
-            match (unused.is_empty(), growing.is_empty()) {
-                (false, _) => Wait::LeftOver(unused),
-                (true, false) => Wait::Growing(growing),
-                (true, true) => return None,
-            }
-        }
-        (true, false) => {
-            let why = |ordinal| (ordinal, world.pods.get(&ordinal).and_then(|pod| overdue(service, ordinal, pod)));
-            Wait::Leaving(leaving.into_iter().map(why).collect())
-        }
-        (false, _) if voters < service.replicas && world.all_are_ready(genesis) => Wait::Arriving(voters, waiting),
-        (false, _) => Wait::NotReady(waiting),
-    };
-    Some(Decision::Wait(wait))
-}
-
-/// One identity in two pods: a cloned volume.
-fn duplicates(world: &World) -> Option<Refusal> {
-    let mut seen = BTreeMap::new();
-    world.replicas().find_map(|(ordinal, replica)| {
-        let first = *seen.entry(replica.id).or_insert(ordinal);
-        (first != ordinal).then_some(Refusal::ClonedVolume { pods: [first, ordinal], replica: replica.id })
-    })
-}
-
-/// Replicas that are not of this service.
-fn strangers(service: &Service, genesis: &Genesis, world: &World) -> Option<Refusal> {
-    let others: Vec<_> = world
+/// Refuses replicas of another service, and removed replicas on volumes that the operator may not delete.
+fn foreign_replicas(service: &Service, genesis: &Genesis, observed: &Observed) -> Option<Refusal> {
+    let others: Vec<_> = observed
         .replicas()
         .filter_map(|(ordinal, replica)| Some((ordinal, replica.service?)))
         .filter(|(_, found)| *found != genesis.service)
@@ -288,75 +222,97 @@ fn strangers(service: &Service, genesis: &Genesis, world: &World) -> Option<Refu
     if !others.is_empty() {
         return Some(Refusal::ForeignVolume { found: others });
     }
-    let found: Vec<_> = volumes::removed(service, genesis, world)
-        .filter(|(ordinal, _)| !volumes::is_known(genesis, world, *ordinal))
+    let found: Vec<_> = volumes::removed(service, genesis, observed)
+        .filter(|(ordinal, _)| !volumes::is_known(genesis, observed, *ordinal))
         .collect();
     (!found.is_empty()).then_some(Refusal::RemovedReplica { found })
 }
 
-/// Replicas that shall be there and are not ready, with the reason if one is known.
-fn not_ready(service: &Service, world: &World, is_ready: impl Fn(usize) -> bool) -> Vec<(usize, Option<String>)> {
-    (0..service.replicas)
-        .filter(|ordinal| !is_ready(*ordinal))
-        .map(|ordinal| (ordinal, why_not_ready(service, world, ordinal)))
-        .collect()
+/// Refuses replicas whose data was rolled back.
+fn retired_replicas(observed: &Observed) -> Option<Refusal> {
+    let retired = observed.replicas().filter(|(_, replica)| replica.retired);
+    let found: Vec<_> = retired.map(|(ordinal, replica)| (ordinal, replica.id)).collect();
+    (!found.is_empty()).then_some(Refusal::RetiredReplica { found })
 }
 
-fn why_not_ready(service: &Service, world: &World, ordinal: usize) -> Option<String> {
-    let Some(pod) = world.pods.get(&ordinal) else { return Some("no pod yet".to_owned()) };
-    if pod.replica.is_none() && silence::is_heard(service, world, ordinal) {
-        return Some("does not answer the operator, but the leader hears it".to_owned());
+/// Decides about volumes, members and the rollout, once the volumes are identified and their claims are marked.
+fn converge(service: &Service, genesis: &Genesis, observed: &Observed, history: &History) -> Option<Decision> {
+    if let Some(replace) = volumes::replace_unusable(service, genesis, observed, history) {
+        return Some(replace);
     }
-    match (&pod.replica, &pod.stranded) {
-        (None, Some(stranded)) => {
-            Some(stranded.describe(service, ordinal, volumes::is_replaced(service, world, ordinal)))
+    let changing = members::next(service, genesis, observed);
+    if let Some(Decision::Act(_) | Decision::Refuse(_)) = changing {
+        return changing;
+    }
+    if let Some(delete) = volumes::delete_unused(service, genesis, observed) {
+        return Some(delete);
+    }
+    let rolling = volumes::deleting_claims(observed)
+        .map(Decision::Refuse)
+        .or_else(|| rollout::next(service, genesis, observed, history))
+        .map(|decision| confirm_down(service, observed, history, decision, Wait::Rolling));
+    // While a membership change is waiting, only unhealthy pods are replaced.
+    if matches!(rolling, Some(Decision::Act(Action::ReplacePod { by: Removal::Deletion, .. }))) {
+        return rolling;
+    }
+    changing.or(rolling).or_else(|| remaining_wait(service, genesis, observed).map(Decision::Wait))
+}
+
+/// Returns the wait that keeps the service from being converged when the operator has nothing left to do.
+fn remaining_wait(service: &Service, genesis: &Genesis, observed: &Observed) -> Option<Wait> {
+    let not_ready = readiness::not_ready(service, observed, |ordinal| observed.is_ready(ordinal, genesis));
+    if !not_ready.is_empty() {
+        let voters = observed.members(genesis).configuration.voters().len();
+        let scaling_up = voters < service.replicas && observed.all_are_ready(genesis);
+        return Some(if scaling_up { Wait::NewPods(voters, not_ready) } else { Wait::NotReady(not_ready) });
+    }
+    let surplus: Vec<(usize, bool)> = (service.replicas..REPLICAS_MAX)
+        .filter(|ordinal| observed.size.is_some_and(|size| *ordinal < size) || observed.pods.contains_key(ordinal))
+        .map(|ordinal| (ordinal, observed.pods.get(&ordinal).is_some_and(readiness::is_stuck_terminating)))
+        .collect();
+    if !surplus.is_empty() {
+        return Some(Wait::SurplusPods(surplus));
+    }
+    let unused: Vec<usize> = volumes::unused(service, genesis, observed).collect();
+    if !unused.is_empty() {
+        return Some(Wait::SurplusClaims(unused));
+    }
+    let growing = volumes::growing(service, observed);
+    (!growing.is_empty()).then_some(Wait::Growing(growing))
+}
+
+/// Returns `decision`, or a `wait` if it would delete a pod that does not respond but is not confirmed down.
+fn confirm_down(
+    service: &Service,
+    observed: &Observed,
+    history: &History,
+    decision: Decision,
+    wait: impl FnOnce(PodReasons) -> Wait,
+) -> Decision {
+    match &decision {
+        Decision::Act(Action::ReplacePod { ordinal, .. })
+            if observed.pods[ordinal].replica.is_none() && !liveness::is_down(service, observed, history, *ordinal) =>
+        {
+            Decision::Wait(wait(vec![(*ordinal, readiness::why_not_ready(service, observed, *ordinal))]))
         }
-        (Some(_), Some(_)) | (None | Some(_), None) if pod.terminating => {
-            overdue(service, ordinal, pod).or_else(|| Some("terminating".to_owned()))
-        }
-        (None, None) => pod.stuck.clone().or_else(|| Some("does not answer".to_owned())),
-        // Words with figures in them would change with every look.
-        (Some(replica), _) => replica.not_ready.clone().filter(|why| !why.contains(|c: char| c.is_ascii_digit())),
+        Decision::Act(_) | Decision::Wait(_) | Decision::Refuse(_) | Decision::Converged => decision,
     }
 }
 
-/// Whether every pod that stays is of the current template. Kubernetes takes a moment to note a change of the StatefulSet, and does not
-/// know before that which pods are outdated.
-pub fn is_current(service: &Service, world: &World) -> bool {
-    world.set.as_ref().is_some_and(|set| set.up_to_date)
-        && world.outdated().iter().all(|ordinal| *ordinal >= service.replicas)
-}
-
-/// Whether no pod that stays has yet to be replaced, or to get ready after that.
-pub fn is_rolled(service: &Service, world: &World) -> bool {
-    is_current(service, world) && service.recorded.as_ref().is_some_and(|genesis| world.all_are_ready(genesis))
-}
-
-/// What there is to say of a pod that does not end: its node would have to say that it has.
-fn overdue(service: &Service, ordinal: usize, pod: &Pod) -> Option<String> {
-    (pod.terminating && pod.lasting && pod.replica.is_none()).then(|| wait::overdue_pod(&service.pod_name(ordinal)))
-}
-
-fn delete(world: &World, ordinal: usize, why: &'static str) -> Decision {
-    replace(world, ordinal, Removal::Deletion, why)
-}
-
-fn replace(world: &World, ordinal: usize, by: Removal, why: &'static str) -> Decision {
-    Decision::Act(Action::ReplacePod { ordinal, uid: world.pods[&ordinal].uid.clone(), by, why })
-}
-
-fn names(names: impl Iterator<Item = String>) -> String {
-    names.collect::<Vec<_>>().join(", ")
-}
-
-impl fmt::Display for Decision {
-    /// One line for the log.
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Decision::Act(action) => write!(f, "act: {}", action.reason()),
-            Decision::Wait(wait) => write!(f, "wait: {}", wait.reason()),
-            Decision::Refuse(refusal) => write!(f, "refuse: {}", refusal.reason()),
-            Decision::Converged => f.write_str("converged"),
+/// Uses a reconcile without another action to correct the owners or the size of claims. This cannot wait for
+/// convergence, because a full volume may be the reason why a replica is not ready.
+fn with_claim_maintenance(service: &Service, observed: &Observed, history: &History, decision: Decision) -> Decision {
+    match decision.visible(history) {
+        // The claims may belong to someone else too.
+        Decision::Wait(Wait::FormerObject { .. }) | Decision::Refuse(Refusal::NameTaken { .. }) => decision,
+        // Growing can fail in every reconcile. That would displace the retry of a blocked eviction, and its backoff
+        // would prolong a wait that ends within seconds.
+        Decision::Wait(Wait::EvictionBlocked(_) | Wait::Stabilizing(_)) => {
+            volumes::fix_owners(service, observed, history, decision)
+        }
+        Decision::Act(_) => decision,
+        Decision::Wait(_) | Decision::Refuse(_) | Decision::Converged => {
+            volumes::grow(service, observed, volumes::fix_owners(service, observed, history, decision))
         }
     }
 }

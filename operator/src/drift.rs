@@ -1,14 +1,15 @@
-//! Whether an object still is as it was built. Pure.
+//! Drift detection: compares an object in the cluster with the desired one.
 //!
-//! An object is left alone when it carries the hash of what would be built now, and everything that was built still stands in
-//! it. Fields that others add are theirs. What Kubernetes writes differently (quantities, empty values) is equal.
+//! An object has not drifted if it carries the hash of the desired object and still contains every desired field.
+//! Fields that others added are ignored, and so are values that Kubernetes normalizes, such as quantities and empty
+//! values. The hash is needed to notice a field that should be removed, which looks like a field added by someone else.
 
+use lockstep_api::quantity::Amount;
 use serde_json::Value;
 
-use crate::build::HASH;
-use lockstep_api::quantity::Amount;
+use crate::object::{HASH, Object, annotation};
 
-/// A short, stable hash of an object: FNV-1a over its JSON.
+/// Returns the FNV-1a hash of an object's JSON, whose keys are sorted. The result must not change between releases.
 pub fn hash(object: &Value) -> String {
     let mut hash: u64 = 0xcbf2_9ce4_8422_2325;
     for byte in object.to_string().bytes() {
@@ -17,17 +18,18 @@ pub fn hash(object: &Value) -> String {
     format!("{hash:016x}")
 }
 
-/// Where `found` is not as `desired`; none if it is. An object that is `settled`, that is stands as our last apply left it, can
-/// only differ by what is desired now.
-pub fn difference(desired: &Value, found: &Value, settled: bool) -> Option<String> {
-    let hash = |object: &Value| object["metadata"]["annotations"][HASH].clone();
-    if hash(desired) != hash(found) {
+/// Returns the path of the first field in which `found` differs from `desired`.
+///
+/// `unchanged` means that `found` has not changed since the operator last applied it. Then only the hashes are
+/// compared: any other difference was made by an admission webhook, and applying the object again would not remove it.
+pub fn difference(desired: &Object, found: &Object, unchanged: bool) -> Option<String> {
+    if annotation(desired.metadata(), HASH) != annotation(found.metadata(), HASH) {
         return Some(format!("metadata.annotations.{HASH}"));
     }
-    if settled { None } else { missing("", desired, found) }
+    if unchanged { None } else { missing("", &desired.to_json(), &found.to_json()) }
 }
 
-/// The first path of `desired` that `found` does not cover.
+/// Returns the first path in `desired` whose value `found` does not contain.
 fn missing(path: &str, desired: &Value, found: &Value) -> Option<String> {
     match (desired, found) {
         (Value::Object(desired), Value::Object(found)) => desired.iter().find_map(|(key, value)| {
@@ -37,7 +39,7 @@ fn missing(path: &str, desired: &Value, found: &Value) -> Option<String> {
         (Value::Array(desired), Value::Array(found)) => {
             let named = |value: &Value| value.get("name").is_some();
             if desired.iter().all(named) && found.iter().all(named) {
-                // Lists that merge by name: others may have added to them.
+                // Kubernetes merges such lists by name, so others may have added items.
                 return desired.iter().find_map(|item| {
                     let path = format!("{path}[{}]", item["name"].as_str().unwrap_or_default());
                     let same = found.iter().find(|other| other["name"] == item["name"]).unwrap_or(&Value::Null);
@@ -59,7 +61,7 @@ fn missing(path: &str, desired: &Value, found: &Value) -> Option<String> {
     }
 }
 
-/// What Kubernetes leaves out when it writes an object.
+/// Returns true for values that Kubernetes omits when it serializes an object.
 fn is_empty(value: &Value) -> bool {
     match value {
         Value::Null => true,
@@ -76,15 +78,20 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::build;
+    use crate::build::tests::objects;
     use crate::validate::tests::example;
 
     fn set() -> Value {
-        build::build(&example(), None).desired().pop().expect("the set").object
+        objects(&example()).pop().expect("the StatefulSet").to_json()
+    }
+
+    fn difference(desired: &Value, found: &Value, unchanged: bool) -> Option<String> {
+        let typed = |set: &Value| Object::StatefulSet(serde_json::from_value(set.clone()).expect("a StatefulSet"));
+        super::difference(&typed(desired), &typed(found), unchanged)
     }
 
     #[test]
-    fn object_with_defaults_filled_in_is_left_alone() {
+    fn server_defaults_are_not_drift() {
         let desired = set();
         let mut found = desired.clone();
         found["metadata"]["uid"] = json!("x");
@@ -98,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    fn object_with_an_injected_container_is_left_alone() {
+    fn injected_container_is_not_drift() {
         let desired = set();
         let mut found = desired.clone();
         let containers = found["spec"]["template"]["spec"]["containers"].as_array_mut().expect("containers");
@@ -107,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn object_changed_by_hand_is_told_by_its_path() {
+    fn manual_edit_is_reported_by_path() {
         let desired = set();
         let mut found = desired.clone();
         found["spec"]["template"]["spec"]["containers"][0]["image"] = json!("evil");
@@ -122,16 +129,16 @@ mod tests {
     }
 
     #[test]
-    fn object_with_a_field_no_longer_wanted_is_told_by_its_hash() {
+    fn different_hash_is_drift() {
         let desired = set();
         let mut found = desired.clone();
         found["metadata"]["annotations"][HASH] = json!("older");
         assert!(difference(&desired, &found, false).is_some());
-        assert!(difference(&desired, &found, true).is_some(), "however it came to be");
+        assert!(difference(&desired, &found, true).is_some(), "even if unchanged since the last apply");
     }
 
     #[test]
-    fn empty_values_left_out_are_equal() {
+    fn omitted_empty_values_are_not_drift() {
         let desired = json!({"nodeSelector": {}, "key": "", "flag": false, "list": [], "affinity": {"node": {}}});
         assert_eq!(missing("", &desired, &json!({})), None);
         assert_eq!(missing("", &json!({"flag": true}), &json!({})).as_deref(), Some("flag"));

@@ -1,4 +1,4 @@
-//! An API server for tests: it answers as it is told, and remembers what it was asked.
+//! A fake Kubernetes API server for tests. It returns scripted responses and records every request.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -11,75 +11,74 @@ use serde_json::{Value, json};
 
 use crate::context::Context;
 use crate::metrics::Metrics;
-use crate::turns::Turns;
+use crate::rollout_limit::RolloutLimiter;
 use crate::validate::Defaults;
 
-/// What it says.
+/// A scripted response.
 #[derive(Clone, Debug)]
-pub enum Answer {
-    /// This object.
+pub enum Reply {
+    /// 200 with this object.
     Ok(Value),
-    /// There is no such object.
+    /// 404 Not Found.
     NotFound,
-    /// There is no right to that.
+    /// 403 Forbidden.
     Forbidden,
-    /// Somebody was faster.
+    /// 409 Conflict.
     Conflict,
+    /// 429 Too Many Requests, which is also how a disruption budget rejects an eviction.
+    TooManyRequests,
 }
 
-/// The server.
+/// The fake server and a client connected to it.
 pub struct FakeApi {
     client: Client,
-    asked: Arc<Mutex<Vec<(String, Value)>>>,
+    requests: Arc<Mutex<Vec<(String, Value)>>>,
 }
 
 impl FakeApi {
-    /// A server that answers by method and path, query included.
-    pub fn new(answer: impl Fn(&str, &str) -> Answer + Clone + Send + 'static) -> Self {
-        let asked = Arc::new(Mutex::new(vec![]));
-        let log = asked.clone();
+    /// Creates a server that calls `respond` with each request's method and path, including the query.
+    pub fn new(respond: impl Fn(&str, &str) -> Reply + Clone + Send + 'static) -> Self {
+        let requests = Arc::new(Mutex::new(vec![]));
+        let log = requests.clone();
         let service = tower::service_fn(move |request: Request<Body>| {
-            let (answer, log) = (answer.clone(), log.clone());
+            let (respond, log) = (respond.clone(), log.clone());
             async move {
                 let (head, body) = request.into_parts();
                 let body = body.collect_bytes().await?;
                 let path = head.uri.path_and_query().map(ToString::to_string).unwrap_or_default();
                 let line = format!("{} {}", head.method, path.trim_end_matches('?'));
                 log.lock().expect("never poisoned").push((line, serde_json::from_slice(&body).unwrap_or_default()));
-                let (code, body) = match answer(head.method.as_str(), path.trim_end_matches('?')) {
-                    Answer::Ok(object) => (200, object),
-                    Answer::NotFound => failure(404, "NotFound"),
-                    Answer::Forbidden => failure(403, "Forbidden"),
-                    Answer::Conflict => failure(409, "Conflict"),
+                let (code, body) = match respond(head.method.as_str(), path.trim_end_matches('?')) {
+                    Reply::Ok(object) => (200, object),
+                    Reply::NotFound => failure(404, "NotFound"),
+                    Reply::Forbidden => failure(403, "Forbidden"),
+                    Reply::Conflict => failure(409, "Conflict"),
+                    Reply::TooManyRequests => failure(429, "TooManyRequests"),
                 };
                 let response = Response::builder().status(code).body(Body::from(body.to_string().into_bytes()));
                 Ok::<_, kube::Error>(response.expect("a response"))
             }
         });
-        FakeApi { client: Client::new(service, "apps"), asked }
+        FakeApi { client: Client::new(service, "apps"), requests }
     }
 
-    /// Method and path of what was asked, each with its body, in order.
-    pub fn asked(&self) -> Vec<(String, Value)> {
-        self.asked.lock().expect("never poisoned").clone()
+    /// Returns the requests so far, in order, each as "METHOD path" and its body.
+    pub fn requests(&self) -> Vec<(String, Value)> {
+        self.requests.lock().expect("never poisoned").clone()
     }
 
-    /// What passes share, with this server behind it.
+    /// Returns a context whose clients use this server.
     pub fn context(&self) -> Context {
         let reporter = Reporter { controller: "test".into(), instance: None };
         Context {
             client: self.client.clone(),
-            once: self.client.clone(),
+            no_retry: self.client.clone(),
             recorder: Recorder::new(self.client.clone(), reporter),
             defaults: Defaults { image: "localhost/lockstep:test".into() },
             poll: Duration::from_secs(10),
             metrics: Metrics::default(),
-            settled: Default::default(),
-            turns: Turns::new(4).into(),
-            held_back: Default::default(),
-            silences: Default::default(),
-            waits: Default::default(),
-            failures: Default::default(),
+            rollouts: RolloutLimiter::new(4).into(),
+            states: Default::default(),
         }
     }
 }

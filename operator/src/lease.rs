@@ -1,8 +1,10 @@
-//! One operator at a time, by a `Lease`. Every write carries the resource version that was read, so two processes can never
-//! both take a free lease, nor one take back what another has just won.
+//! Leader election between operator processes, with a Kubernetes `Lease`.
 //!
-//! Why not a crate: kube-lease-manager 0.13 frees an expired lease by a patch without a precondition, which can throw out a
-//! process that has taken it in between, and that one goes on until its next renewal.
+//! Every write carries the resource version that was read. Two processes can therefore never both acquire a free lease,
+//! and a process cannot overwrite a lease that another has just acquired.
+//!
+//! The kube-lease-manager crate (0.13) is not used because it frees an expired lease with an unconditional patch. That
+//! patch can evict a process that acquired the lease in between, which then keeps working until its next renewal.
 
 use std::time::{Duration, Instant};
 
@@ -13,28 +15,29 @@ use kube::api::{Api, PostParams};
 use kube::core::ObjectMeta;
 use kube::{Client, ResourceExt};
 
-/// How long others wait for a holder that is silent. Measured on their own clock, from when they saw the last renewal.
+/// The time after which a lease that is not renewed expires. A candidate measures it on its own clock, from when it
+/// first saw the last renewal.
 const DURATION: Duration = Duration::from_secs(15);
-/// How often the holder renews, and others look.
+/// The interval at which the holder renews and candidates retry.
 const PERIOD: Duration = Duration::from_secs(4);
-/// A holder that could not renew for so long gives up, well before others take over.
+/// A holder that could not renew for this long stops, before a candidate can take over.
 const DEADLINE: Duration = Duration::from_secs(10);
 
-/// A lease that this process holds or wants.
+/// A lease that this process holds or is a candidate for.
 pub struct Lease {
     api: Api<KubernetesLease>,
     name: String,
     identity: String,
 }
 
-/// The last renewal of another holder, as seen here.
-struct Sighting {
+/// The resource version of another holder's last renewal, and when this process first saw it.
+struct Renewal {
     version: String,
     since: Instant,
 }
 
 impl Lease {
-    /// The lease `name` in `namespace`, for a process that calls itself `identity`.
+    /// Creates a handle to the lease `name` in `namespace` for the process `identity`.
     pub fn new(client: Client, namespace: &str, name: &str, identity: &str) -> Self {
         let api = Api::namespaced(client, namespace);
         Lease { api, name: name.to_owned(), identity: identity.to_owned() }
@@ -42,38 +45,38 @@ impl Lease {
 
     /// Returns once this process holds the lease.
     pub async fn acquire(&self) {
-        let mut sighting: Option<Sighting> = None;
-        let mut told = String::new();
+        let mut last_seen: Option<Renewal> = None;
+        let mut logged = String::new();
         loop {
-            match self.try_acquire(&mut sighting).await {
+            match self.try_acquire(&mut last_seen).await {
                 Ok(None) => return,
-                Ok(Some(holder)) if holder != told => {
+                Ok(Some(holder)) if holder != logged => {
                     tracing::info!(%holder, "standing by: another operator holds the lease");
-                    told = holder;
+                    logged = holder;
                 }
                 Ok(Some(_)) => {}
-                Err(error) => tracing::warn!(%error, "failed to look at the lease; trying again"),
+                Err(error) => tracing::warn!(%error, "failed to acquire the lease; retrying"),
             }
             tokio::time::sleep(PERIOD).await;
         }
     }
 
-    /// Renews until that fails for too long, or somebody else holds the lease. Then this process must stop.
+    /// Keeps renewing the lease. Returns when the lease is lost, after which this process must stop.
     pub async fn hold(&self) {
         let mut renewed = Instant::now();
         while renewed.elapsed() < DEADLINE {
             tokio::time::sleep(if renewed.elapsed() < PERIOD { PERIOD } else { Duration::from_secs(1) }).await;
-            let asked = Instant::now();
+            let started = Instant::now();
             match tokio::time::timeout(PERIOD, self.renew()).await {
-                Ok(Ok(true)) => renewed = asked,
+                Ok(Ok(true)) => renewed = started,
                 Ok(Ok(false)) => return,
-                Ok(Err(error)) => tracing::warn!(%error, "failed to renew the lease; trying again"),
-                Err(_) => tracing::warn!("failed to renew the lease in time; trying again"),
+                Ok(Err(error)) => tracing::warn!(%error, "failed to renew the lease; retrying"),
+                Err(_) => tracing::warn!("lease renewal timed out; retrying"),
             }
         }
     }
 
-    /// Frees the lease, so that the next operator need not wait.
+    /// Releases the lease, so that the next operator does not have to wait for it to expire.
     pub async fn release(&self) {
         let freed = async {
             let Some(mut lease) = self.api.get_opt(&self.name).await? else { return Ok(()) };
@@ -86,12 +89,12 @@ impl Lease {
         match tokio::time::timeout(PERIOD, freed).await {
             Ok(Ok(())) => {}
             Ok(Err(error)) => tracing::warn!(%error, "failed to release the lease"),
-            Err(_) => tracing::warn!("failed to release the lease in time"),
+            Err(_) => tracing::warn!("lease release timed out"),
         }
     }
 
-    /// None if the lease is ours now, else who holds it.
-    async fn try_acquire(&self, sighting: &mut Option<Sighting>) -> Result<Option<String>, kube::Error> {
+    /// Returns `None` if this process now holds the lease, and otherwise the current holder.
+    async fn try_acquire(&self, last_seen: &mut Option<Renewal>) -> Result<Option<String>, kube::Error> {
         let Some(mut lease) = self.api.get_opt(&self.name).await? else {
             let mut lease = KubernetesLease {
                 metadata: ObjectMeta { name: Some(self.name.clone()), ..Default::default() },
@@ -106,7 +109,7 @@ impl Lease {
         };
         let holder = holder(&lease).to_owned();
         let version = lease.resource_version().unwrap_or_default();
-        if !holder.is_empty() && holder != self.identity && !expired(sighting, &version, Instant::now()) {
+        if !holder.is_empty() && holder != self.identity && !expired(last_seen, &version, Instant::now()) {
             return Ok(Some(holder));
         }
         self.take(&mut lease);
@@ -117,7 +120,7 @@ impl Lease {
         }
     }
 
-    /// False if somebody else holds the lease.
+    /// Returns false if another process holds the lease.
     async fn renew(&self) -> Result<bool, kube::Error> {
         let mut lease = self.api.get(&self.name).await?;
         if holder(&lease) != self.identity {
@@ -141,7 +144,7 @@ impl Lease {
         });
     }
 
-    /// Replaces the very version that was read, or nothing.
+    /// Updates the lease. Fails with a conflict if it has changed since it was read.
     async fn write(&self, lease: KubernetesLease) -> Result<(), kube::Error> {
         self.api.replace(&self.name, &PostParams::default(), &lease).await.map(|_| ())
     }
@@ -155,12 +158,12 @@ fn conflict(error: &kube::Error) -> bool {
     matches!(error, kube::Error::Api(status) if status.code == 409)
 }
 
-/// Whether nothing has changed for the duration of a lease. Clocks of different machines are never compared.
-fn expired(sighting: &mut Option<Sighting>, version: &str, now: Instant) -> bool {
-    match sighting {
+/// Returns true if the lease has not changed for [`DURATION`]. Clocks of different machines are never compared.
+fn expired(last_seen: &mut Option<Renewal>, version: &str, now: Instant) -> bool {
+    match last_seen {
         Some(last) if last.version == version => now.duration_since(last.since) > DURATION,
         _ => {
-            *sighting = Some(Sighting { version: version.to_owned(), since: now });
+            *last_seen = Some(Renewal { version: version.to_owned(), since: now });
             false
         }
     }
@@ -171,18 +174,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lease_of_a_silent_holder_expires_only_after_its_whole_duration() {
+    fn lease_expires_after_its_full_duration() {
         let start = Instant::now();
-        let mut sighting = None;
-        assert!(!expired(&mut sighting, "1", start));
-        assert!(!expired(&mut sighting, "1", start + DURATION));
-        assert!(!expired(&mut sighting, "2", start + DURATION), "renewed");
-        assert!(!expired(&mut sighting, "2", start + DURATION * 2));
-        assert!(expired(&mut sighting, "2", start + DURATION * 2 + Duration::from_millis(1)));
+        let mut last_seen = None;
+        assert!(!expired(&mut last_seen, "1", start));
+        assert!(!expired(&mut last_seen, "1", start + DURATION));
+        assert!(!expired(&mut last_seen, "2", start + DURATION), "renewed");
+        assert!(!expired(&mut last_seen, "2", start + DURATION * 2));
+        assert!(expired(&mut last_seen, "2", start + DURATION * 2 + Duration::from_millis(1)));
     }
 
     #[test]
-    fn holder_gives_up_before_others_take_over() {
+    fn holder_stops_before_a_candidate_takes_over() {
         assert!(DEADLINE + PERIOD <= DURATION);
     }
 }

@@ -1,8 +1,11 @@
-//! The process that speaks Kubernetes: watches `ReplicatedService` resources and keeps their replicas as they shall be.
+//! The Lockstep operator, which runs the service that each `ReplicatedService` resource describes.
 //!
-//! One look at one resource is a pipeline (see [`controller`]): observe → validate → decide → build → apply → report. Only
-//! [`observe`], [`apply`] and [`report`] hold a client, and they decide nothing; [`validate`], [`decide`], [`build`] and
-//! [`conditions`] are functions of their arguments.
+//! The operator bootstraps a service, rolls out new pod templates, scales it and replaces lost replicas. It takes no
+//! part in consensus, so a service keeps working while the operator is down.
+//!
+//! [`controller`] watches the cluster and triggers [`reconcile`], which is the place to start reading. The logic is in
+//! pure functions: [`validate`], [`build`], [`decide`] and [`conditions`]. Within a reconcile, only [`observe`],
+//! [`report`] and [`apply`] talk to the API server or to replicas.
 
 mod apply;
 mod args;
@@ -12,18 +15,24 @@ mod context;
 mod controller;
 mod decide;
 mod drift;
+mod error;
+mod failure_detector;
 #[cfg(test)]
 mod fake_api;
+mod history;
 mod lease;
 mod metrics;
+mod object;
 mod observe;
+mod observed;
+mod reconcile;
 mod replicas;
 mod report;
-mod silence;
-mod strand;
-mod turns;
+mod rollout_limit;
+mod server;
+mod state;
+mod stranded;
 mod validate;
-mod world;
 
 use std::io::IsTerminal;
 use std::process::ExitCode;
@@ -41,17 +50,17 @@ use crate::args::{Args, LogFormat};
 use crate::context::Context;
 use crate::lease::Lease;
 use crate::metrics::Metrics;
-use crate::turns::Turns;
+use crate::rollout_limit::RolloutLimiter;
 use crate::validate::Defaults;
 
-// It mostly waits. More threads would each keep memory of their own.
+// The operator mostly waits for I/O, and each additional thread would hold memory of its own.
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> ExitCode {
     let args = Args::parse();
     let filter = match EnvFilter::try_new(&args.log_level) {
         Ok(filter) => filter,
         Err(error) => {
-            eprintln!("lockstep-operator: --log-level {:?} makes no sense: {error}", args.log_level);
+            eprintln!("lockstep-operator: invalid --log-level {:?}: {error}", args.log_level);
             return ExitCode::from(2);
         }
     };
@@ -67,7 +76,7 @@ async fn main() -> ExitCode {
     match run(args).await {
         Ok(code) => code,
         Err(error) => {
-            tracing::error!("{error}");
+            tracing::error!(%error, "operator failed");
             ExitCode::FAILURE
         }
     }
@@ -77,32 +86,28 @@ async fn run(args: Args) -> Result<ExitCode, String> {
     let listener = TcpListener::bind(args.listen)
         .await
         .map_err(|error| format!("failed to listen on {}: {error}; choose another --listen", args.listen))?;
-    let stopping = stop_signal().map_err(|error| format!("failed to wait for signals: {error}"))?;
-    let mut config = Config::infer().await.map_err(|error| {
-        format!("failed to find a cluster: {error}; run inside one, or set KUBECONFIG to one that you can reach")
-    })?;
+    let stopping = stop_signal().map_err(|error| format!("failed to install signal handlers: {error}"))?;
+    let mut config = Config::infer()
+        .await
+        .map_err(|error| format!("failed to find a cluster: {error}; run inside one, or set KUBECONFIG"))?;
     let client_of = |config: Config| {
-        Client::try_from(config).map_err(|error| format!("failed to make a client of the cluster: {error}"))
+        Client::try_from(config).map_err(|error| format!("failed to create a Kubernetes client: {error}"))
     };
     let client = client_of(config.clone())?;
     config.default_retry = false;
     let metrics = Metrics::default();
-    tokio::spawn(metrics::serve(listener, metrics.clone()));
+    tokio::spawn(server::serve(listener, metrics.registry()));
 
     let identity = args.identity.clone().unwrap_or_else(|| format!("lockstep-operator-{:08x}", rand::random::<u32>()));
-    let reporter = Reporter { controller: build::MANAGER.to_owned(), instance: Some(identity.clone()) };
+    let reporter = Reporter { controller: object::MANAGER.to_owned(), instance: Some(identity.clone()) };
     let context = Arc::new(Context {
         recorder: Recorder::new(client.clone(), reporter),
         defaults: Defaults { image: args.image.clone() },
         poll: args.poll,
         metrics: metrics.clone(),
-        once: client_of(config)?,
-        turns: Turns::new(usize::from(args.concurrent_rolls)).into(),
-        held_back: Default::default(),
-        silences: Default::default(),
-        waits: Default::default(),
-        settled: Default::default(),
-        failures: Default::default(),
+        no_retry: client_of(config)?,
+        rollouts: RolloutLimiter::new(usize::from(args.concurrent_rolls)).into(),
+        states: Default::default(),
         client: client.clone(),
     });
     tracing::info!(
@@ -116,7 +121,7 @@ async fn run(args: Args) -> Result<ExitCode, String> {
     }
     let work = controller::run(context, args.namespace.as_deref(), args.concurrency, stopped(stopping.clone()));
     if args.no_leader_election {
-        metrics.leads(true);
+        metrics.set_leader(true);
         work.await;
         return Ok(ExitCode::SUCCESS);
     }
@@ -128,19 +133,19 @@ async fn run(args: Args) -> Result<ExitCode, String> {
         () = stopped(stopping.clone()) => return Ok(ExitCode::SUCCESS),
         () = lease.acquire() => tracing::info!(%namespace, name = %args.lease_name, "holding the lease"),
     }
-    metrics.leads(true);
+    metrics.set_leader(true);
     tokio::select! {
         () = work => {
             lease.release().await;
             tracing::info!("stopped");
             Ok(ExitCode::SUCCESS)
         }
-        // Work in flight is dropped with the process: another operator may be at it already.
-        () = lease.hold() => Err("lost the lease; stopping at once".to_owned()),
+        // Abandon running reconciles, because another operator may already have taken over.
+        () = lease.hold() => Err("lost the lease; stopping immediately".to_owned()),
     }
 }
 
-/// True once SIGTERM or SIGINT came.
+/// Returns a channel that becomes true after SIGTERM or SIGINT.
 fn stop_signal() -> std::io::Result<watch::Receiver<bool>> {
     let (sender, receiver) = watch::channel(false);
     let (mut terminate, mut interrupt) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
@@ -149,8 +154,8 @@ fn stop_signal() -> std::io::Result<watch::Receiver<bool>> {
             _ = terminate.recv() => {}
             _ = interrupt.recv() => {}
         }
-        tracing::info!("asked to stop");
-        // Nobody listens: then nothing is left to stop.
+        tracing::info!("received a stop signal");
+        // Sending fails only if there is no receiver left to stop.
         let _ = sender.send(true);
         sender.closed().await;
     });

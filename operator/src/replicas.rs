@@ -1,4 +1,4 @@
-//! Speaking to replicas. The only module that knows the client library.
+//! Calls to the replicas' admin API.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -6,20 +6,20 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use lockstep_client::{AdminClient, AdminError, ReplicaStatus, Role, StateDoubt};
-use lockstep_types::{Change, Epoch, Genesis, ReplicaId, Slot};
+use lockstep_types::{Change, Epoch, Genesis, NotReadyCode, ReplicaId, Slot};
 
 use crate::build::CLIENT_PORT;
-use crate::world::{Diverged, Members, Replica};
+use crate::observed::{Diverged, Members, Replica};
 
-/// How long a replica may take to say what it is. It never waits for others, so this is a loaded machine's worth.
+/// The timeout of a status call. A replica answers without consulting its peers, so this only allows for a busy node.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// How far behind the leader a standby may be to be promoted, in blocks: well within what a voter may lag.
-const NEARLY: u64 = 64;
-/// How long ago it may have heard the leader.
-const HEARD: Duration = Duration::from_secs(1);
+/// The maximum lag, in blocks, at which a standby counts as caught up. A ready voter may lag considerably more.
+const CAUGHT_UP_LAG: u64 = 64;
+/// A standby counts as caught up only if it heard from the leader within this time.
+const CAUGHT_UP_CONTACT: Duration = Duration::from_secs(1);
 
-/// The address of the replica in the pod with this address.
+/// Returns the client address of the replica in the pod with IP address `pod`.
 pub fn address(pod: &str) -> String {
     match pod.parse() {
         Ok(IpAddr::V6(address)) => format!("[{address}]:{CLIENT_PORT}"),
@@ -27,65 +27,71 @@ pub fn address(pod: &str) -> String {
     }
 }
 
-/// Asks all replicas at once; those that do not answer are left out.
-pub async fn ask(addresses: &BTreeMap<usize, String>) -> BTreeMap<usize, Replica> {
-    let answers = join_all(addresses.iter().map(async |(ordinal, address)| {
+/// Fetches the status of all replicas concurrently. Omits those that do not respond.
+pub async fn statuses(addresses: &BTreeMap<usize, String>) -> BTreeMap<usize, Replica> {
+    let responses = join_all(addresses.iter().map(async |(ordinal, address)| {
         let client = AdminClient::connect(address, None).map(|client| client.with_timeout(STATUS_TIMEOUT));
-        let status = match client {
-            Ok(client) => client.status().await,
+        let report = match client {
+            Ok(client) => client.status_report().await,
             Err(error) => Err(error),
         };
-        status.inspect_err(|error| tracing::debug!(%error, "no status")).ok().map(|status| (*ordinal, read(status)))
+        let report = report.inspect_err(|error| tracing::debug!(%error, "status call failed")).ok()?;
+        Some((*ordinal, read(report.status, report.not_ready_code)))
     }));
-    answers.await.into_iter().flatten().collect()
+    responses.await.into_iter().flatten().collect()
 }
 
-/// Sends the genesis to all `addresses` at once, idempotently.
+/// Sends the genesis to all `addresses` concurrently. Idempotent.
 pub async fn send_genesis(addresses: &[String], token: &str, genesis: &Genesis) -> Result<(), AdminError> {
-    let answers =
+    let responses =
         join_all(addresses.iter().map(async |address| {
             AdminClient::connect(address, Some(token))?.genesis(genesis).await.map(|_created| ())
         }));
-    answers.await.into_iter().collect()
+    responses.await.into_iter().collect()
 }
 
-/// Asks the leader at `address` to hand over to `target`; returns once another replica leads.
+/// Asks the leader at `address` to transfer leadership to `target`. Returns once another replica leads.
 pub async fn hand_over(address: &str, token: &str, target: ReplicaId) -> Result<(), AdminError> {
     AdminClient::connect(address, Some(token))?.hand_over(Some(target)).await.map(|_leader| ())
 }
 
-/// Has the leader at `address` change the members of the epoch that was seen; returns once that has settled. What is so already
-/// is well, and of another epoch nothing is changed.
-pub async fn change_members(address: &str, token: &str, change: Change, seen: Epoch) -> Result<(), AdminError> {
-    AdminClient::connect(address, Some(token))?.change_members(change, seen).await.map(|_members| ())
+/// Asks the leader at `address` to apply `change`, and returns once the change has settled.
+///
+/// A change that is already in effect succeeds. Otherwise the leader rejects it unless the membership is still at
+/// `epoch`.
+pub async fn change_members(address: &str, token: &str, change: Change, epoch: Epoch) -> Result<(), AdminError> {
+    AdminClient::connect(address, Some(token))?.change_members(change, epoch).await.map(|_members| ())
 }
 
-/// Makes the replica at `address` a member in this slot, idempotently.
+/// Tells the replica at `address` to join the service in `slot`. Idempotent.
 pub async fn join(address: &str, token: &str, genesis: &Genesis, slot: Slot) -> Result<(), AdminError> {
     AdminClient::connect(address, Some(token))?.join(genesis, slot).await.map(|_created| ())
 }
 
-fn read(status: ReplicaStatus) -> Replica {
+fn read(status: ReplicaStatus, not_ready_code: Option<NotReadyCode>) -> Replica {
     let lag = status.lag();
     let known = status.membership.as_ref().is_some_and(|known| known.configuration.slot_of(status.replica).is_some());
-    let diverged = status.divergence.map(|found| Diverged { over: found.doubt == StateDoubt::Over, text: found.text });
-    // One that is fenced applies nothing, which in a quiet service looks like no lag.
-    let sound = diverged.as_ref().is_none_or(|found| found.over);
-    let caught_up = known && sound && lag <= NEARLY && status.leader_heard.is_some_and(|heard| heard <= HEARD);
+    let diverged =
+        status.divergence.map(|found| Diverged { resolved: found.doubt == StateDoubt::Over, text: found.text });
+    // A fenced replica applies nothing. In an idle service it would still show no lag.
+    let healthy = diverged.as_ref().is_none_or(|found| found.resolved);
+    let caught_up =
+        known && healthy && lag <= CAUGHT_UP_LAG && status.leader_heard.is_some_and(|heard| heard <= CAUGHT_UP_CONTACT);
     let members = status.membership.map(|known| Members { configuration: known.configuration, settled: known.settled });
-    let leads = status.role == Role::Leader;
-    let others = status.members.iter().filter(|member| leads && member.connected && member.replica != status.replica);
-    let hears = others.map(|member| member.replica).collect();
+    let is_leader = status.role == Role::Leader;
+    let others =
+        status.members.iter().filter(|member| is_leader && member.connected && member.replica != status.replica);
+    let connected_peers = others.map(|member| member.replica).collect();
     Replica {
         members,
         caught_up,
         id: status.replica,
         service: status.service,
         genesis: status.genesis,
-        leads,
-        hears,
+        is_leader,
+        connected_peers,
         view: status.view,
-        not_ready: status.not_ready,
+        not_ready: status.not_ready.is_some().then(|| not_ready_code.unwrap_or(NotReadyCode::Unknown)),
         diverged,
         retired: status.retired.is_some(),
     }
@@ -100,13 +106,26 @@ mod tests {
     use crate::validate::tests::genesis;
 
     #[test]
-    fn address_of_either_family_has_the_client_port() {
+    fn address_has_the_client_port_for_ipv4_and_ipv6() {
         assert_eq!(address("10.1.2.3"), "10.1.2.3:7400");
         assert_eq!(address("fd00::1"), "[fd00::1]:7400");
     }
 
     #[test]
-    fn only_a_leader_says_whom_it_hears_and_not_itself() {
+    fn readiness_does_not_depend_on_the_message_text() {
+        let replica = |message: Option<&str>, code| {
+            let status = ReplicaStatus::unborn(ReplicaId::from_bytes([1; 16]), 1);
+            read(ReplicaStatus { not_ready: message.map(str::to_owned), ..status }, code)
+        };
+        let lagging = |message| replica(Some(message), Some(NotReadyCode::Lagging));
+        assert_eq!(lagging("lags 300 blocks").not_ready, Some(NotReadyCode::Lagging));
+        assert_eq!(lagging("lags 300 blocks"), lagging("lags 4711 blocks"));
+        assert_eq!(replica(Some("lags 300 blocks"), None).not_ready, Some(NotReadyCode::Unknown));
+        assert_eq!(replica(None, None).not_ready, None);
+    }
+
+    #[test]
+    fn only_a_leader_reports_connected_peers() {
         let id = |number: u8| ReplicaId::from_bytes([number; 16]);
         let member = |number: u8, connected| MemberStatus {
             replica: id(number),
@@ -115,20 +134,20 @@ mod tests {
             connected,
             votes: true,
         };
-        let hears = |role| {
+        let connected_peers = |role| {
             let status = ReplicaStatus {
                 role,
                 members: vec![member(1, true), member(2, false), member(3, true)],
                 ..ReplicaStatus::unborn(id(1), 1)
             };
-            read(status).hears.into_iter().collect::<Vec<_>>()
+            read(status, None).connected_peers.into_iter().collect::<Vec<_>>()
         };
-        assert_eq!(hears(Role::Leader), [id(3)]);
-        assert_eq!(hears(Role::Follower), []);
+        assert_eq!(connected_peers(Role::Leader), [id(3)]);
+        assert_eq!(connected_peers(Role::Follower), []);
     }
 
     #[test]
-    fn standby_whose_state_is_in_doubt_is_not_caught_up() {
+    fn standby_suspected_of_divergence_is_not_caught_up() {
         let genesis = genesis(1);
         let (id, configuration) = (genesis.voters[0], genesis.configuration());
         let caught_up = |doubt: Option<StateDoubt>| {
@@ -150,7 +169,7 @@ mod tests {
                 divergence,
                 ..ReplicaStatus::unborn(id, 1)
             };
-            read(status).caught_up
+            read(status, None).caught_up
         };
         assert!(caught_up(None) && caught_up(Some(StateDoubt::Over)));
         assert!(!caught_up(Some(StateDoubt::Fenced)) && !caught_up(Some(StateDoubt::Open)));

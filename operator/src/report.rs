@@ -1,4 +1,4 @@
-//! Telling: the status and the events. Nothing is written that already stands there.
+//! Writes the resource's status and publishes events. An unchanged status is not written.
 
 use k8s_openapi::api::core::v1::ObjectReference;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
@@ -10,28 +10,31 @@ use kube::{Resource, ResourceExt};
 use lockstep_api::{ReplicatedService, ReplicatedServiceStatus};
 use serde_json::json;
 
-use crate::build::MANAGER;
 use crate::conditions::{AVAILABLE, DEGRADED, READY, STATE_REBUILT};
-use crate::context::{Context, Error};
+use crate::context::Context;
 use crate::decide::Action;
+use crate::error::Error;
+use crate::object::{Kind, MANAGER};
 use crate::validate::Service;
 
-/// The time for transitions, to the second, as the API keeps it.
+/// Returns the current time, truncated to seconds as the API server stores it.
 pub fn now() -> Time {
     let now = Timestamp::now();
     Time(Timestamp::from_second(now.as_second()).unwrap_or(now))
 }
 
-/// Writes `status`, unless it stands there already. The write carries the resource version that was looked at: whoever looked
-/// at an older one writes nothing (PROTOCOL §5, L6).
+/// Writes `status` if it differs from the resource's, and publishes events for the conditions that changed.
+///
+/// The write carries the resource version that was read, so it fails with a conflict if the resource has changed since.
+/// Two operators can therefore never record two different genesis values (counterexample "unrecorded-genesis").
 pub async fn status(
     context: &Context,
     resource: &ReplicatedService,
     status: ReplicatedServiceStatus,
-) -> Result<bool, Error> {
+) -> Result<(), Error> {
     let previous = resource.status.clone().unwrap_or_default();
     if previous == status {
-        return Ok(false);
+        return Ok(());
     }
     let mut changed = resource.clone();
     changed.metadata.managed_fields = None;
@@ -39,19 +42,21 @@ pub async fn status(
     let api: Api<ReplicatedService> =
         Api::namespaced(context.client.clone(), &resource.namespace().unwrap_or_default());
     let parameters = PostParams { field_manager: Some(MANAGER.to_owned()), ..Default::default() };
-    context.metrics.write("ReplicatedService");
+    context.metrics.count_write(Kind::ReplicatedService);
     api.replace_status(&resource.name_any(), &parameters, &changed)
         .await
         .map_err(Error::kube("failed to write the status"))?;
     transitions(context, &resource.object_ref(&()), &previous, &status).await;
-    Ok(true)
+    Ok(())
 }
 
-/// An event for an act.
-pub async fn acted(context: &Context, resource: &ReplicatedService, service: &Service, action: &Action) {
+/// Logs a completed action and publishes an event for it.
+pub async fn action_completed(context: &Context, resource: &ReplicatedService, service: &Service, action: &Action) {
     let note = action.describe(service);
-    tracing::info!(service = %service.name, namespace = %service.namespace, "{note}");
-    // Acts on different pods are different events; without this the recorder would count them as one.
+    let reason = action.reason();
+    tracing::info!(service = %service.name, namespace = %service.namespace, reason, detail = %note, "action completed");
+    // The recorder merges events that have the same reason and objects. Naming the pod keeps those of different pods
+    // apart.
     let pod = action.pod().map(|ordinal| ObjectReference {
         api_version: Some("v1".to_owned()),
         kind: Some("Pod".to_owned()),
@@ -59,10 +64,12 @@ pub async fn acted(context: &Context, resource: &ReplicatedService, service: &Se
         namespace: Some(service.namespace.clone()),
         ..Default::default()
     });
-    publish(context, &resource.object_ref(&()), pod, EventType::Normal, action.reason(), &note).await;
+    publish(context, &resource.object_ref(&()), pod, EventType::Normal, reason, &note).await;
 }
 
-/// A resource that cannot even be read: said in its status and an event, once.
+/// Reports a resource that cannot be deserialized, in its status and in one event.
+///
+/// The resource does not fit its Rust type, so the status is patched as JSON.
 pub async fn unreadable(context: &Context, meta: &ObjectMeta, error: &str) -> Result<(), Error> {
     let kind = ApiResource::erase::<ReplicatedService>(&());
     let (name, namespace) = (meta.name.clone().unwrap_or_default(), meta.namespace.clone().unwrap_or_default());
@@ -83,7 +90,7 @@ pub async fn unreadable(context: &Context, meta: &ObjectMeta, error: &str) -> Re
     let mut conditions: Vec<_> = others.cloned().collect();
     conditions.extend([condition(READY, "False"), condition(DEGRADED, "True")]);
     let patch = json!({"status": {"observedGeneration": meta.generation, "conditions": conditions}});
-    context.metrics.write("ReplicatedService");
+    context.metrics.count_write(Kind::ReplicatedService);
     api.patch_status(&name, &PatchParams::default(), &Patch::Merge(patch))
         .await
         .map_err(Error::kube("failed to write the status"))?;
@@ -99,8 +106,8 @@ pub async fn unreadable(context: &Context, meta: &ObjectMeta, error: &str) -> Re
     Ok(())
 }
 
-/// Events for what changed for better or worse. They follow the status, so they are not repeated while it stands, not even
-/// by another operator process.
+/// Publishes events for changed conditions. Because they are derived from a status change, neither a later reconcile
+/// nor another operator process repeats them.
 async fn transitions(
     context: &Context,
     reference: &ObjectReference,
@@ -154,7 +161,8 @@ async fn publish(
 ) {
     if matches!(type_, EventType::Warning) {
         let name = |name: &Option<String>| name.clone().unwrap_or_default();
-        tracing::warn!(service = name(&reference.name), namespace = name(&reference.namespace), reason, "{note}");
+        let (service, namespace) = (name(&reference.name), name(&reference.namespace));
+        tracing::warn!(service, namespace, reason, detail = note, "service needs attention");
     }
     let event = Event {
         type_,
@@ -179,7 +187,7 @@ mod tests {
             type_: (*type_).into(),
             status: if *holds { "True" } else { "False" }.into(),
             reason: (*reason).into(),
-            message: format!("{reason}, in words"),
+            message: format!("message for {reason}"),
             last_transition_time: now(),
             observed_generation: None,
         };
@@ -191,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn refusal_that_stands_is_told_once() {
+    fn persistent_refusal_raises_one_event() {
         let refused = [("Degraded", true, "ReplicaLost")];
         assert_eq!(reasons(&[], &refused), ["ReplicaLost"]);
         assert!(reasons(&refused, &refused).is_empty());
@@ -200,14 +208,14 @@ mod tests {
     }
 
     #[test]
-    fn state_that_was_built_anew_is_told_once_even_if_nobody_saw_the_fence() {
+    fn rebuilt_state_raises_one_event_even_if_the_fence_was_missed() {
         let rebuilt = [("Degraded", false, "StateRebuilt")];
         assert_eq!(reasons(&[("Degraded", false, "AsExpected")], &rebuilt), ["StateRebuilt"]);
         assert!(reasons(&rebuilt, &rebuilt).is_empty());
     }
 
     #[test]
-    fn service_that_comes_and_goes_is_told_each_time() {
+    fn each_availability_change_raises_an_event() {
         let up = [("Ready", true, "AllReplicasReady"), ("Available", true, "QuorumReady")];
         let down = [("Ready", false, "ReplicasNotReady"), ("Available", false, "NoQuorum")];
         assert_eq!(reasons(&[], &up), ["Available", "Ready"]);

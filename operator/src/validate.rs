@@ -1,10 +1,11 @@
-//! From what a user wrote to a [`Service`] that every later step can rely on. Pure.
+//! Validation: turns a `ReplicatedService` resource into a [`Service`] that later phases can rely on.
 //!
-//! The CRD's rules stop most mistakes at the API server; they run here again, because a CRD can be older than the operator, or
-//! have been loosened by hand.
+//! The API server already enforces the CRD's rules. They run here again because the installed CRD may be older than the
+//! operator, or may have been edited.
 
 use std::time::Duration;
 
+use jiff::SignedDuration;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use kube::Resource;
 use lockstep_api::rules;
@@ -15,117 +16,117 @@ use thiserror::Error;
 
 use lockstep_api::quantity::Amount;
 
-/// What the operator fills in where a resource says nothing.
+/// The values for fields that a resource leaves unset.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Defaults {
-    /// The image of the replicas.
+    /// The replica image.
     pub image: String,
 }
 
-/// A resource that passed every rule.
+/// A validated resource with defaults filled in.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Service {
-    /// Its name; all objects are named after it.
+    /// The resource's name. All objects are named after it.
     pub name: String,
-    /// Its namespace; nothing reaches out of it.
+    /// The namespace of the resource and all its objects.
     pub namespace: String,
-    /// The reference that makes an object go with it.
+    /// The owner reference by which objects are garbage-collected with the resource.
     pub owner: OwnerReference,
     /// The generation of the spec.
     pub generation: Option<i64>,
-    /// 1, 3, 5 or 7.
+    /// The desired number of voters: 1, 3, 5 or 7.
     pub replicas: usize,
-    /// Which failures it survives.
+    /// The kind of failures that the service tolerates.
     pub fault_model: FaultModel,
-    /// A built-in machine of this release.
+    /// The name of a built-in state machine.
     pub machine: String,
-    /// The size of each volume, as written.
+    /// The size of each volume, as written in the spec.
     pub size: String,
-    /// The same in bytes.
+    /// The size of each volume in bytes.
     pub size_bytes: Amount,
-    /// Bytes of blocks from one snapshot to the next, for the genesis.
+    /// The bytes of blocks between two snapshots. Part of the genesis.
     pub snapshot_bytes: u64,
-    /// Bytes of log that the leader keeps for a replica that lags but answers.
+    /// The bytes of log that the leader retains for a connected replica that lags.
     pub retain_bytes: u64,
-    /// The storage class; the cluster's default if none.
+    /// The storage class. `None` selects the cluster's default.
     pub storage_class: Option<String>,
-    /// Whether volumes stay when the resource goes.
+    /// True if the volumes outlive the resource.
     pub keep_volumes: bool,
-    /// How long a replica may be away with its node before a new one comes in its place; for ever if none.
+    /// The time after which a stranded volume is replaced. `None` means never.
     pub replace_after: Option<Duration>,
-    /// The same as written.
+    /// `replace_after` as written in the spec.
     pub replace_after_text: Option<String>,
-    /// The service whose kept volumes shall be adopted.
+    /// The service whose retained volumes this resource adopts (`spec.serviceId`).
     pub adopt: Option<ServiceId>,
-    /// The image of the replicas.
+    /// The replica image.
     pub image: String,
-    /// When to pull it.
+    /// The image pull policy.
     pub pull_policy: Option<ImagePullPolicy>,
-    /// What the replicas log.
+    /// The log level of the replicas.
     pub log_level: String,
-    /// The knobs of the pods.
+    /// The user's settings for the pods.
     pub pod: PodOptions,
-    /// The genesis that the status holds.
+    /// The genesis recorded in the status. `None` before bootstrap.
     pub recorded: Option<Genesis>,
     /// The status as last written.
     pub status: ReplicatedServiceStatus,
 }
 
 impl Service {
-    /// The votes that are enough.
+    /// Returns the quorum size for the desired number of replicas.
     pub fn quorum(&self) -> usize {
         self.fault_model.quorum(self.replicas)
     }
 
-    /// The pod of this ordinal.
+    /// Returns the name of the pod with this ordinal.
     pub fn pod_name(&self, ordinal: usize) -> String {
         format!("{}-{ordinal}", self.name)
     }
 
-    /// The ordinal of the pod with this name, if it can be one of this service.
+    /// Returns the ordinal of the pod with this name, if it can belong to this service.
     pub fn ordinal(&self, pod: &str) -> Option<usize> {
         (0..REPLICAS_MAX).find(|ordinal| self.pod_name(*ordinal) == pod)
     }
 
-    /// The claim of this ordinal.
+    /// Returns the name of the volume claim with this ordinal.
     pub fn claim_name(&self, ordinal: usize) -> String {
         format!("{CLAIM}-{}-{ordinal}", self.name)
     }
 
-    /// The Secret with the admin token.
+    /// Returns the name of the Secret that holds the admin token.
     pub fn token_name(&self) -> String {
         format!("{}-admin", self.name)
     }
 
-    /// The headless Service of the replicas.
+    /// Returns the name of the headless Service of the replicas.
     pub fn peers_name(&self) -> String {
         format!("{}-peers", self.name)
     }
 }
 
-/// The most replicas that a resource can ask for.
+/// The maximum of `spec.replicas`.
 pub const REPLICAS_MAX: usize = 7;
-/// Name of the claim template.
+/// The name of the volume claim template.
 pub const CLAIM: &str = "data";
-/// What replicas log unless said otherwise.
+/// The default log level of the replicas.
 pub const LOG_LEVEL: &str = "info";
 
-/// Why there is nothing to work with. Waits for a change of the resource.
+/// A validation error. The operator leaves the service alone until the resource changes.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum Invalid {
-    /// A rule is broken.
+    /// The spec violates these rules.
     #[error("{}", .0.join("; "))]
     Spec(Vec<String>),
-    /// The recorded genesis cannot be read.
+    /// The recorded genesis cannot be decoded.
     #[error(
-        "status.genesis cannot be read: {0}; restore the status from a backup, or delete this resource, keep its volumes, \
-         and create it again with spec.serviceId"
+        "status.genesis cannot be read: {0}; restore the status from a backup, or delete this resource, keep its \
+         volumes, and create it again with spec.serviceId"
     )]
     Genesis(String),
 }
 
 impl Invalid {
-    /// The reason in conditions and events.
+    /// Returns the reason for conditions and events.
     pub fn reason(&self) -> &'static str {
         match self {
             Invalid::Spec(_) => "InvalidSpec",
@@ -134,7 +135,7 @@ impl Invalid {
     }
 }
 
-/// Checks `resource` and fills in `defaults`.
+/// Validates `resource` and fills in `defaults`.
 ///
 /// # Errors
 /// See [`Invalid`].
@@ -184,24 +185,14 @@ pub fn validate(resource: &ReplicatedService, defaults: &Defaults) -> Result<Ser
     })
 }
 
-/// A whole number of seconds, minutes or hours.
+/// Parses `replaceAfter`. The CRD rule that [`validate`] runs first restricts the syntax to a whole number followed by
+/// `s`, `m` or `h`, which is a subset of what jiff accepts.
 fn read_duration(text: &str) -> Result<Duration, Invalid> {
-    let unit = |unit: char| match unit {
-        's' => Some(1),
-        'm' => Some(60),
-        'h' => Some(3600),
-        _ => None,
-    };
-    let seconds = text.char_indices().last().and_then(|(at, last)| {
-        let number: u64 = text[..at].parse().ok()?;
-        number.checked_mul(unit(last)?)
-    });
-    let refused =
-        || Invalid::Spec(vec![format!("spec.storage.replaceAfter: {}", lockstep_api::rules::REPLACE_AFTER.1)]);
-    seconds.map(Duration::from_secs).ok_or_else(refused)
+    let duration = text.parse::<SignedDuration>().and_then(Duration::try_from);
+    duration.map_err(|_| Invalid::Spec(vec![format!("spec.storage.replaceAfter: {}", rules::REPLACE_AFTER.1)]))
 }
 
-/// The genesis as the status holds it.
+/// Encodes a genesis as hexadecimal text for the status.
 pub fn write_genesis(genesis: &Genesis) -> String {
     genesis.encode().iter().map(|byte| format!("{byte:02x}")).collect()
 }
@@ -221,7 +212,7 @@ pub mod tests {
 
     use super::*;
 
-    /// What the API server would hand out for `yaml` in namespace `apps`.
+    /// Returns `yaml` as the API server would serve it in namespace `apps`.
     pub fn resource(yaml: &str) -> ReplicatedService {
         let mut resource: ReplicatedService = serde_saphyr::from_str(yaml).expect("a fixture");
         resource.metadata.namespace = Some("apps".into());
@@ -231,12 +222,12 @@ pub mod tests {
         resource
     }
 
-    /// The example, run through the real step. The names differ on purpose: `kv` is a service of replicas named `kv-…`.
+    /// Returns the validated example, a service `kv` with three replicas.
     pub fn example() -> Service {
         service(include_str!("../../examples/kv.yaml"))
     }
 
-    /// Any fixture, run through the real step.
+    /// Returns the validated form of `yaml`.
     pub fn service(yaml: &str) -> Service {
         validate(&resource(yaml), &Defaults { image: "localhost/lockstep:test".into() }).expect("valid")
     }
@@ -254,7 +245,7 @@ pub mod tests {
     }
 
     #[test]
-    fn example_validated_takes_the_defaults() {
+    fn unset_fields_take_defaults() {
         let service = example();
         assert_eq!(service.image, "localhost/lockstep:test");
         assert_eq!(service.log_level, "info");
@@ -262,12 +253,12 @@ pub mod tests {
         assert_eq!((service.replicas, service.quorum()), (3, 2));
         assert_eq!(service.recorded, None);
         assert_eq!(service.snapshot_bytes, Genesis::SNAPSHOT_BYTES);
-        // As of the replica's own default.
+        // The same as the replica's own default.
         assert_eq!(service.retain_bytes, 256 << 20);
     }
 
     #[test]
-    fn least_snapshot_bytes_that_are_accepted_make_a_genesis() {
+    fn minimum_snapshot_bytes_make_a_valid_genesis() {
         let yaml = include_str!("../../examples/kv.yaml").replace("spec:", "spec:\n  snapshots: {everyBytes: 4Ki}");
         let snapshot_bytes = service(&yaml).snapshot_bytes;
         assert_eq!(Genesis { snapshot_bytes, ..genesis(3) }.validate(), Ok(()));
@@ -275,7 +266,7 @@ pub mod tests {
     }
 
     #[test]
-    fn time_to_replace_is_read_in_each_unit() {
+    fn replace_after_is_parsed_in_each_unit() {
         let after = |text: &str| {
             let more = format!("size: 1Gi\n    replaceAfter: {text}");
             service(&include_str!("../../examples/kv.yaml").replace("size: 1Gi", &more)).replace_after
@@ -283,11 +274,29 @@ pub mod tests {
         assert_eq!(after("90s"), Some(Duration::from_secs(90)));
         assert_eq!(after("10m"), Some(Duration::from_secs(600)));
         assert_eq!(after("2h"), Some(Duration::from_secs(7200)));
+        assert_eq!(after("1s"), Some(Duration::from_secs(1)));
+        assert_eq!(after("999999s"), Some(Duration::from_secs(999_999)));
+        assert_eq!(after("999999m"), Some(Duration::from_secs(999_999 * 60)));
+        assert_eq!(after("999999h"), Some(Duration::from_secs(999_999 * 3600)));
         assert_eq!(example().replace_after, None);
     }
 
     #[test]
-    fn resource_past_a_loose_crd_is_still_refused() {
+    fn replace_after_rejects_other_duration_syntax() {
+        let expected = Invalid::Spec(vec![format!("spec.storage.replaceAfter: {}", rules::REPLACE_AFTER.1)]);
+        for text in [
+            "", "10", "m", "0s", "010m", "1000000s", "+5m", "-5m", "1.5h", "1h30m", "10 m", "10min", "500ms", "1d",
+            "10M", "PT10M", "01:30:00", "5m ago",
+        ] {
+            let mut resource = resource(include_str!("../../examples/kv.yaml"));
+            resource.spec.storage.replace_after = Some(text.to_owned());
+            let Err(invalid) = validate(&resource, &Defaults { image: "x".into() }) else { panic!("{text:?} passed") };
+            assert_eq!(invalid, expected, "{text:?}");
+        }
+    }
+
+    #[test]
+    fn resource_that_bypassed_the_crd_is_refused() {
         let mut resource = resource(include_str!("../../examples/kv.yaml"));
         resource.spec.replicas = 4;
         resource.spec.state_machine.builtin = "Blockchain".into();
@@ -299,12 +308,12 @@ pub mod tests {
     }
 
     #[test]
-    fn genesis_written_and_read_is_the_same() {
+    fn genesis_round_trips() {
         assert_eq!(read_genesis(&write_genesis(&genesis(5))), Ok(genesis(5)));
     }
 
     #[test]
-    fn genesis_that_is_damaged_is_refused() {
+    fn corrupt_genesis_is_refused() {
         let mut resource = resource(include_str!("../../examples/kv.yaml"));
         for text in ["0", "zz", "0001", &write_genesis(&genesis(4))] {
             resource.status = Some(ReplicatedServiceStatus { genesis: Some(text.into()), ..Default::default() });

@@ -1,13 +1,14 @@
-//! How replicas find each other, and clients the replicas.
+//! The two Kubernetes Services: one for peer discovery and one for clients.
 
 use k8s_openapi::api::core::v1::{Service as KubernetesService, ServicePort, ServiceSpec};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 
+use super::metadata::{meta, selector};
 use super::pod::{CLIENT_PORT, PEER_PORT};
-use super::{meta, selector};
 use crate::validate::Service;
 
-/// Stable names for the replicas, ready or not: they must find each other before anyone is ready.
+/// Builds the headless Service that gives each replica a stable DNS name. It includes pods that are not ready, because
+/// replicas must find each other before any of them can become ready.
 pub fn peers(service: &Service) -> KubernetesService {
     KubernetesService {
         metadata: meta(service, service.peers_name()),
@@ -22,7 +23,7 @@ pub fn peers(service: &Service) -> KubernetesService {
     }
 }
 
-/// One address for clients: any ready replica takes any request.
+/// Builds the Service for clients. Any ready replica accepts any request.
 pub fn clients(service: &Service) -> KubernetesService {
     KubernetesService {
         metadata: meta(service, service.name.clone()),
@@ -60,7 +61,7 @@ mod tests {
     }
 
     #[test]
-    fn client_service_offers_the_client_port_of_ready_pods_alone() {
+    fn client_service_exposes_only_the_client_port_of_ready_pods() {
         let spec = clients(&example()).spec.expect("a spec");
         assert_eq!(spec.publish_not_ready_addresses, None);
         let ports = spec.ports.expect("ports");

@@ -1,4 +1,6 @@
-//! The pod of a replica. Passes Pod Security *restricted*; takes nothing from the resource but the allow-listed knobs.
+//! The pod template of the replicas.
+//!
+//! The pod satisfies the *restricted* Pod Security Standard. A resource can set only the fields in [`PodOptions`].
 
 use std::collections::BTreeMap;
 
@@ -11,30 +13,32 @@ use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use lockstep_api::spec::PodOptions;
 
-use super::{label_selector, labels};
+use super::metadata::{label_selector, labels};
 use crate::validate::{CLAIM, Service};
 
-/// Where clients, admin calls and probes go.
+/// The port for clients, admin calls and probes.
 pub const CLIENT_PORT: i32 = 7400;
-/// Where replicas speak to each other.
+/// The port for traffic between replicas.
 pub const PEER_PORT: i32 = 7401;
-/// Where metrics are read.
+/// The port for metrics.
 pub const METRICS_PORT: i32 = 7402;
-/// The key of the admin token in its Secret, and so the name of its file.
+/// The key of the admin token in its Secret, which is also the name of the mounted file.
 pub const TOKEN_KEY: &str = "token";
 
-/// Bytes of log that a replica keeps for one that lags if it is not told otherwise.
+/// The replica's default for `--retain-bytes`.
 const RETAIN_BYTES: u64 = 256 << 20;
 
-/// The only container.
+/// The name of the only container.
 const CONTAINER: &str = "replica";
-/// The user and group of the image; the volume is theirs by `fsGroup`.
+/// The user and group ID in the image. `fsGroup` gives this group access to the volume.
 const USER: i64 = 65532;
 const DATA: &str = "/data";
 const ADMIN: &str = "/etc/lockstep/admin";
 
-/// The template of all replicas. Nothing in it depends on the ordinal, for identity comes with the data directory, nor on the
-/// number of replicas, so that no pod is replaced when that changes.
+/// Builds the pod template.
+///
+/// The template does not depend on the ordinal, because a replica's identity is stored in its data directory. It does
+/// not depend on the number of replicas either, so scaling restarts no pod.
 pub fn template(service: &Service) -> PodTemplateSpec {
     let PodOptions {
         resources,
@@ -115,9 +119,10 @@ fn container(service: &Service, resources: ResourceRequirements) -> Container {
                 ..Default::default()
             },
         ]),
-        // Recovery reads the whole log before the first answer: five minutes before a start counts as failed.
+        // A starting replica may have to read its whole log first, so it gets five minutes.
         startup_probe: Some(probe("lockstep.live", 1, 300)),
-        // Never a consensus state: a lost quorum must not restart anyone. Half a minute of a stuck event loop does.
+        // Liveness ignores consensus, because losing the quorum must not restart replicas. It fails if the event loop
+        // is stuck for 30 seconds.
         liveness_probe: Some(probe("lockstep.live", 5, 6)),
         readiness_probe: Some(probe("lockstep.ready", 1, 2)),
         security_context: Some(SecurityContext {
@@ -134,9 +139,9 @@ fn container(service: &Service, resources: ResourceRequirements) -> Container {
 }
 
 fn arguments(service: &Service) -> Vec<String> {
-    // Without the cluster's domain: the resolver's search list completes it, whatever it is called.
+    // The resolver's search list appends the cluster domain, so the operator does not need to know it.
     let domain = format!("{}.{}.svc", service.peers_name(), service.namespace);
-    // Only if it is not the replica's own default: an image of before this option runs on.
+    // The flag is omitted at its default value, so that images that predate it still start.
     let retain = (service.retain_bytes != RETAIN_BYTES).then(|| ("--retain-bytes", service.retain_bytes.to_string()));
     [
         ("--data-dir", DATA.to_owned()),
@@ -145,7 +150,7 @@ fn arguments(service: &Service) -> Vec<String> {
         ("--metrics-listen", format!("0.0.0.0:{METRICS_PORT}")),
         ("--advertise-client", format!("$(POD_NAME).{domain}:{CLIENT_PORT}")),
         ("--advertise-peer", format!("$(POD_NAME).{domain}:{PEER_PORT}")),
-        // One name for all pods, however many there are.
+        // The headless Service resolves to all pods, so this does not change with their number.
         ("--peers", format!("{domain}:{PEER_PORT}")),
         ("--admin-token-file", format!("{ADMIN}/{TOKEN_KEY}")),
         ("--log-level", service.log_level.clone()),
@@ -157,7 +162,8 @@ fn arguments(service: &Service) -> Vec<String> {
     .collect()
 }
 
-/// Over nodes where it can: a service that shares a node is better than one that does not start.
+/// Returns the topology spread constraints. The default prefers separate nodes but does not require them, because
+/// replicas that share a node are better than replicas that do not start.
 fn spread(service: &Service, chosen: Option<Vec<TopologySpreadConstraint>>) -> Vec<TopologySpreadConstraint> {
     let Some(chosen) = chosen else {
         return vec![TopologySpreadConstraint {
@@ -218,9 +224,9 @@ mod tests {
         template(service).spec.expect("a spec")
     }
 
-    /// Pod Security Standards, profile restricted, as of v1.34.
+    /// Checks the restricted profile of the Pod Security Standards, as of v1.34.
     #[test]
-    fn pod_of_a_replica_passes_pod_security_restricted() {
+    fn pod_satisfies_restricted_pod_security() {
         let pod = spec(&example());
         assert_eq!((pod.host_network, pod.host_pid, pod.host_ipc), (None, None, None));
         for volume in pod.volumes.expect("volumes") {
@@ -245,7 +251,7 @@ mod tests {
     }
 
     #[test]
-    fn replica_is_told_where_all_peers_are() {
+    fn arguments_name_peers_addresses_and_token() {
         let arguments = arguments(&example());
         let peers = "--peers=kv-peers.apps.svc:7401";
         assert!(arguments.contains(&peers.to_owned()), "{arguments:?}");
@@ -257,33 +263,33 @@ mod tests {
     }
 
     #[test]
-    fn replica_is_not_told_what_it_does_by_itself_for_an_older_image_may_not_know_the_option() {
-        let told = |yaml: &str| {
+    fn retain_bytes_flag_is_omitted_at_its_default() {
+        let flag = |yaml: &str| {
             let arguments = arguments(&service(yaml));
             arguments.into_iter().find(|argument| argument.starts_with("--retain-bytes"))
         };
         let example = include_str!("../../../examples/kv.yaml");
         let with = |bytes: &str| format!("{example}\n  snapshots: {{retainLogBytes: {bytes}}}\n");
-        assert_eq!(told(example), None);
-        assert_eq!(told(&with("256Mi")), None);
-        assert_eq!(told(&with("0")).as_deref(), Some("--retain-bytes=0"));
+        assert_eq!(flag(example), None);
+        assert_eq!(flag(&with("256Mi")), None);
+        assert_eq!(flag(&with("0")).as_deref(), Some("--retain-bytes=0"));
     }
 
     #[test]
-    fn probes_ask_for_live_and_ready_apart() {
+    fn probes_separate_liveness_from_readiness() {
         let pod = spec(&example());
-        let asked = |probe: &Option<Probe>| {
+        let target = |probe: &Option<Probe>| {
             let grpc = probe.as_ref().and_then(|probe| probe.grpc.clone()).expect("a gRPC probe");
             (grpc.port, grpc.service.expect("a service"))
         };
         let container = &pod.containers[0];
-        assert_eq!(asked(&container.readiness_probe), (7400, "lockstep.ready".to_owned()));
-        assert_eq!(asked(&container.liveness_probe), (7400, "lockstep.live".to_owned()));
-        assert_eq!(asked(&container.startup_probe), (7400, "lockstep.live".to_owned()));
+        assert_eq!(target(&container.readiness_probe), (7400, "lockstep.ready".to_owned()));
+        assert_eq!(target(&container.liveness_probe), (7400, "lockstep.live".to_owned()));
+        assert_eq!(target(&container.startup_probe), (7400, "lockstep.live".to_owned()));
     }
 
     #[test]
-    fn replicas_by_default_spread_over_nodes() {
+    fn replicas_spread_over_nodes_by_default() {
         let constraints = spec(&example()).topology_spread_constraints.expect("constraints");
         assert_eq!(constraints.len(), 1);
         assert_eq!(constraints[0].topology_key, "kubernetes.io/hostname");
@@ -292,7 +298,7 @@ mod tests {
     }
 
     #[test]
-    fn knobs_in_the_resource_reach_the_pod() {
+    fn pod_options_reach_the_template() {
         let yaml = format!(
             "{}{}",
             include_str!("../../../examples/kv.yaml"),
@@ -334,6 +340,6 @@ mod tests {
         assert_eq!(pod.image_pull_secrets.expect("secrets")[0].name, "registry");
         let constraints = pod.topology_spread_constraints.expect("constraints");
         assert_eq!((constraints.len(), constraints[0].topology_key.as_str()), (1, "zone"));
-        assert!(constraints[0].label_selector.is_some(), "the replicas' own");
+        assert!(constraints[0].label_selector.is_some(), "defaults to the replicas' selector");
     }
 }

@@ -1,5 +1,7 @@
-//! The StatefulSet: it makes pods and claims, and decides nothing. `OnDelete`, because the operator alone knows when a pod may
-//! go; `Parallel`, because a replica that starts must never wait for one that cannot.
+//! The StatefulSet, which creates the pods and volume claims.
+//!
+//! Its update strategy is `OnDelete`, because only the operator knows when a pod can be replaced safely. Its pod
+//! management policy is `Parallel`, because a replica must never wait for another that cannot start.
 
 use std::collections::BTreeMap;
 
@@ -9,49 +11,51 @@ use k8s_openapi::api::apps::v1::{
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, PersistentVolumeClaimSpec, VolumeResourceRequirements};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
-use serde_json::Value;
 
-use super::{MADE_FOR, int, label_selector, meta, pod};
+use super::metadata::{int, label_selector, meta};
+use super::pod;
+use crate::object::{MADE_FOR, annotation};
 use crate::validate::{CLAIM, Service};
 
-/// What differs between the claim templates of sets: no update may change them, so that volumes grow by their claims.
+/// The variable parts of the volume claim template. Kubernetes forbids updating the template, so an existing
+/// StatefulSet keeps its values and volumes are grown through their claims.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ClaimTemplate {
-    /// The size that a new claim asks for.
+    /// The size that a new claim requests.
     pub size: String,
-    /// The uid of the resource, noted on each claim; none for a set that an earlier release made.
+    /// The resource UID that each new claim is annotated with. `None` if an earlier release created the StatefulSet.
     pub made_for: Option<String>,
 }
 
 impl ClaimTemplate {
-    /// That of a new set.
+    /// Returns the template for a new StatefulSet.
     pub fn new(service: &Service) -> Self {
         ClaimTemplate { size: service.size.clone(), made_for: Some(service.owner.uid.clone()) }
     }
 
-    /// That of a set that exists.
-    pub fn read(set: &Value) -> Option<Self> {
-        let template = &set["spec"]["volumeClaimTemplates"][0];
-        let size = template["spec"]["resources"]["requests"]["storage"].as_str()?.to_owned();
-        let made_for = template["metadata"]["annotations"][MADE_FOR].as_str().map(str::to_owned);
+    /// Reads the template of an existing StatefulSet.
+    pub fn read(set: &StatefulSet) -> Option<Self> {
+        let template = set.spec.as_ref()?.volume_claim_templates.as_ref()?.first()?;
+        let size = template.spec.as_ref()?.resources.as_ref()?.requests.as_ref()?.get("storage")?.0.clone();
+        let made_for = annotation(&template.metadata, MADE_FOR).map(str::to_owned);
         Some(ClaimTemplate { size, made_for })
     }
 }
 
-/// The set.
-pub fn stateful_set(service: &Service, template: ClaimTemplate) -> StatefulSet {
+/// Builds a StatefulSet that runs `pods` pods.
+pub fn stateful_set(service: &Service, pods: usize, template: ClaimTemplate) -> StatefulSet {
     StatefulSet {
         metadata: meta(service, service.name.clone()),
         spec: Some(StatefulSetSpec {
             service_name: Some(service.peers_name()),
-            replicas: Some(int(service.replicas)),
+            replicas: Some(int(pods)),
             selector: label_selector(service),
             pod_management_policy: Some("Parallel".to_owned()),
             update_strategy: Some(StatefulSetUpdateStrategy {
                 type_: Some("OnDelete".to_owned()),
                 rolling_update: None,
             }),
-            // Whoever deletes the set has not asked for the end of the data: that goes with the resource, if at all.
+            // Deleting the StatefulSet must not delete data. Claims are deleted with the resource, if at all.
             persistent_volume_claim_retention_policy: Some(StatefulSetPersistentVolumeClaimRetentionPolicy {
                 when_deleted: Some("Retain".to_owned()),
                 when_scaled: Some("Retain".to_owned()),
@@ -84,11 +88,13 @@ fn claim(service: &Service, ClaimTemplate { size, made_for }: ClaimTemplate) -> 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::build::build;
+    use crate::build::tests::initial_sizing;
     use crate::validate::tests::{example, service};
 
     #[test]
-    fn set_leaves_every_decision_on_pods_to_the_operator() {
-        let spec = stateful_set(&example(), ClaimTemplate::new(&example())).spec.expect("a spec");
+    fn stateful_set_never_replaces_pods_itself() {
+        let spec = stateful_set(&example(), 3, ClaimTemplate::new(&example())).spec.expect("a spec");
         assert_eq!(spec.update_strategy.and_then(|strategy| strategy.type_).as_deref(), Some("OnDelete"));
         assert_eq!(spec.pod_management_policy.as_deref(), Some("Parallel"));
         assert_eq!(spec.service_name.as_deref(), Some("kv-peers"));
@@ -96,9 +102,9 @@ mod tests {
     }
 
     #[test]
-    fn volumes_never_go_with_the_set() {
+    fn claims_outlive_the_stateful_set() {
         let policy = |service: &Service| {
-            let spec = stateful_set(service, ClaimTemplate::new(service)).spec.expect("a spec");
+            let spec = stateful_set(service, 3, ClaimTemplate::new(service)).spec.expect("a spec");
             let policy = spec.persistent_volume_claim_retention_policy.expect("a policy");
             (policy.when_deleted.expect("deleted"), policy.when_scaled.expect("scaled"))
         };
@@ -108,17 +114,19 @@ mod tests {
     }
 
     #[test]
-    fn claim_template_stays_whatever_the_service_grows_to_and_whoever_made_it() {
-        let first = ClaimTemplate::new(&example());
-        let mut built = super::super::build(&example(), None).desired().pop().expect("the set").object;
-        assert_eq!((first.size.as_str(), ClaimTemplate::read(&built).as_ref()), ("1Gi", Some(&first)));
-        let grown = service(&include_str!("../../../examples/kv.yaml").replace("1Gi", "2Gi"));
-        let again = |built: &Value| {
-            let set = super::super::build(&grown, Some(built)).desired().pop().expect("the set").object;
-            ClaimTemplate::read(&set)
+    fn claim_template_of_an_existing_stateful_set_is_preserved() {
+        let built = |service: &Service, existing: Option<&StatefulSet>| {
+            let objects = build(service, initial_sizing(service), existing);
+            objects.last().and_then(|set| set.as_stateful_set()).expect("the StatefulSet").clone()
         };
-        assert_eq!(again(&built).as_ref(), Some(&first));
-        built["spec"]["volumeClaimTemplates"][0]["metadata"].as_object_mut().expect("metadata").remove("annotations");
-        assert_eq!(again(&built), Some(ClaimTemplate { made_for: None, ..first }));
+        let first = ClaimTemplate::new(&example());
+        let mut existing = built(&example(), None);
+        assert_eq!((first.size.as_str(), ClaimTemplate::read(&existing).as_ref()), ("1Gi", Some(&first)));
+        let grown = service(&include_str!("../../../examples/kv.yaml").replace("1Gi", "2Gi"));
+        let rebuilt = |existing: &StatefulSet| ClaimTemplate::read(&built(&grown, Some(existing)));
+        assert_eq!(rebuilt(&existing).as_ref(), Some(&first));
+        let templates = existing.spec.as_mut().and_then(|spec| spec.volume_claim_templates.as_mut());
+        templates.expect("claim templates")[0].metadata.annotations = None;
+        assert_eq!(rebuilt(&existing), Some(ClaimTemplate { made_for: None, ..first }));
     }
 }

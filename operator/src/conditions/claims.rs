@@ -1,21 +1,21 @@
-//! What there is to tell of volume claims: what is done to them beside all else, how large they are, and those that no pod uses and
-//! on which nothing is noted, which the operator never deletes.
+//! The parts of the status that describe volume claims: their size, and unused claims that the operator will not
+//! delete.
 
-use super::{DEGRADED, FAILED, List, PROGRESSING};
-use crate::decide::Action;
+use crate::observed::Observed;
 use crate::validate::Service;
-use crate::world::World;
 
-/// The reason while there are some.
+/// The reason while there are unused claims that are not marked with a service.
 pub const CLAIMS_UNMARKED: &str = "VolumeClaimsUnmarked";
 
-/// The claims above the pods that there shall be on which no service is noted, and what to do with them. A replica that was never
-/// let in, or an operator of an earlier release, left them behind.
-pub(super) fn unmarked(service: &Service, world: &World) -> Option<String> {
+/// Returns a message about the unused claims that are not marked with a service, if there are any.
+///
+/// A replica that never joined, or an operator of an earlier release, leaves such claims behind. Their contents are
+/// unknown, so the operator does not delete them.
+pub(super) fn unmarked(service: &Service, observed: &Observed) -> Option<String> {
     service.recorded.as_ref()?;
-    let beyond = world.size.map_or(service.replicas, |size| size.max(service.replicas));
-    let free = |ordinal: &usize| !world.pods.contains_key(ordinal) && !world.others.contains_key(ordinal);
-    let claims: Vec<String> = world
+    let beyond = observed.size.map_or(service.replicas, |size| size.max(service.replicas));
+    let free = |ordinal: &usize| !observed.pods.contains_key(ordinal) && !observed.foreign_pods.contains_key(ordinal);
+    let claims: Vec<String> = observed
         .claims
         .range(beyond..)
         .filter(|(ordinal, claim)| !claim.terminating && claim.service.is_none() && free(ordinal))
@@ -24,31 +24,15 @@ pub(super) fn unmarked(service: &Service, world: &World) -> Option<String> {
     let (claims, names) = (claims.join(", "), claims.join(" "));
     (!claims.is_empty()).then(|| {
         format!(
-            "volume claim {claims} is used by no pod, and no service is noted on it, so it stays; if nobody needs what it holds: \
+            "volume claim {claims} is unused but not marked with a service, so it is kept; if its data is not needed: \
              kubectl delete pvc -n {} {names}",
             service.namespace
         )
     })
 }
 
-/// Tells of an act on claims, or of its failure, and hides nothing else that is wrong.
-pub(super) fn tended(list: &mut List<'_>, service: &Service, action: &Action, failure: Option<&str>) {
-    let (reason, message) = match (failure, action.progress(service)) {
-        (Some(failure), _) => (FAILED, failure.to_owned()),
-        (None, progress) => progress,
-    };
-    if list.holds(PROGRESSING).is_none() {
-        list.push(PROGRESSING, true, reason, &message);
-    }
-    match (failure, list.holds(DEGRADED)) {
-        (Some(failure), Some((reason, wrong))) => list.push(DEGRADED, true, &reason, &format!("{wrong}; {failure}")),
-        (Some(failure), None) => list.push(DEGRADED, true, FAILED, failure),
-        (None, _) => {}
-    }
-}
-
-/// The size that the storage has granted the largest volume, of what its claim asks for: a claim may get more than that.
-pub(super) fn granted(world: &World) -> Option<String> {
-    let claims = world.claims.values().filter(|claim| !claim.terminating);
+/// Returns the largest size that the storage has granted to a claim. Capacity beyond the request does not count.
+pub(super) fn granted(observed: &Observed) -> Option<String> {
+    let claims = observed.claims.values().filter(|claim| !claim.terminating);
     claims.filter_map(|claim| Some(claim.request?.min(claim.capacity?))).max().map(|size| size.to_string())
 }

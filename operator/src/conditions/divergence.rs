@@ -1,17 +1,17 @@
-//! Replicas whose state is not that of others, by their own word.
+//! The condition messages for replicas that report a diverged state.
 
+use crate::observed::Observed;
 use crate::validate::Service;
-use crate::world::World;
 
-/// The reason while a replica's state differs from that of others.
+/// The reason while a replica's state differs from that of its peers.
 pub const STATE_DIVERGED: &str = "StateDiverged";
-/// The reason once it was built anew.
+/// The reason after a diverged state has been rebuilt.
 pub const STATE_REBUILT: &str = "StateRebuilt";
 
-/// The replicas whose state differs from that of others, or differed, each with block and key.
-pub(super) fn diverged(service: &Service, world: &World, over: bool) -> Option<String> {
-    let found = world.replicas().filter_map(|(ordinal, replica)| {
-        let diverged = replica.diverged.as_ref().filter(|diverged| diverged.over == over)?;
+/// Returns a message about the replicas whose divergence is, or is not, `resolved`. It names the block and the key.
+pub(super) fn diverged(service: &Service, observed: &Observed, resolved: bool) -> Option<String> {
+    let found = observed.replicas().filter_map(|(ordinal, replica)| {
+        let diverged = replica.diverged.as_ref().filter(|diverged| diverged.resolved == resolved)?;
         Some(format!("{}: {}", service.pod_name(ordinal), diverged.text))
     });
     let found: Vec<String> = found.collect();

@@ -1,23 +1,31 @@
-//! The operation under way, as the status tells it. Told, not remembered: no decision reads it.
+//! Computes `status.operation`, which shows users the multi-step operation in progress. No decision reads it.
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use lockstep_api::status::{Operation, OperationKind, OperationStep};
 use lockstep_types::{ReplicaId, Slot};
 
-use crate::decide::{Action, Decision, MemberChange, Purpose, Step, Wait};
+use crate::decide::{Action, ChangeStep, Decision, MemberChange, Purpose, Wait};
+use crate::observed::Observed;
 use crate::validate::Service;
-use crate::world::World;
 
-/// What the status calls the operation that `decision` is a part of; `born` once the service has its first leader. One that goes
-/// on keeps its beginning, and what is not known at this look because somebody did not answer.
-pub fn operation(service: &Service, world: &World, decision: &Decision, born: bool, now: &Time) -> Option<Operation> {
+/// Returns the operation that `decision` belongs to.
+///
+/// An operation that continues keeps its start time, and keeps details that this reconcile could not observe because a
+/// replica did not respond.
+pub fn operation(
+    service: &Service,
+    observed: &Observed,
+    decision: &Decision,
+    bootstrapped: bool,
+    now: &Time,
+) -> Option<Operation> {
     let before = service.status.operation.as_ref();
-    let next = part_of(service, decision, born);
-    let unfinished = before.filter(|before| changes_members(before) && is_unfinished(service, world, before));
+    let next = part_of(service, decision, bootstrapped);
+    let unfinished = before.filter(|before| changes_members(before) && is_unfinished(service, observed, before));
     match (decision, next, unfinished) {
-        // What a change needs between its steps is a part of it.
+        // These actions can occur between the steps of a membership change, and count as part of it.
         (Decision::Act(Action::Apply(_) | Action::MarkVolumes { .. }), _, Some(unfinished)) => Some(unfinished.clone()),
-        // It stands still, whatever that is called.
+        // The membership change is stalled by something else, and remains the operation in progress.
         (Decision::Wait(wait), Some(next), Some(unfinished)) if !changes_members(&next) => {
             Some(Operation { waiting_for: Some(wait.describe(service)), ..unfinished.clone() })
         }
@@ -37,15 +45,15 @@ fn changes_members(operation: &Operation) -> bool {
     }
 }
 
-/// Whether there are still other members than there shall be, as far as anybody says.
-fn is_unfinished(service: &Service, world: &World, operation: &Operation) -> bool {
-    let Some(genesis) = service.recorded.as_ref().filter(|genesis| world.members_are_known(genesis)) else {
+/// Returns true unless the replicas report that the membership change `operation` has reached its goal.
+fn is_unfinished(service: &Service, observed: &Observed, operation: &Operation) -> bool {
+    let Some(genesis) = service.recorded.as_ref().filter(|genesis| observed.members_are_known(genesis)) else {
         return true;
     };
-    let configuration = world.members(genesis).configuration;
+    let configuration = observed.members(genesis).configuration;
     let asked_for = configuration.voters().len() == service.replicas && configuration.standbys().is_empty();
     let target = |member| Some(name(member)) == operation.target;
-    let leaves = world.pods.keys().any(|ordinal| *ordinal >= service.replicas);
+    let leaves = observed.pods.keys().any(|ordinal| *ordinal >= service.replicas);
     match operation.kind {
         OperationKind::ReplaceMember => !asked_for || configuration.members().any(target),
         OperationKind::ScaleDown => !asked_for || leaves,
@@ -57,9 +65,9 @@ fn is_unfinished(service: &Service, world: &World, operation: &Operation) -> boo
     }
 }
 
-/// The next step of what goes on already, or the first one of something else.
+/// Merges `next` with the previous operation if it continues that one, and otherwise starts a new operation.
 fn resumed(before: Option<&Operation>, next: Operation, now: &Time) -> Operation {
-    // A replacement is of one member; scaling and rolling go on from one to the next.
+    // Each replaced member is a separate operation. Scaling and rollouts continue from one target to the next.
     let same = |before: &&Operation| {
         let one = next.target.is_none() || before.target.is_none() || before.target == next.target;
         before.kind == next.kind && (next.kind != OperationKind::ReplaceMember || one)
@@ -79,26 +87,26 @@ fn resumed(before: Option<&Operation>, next: Operation, now: &Time) -> Operation
     }
 }
 
-/// What the decision alone tells.
-fn part_of(service: &Service, decision: &Decision, born: bool) -> Option<Operation> {
+/// Returns the operation as far as it follows from the decision alone.
+fn part_of(service: &Service, decision: &Decision, bootstrapped: bool) -> Option<Operation> {
     let of = |kind, target, waiting_for| {
         Some(Operation { kind, target, newcomer: None, pod: None, step: None, since: None, waiting_for })
     };
     let plain = |kind, waiting_for| of(kind, None, waiting_for);
     match decision {
-        Decision::Act(Action::HandOver { leader: ordinal, told: None, .. } | Action::ReplacePod { ordinal, .. })
-            if born =>
+        Decision::Act(Action::HandOver { leader: ordinal, plan: None, .. } | Action::ReplacePod { ordinal, .. })
+            if bootstrapped =>
         {
             let target = Some(service.pod_name(*ordinal));
             of(OperationKind::Roll, target, None)
         }
         Decision::Act(
-            Action::HandOver { told: Some(told), .. } | Action::ChangeMembers { told, .. } | Action::Join { told, .. },
-        ) => Some(member_change(service, told, None)),
-        Decision::Wait(Wait::Members(told, pending, pods)) => {
-            Some(member_change(service, told, Some(pending.describe(service, pods))))
+            Action::HandOver { plan: Some(plan), .. } | Action::ChangeMembers { plan, .. } | Action::Join { plan, .. },
+        ) => Some(member_change(service, plan, None)),
+        Decision::Wait(Wait::Members(plan, blocker, pods)) => {
+            Some(member_change(service, plan, Some(blocker.describe(service, pods))))
         }
-        Decision::Act(Action::ReplaceVolume { ordinal, .. }) if born => {
+        Decision::Act(Action::ReplaceVolume { ordinal, .. }) if bootstrapped => {
             of(OperationKind::ReplaceMember, Some(service.pod_name(*ordinal)), None)
         }
         Decision::Act(Action::DeleteClaims { .. }) => plain(OperationKind::ScaleDown, None),
@@ -106,21 +114,21 @@ fn part_of(service: &Service, decision: &Decision, born: bool) -> Option<Operati
         Decision::Act(Action::RecordGenesis { .. } | Action::SendGenesis { .. } | Action::MarkVolumes { .. }) => {
             plain(OperationKind::Bootstrap, None)
         }
-        Decision::Act(_) if !born => plain(OperationKind::Bootstrap, None),
+        Decision::Act(_) if !bootstrapped => plain(OperationKind::Bootstrap, None),
         Decision::Act(_) => None,
         Decision::Wait(wait) => {
             let kind_of = match wait {
-                _ if !born => OperationKind::Bootstrap,
+                _ if !bootstrapped => OperationKind::Bootstrap,
                 Wait::Rolling(_)
-                | Wait::Proving(_)
+                | Wait::Stabilizing(_)
                 | Wait::NoLeader
                 | Wait::Unsettled
-                | Wait::NoneToSpare(..)
-                | Wait::HeldBack(_)
-                | Wait::Turn => OperationKind::Roll,
-                Wait::Members(told, ..) => kind(told),
-                Wait::Arriving(..) => OperationKind::ScaleUp,
-                Wait::Leaving(_) | Wait::LeftOver(_) => OperationKind::ScaleDown,
+                | Wait::NoSpareVoter(..)
+                | Wait::EvictionBlocked(_)
+                | Wait::RolloutLimit => OperationKind::Roll,
+                Wait::Members(plan, ..) => kind(plan),
+                Wait::NewPods(..) => OperationKind::ScaleUp,
+                Wait::SurplusPods(_) | Wait::SurplusClaims(_) => OperationKind::ScaleDown,
                 Wait::Growing(_) => OperationKind::GrowVolumes,
                 Wait::FormerObject { .. } | Wait::Kubernetes | Wait::Starting(_) | Wait::NotReady(_) => {
                     OperationKind::Recover
@@ -132,34 +140,34 @@ fn part_of(service: &Service, decision: &Decision, born: bool) -> Option<Operati
     }
 }
 
-fn kind(told: &MemberChange) -> OperationKind {
-    match told.purpose {
+fn kind(plan: &MemberChange) -> OperationKind {
+    match plan.purpose {
         Purpose::Replace => OperationKind::ReplaceMember,
         Purpose::ScaleUp => OperationKind::ScaleUp,
         Purpose::ScaleDown => OperationKind::ScaleDown,
     }
 }
 
-/// A member, as the status calls it.
+/// Formats a member for the `target` field.
 fn name((slot, id): (Slot, ReplicaId)) -> String {
     format!("{slot} {id}")
 }
 
-fn member_change(service: &Service, told: &MemberChange, waiting_for: Option<String>) -> Operation {
-    let MemberChange { purpose: _, step, target, newcomer, voters: _ } = told;
+fn member_change(service: &Service, plan: &MemberChange, waiting_for: Option<String>) -> Operation {
+    let MemberChange { purpose: _, step, target, newcomer, voters: _ } = plan;
     Operation {
         since: None,
-        kind: kind(told),
+        kind: kind(plan),
         target: target.map(name),
         newcomer: newcomer.map(|(id, _)| id.to_string()),
         pod: newcomer.and_then(|(_, ordinal)| ordinal).map(|ordinal| service.pod_name(ordinal)),
         step: Some(match step {
-            Step::AddStandby => OperationStep::AddStandby,
-            Step::Join => OperationStep::Join,
-            Step::CatchUp => OperationStep::CatchUp,
-            Step::Promote => OperationStep::Promote,
-            Step::HandOver => OperationStep::HandOver,
-            Step::Remove => OperationStep::Remove,
+            ChangeStep::AddStandby => OperationStep::AddStandby,
+            ChangeStep::Join => OperationStep::Join,
+            ChangeStep::CatchUp => OperationStep::CatchUp,
+            ChangeStep::Promote => OperationStep::Promote,
+            ChangeStep::HandOver => OperationStep::HandOver,
+            ChangeStep::Remove => OperationStep::Remove,
         }),
         waiting_for,
     }

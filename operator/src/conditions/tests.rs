@@ -1,58 +1,61 @@
-//! What the status says of a world and a decision.
+//! Tests for computing the status.
 
 use std::collections::BTreeMap;
 
 use k8s_openapi::jiff::Timestamp;
 use lockstep_api::status::{Operation, OperationStep};
-use lockstep_types::{Change, Configuration, Epoch, ReplicaId, Slot, View};
+use lockstep_types::{Change, Configuration, Epoch, NotReadyCode, ReplicaId, Slot, View};
 
 use super::*;
-use crate::decide::{MemberChange, Pending, Refusal, Removal, Step};
+use crate::decide::{Blocker, ChangeStep, MemberChange, Refusal, Removal};
+use crate::object::{Kind, ObjectKey};
+use crate::observed::{Claim, Diverged, Members, Pod, Replica, Revision};
 use crate::validate::tests::{example, genesis};
-use crate::world::{Claim, Diverged, Members, Pod, Replica, Set};
 
 fn at(second: i64) -> Time {
     Time(Timestamp::from_second(second).expect("a time"))
 }
 
-/// Three pods, the first of which leads; `ready` of them are.
-fn world(ready: usize) -> World {
+/// Returns three pods, of which the first leads and the first `ready` are ready.
+fn observed(ready: usize) -> Observed {
     let pod = |ordinal: usize| Pod {
         uid: format!("uid-{ordinal}"),
         revision: "new".into(),
         terminating: false,
-        lasting: false,
+        overdue: false,
         was_ready: true,
-        proven: true,
+        stable: true,
         stuck: None,
-        unplaced: false,
+        unschedulable: false,
         stranded: None,
-        quiet: false,
         replica: Some(Replica {
             id: ReplicaId::from_bytes([u8::try_from(ordinal).expect("small") + 1; 16]),
             service: Some(genesis(3).service),
             genesis: None,
-            leads: ordinal == 0,
-            hears: Default::default(),
+            is_leader: ordinal == 0,
+            connected_peers: Default::default(),
             view: View::new(1, Slot::new(1)),
             retired: false,
             diverged: None,
-            not_ready: (ordinal >= ready).then(|| "no leader heard".into()),
+            not_ready: (ordinal >= ready).then_some(NotReadyCode::NoLeader),
             members: Some(Members { configuration: genesis(3).configuration(), settled: true }),
             caught_up: ordinal < ready,
         }),
     };
-    World {
-        set: Some(Set { update_revision: "new".into(), up_to_date: true }),
+    Observed {
+        revision: Some(Revision { update_revision: "new".into(), up_to_date: true }),
         pods: (0..3).map(|ordinal| (ordinal, pod(ordinal))).collect::<BTreeMap<_, _>>(),
         ..Default::default()
     }
 }
 
-fn born() -> Service {
+fn bootstrapped() -> Service {
     Service { recorded: Some(genesis(3)), ..example() }
 }
 
+fn apply(kind: Kind, path: &str) -> Decision {
+    Decision::Act(Action::Apply(vec![(ObjectKey { kind, name: "kv".into() }, path.into())]))
+}
 fn summary(status: &ReplicatedServiceStatus) -> String {
     let one = |c: &Condition| format!("{}={}", c.type_, &c.status[..1]);
     status.conditions.iter().map(one).collect::<Vec<_>>().join(" ")
@@ -60,7 +63,7 @@ fn summary(status: &ReplicatedServiceStatus) -> String {
 
 #[test]
 fn converged_service_is_ready_and_names_leader_and_members() {
-    let status = status(&born(), &world(3), &Decision::Converged, None, &at(1));
+    let status = status(&bootstrapped(), &observed(3), &Decision::Converged, None, &at(1));
     assert_eq!(summary(&status), "Ready=T Available=T FaultTolerant=T Progressing=F Degraded=F");
     assert_eq!(status.leader.as_deref(), Some("kv-0"));
     assert_eq!(status.service_id, Some("09".repeat(16)));
@@ -71,21 +74,21 @@ fn converged_service_is_ready_and_names_leader_and_members() {
 }
 
 #[test]
-fn same_world_seen_later_gives_the_same_status() {
-    let mut service = born();
-    let first = status(&service, &world(3), &Decision::Converged, None, &at(1));
+fn status_does_not_change_with_time() {
+    let mut service = bootstrapped();
+    let first = status(&service, &observed(3), &Decision::Converged, None, &at(1));
     service.status = first.clone();
-    assert_eq!(status(&service, &world(3), &Decision::Converged, None, &at(99)), first);
+    assert_eq!(status(&service, &observed(3), &Decision::Converged, None, &at(99)), first);
 }
 
 #[test]
-fn state_that_differs_degrades_the_service_and_one_built_anew_is_named() {
-    let with = |over| {
-        let mut world = world(3);
-        let replica = world.pods.get_mut(&1).and_then(|pod| pod.replica.as_mut()).expect("it answers");
-        replica.diverged = Some(Diverged { over, text: "block 57, key \"a\"".into() });
-        let status = status(&born(), &world, &Decision::Converged, None, &at(1));
-        let degraded = status.condition(DEGRADED).expect("always there");
+fn divergence_degrades_and_a_rebuild_is_reported() {
+    let with = |resolved| {
+        let mut observed = observed(3);
+        let replica = observed.pods.get_mut(&1).and_then(|pod| pod.replica.as_mut()).expect("a replica");
+        replica.diverged = Some(Diverged { resolved, text: "block 57, key \"a\"".into() });
+        let status = status(&bootstrapped(), &observed, &Decision::Converged, None, &at(1));
+        let degraded = status.condition(DEGRADED).expect("a Degraded condition");
         (degraded.status.clone(), degraded.reason.clone(), degraded.message.clone())
     };
     let message = "kv-1: block 57, key \"a\"".to_owned();
@@ -95,10 +98,10 @@ fn state_that_differs_degrades_the_service_and_one_built_anew_is_named() {
 
 #[test]
 fn transition_time_changes_only_with_the_status_of_its_condition() {
-    let mut service = born();
-    service.status = status(&service, &world(3), &Decision::Converged, None, &at(1));
+    let mut service = bootstrapped();
+    service.status = status(&service, &observed(3), &Decision::Converged, None, &at(1));
     let wait = Decision::Wait(Wait::NotReady(vec![(2, None)]));
-    let later = status(&service, &world(2), &wait, None, &at(99));
+    let later = status(&service, &observed(2), &wait, None, &at(99));
     assert_eq!(summary(&later), "Ready=F Available=T FaultTolerant=F Progressing=F Degraded=T");
     let time = |type_: &str| later.condition(type_).map(|c| c.last_transition_time.clone());
     assert_eq!(time(READY), Some(at(99)));
@@ -106,85 +109,85 @@ fn transition_time_changes_only_with_the_status_of_its_condition() {
 }
 
 #[test]
-fn replica_that_does_not_answer_stays_a_member_where_it_was() {
-    let mut service = born();
-    service.status = status(&service, &world(3), &Decision::Converged, None, &at(1));
-    let mut silent = world(3);
-    silent.pods.get_mut(&1).expect("a pod").replica = None;
+fn unresponsive_member_keeps_its_last_known_pod() {
+    let mut service = bootstrapped();
+    service.status = status(&service, &observed(3), &Decision::Converged, None, &at(1));
+    let mut unresponsive = observed(3);
+    unresponsive.pods.get_mut(&1).expect("a pod").replica = None;
     let wait = Decision::Wait(Wait::NotReady(vec![(1, None)]));
-    assert_eq!(status(&service, &silent, &wait, None, &at(2)).members, service.status.members);
+    assert_eq!(status(&service, &unresponsive, &wait, None, &at(2)).members, service.status.members);
 }
 
 #[test]
 fn lost_quorum_is_not_available() {
     let wait = Decision::Wait(Wait::NotReady(vec![(1, None), (2, None)]));
-    let status = status(&born(), &world(1), &wait, None, &at(1));
+    let status = status(&bootstrapped(), &observed(1), &wait, None, &at(1));
     assert_eq!(summary(&status), "Ready=F Available=F FaultTolerant=F Progressing=F Degraded=T");
     assert_eq!(status.operation.map(|operation| operation.kind), Some(OperationKind::Recover));
 }
 
 #[test]
-fn newborn_service_is_not_degraded_until_it_takes_too_long() {
+fn bootstrap_is_degraded_only_after_its_grace_period() {
     let decision = Decision::Act(Action::RecordGenesis { genesis: genesis(3), adopted: false });
-    let mut service = born();
-    service.status = status(&example(), &world(0), &decision, None, &at(0));
+    let mut service = bootstrapped();
+    service.status = status(&example(), &observed(0), &decision, None, &at(0));
     let wait = Decision::Wait(Wait::NotReady(vec![(0, None), (1, None), (2, None)]));
-    let soon = status(&service, &world(0), &wait, None, &at(5));
+    let soon = status(&service, &observed(0), &wait, None, &at(5));
     assert_eq!(summary(&soon), "Ready=F Available=F FaultTolerant=F Progressing=T Degraded=F");
     assert_eq!(soon.operation.as_ref().map(|operation| operation.kind), Some(OperationKind::Bootstrap));
-    let late = status(&service, &world(0), &wait, None, &at(BIRTH_SECONDS + 1));
+    let late = status(&service, &observed(0), &wait, None, &at(BOOTSTRAP_SECONDS + 1));
     assert_eq!(summary(&late), "Ready=F Available=F FaultTolerant=F Progressing=F Degraded=T");
     service.status = soon;
-    service.status = status(&service, &world(3), &Decision::Converged, None, &at(6));
-    let later = status(&service, &world(2), &wait, None, &at(7));
+    service.status = status(&service, &observed(3), &Decision::Converged, None, &at(6));
+    let later = status(&service, &observed(2), &wait, None, &at(7));
     assert_eq!(summary(&later), "Ready=F Available=T FaultTolerant=F Progressing=F Degraded=T");
 }
 
 #[test]
-fn service_whose_template_has_just_changed_is_not_ready_of_the_new_one() {
-    let apply = Decision::Act(Action::Apply(vec![("StatefulSet", "kv".into(), "spec.template".into())]));
-    assert_eq!(summary(&status(&born(), &world(3), &apply, None, &at(1)))[..7], *"Ready=F");
-    let mut unnoted = world(3);
-    unnoted.set = Some(Set { update_revision: "new".into(), up_to_date: false });
+fn service_is_not_ready_right_after_a_template_change() {
+    let apply = apply(Kind::StatefulSet, "spec.template");
+    assert_eq!(summary(&status(&bootstrapped(), &observed(3), &apply, None, &at(1)))[..7], *"Ready=F");
+    let mut stale = observed(3);
+    stale.revision = Some(Revision { update_revision: "new".into(), up_to_date: false });
     let wait = Decision::Wait(Wait::Kubernetes);
-    assert_eq!(summary(&status(&born(), &unnoted, &wait, None, &at(1)))[..7], *"Ready=F");
+    assert_eq!(summary(&status(&bootstrapped(), &stale, &wait, None, &at(1)))[..7], *"Ready=F");
 }
 
 #[test]
-fn service_is_ready_whatever_became_of_a_pod_that_was_scaled_away() {
-    let mut world = world(3);
+fn surplus_pod_does_not_affect_readiness() {
+    let mut observed = observed(3);
     let gone =
-        Pod { revision: "old".into(), terminating: true, lasting: true, replica: None, ..world.pods[&2].clone() };
-    world.pods.insert(4, gone);
-    let tell = |why: Option<&str>| {
-        let wait = Decision::Wait(Wait::Leaving(vec![(4, why.map(str::to_owned))]));
-        summary(&status(&born(), &world, &wait, None, &at(1)))
+        Pod { revision: "old".into(), terminating: true, overdue: true, replica: None, ..observed.pods[&2].clone() };
+    observed.pods.insert(4, gone);
+    let report = |overdue: bool| {
+        let wait = Decision::Wait(Wait::SurplusPods(vec![(4, overdue)]));
+        summary(&status(&bootstrapped(), &observed, &wait, None, &at(1)))
     };
-    assert_eq!(tell(None), "Ready=T Available=T FaultTolerant=T Progressing=T Degraded=F");
-    assert_eq!(tell(Some("does not end")), "Ready=T Available=T FaultTolerant=T Progressing=T Degraded=T");
+    assert_eq!(report(false), "Ready=T Available=T FaultTolerant=T Progressing=T Degraded=F");
+    assert_eq!(report(true), "Ready=T Available=T FaultTolerant=T Progressing=T Degraded=T");
 }
 
 #[test]
-fn roll_is_degraded_once_what_it_waits_for_lasts() {
+fn rollout_is_degraded_once_a_pod_is_overdue() {
     let wait = Decision::Wait(Wait::Rolling(vec![(2, None)]));
-    let mut world = world(2);
-    let now = status(&born(), &world, &wait, None, &at(1));
+    let mut observed = observed(2);
+    let now = status(&bootstrapped(), &observed, &wait, None, &at(1));
     assert_eq!(summary(&now), "Ready=F Available=T FaultTolerant=F Progressing=T Degraded=F");
-    world.pods.get_mut(&2).expect("a pod").lasting = true;
-    let later = status(&born(), &world, &wait, None, &at(99));
+    observed.pods.get_mut(&2).expect("a pod").overdue = true;
+    let later = status(&bootstrapped(), &observed, &wait, None, &at(99));
     assert_eq!(summary(&later), "Ready=F Available=T FaultTolerant=F Progressing=T Degraded=T");
 }
 
 #[test]
-fn genesis_about_to_be_recorded_stands_in_the_status() {
+fn status_carries_the_genesis_to_record() {
     let decision = Decision::Act(Action::RecordGenesis { genesis: genesis(3), adopted: false });
-    let status = status(&example(), &world(0), &decision, None, &at(1));
+    let status = status(&example(), &observed(0), &decision, None, &at(1));
     assert_eq!(status.genesis, Some(write_genesis(&genesis(3))));
     assert_eq!(summary(&status), "Ready=F Available=F FaultTolerant=F Progressing=T Degraded=F");
 }
 
 #[test]
-fn genesis_once_recorded_stays_whatever_is_decided() {
+fn recorded_genesis_survives_every_decision() {
     let decisions = [
         Decision::Converged,
         Decision::Wait(Wait::Kubernetes),
@@ -192,13 +195,13 @@ fn genesis_once_recorded_stays_whatever_is_decided() {
         Decision::Act(Action::CreateToken),
     ];
     for decision in decisions {
-        let status = status(&born(), &World::default(), &decision, None, &at(1));
+        let status = status(&bootstrapped(), &Observed::default(), &decision, None, &at(1));
         assert_eq!(status.genesis, Some(write_genesis(&genesis(3))), "{decision}");
     }
 }
 
 #[test]
-fn replacement_of_a_member_stands_in_the_status_from_its_first_step_to_its_last() {
+fn member_replacement_is_one_operation_across_its_steps() {
     let (lost, new) = (ReplicaId::from_bytes([3; 16]), ReplicaId::from_bytes([9; 16]));
     let step = |step, target| MemberChange {
         purpose: Purpose::Replace,
@@ -208,41 +211,46 @@ fn replacement_of_a_member_stands_in_the_status_from_its_first_step_to_its_last(
         voters: 3,
     };
     let target = Some((Slot::new(3), lost));
-    let change = |change, told| Decision::Act(Action::ChangeMembers { leader: 0, change, epoch: Epoch::FIRST, told });
-    let mut service = born();
-    let add = change(Change::AddStandby { replica: new }, step(Step::AddStandby, target));
-    service.status = status(&service, &world(2), &add, None, &at(1));
+    let change = |change, plan| Decision::Act(Action::ChangeMembers { leader: 0, change, epoch: Epoch::FIRST, plan });
+    let mut service = bootstrapped();
+    let add = change(Change::AddStandby { replica: new }, step(ChangeStep::AddStandby, target));
+    service.status = status(&service, &observed(2), &add, None, &at(1));
     let first = service.status.operation.clone().expect("an operation");
     assert_eq!((first.kind, first.step), (OperationKind::ReplaceMember, Some(OperationStep::AddStandby)));
     assert_eq!((first.pod.as_deref(), first.since.clone()), (Some("kv-2"), Some(at(1))));
     assert_eq!(summary(&service.status), "Ready=F Available=T FaultTolerant=F Progressing=T Degraded=F");
-    let apply = Decision::Act(Action::Apply(vec![("PodDisruptionBudget", "kv".into(), "spec".into())]));
-    service.status = status(&service, &world(2), &apply, None, &at(2));
+    let apply = apply(Kind::PodDisruptionBudget, "spec");
+    service.status = status(&service, &observed(2), &apply, None, &at(2));
     assert_eq!(service.status.operation, Some(first));
-    let last = change(Change::Remove { slot: Slot::new(3) }, step(Step::Remove, target));
-    service.status = status(&service, &world(3), &last, None, &at(3));
+    let last = change(Change::Remove { slot: Slot::new(3) }, step(ChangeStep::Remove, target));
+    service.status = status(&service, &observed(3), &last, None, &at(3));
     let last = service.status.operation.clone().expect("an operation");
     assert_eq!((last.step, last.since), (Some(OperationStep::Remove), Some(at(1))));
-    assert_eq!(status(&service, &world(3), &Decision::Converged, None, &at(4)).operation, None);
+    assert_eq!(status(&service, &observed(3), &Decision::Converged, None, &at(4)).operation, None);
 }
 
 #[test]
-fn operation_keeps_what_it_is_about_and_since_when_while_an_answer_is_missed() {
+fn operation_keeps_its_details_after_a_missed_response() {
     let (lost, new) = (ReplicaId::from_bytes([3; 16]), ReplicaId::from_bytes([9; 16]));
-    let told =
-        |target, newcomer| MemberChange { purpose: Purpose::Replace, step: Step::CatchUp, target, newcomer, voters: 3 };
-    let wait = |told| Decision::Wait(Wait::Members(told, Pending::Newcomer, vec![]));
-    let mut service = born();
-    let catching_up = wait(told(Some((Slot::new(3), lost)), Some((new, Some(2)))));
-    service.status = status(&service, &world(2), &catching_up, None, &at(1));
+    let plan = |target, newcomer| MemberChange {
+        purpose: Purpose::Replace,
+        step: ChangeStep::CatchUp,
+        target,
+        newcomer,
+        voters: 3,
+    };
+    let wait = |plan| Decision::Wait(Wait::Members(plan, Blocker::Newcomer, vec![]));
+    let mut service = bootstrapped();
+    let catching_up = wait(plan(Some((Slot::new(3), lost)), Some((new, Some(2)))));
+    service.status = status(&service, &observed(2), &catching_up, None, &at(1));
     let first = service.status.operation.clone().expect("an operation");
     assert_eq!((first.pod.as_deref(), first.since.clone()), (Some("kv-2"), Some(at(1))));
-    let later = |decision: &Decision| status(&service, &world(2), decision, None, &at(9)).operation;
-    // The newcomer does not answer, so that nobody knows who is lost.
-    assert_eq!(later(&wait(told(None, Some((new, None))))), Some(first.clone()));
-    assert_eq!(later(&wait(told(None, None))), Some(first.clone()));
+    let later = |decision: &Decision| status(&service, &observed(2), decision, None, &at(9)).operation;
+    // The new replica does not respond, so this reconcile cannot tell which member is lost.
+    assert_eq!(later(&wait(plan(None, Some((new, None))))), Some(first.clone()));
+    assert_eq!(later(&wait(plan(None, None))), Some(first.clone()));
     let kept = |decision: &Decision| {
-        let kept = later(decision).expect("it goes on");
+        let kept = later(decision).expect("the operation continues");
         assert!(kept.waiting_for.is_some(), "{decision}");
         Operation { waiting_for: first.waiting_for.clone(), ..kept }
     };
@@ -253,11 +261,11 @@ fn operation_keeps_what_it_is_about_and_since_when_while_an_answer_is_missed() {
         later(&Decision::Act(Action::MarkVolumes { service: genesis(3).service, claims: vec![2] })),
         Some(first)
     );
-    // Another member is another operation, and so is what comes after it.
-    let other = later(&wait(told(Some((Slot::new(2), ReplicaId::from_bytes([2; 16]))), None))).expect("an operation");
+    // Replacing another member is a new operation, and so is whatever follows the replacement.
+    let other = later(&wait(plan(Some((Slot::new(2), ReplicaId::from_bytes([2; 16]))), None))).expect("an operation");
     assert_eq!((other.since, other.newcomer), (Some(at(9)), None));
-    let mut over = world(2);
-    for replica in over.pods.values_mut().filter_map(|pod| pod.replica.as_mut()) {
+    let mut resolved = observed(2);
+    for replica in resolved.pods.values_mut().filter_map(|pod| pod.replica.as_mut()) {
         let changes = [
             Change::AddStandby { replica: new },
             Change::Promote { slot: Slot::new(4) },
@@ -267,67 +275,67 @@ fn operation_keeps_what_it_is_about_and_since_when_while_an_answer_is_missed() {
         let configuration = changes.iter().fold(genesis(3).configuration(), next);
         replica.members = Some(Members { configuration, settled: true });
     }
-    let recover = status(&service, &over, &Decision::Wait(Wait::NotReady(vec![(2, None)])), None, &at(9)).operation;
+    let recover = status(&service, &resolved, &Decision::Wait(Wait::NotReady(vec![(2, None)])), None, &at(9)).operation;
     assert_eq!(recover.map(|it| (it.kind, it.target)), Some((OperationKind::Recover, None)));
 }
 
 #[test]
-fn roll_keeps_its_pod_while_it_waits_for_it() {
-    let mut service = born();
+fn rollout_keeps_its_target_while_waiting() {
+    let mut service = bootstrapped();
     let evict = Decision::Act(Action::ReplacePod {
         ordinal: 2,
         uid: "uid-2".into(),
         by: Removal::Eviction,
-        why: "it is not of the current template",
+        why: "its template is outdated",
     });
-    service.status = status(&service, &world(3), &evict, None, &at(1));
-    let waits = status(&service, &world(2), &Decision::Wait(Wait::Rolling(vec![(2, None)])), None, &at(2)).operation;
+    service.status = status(&service, &observed(3), &evict, None, &at(1));
+    let waits = status(&service, &observed(2), &Decision::Wait(Wait::Rolling(vec![(2, None)])), None, &at(2)).operation;
     let waits = waits.expect("an operation");
     assert_eq!((waits.kind, waits.target.as_deref()), (OperationKind::Roll, Some("kv-2")));
     assert_eq!(waits.since, Some(at(1)));
 }
 
 #[test]
-fn claim_that_nobody_uses_and_nothing_is_noted_on_is_named_with_what_to_do() {
-    let mut world = world(3);
+fn unused_unmarked_claim_is_reported_with_remedy() {
+    let mut observed = observed(3);
     let claim = |service| Claim { uid: "claim".into(), service, ..Claim::default() };
-    world.claims = (0..3).map(|ordinal| (ordinal, claim(Some(genesis(3).service)))).collect();
-    let degraded = |world: &World| {
-        let status = status(&born(), world, &Decision::Converged, None, &at(1));
-        let degraded = status.condition(DEGRADED).expect("always there");
+    observed.claims = (0..3).map(|ordinal| (ordinal, claim(Some(genesis(3).service)))).collect();
+    let degraded = |observed: &Observed| {
+        let status = status(&bootstrapped(), observed, &Decision::Converged, None, &at(1));
+        let degraded = status.condition(DEGRADED).expect("a Degraded condition");
         (degraded.status.clone(), degraded.reason.clone(), degraded.message.clone())
     };
-    assert_eq!(degraded(&world).1, "AsExpected");
-    world.claims.insert(4, claim(None));
-    let (status, reason, message) = degraded(&world);
+    assert_eq!(degraded(&observed).1, "AsExpected");
+    observed.claims.insert(4, claim(None));
+    let (status, reason, message) = degraded(&observed);
     assert_eq!((status.as_str(), reason.as_str()), ("False", CLAIMS_UNMARKED));
     assert!(message.ends_with("kubectl delete pvc -n apps data-kv-4"), "{message}");
-    // One that a pod runs on says itself what it is.
-    world.claims.remove(&4);
-    world.claims.insert(2, claim(None));
-    assert_eq!(degraded(&world).1, "AsExpected");
+    // A claim that has a pod is not reported, because its replica will identify it.
+    observed.claims.remove(&4);
+    observed.claims.insert(2, claim(None));
+    assert_eq!(degraded(&observed).1, "AsExpected");
 }
 
 #[test]
-fn service_with_members_on_their_way_is_not_ready() {
-    let mut world = world(3);
+fn service_with_a_standby_is_not_ready() {
+    let mut observed = observed(3);
     let new = ReplicaId::from_bytes([9; 16]);
     let add = Change::AddStandby { replica: new };
     let with_standby = genesis(3).configuration().apply(&add).expect("a change");
-    for pod in world.pods.values_mut() {
+    for pod in observed.pods.values_mut() {
         let known = Members { configuration: with_standby.clone(), settled: true };
         pod.replica.as_mut().expect("a replica").members = Some(known);
     }
-    let status = status(&born(), &world, &Decision::Wait(Wait::Kubernetes), None, &at(1));
+    let status = status(&bootstrapped(), &observed, &Decision::Wait(Wait::Kubernetes), None, &at(1));
     assert_eq!(summary(&status)[..24], *"Ready=F Available=T Faul");
     let members: Vec<_> = status.members.iter().map(|member| member.standby).collect();
     assert_eq!(members, [false, false, false, true]);
 }
 
 #[test]
-fn refusal_is_degraded_with_the_choices() {
+fn refusal_degrades_with_its_message() {
     let decision = Decision::Refuse(Refusal::ReplicaLost { pods: vec![2] });
-    let status = status(&born(), &world(2), &decision, None, &at(1));
+    let status = status(&bootstrapped(), &observed(2), &decision, None, &at(1));
     assert_eq!(summary(&status), "Ready=F Available=T FaultTolerant=F Progressing=F Degraded=T");
     let degraded = status.condition(DEGRADED).expect("a condition");
     assert_eq!(degraded.reason, "ReplicaLost");
@@ -335,51 +343,61 @@ fn refusal_is_degraded_with_the_choices() {
 }
 
 #[test]
-fn failed_act_is_degraded_with_the_reason_until_it_succeeds() {
+fn failed_action_degrades_with_its_error() {
     let evict = Removal::Eviction;
     let decision = Decision::Act(Action::ReplacePod { ordinal: 2, uid: "uid-2".into(), by: evict, why: "it is old" });
-    let status = status(&born(), &world(3), &decision, Some("forbidden"), &at(1));
+    let status = status(&bootstrapped(), &observed(3), &decision, Some("forbidden"), &at(1));
     assert_eq!(summary(&status), "Ready=T Available=T FaultTolerant=T Progressing=T Degraded=T");
     assert_eq!(status.condition(DEGRADED).map(|c| c.message.as_str()), Some("forbidden"));
 }
 
 #[test]
-fn growth_that_fails_is_told_beside_a_replica_that_is_lost() {
+fn outage_update_is_reported_only_after_a_failure() {
+    let update =
+        Decision::Act(Action::RecordOutages { outages: vec![(2, None)], underlying: Box::new(Decision::Converged) });
+    assert_eq!(*subject(&update, &History::default()), Decision::Converged);
+    let failed = History { last_error: Some("forbidden".into()), ..History::default() };
+    assert_eq!(*subject(&update, &failed), update);
+}
+
+#[test]
+fn failed_growth_does_not_hide_a_lost_replica() {
     let lost = Decision::Wait(Wait::NotReady(vec![(2, Some("its node n3 is gone".into()))]));
-    let tell = |ready: usize, beside: Decision, failure: Option<&str>| {
-        let decision = Decision::Act(Action::GrowVolumes { claims: vec![0], beside: Box::new(beside) });
-        let status = status(&born(), &world(ready), &decision, failure, &at(1));
+    let report = |ready: usize, underlying: Decision, failure: Option<&str>| {
+        let decision = Decision::Act(Action::GrowVolumes { claims: vec![0], underlying: Box::new(underlying) });
+        let status = status(&bootstrapped(), &observed(ready), &decision, failure, &at(1));
         let message = |type_: &str| status.condition(type_).map(|condition| condition.message.clone()).expect(type_);
         (summary(&status), message(READY), message(DEGRADED))
     };
-    let (conditions, ready, degraded) = tell(2, lost.clone(), Some("forbidden"));
+    let (conditions, ready, degraded) = report(2, lost.clone(), Some("forbidden"));
     assert_eq!(conditions, "Ready=F Available=T FaultTolerant=F Progressing=T Degraded=T");
     assert_eq!(ready, "waiting until kv-2 (its node n3 is gone) is ready");
     assert_eq!(degraded, format!("{ready}; forbidden"));
-    let (conditions, _, degraded) = tell(3, Decision::Converged, Some("forbidden"));
+    let (conditions, _, degraded) = report(3, Decision::Converged, Some("forbidden"));
     assert_eq!(conditions, "Ready=T Available=T FaultTolerant=T Progressing=T Degraded=T");
     assert_eq!(degraded, "forbidden");
-    assert_eq!(tell(2, lost, None).2, ready);
-    assert_eq!(tell(3, Decision::Converged, None).0, "Ready=T Available=T FaultTolerant=T Progressing=T Degraded=F");
+    assert_eq!(report(2, lost, None).2, ready);
+    assert_eq!(report(3, Decision::Converged, None).0, "Ready=T Available=T FaultTolerant=T Progressing=T Degraded=F");
 }
 
 #[test]
-fn size_that_the_largest_volume_was_granted_stands_in_the_status() {
-    let mut world = world(3);
+fn status_reports_the_largest_granted_size() {
+    let mut observed = observed(3);
     let size = |text: &str| lockstep_api::quantity::Amount::parse(text);
     let claim = |request, capacity| Claim { request: size(request), capacity: size(capacity), ..Claim::default() };
-    // Asked for and not granted; asked for 1Gi, and given a disk of 9Gi.
-    world.claims = [(0, claim("5Gi", "2Gi")), (1, claim("1Gi", "9Gi"))].into();
-    let granted = |world: &World| status(&born(), world, &Decision::Converged, None, &at(1)).volume_size;
-    assert_eq!(granted(&world).as_deref(), Some("2Gi"));
-    world.claims.clear();
-    assert_eq!(granted(&world), None);
+    // One claim got less than it requested, and the other got more.
+    observed.claims = [(0, claim("5Gi", "2Gi")), (1, claim("1Gi", "9Gi"))].into();
+    let granted =
+        |observed: &Observed| status(&bootstrapped(), observed, &Decision::Converged, None, &at(1)).volume_size;
+    assert_eq!(granted(&observed).as_deref(), Some("2Gi"));
+    observed.claims.clear();
+    assert_eq!(granted(&observed), None);
 }
 
 #[test]
-fn resource_gone_wrong_keeps_its_genesis() {
-    let service = born();
-    let previous = status(&service, &world(3), &Decision::Converged, None, &at(1));
+fn invalid_resource_keeps_its_genesis() {
+    let service = bootstrapped();
+    let previous = status(&service, &observed(3), &Decision::Converged, None, &at(1));
     let wrong = Invalid::Spec(vec!["no".into()]);
     let status = invalid(&previous, Some(2), &wrong, &at(2));
     assert_eq!((&status.genesis, &status.members), (&previous.genesis, &previous.members));

@@ -1,51 +1,64 @@
-//! From fresh replicas to a recorded genesis, or from kept volumes to an adopted one.
+//! Decisions for a resource that has no genesis yet.
+//!
+//! The *genesis* names a service and its initial voters. The operator waits until every pod responds, collects the
+//! identities of their replicas and records a genesis in the status. Only a later reconcile sends it to the replicas.
+//! An operator that crashes in between finds the recorded genesis and sends the same one, so a resource never starts
+//! two services.
+//!
+//! If the volumes already hold a service, the operator adopts its genesis, but only if `spec.serviceId` names it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use lockstep_types::{Genesis, ReplicaId, ServiceId};
 
-use super::{Action, Decision, OUTDATED, Refusal, Wait, delete, duplicates, not_ready, volumes, why_not_ready};
+use super::decision::{Action, Decision, OUTDATED};
+use super::readiness::{not_ready, why_not_ready};
+use super::refusal::Refusal;
+use super::volumes;
+use super::wait::Wait;
+use crate::history::History;
+use crate::observed::{Observed, Replica};
 use crate::validate::Service;
-use crate::world::{Replica, World};
 
-/// From fresh replicas to a recorded genesis, or from kept volumes to an adopted one.
-pub fn bootstrap(service: &Service, world: &World, fresh: ServiceId) -> Decision {
-    if let Some(end) = volumes::begun_before_birth(service, world) {
-        return end;
+/// Returns the next step toward a recorded genesis. A new service gets the ID `fresh`.
+pub fn bootstrap(service: &Service, observed: &Observed, history: &History, fresh: ServiceId) -> Decision {
+    if let Some(resume) = volumes::resume_before_bootstrap(service, observed, history) {
+        return resume;
     }
-    if let Some(refusal) = volumes::dying(world) {
+    if let Some(refusal) = volumes::deleting_claims(observed) {
         return Decision::Refuse(refusal);
     }
-    // Before genesis there is nothing to lose in a pod that has no service.
+    // Before bootstrap, a pod that reports no service can be restarted at any time.
     let idle = |ordinal: &usize| {
-        let pod = &world.pods[ordinal];
+        let pod = &observed.pods[ordinal];
         !pod.terminating && pod.replica.as_ref().is_none_or(|replica| replica.service.is_none())
     };
-    if let Some(ordinal) = world.outdated().into_iter().find(idle) {
-        return delete(world, ordinal, OUTDATED);
+    if let Some(ordinal) = observed.outdated().into_iter().find(idle) {
+        return Decision::delete_pod(observed, ordinal, OUTDATED);
     }
-    if let Some(refusal) = duplicates(world) {
+    if let Some(refusal) = volumes::cloned(observed) {
         return Decision::Refuse(refusal);
     }
-    let kept: BTreeMap<usize, &Replica> = world.replicas().filter(|(_, replica)| replica.service.is_some()).collect();
-    if service.adopt.is_none() && !kept.is_empty() {
+    let retained: BTreeMap<usize, &Replica> =
+        observed.replicas().filter(|(_, replica)| replica.service.is_some()).collect();
+    if service.adopt.is_none() && !retained.is_empty() {
         return Decision::Refuse(Refusal::VolumesFromAnotherService {
-            found: kept.iter().filter_map(|(ordinal, replica)| Some((*ordinal, replica.service?))).collect(),
+            found: retained.iter().filter_map(|(ordinal, replica)| Some((*ordinal, replica.service?))).collect(),
         });
     }
-    let silent = not_ready(service, world, |ordinal| world.replica(ordinal).is_some());
-    if !silent.is_empty() {
-        let wait = Decision::Wait(Wait::Starting(silent));
-        let notes = volumes::notes(service, world);
-        if !notes.is_empty() {
-            return Decision::Act(Action::NoteStrands { notes, beside: Box::new(wait) });
+    let unresponsive = not_ready(service, observed, |ordinal| observed.replica(ordinal).is_some());
+    if !unresponsive.is_empty() {
+        let wait = Decision::Wait(Wait::Starting(unresponsive));
+        let outages = volumes::outages(service, observed);
+        if !outages.is_empty() {
+            return Decision::Act(Action::RecordOutages { outages, underlying: Box::new(wait) });
         }
-        return volumes::useless_before_birth(service, world).unwrap_or(wait);
+        return volumes::replace_before_bootstrap(service, observed, history).unwrap_or(wait);
     }
     match service.adopt {
-        Some(wanted) => adopt(service, world, &kept, wanted),
+        Some(wanted) => adopt(service, observed, &retained, wanted),
         None => {
-            let first = world.replicas().filter(|(ordinal, _)| *ordinal < service.replicas);
+            let first = observed.replicas().filter(|(ordinal, _)| *ordinal < service.replicas);
             let voters = first.map(|(_, replica)| replica.id).collect();
             Decision::Act(Action::RecordGenesis {
                 genesis: Genesis {
@@ -63,9 +76,9 @@ pub fn bootstrap(service: &Service, world: &World, fresh: ServiceId) -> Decision
     }
 }
 
-/// Kept volumes become this resource's if a quorum of one service is there, and it is the one that was named.
-fn adopt(service: &Service, world: &World, kept: &BTreeMap<usize, &Replica>, wanted: ServiceId) -> Decision {
-    let others: Vec<_> = kept
+/// Adopts the retained volumes if they hold a quorum of the service `wanted` and no other service.
+fn adopt(service: &Service, observed: &Observed, retained: &BTreeMap<usize, &Replica>, wanted: ServiceId) -> Decision {
+    let others: Vec<_> = retained
         .iter()
         .filter_map(|(ordinal, replica)| Some((*ordinal, replica.service?)))
         .filter(|(_, found)| *found != wanted)
@@ -74,8 +87,8 @@ fn adopt(service: &Service, world: &World, kept: &BTreeMap<usize, &Replica>, wan
         return Decision::Refuse(Refusal::AdoptsAnother { wanted, found: others });
     }
     let genesis: BTreeSet<Vec<u8>> =
-        kept.values().filter_map(|replica| Some(replica.genesis.as_ref()?.encode())).collect();
-    let first = kept.values().find_map(|replica| replica.genesis.clone());
+        retained.values().filter_map(|replica| Some(replica.genesis.as_ref()?.encode())).collect();
+    let first = retained.values().find_map(|replica| replica.genesis.clone());
     let Some(genesis) = first.filter(|found| genesis.len() == 1 && found.service == wanted) else {
         return Decision::Refuse(Refusal::AdoptsNothing { wanted });
     };
@@ -85,17 +98,17 @@ fn adopt(service: &Service, world: &World, kept: &BTreeMap<usize, &Replica>, wan
     {
         return Decision::Refuse(Refusal::AdoptsDifferent { genesis });
     }
-    // Who votes is known once they have read their logs: the genesis knows only the first ones.
-    let reading = kept.iter().filter(|(_, replica)| replica.reads_its_log());
-    let reading: Vec<_> = reading.map(|(ordinal, _)| (*ordinal, why_not_ready(service, world, *ordinal))).collect();
-    if !reading.is_empty() {
-        return Decision::Wait(Wait::Starting(reading));
+    // The genesis lists only the initial voters. The current ones are known once the replicas have loaded their logs.
+    let loading = retained.iter().filter(|(_, replica)| replica.is_loading());
+    let loading: Vec<_> = loading.map(|(ordinal, _)| (*ordinal, why_not_ready(service, observed, *ordinal))).collect();
+    if !loading.is_empty() {
+        return Decision::Wait(Wait::Starting(loading));
     }
-    let known = kept.values().filter_map(|replica| replica.members.as_ref());
+    let known = retained.values().filter_map(|replica| replica.members.as_ref());
     let known = known.max_by_key(|members| members.configuration.epoch());
     let members = known.map_or_else(|| genesis.configuration(), |members| members.configuration.clone());
     let votes = |id: ReplicaId| members.voters().values().any(|voter| *voter == id);
-    let present = kept.values().filter(|replica| votes(replica.id)).count();
+    let present = retained.values().filter(|replica| votes(replica.id)).count();
     if present < members.quorum() {
         return Decision::Refuse(Refusal::AdoptsTooFew { wanted, present, quorum: members.quorum() });
     }

@@ -1,43 +1,51 @@
-//! How many ready pods the disruption budget keeps from eviction.
+//! Computes `minAvailable` for the service's PodDisruptionBudget.
 
-use lockstep_types::{Configuration, Genesis, ReplicaId};
+use lockstep_types::{Configuration, FaultModel, Genesis, ReplicaId};
 
-use super::census::pending;
-use crate::build::least;
+use super::placement::blocker;
+use crate::observed::Observed;
 use crate::validate::Service;
-use crate::world::World;
 
-/// How many ready pods evictions leave: a quorum of the voters, and one more as soon as a standby may vote before the next look. For
-/// until it is settled that it does, a quorum of those who voted before is needed as well, and it is none of them.
+/// Returns the number of ready pods that evictions must leave.
 ///
-/// It rises at once and never falls ahead of the members: only when a leader with a ready quorum says that they have settled. Before
-/// that the members of before may be needed as well, and who answers may be behind.
-pub fn guarded(service: &Service, world: &World) -> usize {
+/// This is a quorum of the voters, plus one if a standby may be promoted before the next reconcile. Until a promotion
+/// has settled, a quorum of the previous voters is needed as well, and the promoted replica does not count toward it.
+///
+/// The value rises at once. It falls only when a leader with a ready quorum reports a settled membership, because until
+/// then the previous voters may be needed, and the replicas that respond may be out of date.
+pub fn min_available(service: &Service, observed: &Observed) -> usize {
     let Some(genesis) = &service.recorded else { return least(service.fault_model, service.replicas) };
-    let configuration = world.members(genesis).configuration;
-    let wanted = if world.members_are_known(genesis) || service.status.members.is_empty() {
-        kept(genesis, configuration.voters().len(), may_vote(service, world, &configuration))
+    let configuration = observed.members(genesis).configuration;
+    let wanted = if observed.members_are_known(genesis) || service.status.members.is_empty() {
+        needed(genesis, configuration.voters().len(), may_vote(service, observed, &configuration))
     } else {
-        // Nobody says who belongs to it now; somebody did before.
+        // No replica reports a membership now, so use the last one in the status.
         let standbys = service.status.members.iter().filter(|member| member.standby).count();
-        kept(genesis, service.status.members.len() - standbys, standbys > 0)
+        needed(genesis, service.status.members.len() - standbys, standbys > 0)
     };
-    match world.budget {
-        Some(before) if pending(genesis, world).is_some() => wanted.max(before),
+    match observed.budget {
+        Some(before) if blocker(genesis, observed).is_some() => wanted.max(before),
         Some(_) | None => wanted,
     }
 }
 
-fn kept(genesis: &Genesis, voters: usize, another: bool) -> usize {
-    if another { genesis.fault_model.quorum(voters) + 1 } else { least(genesis.fault_model, voters) }
+/// Returns a quorum of `voters`. A single voter gets 0: it tolerates no failure anyway, and must not block a node drain
+/// forever.
+pub fn least(fault_model: FaultModel, voters: usize) -> usize {
+    if voters > 1 { fault_model.quorum(voters) } else { 0 }
 }
 
-/// Whether a standby may be a voter before the next look: one that has caught up, or says nothing. From one voter two come together.
-fn may_vote(service: &Service, world: &World, configuration: &Configuration) -> bool {
+fn needed(genesis: &Genesis, voters: usize, promotion: bool) -> usize {
+    if promotion { genesis.fault_model.quorum(voters) + 1 } else { least(genesis.fault_model, voters) }
+}
+
+/// Returns true if a standby may be promoted before the next reconcile, because it has caught up or does not respond. A
+/// single voter promotes no standby until it has two.
+fn may_vote(service: &Service, observed: &Observed, configuration: &Configuration) -> bool {
     let standbys = configuration.standbys();
     let alone = configuration.voters().len() == 1 && service.replicas > 1 && standbys.len() < 2;
     let behind = |id: &ReplicaId| {
-        world.pod_of(*id).and_then(|ordinal| world.replica(ordinal)).is_some_and(|standby| !standby.caught_up)
+        observed.pod_of(*id).and_then(|ordinal| observed.replica(ordinal)).is_some_and(|standby| !standby.caught_up)
     };
     !alone && standbys.values().any(|id| !behind(id))
 }

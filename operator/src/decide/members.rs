@@ -1,217 +1,170 @@
-//! Members that come and go, one at a time (PROTOCOL §5, S3): a fresh replica takes the place of one whose disk is lost, and
-//! there are as many voters as the resource asks for. Who comes is a standby first, and a voter once it has caught up; who is
-//! lost goes only when another one votes in its place, and who is scaled away goes first of all and its pod after. Two voters
-//! survive less than one does alone, so from one voter the way leads to three at once, by two newcomers that stand by.
+//! Membership changes: replacing lost replicas and scaling (docs/protocol.md#membership).
 //!
-//! The step is read off the membership that the log knows and off the pods, never remembered: whichever operator looks next goes
-//! on where the last one stopped, with the number that is wanted then. One change at a time, each only after the one before has
-//! settled and while a quorum is ready.
+//! A new replica is added as a standby, joins, catches up and is then promoted to a voter. A lost voter is removed only
+//! after its replacement votes. When scaling down, the member is removed first, and its pod and claim afterwards. Two
+//! voters need both of them for a quorum, so a single voter waits for two caught-up standbys and then promotes them in
+//! quick succession.
+//!
+//! The operator makes one change at a time, and only when the previous change has settled and a quorum is ready.
+//! Overlapping changes could produce two disjoint quorums (counterexample "swapped-voter").
+//!
+//! No progress is stored. Each step is derived from the membership in the log and from the pods, so any operator
+//! process can continue a change, and `spec.replicas` can be edited in the middle of one.
 
 use std::collections::BTreeSet;
-use std::fmt;
 
 use lockstep_types::{Change, Genesis, ReplicaId};
 
-use super::census::{self, Census, Member, is_gone, pending, place};
-use super::wait::list;
-use super::{Action, Decision, Refusal, Wait, not_ready, why_not_ready};
+use super::change::{Blocker, ChangeStep, Member, MemberChange, Purpose};
+use super::decision::{Action, Decision};
+use super::placement::{self, Placement, blocker, is_gone, last_known_pod};
+use super::readiness::{not_ready, why_not_ready};
+use super::refusal::Refusal;
+use super::text::PodReasons;
+use super::wait::Wait;
+use crate::observed::{Observed, Replica};
 use crate::validate::Service;
-use crate::world::World;
 
-/// A change of the members under way.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct MemberChange {
-    /// What it is for.
-    pub purpose: Purpose,
-    /// The next step.
-    pub step: Step,
-    /// Who goes: one that is lost, or one that is scaled away.
-    pub target: Option<Member>,
-    /// The replica that comes, and its pod while that answers.
-    pub newcomer: Option<(ReplicaId, Option<usize>)>,
-    /// How many vote now.
-    pub voters: usize,
-}
-
-/// What members change for.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Purpose {
-    /// One whose disk is lost is replaced.
-    Replace,
-    /// There shall be more.
-    ScaleUp,
-    /// There shall be fewer.
-    ScaleDown,
-}
-
-/// The steps, in their order.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Step {
-    /// The newcomer gets a slot.
-    AddStandby,
-    /// It is told which service it belongs to.
-    Join,
-    /// It takes in what the others have.
-    CatchUp,
-    /// It votes.
-    Promote,
-    /// Who goes leads, and lets another one.
-    HandOver,
-    /// Who goes is no member any more.
-    Remove,
-}
-
-/// What a step waits for.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Pending {
-    /// A pod that does not answer may run the member that seems lost.
-    Answers,
-    /// No leader is known, or not every voter that answers agrees with it on the members yet.
-    Leader,
-    /// Too few voters are ready.
-    Quorum,
-    /// The number of voters is changed only while all that stay are ready. One that goes need not be.
-    Voters,
-    /// The last change has not settled.
-    Settled,
-    /// The newcomer has not caught up, or does not answer.
-    Newcomer,
-}
-
-/// The next step of a change of members; none if nobody has to come or go, or who shall come is not there yet.
-pub fn next(service: &Service, genesis: &Genesis, world: &World) -> Option<Decision> {
-    // Who reads its log is about to say who they are. The genesis knows only the first ones.
-    if world.members_are_being_read(genesis) {
+/// Returns the next step of a membership change. Returns `None` if no change is needed, or if no new replica is
+/// available for it yet.
+pub fn next(service: &Service, genesis: &Genesis, observed: &Observed) -> Option<Decision> {
+    // Wait for a replica that is loading its log. The genesis lists only the initial voters.
+    if observed.members_are_loading(genesis) {
         return None;
     }
-    let census = Census::take(service, genesis, world);
-    let standbys: Vec<Member> = census.configuration.standbys().iter().map(|(slot, id)| (*slot, *id)).collect();
-    // Only those who do not answer may know who belongs to it now.
-    let known = world.members_are_known(genesis) || census::all_answer(service, world);
-    if known && census.living() < census.configuration.quorum() {
-        let voters = census.configuration.voters();
-        let empty = world.replicas().filter(|(_, replica)| !voters.values().any(|id| *id == replica.id));
+    let placement = Placement::new(service, genesis, observed);
+    let standbys: Vec<Member> = placement.configuration.standbys().iter().map(|(slot, id)| (*slot, *id)).collect();
+    // If no replica reports a membership, one that does not respond may know a newer one than the genesis.
+    let known = observed.members_are_known(genesis) || placement::all_respond(service, observed);
+    if known && placement.surviving() < placement.configuration.quorum() {
+        let voters = placement.configuration.voters();
+        let empty = observed.replicas().filter(|(_, replica)| !voters.values().any(|id| *id == replica.id));
         return Some(Decision::Refuse(Refusal::ReplicaLost { pods: empty.map(|(ordinal, _)| ordinal).collect() }));
     }
-    let changing = Changing { service, genesis, world, census: &census };
-    if let Some(decision) = standbys.iter().find_map(|standby| changing.unwanted(*standby)) {
+    let planner = Planner { service, genesis, observed, placement: &placement };
+    if let Some(decision) = standbys.iter().find_map(|standby| planner.unwanted(*standby)) {
         return Some(decision);
     }
-    if let Some(decision) = changing.removal() {
+    if let Some(decision) = planner.removal() {
         return Some(decision);
     }
     match standbys.first() {
-        None => changing.addition(),
-        Some(first) => Some(changing.standby(*first, &standbys)),
+        None => planner.addition(),
+        Some(first) => Some(planner.standby(*first, &standbys)),
     }
 }
 
-/// What the steps are chosen by.
-struct Changing<'a> {
+/// The inputs from which the next step is chosen.
+struct Planner<'a> {
     service: &'a Service,
     genesis: &'a Genesis,
-    world: &'a World,
-    census: &'a Census,
+    observed: &'a Observed,
+    placement: &'a Placement,
 }
 
-impl Changing<'_> {
-    /// Whether one more voter shall come.
+impl Planner<'_> {
+    /// Returns true if another voter should be added.
     fn is_short(&self) -> bool {
-        self.census.stay < self.service.replicas && self.census.voters() <= self.service.replicas
+        self.placement.remaining < self.service.replicas && self.placement.voters() <= self.service.replicas
     }
 
-    /// Whether the next two come together: with one voter, and more asked for.
+    /// Returns true if the service is scaling up from a single voter, which takes two new replicas at once.
     fn is_alone(&self) -> bool {
-        self.census.voters() == 1 && self.service.replicas > 1
+        self.placement.voters() == 1 && self.service.replicas > 1
     }
 
-    /// What a newcomer comes for.
+    /// Returns the purpose of adding a replica.
     fn purpose(&self) -> Purpose {
-        if !self.census.lost.is_empty()
-            || (self.census.voters() == self.service.replicas && self.census.surplus.is_empty())
+        if !self.placement.lost.is_empty()
+            || (self.placement.voters() == self.service.replicas && self.placement.surplus.is_empty())
         {
             Purpose::Replace
-        } else if self.census.voters() < self.service.replicas {
+        } else if self.placement.voters() < self.service.replicas {
             Purpose::ScaleUp
         } else {
             Purpose::ScaleDown
         }
     }
 
-    /// A standby that is of no use: its disk is lost as well, or its pod shall go.
+    /// Removes a standby if its volume is lost or its pod is being scaled away.
     fn unwanted(&self, (slot, id): Member) -> Option<Decision> {
-        let beyond = place(self.service, self.world, id).is_some_and(|ordinal| ordinal >= self.service.replicas);
+        let beyond =
+            last_known_pod(self.service, self.observed, id).is_some_and(|ordinal| ordinal >= self.service.replicas);
         let purpose = if beyond { Purpose::ScaleDown } else { self.purpose() };
-        (beyond || is_gone(self.service, self.world, id))
-            .then(|| self.change(Change::Remove { slot }, self.told(purpose, Step::Remove, Some((slot, id)), None)))
-    }
-
-    /// A voter that goes: a lost one as soon as another one votes in its place, or there are too many anyway; then one of those
-    /// that shall go, who is not ready first.
-    fn removal(&self) -> Option<Decision> {
-        let Census { lost, surplus, .. } = self.census;
-        let (voters, crowded) = (self.census.voters(), self.census.voters() > self.service.replicas);
-        // An even number survives no more failures than the odd one below: the last one that came took the lost one's place.
-        if let Some(target) = lost.first()
-            && (crowded || voters.is_multiple_of(2))
-        {
-            let newcomer = self.census.configuration.voters().last_key_value();
-            let newcomer = newcomer.map(|(_, id)| (*id, self.world.pod_of(*id)));
-            let told = self.told(Purpose::Replace, Step::Remove, Some(*target), newcomer);
-            return Some(self.change(Change::Remove { slot: target.0 }, told));
-        }
-        if !crowded {
-            return None;
-        }
-        let Some(((slot, id), ordinal)) = surplus.first().copied() else {
-            // One of them is lost, and it is not known yet which: nobody was asked to go.
-            let told = self.told(Purpose::Replace, Step::Remove, None, None);
-            return Some(self.wait(told, Pending::Answers));
-        };
-        let told = |step| self.told(Purpose::ScaleDown, step, Some((slot, id)), None);
-        if self.world.leader(self.genesis) != Some(ordinal) {
-            return Some(self.change(Change::Remove { slot }, told(Step::Remove)));
-        }
-        let told = told(Step::HandOver);
-        if let Some(pending) = self.pending(&Change::Remove { slot }, Purpose::ScaleDown) {
-            return Some(self.wait(told, pending));
-        }
-        let stays = |(other, _): &(usize, &crate::world::Replica)| {
-            *other < self.service.replicas && self.world.is_ready(*other, self.genesis)
-        };
-        Some(match self.world.replicas().find(stays) {
-            Some((to, replica)) => {
-                let target = replica.id;
-                Decision::Act(Action::HandOver { leader: ordinal, to, target, told: Some(told) })
-            }
-            None => self.wait(told, Pending::Quorum),
+        (beyond || is_gone(self.service, self.observed, id)).then(|| {
+            self.change(Change::Remove { slot }, self.plan(purpose, ChangeStep::Remove, Some((slot, id)), None))
         })
     }
 
-    /// The way of one of the standbys to a vote: of the first one that can go on, for who does not answer may never.
+    /// Removes a voter. A lost voter goes first, once its replacement votes or there are too many voters anyway. Then
+    /// surplus voters go, starting with those that are not ready.
+    fn removal(&self) -> Option<Decision> {
+        let Placement { lost, surplus, .. } = self.placement;
+        let (voters, too_many) = (self.placement.voters(), self.placement.voters() > self.service.replicas);
+        // An even number of voters tolerates no more failures than one voter fewer, so the lost voter can go. The
+        // newest voter is its replacement.
+        if let Some(target) = lost.first()
+            && (too_many || voters.is_multiple_of(2))
+        {
+            let newcomer = self.placement.configuration.voters().last_key_value();
+            let newcomer = newcomer.map(|(_, id)| (*id, self.observed.pod_of(*id)));
+            let plan = self.plan(Purpose::Replace, ChangeStep::Remove, Some(*target), newcomer);
+            return Some(self.change(Change::Remove { slot: target.0 }, plan));
+        }
+        if !too_many {
+            return None;
+        }
+        let Some(((slot, id), ordinal)) = surplus.first().copied() else {
+            // No voter is surplus, so one must be lost, but it is not known yet which.
+            let plan = self.plan(Purpose::Replace, ChangeStep::Remove, None, None);
+            return Some(self.wait(plan, Blocker::Responses));
+        };
+        let plan = |step| self.plan(Purpose::ScaleDown, step, Some((slot, id)), None);
+        if self.observed.leader(self.genesis) != Some(ordinal) {
+            return Some(self.change(Change::Remove { slot }, plan(ChangeStep::Remove)));
+        }
+        let plan = plan(ChangeStep::HandOver);
+        if let Some(blocker) = self.blocker(&Change::Remove { slot }, Purpose::ScaleDown) {
+            return Some(self.wait(plan, blocker));
+        }
+        let stays = |(other, _): &(usize, &Replica)| {
+            *other < self.service.replicas && self.observed.is_ready(*other, self.genesis)
+        };
+        Some(match self.observed.replicas().find(stays) {
+            Some((to, replica)) => {
+                let target = replica.id;
+                Decision::Act(Action::HandOver { leader: ordinal, to, target, plan: Some(plan) })
+            }
+            None => self.wait(plan, Blocker::Quorum),
+        })
+    }
+
+    /// Advances a standby toward promotion. Prefers one that can make progress, because one that does not respond may
+    /// never do so.
     fn standby(&self, first: Member, standbys: &[Member]) -> Decision {
-        let goes_on = |standby: &&Member| !matches!(self.catching_up(**standby), Some(Decision::Wait(_)));
-        let answers = |(_, id): &&Member| self.world.pod_of(*id).is_some();
-        let Some(standby) = standbys.iter().find(goes_on).or_else(|| standbys.iter().find(answers)).copied() else {
-            let beside = if self.census.lost.is_empty() { None } else { self.addition() };
-            return beside.or_else(|| self.catching_up(first)).expect("who does not answer is waited for");
+        let can_progress = |standby: &&Member| !matches!(self.catching_up(**standby), Some(Decision::Wait(_)));
+        let responds = |(_, id): &&Member| self.observed.pod_of(*id).is_some();
+        let Some(standby) = standbys.iter().find(can_progress).or_else(|| standbys.iter().find(responds)).copied()
+        else {
+            let addition = if self.placement.lost.is_empty() { None } else { self.addition() };
+            return addition.or_else(|| self.catching_up(first)).expect("a standby without a pod yields a wait");
         };
         let second = standbys.iter().find(|other| **other != standby).copied();
-        let told = |step| {
-            let (purpose, target) = (self.purpose(), self.census.lost.first().copied());
-            self.told(purpose, step, target, Some((standby.1, self.world.pod_of(standby.1))))
+        let plan = |step| {
+            let (purpose, target) = (self.purpose(), self.placement.lost.first().copied());
+            self.plan(purpose, step, target, Some((standby.1, self.observed.pod_of(standby.1))))
         };
         if let Some(decision) = self.catching_up(standby) {
             return decision;
         }
         if !self.is_short() {
-            return self.wait(told(Step::Promote), Pending::Answers);
+            return self.wait(plan(ChangeStep::Promote), Blocker::Responses);
         }
         if self.is_alone() {
             let next = match second {
                 None => Some(
                     self.addition()
-                        .unwrap_or_else(|| Decision::Wait(Wait::Arriving(self.census.voters(), self.missing()))),
+                        .unwrap_or_else(|| Decision::Wait(Wait::NewPods(self.placement.voters(), self.missing()))),
                 ),
                 Some(second) => self.catching_up(second),
             };
@@ -219,215 +172,144 @@ impl Changing<'_> {
                 return decision;
             }
         }
-        self.change(Change::Promote { slot: standby.0 }, told(Step::Promote))
+        self.change(Change::Promote { slot: standby.0 }, plan(ChangeStep::Promote))
     }
 
-    /// What a standby lacks before it can vote; none if it has caught up.
+    /// Returns the next step before a standby can be promoted, or `None` if it has caught up.
     fn catching_up(&self, (slot, id): Member) -> Option<Decision> {
         let purpose = self.purpose();
-        let pod = self.world.pod_of(id);
-        let target = self.census.lost.first().copied();
-        let told = |step| self.told(purpose, step, target, Some((id, pod)));
-        let wait = |step, pending| self.wait(told(step), pending);
-        let Some((ordinal, replica)) = pod.and_then(|ordinal| Some((ordinal, self.world.replica(ordinal)?))) else {
-            return Some(wait(Step::CatchUp, Pending::Newcomer));
+        let pod = self.observed.pod_of(id);
+        let target = self.placement.lost.first().copied();
+        let plan = |step| self.plan(purpose, step, target, Some((id, pod)));
+        let wait = |step, blocker| self.wait(plan(step), blocker);
+        let Some((ordinal, replica)) = pod.and_then(|ordinal| Some((ordinal, self.observed.replica(ordinal)?))) else {
+            return Some(wait(ChangeStep::CatchUp, Blocker::Newcomer));
         };
         if replica.service.is_none() {
-            if let Some(pending) = pending(self.genesis, self.world) {
-                return Some(wait(Step::Join, pending));
+            if let Some(blocker) = blocker(self.genesis, self.observed) {
+                return Some(wait(ChangeStep::Join, blocker));
             }
             let service = self.genesis.service;
-            // Noted before it is there: else a claim whose replica left at once would be nobody's.
-            if self.world.claims.get(&ordinal).is_some_and(|claim| claim.service != Some(service)) {
+            // Mark the claim before the replica joins. If the replica were removed right after joining, an unmarked
+            // claim would never be cleaned up.
+            if self.observed.claims.get(&ordinal).is_some_and(|claim| claim.service != Some(service)) {
                 return Some(Decision::Act(Action::MarkVolumes { service, claims: vec![ordinal] }));
             }
             let genesis = self.genesis.clone();
-            return Some(Decision::Act(Action::Join { ordinal, slot, genesis, told: told(Step::Join) }));
+            return Some(Decision::Act(Action::Join { ordinal, slot, genesis, plan: plan(ChangeStep::Join) }));
         }
-        (!replica.caught_up).then(|| wait(Step::CatchUp, Pending::Newcomer))
+        (!replica.caught_up).then(|| wait(ChangeStep::CatchUp, Blocker::Newcomer))
     }
 
-    /// Pods that shall run a member and run none yet, and no newcomer either.
-    fn missing(&self) -> Vec<(usize, Option<String>)> {
+    /// Returns the pods within `spec.replicas` that run neither a member nor a new replica.
+    fn missing(&self) -> PodReasons {
         let member = |ordinal: usize| {
-            self.world.replica(ordinal).is_some_and(|it| self.census.configuration.slot_of(it.id).is_some())
+            self.observed.replica(ordinal).is_some_and(|it| self.placement.configuration.slot_of(it.id).is_some())
         };
-        let newcomer = |ordinal: usize| self.census.newcomers.iter().any(|(other, _)| *other == ordinal);
-        not_ready(self.service, self.world, |ordinal| member(ordinal) || newcomer(ordinal))
+        let newcomer = |ordinal: usize| self.placement.newcomers.iter().any(|(other, _)| *other == ordinal);
+        not_ready(self.service, self.observed, |ordinal| member(ordinal) || newcomer(ordinal))
     }
 
-    /// A newcomer that becomes a standby. With one voter it waits for a second one, so that neither parks on the way.
+    /// Adds a new replica as a standby. A single voter waits until two are available, so that the service does not get
+    /// stuck at two voters.
     fn addition(&self) -> Option<Decision> {
-        let (ordinal, replica) = self.census.newcomers.first().copied()?;
-        let coming = self.census.newcomers.len() + self.census.configuration.standbys().len();
+        let (ordinal, replica) = self.placement.newcomers.first().copied()?;
+        let coming = self.placement.newcomers.len() + self.placement.configuration.standbys().len();
         if self.is_alone() && coming < 2 {
             return None;
         }
-        let target = self.census.lost.first().copied();
-        let told = self.told(self.purpose(), Step::AddStandby, target, Some((replica, Some(ordinal))));
+        let target = self.placement.lost.first().copied();
+        let plan = self.plan(self.purpose(), ChangeStep::AddStandby, target, Some((replica, Some(ordinal))));
         Some(if self.is_short() {
-            self.change(Change::AddStandby { replica }, told)
+            self.change(Change::AddStandby { replica }, plan)
         } else {
-            self.wait(told, Pending::Answers)
+            self.wait(plan, Blocker::Responses)
         })
     }
 
     fn is_ready(&self, id: ReplicaId) -> bool {
-        self.world.pod_of(id).is_some_and(|pod| self.world.is_ready(pod, self.genesis))
+        self.observed.pod_of(id).is_some_and(|pod| self.observed.is_ready(pod, self.genesis))
     }
 
-    /// Whether every voter that shall stay is ready.
-    fn stay_ready(&self) -> bool {
-        let goes = |id: &ReplicaId| self.census.surplus.iter().any(|((_, goes), _)| goes == id);
-        self.census.configuration.voters().values().filter(|id| !goes(id)).all(|id| self.is_ready(*id))
+    /// Returns true if every voter that is not surplus is ready.
+    fn remaining_ready(&self) -> bool {
+        let removed = |id: &ReplicaId| self.placement.surplus.iter().any(|((_, removed), _)| removed == id);
+        self.placement.configuration.voters().values().filter(|id| !removed(id)).all(|id| self.is_ready(*id))
     }
 
-    fn told(
+    fn plan(
         &self,
         purpose: Purpose,
-        step: Step,
+        step: ChangeStep,
         target: Option<Member>,
         newcomer: Option<(ReplicaId, Option<usize>)>,
     ) -> MemberChange {
-        MemberChange { purpose, step, target, newcomer, voters: self.census.voters() }
+        MemberChange { purpose, step, target, newcomer, voters: self.placement.voters() }
     }
 
-    /// A change, if it may be made now.
-    fn change(&self, change: Change, told: MemberChange) -> Decision {
-        match (self.pending(&change, told.purpose), self.world.leader(self.genesis)) {
+    /// Returns the action for `change`, or a wait if the change is blocked.
+    fn change(&self, change: Change, plan: MemberChange) -> Decision {
+        match (self.blocker(&change, plan.purpose), self.observed.leader(self.genesis)) {
             (None, Some(leader)) => {
-                let epoch = self.census.configuration.epoch();
-                Decision::Act(Action::ChangeMembers { leader, change, epoch, told })
+                let epoch = self.placement.configuration.epoch();
+                Decision::Act(Action::ChangeMembers { leader, change, epoch, plan })
             }
-            (Some(pending), _) => self.wait(told, pending),
-            (None, None) => self.wait(told, Pending::Leader),
+            (Some(blocker), _) => self.wait(plan, blocker),
+            (None, None) => self.wait(plan, Blocker::Leader),
         }
     }
 
-    /// A step that has to wait, with the pods that it waits for.
-    fn wait(&self, told: MemberChange, pending: Pending) -> Decision {
-        let voters = || self.census.configuration.voters().values().copied();
-        let pods = match pending {
-            Pending::Answers => self.silent().collect(),
-            Pending::Leader | Pending::Quorum | Pending::Voters => {
+    /// Returns a wait that lists the pods responsible for `blocker`.
+    fn wait(&self, plan: MemberChange, blocker: Blocker) -> Decision {
+        let voters = || self.placement.configuration.voters().values().copied();
+        let pods = match blocker {
+            Blocker::Responses => self.unresponsive().collect(),
+            Blocker::Leader | Blocker::Quorum | Blocker::Voters => {
                 self.pods_of(voters().filter(|id| !self.is_ready(*id)))
             }
-            // One that answers says itself how far it is.
-            Pending::Newcomer => self.pods_of(told.newcomer.iter().filter(|(_, pod)| pod.is_none()).map(|(id, _)| *id)),
-            Pending::Settled => BTreeSet::new(),
+            // A new replica that responds is already named in the message.
+            Blocker::Newcomer => self.pods_of(plan.newcomer.iter().filter(|(_, pod)| pod.is_none()).map(|(id, _)| *id)),
+            Blocker::Settled => BTreeSet::new(),
         };
-        let why = |ordinal| (ordinal, why_not_ready(self.service, self.world, ordinal));
-        Decision::Wait(Wait::Members(told, pending, pods.into_iter().map(why).collect()))
+        let why = |ordinal| (ordinal, why_not_ready(self.service, self.observed, ordinal));
+        Decision::Wait(Wait::Members(plan, blocker, pods.into_iter().map(why).collect()))
     }
 
-    /// Where these replicas are: one of which nobody knows may be in any pod that does not answer.
+    /// Returns the pods of these replicas. A replica whose pod is unknown may be in any pod that does not respond.
     fn pods_of(&self, replicas: impl Iterator<Item = ReplicaId>) -> BTreeSet<usize> {
-        let places: BTreeSet<Option<usize>> = replicas.map(|id| place(self.service, self.world, id)).collect();
-        let silent = self.silent().filter(|_| places.contains(&None));
-        places.iter().flatten().copied().chain(silent).collect()
+        let places: BTreeSet<Option<usize>> =
+            replicas.map(|id| last_known_pod(self.service, self.observed, id)).collect();
+        let unresponsive = self.unresponsive().filter(|_| places.contains(&None));
+        places.iter().flatten().copied().chain(unresponsive).collect()
     }
 
-    /// Pods that shall be there and do not answer.
-    fn silent(&self) -> impl Iterator<Item = usize> {
-        let pods = 0..self.world.size.unwrap_or(self.service.replicas);
-        pods.filter(move |ordinal| self.world.replica(*ordinal).is_none())
+    /// Returns the pods that should be running but do not respond.
+    fn unresponsive(&self) -> impl Iterator<Item = usize> {
+        let pods = 0..self.observed.size.unwrap_or(self.service.replicas);
+        pods.filter(move |ordinal| self.observed.replica(*ordinal).is_none())
     }
 
-    /// Why a change may not be made now: what is to be counted after it must be a quorum, and scaling is planned work, which
-    /// does not add to a failure. One that goes and is not ready adds nothing, so it is waited for never, and goes at any time.
-    fn pending(&self, change: &Change, purpose: Purpose) -> Option<Pending> {
-        let configuration = &self.census.configuration;
-        let (voters, ready) = (self.census.voters(), self.world.ready(self.genesis));
+    /// Returns the reason why `change` must wait.
+    ///
+    /// A quorum of the new configuration must be ready. Scaling is not urgent, so it also waits until all remaining
+    /// voters are ready. Removing a voter that is not ready is exempt from that, because it takes nothing from the
+    /// service.
+    fn blocker(&self, change: &Change, purpose: Purpose) -> Option<Blocker> {
+        let configuration = &self.placement.configuration;
+        let (voters, ready) = (self.placement.voters(), self.observed.ready(self.genesis));
         let enough = |voters: usize, ready: usize| ready >= configuration.fault_model().quorum(voters);
-        let (after, calm) = match change {
-            Change::AddStandby { .. } => (true, self.stay_ready()),
-            // It has caught up, so it counts from then on.
-            Change::Promote { .. } => (enough(voters + 1, ready + 1), self.stay_ready()),
+        let (after, remaining_ready) = match change {
+            Change::AddStandby { .. } => (true, self.remaining_ready()),
+            // The standby has caught up, so it counts as ready once it is promoted.
+            Change::Promote { .. } => (enough(voters + 1, ready + 1), self.remaining_ready()),
             Change::Remove { slot } => match configuration.voter(*slot) {
                 None => (true, true),
-                Some(id) if self.is_ready(id) => (enough(voters - 1, ready - 1), self.stay_ready()),
+                Some(id) if self.is_ready(id) => (enough(voters - 1, ready - 1), self.remaining_ready()),
                 Some(_) => (enough(voters - 1, ready), true),
             },
         };
-        pending(self.genesis, self.world)
-            .or((!after).then_some(Pending::Quorum))
-            .or((!calm && purpose != Purpose::Replace).then_some(Pending::Voters))
-    }
-}
-
-impl MemberChange {
-    /// The reason in conditions.
-    pub fn reason(&self) -> &'static str {
-        match self.purpose {
-            Purpose::Replace => "ReplacingMember",
-            Purpose::ScaleUp => "ScalingUp",
-            Purpose::ScaleDown => "ScalingDown",
-        }
-    }
-
-    /// What is being done, for conditions.
-    pub fn describe(&self, service: &Service) -> String {
-        let MemberChange { purpose, step, target, newcomer, voters } = self;
-        let member = |(slot, id): &Member| format!("replica {id} ({slot})");
-        let place = newcomer.map(|(id, pod)| match pod {
-            Some(ordinal) => format!("{id} in {}", service.pod_name(ordinal)),
-            None => id.to_string(),
-        });
-        match purpose {
-            Purpose::Replace => {
-                let lost =
-                    target.as_ref().map_or_else(|| "a lost replica".to_owned(), |it| format!("lost {}", member(it)));
-                let place = place.map(|place| format!(" by {place}")).unwrap_or_default();
-                format!("replacing {lost}{place}: {step}")
-            }
-            Purpose::ScaleUp | Purpose::ScaleDown => {
-                let who = place.map(|place| format!("; replica {place}"));
-                let who =
-                    who.or_else(|| target.as_ref().map(|target| format!("; {}", member(target)))).unwrap_or_default();
-                format!("{}{who}: {step}", progress(*voters, service.replicas))
-            }
-        }
-    }
-}
-
-/// How far scaling is.
-pub fn progress(voters: usize, wanted: usize) -> String {
-    if voters > wanted {
-        format!("scaling down to {wanted}, {voters} replicas vote")
-    } else {
-        format!("scaling to {wanted}, {voters} of {wanted} replicas vote")
-    }
-}
-
-impl fmt::Display for Step {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Step::AddStandby => "add the new one as a standby",
-            Step::Join => "let the new one join",
-            Step::CatchUp => "let the new one catch up",
-            Step::Promote => "promote the new one",
-            Step::HandOver => "have the one that goes hand over",
-            Step::Remove => "remove the one that goes",
-        })
-    }
-}
-
-impl Pending {
-    /// The same with the pods that are waited for.
-    pub fn describe(&self, service: &Service, pods: &[(usize, Option<String>)]) -> String {
-        if pods.is_empty() { self.to_string() } else { format!("{self}: {}", list(service, pods)) }
-    }
-}
-
-impl fmt::Display for Pending {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Pending::Answers => "waiting until every pod answers, since one of them may run the member that seems lost",
-            Pending::Leader => "waiting until a leader is known and ready",
-            Pending::Quorum => "waiting until a quorum of the voters is ready",
-            Pending::Voters => "waiting until all voters that stay are ready",
-            Pending::Settled => "waiting until the last change of members has settled",
-            Pending::Newcomer => "waiting until it answers and has caught up",
-        })
+        blocker(self.genesis, self.observed)
+            .or((!after).then_some(Blocker::Quorum))
+            .or((!remaining_ready && purpose != Purpose::Replace).then_some(Blocker::Voters))
     }
 }

@@ -1,95 +1,98 @@
-//! What the operator will not do, and what a human can choose. Every text names the choices.
+//! The situations that the operator will not resolve by itself, usually because every way out risks data.
+//!
+//! Each message tells the administrator what is wrong and what the options are.
 
 use lockstep_types::{Genesis, ReplicaId, ServiceId};
 
+use crate::object::Kind;
 use crate::validate::Service;
 
-/// A named refusal. Stands until the world or the resource changes.
+/// A situation that needs an administrator. It lasts until the cluster or the resource changes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Refusal {
-    /// An object of a name that we need belongs to somebody else.
+    /// An object that has one of the service's names belongs to someone else.
     NameTaken {
-        /// Its kind.
-        kind: &'static str,
-        /// Its name.
+        /// The object's kind.
+        kind: Kind,
+        /// The object's name.
         name: String,
     },
-    /// The Secret has no token.
+    /// The Secret holds no token.
     TokenMalformed,
-    /// Volumes of an earlier service, and nobody said that they shall be adopted.
+    /// The volumes hold an earlier service, and `spec.serviceId` does not ask to adopt it.
     VolumesFromAnotherService {
         /// Ordinals and the services on their volumes.
         found: Vec<(usize, ServiceId)>,
     },
-    /// `spec.serviceId` names one service, the volumes hold another.
+    /// The volumes hold a different service than `spec.serviceId` names.
     AdoptsAnother {
-        /// The one named.
+        /// The value of `spec.serviceId`.
         wanted: ServiceId,
         /// Ordinals and the services on their volumes.
         found: Vec<(usize, ServiceId)>,
     },
-    /// `spec.serviceId` names a service of which the volumes know nothing.
+    /// No volume holds the service that `spec.serviceId` names.
     AdoptsNothing {
-        /// The one named.
+        /// The value of `spec.serviceId`.
         wanted: ServiceId,
     },
-    /// The kept service is not of the shape that the resource asks for.
+    /// The genesis of the service to adopt does not match the spec.
     AdoptsDifferent {
-        /// Its genesis.
+        /// The genesis on the volumes.
         genesis: Genesis,
     },
-    /// Less than a quorum of the kept service is left.
+    /// The volumes hold less than a quorum of the service to adopt.
     AdoptsTooFew {
-        /// The one named.
+        /// The value of `spec.serviceId`.
         wanted: ServiceId,
-        /// Voters found.
+        /// The number of voters found.
         present: usize,
-        /// Voters needed.
+        /// The number of voters needed.
         quorum: usize,
     },
-    /// `spec.serviceId` names another service than the one that this resource is.
+    /// `spec.serviceId` differs from the service that this resource has recorded.
     IsAnother {
-        /// The one named.
+        /// The value of `spec.serviceId`.
         wanted: ServiceId,
-        /// The one recorded.
+        /// The service in the recorded genesis.
         recorded: ServiceId,
     },
-    /// Claims that are being deleted under pods that run: each lives only as long as its pod does.
+    /// Claims are being deleted while their pods run. Each volume survives only as long as its pod.
     VolumeBeingDeleted {
-        /// Claims by ordinal.
+        /// The ordinals of the claims.
         claims: Vec<usize>,
     },
-    /// A volume of another service in the place of one of ours.
+    /// A volume of this service's pods holds another service.
     ForeignVolume {
         /// Ordinals and the services on their volumes.
         found: Vec<(usize, ServiceId)>,
     },
-    /// Two volumes with one identity.
+    /// Two volumes hold the same replica identity.
     ClonedVolume {
         /// Their ordinals.
         pods: [usize; 2],
         /// The identity.
         replica: ReplicaId,
     },
-    /// Replicas that were members once and never are again.
+    /// Volumes hold replicas that were removed from the service.
     RemovedReplica {
         /// Their ordinals and identities.
         found: Vec<(usize, ReplicaId)>,
     },
-    /// Replicas that forgot what they had promised.
+    /// Replicas are retired because their data was rolled back.
     RetiredReplica {
         /// Their ordinals and identities.
         found: Vec<(usize, ReplicaId)>,
     },
-    /// So many disks are gone that the voters left are no quorum: nobody can decide that others come in their place.
+    /// So many volumes are lost that the remaining voters are not a quorum, and so cannot admit replacements.
     ReplicaLost {
-        /// Ordinals of the new ones.
+        /// The pods whose replicas are not voters.
         pods: Vec<usize>,
     },
 }
 
 impl Refusal {
-    /// The reason in events and conditions.
+    /// Returns the reason for events and conditions.
     pub fn reason(&self) -> &'static str {
         match self {
             Refusal::NameTaken { .. } => "NameTaken",
@@ -109,7 +112,7 @@ impl Refusal {
         }
     }
 
-    /// What is wrong, and what can be done.
+    /// Returns a message with the cause and the remedies.
     pub fn describe(&self, service: &Service) -> String {
         let name = &service.name;
         let claims = |ordinals: &mut dyn Iterator<Item = usize>| {
@@ -126,7 +129,7 @@ impl Refusal {
                  another name"
             ),
             Refusal::TokenMalformed => format!(
-                "Secret {} has no key \"token\"; delete the Secret and the pods, and the operator makes a fresh one",
+                "Secret {} has no key \"token\"; delete the Secret and the pods, and the operator creates a new one",
                 service.token_name()
             ),
             Refusal::VolumesFromAnotherService { found } => {
@@ -140,91 +143,94 @@ impl Refusal {
                 );
                 match ids.as_slice() {
                     [id] => format!(
-                        "the volumes hold service {id}, kept from an earlier resource: to adopt it, set \
+                        "the volumes hold service {id}, retained from an earlier resource: to adopt it, set \
                          spec.serviceId: \"{id}\"; {discard}"
                     ),
                     _ => format!("the volumes hold several services ({}): {discard}", holds(found)),
                 }
             }
             Refusal::AdoptsAnother { wanted, found } => format!(
-                "spec.serviceId names service {wanted}, but {}; name the service that is there, or put the right \
-                 volumes in place",
+                "spec.serviceId names service {wanted}, but {}; correct spec.serviceId, or provide the volumes of that \
+                 service",
                 holds(found)
             ),
             Refusal::AdoptsNothing { wanted } => format!(
                 "spec.serviceId names service {wanted}, but no volume holds it; remove spec.serviceId to start a new \
-                 service, or put the volumes of that service in place"
+                 service, or provide the volumes of that service"
             ),
             Refusal::AdoptsDifferent { genesis } => format!(
-                "service {} on the volumes has fault model {}, state machine {}, snapshots.everyBytes {:?}; delete this \
-                 resource and create it again with these",
+                "service {} on the volumes has fault model {}, state machine {}, snapshots.everyBytes {:?}; delete \
+                 this resource and create it again with these values",
                 genesis.service,
                 genesis.fault_model,
                 genesis.machine,
                 genesis.snapshot_bytes.to_string()
             ),
             Refusal::AdoptsTooFew { wanted, present, quorum } => format!(
-                "only {present} of the {quorum} volumes that service {wanted} needs at least are there; put the others \
-                 in place, or delete this resource and its claims to start a new service"
+                "service {wanted} needs at least {quorum} of its volumes, but only {present} can be found; provide the \
+                 others, or delete this resource and its claims to start a new service"
             ),
             Refusal::IsAnother { wanted, recorded } => format!(
-                "spec.serviceId names service {wanted}, but this resource is service {recorded}; set spec.serviceId to \
-                 that, or remove it"
+                "spec.serviceId names service {wanted}, but this resource runs service {recorded}; correct \
+                 spec.serviceId or remove it"
             ),
-            Refusal::VolumeBeingDeleted { claims: dying } => {
-                let pods: Vec<_> = dying.iter().map(|ordinal| service.pod_name(*ordinal)).collect();
-                let (claims, pods) = (claims(&mut dying.iter().copied()).join(", "), pods.join(", "));
+            Refusal::VolumeBeingDeleted { claims: deleting_claims } => {
+                let pods: Vec<_> = deleting_claims.iter().map(|ordinal| service.pod_name(*ordinal)).collect();
+                let (claims, pods) = (claims(&mut deleting_claims.iter().copied()).join(", "), pods.join(", "));
                 if service.recorded.is_none() {
                     format!(
-                        "volume claim {claims} is being deleted and goes with pod {pods}, so no service is born on it; \
-                         delete pod {pods}, and Kubernetes makes both anew"
+                        "volume claim {claims} is being deleted and will disappear with pod {pods}, so the service is \
+                         not bootstrapped on it; delete pod {pods}, and Kubernetes recreates both"
                     )
                 } else {
                     format!(
-                        "volume claim {claims} is being deleted and goes, with the data, as soon as pod {pods} does, so \
-                         no pod is replaced; leave pod {pods} running; to keep the data, first set \
-                         persistentVolumeReclaimPolicy: Retain on its PersistentVolume; to give this replica up, delete \
-                         pod {pods}"
+                        "volume claim {claims} is being deleted and its data will be lost when pod {pods} is deleted, \
+                         so no pod is replaced; leave pod {pods} running; to keep the data, first set \
+                         persistentVolumeReclaimPolicy: Retain on its PersistentVolume; to give up this replica, \
+                         delete pod {pods}"
                     )
                 }
             }
             Refusal::ForeignVolume { found } => format!(
-                "this resource is another service than what its volumes hold: {}; put the right volumes in place, or, if \
-                 nobody needs what they hold, delete claim {}, and pod {} if it is there",
+                "volumes hold a different service than this resource: {}; provide the right volumes or, if the data is \
+                 not needed, delete claim {}, and pod {} if it exists",
                 holds(found),
                 claims(&mut found.iter().map(|(ordinal, _)| *ordinal)).join(", "),
                 found.iter().map(|(ordinal, _)| service.pod_name(*ordinal)).collect::<Vec<_>>().join(", ")
             ),
             Refusal::ClonedVolume { pods: [first, second], replica } => format!(
-                "{} and {} both hold replica {replica}: one is a copy, and a copy must never run; delete resource {name} \
-                 and the copied claim, and create it again with spec.serviceId",
+                "{} and {} both hold replica {replica}: one is a copy, which must never run; delete resource {name} \
+                 and the copied claim, then create the resource again with spec.serviceId",
                 service.claim_name(*first),
                 service.claim_name(*second)
             ),
             Refusal::RemovedReplica { found } => {
-                format!("a replica that was removed from the service never returns: {}", start_anew(service, found))
+                format!(
+                    "a replica that was removed from the service cannot rejoin: {}",
+                    replacement_advice(service, found)
+                )
             }
             Refusal::RetiredReplica { found } => format!(
-                "a replica forgot what it had promised, for its volume is an old copy or its disk lost what it had called \
-                 durable; the others do not listen to it any more: {}",
-                start_anew(service, found)
+                "a replica is retired and its peers ignore it, because its volume is an old copy or its disk lost \
+                 synced writes: {}",
+                replacement_advice(service, found)
             ),
             Refusal::ReplicaLost { pods } => format!(
-                "{} came up empty: what was there is lost, and the voters left are no quorum, which alone could let a new \
-                 replica in; bring a lost volume back, or move to a new service",
+                "{} came up empty, and the remaining voters have no quorum to admit a replacement; restore a lost \
+                 volume, or move to a new service",
                 claims(&mut pods.iter().copied()).join(", ")
             ),
         }
     }
 }
 
-/// What is on these volumes, and how something fresh comes in its place.
-fn start_anew(service: &Service, found: &[(usize, ReplicaId)]) -> String {
-    let each = |words: &dyn Fn(usize, ReplicaId) -> String| {
-        found.iter().map(|(ordinal, id)| words(*ordinal, *id)).collect::<Vec<_>>().join(", ")
+/// Describes which replicas the volumes hold, and how to replace them.
+fn replacement_advice(service: &Service, found: &[(usize, ReplicaId)]) -> String {
+    let each = |text: &dyn Fn(usize, ReplicaId) -> String| {
+        found.iter().map(|(ordinal, id)| text(*ordinal, *id)).collect::<Vec<_>>().join(", ")
     };
     format!(
-        "{}; delete claim {} and pod {}, and a fresh replica comes in its place",
+        "{}; delete claim {} and pod {}, and the operator adds a new replica",
         each(&|ordinal, id| format!("{} holds {id}", service.claim_name(ordinal))),
         each(&|ordinal, _| service.claim_name(ordinal)),
         each(&|ordinal, _| service.pod_name(ordinal)),

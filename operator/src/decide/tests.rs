@@ -1,61 +1,122 @@
-//! `decide` as a table.
+//! Table tests for [`decide`], and the fixtures that the submodules share.
 
 mod budget;
 mod claims;
-mod every;
+mod exhaustive;
+mod liveness;
 mod members;
-mod roll;
+mod model_check;
+mod rollout;
 mod scaling;
-mod silence;
-mod stranding;
-mod walk;
+mod stranded;
 
-use lockstep_types::{ReplicaId, Slot, View};
+use std::ops::{Deref, DerefMut};
 
+use k8s_openapi::api::apps::v1::StatefulSet;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
+use lockstep_api::quantity::Amount;
+use lockstep_types::{NotReadyCode, ReplicaId, Slot, View};
+use serde_json::{Value, json};
+
+use super::budget::{least, min_available};
+use super::placement::size;
 use super::*;
 use crate::build;
+use crate::observed::{Claim, Members, Owner, Pod, Replica, Revision};
 use crate::validate::tests::{example, genesis, service};
-use crate::world::{Claim, Members, Owner, Pod, Replica, Set};
-use lockstep_api::quantity::Amount;
 
 const FRESH: ServiceId = ServiceId::from_bytes([9; 16]);
 const OTHER: ServiceId = ServiceId::from_bytes([7; 16]);
 
-/// A pod in one of the states that matter.
+/// The inputs of a decision. Dereferences to the observed state, which is the part that most tests edit.
+#[derive(Clone, Default)]
+struct Cluster {
+    observed: Observed,
+    history: History,
+}
+
+impl Deref for Cluster {
+    type Target = Observed;
+
+    fn deref(&self) -> &Observed {
+        &self.observed
+    }
+}
+
+impl DerefMut for Cluster {
+    fn deref_mut(&mut self) -> &mut Observed {
+        &mut self.observed
+    }
+}
+
+impl Cluster {
+    /// Sets whether the failure detector considers this pod to be down.
+    fn set_down(&mut self, ordinal: usize, down: bool) {
+        let uid = self.pods[&ordinal].uid.clone();
+        if down {
+            self.history.down_pods.insert(uid);
+        } else {
+            self.history.down_pods.remove(&uid);
+        }
+    }
+
+    fn stateful_set_mut(&mut self) -> &mut StatefulSet {
+        match self.objects.get_mut(&set_key()) {
+            Some(Object::StatefulSet(set)) => set,
+            other => panic!("no StatefulSet: {other:?}"),
+        }
+    }
+
+    /// Edits the StatefulSet as JSON, which is shorter for deeply nested fields.
+    fn edit_stateful_set(&mut self, edit: impl FnOnce(&mut Value)) {
+        let set = self.stateful_set_mut();
+        let mut json = serde_json::to_value(&*set).expect("JSON");
+        edit(&mut json);
+        *set = serde_json::from_value(json).expect("a StatefulSet");
+    }
+}
+
+fn set_key() -> ObjectKey {
+    ObjectKey { kind: Kind::StatefulSet, name: "kv".into() }
+}
+
+/// The states of a pod that decisions distinguish.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum State {
     Absent,
     Terminating,
-    /// Did not answer just now.
+    /// Did not respond in this reconcile only.
     Missed,
-    Silent,
+    /// Confirmed down by the failure detector.
+    Down,
+    /// Cannot run, and has never been ready.
     Stuck,
-    /// The same, though it was ready once, and for longer than a minute.
+    /// Cannot run and is overdue, but was ready once.
     Crashing,
-    /// Answers, has no service.
+    /// An initial voter without a genesis.
     Fresh,
     NotReady,
-    /// Has a service, and does not know yet who belongs to it.
-    Reading,
-    /// Answers, and has not been ready for long; never, as far as Kubernetes knows.
-    Sick,
-    /// The same, but it was ready once.
-    Ailing,
-    /// Has not answered for long.
-    Dark,
-    /// Should have been gone for long.
-    Overdue,
+    /// Is loading its log, and reports no membership yet.
+    Loading,
+    /// Responds, is overdue, and has never been ready.
+    NeverReady,
+    /// Responds and is overdue, but was ready once.
+    LongNotReady,
+    /// Confirmed down and overdue.
+    LongDown,
+    /// Is stuck terminating.
+    StuckTerminating,
     Ready,
     Leader,
-    /// Answers with an identity that is no voter.
-    Lost,
-    /// Of another service.
+    /// An empty replica with a new identity, as after the loss of a volume.
+    Empty,
+    /// A replica of another service.
     Foreign,
 }
 
 use State::{
-    Absent, Ailing, Crashing, Dark, Foreign, Fresh, Leader, Lost, Missed, NotReady, Overdue, Reading, Ready, Sick,
-    Silent, Stuck, Terminating,
+    Absent, Crashing, Down, Empty, Foreign, Fresh, Leader, Loading, LongDown, LongNotReady, Missed, NeverReady,
+    NotReady, Ready, Stuck, StuckTerminating, Terminating,
 };
 
 fn id(number: usize) -> ReplicaId {
@@ -71,18 +132,19 @@ fn of_size(replicas: usize) -> Service {
     service(&include_str!("../../../examples/kv.yaml").replace("replicas: 3", &format!("replicas: {replicas}")))
 }
 
-/// A world of pods, `true` for those of the current template.
-fn world(service: &Service, pods: &[(State, bool)]) -> World {
-    let desired = build::build(service, None).desired();
-    let objects = desired.into_iter().map(|d| ((d.kind, d.name), d.object)).collect();
-    World { objects, ..world_of_pods(pods) }
+/// Returns a cluster with the service's objects and these pods. The flag is true for pods with the current template.
+fn cluster(service: &Service, pods: &[(State, bool)]) -> Cluster {
+    let mut cluster = cluster_of_pods(pods);
+    cluster.objects = build::tests::objects(service).into_iter().map(|object| (object.key(), object)).collect();
+    cluster
 }
 
-/// The same without the objects.
-fn world_of_pods(pods: &[(State, bool)]) -> World {
-    let mut world = World {
+/// Returns a cluster with these pods and no objects.
+fn cluster_of_pods(pods: &[(State, bool)]) -> Cluster {
+    let mut history = History::default();
+    let mut observed = Observed {
         token: Token::Present("token".into()),
-        set: Some(Set { update_revision: "new".into(), up_to_date: true }),
+        revision: Some(Revision { update_revision: "new".into(), up_to_date: true }),
         size: Some(pods.len()),
         ..Default::default()
     };
@@ -90,7 +152,7 @@ fn world_of_pods(pods: &[(State, bool)]) -> World {
     for (ordinal, (state, current)) in pods.iter().enumerate() {
         let uid = format!("claim-{ordinal}");
         let claim = Claim { uid, request: size, capacity: size, service: Some(FRESH), ..Claim::default() };
-        world.claims.insert(ordinal, claim);
+        observed.claims.insert(ordinal, claim);
         if *state == Absent {
             continue;
         }
@@ -98,8 +160,8 @@ fn world_of_pods(pods: &[(State, bool)]) -> World {
             id: id(ordinal),
             service: Some(FRESH),
             genesis: Some(genesis(u8::try_from(pods.len()).expect("small"))),
-            leads: false,
-            hears: Default::default(),
+            is_leader: false,
+            connected_peers: Default::default(),
             view: View::new(1, Slot::new(1)),
             not_ready: None,
             retired: false,
@@ -111,29 +173,29 @@ fn world_of_pods(pods: &[(State, bool)]) -> World {
             caught_up: true,
         };
         let replica = match state {
-            Absent | Missed | Silent | Dark | Stuck | Crashing => None,
-            Terminating | Overdue | Ready => Some(member),
+            Absent | Missed | Down | LongDown | Stuck | Crashing => None,
+            Terminating | StuckTerminating | Ready => Some(member),
             Fresh => Some(Replica {
                 service: None,
                 genesis: None,
-                not_ready: Some("no genesis".into()),
+                not_ready: Some(NotReadyCode::NotBootstrapped),
                 retired: false,
                 diverged: None,
                 members: None,
                 caught_up: false,
                 ..member
             }),
-            NotReady | Sick | Ailing => Some(Replica { not_ready: Some("no leader heard".into()), ..member }),
-            Reading => {
-                let not_ready = Some("is reading its log".into());
+            NotReady | NeverReady | LongNotReady => Some(Replica { not_ready: Some(NotReadyCode::NoLeader), ..member }),
+            Loading => {
+                let not_ready = Some(NotReadyCode::Starting);
                 Some(Replica { not_ready, members: None, caught_up: false, ..member })
             }
-            Leader => Some(Replica { leads: true, ..member }),
-            Lost => Some(Replica {
+            Leader => Some(Replica { is_leader: true, ..member }),
+            Empty => Some(Replica {
                 id: id(100 + ordinal),
                 service: None,
                 genesis: None,
-                not_ready: Some("no genesis".into()),
+                not_ready: Some(NotReadyCode::NotBootstrapped),
                 retired: false,
                 diverged: None,
                 members: None,
@@ -145,45 +207,55 @@ fn world_of_pods(pods: &[(State, bool)]) -> World {
                 Some(Replica { service: Some(OTHER), genesis: Some(genesis), ..member })
             }
         };
-        world.pods.insert(
+        observed.pods.insert(
             ordinal,
             Pod {
                 uid: format!("uid-{ordinal}"),
                 revision: if *current { "new" } else { "old" }.into(),
-                terminating: matches!(state, Terminating | Overdue),
-                lasting: matches!(state, Sick | Ailing | Dark | Overdue | Crashing),
-                was_ready: !matches!(state, Fresh | Stuck | Sick),
-                proven: matches!(state, Ready | Leader),
+                terminating: matches!(state, Terminating | StuckTerminating),
+                overdue: matches!(state, NeverReady | LongNotReady | LongDown | StuckTerminating | Crashing),
+                was_ready: !matches!(state, Fresh | Stuck | NeverReady),
+                stable: matches!(state, Ready | Leader),
                 stuck: matches!(state, Stuck | Crashing).then(|| "cannot pull the image".into()),
-                unplaced: false,
+                unschedulable: false,
                 stranded: None,
                 replica,
-                quiet: matches!(state, Silent | Dark | Stuck | Crashing),
             },
         );
+        if matches!(state, Down | LongDown | Stuck | Crashing) {
+            history.down_pods.insert(format!("uid-{ordinal}"));
+        }
     }
-    world
+    Cluster { observed, history }
 }
 
-fn run(service: &Service, world: &World) -> Decision {
-    let set = world.objects.get(&("StatefulSet", service.name.clone()));
-    let desired = build::build(service, set).running(size(service, world)).desired();
-    decide(service, &desired, world, FRESH)
+/// Builds the desired objects and decides.
+fn run(service: &Service, cluster: &Cluster) -> Decision {
+    // The fixtures leave the budget at its value for the spec. The budget tests and the model check cover its changes.
+    let sizing = Sizing { pods: size(service, cluster), ..build::tests::initial_sizing(service) };
+    let desired = build::build(service, sizing, cluster.stateful_set());
+    decide(service, &desired, cluster, &cluster.history, FRESH)
 }
 
-/// What `decide` says in a word, with the ordinals that it acts on.
-fn word(decision: &Decision) -> String {
+/// Decides as if the objects were up to date.
+fn run_pods(service: &Service, cluster: &Cluster) -> Decision {
+    decide_pods(service, cluster, &cluster.history, FRESH)
+}
+
+/// Summarizes a decision, with the ordinals that it acts on.
+fn summary(decision: &Decision) -> String {
     let list = |ordinals: &[usize]| ordinals.iter().map(ToString::to_string).collect::<Vec<_>>().join(",");
     match decision {
         Decision::Act(Action::CreateToken) => "token".into(),
         Decision::Act(Action::Apply(objects)) => {
-            format!("apply {}", objects.iter().map(|o| format!("{}/{}", o.0, o.1)).collect::<Vec<_>>().join(","))
+            let each = objects.iter().map(|(key, _)| format!("{}/{}", key.kind, key.name));
+            format!("apply {}", each.collect::<Vec<_>>().join(","))
         }
         Decision::Act(Action::RecordGenesis { adopted, genesis }) => {
             format!("record {}{}", genesis.voters.len(), if *adopted { " adopted" } else { "" })
         }
         Decision::Act(Action::SendGenesis { targets, .. }) => format!("send {}", list(targets)),
-        Decision::Act(Action::HandOver { leader, to, .. }) => format!("hand over {leader}→{to}"),
+        Decision::Act(Action::HandOver { leader, to, .. }) => format!("transfer {leader}→{to}"),
         Decision::Act(Action::ChangeMembers { leader, change, .. }) => format!("{leader}: {change}"),
         Decision::Act(Action::Join { ordinal, slot, .. }) => format!("join {ordinal} in {slot}"),
         Decision::Act(Action::ReplacePod { ordinal, by: Removal::Eviction, .. }) => format!("evict {ordinal}"),
@@ -193,15 +265,15 @@ fn word(decision: &Decision) -> String {
             format!("delete claims {}", list(&claims.iter().map(|(ordinal, _)| *ordinal).collect::<Vec<_>>()))
         }
         Decision::Act(Action::MarkVolumes { claims, .. }) => format!("mark {}", list(claims)),
-        Decision::Act(Action::NoteStrands { notes, .. }) => {
-            let each = notes
+        Decision::Act(Action::RecordOutages { outages, .. }) => {
+            let each = outages
                 .iter()
-                .map(|(ordinal, note)| if note.is_some() { ordinal.to_string() } else { format!("no {ordinal}") });
-            format!("note {}", each.collect::<Vec<_>>().join(","))
+                .map(|(ordinal, outage)| if outage.is_some() { ordinal.to_string() } else { format!("no {ordinal}") });
+            format!("outage {}", each.collect::<Vec<_>>().join(","))
         }
-        Decision::Act(Action::OwnVolumes { claims, go, .. }) => {
+        Decision::Act(Action::OwnVolumes { claims, owned, .. }) => {
             let claims: Vec<usize> = claims.iter().map(|(ordinal, _)| *ordinal).collect();
-            format!("{} {}", if *go { "own" } else { "disown" }, list(&claims))
+            format!("{} {}", if *owned { "own" } else { "disown" }, list(&claims))
         }
         Decision::Act(Action::GrowVolumes { claims, .. }) => format!("grow {}", list(claims)),
         Decision::Wait(wait) => format!("wait {}", wait.reason()),
@@ -213,28 +285,30 @@ fn word(decision: &Decision) -> String {
 #[track_caller]
 fn table(service: &Service, rows: &[(&[(State, bool)], &str)]) {
     for (pods, expected) in rows {
-        assert_eq!(word(&run(service, &world(service, pods))), *expected, "{pods:?}");
+        assert_eq!(summary(&run(service, &cluster(service, pods))), *expected, "{pods:?}");
     }
 }
 
-const N: bool = true; // of the current (new) template
-const O: bool = false; // of an old one
+/// A pod with the new (current) template.
+const N: bool = true;
+/// A pod with an old template.
+const O: bool = false;
 
 #[test]
-fn new_service_from_nothing_is_built_then_born() {
+fn new_service_is_built_then_bootstrapped() {
     let service = example();
-    let mut empty = World::default();
-    assert_eq!(word(&run(&service, &empty)), "token");
+    let mut empty = Cluster::default();
+    assert_eq!(summary(&run(&service, &empty)), "token");
     empty.token = Token::Present("token".into());
     assert_eq!(
-        word(&run(&service, &empty)),
+        summary(&run(&service, &empty)),
         "apply ServiceAccount/kv,Service/kv-peers,Service/kv,PodDisruptionBudget/kv,StatefulSet/kv"
     );
     table(
         &service,
         &[
             (&[(Absent, N), (Absent, N), (Absent, N)], "wait ReplicasStarting"),
-            (&[(Fresh, N), (Fresh, N), (Silent, N)], "wait ReplicasStarting"),
+            (&[(Fresh, N), (Fresh, N), (Down, N)], "wait ReplicasStarting"),
             (&[(Fresh, N), (Fresh, N), (Stuck, N)], "wait ReplicasStarting"),
             (&[(Fresh, N), (Fresh, N), (Terminating, N)], "wait ReplicasStarting"),
             (&[(Fresh, N), (Fresh, N), (Fresh, N)], "record 3"),
@@ -243,9 +317,9 @@ fn new_service_from_nothing_is_built_then_born() {
 }
 
 #[test]
-fn genesis_of_fresh_replicas_names_them_by_ordinal() {
+fn genesis_lists_replicas_in_ordinal_order() {
     let service = example();
-    let decision = run(&service, &world(&service, &[(Fresh, N); 3]));
+    let decision = run(&service, &cluster(&service, &[(Fresh, N); 3]));
     let Decision::Act(Action::RecordGenesis { genesis: recorded, adopted: false }) = decision else {
         panic!("{decision:?}")
     };
@@ -254,30 +328,30 @@ fn genesis_of_fresh_replicas_names_them_by_ordinal() {
 }
 
 #[test]
-fn recorded_genesis_is_sent_to_those_without_until_all_have_it() {
+fn genesis_is_sent_to_voters_that_lack_it() {
     table(
         &with_genesis(example()),
         &[
             (&[(Fresh, N), (Fresh, N), (Fresh, N)], "send 0,1,2"),
-            (&[(Fresh, N), (NotReady, N), (Silent, N)], "send 0"),
-            (&[(NotReady, N), (NotReady, N), (Silent, N)], "wait ReplicasNotReady"),
+            (&[(Fresh, N), (NotReady, N), (Down, N)], "send 0"),
+            (&[(NotReady, N), (NotReady, N), (Down, N)], "wait ReplicasNotReady"),
             (&[(Leader, N), (Ready, N), (Ready, N)], "converged"),
         ],
     );
 }
 
 #[test]
-fn kept_volumes_at_first_sight_are_refused_with_the_choices() {
+fn retained_volumes_are_refused_with_remedies() {
     let service = example();
     table(
         &service,
         &[
-            (&[(Foreign, N), (Absent, N), (Silent, N)], "refuse VolumesFromAnotherService"),
+            (&[(Foreign, N), (Absent, N), (Down, N)], "refuse VolumesFromAnotherService"),
             (&[(Foreign, N), (Fresh, N), (Fresh, N)], "refuse VolumesFromAnotherService"),
             (&[(Foreign, N), (Foreign, N), (Foreign, N)], "refuse VolumesFromAnotherService"),
         ],
     );
-    let decision = run(&service, &world(&service, &[(Foreign, N), (Foreign, N), (Foreign, N)]));
+    let decision = run(&service, &cluster(&service, &[(Foreign, N), (Foreign, N), (Foreign, N)]));
     let Decision::Refuse(refusal) = decision else { panic!("{decision:?}") };
     let text = refusal.describe(&service);
     assert!(text.contains(&format!("set spec.serviceId: \"{OTHER}\"")), "{text}");
@@ -285,13 +359,13 @@ fn kept_volumes_at_first_sight_are_refused_with_the_choices() {
 }
 
 #[test]
-fn kept_volumes_named_by_their_service_are_adopted() {
+fn retained_volumes_are_adopted_by_service_id() {
     let mut service = example();
     service.adopt = Some(OTHER);
     table(
         &service,
         &[
-            (&[(Foreign, N), (Foreign, N), (Silent, N)], "wait ReplicasStarting"),
+            (&[(Foreign, N), (Foreign, N), (Down, N)], "wait ReplicasStarting"),
             (&[(Foreign, N), (Foreign, N), (Foreign, N)], "record 3 adopted"),
             (&[(Foreign, N), (Foreign, N), (Fresh, N)], "record 3 adopted"),
             (&[(Foreign, N), (Fresh, N), (Fresh, N)], "refuse NoQuorumToAdopt"),
@@ -299,21 +373,21 @@ fn kept_volumes_named_by_their_service_are_adopted() {
             (&[(Foreign, N), (Foreign, N), (Ready, N)], "refuse AdoptsAnotherService"),
         ],
     );
-    let mut kept = world(&service, &[(Foreign, N); 3]);
+    let mut kept = cluster(&service, &[(Foreign, N); 3]);
     for pod in kept.pods.values_mut() {
         let replica = pod.replica.as_mut().expect("a replica");
         replica.genesis = Some(Genesis { service: OTHER, machine: "Other".into(), ..genesis(3) });
     }
-    assert_eq!(word(&run(&service, &kept)), "refuse AdoptsDifferentService");
+    assert_eq!(summary(&run(&service, &kept)), "refuse AdoptsDifferentService");
     service.snapshot_bytes = 1 << 20;
-    let decision = run(&service, &world(&service, &[(Foreign, N); 3]));
+    let decision = run(&service, &cluster(&service, &[(Foreign, N); 3]));
     let Decision::Refuse(refusal @ Refusal::AdoptsDifferent { .. }) = decision else { panic!("{decision:?}") };
     let text = refusal.describe(&service);
     assert!(text.contains("snapshots.everyBytes \"67108864\"; delete this resource"), "{text}");
 }
 
 #[test]
-fn service_named_otherwise_than_recorded_is_refused() {
+fn service_id_that_differs_from_the_genesis_is_refused() {
     let mut service = with_genesis(example());
     service.adopt = Some(OTHER);
     table(&service, &[(&[(Leader, N), (Ready, N), (Ready, N)], "refuse ServiceIdDiffers")]);
@@ -328,22 +402,22 @@ fn volume_of_another_service_after_genesis_is_refused() {
 fn cloned_volume_is_refused_before_and_after_genesis() {
     for service in [example(), with_genesis(example())] {
         let state = if service.recorded.is_some() { Ready } else { Fresh };
-        let mut cloned = world(&service, &[(state, N); 3]);
+        let mut cloned = cluster(&service, &[(state, N); 3]);
         cloned.pods.get_mut(&2).and_then(|pod| pod.replica.as_mut()).expect("a replica").id = id(0);
-        assert_eq!(word(&run(&service, &cloned)), "refuse ClonedVolume");
+        assert_eq!(summary(&run(&service, &cloned)), "refuse ClonedVolume");
     }
 }
 
 #[test]
-fn set_that_has_not_seen_its_template_is_waited_for() {
+fn stale_stateful_set_status_is_waited_for() {
     let service = with_genesis(example());
-    let mut world = world(&service, &[(Leader, O), (Ready, O), (Ready, O)]);
-    world.set = Some(Set { update_revision: "new".into(), up_to_date: false });
-    assert_eq!(word(&run(&service, &world)), "wait WaitingForPods");
+    let mut cluster = cluster(&service, &[(Leader, O), (Ready, O), (Ready, O)]);
+    cluster.revision = Some(Revision { update_revision: "new".into(), up_to_date: false });
+    assert_eq!(summary(&run(&service, &cluster)), "wait WaitingForPods");
 }
 
 #[test]
-fn volumes_too_small_are_grown_but_not_before_pods_that_can_go() {
+fn volumes_grow_unless_a_pod_can_be_replaced() {
     let mut service = with_genesis(example());
     service.size_bytes = Amount::parse("2Gi").expect("a size");
     table(
@@ -358,76 +432,74 @@ fn volumes_too_small_are_grown_but_not_before_pods_that_can_go() {
 }
 
 #[test]
-fn object_changed_by_hand_is_applied_again_alone() {
+fn only_the_drifted_object_is_applied() {
     let service = with_genesis(example());
-    let mut world = world(&service, &[(Leader, N), (Ready, N), (Ready, N)]);
-    let peers = world.objects.get_mut(&("Service", "kv-peers".into())).expect("the peer service");
-    peers["spec"]["publishNotReadyAddresses"] = serde_json::json!(false);
-    assert_eq!(word(&run(&service, &world)), "apply Service/kv-peers");
+    let mut cluster = cluster(&service, &[(Leader, N), (Ready, N), (Ready, N)]);
+    let key = ObjectKey { kind: Kind::Service, name: "kv-peers".into() };
+    let Some(Object::Service(peers)) = cluster.objects.get_mut(&key) else { panic!("no peer Service") };
+    peers.spec.as_mut().expect("a spec").publish_not_ready_addresses = Some(false);
+    assert_eq!(summary(&run(&service, &cluster)), "apply Service/kv-peers");
 }
 
 #[test]
-fn object_that_a_webhook_rewrites_is_not_fought_over() {
+fn object_mutated_by_a_webhook_is_applied_only_once() {
     let service = with_genesis(example());
-    let mut world = world(&service, &[(Leader, N), (Ready, N), (Ready, N)]);
-    let set = world.objects.get_mut(&("StatefulSet", "kv".into())).expect("the set");
-    set["spec"]["template"]["spec"]["containers"][0]["image"] = serde_json::json!("mirror/lockstep");
-    assert_eq!(word(&run(&service, &world)), "apply StatefulSet/kv");
-    world.settled.insert(("StatefulSet", "kv".into()));
-    assert_eq!(word(&run(&service, &world)), "converged");
-    // What was settled then is not what is wanted now.
+    let mut cluster = cluster(&service, &[(Leader, N), (Ready, N), (Ready, N)]);
+    cluster
+        .edit_stateful_set(|set| set["spec"]["template"]["spec"]["containers"][0]["image"] = json!("mirror/lockstep"));
+    assert_eq!(summary(&run(&service, &cluster)), "apply StatefulSet/kv");
+    cluster.history.unchanged_objects.insert(set_key());
+    assert_eq!(summary(&run(&service, &cluster)), "converged");
+    // A change of the desired object is still applied.
     let corrected = Service { image: "localhost/lockstep:corrected".into(), ..service };
-    assert_eq!(word(&run(&corrected, &world)), "apply StatefulSet/kv");
+    assert_eq!(summary(&run(&corrected, &cluster)), "apply StatefulSet/kv");
 }
 
 #[test]
-fn object_of_somebody_else_is_refused_and_one_of_a_former_resource_waited_for() {
+fn foreign_object_is_refused_and_leftover_is_waited_for() {
     let service = example();
-    let mut world = world(&service, &[]);
-    let set = world.objects.get_mut(&("StatefulSet", "kv".into())).expect("the set");
-    set["metadata"]["ownerReferences"][0]["uid"] = serde_json::json!("former");
-    assert_eq!(word(&run(&service, &world)), "wait WaitingForDeletion");
-    let set = world.objects.get_mut(&("StatefulSet", "kv".into())).expect("the set");
-    set["metadata"].as_object_mut().expect("metadata").remove("ownerReferences");
-    assert_eq!(word(&run(&service, &world)), "refuse NameTaken");
-    let set = world.objects.get_mut(&("StatefulSet", "kv".into())).expect("the set");
-    set["metadata"]["deletionTimestamp"] = serde_json::json!("2026-01-01T00:00:00Z");
-    assert_eq!(word(&run(&service, &world)), "wait WaitingForDeletion");
+    let mut cluster = cluster(&service, &[]);
+    cluster.edit_stateful_set(|set| set["metadata"]["ownerReferences"][0]["uid"] = json!("former"));
+    assert_eq!(summary(&run(&service, &cluster)), "wait WaitingForDeletion");
+    cluster.stateful_set_mut().metadata.owner_references = None;
+    assert_eq!(summary(&run(&service, &cluster)), "refuse NameTaken");
+    cluster.edit_stateful_set(|set| set["metadata"]["deletionTimestamp"] = json!("2026-01-01T00:00:00Z"));
+    assert_eq!(summary(&run(&service, &cluster)), "wait WaitingForDeletion");
 }
 
 #[test]
-fn object_controlled_by_somebody_else_is_refused_even_if_we_are_named_beside() {
+fn object_with_another_controller_is_refused() {
     let service = example();
-    let mut world = world(&service, &[]);
-    let set = world.objects.get_mut(&("StatefulSet", "kv".into())).expect("the set");
-    let owners = set["metadata"]["ownerReferences"].as_array_mut().expect("owners");
-    owners[0]["controller"] = serde_json::json!(false);
-    owners.push(serde_json::json!({"kind": "Database", "name": "kv", "uid": "other", "controller": true}));
-    assert_eq!(word(&run(&service, &world)), "refuse NameTaken");
+    let mut cluster = cluster(&service, &[]);
+    let owners = cluster.stateful_set_mut().metadata.owner_references.as_mut().expect("owners");
+    owners[0].controller = Some(false);
+    let (kind, name, uid) = ("Database".into(), "kv".into(), "other".into());
+    owners.push(OwnerReference { kind, name, uid, controller: Some(true), ..Default::default() });
+    assert_eq!(summary(&run(&service, &cluster)), "refuse NameTaken");
 }
 
 #[test]
-fn pod_that_is_not_of_the_present_set_is_never_taken_for_ours() {
+fn pod_with_another_owner_blocks_all_pod_actions() {
     for service in [example(), with_genesis(example())] {
         for (owner, expected) in [
             (Owner::FormerSet { overdue: false }, "wait WaitingForDeletion"),
-            (Owner::Nobody, "wait WaitingForPods"),
-            (Owner::Another, "refuse NameTaken"),
+            (Owner::Orphan, "wait WaitingForPods"),
+            (Owner::Foreign, "refuse NameTaken"),
         ] {
             for pods in [&[(Fresh, N), (Fresh, N)][..], &[(Leader, O), (Ready, O)], &[(Stuck, O), (Stuck, O)]] {
-                let mut world = world(&service, pods);
-                world.others.insert(2, owner.clone());
-                assert_eq!(word(&run(&service, &world)), expected, "{owner:?} {pods:?}");
+                let mut cluster = cluster(&service, pods);
+                cluster.foreign_pods.insert(2, owner.clone());
+                assert_eq!(summary(&run(&service, &cluster)), expected, "{owner:?} {pods:?}");
             }
         }
     }
 }
 
 #[test]
-fn former_pod_that_does_not_end_is_told_with_the_way_out() {
-    let mut world = world(&example(), &[(Fresh, N), (Fresh, N)]);
-    world.others.insert(2, Owner::FormerSet { overdue: true });
-    let Decision::Wait(wait) = run(&example(), &world) else { panic!("a wait") };
+fn leftover_pod_stuck_terminating_is_reported_with_remedy() {
+    let mut cluster = cluster(&example(), &[(Fresh, N), (Fresh, N)]);
+    cluster.foreign_pods.insert(2, Owner::FormerSet { overdue: true });
+    let Decision::Wait(wait) = run(&example(), &cluster) else { panic!("a wait") };
     let text = wait.describe(&example());
     assert!(text.contains("Pod kv-2 of a former resource") && text.ends_with("delete pod kv-2 by force"), "{text}");
 }
@@ -435,17 +507,20 @@ fn former_pod_that_does_not_end_is_told_with_the_way_out() {
 #[test]
 fn secret_without_a_token_is_refused() {
     let service = example();
-    let mut world = world(&service, &[]);
-    world.token = Token::Malformed;
-    assert_eq!(word(&run(&service, &world)), "refuse TokenMalformed");
+    let mut cluster = cluster(&service, &[]);
+    cluster.token = Token::Malformed;
+    assert_eq!(summary(&run(&service, &cluster)), "refuse TokenMalformed");
 }
 
 #[test]
-fn reason_with_figures_is_left_out_of_what_stands_in_the_status() {
+fn not_ready_reason_is_described_from_its_code() {
     let service = with_genesis(example());
-    let mut world = world(&service, &[(Leader, N), (Ready, N), (NotReady, N)]);
-    let replica = world.pods.get_mut(&2).and_then(|pod| pod.replica.as_mut()).expect("a replica");
-    replica.not_ready = Some("1234 blocks behind".into());
-    let Decision::Wait(wait) = run(&service, &world) else { panic!("a wait") };
-    assert_eq!(wait.describe(&service), "waiting until kv-2 is ready");
+    let message = |code| {
+        let mut cluster = cluster(&service, &[(Leader, N), (Ready, N), (NotReady, N)]);
+        cluster.pods.get_mut(&2).and_then(|pod| pod.replica.as_mut()).expect("a replica").not_ready = Some(code);
+        let Decision::Wait(wait) = run(&service, &cluster) else { panic!("a wait") };
+        wait.describe(&service)
+    };
+    assert_eq!(message(NotReadyCode::Lagging), "waiting until kv-2 (lags behind the leader) is ready");
+    assert_eq!(message(NotReadyCode::Unknown), "waiting until kv-2 (reason unknown) is ready");
 }

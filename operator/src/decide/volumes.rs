@@ -1,28 +1,38 @@
-//! Volumes: which may be run on, which are no longer of any use, with what they go, and which are too small.
+//! Decisions about volumes: which may be used, which are replaced or deleted, who owns them, and which must grow.
+//!
+//! Deleting a claim is the only operator action that destroys data. It happens in three cases: the replica was removed
+//! from the service, the volume has been [stranded](crate::stranded) for `replaceAfter`, or the resource is deleted
+//! with `onDelete: Delete`. After bootstrap, the first two also require a ready quorum that does not need the volume.
+//!
+//! Once a replica reports its service, the operator *marks* its claim with the service ID. The mark shows what a volume
+//! holds even when no pod runs on it.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use lockstep_types::{Genesis, ReplicaId};
-use serde_json::Value;
 
-use super::census::{may_run_a_member, pending, place, size};
-use super::silence::{is_heard, is_silent};
-use super::{Action, Decision, Refusal, Useless, told};
+use super::decision::{Action, Decision, ReplaceReason};
+use super::liveness::{is_connected_to_leader, is_down};
+use super::placement::{blocker, last_known_pod, may_run_a_member, size};
+use super::refusal::Refusal;
+use crate::history::History;
+use crate::object::Kind;
+use crate::observed::{Claim, Observed};
+use crate::stranded::{Cause, Outage, Verdict};
 use crate::validate::Service;
-use crate::world::{Claim, Fate, Note, Strand, World};
 
-/// Volumes of another service, before a StatefulSet runs anything on them: the replicas there would elect a leader and serve
-/// clients. Volumes that nobody has noted anything on say what they are when their replicas start.
-pub fn kept(service: &Service, world: &World) -> Option<Refusal> {
-    let (genesis, running) = match (&service.recorded, world.size) {
+/// Refuses to start pods on volumes that are marked with another service, whose replicas would elect a leader and serve
+/// clients. Unmarked volumes are identified once their replicas start.
+pub fn foreign(service: &Service, observed: &Observed) -> Option<Refusal> {
+    let (genesis, running) = match (&service.recorded, observed.size) {
         (None, None) => (None, 0),
         (Some(genesis), Some(running)) => (Some(genesis), running),
-        // It was seen before the set was made, or will be seen when its replicas start.
+        // The marks were checked before the StatefulSet was created, or the replicas will identify themselves.
         (None, Some(_)) | (Some(_), None) => return None,
     };
     let ours = genesis.map(|genesis| genesis.service).or(service.adopt);
-    let claims = world.claims.iter().filter(|(ordinal, claim)| **ordinal >= running && !claim.terminating);
+    let claims = observed.claims.iter().filter(|(ordinal, claim)| **ordinal >= running && !claim.terminating);
     let found: Vec<_> = claims
         .filter_map(|(ordinal, claim)| Some((*ordinal, claim.service?)))
         .filter(|(_, found)| Some(*found) != ours)
@@ -30,7 +40,7 @@ pub fn kept(service: &Service, world: &World) -> Option<Refusal> {
     match (genesis, service.adopt) {
         _ if found.is_empty() => None,
         (Some(_), _) => {
-            let next: Vec<_> = found.into_iter().filter(|(ordinal, _)| *ordinal < size(service, world)).collect();
+            let next: Vec<_> = found.into_iter().filter(|(ordinal, _)| *ordinal < size(service, observed)).collect();
             (!next.is_empty()).then_some(Refusal::ForeignVolume { found: next })
         }
         (None, None) => Some(Refusal::VolumesFromAnotherService { found }),
@@ -38,228 +48,277 @@ pub fn kept(service: &Service, world: &World) -> Option<Refusal> {
     }
 }
 
-/// Replicas that were removed, in pods that shall stay.
-pub fn removed(service: &Service, genesis: &Genesis, world: &World) -> impl Iterator<Item = (usize, ReplicaId)> {
-    let gone = world.members(genesis).configuration.removed().clone();
-    let stays = world.replicas().filter(|(ordinal, _)| *ordinal < service.replicas);
-    stays.map(|(ordinal, replica)| (ordinal, replica.id)).filter(move |(_, id)| gone.values().any(|gone| gone == id))
-}
-
-/// Whether it is known what is on this volume: a member that was noted on its claim, or nothing yet. Else somebody brought it.
-pub fn is_known(genesis: &Genesis, world: &World, ordinal: usize) -> bool {
-    let noted = world.claims.get(&ordinal).is_some_and(|claim| claim.service == Some(genesis.service));
-    noted || world.replica(ordinal).is_some_and(|replica| replica.service.is_none())
-}
-
-/// What keeps the pod of this ordinal from running, if its volume may be lost with that: what is to stand on its claim, and for
-/// how long it has lasted. Nothing is lost while the replica is heard, by whomever.
-fn lost<'a>(service: &Service, world: &'a World, ordinal: usize) -> Option<(&'a Strand, &'a Note, Duration)> {
-    let pod = world.pods.get(&ordinal).filter(|pod| pod.replica.is_none() && !is_heard(service, world, ordinal))?;
-    let stranded = pod.stranded.as_ref()?;
-    match &stranded.fate {
-        Fate::Lost { note, lasted } => Some((&stranded.strand, note, *lasted)),
-        Fate::Kept(_) => None,
-    }
-}
-
-/// What shall stand on claims and does not: since when volumes are out of reach that may be given up. Nothing stands on those that
-/// are not, or that nobody said may be given up; so no later time counts what was before.
-pub fn notes(service: &Service, world: &World) -> Vec<(usize, Option<Note>)> {
-    // One that is being replaced has all that it needs.
-    let open = |claim: &Claim| !(claim.terminating && claim.begun.is_some());
-    let note = |(ordinal, claim): (&usize, &Claim)| {
-        let wanted = service.replace_after.and_then(|_| lost(service, world, *ordinal)).map(|(_, note, _)| note);
-        (wanted != claim.note.as_ref() || claim.begun.is_some()).then(|| (*ordinal, wanted.cloned()))
-    };
-    world.claims.iter().filter(|(_, claim)| open(claim)).filter_map(note).collect()
-}
-
-/// A volume that nobody can use any more under a pod that shall stay: a fresh one comes in its place. Only once a quorum is ready
-/// that needs nothing of it.
-pub fn useless(service: &Service, genesis: &Genesis, world: &World) -> Option<Decision> {
-    if pending(genesis, world).is_some() {
-        return None;
-    }
-    let removed = removed(service, genesis, world).find(|(ordinal, _)| is_known(genesis, world, *ordinal));
-    let quorum = world.members(genesis).configuration.quorum();
-    let spare = |ordinal: usize| {
-        world.pods.keys().filter(|other| **other != ordinal && world.is_ready(**other, genesis)).count() >= quorum
-    };
-    let useless = removed
-        .map(|(ordinal, _)| (ordinal, Useless::Removed))
-        .or_else(|| begun(service, world, spare))
-        .or_else(|| given_up(service, world, |ordinal| may_go(service, genesis, world, ordinal)))?;
-    Some(replace(world, useless))
-}
-
-/// The same before the service is born, when nobody needs what is on a volume, unless an earlier service may be.
-pub fn useless_before_birth(service: &Service, world: &World) -> Option<Decision> {
-    let useless = given_up(service, world, |ordinal| is_blank(service, world, ordinal))?;
-    Some(replace(world, useless))
-}
-
-/// Ends before the birth of the service what was begun: no genesis is entrusted to a volume that goes. One that turns out to hold a
-/// service keeps its pod, and with that its data, until somebody has seen to it.
-pub fn begun_before_birth(service: &Service, world: &World) -> Option<Decision> {
-    let is_empty = |ordinal: usize| world.replica(ordinal).is_none_or(|replica| replica.service.is_none());
-    Some(replace(world, begun(service, world, is_empty)?))
-}
-
-/// Whether nothing can be on the volume of this ordinal that anybody needs: the service is not born, and the claim was made for it.
-/// One that was there before, or made by hand, may be of a volume that holds something.
-fn is_blank(service: &Service, world: &World, ordinal: usize) -> bool {
-    let ours = |claim: &Claim| claim.service.is_none() && claim.made_for.as_ref() == Some(&service.owner.uid);
-    service.recorded.is_none() && service.adopt.is_none() && world.claims.get(&ordinal).is_some_and(ours)
-}
-
-/// Whether a volume that is out of reach is given up once the time that was set is over.
-pub fn is_replaced(service: &Service, world: &World, ordinal: usize) -> bool {
-    service.recorded.is_some() || is_blank(service, world, ordinal)
-}
-
-/// A volume that has been out of reach for as long as was set, if it `may_go`.
-fn given_up(service: &Service, world: &World, may_go: impl Fn(usize) -> bool) -> Option<(usize, Useless)> {
-    let after = service.replace_after?;
-    world.pods.keys().find_map(|ordinal| {
-        let (strand, note, lasted) = lost(service, world, *ordinal)?;
-        let noted = world.claims.get(ordinal).is_some_and(|claim| claim.note.as_ref() == Some(note));
-        let due = noted && lasted >= after && is_silent(service, world, *ordinal);
-        (due && may_go(*ordinal)).then(|| (*ordinal, Useless::Stranded(strand.clone())))
+/// Refuses if two pods report the same identity, which means that a volume was cloned.
+pub fn cloned(observed: &Observed) -> Option<Refusal> {
+    let mut first_pod = BTreeMap::new();
+    observed.replicas().find_map(|(ordinal, replica)| {
+        let first = *first_pod.entry(replica.id).or_insert(ordinal);
+        (first != ordinal).then_some(Refusal::ClonedVolume { pods: [first, ordinal], replica: replica.id })
     })
 }
 
-fn replace(world: &World, (ordinal, why): (usize, Useless)) -> Decision {
-    let pod = world.pods[&ordinal].uid.clone();
+/// Returns the removed replicas that run in pods within `spec.replicas`.
+pub fn removed(service: &Service, genesis: &Genesis, observed: &Observed) -> impl Iterator<Item = (usize, ReplicaId)> {
+    let gone = observed.members(genesis).configuration.removed().clone();
+    let stays = observed.replicas().filter(|(ordinal, _)| *ordinal < service.replicas);
+    stays.map(|(ordinal, replica)| (ordinal, replica.id)).filter(move |(_, id)| gone.values().any(|gone| gone == id))
+}
+
+/// Returns true if the volume is marked with this service or is empty. Otherwise someone else supplied it, and the
+/// operator must not delete it.
+pub fn is_known(genesis: &Genesis, observed: &Observed, ordinal: usize) -> bool {
+    let marked = observed.claims.get(&ordinal).is_some_and(|claim| claim.service == Some(genesis.service));
+    marked || observed.replica(ordinal).is_some_and(|replica| replica.service.is_none())
+}
+
+/// Returns the cause, outage and duration if this ordinal's volume is stranded. A volume is not stranded while its
+/// replica responds or the leader is connected to it.
+fn lost<'a>(service: &Service, observed: &'a Observed, ordinal: usize) -> Option<(&'a Cause, &'a Outage, Duration)> {
+    let pod = observed
+        .pods
+        .get(&ordinal)
+        .filter(|pod| pod.replica.is_none() && !is_connected_to_leader(service, observed, ordinal))?;
+    let stranded = pod.stranded.as_ref()?;
+    match &stranded.verdict {
+        Verdict::Lost { outage, lasted } => Some((&stranded.cause, outage, *lasted)),
+        Verdict::Keep(_) => None,
+    }
+}
+
+/// Returns the outage annotations that need to be set or cleared.
+///
+/// A claim carries one only while its volume is stranded and `replaceAfter` is set, so the countdown always starts from
+/// zero. A claim with a leftover replacement intent is included too, because the update clears that intent.
+pub fn outages(service: &Service, observed: &Observed) -> Vec<(usize, Option<Outage>)> {
+    // Leave a claim alone once its replacement has deleted it.
+    let open = |claim: &Claim| !(claim.terminating && claim.replacing.is_some());
+    let update = |(ordinal, claim): (&usize, &Claim)| {
+        let wanted = service.replace_after.and_then(|_| lost(service, observed, *ordinal)).map(|(_, outage, _)| outage);
+        (wanted != claim.outage.as_ref() || claim.replacing.is_some()).then(|| (*ordinal, wanted.cloned()))
+    };
+    observed.claims.iter().filter(|(_, claim)| open(claim)).filter_map(update).collect()
+}
+
+/// Replaces a volume that holds a removed replica, is stranded, or is half replaced. Requires a ready quorum that does
+/// not need the volume.
+pub fn replace_unusable(
+    service: &Service,
+    genesis: &Genesis,
+    observed: &Observed,
+    history: &History,
+) -> Option<Decision> {
+    if blocker(genesis, observed).is_some() {
+        return None;
+    }
+    let removed = removed(service, genesis, observed).find(|(ordinal, _)| is_known(genesis, observed, *ordinal));
+    let quorum = observed.members(genesis).configuration.quorum();
+    let spare = |ordinal: usize| {
+        observed.pods.keys().filter(|other| **other != ordinal && observed.is_ready(**other, genesis)).count() >= quorum
+    };
+    let unusable = removed
+        .map(|(ordinal, _)| (ordinal, ReplaceReason::Removed))
+        .or_else(|| interrupted(service, observed, history, spare))
+        .or_else(|| expired(service, observed, history, |ordinal| may_delete(service, genesis, observed, ordinal)))?;
+    Some(replace(observed, unusable))
+}
+
+/// Replaces a stranded volume before bootstrap, unless it may hold an earlier service.
+pub fn replace_before_bootstrap(service: &Service, observed: &Observed, history: &History) -> Option<Decision> {
+    let unusable = expired(service, observed, history, |ordinal| is_blank(service, observed, ordinal))?;
+    Some(replace(observed, unusable))
+}
+
+/// Completes an interrupted replacement before bootstrap, so that the genesis does not name a replica whose claim is
+/// being deleted. If the volume turns out to hold a service, its pod and data stay until an administrator intervenes.
+pub fn resume_before_bootstrap(service: &Service, observed: &Observed, history: &History) -> Option<Decision> {
+    let is_empty = |ordinal: usize| observed.replica(ordinal).is_none_or(|replica| replica.service.is_none());
+    Some(replace(observed, interrupted(service, observed, history, is_empty)?))
+}
+
+/// Returns true if the volume cannot hold data: the service is not bootstrapped, and the claim was created for this
+/// resource. An older or manually created claim may hold data.
+fn is_blank(service: &Service, observed: &Observed, ordinal: usize) -> bool {
+    let ours = |claim: &Claim| claim.service.is_none() && claim.made_for.as_ref() == Some(&service.owner.uid);
+    service.recorded.is_none() && service.adopt.is_none() && observed.claims.get(&ordinal).is_some_and(ours)
+}
+
+/// Returns true if this ordinal's volume would be replaced after being stranded for `replaceAfter`.
+pub fn is_replaceable(service: &Service, observed: &Observed, ordinal: usize) -> bool {
+    service.recorded.is_some() || is_blank(service, observed, ordinal)
+}
+
+/// Finds a volume that has been stranded for `replaceAfter` and that `may_delete` allows to be deleted.
+fn expired(
+    service: &Service,
+    observed: &Observed,
+    history: &History,
+    may_delete: impl Fn(usize) -> bool,
+) -> Option<(usize, ReplaceReason)> {
+    let after = service.replace_after?;
+    observed.pods.keys().find_map(|ordinal| {
+        let (cause, outage, lasted) = lost(service, observed, *ordinal)?;
+        let recorded = observed.claims.get(ordinal).is_some_and(|claim| claim.outage.as_ref() == Some(outage));
+        let due = recorded && lasted >= after && is_down(service, observed, history, *ordinal);
+        (due && may_delete(*ordinal)).then(|| (*ordinal, ReplaceReason::Stranded(cause.clone())))
+    })
+}
+
+fn replace(observed: &Observed, (ordinal, why): (usize, ReplaceReason)) -> Decision {
+    let pod = observed.pods[&ordinal].uid.clone();
     let claim = match why {
-        Useless::Removed | Useless::Stranded(_) => world.claims.get(&ordinal).map(|claim| claim.uid.clone()),
-        Useless::Begun { .. } => None,
+        ReplaceReason::Removed | ReplaceReason::Stranded(_) => {
+            observed.claims.get(&ordinal).map(|claim| claim.uid.clone())
+        }
+        ReplaceReason::Interrupted { .. } => None,
     };
     Decision::Act(Action::ReplaceVolume { ordinal, pod, claim, why })
 }
 
-/// Whether a volume may be given up without a second voter being left without a disk: who lost one is replaced to the end before
-/// the next one is given up, even if a quorum could do without both. One of whom nobody knows where it was may have been here.
-fn may_go(service: &Service, genesis: &Genesis, world: &World, ordinal: usize) -> bool {
-    let configuration = world.members(genesis).configuration;
-    let marked = |at: usize| world.claims.get(&at).is_some_and(|claim| claim.service == Some(genesis.service));
-    let at = |id: &ReplicaId| place(service, world, *id);
-    // No vote goes with it.
+/// Returns true if this volume holds no voter, or if no other voter has lost its volume.
+///
+/// One lost voter is replaced completely before the next volume is deleted, even if the quorum could spare both.
+fn may_delete(service: &Service, genesis: &Genesis, observed: &Observed, ordinal: usize) -> bool {
+    let configuration = observed.members(genesis).configuration;
+    let marked = |at: usize| observed.claims.get(&at).is_some_and(|claim| claim.service == Some(genesis.service));
+    let at = |id: &ReplicaId| last_known_pod(service, observed, *id);
+    // The volume holds no voter.
     if !marked(ordinal) || configuration.standbys().values().any(|id| at(id) == Some(ordinal)) {
         return true;
     }
-    let silent: Vec<Option<usize>> =
-        configuration.voters().values().filter(|id| world.pod_of(**id).is_none()).map(at).collect();
-    let is_whole = |at: usize| marked(at) && world.replica(at).is_none();
-    // Whoever is on it, and even if it answers.
-    let dying = world.claims.iter().any(|(at, claim)| *at != ordinal && claim.terminating);
-    let elsewhere = || silent.iter().flatten().filter(|at| **at != ordinal);
-    // Nobody listens to who retired: it lost its disk, too.
-    let retired = world.replicas().any(|(_, replica)| replica.retired && configuration.slot_of(replica.id).is_some());
-    // A newcomer is where the one was that it replaces.
-    let apart = elsewhere().collect::<BTreeSet<_>>().len() == elsewhere().count();
-    let unplaced = silent.iter().filter(|at| at.is_none()).count();
-    let here = silent.contains(&Some(ordinal));
-    // A standby that came for scaling replaces nobody, and is promoted only once no disk is out of reach.
-    let replaced = |place: usize| configuration.standbys().values().any(|id| at(id).is_none_or(|at| at == place));
-    !dying
+    // The last known pods of the voters that do not respond.
+    let absent: Vec<Option<usize>> =
+        configuration.voters().values().filter(|id| observed.pod_of(**id).is_none()).map(at).collect();
+    let is_intact = |at: usize| marked(at) && observed.replica(at).is_none();
+    // A claim that is being deleted counts as lost, even if its replica still responds.
+    let deleting = observed.claims.iter().any(|(at, claim)| *at != ordinal && claim.terminating);
+    let elsewhere = || absent.iter().flatten().filter(|at| **at != ordinal);
+    // A retired member has effectively lost its volume too.
+    let retired =
+        observed.replicas().any(|(_, replica)| replica.retired && configuration.slot_of(replica.id).is_some());
+    // Two voters with the same pod are a lost voter and its replacement.
+    let distinct = elsewhere().collect::<BTreeSet<_>>().len() == elsewhere().count();
+    // A voter whose pod is unknown may be the one on this volume, unless another voter is known to be.
+    let unlocated = absent.iter().filter(|at| at.is_none()).count();
+    let here = absent.contains(&Some(ordinal));
+    // A standby in a voter's pod is replacing that voter. One in another pod was added for scaling, and must not block
+    // this deletion: it is not promoted while a voter is unreachable.
+    let replaced = |pod: usize| configuration.standbys().values().any(|id| at(id).is_none_or(|at| at == pod));
+    !deleting
         && !retired
-        && apart
-        && elsewhere().all(|at| is_whole(*at) && !replaced(*at))
-        && unplaced <= usize::from(!here)
+        && distinct
+        && elsewhere().all(|at| is_intact(*at) && !replaced(*at))
+        && unlocated <= usize::from(!here)
 }
 
-/// A replacement that was cut short after its claim was deleted: the volume goes as soon as the pod does, and nothing brings it back,
-/// even if the replica answers again. So the pod goes as well, once it is to `spare`.
-fn begun(service: &Service, world: &World, spare: impl Fn(usize) -> bool) -> Option<(usize, Useless)> {
-    world.claims.iter().filter(|(_, claim)| claim.terminating).find_map(|(ordinal, claim)| {
-        let pod = world.pods.get(ordinal).filter(|pod| claim.begun.as_ref() == Some(&pod.uid))?;
-        let answers = pod.replica.is_some();
-        let force = !answers && pod.stranded.as_ref().is_some_and(|stranded| stranded.strand.is_bound());
-        let goes_anyway = pod.terminating && !force;
-        let due = spare(*ordinal) && !goes_anyway && (answers || is_silent(service, world, *ordinal));
-        due.then_some((*ordinal, Useless::Begun { force }))
+/// Finds a replacement that was interrupted after deleting the claim, and whose pod the service can `spare`.
+///
+/// The deletion of a claim cannot be undone, so the pod is deleted even if its replica responds again.
+fn interrupted(
+    service: &Service,
+    observed: &Observed,
+    history: &History,
+    spare: impl Fn(usize) -> bool,
+) -> Option<(usize, ReplaceReason)> {
+    observed.claims.iter().filter(|(_, claim)| claim.terminating).find_map(|(ordinal, claim)| {
+        let pod = observed.pods.get(ordinal).filter(|pod| claim.replacing.as_ref() == Some(&pod.uid))?;
+        let responds = pod.replica.is_some();
+        let force = !responds && pod.stranded.as_ref().is_some_and(|stranded| stranded.cause.is_bound());
+        let terminates = pod.terminating && !force;
+        let due = spare(*ordinal) && !terminates && (responds || is_down(service, observed, history, *ordinal));
+        due.then_some((*ordinal, ReplaceReason::Interrupted { force }))
     })
 }
 
-/// Claims that no pod uses and none will, of replicas that were removed: a removed identity never returns, and its disk would
-/// be refused when the service grows again.
-pub fn left_over(service: &Service, genesis: &Genesis, world: &World) -> Option<Decision> {
-    let claims = unused(service, genesis, world);
-    let of_removed = |ordinal: &usize| !may_run_a_member(genesis, world, *ordinal);
+/// Deletes the unused claims of removed replicas. A removed replica cannot rejoin, so its volume would obstruct the
+/// next scale-up.
+pub fn delete_unused(service: &Service, genesis: &Genesis, observed: &Observed) -> Option<Decision> {
+    let claims = unused(service, genesis, observed);
+    let of_removed = |ordinal: &usize| !may_run_a_member(genesis, observed, *ordinal);
     let claims: Vec<_> =
-        claims.filter(of_removed).map(|ordinal| (ordinal, world.claims[&ordinal].uid.clone())).collect();
+        claims.filter(of_removed).map(|ordinal| (ordinal, observed.claims[&ordinal].uid.clone())).collect();
     (!claims.is_empty()).then_some(Decision::Act(Action::DeleteClaims { claims }))
 }
 
-/// Claims that no pod uses and none will, on which a member was.
-pub fn unused(service: &Service, genesis: &Genesis, world: &World) -> impl Iterator<Item = usize> {
-    let beyond = world.size.map_or(usize::MAX, |size| size.max(service.replicas));
-    let free = |ordinal: &usize| !world.pods.contains_key(ordinal) && !world.others.contains_key(ordinal);
-    let noted = |claim: &Claim| !claim.terminating && claim.service == Some(genesis.service);
-    let claims = world.claims.range(beyond..).filter(move |(ordinal, claim)| noted(claim) && free(ordinal));
+/// Returns the claims beyond the StatefulSet's size that have no pod and are marked with this service.
+pub fn unused(service: &Service, genesis: &Genesis, observed: &Observed) -> impl Iterator<Item = usize> {
+    let beyond = observed.size.map_or(usize::MAX, |size| size.max(service.replicas));
+    let free = |ordinal: &usize| !observed.pods.contains_key(ordinal) && !observed.foreign_pods.contains_key(ordinal);
+    let marked = |claim: &Claim| !claim.terminating && claim.service == Some(genesis.service);
+    let claims = observed.claims.range(beyond..).filter(move |(ordinal, claim)| marked(claim) && free(ordinal));
     claims.map(|(ordinal, _)| *ordinal)
 }
 
-/// Volumes that no pod may be taken from, and that nothing may be entrusted to.
-pub fn dying(world: &World) -> Option<Refusal> {
-    let claims = world.dying();
+/// Refuses while a claim is being deleted under a running pod.
+pub fn deleting_claims(observed: &Observed) -> Option<Refusal> {
+    let claims = observed.deleting_claims();
     (!claims.is_empty()).then_some(Refusal::VolumeBeingDeleted { claims })
 }
 
-/// The decision, or beside it whom claims go with.
-pub fn own(service: &Service, world: &World, decision: Decision) -> Decision {
-    let claims = owned(service, world);
+/// Returns an action that corrects the owners of claims, or `decision` if they are all correct.
+pub fn fix_owners(service: &Service, observed: &Observed, history: &History, decision: Decision) -> Decision {
+    let claims = wrong_owners(service, observed);
     if claims.is_empty() {
         return decision;
     }
-    Decision::Act(Action::OwnVolumes { claims, go: !service.keep_volumes, beside: Box::new(told(decision, world)) })
+    Decision::Act(Action::OwnVolumes {
+        claims,
+        owned: !service.keep_volumes,
+        underlying: Box::new(decision.visible(history)),
+    })
 }
 
-/// The decision, or beside it claims that ask for less than the resource does.
-pub fn grow(service: &Service, world: &World, decision: Decision) -> Decision {
+/// Returns an action that grows claims, or `decision` if none needs to grow now.
+pub fn grow(service: &Service, observed: &Observed, decision: Decision) -> Decision {
     let grows = match &decision {
         Decision::Refuse(Refusal::VolumeBeingDeleted { .. }) | Decision::Wait(_) | Decision::Converged => {
             service.recorded.is_some()
         }
-        // It is not certain whose volumes they are.
+        // With any other refusal, the volumes may belong to someone else.
         Decision::Refuse(_) | Decision::Act(_) => false,
     };
-    // One without a volume cannot grow yet: Kubernetes refuses it.
+    // Kubernetes rejects the expansion of an unbound claim.
     let open = |claim: &Claim| !claim.terminating && claim.capacity.is_some();
     let small = |claim: &Claim| open(claim) && claim.request.is_some_and(|request| request < service.size_bytes);
     let claims: Vec<usize> =
-        world.claims.iter().filter(|(_, claim)| grows && small(claim)).map(|(ordinal, _)| *ordinal).collect();
-    if claims.is_empty() { decision } else { Decision::Act(Action::GrowVolumes { claims, beside: Box::new(decision) }) }
+        observed.claims.iter().filter(|(_, claim)| grows && small(claim)).map(|(ordinal, _)| *ordinal).collect();
+    if claims.is_empty() {
+        decision
+    } else {
+        Decision::Act(Action::GrowVolumes { claims, underlying: Box::new(decision) })
+    }
 }
 
-/// Claims that go with other objects than they shall, each with the uids of those: with the resource if that was asked for and it is
-/// known that nothing of an earlier service is on them, and never with the StatefulSet, which is made again when somebody deletes it.
-fn owned(service: &Service, world: &World) -> Vec<(usize, Vec<String>)> {
-    let (resource, go) = (&service.owner.uid, !service.keep_volumes);
+/// Returns the claims whose owners are wrong, each with the UIDs of the owners to remove.
+///
+/// With `onDelete: Delete` the resource owns a claim, once it is certain that the volume holds no earlier service. The
+/// StatefulSet never owns one, because deleting the StatefulSet must not delete data.
+fn wrong_owners(service: &Service, observed: &Observed) -> Vec<(usize, Vec<String>)> {
+    let (resource, owned) = (&service.owner.uid, !service.keep_volumes);
     let recorded = service.recorded.as_ref().map(|genesis| genesis.service);
-    // The set of an earlier release takes them back as long as it says so.
-    let set = world.objects.get(&("StatefulSet", service.name.clone()));
-    let policy = |set: &Value| set["spec"]["persistentVolumeClaimRetentionPolicy"]["whenDeleted"] == "Delete";
-    if set.is_some_and(policy) {
+    // A StatefulSet of an earlier release adds itself back as an owner until its retention policy is updated.
+    let spec = observed.stateful_set().and_then(|set| set.spec.as_ref());
+    let policy = spec.and_then(|spec| spec.persistent_volume_claim_retention_policy.as_ref());
+    if policy.is_some_and(|policy| policy.when_deleted.as_deref() == Some("Delete")) {
         return vec![];
     }
     let is_ours = |ordinal: usize, claim: &Claim| match claim.service {
         Some(found) => Some(found) == recorded,
-        None => world.replica(ordinal).is_some_and(|replica| replica.service.is_none()),
+        None => observed.replica(ordinal).is_some_and(|replica| replica.service.is_none()),
     };
     let wrong = |(ordinal, claim): (&usize, &Claim)| {
-        let unwanted = |(uid, kind): &(&String, &String)| *kind == "StatefulSet" || (!go && *uid == resource);
+        let unwanted =
+            |(uid, kind): &(&String, &String)| *kind == Kind::StatefulSet.as_str() || (!owned && *uid == resource);
         let unwanted: Vec<String> = claim.owners.iter().filter(unwanted).map(|(uid, _)| uid.clone()).collect();
-        let lacks = go && !claim.owners.contains_key(resource);
-        let wrong = (lacks || !unwanted.is_empty()) && (!go || is_ours(*ordinal, claim));
+        let lacks = owned && !claim.owners.contains_key(resource);
+        let wrong = (lacks || !unwanted.is_empty()) && (!owned || is_ours(*ordinal, claim));
         wrong.then_some((*ordinal, unwanted))
     };
-    world.claims.iter().filter(|(_, claim)| !claim.terminating).filter_map(wrong).collect()
+    observed.claims.iter().filter(|(_, claim)| !claim.terminating).filter_map(wrong).collect()
 }
 
-/// Claims of pods that shall stay whose volumes are smaller than asked for.
-pub fn growing(service: &Service, world: &World) -> Vec<usize> {
+/// Returns the claims within `spec.replicas` whose volumes are still smaller than requested.
+pub fn growing(service: &Service, observed: &Observed) -> Vec<usize> {
     let small = |claim: &Claim| claim.capacity.is_some_and(|capacity| capacity < service.size_bytes);
-    let claims = world.claims.range(..service.replicas).filter(|(_, claim)| !claim.terminating && small(claim));
+    let claims = observed.claims.range(..service.replicas).filter(|(_, claim)| !claim.terminating && small(claim));
     claims.map(|(ordinal, _)| *ordinal).collect()
 }

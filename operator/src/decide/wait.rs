@@ -1,95 +1,98 @@
-//! What the operator waits for, and how it is told.
+//! The things that the operator waits for, and their descriptions for users.
 
-use super::members::{MemberChange, Pending, progress};
-use super::names;
+use super::change::{Blocker, MemberChange, scaling_progress};
+use super::text::{PodReasons, list, names, overdue_pod};
+use crate::object::Kind;
+use crate::observed::MIN_READY;
 use crate::validate::Service;
-use crate::world::PROBATION;
 
-/// Why nothing is done right now.
+/// The reason why the operator does nothing for now.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Wait {
-    /// An object of a former resource or StatefulSet of this name is still on its way out.
+    /// An object of a deleted resource or StatefulSet of the same name still exists.
     FormerObject {
-        /// Its kind.
-        kind: &'static str,
-        /// Its name.
+        /// The object's kind.
+        kind: Kind,
+        /// The object's name.
         name: String,
-        /// Whether it is a pod that should have ended long ago.
+        /// True for a pod that is long past its deletion deadline.
         overdue: bool,
     },
-    /// Kubernetes has not made or taken note of everything yet.
+    /// The StatefulSet controller has not caught up yet.
     Kubernetes,
-    /// Before genesis: replicas that do not answer yet, with the reason if one is known.
-    Starting(Vec<(usize, Option<String>)>),
-    /// A roll is under way, and these replicas must be ready before the next pod goes.
-    Rolling(Vec<(usize, Option<String>)>),
-    /// A roll is under way, and these pods of the new template have only just become ready.
-    Proving(Vec<usize>),
-    /// A roll is under way, and the leader is not known.
+    /// Bootstrap needs a response from these replicas.
+    Starting(PodReasons),
+    /// A rollout needs these replicas to be ready before it replaces the next pod.
+    Rolling(PodReasons),
+    /// A rollout needs these updated pods to stay ready for [`MIN_READY`].
+    Stabilizing(Vec<usize>),
+    /// A rollout needs to know the leader.
     NoLeader,
-    /// A roll is under way, and who left last is still needed.
+    /// A rollout needs the last membership change to settle.
     Unsettled,
-    /// A roll is under way, and all of so many voters are needed until these replicas vote as well.
-    NoneToSpare(usize, Vec<(usize, Option<String>)>),
-    /// A roll is under way, and a disruption budget holds the next pod back. It is tried again and again.
-    HeldBack(usize),
-    /// Pods are outdated, and as many other services as may are being rolled.
-    Turn,
-    /// Members come or go, and the next step has to wait, for these pods as far as they are known.
-    Members(MemberChange, Pending, Vec<(usize, Option<String>)>),
-    /// So many vote, and more shall, but these pods are not there yet.
-    Arriving(usize, Vec<(usize, Option<String>)>),
-    /// Pods that nobody needs any more, until Kubernetes has taken them away, with the reason if one does not end.
-    Leaving(Vec<(usize, Option<String>)>),
-    /// Claims that nobody needs any more, until every member says that it is elsewhere.
-    LeftOver(Vec<usize>),
-    /// Claims that ask for a size which the storage has not granted yet.
+    /// A rollout cannot spare any of this number of voters until these replicas vote as well.
+    NoSpareVoter(usize, PodReasons),
+    /// A disruption budget blocks the eviction of this pod. The operator keeps retrying.
+    EvictionBlocked(usize),
+    /// Pods are outdated, but the limit on concurrent rollouts is reached.
+    RolloutLimit,
+    /// The next step of a membership change is blocked, by these pods if they are known.
+    Members(MemberChange, Blocker, PodReasons),
+    /// The service has this number of voters, and scaling up needs these pods to start.
+    NewPods(usize, PodReasons),
+    /// These pods were scaled away but still exist. The flag is true if a pod is stuck terminating.
+    SurplusPods(Vec<(usize, bool)>),
+    /// These claims were scaled away. They are deleted once every member has responded from another pod.
+    SurplusClaims(Vec<usize>),
+    /// These claims request a size that the storage has not granted yet.
     Growing(Vec<usize>),
-    /// Replicas that are not ready, and nothing that the operator could do about it.
-    NotReady(Vec<(usize, Option<String>)>),
+    /// These replicas are not ready, and the operator can do nothing about it.
+    NotReady(PodReasons),
 }
 
 impl Wait {
-    /// Whether it is for a pod that should have ended long ago, so that somebody may have to see to it.
+    /// Returns true if the wait is for a pod that is stuck terminating, which may need an administrator.
     pub fn is_overdue(&self) -> bool {
         match self {
             Wait::FormerObject { overdue, .. } => *overdue,
-            Wait::Leaving(pods) => pods.iter().any(|(_, why)| why.is_some()),
+            Wait::SurplusPods(pods) => pods.iter().any(|(_, overdue)| *overdue),
             Wait::Kubernetes
             | Wait::Starting(_)
             | Wait::Rolling(_)
-            | Wait::Proving(_)
+            | Wait::Stabilizing(_)
             | Wait::NoLeader
             | Wait::Unsettled
-            | Wait::NoneToSpare(..)
-            | Wait::HeldBack(_)
-            | Wait::Turn
+            | Wait::NoSpareVoter(..)
+            | Wait::EvictionBlocked(_)
+            | Wait::RolloutLimit
             | Wait::Members(..)
-            | Wait::Arriving(..)
-            | Wait::LeftOver(_)
+            | Wait::NewPods(..)
+            | Wait::SurplusClaims(_)
             | Wait::Growing(_)
             | Wait::NotReady(_) => false,
         }
     }
 
-    /// The reason in conditions.
+    /// Returns the reason for conditions.
     pub fn reason(&self) -> &'static str {
         match self {
             Wait::FormerObject { .. } => "WaitingForDeletion",
             Wait::Kubernetes => "WaitingForPods",
             Wait::Starting(_) => "ReplicasStarting",
-            Wait::Rolling(_) | Wait::Proving(_) | Wait::NoLeader | Wait::Unsettled | Wait::NoneToSpare(..) => "Rolling",
-            Wait::HeldBack(_) => "EvictionHeldBack",
-            Wait::Turn => "WaitingForTurn",
-            Wait::Members(told, ..) => told.reason(),
-            Wait::Arriving(..) => "ScalingUp",
-            Wait::Leaving(_) | Wait::LeftOver(_) => "ScalingDown",
+            Wait::Rolling(_) | Wait::Stabilizing(_) | Wait::NoLeader | Wait::Unsettled | Wait::NoSpareVoter(..) => {
+                "Rolling"
+            }
+            Wait::EvictionBlocked(_) => "EvictionHeldBack",
+            Wait::RolloutLimit => "WaitingForTurn",
+            Wait::Members(plan, ..) => plan.reason(),
+            Wait::NewPods(..) => "ScalingUp",
+            Wait::SurplusPods(_) | Wait::SurplusClaims(_) => "ScalingDown",
             Wait::Growing(_) => "GrowingVolumes",
             Wait::NotReady(_) => "ReplicasNotReady",
         }
     }
 
-    /// What the condition says.
+    /// Returns the message for conditions.
     pub fn describe(&self, service: &Service) -> String {
         let list = |pods: &[(usize, Option<String>)]| list(service, pods);
         match self {
@@ -97,69 +100,58 @@ impl Wait {
                 let why = if *overdue { format!("; it {}", overdue_pod(name)) } else { String::new() };
                 format!("waiting until {kind} {name} of a former resource or StatefulSet of this name is gone{why}")
             }
-            Wait::Kubernetes => "waiting until Kubernetes has made the pods".to_owned(),
-            Wait::Starting(pods) => format!("waiting for the first answer of {}", list(pods)),
+            Wait::Kubernetes => "waiting until Kubernetes has created the pods".to_owned(),
+            Wait::Starting(pods) => format!("waiting for a first response from {}", list(pods)),
             Wait::Rolling(pods) => format!("replacing pods one by one; waiting until {} is ready", list(pods)),
-            Wait::Proving(pods) => format!(
+            Wait::Stabilizing(pods) => format!(
                 "replacing pods one by one; waiting until {} has been ready for {} s",
                 names(pods.iter().map(|ordinal| service.pod_name(*ordinal))),
-                PROBATION.as_secs()
+                MIN_READY.as_secs()
             ),
             Wait::NoLeader => "replacing pods one by one; waiting until a leader is known".to_owned(),
             Wait::Unsettled => {
-                "replacing pods one by one; waiting until the last change of members has settled".to_owned()
+                "replacing pods one by one; waiting until the last membership change has settled".to_owned()
             }
-            Wait::NoneToSpare(voters, pods) => {
+            Wait::NoSpareVoter(voters, pods) => {
                 let more =
                     if pods.is_empty() { "one of them is removed".to_owned() } else { format!("{} votes", list(pods)) };
                 format!(
                     "replacing pods one by one; {voters} replicas vote and none can be spared, waiting until {more}"
                 )
             }
-            Wait::HeldBack(pod) => format!(
-                "replacing pods one by one; a disruption budget does not let {} go yet, see kubectl get \
+            Wait::EvictionBlocked(pod) => format!(
+                "replacing pods one by one; a disruption budget blocks the eviction of {}; see kubectl get \
                  poddisruptionbudgets",
                 service.pod_name(*pod)
             ),
-            Wait::Turn => {
-                "pods are not of the current template; waiting until other services have been rolled, since the \
-                           operator rolls only some at a time (--concurrent-rolls)"
+            Wait::RolloutLimit => {
+                "pods are outdated; waiting for the rollouts of other services, because the operator limits how many \
+                 run at a time (--concurrent-rolls)"
                     .to_owned()
             }
-            Wait::Members(told, pending, pods) => {
-                format!("{}; {}", told.describe(service), pending.describe(service, pods))
+            Wait::Members(plan, blocker, pods) => {
+                format!("{}; {}", plan.describe(service), blocker.describe(service, pods))
             }
-            Wait::Arriving(voters, pods) => {
-                format!("{}; waiting for {}", progress(*voters, service.replicas), list(pods))
+            Wait::NewPods(voters, pods) => {
+                format!("{}; waiting for {}", scaling_progress(*voters, service.replicas), list(pods))
             }
-            Wait::Leaving(pods) => {
-                format!("scaled to {}; waiting until {} is gone", service.replicas, list(pods))
+            Wait::SurplusPods(pods) => {
+                let why = |ordinal: usize, overdue: bool| overdue.then(|| overdue_pod(&service.pod_name(ordinal)));
+                let pods: Vec<_> = pods.iter().map(|(ordinal, overdue)| (*ordinal, why(*ordinal, *overdue))).collect();
+                format!("scaled to {}; waiting until {} is gone", service.replicas, list(&pods))
             }
-            Wait::LeftOver(claims) => format!(
-                "scaled to {}; volume claim {} is deleted once every member answers from elsewhere",
+            Wait::SurplusClaims(claims) => format!(
+                "scaled to {}; volume claim {} will be deleted once every member responds from another pod",
                 service.replicas,
                 names(claims.iter().map(|ordinal| service.claim_name(*ordinal)))
             ),
             Wait::Growing(claims) => format!(
-                "waiting until the storage has grown {} to {}; kubectl describe pvc says what keeps it, and spec.storage.size may be \
-                 taken back",
+                "waiting until the storage has grown {} to {}; see kubectl describe pvc for the cause, or revert \
+                 spec.storage.size",
                 names(claims.iter().map(|ordinal| service.claim_name(*ordinal))),
                 service.size
             ),
             Wait::NotReady(pods) => format!("waiting until {} is ready", list(pods)),
         }
     }
-}
-
-/// What is wrong with a pod that does not end, and the way out.
-pub fn overdue_pod(name: &str) -> String {
-    format!("should have ended by now; if its node is off for good, delete pod {name} by force")
-}
-
-/// Pods by name, each with why it is not ready, if that is known.
-pub fn list(service: &Service, pods: &[(usize, Option<String>)]) -> String {
-    names(pods.iter().map(|(ordinal, why)| match why {
-        Some(why) => format!("{} ({why})", service.pod_name(*ordinal)),
-        None => service.pod_name(*ordinal),
-    }))
 }

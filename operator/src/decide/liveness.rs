@@ -1,0 +1,34 @@
+//! Decides whether a pod that does not respond to the operator is really down.
+//!
+//! A response can get lost, and the operator can be cut off from a replica that its peers still reach. A pod is
+//! therefore *confirmed down* only if neither the operator nor the leader has reached it for several reconciles.
+
+use std::collections::BTreeSet;
+
+use super::placement::last_known_pod;
+use crate::history::History;
+use crate::observed::Observed;
+use crate::validate::Service;
+
+/// Returns the UIDs of the pods that neither the operator nor the leader reaches in this observation.
+pub fn unreachable_pods(service: &Service, observed: &Observed) -> BTreeSet<String> {
+    let unresponsive = observed.pods.iter().filter(|(_, pod)| pod.replica.is_none());
+    let unreachable = unresponsive.filter(|(ordinal, _)| !is_connected_to_leader(service, observed, **ordinal));
+    unreachable.map(|(_, pod)| pod.uid.clone()).collect()
+}
+
+/// Returns true if the pod of this ordinal is confirmed down.
+pub fn is_down(service: &Service, observed: &Observed, history: &History, ordinal: usize) -> bool {
+    let pod = observed.pods.get(&ordinal);
+    pod.is_some_and(|pod| pod.replica.is_none() && history.down_pods.contains(&pod.uid))
+        && !is_connected_to_leader(service, observed, ordinal)
+}
+
+/// Returns true if the leader is connected to a member that did not respond to the operator and may run in this pod.
+pub fn is_connected_to_leader(service: &Service, observed: &Observed, ordinal: usize) -> bool {
+    let leader = service.recorded.as_ref().and_then(|genesis| observed.leader(genesis));
+    let Some(leader) = leader.and_then(|leader| observed.replica(leader)) else { return false };
+    let elsewhere =
+        |id| observed.pod_of(id).is_some() || last_known_pod(service, observed, id).is_some_and(|at| at != ordinal);
+    leader.connected_peers.iter().any(|id| !elsewhere(*id))
+}

@@ -1,0 +1,186 @@
+//! One reconcile of one resource.
+//!
+//! [`reconcile`] runs these phases, each once and in this order:
+//!
+//! 1. **Read** the resource from the API server.
+//! 2. **Validate** it and fill in defaults ([`validate`](mod@crate::validate)).
+//! 3. **Observe** its objects, pods, claims and replicas ([`observe`](mod@crate::observe)).
+//! 4. **Track** the observation in the resource's [`ServiceState`], which yields the
+//!    [`History`](crate::history::History).
+//! 5. **Build** the desired objects, sized for the observed membership ([`build`](mod@crate::build)).
+//! 6. **Decide** on at most one action ([`decide`](mod@crate::decide)).
+//! 7. **Admit** the action under the limit on concurrent rollouts.
+//! 8. **Report** the observation and the decision in the status ([`conditions`], [`report`]).
+//! 9. **Apply** the action ([`apply`](crate::apply)).
+//!
+//! Phases 2, 5 and 6 are pure functions, and no phase modifies the result of an earlier one.
+//!
+//! The status is written before the action is applied, and this matters for safety. The genesis of a new service is
+//! recorded by that write, so it is durable before any replica receives it. The write fails if the resource has
+//! changed since phase 1, so two operators can never record different ones.
+//!
+//! An operation with several steps, such as a rollout, takes one reconcile for each step. Every reconcile derives the
+//! next step from what it observes, so the operator can be restarted at any point.
+
+use std::time::Instant;
+
+use kube::core::DeserializeGuard;
+use lockstep_api::ReplicatedService;
+use lockstep_types::ServiceId;
+
+use crate::apply::{Applied, Executor};
+use crate::context::Context;
+use crate::decide::{self, Action, Decision, Wait};
+use crate::error::Error;
+use crate::observed::Observed;
+use crate::state::ServiceState;
+use crate::validate::{Service, validate};
+use crate::{build, conditions, observe, report};
+
+/// The resource to reconcile, as the watch identifies it.
+pub struct Target {
+    /// The resource's namespace.
+    pub namespace: String,
+    /// The resource's name.
+    pub name: String,
+    /// The resource's UID, under which its state and its rollout are tracked.
+    pub uid: String,
+}
+
+/// The result of a reconcile that did not fail.
+#[derive(Debug, PartialEq, Eq)]
+pub enum Outcome {
+    /// The resource is deleted or being deleted.
+    Gone,
+    /// The resource cannot be deserialized.
+    Unreadable,
+    /// The resource failed validation.
+    Invalid,
+    /// Another service exhausted the rollout limit after the decision was made. Nothing was written.
+    NotAdmitted,
+    /// This action was carried out.
+    Acted(Action),
+    /// The service is waiting.
+    Waiting(Wait),
+    /// The service needs an administrator.
+    Refused,
+    /// The service matches its spec.
+    Converged,
+}
+
+/// Reconciles one resource. See the module documentation for the phases.
+pub async fn reconcile(context: &Context, target: &Target, state: &mut ServiceState) -> Result<Outcome, Error> {
+    let Target { namespace, name, uid } = target;
+
+    // 1. Read. The watch cache may not contain this process's own last write yet.
+    let resource = match observe::resource(context, namespace, name).await? {
+        Some(DeserializeGuard(Ok(resource))) if resource.metadata.deletion_timestamp.is_none() => resource,
+        // Kubernetes deletes the objects through their owner references.
+        Some(DeserializeGuard(Ok(_))) | None => return Ok(Outcome::Gone),
+        Some(DeserializeGuard(Err(unreadable))) => {
+            report::unreadable(context, &unreadable.metadata, &unreadable.error).await?;
+            context.metrics.set_ready(namespace, name, false);
+            return Ok(Outcome::Unreadable);
+        }
+    };
+
+    // 2. Validate.
+    let service = match validate(&resource, &context.defaults) {
+        Ok(service) => service,
+        Err(invalid) => {
+            let previous = resource.status.clone().unwrap_or_default();
+            let status = conditions::invalid(&previous, resource.metadata.generation, &invalid, &report::now());
+            report::status(context, &resource, status).await?;
+            context.metrics.set_ready(namespace, name, false);
+            return Ok(Outcome::Invalid);
+        }
+    };
+
+    // 3. Observe.
+    let observed = observe::observe(context, &service).await?;
+
+    // 4. Track.
+    let now = Instant::now();
+    state.record_unreachable(decide::unreachable_pods(&service, &observed), now);
+    let history = state.history(&observed, context.rollouts().is_full(uid, now), now);
+
+    // 5. Build.
+    let desired = build::build(&service, decide::sizing(&service, &observed), observed.stateful_set());
+
+    // 6. Decide.
+    let decision = decide::decide(&service, &desired, &observed, &history, ServiceId::from_bytes(rand::random()));
+    tracing::debug!(service = %name, %namespace, %decision, "decided");
+
+    // 7. Admit.
+    if !admit(context, uid, &service, &observed, &decision) {
+        return Ok(Outcome::NotAdmitted);
+    }
+
+    // 8. Report.
+    let subject = conditions::subject(&decision, &history);
+    let status = conditions::status(&service, &observed, &subject, history.last_error.as_deref(), &report::now());
+    context.metrics.set_ready(namespace, name, conditions::is_ready(&status));
+    report::status(context, &resource, status).await?;
+
+    // 9. Apply.
+    match decision {
+        Decision::Act(action) => {
+            let executor = Executor { context, service: &service, observed: &observed };
+            let result = executor.apply(&action, &desired, state).await;
+            conclude(&executor, uid, &resource, action, result, state).await
+        }
+        Decision::Wait(wait) => Ok(Outcome::Waiting(wait)),
+        Decision::Refuse(_) => Ok(Outcome::Refused),
+        Decision::Converged => Ok(Outcome::Converged),
+    }
+}
+
+/// Enters or leaves the set of services with a rollout in progress. Returns false if `decision` is a rollout step and
+/// the limit has been reached since phase 4.
+fn admit(context: &Context, uid: &str, service: &Service, observed: &Observed, decision: &Decision) -> bool {
+    let mut rollouts = context.rollouts();
+    if matches!(decision, Decision::Act(action) if action.is_rollout_step()) && !rollouts.try_admit(uid, Instant::now())
+    {
+        return false;
+    }
+    // A service that only waits for something else, such as growing volumes, must not hold up other rollouts.
+    if *decision == Decision::Converged || decide::is_rolled_out(service, observed) {
+        rollouts.release(uid);
+    }
+    true
+}
+
+/// Records the `result` of an action for later reconciles, and publishes an event if the action completed.
+async fn conclude(
+    &Executor { context, service, .. }: &Executor<'_>,
+    uid: &str,
+    resource: &ReplicatedService,
+    action: Action,
+    result: Result<Applied, Error>,
+    state: &mut ServiceState,
+) -> Result<Outcome, Error> {
+    match result {
+        Ok(Applied::Completed) => {
+            state.action_completed();
+            if action.is_rollout_step() {
+                context.rollouts().record_progress(uid, Instant::now());
+            }
+            report::action_completed(context, resource, service, &action).await;
+            Ok(Outcome::Acted(action))
+        }
+        Ok(Applied::EvictionBlocked { ordinal, pod }) => {
+            state.eviction_blocked(pod);
+            Ok(Outcome::Waiting(Wait::EvictionBlocked(ordinal)))
+        }
+        Err(error) => {
+            // A conflict only means that the decision was outdated, so the status does not report it.
+            if !error.is_conflict() {
+                state.action_failed(error.to_string());
+            }
+            Err(error)
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;
