@@ -17,7 +17,7 @@ use thiserror::Error;
 
 use crate::damage::Damage;
 use crate::sealed::{self, Sealed};
-use crate::snapshots::manifest::is_snapshot_file;
+use crate::snapshot_files::manifest::is_snapshot_file;
 
 /// The name of the identity file.
 pub const FILE: &str = "identity";

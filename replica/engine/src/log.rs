@@ -53,7 +53,7 @@ use lockstep_wal::{
 };
 
 use crate::damage::Damage;
-use crate::witness::{Mark, Witness};
+use crate::rollback::{Mark, Witness};
 pub use base::Beginning;
 use base::{Candidate, replay_record};
 pub use error::{LogError, ReadError};
@@ -156,15 +156,15 @@ impl<D: Disk> Log<D> {
             return Err(error);
         }
         let undecodable = |error: DecodeError| LogError::Record { record: count, reason: error.to_string() };
-        let (mut metadata, mut witness) =
+        let (mut metadata, mut rollback_state) =
             recovery.note.map_or(Ok(Default::default()), BatchMetadata::decode).map_err(undecodable)?;
         let saved = target.map(Owed::metadata).transpose().map_err(undecodable)?;
         let mut covered_at_open = true;
         // The hard state from before the truncation still binds the replica, so merge it in.
-        let target = saved.map(|(saved, saved_witness)| {
+        let target = saved.map(|(saved, saved_rollback_state)| {
             covered_at_open = metadata.covers(saved);
-            if !metadata.watermark().covers(saved.watermark()) && saved_witness != Witness::default() {
-                witness = saved_witness;
+            if !metadata.watermark().covers(saved.watermark()) && saved_rollback_state != Witness::default() {
+                rollback_state = saved_rollback_state;
             }
             metadata.merge(saved);
             saved.watermark()
@@ -232,7 +232,7 @@ impl<D: Disk> Log<D> {
             queued: RecordSeq::ZERO,
             noting: RoundReserver::new(metadata.round()),
         };
-        Ok((log, recovered, witness))
+        Ok((log, recovered, rollback_state))
     }
 
     /// Returns the torn tail that was discarded when the log was opened.
@@ -317,9 +317,9 @@ impl<D: Disk> Log<D> {
     /// Prepares the next batch. Returns `None` if no record is queued, a batch is being synced, or the round
     /// reservation must be updated first.
     ///
-    /// The batch metadata includes `witness`, the rollback detection state, and `dispensable`, which is true if the
-    /// other voters form a quorum without this replica.
-    pub fn next_batch(&mut self, witness: &Witness, dispensable: impl FnOnce() -> bool) -> Option<Prepared> {
+    /// The batch metadata includes `rollback_state` and `dispensable`, which is true if the other voters form a quorum
+    /// without this replica.
+    pub fn next_batch(&mut self, rollback_state: &Witness, dispensable: impl FnOnce() -> bool) -> Option<Prepared> {
         if !self.is_ready() {
             return None;
         }
@@ -357,7 +357,7 @@ impl<D: Disk> Log<D> {
         }
         let (prepared, locations) = self
             .wal
-            .prepare(records, self.metadata.encode(witness))
+            .prepare(records, self.metadata.encode(rollback_state))
             .expect("startup checked that the largest block fits, and the batch size is limited above");
         for (block, location) in blocks.into_iter().zip(locations) {
             // A block that was replaced while queued is still written, but its height now belongs to another block.

@@ -16,8 +16,8 @@ use std::path::Path;
 
 use group::{Group, divergence, slot};
 use lockstep_engine::log::reservation;
-use lockstep_engine::snapshots::inventory;
-use lockstep_engine::snapshots::manifest::{Manifest, chunk_digest, chunk_file, is_manifest};
+use lockstep_engine::snapshot_files::inventory;
+use lockstep_engine::snapshot_files::manifest::{Manifest, chunk_digest, chunk_file, is_manifest};
 use lockstep_engine::{Answer, EngineOptions, Operation, StateDoubt, Token, damage, sealed};
 use lockstep_types::Digest;
 use lockstep_types::kv::{KvReply, KvRequest, Versioned};

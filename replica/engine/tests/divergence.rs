@@ -13,7 +13,7 @@ use group::divergence::{difference, diverge, divergence_of, has_state, key, put,
 use group::volume::Condition;
 use group::{Group, slot};
 use lockstep_consensus::{ChangeRefusal, Reject, RoleName};
-use lockstep_engine::snapshots::manifest::{Manifest, is_manifest};
+use lockstep_engine::snapshot_files::manifest::{Manifest, is_manifest};
 use lockstep_engine::{Answer, EngineOptions, Event, Job, Operation, PeerMessage, Refusal, StateDoubt};
 use lockstep_types::kv::{KvReply, KvRequest};
 use lockstep_types::{Change, Digest, Epoch, Height, Slot, SnapshotRef};

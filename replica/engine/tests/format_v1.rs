@@ -10,7 +10,7 @@ use std::fs;
 use bytes::Bytes;
 use group::{Group, slot};
 use lockstep_engine::log::reservation::{self, Rounds};
-use lockstep_engine::snapshots::inventory;
+use lockstep_engine::snapshot_files::inventory;
 use lockstep_engine::{Answer, EngineOptions, Event, Operation};
 use lockstep_fixtures::{Fixtures, to_hex, updating};
 use lockstep_types::kv::{Compare, KvOperation, KvReply, KvRequest, Scan, Transaction};

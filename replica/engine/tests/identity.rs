@@ -75,7 +75,7 @@ fn foreign_or_invalid_genesis_is_refused() {
     let even =
         Genesis { voters: vec![identity.replica, ReplicaId::from_bytes([9; 16])], ..genesis(5, identity.replica) };
     let error = identity.adopt(even, &disk).unwrap_err();
-    assert_eq!(error.to_string(), "fault model Crash takes 1, 3, 5 or 7 voters, not 2");
+    assert_eq!(error.to_string(), "fault model Crash requires 1, 3, 5 or 7 voters, not 2");
     assert_eq!(identity.genesis, None);
 }
 

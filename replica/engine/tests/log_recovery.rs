@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use group::volume::{Condition, is_quarantined};
 use group::{Group, slot, with_laggard};
-use lockstep_engine::snapshots::manifest::is_manifest;
+use lockstep_engine::snapshot_files::manifest::is_manifest;
 use lockstep_engine::{Engine, Identity, Status, sealed};
 use lockstep_types::Change;
 use lockstep_types::kv::KvReply;

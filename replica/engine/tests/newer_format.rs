@@ -8,9 +8,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use lockstep_consensus::Moment;
-use lockstep_engine::divergence::fence;
+use lockstep_engine::fence;
 use lockstep_engine::identity::FILE;
-use lockstep_engine::snapshots::manifest::{Chunk, Manifest, chunk_file, is_manifest};
+use lockstep_engine::snapshot_files::manifest::{Chunk, Manifest, chunk_file, is_manifest};
 use lockstep_engine::{Engine, EngineOptions, Identity};
 use lockstep_fixtures::Fixtures;
 use lockstep_types::{Digest, Height};
@@ -179,7 +179,7 @@ fn garbled_manifest_is_damage_not_a_newer_format() {
     let engine = Engine::start(disk, &identity, options, Moment::from_micros(1)).unwrap();
     let snapshots = engine.status(Moment::from_micros(1)).snapshots;
     assert_eq!(snapshots.newest, Some(Height::new(53)));
-    assert!(snapshots.trouble.is_some_and(|error| error.contains("is no manifest of this service")));
+    assert!(snapshots.trouble.is_some_and(|error| error.contains("is not a valid manifest of this service")));
 }
 
 #[test]

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use group::{Group, genesis, slot};
 use lockstep_consensus::{Message, Moment, RoleName};
-use lockstep_engine::witness::{Mark, Remembered};
+use lockstep_engine::rollback::{Mark, Remembered};
 use lockstep_engine::{Claim, Engine, EngineOptions, Event, Identity, PeerMessage};
 use lockstep_types::{BlockRef, Epoch, Height, LogTime, ReplicaId, Slot, View};
 use lockstep_wal::FileDisk;

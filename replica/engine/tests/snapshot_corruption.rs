@@ -8,7 +8,7 @@ use std::path::PathBuf;
 
 use group::volume::Condition;
 use group::{Group, slot, with_laggard};
-use lockstep_engine::snapshots::manifest::{chunk_file, is_manifest};
+use lockstep_engine::snapshot_files::manifest::{chunk_file, is_manifest};
 use lockstep_engine::{Event, PeerMessage};
 use lockstep_types::{Digest, Epoch, Height};
 

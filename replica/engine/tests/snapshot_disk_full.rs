@@ -4,7 +4,7 @@ mod group;
 
 use group::volume::Condition;
 use group::{Group, with_laggard};
-use lockstep_engine::snapshots::manifest::is_manifest;
+use lockstep_engine::snapshot_files::manifest::is_manifest;
 
 /// Runs a lagging replica for ten seconds on a disk in this condition, checks that it backs off, and then lets it catch
 /// up on a healthy disk.

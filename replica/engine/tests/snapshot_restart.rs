@@ -5,7 +5,7 @@ mod group;
 use std::fs;
 
 use group::{Group, slot};
-use lockstep_engine::snapshots::manifest::is_manifest;
+use lockstep_engine::snapshot_files::manifest::is_manifest;
 use lockstep_engine::{EngineOptions, Event, Job, JobDone};
 use lockstep_types::Height;
 

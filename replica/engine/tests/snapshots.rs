@@ -9,7 +9,7 @@ use std::os::unix::fs::MetadataExt;
 use std::sync::Arc;
 
 use group::{Group, slot, with_laggard};
-use lockstep_engine::snapshots::manifest::{chunk_digest, is_manifest, is_snapshot_file};
+use lockstep_engine::snapshot_files::manifest::{chunk_digest, is_manifest, is_snapshot_file};
 use lockstep_engine::{Engine, EngineOptions, Event, Identity, Job, PeerMessage, SnapshotOptions};
 use lockstep_types::{Epoch, Height, LogTime};
 use lockstep_wal::FileDisk;

@@ -8,7 +8,7 @@ use std::fs;
 use bytes::Bytes;
 use group::{Group, slot};
 use lockstep_consensus::RoleName;
-use lockstep_engine::snapshots::manifest::{Manifest, is_manifest};
+use lockstep_engine::snapshot_files::manifest::{Manifest, is_manifest};
 use lockstep_engine::{Answer, Cause, EngineOptions, Event, Operation, PeerMessage, Refusal, StateDoubt};
 use lockstep_machine::ChunkSizes;
 use lockstep_types::kv::KvRequest;
@@ -46,7 +46,8 @@ fn take_snapshot(group: &mut Group, number: u32) {
 fn corrupt_shared_chunk(group: &Group, number: u32) -> String {
     let all = group.manifests(number);
     let shared = all[0].chunks.iter().find(|chunk| all.iter().all(|manifest| manifest.chunks.contains(chunk)));
-    let file = lockstep_engine::snapshots::manifest::chunk_file(shared.expect("the snapshots share a chunk").digest);
+    let file =
+        lockstep_engine::snapshot_files::manifest::chunk_file(shared.expect("the snapshots share a chunk").digest);
     let path = group.folder(number).join(&file);
     let mut bytes = fs::read(&path).unwrap();
     let middle = bytes.len() / 2;

@@ -9,7 +9,7 @@ use lockstep_consensus::{Promise, Record};
 use lockstep_types::codec::{Reader, Writer};
 use lockstep_types::{BlockRef, DecodeError, Digest, Height, View};
 
-use crate::witness::{self, Mark, Rank, Witness};
+use crate::rollback::{self, Mark, Rank, Witness};
 
 /// The log's own part of the batch metadata. The rollback detection state is encoded along with it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -71,14 +71,14 @@ impl BatchMetadata {
         self.highest = self.highest.max(head.rank());
     }
 
-    pub fn encode(&self, witness: &Witness) -> Bytes {
-        const { assert!(FIXED_BYTES + witness::NOTE_BYTES_MAX <= lockstep_wal::MAX_METADATA) };
-        let mut out = Writer::with_capacity(FIXED_BYTES + witness::NOTE_BYTES_MAX);
+    pub fn encode(&self, rollback_state: &Witness) -> Bytes {
+        const { assert!(FIXED_BYTES + rollback::NOTE_BYTES_MAX <= lockstep_wal::MAX_METADATA) };
+        let mut out = Writer::with_capacity(FIXED_BYTES + rollback::NOTE_BYTES_MAX);
         let head = self.head.unwrap_or(BlockRef::GENESIS);
         out.u8(Self::VERSION).view(head.view).height(head.height).raw(head.hash.as_bytes());
-        witness::put(&mut out, self.watermark());
+        rollback::put(&mut out, self.watermark());
         out.view(self.lead.unwrap_or(View::ZERO));
-        witness.encode(&mut out);
+        rollback_state.encode(&mut out);
         out.u8(self.dispensable.into());
         Bytes::from(out.finish())
     }
@@ -100,7 +100,7 @@ impl BatchMetadata {
         let height = reader.height("batch metadata head")?;
         let hash: Digest = reader.digest("batch metadata head")?;
         let known = |view: View| (view > View::ZERO).then_some(view);
-        let watermark = witness::mark(&mut reader)?;
+        let watermark = rollback::mark(&mut reader)?;
         let mut metadata = BatchMetadata {
             head: (height > Height::ZERO).then_some(BlockRef { view, height, hash }),
             highest: watermark.rank,
@@ -108,12 +108,12 @@ impl BatchMetadata {
             lead: known(reader.view("batch metadata lead view")?),
             dispensable: false,
         };
-        let witness = Witness::decode(&mut reader)?;
+        let rollback_state = Witness::decode(&mut reader)?;
         if found == Self::VERSION {
             metadata.dispensable = reader.u8("batch metadata dispensable flag")? != 0;
         }
         reader.finish("batch metadata")?;
-        Ok((metadata, witness))
+        Ok((metadata, rollback_state))
     }
 }
 

@@ -31,8 +31,8 @@ use thiserror::Error;
 use super::LogError;
 use super::metadata::BatchMetadata;
 use super::reservation::{self, Rounds};
+use crate::rollback::Witness;
 use crate::sealed::{self, Sealed};
-use crate::witness::Witness;
 
 /// The name of the file that holds the recovery target.
 pub const FILE: &str = "owed";

@@ -21,8 +21,8 @@ use lockstep_types::{DecodeError, Height, View};
 use lockstep_wal::Disk;
 
 use super::metadata::BatchMetadata;
+use crate::rollback::Witness;
 use crate::sealed::{self, Sealed};
-use crate::witness::Witness;
 
 /// The name of the file that holds the reservation.
 pub const FILE: &str = "rounds";

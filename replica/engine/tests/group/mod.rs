@@ -11,7 +11,7 @@ use std::sync::{Arc, Mutex};
 use std::{fs, io};
 
 use lockstep_consensus::{Moment, Reject, RoleName};
-use lockstep_engine::snapshots::manifest::{Manifest, is_manifest};
+use lockstep_engine::snapshot_files::manifest::{Manifest, is_manifest};
 use lockstep_engine::{
     Amnesia, Answer, Damage, Engine, EngineOptions, Event, Identity, Job, JobDone, Operation, PeerMessage,
     SnapshotError, StartError, Status, Token,
