@@ -279,13 +279,13 @@ fn snapshots(status: SnapshotStatus) -> SnapshotsStatus {
     }
 }
 
-fn divergence(found: DivergenceStatus) -> Divergence {
-    let text = found.to_string();
-    let (block, exact, key, witness) = match found.cause {
+fn divergence(status: DivergenceStatus) -> Divergence {
+    let text = status.to_string();
+    let (block, exact, key, witness) = match status.cause {
         Cause::Differs { block, exact, key, witness } => (block, exact, key, Some(witness)),
         Cause::Unreadable { base, why: _ } => (base, false, None, None),
     };
-    let doubt = match found.state {
+    let doubt = match status.state {
         engine::StateDoubt::Over => StateDoubt::Over,
         engine::StateDoubt::Open => StateDoubt::Open,
         engine::StateDoubt::OpenAgain => StateDoubt::OpenAgain,

@@ -21,7 +21,9 @@ use std::time::Duration;
 
 use lockstep_consensus::Moment;
 use lockstep_engine::log::ReadError;
-use lockstep_engine::{Answer, Engine, Event, Job, Operation, Output, PeerMessage, StateDoubt, Status, Token};
+use lockstep_engine::{
+    Answer, DivergenceStatus, Engine, Event, Job, Operation, Output, PeerMessage, StateDoubt, Status, Token,
+};
 use lockstep_types::Epoch;
 use lockstep_wal::Disk;
 use tokio::runtime::Handle;
@@ -409,12 +411,7 @@ impl<D: Disk> Core<D> {
         if let Some(divergence) = &status.divergence
             && self.publish.borrow().divergence.as_ref() != Some(divergence)
         {
-            match divergence.state {
-                StateDoubt::Over => tracing::warn!(detail = %divergence, "state recovered"),
-                StateDoubt::Open | StateDoubt::OpenAgain | StateDoubt::Fenced | StateDoubt::FencedAgain => {
-                    tracing::error!(detail = %divergence, "state is diverged, suspect or unreadable");
-                }
-            }
+            log_divergence(divergence);
         }
         if let Some(error) = &status.snapshots.trouble
             && self.publish.borrow().snapshots.trouble.as_ref() != Some(error)
@@ -428,5 +425,14 @@ impl<D: Disk> Core<D> {
         self.metrics.observe_status(&status);
         self.published = now;
         self.publish.send_replace(status);
+    }
+}
+
+/// Logs a new divergence status.
+pub(crate) fn log_divergence(status: &DivergenceStatus) {
+    match status.state {
+        StateDoubt::Over => tracing::warn!(detail = %status, "state recovered"),
+        StateDoubt::Open | StateDoubt::OpenAgain => tracing::error!(detail = %status, "suspected state divergence"),
+        StateDoubt::Fenced | StateDoubt::FencedAgain => tracing::error!(detail = %status, "replica fenced"),
     }
 }

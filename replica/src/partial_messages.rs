@@ -202,7 +202,7 @@ mod tests {
         for size in [1, 3, 5, 7, 4096, bytes.len()] {
             let mut position = Position::default();
             let largest = bytes.chunks(size).map(|chunk| position.advance(chunk)).max();
-            assert_eq!((largest, position.complete, position.remaining), (Some(70_000), 3, 100), "in pieces of {size}");
+            assert_eq!((largest, position.complete, position.remaining), (Some(70_000), 3, 100), "in chunks of {size}");
         }
     }
 

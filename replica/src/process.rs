@@ -266,7 +266,7 @@ impl Process {
         update: impl FnOnce(&mut Identity, &FileDisk) -> Result<bool, IdentityError> + Send + 'static,
     ) -> Result<bool, IdentityError> {
         let process = Arc::clone(self);
-        let result = tokio::spawn(async move {
+        let task = tokio::spawn(async move {
             let mut identity = process.identity.lock().await;
             let disk = Arc::clone(&process.disk);
             let mut next = identity.clone();
@@ -278,7 +278,7 @@ impl Process {
             }
             Ok(created)
         });
-        match result.await {
+        match task.await {
             Ok(result) => result,
             Err(error) => std::panic::resume_unwind(error.into_panic()),
         }
@@ -329,7 +329,7 @@ impl Process {
                 tracing::warn!(%error, "snapshot or storage operation failed");
             }
             if let Some(divergence) = &status.divergence {
-                tracing::error!(detail = %divergence, "state is diverged, suspect or unreadable");
+                core::log_divergence(divergence);
             }
             let me = (copy.replica, slot, engine.claim());
             let first = own_genesis.configuration();

@@ -39,9 +39,9 @@ pub(crate) fn exit_with_parent(args: &Args) -> Result<(), RunError> {
     #[cfg(target_os = "linux")]
     rustix::process::set_parent_process_death_signal(Some(rustix::process::Signal::KILL))
         .map_err(|error| system("set the parent death signal")(error.into()))?;
-    let gone = move || rustix::process::getppid().is_none_or(|pid| pid.as_raw_nonzero().get() != parent);
+    let orphaned = move || rustix::process::getppid().is_none_or(|pid| pid.as_raw_nonzero().get() != parent);
     tokio::spawn(async move {
-        while !gone() {
+        while !orphaned() {
             sleep(PARENT_CHECK_INTERVAL).await;
         }
         eprintln!("lockstep replica: parent process {parent} has exited; stopping");

@@ -52,7 +52,7 @@ pub(super) async fn change(
     };
     timeout_at(until, settled).await.unwrap_or_else(|_| {
         Err(Status::deadline_exceeded(format!(
-            "{change}: proposed but not settled within {CHANGE_TIMEOUT:?}; it may still take effect, retrying is safe"
+            "{change}: proposed but not settled within {CHANGE_TIMEOUT:?}; it may still take effect; retry to confirm"
         )))
     })
 }

@@ -43,7 +43,7 @@ impl CallTimeout {
         let answer = timeout(self.within, answer);
         async move {
             answer.await.unwrap_or_else(|_| {
-                let message = "the request timed out; the request may still be executed";
+                let message = "timed out; the request may still be executed";
                 Ok(with_request_id(self.id.as_deref(), Status::deadline_exceeded(message)).into_http())
             })
         }

@@ -152,7 +152,7 @@ mod tests {
         let frames = [3, 0, 100, 0].map(frame);
         let bytes: Vec<u8> = frames.iter().flat_map(encode).collect();
         for size in 1..=bytes.len() {
-            assert_eq!(decode_all(&bytes, size), (frames.to_vec(), Code::Ok), "in pieces of {size}");
+            assert_eq!(decode_all(&bytes, size), (frames.to_vec(), Code::Ok), "in chunks of {size}");
         }
     }
 

@@ -226,7 +226,7 @@ fn explain(process: &Process, refusal: lockstep_engine::Refusal) -> Refusal {
             "this replica is fenced and serves no reads until its state is rebuilt; try another replica".to_owned(),
         ),
         lockstep_engine::Refusal::Deadline { never_proposed } => {
-            (Reason::Deadline, never_proposed, format!("the request timed out; {}", executed(never_proposed)))
+            (Reason::Deadline, never_proposed, format!("timed out; {}", executed(never_proposed)))
         }
     };
     Refusal { reason, message, never_proposed, leader: process.leader() }

@@ -3,9 +3,8 @@
 
 use bytes::{Bytes, BytesMut};
 use lockstep_consensus::{FetchRefusal, Message};
-use lockstep_engine::engine::Outgoing;
-use lockstep_engine::witness::{Mark, Remembered};
-use lockstep_engine::{Claim, ForwardResult, PeerMessage};
+use lockstep_engine::rollback::{Mark, Remembered};
+use lockstep_engine::{Claim, ForwardResult, Outgoing, PeerMessage};
 use lockstep_types::{Block, Epoch, Height, Outcome, ReplicaId, SnapshotRef};
 use lockstep_wire::WireError;
 use lockstep_wire::convert::{block_ref, digest, digest_bytes, id_bytes, replica_id, view};

@@ -19,8 +19,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use lockstep_engine::engine::Outgoing;
-use lockstep_engine::{Amnesia, Claim, MembershipStatus};
+use lockstep_engine::{Amnesia, Claim, MembershipStatus, Outgoing};
 use lockstep_types::{Configuration, Epoch, ReplicaId, ServiceId, Slot};
 use lockstep_wire::{Leader, convert as wire, limits, v1};
 use thiserror::Error;

@@ -5,8 +5,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
 use lockstep_consensus::Message;
-use lockstep_engine::engine::Outgoing;
-use lockstep_engine::{ForwardResult, PeerMessage};
+use lockstep_engine::{ForwardResult, Outgoing, PeerMessage};
 use lockstep_types::Outcome;
 use lockstep_wire::limits;
 use prometheus_client::metrics::counter::Counter;

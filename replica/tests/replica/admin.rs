@@ -155,7 +155,7 @@ async fn transfer_makes_the_target_leader() {
     let target = (leader + 1) % 3;
     let id = service.replicas[target].up().await.replica;
     let request = || with_token(v1::HandOverRequest { target: id_bytes(id.as_bytes()) }, TOKEN);
-    let answer = service.replicas[leader].admin().hand_over(request()).await.expect("all are up").into_inner();
+    let answer = service.replicas[leader].admin().hand_over(request()).await.expect("all replicas are up").into_inner();
     assert_eq!(answer.leader_id, id.as_bytes()[..]);
     assert_eq!(service.leader().await, target);
     // Repeating the call, on either replica, succeeds and changes nothing.

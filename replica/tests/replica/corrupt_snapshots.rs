@@ -5,7 +5,7 @@ use std::fs;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use lockstep_engine::snapshots::manifest::{Manifest, chunk_file, is_manifest};
+use lockstep_engine::snapshot_files::manifest::{Manifest, chunk_file, is_manifest};
 use lockstep_wire::StateDoubt;
 use tokio::time::timeout;
 
@@ -22,7 +22,7 @@ async fn write_until_compacted(service: &Service, index: usize) {
     let first = service.replicas[index].data.join("wal-000000000001.log");
     // These keys are never overwritten, so all snapshots share their chunks.
     for number in 0..10 {
-        service.replicas[index].put(&format!("still-{number}"), &value).await.expect("a quorum is up");
+        service.replicas[index].put(&format!("fixed-{number}"), &value).await.expect("a quorum is up");
     }
     let mut number = 0;
     while first.exists() {
@@ -78,14 +78,14 @@ async fn corrupt_shared_chunk_is_repaired_from_peers() {
     let after = eventually("the replica has recovered", || async {
         service.replicas[leader].put("key-0", &value).await.expect("a quorum is up");
         let status = service.replicas[faulty].status().await?;
-        let over = status.divergence.as_ref().is_some_and(|found| found.doubt == StateDoubt::Over);
+        let over = status.divergence.as_ref().is_some_and(|divergence| divergence.doubt == StateDoubt::Over);
         (over && status.is_ready()).then_some(status)
     })
     .await;
-    let found = after.divergence.clone().expect("checked above");
+    let divergence = after.divergence.clone().expect("checked above");
     let name = file.file_name().and_then(|name| name.to_str()).expect("a plain name");
-    assert_eq!((found.witness, found.key), (None, None), "no peer's state differed: {}", found.text);
-    assert!(found.text.contains(name), "{}", found.text);
+    assert_eq!((divergence.witness, divergence.key), (None, None), "no peer's state differed: {}", divergence.text);
+    assert!(divergence.text.contains(name), "{}", divergence.text);
     assert_eq!((after.replica, after.boot), (before.replica, before.boot + 1), "the identity is the same");
     assert!(after.head >= before.head && after.snapshots.installed == 1, "{after:?}");
     let log = service.replicas[faulty].log();
@@ -94,7 +94,7 @@ async fn corrupt_shared_chunk_is_repaired_from_peers() {
     assert!(page.contains("lockstep_fenced 0") && page.contains("lockstep_state_rebuilds_total 1"), "{page}");
 
     service.replicas[faulty].put("after", "it").await.expect("a quorum is up");
-    let value = service.replicas[faulty].get("still-3").await.expect("a quorum is up");
+    let value = service.replicas[faulty].get("fixed-3").await.expect("a quorum is up");
     assert_eq!(value.map(|value| value.len()), Some(400_000));
     eventually("the states are equal", || async {
         let (ours, theirs) = (service.replicas[faulty].status().await?, service.replicas[leader].status().await?);
@@ -130,14 +130,14 @@ async fn replica_with_unreadable_state_still_votes() {
     fs::remove_file(&file).expect("modify the file");
     service.replicas[faulty].start();
     let status = service.replicas[faulty].up().await;
-    let found =
+    let divergence =
         eventually("the replica reports the damage", || async { service.replicas[faulty].status().await?.divergence })
             .await;
-    assert_eq!(found.doubt, StateDoubt::Fenced, "{}", found.text);
-    assert!(found.text.contains("log and identity are kept"), "{}", found.text);
+    assert_eq!(divergence.doubt, StateDoubt::Fenced, "{}", divergence.text);
+    assert!(divergence.text.contains("it keeps its log and identity"), "{}", divergence.text);
     let page = metrics(&service.replicas[faulty]).await;
     assert!(page.contains("lockstep_fenced 1") && page.contains("lockstep_ready 0"), "{page}");
-    let refused = service.replicas[faulty].get("still-3").await.expect_err("the replica has no state");
+    let refused = service.replicas[faulty].get("fixed-3").await.expect_err("the replica has no state");
     assert_eq!(refused.code(), tonic::Code::Unavailable, "{refused}");
 
     service.replicas[leader].start();

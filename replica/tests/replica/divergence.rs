@@ -13,7 +13,7 @@ async fn faulty_service() -> Service {
 
 async fn until(service: &Service, index: usize, doubt: StateDoubt) -> Divergence {
     eventually(&format!("{doubt:?}"), || async {
-        service.replicas[index].status().await?.divergence.filter(|found| found.doubt == doubt)
+        service.replicas[index].status().await?.divergence.filter(|divergence| divergence.doubt == doubt)
     })
     .await
 }
@@ -35,8 +35,8 @@ async fn transient_divergence_is_reported_and_rebuilt() {
         let before = service.replicas[faulty].up().await;
         service.replicas[leader].put("key", "value").await.expect("a quorum is up");
         let key = inject_fault(&service, leader, faulty, "once").await;
-        let found = until(&service, faulty, StateDoubt::Over).await;
-        assert_eq!((found.exact, found.key.as_deref()), (true, Some(key.as_bytes())), "{}", found.text);
+        let divergence = until(&service, faulty, StateDoubt::Over).await;
+        assert_eq!((divergence.exact, divergence.key.as_deref()), (true, Some(key.as_bytes())), "{}", divergence.text);
         let after = service.replicas[faulty].up().await;
         assert_eq!((after.replica, after.boot), (before.replica, before.boot));
         let page = metrics(&service.replicas[faulty]).await;
@@ -48,7 +48,7 @@ async fn transient_divergence_is_reported_and_rebuilt() {
         let value = service.replicas[faulty].get(&key).await.expect("a quorum is up");
         assert_eq!(value.as_deref(), Some("value"), "the wrong value is gone");
         let log = service.replicas[faulty].log();
-        assert!(log.contains(&format!("block {}", found.block)) && log.contains(&key), "{log}");
+        assert!(log.contains(&format!("block {}", divergence.block)) && log.contains(&key), "{log}");
     }
 }
 
@@ -58,7 +58,7 @@ async fn repeated_divergence_stays_fenced_across_restart() {
     let leader = service.leader().await;
     let faulty = (leader + 1) % 3;
     let key = inject_fault(&service, leader, faulty, "always").await;
-    let found = until(&service, faulty, StateDoubt::FencedAgain).await;
+    let divergence = until(&service, faulty, StateDoubt::FencedAgain).await;
     let named =
         eventually("the key is reported", || async { service.replicas[faulty].status().await?.divergence?.key }).await;
     assert_eq!(named, key.as_bytes());
@@ -73,7 +73,7 @@ async fn repeated_divergence_stays_fenced_across_restart() {
     service.replicas[faulty].kill();
     service.replicas[faulty].start();
     let again = until(&service, faulty, StateDoubt::FencedAgain).await;
-    assert_eq!(again.block, found.block);
+    assert_eq!(again.block, divergence.block);
     assert!(service.replicas[faulty].is_running());
     assert_eq!(service.replicas[leader].get("through").await.expect("a quorum is up").as_deref(), Some("it"));
 }
@@ -86,8 +86,8 @@ async fn divergence_without_quorum_resolves_by_rebuilding() {
     service.replicas[away].kill();
     let key = inject_fault(&service, leader, faulty, "once").await;
     for index in [leader, faulty] {
-        let found = until(&service, index, StateDoubt::Over).await;
-        assert_eq!(found.key.as_deref(), Some(key.as_bytes()), "{}", found.text);
+        let divergence = until(&service, index, StateDoubt::Over).await;
+        assert_eq!(divergence.key.as_deref(), Some(key.as_bytes()), "{}", divergence.text);
     }
     service.replicas[leader].put("key", "value").await.expect("a quorum is up");
     let page = metrics(&service.replicas[faulty]).await;

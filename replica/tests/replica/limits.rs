@@ -72,7 +72,7 @@ async fn oversized_request_does_not_affect_its_frame() {
     let answers = stream.take(2).await;
     assert!(matches!(answers[0].1, Answer::Outcome(_)), "{answers:?}");
     let Answer::Invalid { reason } = &answers[1].1 else { panic!("accepted: {answers:?}") };
-    assert_eq!(reason, "request body has 1048577 bytes; at most 1048576 are taken");
+    assert_eq!(reason, "request body has 1048577 bytes; the limit is 1048576");
 }
 
 #[tokio::test]
@@ -83,7 +83,7 @@ async fn frame_with_too_many_requests_is_refused() {
     stream.send((0..count).map(|id| command(id, Command::OpenSession { nonce: [0; 16] })).collect()).await;
     let refused = stream.answers.message().await.expect_err("too many");
     assert_eq!(refused.code(), Code::InvalidArgument);
-    assert_eq!(refused.message(), "a frame holds 1025 requests; at most 1024 are taken");
+    assert_eq!(refused.message(), "a frame holds 1025 requests; the limit is 1024");
 }
 
 #[tokio::test]
@@ -93,11 +93,11 @@ async fn key_or_value_out_of_bounds_is_refused() {
     for key in [String::new(), "k".repeat(4097)] {
         let refused = replica.put(&key, "value").await.expect_err("invalid key");
         assert_eq!(refused.code(), Code::InvalidArgument);
-        assert_eq!(refused.message(), format!("a key has 1 to 4096 bytes, not {}", key.len()));
+        assert_eq!(refused.message(), format!("a key must have 1 to 4096 bytes, not {}", key.len()));
     }
     let refused = replica.put("key", &"v".repeat(REQUEST_BYTES_MAX)).await.expect_err("too large");
     assert_eq!(refused.code(), Code::InvalidArgument);
-    assert!(refused.message().ends_with("at most 1048576 are taken"), "{refused}");
+    assert!(refused.message().ends_with("the limit is 1048576"), "{refused}");
     assert_eq!(replica.put("key", &"v".repeat(REQUEST_BYTES_MAX - 100)).await.expect("within the limit"), 1);
 }
 
@@ -109,16 +109,16 @@ async fn scan_or_transaction_out_of_bounds_is_refused() {
         assert_eq!((status.code(), status.message()), (code, message));
     };
     let scan = v1::ScanRequest { limit: 10_001, ..v1::ScanRequest::default() };
-    let message = "a scan gives 1 to 10000 keys at a time, not 10001";
+    let message = "a scan limit must be 1 to 10000 keys, not 10001";
     refused(kv.scan(scan).await.expect_err("too many"), Code::InvalidArgument, message);
     let scan = v1::ScanRequest { prefix: vec![7; 4097].into(), ..v1::ScanRequest::default() };
-    let message = "the start of a scan has at most 4096 bytes, not 4097";
+    let message = "the start of a scan must have at most 4096 bytes, not 4097";
     refused(kv.scan(scan).await.expect_err("too long"), Code::InvalidArgument, message);
 
     let get = v1::transaction_operation::Operation::Get(v1::GetRequest { key: "key".into() });
     let get = v1::TransactionOperation { operation: Some(get) };
     let transaction = |then| v1::TransactionRequest { then, ..v1::TransactionRequest::default() };
-    let message = "a transaction has at most 128 operations if they hold, not 129; make it several";
+    let message = "a transaction may have at most 128 operations in its then branch, not 129; split it up";
     let status = kv.transaction(transaction(vec![get.clone(); 129])).await.expect_err("too many");
     refused(status, Code::InvalidArgument, message);
     let message = "put, get or delete of a transaction is missing";

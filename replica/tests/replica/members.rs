@@ -151,7 +151,7 @@ async fn replica_with_empty_disk_replaces_lost_member() {
     let slot = add(&service, lost).await;
     assert_eq!(slot, Slot::new(4));
     let standby = service.replicas[lost].reports(Some(NotReadyCode::Standby)).await;
-    assert_eq!(standby.not_ready.as_deref(), Some("is a standby: it gets every request and has no vote"));
+    assert_eq!(standby.not_ready.as_deref(), Some("is a standby: it replicates the log but does not vote"));
     let (membership, _) = change(&service, Change::Promote { slot }).await;
     assert_eq!((membership.configuration.voters().len(), membership.settled), (4, true));
     let (membership, removed) = change(&service, Change::Remove { slot: old_slot }).await;
@@ -173,9 +173,9 @@ async fn replica_with_empty_disk_replaces_lost_member() {
     service.replicas[resurrected].option(&format!("--data-dir={}", kept.display()));
     service.replicas[resurrected].start();
     assert_eq!(service.replicas[resurrected].up().await.replica, before.replica);
-    let gone = format!("replica {} ({old_slot}) was removed from service {}", before.replica, genesis.service);
+    let refusal = format!("replica {} ({old_slot}) was removed from service {}", before.replica, genesis.service);
     eventually("both sides log the refusal", || async {
-        let logged = [resurrected, leader_index].iter().all(|index| service.replicas[*index].log().contains(&gone));
+        let logged = [resurrected, leader_index].iter().all(|index| service.replicas[*index].log().contains(&refusal));
         logged.then_some(())
     })
     .await;
@@ -184,7 +184,7 @@ async fn replica_with_empty_disk_replaces_lost_member() {
     let again = admin(&service.replicas[leader_index]).change_members(again, membership.configuration.epoch()).await;
     let (code, message) = refused(again);
     assert_eq!(code, Code::FailedPrecondition);
-    assert!(message.contains("never returns; give it an empty data directory"), "{message}");
+    assert!(message.contains("cannot rejoin; give it an empty data directory"), "{message}");
     writer.verify(&service, lost).await;
 }
 
@@ -245,7 +245,7 @@ async fn removed_leader_steps_down_and_cannot_rejoin() {
         service.replicas[leader_index]
             .status()
             .await
-            .filter(|status| status.not_ready.as_deref() == Some("was removed from the service and never returns"))
+            .filter(|status| status.not_ready.as_deref() == Some("was permanently removed from the service"))
     })
     .await;
     assert_ne!(status.role, Role::Leader);
@@ -254,8 +254,8 @@ async fn removed_leader_steps_down_and_cannot_rejoin() {
     service.replicas[leader_index].kill();
     service.replicas[leader_index].start();
     eventually("the old leader is refused", || async {
-        let gone = format!("({slot}) was removed from service {} and cannot rejoin", genesis.service);
-        service.replicas[leader_index].log().contains(&gone).then_some(())
+        let refusal = format!("({slot}) was removed from service {} and cannot rejoin", genesis.service);
+        service.replicas[leader_index].log().contains(&refusal).then_some(())
     })
     .await;
     writer.verify(&service, (leader_index + 1) % 3).await;
@@ -372,7 +372,7 @@ async fn stale_epoch_is_refused_unless_change_is_in_effect() {
     // This request was prepared before the first change and arrives after it.
     let late = Change::Remove { slot: Slot::new(u32::try_from((leader_index + 1) % 3).expect("a small index") + 1) };
     let (code, message) = refused(lead.change_members(late, Epoch::FIRST).await);
-    let expected = "the change was decided on the members of e1, and these are of e2; see `lockstep members list`, \
+    let expected = "the change expects membership epoch e1, but the current epoch is e2; see `lockstep members list`, \
                     then retry if the change is still needed";
     assert_eq!((code, message.as_str()), (Code::FailedPrecondition, expected));
     assert_eq!(lead.change_members(add, Epoch::FIRST).await, Ok((membership.clone(), standby)));

@@ -168,7 +168,7 @@ async fn replica_on_restored_volume_retires() {
     let status = service.replicas[victim].reports(Some(NotReadyCode::Retired)).await;
     assert_eq!(status.not_ready.as_deref(), Some("is retired because its data was rolled back"));
     assert!(
-        status.retired.is_some_and(|reason| reason.contains("and it had gone up to")),
+        status.retired.is_some_and(|reason| reason.contains("but it had reached")),
         "the reason includes the watermark"
     );
     let genesis = service.genesis.clone().expect("the service is bootstrapped");

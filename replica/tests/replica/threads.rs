@@ -22,7 +22,7 @@ use crate::admin::{health, metrics};
 use crate::service::{HOSTED_OPTIONS, Replica, Service, eventually};
 
 /// The extension of a file next to the data directory. A thread stalls while that file exists.
-const STALL_FILE: &str = "still";
+const STALL_FILE: &str = "stall";
 
 #[derive(Parser)]
 struct Cli {

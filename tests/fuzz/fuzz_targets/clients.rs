@@ -61,7 +61,7 @@ fuzz_target!(|data: &[u8]| {
     let size = 1 + usize::from(data.last().copied().unwrap_or_default());
     // The seeds are bare messages, so also try the input with a length prefix.
     for stream in [data, &framed(data)] {
-        assert_eq!(decode_in_chunks(stream, size), decode_at_once(stream), "in pieces of {size} bytes");
+        assert_eq!(decode_in_chunks(stream, size), decode_at_once(stream), "in chunks of {size} bytes");
     }
 });
 

@@ -12,10 +12,9 @@ use std::sync::{Arc, LazyLock};
 
 use bytes::Bytes;
 use lockstep_consensus::Moment;
-use lockstep_engine::divergence::fence;
-use lockstep_engine::log::{owed, rounds};
-use lockstep_engine::snapshots::inventory;
-use lockstep_engine::{Engine, EngineOptions, Event, Identity, identity, sealed};
+use lockstep_engine::log::{recovery, reservation};
+use lockstep_engine::snapshot_files::inventory;
+use lockstep_engine::{Engine, EngineOptions, Event, Identity, fence, identity, sealed};
 use lockstep_fixtures::{Fixtures, from_dump, from_hex};
 use lockstep_fuzz::fuzz_target;
 use lockstep_types::LogTime;
@@ -31,7 +30,7 @@ use common::{Batch, Image, MemDisk, open_with};
 /// A segment size at which all fixture records fit into one batch.
 const SEGMENTS: Options = Options { segment_bytes: 64 << 10 };
 
-const FILES: [&str; 5] = [identity::FILE, fence::FILE, rounds::FILE, inventory::FILE, owed::FILE];
+const FILES: [&str; 5] = [identity::FILE, fence::FILE, reservation::FILE, inventory::FILE, recovery::FILE];
 
 /// One piece of data that startup reads.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -95,9 +94,12 @@ fn load_fixture() -> Frozen {
         (Part::File(name), unsealed(from_hex(&hex.expect("a fixture file")).expect("digits")))
     };
     let others =
-        [alone(fence::FILE), alone(inventory::FILE), (Part::File(owed::FILE), recovery_target.finish())].into();
-    let mut parts =
-        Parts::from([(Part::File(identity::FILE), unsealed(file)), alone(rounds::FILE), (Part::BatchMetadata, note)]);
+        [alone(fence::FILE), alone(inventory::FILE), (Part::File(recovery::FILE), recovery_target.finish())].into();
+    let mut parts = Parts::from([
+        (Part::File(identity::FILE), unsealed(file)),
+        alone(reservation::FILE),
+        (Part::BatchMetadata, note),
+    ]);
     for (number, (_, kind, payload)) in log.records.iter().enumerate() {
         parts.insert(Part::Record(number), [&[*kind], &payload[..]].concat());
     }

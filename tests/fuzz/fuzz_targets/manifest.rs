@@ -2,7 +2,7 @@
 //! equal snapshots have equal digests. The `snapshot` target covers the chunks.
 #![no_main]
 
-use lockstep_engine::snapshots::manifest::Manifest;
+use lockstep_engine::snapshot_files::manifest::Manifest;
 use lockstep_fuzz::{assert_rejected_or_canonical, fuzz_target};
 
 fuzz_target!(|data: &[u8]| {

@@ -7,7 +7,7 @@
 
 use bytes::Bytes;
 use futures::FutureExt;
-use lockstep_engine::engine::Outgoing;
+use lockstep_engine::Outgoing;
 use lockstep_fuzz::{assert_round_trips, framed, fuzz_target, in_chunks};
 use lockstep_types::Slot;
 use lockstep_wire::v1;

@@ -5,8 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use lockstep_consensus::{Moment, RoleName};
-use lockstep_engine::engine::Outgoing;
-use lockstep_engine::{Answer, Engine, EngineOptions, Event, Identity, Operation, Token};
+use lockstep_engine::{Answer, Engine, EngineOptions, Event, Identity, Operation, Outgoing, Token};
 use lockstep_types::kv::KvRequest;
 use lockstep_types::{Command, FaultModel, Genesis, LogTime, Outcome, ReplicaId, ServiceId, SessionId, Slot};
 use lockstep_wal::Writer;

@@ -24,14 +24,14 @@ pub fn count_all(names: &[&'static str]) -> Result<Vec<(&'static str, u64)>, Str
     let counts = Mutex::new(BTreeMap::new());
     let work = || {
         loop {
-            let Some(name) = waiting.lock().expect("no panic").pop() else { return };
+            let Some(name) = waiting.lock().expect("the lock is not poisoned").pop() else { return };
             let count = count(name);
-            counts.lock().expect("no panic").insert(name, count);
+            counts.lock().expect("the lock is not poisoned").insert(name, count);
         }
     };
     let workers = thread::available_parallelism().map_or(1, usize::from);
     thread::scope(|scope| (0..workers).for_each(|_| drop(scope.spawn(work))));
-    let mut counts = counts.into_inner().expect("no panic");
+    let mut counts = counts.into_inner().expect("the lock is not poisoned");
     names.iter().map(|name| Ok((*name, counts.remove(name).expect("each was counted")?))).collect()
 }
 
