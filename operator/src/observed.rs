@@ -29,7 +29,7 @@ pub const MIN_READY: Duration = Duration::from_secs(5);
 pub struct Observed {
     /// The admin token.
     pub token: Token,
-    /// The existing objects that have the names of the service's objects, whoever owns them.
+    /// The existing objects that have the names of the service's objects, regardless of their owner.
     pub objects: BTreeMap<ObjectKey, Object>,
     /// The StatefulSet's revision. `None` until its controller has reported one.
     pub revision: Option<Revision>,
@@ -314,7 +314,7 @@ fn stuck(status: &core::PodStatus) -> Option<String> {
 }
 
 impl Observed {
-    /// Returns the StatefulSet that has the service's name, whoever owns it.
+    /// Returns the StatefulSet that has the service's name, regardless of its owner.
     pub fn stateful_set(&self) -> Option<&StatefulSet> {
         self.objects.values().find_map(Object::as_stateful_set)
     }

@@ -260,3 +260,18 @@ fn growth_keeps_the_underlying_decision_and_ends_when_granted() {
     service.size_bytes = size("1Gi");
     assert_eq!(next(&service, &cluster), "converged");
 }
+
+#[test]
+fn volumes_grow_unless_a_pod_can_be_replaced() {
+    let mut service = with_genesis(example());
+    service.size_bytes = Amount::parse("2Gi").expect("a size");
+    table(
+        &service,
+        &[
+            (&[(Leader, N), (Ready, N), (Ready, N)], "grow 0,1,2"),
+            (&[(Leader, N), (Ready, N), (NotReady, N)], "grow 0,1,2"),
+            (&[(Leader, O), (Ready, O), (Ready, O)], "evict 2"),
+            (&[(Leader, O), (Ready, O), (NotReady, N)], "grow 0,1,2"),
+        ],
+    );
+}

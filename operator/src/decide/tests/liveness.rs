@@ -1,5 +1,6 @@
-//! Tests for replicas that do not respond. Neither one missed response nor a partition between the operator and a
-//! replica may cause a pod to be deleted.
+//! Tests for replicas that are not ready or do not respond.
+//!
+//! Neither one missed response nor a partition between the operator and a replica may cause a pod to be deleted.
 
 use std::time::{Duration, Instant};
 
@@ -59,4 +60,17 @@ fn outdated_pod_connected_to_the_leader_is_not_replaced() {
     );
     cluster.pods.get_mut(&0).and_then(|pod| pod.replica.as_mut()).expect("a replica").connected_peers = [id(1)].into();
     assert_eq!(summary(&run(&service, &cluster)), "delete 2");
+}
+
+#[test]
+fn not_ready_reason_is_described_from_its_code() {
+    let service = with_genesis(example());
+    let message = |code| {
+        let mut cluster = cluster(&service, &[(Leader, N), (Ready, N), (NotReady, N)]);
+        cluster.pods.get_mut(&2).and_then(|pod| pod.replica.as_mut()).expect("a replica").not_ready = Some(code);
+        let Decision::Wait(wait) = run(&service, &cluster) else { panic!("a wait") };
+        wait.describe(&service)
+    };
+    assert_eq!(message(NotReadyCode::Lagging), "waiting until kv-2 (lags behind the leader) is ready");
+    assert_eq!(message(NotReadyCode::Unknown), "waiting until kv-2 (reason unknown) is ready");
 }
