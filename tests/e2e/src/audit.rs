@@ -1,4 +1,4 @@
-//! The API server's audit log: who changed what. Reads are not in it.
+//! Reads the API server's audit log, which records every write request. It does not record reads.
 
 use std::io::SeekFrom;
 use std::path::Path;
@@ -10,20 +10,20 @@ use tokio::io::{AsyncReadExt, AsyncSeekExt};
 use crate::Result;
 use crate::cluster::text;
 
-/// A place in the log.
+/// A byte offset in the audit log.
 #[derive(Clone, Copy, Debug)]
 pub struct Mark(u64);
 
-/// One change that was asked for.
+/// One write request to the API server.
 #[derive(Clone, Debug)]
 pub struct Change {
-    /// By whom.
+    /// The user or service account that sent the request.
     pub user: String,
-    /// What: `create`, `delete`, `patch` …
+    /// The verb, such as `create`, `delete` or `patch`.
     pub verb: String,
-    /// In which namespace; empty for what is in none.
+    /// The namespace. It is empty for cluster-scoped objects.
     pub namespace: String,
-    /// Of which kind, in the plural, such as `pods`, or a part of it, such as `pods/eviction`.
+    /// The resource, such as `pods`, or a subresource, such as `pods/eviction`.
     pub resource: String,
     line: String,
 }
@@ -34,12 +34,12 @@ impl std::fmt::Display for Change {
     }
 }
 
-/// Here and now.
+/// Returns the current end of the log.
 pub async fn mark(log: &Path) -> Result<Mark> {
     Ok(Mark(File::open(log).await?.metadata().await?.len()))
 }
 
-/// All changes since then.
+/// Returns the requests that were logged after `mark`.
 pub async fn since(log: &Path, mark: Mark) -> Result<Vec<Change>> {
     let mut file = File::open(log).await?;
     file.seek(SeekFrom::Start(mark.0)).await?;

@@ -1,5 +1,7 @@
-//! The client: a pod of the same image that runs `lockstep load`, writes without pause until it is told to stop, and then
-//! counts: the version of each key must be the writes that were acknowledged and those that resolving found to be executed.
+//! A client pod that runs `lockstep load`.
+//!
+//! The pod writes continuously until the test stops it. It then verifies that each key's version equals the number of
+//! acknowledged writes plus the number of unknown outcomes that resolved as executed.
 
 use std::time::Duration;
 
@@ -12,29 +14,29 @@ use crate::scope::Scope;
 use crate::service::Service;
 use crate::{Result, ensure, fail, wait};
 
-/// From the pod's creation to its first acknowledged write.
+/// Timeout from the pod's creation to its first acknowledged write.
 const STARTS_WITHIN: Duration = Duration::from_secs(30);
-/// Unknown outcomes are resolved and versions read within 30 s, else the load gives up.
+/// Timeout for the final report. `lockstep load` itself allows 30 s to resolve unknown outcomes and read versions.
 const REPORTS_WITHIN: Duration = Duration::from_secs(45);
-/// An acknowledgement younger than this means that writes go on.
+/// The client counts as making progress if its last acknowledgement is more recent than this.
 const ALIVE: Duration = Duration::from_millis(500);
 
-/// A pod that writes.
+/// A running client pod.
 #[derive(Debug)]
 pub struct ClientPod {
     scope: Scope,
     name: String,
 }
 
-/// What the load says at the end.
+/// The final report of `lockstep load`.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Report {
     /// Writes that were acknowledged.
     pub acknowledged: u64,
-    /// Writes whose outcome was not known when their time was up.
+    /// Writes whose outcome was unknown when they timed out.
     pub unknown: u64,
-    /// Of those, the ones that stayed unknown.
+    /// Unknown outcomes that could not be resolved.
     pub unresolved: u64,
     /// Writes that failed.
     pub errors: u64,
@@ -42,15 +44,15 @@ pub struct Report {
     pub last_error: Option<String>,
     /// The longest time without an acknowledgement.
     pub longest_gap_ms: u64,
-    /// Whether the versions add up.
+    /// Whether every key has the expected version.
     pub verified: bool,
-    /// What does not.
+    /// The keys with an unexpected version.
     pub mismatches: Vec<String>,
 }
 
 impl Report {
-    /// Of a client outside of the cluster that kept its own account, and found it right.
-    pub fn of_ledger(acknowledged: u64, unknown: u64, longest_gap_ms: u64) -> Self {
+    /// Builds the report of a client outside the cluster that has verified its own writes.
+    pub fn from_counts(acknowledged: u64, unknown: u64, longest_gap_ms: u64) -> Self {
         Report {
             acknowledged,
             unknown,
@@ -64,13 +66,13 @@ impl Report {
     }
 }
 
-/// What the load says each second.
+/// The progress line that `lockstep load` prints each second.
 #[derive(Clone, Copy, Debug, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Progress {
     /// Writes that were acknowledged so far.
     pub acknowledged: u64,
-    /// How long ago the last of them was.
+    /// The time since the last acknowledgement.
     current_gap_ms: u64,
 }
 
@@ -81,13 +83,13 @@ impl Progress {
 }
 
 impl ClientPod {
-    /// Starts one on `node`, and waits for its first acknowledged writes. Its name must be new in the namespace.
+    /// Starts a client on `node` and waits for its first acknowledged write. `name` must be unused in the namespace.
     pub async fn start(service: &Service, name: &str, node: &Node) -> Result<Self> {
-        // Not all that the service can take: the tests look at what happens, on few processors, not at how fast.
+        // The rate is limited because the whole cluster shares a few cores, and these tests do not measure throughput.
         Self::start_with(service, name, node, &["--concurrency", "4", "--rate", "400"]).await
     }
 
-    /// The same with these options of `lockstep load`.
+    /// Like [`Self::start`], with the given options for `lockstep load`.
     pub async fn start_with(service: &Service, name: &str, node: &Node, load: &[&str]) -> Result<Self> {
         let client = ClientPod { scope: service.scope.clone(), name: name.to_owned() };
         let endpoints = format!("{},{}", service.peers_endpoint(), service.endpoint());
@@ -100,29 +102,29 @@ impl ClientPod {
         Ok(client)
     }
 
-    /// What the load said last.
+    /// Returns the latest progress line.
     pub async fn progress(&self) -> Result<Progress> {
-        let said = self.scope.kubectl(&["logs", &self.name, "--tail", "1"]).await?;
-        serde_json::from_str(&said).map_err(|_| Failure(format!("no progress but {said:?}")))
+        let output = self.scope.kubectl(&["logs", &self.name, "--tail", "1"]).await?;
+        serde_json::from_str(&output).map_err(|_| Failure(format!("expected a progress line, got {output:?}")))
     }
 
-    /// Fails unless more than `count` writes are acknowledged and the last of them just now.
+    /// Fails unless more than `count` writes are acknowledged and the client is still making progress.
     pub async fn writes_beyond(&self, count: u64) -> Result<Progress> {
         let progress = self.progress().await?;
         ensure!(progress.acknowledged > count && progress.is_alive(), "only {progress:?}");
         Ok(progress)
     }
 
-    /// Waits until at least `count` more writes are acknowledged than now.
+    /// Waits until more than `count` further writes are acknowledged.
     pub async fn until_more(&self, count: u64, within: Duration) -> Result<Progress> {
         let before = wait::until("the load's progress", within, async || self.progress().await).await?.acknowledged;
         wait::until(&format!("{count} more writes"), within, async || self.writes_beyond(before + count).await).await
     }
 
-    /// Stops it by SIGTERM, and gives its report, which must say that each write was executed exactly once.
+    /// Stops the client with SIGTERM and returns its report. Fails unless each write was executed exactly once.
     pub async fn stop(self) -> Result<Report> {
         let name = format!("{}/{}", self.scope.namespace, self.name);
-        self.scope.cluster.switch(&["signal", &name, "TERM"]).await?;
+        self.scope.cluster.control(&["signal", &name, "TERM"]).await?;
         wait::until(&format!("the end of {}", self.name), REPORTS_WITHIN, async || {
             let pod = self.scope.get(&["pod", &self.name]).await?;
             let phase = text(&pod, "/status/phase");
@@ -130,10 +132,10 @@ impl ClientPod {
             Ok(())
         })
         .await?;
-        let said = self.scope.kubectl(&["logs", &self.name]).await?;
-        // The last line that is a report; progress and errors stand around it.
-        let Some(report) = said.lines().rev().find_map(|line| serde_json::from_str::<Report>(line).ok()) else {
-            fail!("{} ends without a report: {}", self.name, said.lines().last().unwrap_or_default())
+        let output = self.scope.kubectl(&["logs", &self.name]).await?;
+        // Progress lines and errors surround the report.
+        let Some(report) = output.lines().rev().find_map(|line| serde_json::from_str::<Report>(line).ok()) else {
+            fail!("{} ends without a report: {}", self.name, output.lines().last().unwrap_or_default())
         };
         let Report { verified, mismatches, errors, last_error, unresolved, .. } = &report;
         ensure!(*verified, "a write was lost or executed twice: {mismatches:?} in {report:?}");
@@ -142,18 +144,18 @@ impl ClientPod {
         Ok(report)
     }
 
-    /// Runs the command line in the pod.
+    /// Runs `lockstep` in the pod.
     pub async fn lockstep(&self, arguments: &[&str]) -> Result<String> {
         self.scope.kubectl(&[&["exec", &self.name, "--", "/bin/lockstep"], arguments].concat()).await
     }
 
-    /// Runs it and gives the JSON that it prints.
+    /// Runs `lockstep` in the pod and parses its JSON output.
     pub async fn lockstep_json(&self, arguments: &[&str]) -> Result<Value> {
         Ok(serde_json::from_str(&self.lockstep(&[arguments, &["--output", "json"]].concat()).await?)?)
     }
 }
 
-/// A pod that runs a program once, and passes Pod Security *restricted*.
+/// Returns the manifest of a run-once pod that meets the *restricted* Pod Security Standard.
 pub fn pod(name: &str, image: &str, arguments: &[&str], more: &str) -> String {
     let arguments = Value::from(arguments);
     format!(

@@ -1,4 +1,4 @@
-//! The cluster under test, by the tools of a user (kubectl, helm) and by the switches of `tests/cluster` for its faults.
+//! Access to the test cluster: kubectl and helm, and `tests/cluster/cluster` for fault injection.
 
 use std::env;
 use std::path::PathBuf;
@@ -6,39 +6,39 @@ use std::path::PathBuf;
 use serde_json::Value;
 
 use crate::failure::Failure;
-use crate::process::{self, Said};
+use crate::process::{self, Output};
 use crate::{Result, ensure};
 
 /// The namespace of the operator.
 pub const OPERATOR_NAMESPACE: &str = "lockstep-system";
-/// The image that `tests/cluster/build-image` makes.
+/// The image that `tests/cluster/build-image` builds.
 pub const IMAGE: &str = "localhost/lockstep:dev";
 
-/// Where the programs are.
+/// The paths of the cluster's tools.
 #[derive(Clone, Debug)]
 pub struct Cluster {
     kubectl: String,
     helm: String,
-    switches: String,
-    /// What the API server writes down about changes.
+    control_script: String,
+    /// The path of the API server's audit log.
     pub audit_log: PathBuf,
-    /// Tells one build of the image from another.
+    /// A hash that identifies this build of the image.
     pub image_hash: String,
-    /// The top of the repository.
+    /// The root of the repository.
     pub repository: PathBuf,
 }
 
-/// A worker node by the number that `tests/cluster` knows it by.
+/// A worker node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Node {
-    /// From 1.
+    /// The node's number in `tests/cluster`, starting at 1.
     pub number: usize,
-    /// Its name in Kubernetes.
+    /// The node's name in Kubernetes.
     pub name: String,
 }
 
 impl Cluster {
-    /// As `cluster env` says.
+    /// Reads the variables that `cluster env` sets.
     pub fn from_environment() -> Result<Self> {
         let variable = |name: &str| {
             env::var(name).map_err(|_| Failure(format!("{name} is not set: start the tests with tests/e2e/run")))
@@ -47,19 +47,19 @@ impl Cluster {
         Ok(Cluster {
             kubectl: variable("KUBECTL")?,
             helm: variable("HELM")?,
-            switches: variable("LOCKSTEP_CLUSTER")?,
+            control_script: variable("LOCKSTEP_CLUSTER")?,
             audit_log: variable("LOCKSTEP_AUDIT_LOG")?.into(),
             image_hash: variable("LOCKSTEP_IMAGE_HASH")?,
             repository: PathBuf::from(concat!(env!("CARGO_MANIFEST_DIR"), "/../..")),
         })
     }
 
-    /// Where kubectl is.
+    /// Returns the path of kubectl.
     pub fn kubectl_path(&self) -> &str {
         &self.kubectl
     }
 
-    /// Where helm is.
+    /// Returns the path of helm.
     pub fn helm_path(&self) -> &str {
         &self.helm
     }
@@ -70,11 +70,11 @@ impl Cluster {
     }
 
     /// Runs kubectl, which may fail.
-    pub async fn try_kubectl(&self, arguments: &[&str], input: Option<&str>) -> Result<Said> {
+    pub async fn try_kubectl(&self, arguments: &[&str], input: Option<&str>) -> Result<Output> {
         process::run(&self.kubectl, arguments, input).await
     }
 
-    /// What `kubectl get … --output json` answers.
+    /// Returns the output of `kubectl get … --output json`.
     pub async fn get(&self, arguments: &[&str]) -> Result<Value> {
         let arguments = [&["get", "--output", "json"], arguments].concat();
         Ok(serde_json::from_str(&self.kubectl(&arguments).await?)?)
@@ -90,9 +90,9 @@ impl Cluster {
         process::succeed(&self.helm, arguments, None).await
     }
 
-    /// Throws a switch of `tests/cluster`.
-    pub async fn switch(&self, arguments: &[&str]) -> Result<String> {
-        process::succeed(&self.switches, arguments, None).await
+    /// Runs a command of `tests/cluster/cluster`, such as `node kill 1`.
+    pub async fn control(&self, arguments: &[&str]) -> Result<String> {
+        process::succeed(&self.control_script, arguments, None).await
     }
 
     /// The worker nodes, in the order of their numbers.
@@ -104,7 +104,7 @@ impl Cluster {
         Ok(names.into_iter().zip(1..).map(|(name, number)| Node { number, name }).collect())
     }
 
-    /// Fails while a node is not as wanted.
+    /// Fails unless the node's readiness equals `wanted`.
     pub async fn node_is_ready(&self, node: &Node, wanted: bool) -> Result {
         let found = self.get(&["node", &node.name]).await?;
         let ready = condition(&found, "Ready").is_some_and(|ready| ready["status"] == "True");

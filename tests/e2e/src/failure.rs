@@ -1,13 +1,13 @@
-//! Why a test failed, or why a look did not see yet what it waits for: a text for people, and nothing else.
+//! The error type of the tests: a message that says why a test failed or why a condition is not met yet.
 
 use std::error::Error;
 use std::fmt;
 
-/// The text.
+/// A failure message.
 #[derive(Clone, Debug)]
 pub struct Failure(pub String);
 
-/// What nearly everything here returns.
+/// The result of a test step.
 pub type Result<T = ()> = std::result::Result<T, Failure>;
 
 impl fmt::Display for Failure {
@@ -22,7 +22,7 @@ impl<E: Error> From<E> for Failure {
     }
 }
 
-/// Returns a [`Failure`] with a formatted text.
+/// Returns a [`Failure`] with a formatted message.
 #[macro_export]
 macro_rules! fail {
     ($($text:tt)*) => {
@@ -30,7 +30,7 @@ macro_rules! fail {
     };
 }
 
-/// Fails with a formatted text unless the condition holds.
+/// Fails with a formatted message unless the condition holds.
 #[macro_export]
 macro_rules! ensure {
     ($condition:expr, $($text:tt)*) => {

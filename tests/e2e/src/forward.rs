@@ -1,4 +1,4 @@
-//! `kubectl port-forward`, for as long as the value lives.
+//! Runs `kubectl port-forward` in the background.
 
 use std::process::Stdio;
 use std::time::Duration;
@@ -12,17 +12,17 @@ use crate::{Result, fail};
 
 const LIMIT: Duration = Duration::from_secs(10);
 
-/// A port of this machine that leads to one of a pod.
+/// A local port that is forwarded to a pod until this value is dropped.
 #[derive(Debug)]
 pub struct Forward {
-    /// `host:port`.
+    /// The local `host:port`.
     pub address: String,
-    // Ends with the value.
+    // The process is killed on drop.
     _child: Child,
 }
 
 impl Forward {
-    /// Opens one to `target`, such as `pod/kv-0` or `service/kv`.
+    /// Forwards a free local port to `target`, such as `pod/kv-0` or `service/kv`.
     pub async fn open(cluster: &Cluster, namespace: &str, target: &str, port: u16) -> Result<Self> {
         let mut child = Command::new(cluster.kubectl_path())
             .args(["port-forward", "--namespace", namespace, "--address", "127.0.0.1", target, &format!(":{port}")])
@@ -34,17 +34,17 @@ impl Forward {
         let mut lines = BufReader::new(child.stdout.take().expect("piped above")).lines();
         let first = match timeout(LIMIT, lines.next_line()).await {
             Ok(line) => line?,
-            Err(_) => fail!("port-forward to {target} says nothing within {LIMIT:?}"),
+            Err(_) => fail!("port-forward to {target} printed nothing within {LIMIT:?}"),
         };
         let address = first.as_deref().and_then(|line| Some(line.strip_prefix("Forwarding from ")?.split_once(' ')?.0));
         let Some(address) = address else {
             let mut error = String::new();
             let reading = child.stderr.take().expect("piped above");
             let _ = timeout(LIMIT, reading.take(1 << 16).read_to_string(&mut error)).await;
-            fail!("port-forward to {target} does not start: {} {}", first.unwrap_or_default(), error.trim())
+            fail!("port-forward to {target} failed to start: {} {}", first.unwrap_or_default(), error.trim())
         };
         let address = address.to_owned();
-        // It writes a line for each connection, and would stop at a full pipe.
+        // kubectl prints a line for each connection and would block on a full pipe.
         tokio::spawn(async move { while let Ok(Some(_)) = lines.next_line().await {} });
         Ok(Forward { address, _child: child })
     }

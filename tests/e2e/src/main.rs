@@ -1,8 +1,8 @@
-//! Lockstep on a real Kubernetes, as its user sees it: installed with helm, used with kubectl, and broken by force.
+//! End-to-end tests on a real Kubernetes cluster, using helm and kubectl as a user would, with injected faults.
 //!
-//! `tests/e2e/run` makes the image and the cluster and starts this program, which runs the tests, each in a namespace of its own:
-//! first those that can share the cluster, then the others one by one. Names as arguments run only those tests. Ends with the
-//! table of recoveries.
+//! `tests/e2e/run` builds the image, starts the cluster and runs this program. Each test has its own namespace. The
+//! tests that can share the cluster run first and concurrently; the others then run one at a time. An argument names a
+//! test, or a suite with `--main` or `--long`. Without arguments, all tests run.
 
 mod audit;
 mod client_pod;
@@ -26,14 +26,14 @@ use failure::Result;
 use futures::{StreamExt, stream};
 use recovery::Recoveries;
 use scope::Scope;
-use tests::{TESTS, Test};
+use tests::{Suite, TESTS, Test};
 use tokio::time::timeout;
 
 /// The environment variable that keeps the tests' namespaces.
 const KEEP: &str = "KEEP";
-/// So many tests run at once that share the cluster: most of the time they wait.
-const SIDE_BY_SIDE: usize = 3;
-/// A test that has not ended by then hangs.
+/// The number of concurrent tests. It exceeds the core count because the tests mostly wait.
+const CONCURRENCY: usize = 3;
+/// The timeout of one test.
 const TEST_LIMIT: Duration = Duration::from_secs(420);
 
 #[tokio::main(flavor = "current_thread")]
@@ -45,16 +45,15 @@ async fn main() -> ExitCode {
         return unary::puts(address, puts).await;
     }
     if arguments.iter().any(|argument| argument == "--list") {
-        TESTS.iter().for_each(|test| println!("{:<12} {}", test.name, test.shows));
+        TESTS.iter().for_each(|test| println!("{:<16} {:?}  {}", test.name, test.suite, test.description));
         return ExitCode::SUCCESS;
     }
-    let unknown: Vec<_> = arguments.iter().filter(|name| TESTS.iter().all(|test| test.name != *name)).collect();
-    if !unknown.is_empty() {
-        eprintln!("e2e: no test {unknown:?}: --list shows those that there are");
+    if let Some(unknown) = arguments.iter().find(|argument| !TESTS.iter().any(|test| selects(argument, test))) {
+        eprintln!("e2e: unknown test {unknown:?}; --list shows all tests");
         return ExitCode::from(2);
     }
-    let chosen: Vec<_> =
-        TESTS.iter().filter(|test| arguments.is_empty() || arguments.iter().any(|name| test.name == *name)).collect();
+    let is_chosen = |test: &&Test| arguments.is_empty() || arguments.iter().any(|argument| selects(argument, test));
+    let chosen: Vec<_> = TESTS.iter().filter(is_chosen).collect();
     match run(&chosen).await {
         Ok(0) => ExitCode::SUCCESS,
         Ok(_) => ExitCode::FAILURE,
@@ -66,7 +65,16 @@ async fn main() -> ExitCode {
     }
 }
 
-/// Runs tests, and gives the number of those that failed.
+/// Whether a command-line argument names this test or its suite.
+fn selects(argument: &str, test: &Test) -> bool {
+    match argument {
+        "--main" => test.suite == Suite::Main,
+        "--long" => test.suite == Suite::Long,
+        name => test.name == name,
+    }
+}
+
+/// Runs the tests and returns the number of failures.
 async fn run(chosen: &[&Test]) -> Result<usize> {
     let started = Instant::now();
     let cluster = Cluster::from_environment()?;
@@ -74,8 +82,8 @@ async fn run(chosen: &[&Test]) -> Result<usize> {
     println!("installed in {:.1} s", started.elapsed().as_secs_f64());
     let mut recoveries = Recoveries::default();
     let mut failed = 0;
-    let (sharing, alone): (Vec<&Test>, Vec<&Test>) = chosen.iter().partition(|test| test.shares);
-    for (tests, at_once) in [(sharing, SIDE_BY_SIDE), (alone, 1)] {
+    let (sharing, alone): (Vec<&Test>, Vec<&Test>) = chosen.iter().partition(|test| test.concurrent);
+    for (tests, at_once) in [(sharing, CONCURRENCY), (alone, 1)] {
         let mut ended = stream::iter(tests).map(|test| run_one(&cluster, test)).buffer_unordered(at_once);
         while let Some((outcome, seen)) = ended.next().await {
             failed += usize::from(outcome.is_err());
@@ -95,15 +103,15 @@ async fn run(chosen: &[&Test]) -> Result<usize> {
     Ok(failed + kept.len())
 }
 
-/// Runs a test, and says how it ended.
+/// Runs a test, and prints its result.
 async fn run_one(cluster: &Cluster, test: &Test) -> (Result, Recoveries) {
     let start = Instant::now();
     let mut recoveries = Recoveries::default();
     let outcome = run_in(&Scope::new(cluster, test.name), test, &mut recoveries).await;
     let took = start.elapsed().as_secs_f64();
     match &outcome {
-        Ok(()) => println!("ok      {:<12} {took:>6.1} s  {}", test.name, test.shows),
-        Err(error) => println!("FAILED  {:<12} {took:>6.1} s  {}\n        {error}", test.name, test.shows),
+        Ok(()) => println!("ok      {:<12} {took:>6.1} s  {}", test.name, test.description),
+        Err(error) => println!("FAILED  {:<12} {took:>6.1} s  {}\n        {error}", test.name, test.description),
     }
     (outcome, recoveries)
 }
@@ -123,9 +131,9 @@ async fn run_in(scope: &Scope, test: &Test, recoveries: &mut Recoveries) -> Resu
             Err(error) => println!("cannot describe {}: {error}", scope.namespace),
         }
     }
-    // A switch that a failed test left must not fail the next one.
-    let restored = if test.shares { Ok(()) } else { tests::restore(&scope.cluster).await };
-    // It goes while the next test starts; at the end all must be gone.
+    // A fault that a failed test left behind must not affect the next test.
+    let restored = if test.concurrent { Ok(()) } else { tests::restore(&scope.cluster).await };
+    // Deletion overlaps with the next test. `run` checks at the end that every namespace is gone.
     let removed = if env::var_os(KEEP).is_none() { scope.remove().await } else { Ok(()) };
     outcome.and(restored).and(removed)
 }

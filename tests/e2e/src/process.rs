@@ -1,4 +1,4 @@
-//! Programs run as a user would run them, each with a limit of time.
+//! Runs external programs with a timeout.
 
 use std::process::Stdio;
 use std::time::Duration;
@@ -10,13 +10,13 @@ use tokio::time::timeout;
 use crate::failure::Failure;
 use crate::{Result, fail};
 
-/// Longer than anything that is called here takes; what has to be waited for is waited for by looking again.
+/// The timeout for one program. Tests poll for slow conditions, so no single call needs this long.
 const LIMIT: Duration = Duration::from_secs(90);
 
-/// What a program that ended has said.
+/// The output of a finished program.
 #[derive(Debug)]
-pub struct Said {
-    /// Whether it succeeded.
+pub struct Output {
+    /// Whether the exit status was zero.
     pub ok: bool,
     /// Standard output.
     pub out: String,
@@ -24,8 +24,8 @@ pub struct Said {
     pub err: String,
 }
 
-/// Runs a program to its end, whatever that is.
-pub async fn run(program: &str, arguments: &[&str], input: Option<&str>) -> Result<Said> {
+/// Runs a program and returns its output, whatever the exit status.
+pub async fn run(program: &str, arguments: &[&str], input: Option<&str>) -> Result<Output> {
     let line = || format!("{} {}", program.rsplit('/').next().unwrap_or(program), arguments.join(" "));
     let mut command = Command::new(program);
     command.args(arguments).kill_on_drop(true).stdout(Stdio::piped()).stderr(Stdio::piped());
@@ -43,15 +43,15 @@ pub async fn run(program: &str, arguments: &[&str], input: Option<&str>) -> Resu
         Err(_) => fail!("{} did not end within {LIMIT:?}", line()),
     };
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-    Ok(Said { ok: output.status.success(), out: text(&output.stdout), err: text(&output.stderr) })
+    Ok(Output { ok: output.status.success(), out: text(&output.stdout), err: text(&output.stderr) })
 }
 
-/// Runs a program that must succeed, and gives its standard output.
+/// Runs a program that must succeed and returns its standard output.
 pub async fn succeed(program: &str, arguments: &[&str], input: Option<&str>) -> Result<String> {
-    let said = run(program, arguments, input).await?;
-    if said.ok {
-        return Ok(said.out);
+    let output = run(program, arguments, input).await?;
+    if output.ok {
+        return Ok(output.out);
     }
     let program = program.rsplit('/').next().unwrap_or(program);
-    Err(Failure(format!("{program} {} failed: {}", arguments.join(" "), said.err.trim())))
+    Err(Failure(format!("{program} {} failed: {}", arguments.join(" "), output.err.trim())))
 }

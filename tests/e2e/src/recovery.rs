@@ -1,25 +1,25 @@
-//! The table of recoveries: what was done to whom, and what the client and Kubernetes noticed of it.
+//! The recovery table: for each injected fault, the time to recover and the pause that the client observed.
 
 use std::fmt;
 use std::time::Duration;
 
 use crate::client_pod::Report;
 
-/// What is done to a replica.
+/// A fault that is injected into one replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fault {
-    /// Its pod is deleted: SIGTERM, and a new pod.
+    /// The pod is deleted. It receives SIGTERM, and Kubernetes creates a new one.
     Deleted,
-    /// Its process gets SIGKILL, and its container starts again.
+    /// The process receives SIGKILL, and Kubernetes restarts the container.
     Killed,
-    /// The power of its node is cut, and comes back.
+    /// The node is powered off and on again.
     NodeOff,
-    /// Its claim and its pod are deleted: a new replica comes in its place.
+    /// The PersistentVolumeClaim and the pod are deleted, so a new replica must replace the old one.
     VolumeDestroyed,
 }
 
 impl Fault {
-    /// What the table calls it.
+    /// Returns the name that the table shows.
     pub fn name(self) -> &'static str {
         match self {
             Fault::Deleted => "deleted",
@@ -36,51 +36,51 @@ impl fmt::Display for Fault {
     }
 }
 
-/// Whom a row is about.
+/// The target of a fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Whom {
-    /// One replica, which led.
+pub enum Target {
+    /// The leader.
     Leader,
-    /// One that did not.
+    /// A follower.
     Follower,
     /// All replicas at once.
     All,
     /// The operator.
     Operator,
-    /// Nobody: the resource was edited.
+    /// The custom resource, which was edited or scaled.
     Resource,
 }
 
-impl fmt::Display for Whom {
+impl fmt::Display for Target {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.pad(match self {
-            Whom::Leader => "leader",
-            Whom::Follower => "follower",
-            Whom::All => "all",
-            Whom::Operator => "operator",
-            Whom::Resource => "resource",
+            Target::Leader => "leader",
+            Target::Follower => "follower",
+            Target::All => "all",
+            Target::Operator => "operator",
+            Target::Resource => "resource",
         })
     }
 }
 
-/// One row.
+/// One row of the table.
 #[derive(Clone, Debug)]
 pub struct Recovery {
-    /// What was done.
+    /// The name of the fault.
     pub fault: &'static str,
-    /// To whom.
-    pub whom: Whom,
-    /// To which pod, or in the middle of what.
+    /// The target of the fault.
+    pub target_role: Target,
+    /// The affected pod, or the operation that the fault interrupted.
     pub place: String,
-    /// Whether its container was started again before: then Kubernetes lets it wait for 10 s.
+    /// Whether the container had restarted before, in which case Kubernetes backs off for 10 s.
     pub delayed: bool,
-    /// From the fault, or the return of the power, until the resource and all pods were ready.
+    /// The time from the fault, or from power-on, until the resource and all pods were ready.
     pub recovered: Duration,
-    /// What the client says.
+    /// The client's report.
     pub report: Report,
 }
 
-/// All rows, in the order in which things happened.
+/// The rows of the table in chronological order.
 #[derive(Debug, Default)]
 pub struct Recoveries {
     rows: Vec<Recovery>,
@@ -97,29 +97,29 @@ impl Recoveries {
         self.rows.append(&mut other.rows);
     }
 
-    /// Prints the table, each kind of fault apart, if there is anything to print.
+    /// Prints the table unless it is empty.
     pub fn print(&self) {
         if self.rows.is_empty() {
             return;
         }
-        println!("\nrecoveries, a client writing all the while:");
-        println!("fault      where      whom      ready again  longest gap  acknowledged  unknown  errors");
+        println!("\nrecoveries under continuous writes:");
+        println!("fault      where      target    ready again  longest gap  acknowledged  unknown  errors");
         self.rows.iter().for_each(|row| println!("{row}"));
-        println!("ready again: from the fault, or the return of the power, until all pods and the resource are Ready");
-        println!("          *: Kubernetes starts a container that died before only after 10 s\n");
+        println!("ready again: from the fault, or from power-on, until all pods and the resource are Ready");
+        println!("          *: includes the 10 s back-off of Kubernetes for a container that restarted before\n");
     }
 }
 
 impl fmt::Display for Recovery {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Recovery { fault, whom, place, delayed, recovered, report } = self;
+        let Recovery { fault, target_role, place, delayed, recovered, report } = self;
         let Report { acknowledged, unknown, errors, longest_gap_ms, .. } = report;
         let mark = if *delayed { '*' } else { ' ' };
         let seconds = recovered.as_secs_f64();
         write!(
             f,
-            "{fault:<9}  {place:<9}  {whom:<8}  {seconds:>9.1} s{mark} {longest_gap_ms:>8} ms  {acknowledged:>12}  {unknown:>7}  \
-             {errors:>6}"
+            "{fault:<9}  {place:<9}  {target_role:<8}  {seconds:>9.1} s{mark} {longest_gap_ms:>8} ms  \
+             {acknowledged:>12}  {unknown:>7}  {errors:>6}"
         )
     }
 }

@@ -1,4 +1,4 @@
-//! The namespace of one test: Pod Security *restricted* enforced, gone at the end, described if the test failed.
+//! The namespace of one test. It enforces the *restricted* Pod Security Standard and is deleted after the test.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -6,31 +6,31 @@ use std::time::Duration;
 use tokio::fs;
 
 use crate::cluster::{Cluster, OPERATOR_NAMESPACE, items, text};
-use crate::process::Said;
+use crate::process::Output;
 use crate::{Result, ensure, wait};
 
-/// A replica ends within seconds of its SIGTERM; its volume is removed by a pod of its own.
+/// Timeout for deleting a namespace. Replicas stop within seconds, and a helper pod then removes each volume.
 const GONE_WITHIN: Duration = Duration::from_secs(60);
 
-/// What the namespaces of all tests begin with.
+/// The prefix of all test namespaces.
 pub const PREFIX: &str = "e2e-";
 
 /// A namespace.
 #[derive(Clone, Debug)]
 pub struct Scope {
-    /// The cluster that it is in.
+    /// The cluster that contains the namespace.
     pub cluster: Cluster,
-    /// Its name.
+    /// The name of the namespace.
     pub namespace: String,
 }
 
 impl Scope {
-    /// The namespace of a test. Does not make it.
+    /// Names the namespace of a test without creating it.
     pub fn new(cluster: &Cluster, test: &str) -> Self {
         Scope { cluster: cluster.clone(), namespace: format!("{PREFIX}{test}") }
     }
 
-    /// Makes the namespace, after removing one that an earlier run has kept.
+    /// Creates the namespace, after deleting any that an earlier run kept.
     pub async fn create(&self) -> Result {
         self.remove().await?;
         self.until_gone().await?;
@@ -46,7 +46,7 @@ metadata:
         self.cluster.apply(&manifest).await
     }
 
-    /// Begins to remove the namespace with all that is in it.
+    /// Starts deleting the namespace.
     pub async fn remove(&self) -> Result {
         let arguments = ["delete", "namespace", &self.namespace, "--wait=false", "--ignore-not-found"];
         self.cluster.kubectl(&arguments).await.map(drop)
@@ -62,45 +62,49 @@ metadata:
         .await
     }
 
-    /// What `kubectl get … --output json` answers in this namespace.
+    /// Returns the output of `kubectl get … --output json` in this namespace.
     pub async fn get(&self, arguments: &[&str]) -> Result<serde_json::Value> {
         self.cluster.get(&[&["--namespace", &self.namespace], arguments].concat()).await
     }
 
-    /// Runs kubectl in this namespace; it must succeed.
+    /// Runs kubectl in this namespace and fails if kubectl does.
     pub async fn kubectl(&self, arguments: &[&str]) -> Result<String> {
         self.cluster.kubectl(&[&["--namespace", &self.namespace], arguments].concat()).await
     }
 
-    /// Applies a manifest in this namespace; it must be accepted.
+    /// Applies a manifest in this namespace and fails if it is rejected.
     pub async fn apply(&self, manifest: &str) -> Result {
-        let said = self.try_apply(manifest).await?;
-        ensure!(said.ok, "kubectl apply fails: {}", said.err.trim());
+        let output = self.try_apply(manifest).await?;
+        ensure!(output.ok, "kubectl apply fails: {}", output.err.trim());
         Ok(())
     }
 
-    /// Applies a manifest in this namespace, which may be refused.
-    pub async fn try_apply(&self, manifest: &str) -> Result<Said> {
+    /// Applies a manifest in this namespace and returns the output, also if it is rejected.
+    pub async fn try_apply(&self, manifest: &str) -> Result<Output> {
         self.cluster.try_kubectl(&["apply", "--namespace", &self.namespace, "--filename", "-"], Some(manifest)).await
     }
 
-    /// Writes down all that could explain a failure, and gives the folder and the few lines that say most.
+    /// Saves objects, events and logs after a failure. Returns the directory and a short summary.
     pub async fn describe(&self) -> Result<(PathBuf, String)> {
         let folder = self.cluster.repository.join("target/e2e-logs").join(&self.namespace);
         let _ = fs::remove_dir_all(&folder).await;
         fs::create_dir_all(&folder).await?;
         let here = ["--namespace", &self.namespace];
         let every = "replicatedservices,statefulsets,pods,services,persistentvolumeclaims,poddisruptionbudgets,leases";
-        let wide = self.say(&[&["get", "replicatedservices,pods", "--output", "wide"][..], &here].concat()).await;
+        let wide =
+            self.kubectl_text(&[&["get", "replicatedservices,pods", "--output", "wide"][..], &here].concat()).await;
         for (file, arguments) in [
             ("objects.yaml", &["get", every, "--output", "yaml"][..]),
             ("describe.txt", &["describe", "replicatedservices,statefulsets,pods,persistentvolumeclaims"]),
             ("events.txt", &["get", "events", "--sort-by", ".lastTimestamp"]),
         ] {
-            fs::write(folder.join(file), self.say(&[arguments, &here].concat()).await).await?;
+            fs::write(folder.join(file), self.kubectl_text(&[arguments, &here].concat()).await).await?;
         }
-        fs::write(folder.join("nodes.txt"), self.say(&["get", "nodes,persistentvolumes", "--output", "wide"]).await)
-            .await?;
+        fs::write(
+            folder.join("nodes.txt"),
+            self.kubectl_text(&["get", "nodes,persistentvolumes", "--output", "wide"]).await,
+        )
+        .await?;
         self.logs(&folder, &self.namespace).await?;
         self.logs(&folder, OPERATOR_NAMESPACE).await?;
         Ok((folder.canonicalize()?, wide))
@@ -110,7 +114,7 @@ metadata:
         for pod in items(&self.cluster.get(&["pods", "--namespace", namespace]).await?) {
             let name = text(pod, "/metadata/name");
             let logs = ["logs", &name, "--namespace", namespace, "--timestamps", "--tail", "5000"];
-            fs::write(folder.join(format!("{name}.log")), self.say(&logs).await).await?;
+            fs::write(folder.join(format!("{name}.log")), self.kubectl_text(&logs).await).await?;
             let previous = self.cluster.try_kubectl(&[&logs[..], &["--previous"]].concat(), None).await?;
             if previous.ok {
                 fs::write(folder.join(format!("{name}.previous.log")), previous.out).await?;
@@ -119,10 +123,10 @@ metadata:
         Ok(())
     }
 
-    /// Whatever kubectl says, errors too.
-    async fn say(&self, arguments: &[&str]) -> String {
+    /// Returns all output of kubectl, including errors.
+    async fn kubectl_text(&self, arguments: &[&str]) -> String {
         match self.cluster.try_kubectl(arguments, None).await {
-            Ok(said) => said.out + &said.err,
+            Ok(output) => output.out + &output.err,
             Err(error) => error.to_string(),
         }
     }

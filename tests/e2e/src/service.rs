@@ -1,4 +1,4 @@
-//! One `ReplicatedService`, as its user sees it and as its replicas see themselves.
+//! Creates and inspects one `ReplicatedService`, through the Kubernetes API and through its replicas' admin API.
 
 use std::time::Duration;
 
@@ -12,41 +12,41 @@ use crate::forward::Forward;
 use crate::scope::Scope;
 use crate::{Result, ensure, wait};
 
-/// From the resource to all replicas ready, volumes made on the way.
+/// Timeout for a new service to become ready, including volume provisioning.
 pub const READY_WITHIN: Duration = Duration::from_secs(60);
-/// Where clients and admin calls go.
+/// The port for client and admin calls.
 pub const CLIENT_PORT: u16 = 7400;
 
-/// A service of a test.
+/// A service under test.
 #[derive(Clone, Debug)]
 pub struct Service {
-    /// Where it is.
+    /// The namespace of the service.
     pub scope: Scope,
-    /// Its name.
+    /// The name of the resource.
     pub name: String,
-    /// How many replicas it has.
+    /// The desired number of replicas.
     pub replicas: usize,
 }
 
-/// A replica's pod, as Kubernetes sees it.
+/// The fields of a pod that the tests use.
 #[derive(Clone, Debug)]
 pub struct Pod {
-    /// Its name.
+    /// The pod's name.
     pub name: String,
-    /// Its identity.
+    /// The pod's UID.
     pub uid: String,
-    /// The name of its node; empty before it has one.
+    /// The name of the node. It is empty until the pod is scheduled.
     pub node: String,
-    /// Its address; empty before it has one.
+    /// The IP address. It is empty until one is assigned.
     pub ip: String,
-    /// How often its container was started again.
+    /// The restart count of the container.
     pub restarts: u64,
-    /// Whether it is ready and not on its way out.
+    /// Whether the pod is ready and not terminating.
     pub ready: bool,
 }
 
 impl Pod {
-    /// As `kubectl get` gives it.
+    /// Parses the JSON output of `kubectl get`.
     pub fn read(pod: &Value) -> Self {
         let ready = condition(pod, "Ready").is_some_and(|ready| ready["status"] == "True");
         Pod {
@@ -59,13 +59,13 @@ impl Pod {
         }
     }
 
-    /// Whether this is not the process that `before` was.
-    pub fn is_another_than(&self, before: &Pod) -> bool {
+    /// Whether the pod was replaced or its container restarted since `before`.
+    pub fn restarted_since(&self, before: &Pod) -> bool {
         self.uid != before.uid || self.restarts > before.restarts
     }
 }
 
-/// The resource, as a user would write it. `more` goes into the spec.
+/// Returns the manifest of a service. `more` is appended to the spec.
 pub fn manifest(name: &str, replicas: usize, more: &str) -> String {
     format!(
         "apiVersion: lockstep.dev/v1alpha1
@@ -81,7 +81,7 @@ spec:
 }
 
 impl Service {
-    /// Applies a resource, and does not wait.
+    /// Applies a resource without waiting for it.
     pub async fn apply(scope: &Scope, name: &str, replicas: usize, more: &str) -> Result<Self> {
         let service = Service { scope: scope.clone(), name: name.to_owned(), replicas };
         service.change(more).await?;
@@ -93,7 +93,7 @@ impl Service {
         Self::start_with(scope, name, replicas, "").await
     }
 
-    /// The same with `more` in its spec.
+    /// Like [`Self::start`], with `more` appended to the spec.
     pub async fn start_with(scope: &Scope, name: &str, replicas: usize, more: &str) -> Result<Self> {
         let service = Self::apply(scope, name, replicas, more).await?;
         service.until_ready(READY_WITHIN).await?;
@@ -117,7 +117,7 @@ impl Service {
         .await
     }
 
-    /// The resource as it stands.
+    /// Fetches the resource.
     pub async fn resource(&self) -> Result<Value> {
         self.scope.get(&["replicatedservice", &self.name]).await
     }
@@ -128,12 +128,12 @@ impl Service {
         Ok(items(&list).iter().map(Pod::read).collect())
     }
 
-    /// Waits until the resource says that it is ready, of the spec as it stands, and the pods say the same.
+    /// Waits until the resource reports Ready for its current generation and all pods are ready.
     pub async fn until_ready(&self, within: Duration) -> Result {
         wait::until(&format!("{} ready", self.name), within, async || self.is_ready().await).await
     }
 
-    /// Fails while the service is not ready, with what is said to be missing.
+    /// Fails with the reason if the service is not ready.
     pub async fn is_ready(&self) -> Result {
         let pods = self.pods().await?;
         let waiting: Vec<_> = pods.iter().filter(|pod| !pod.ready).map(|pod| pod.name.as_str()).collect();
@@ -150,29 +150,29 @@ impl Service {
         Ok(())
     }
 
-    /// What the replica in a pod says of itself.
+    /// Fetches the status of the replica in `pod`.
     pub async fn status(&self, pod: &str) -> Result<ReplicaStatus> {
         let forward =
             Forward::open(&self.scope.cluster, &self.scope.namespace, &format!("pod/{pod}"), CLIENT_PORT).await?;
         Ok(AdminClient::connect(&forward.address, None)?.status().await?)
     }
 
-    /// What all replicas that answer say, with their pods.
+    /// Returns the pod and status of each replica that responds.
     pub async fn statuses(&self) -> Result<Vec<(Pod, ReplicaStatus)>> {
         let pods = self.pods().await?;
         let answers = join_all(pods.iter().map(|pod| self.status(&pod.name))).await;
         Ok(pods.into_iter().zip(answers).filter_map(|(pod, answer)| Some((pod, answer.ok()?))).collect())
     }
 
-    /// The pod whose replica leads, and what it says.
+    /// Returns the pod and status of the leader with the highest view.
     pub async fn leader(&self) -> Result<(Pod, ReplicaStatus)> {
         let leads = |found: &(Pod, ReplicaStatus)| found.1.role == Role::Leader;
         let statuses = self.statuses().await?;
         let leader = statuses.into_iter().filter(leads).max_by_key(|(_, status)| status.view);
-        leader.ok_or_else(|| Failure(format!("no replica of {} says that it leads", self.name)))
+        leader.ok_or_else(|| Failure(format!("no replica of {} reports that it is the leader", self.name)))
     }
 
-    /// Waits until all replicas have executed the same log.
+    /// Waits until all replicas have the same head, applied height and digest.
     pub async fn until_equal(&self, within: Duration) -> Result<Vec<(Pod, ReplicaStatus)>> {
         wait::until(&format!("all replicas of {} equal", self.name), within, async || {
             let statuses = self.statuses().await?;
@@ -190,7 +190,7 @@ impl Service {
         Ok((text(&found, "/status"), text(&found, "/reason"), text(&found, "/message")))
     }
 
-    /// The pods that events of this reason are about, in the order in which things happened.
+    /// Returns the related pod of each event with this reason, in chronological order.
     pub async fn events(&self, reason: &str) -> Result<Vec<String>> {
         let list = self.scope.get(&["events.events.k8s.io"]).await?;
         let about = |event: &&Value| text(event, "/regarding/name") == self.name && text(event, "/reason") == reason;
@@ -203,17 +203,17 @@ impl Service {
         Ok(events.into_iter().map(|(_, pod)| pod).collect())
     }
 
-    /// Selects the pods.
+    /// Returns the label selector of the replica pods.
     pub fn selector(&self) -> String {
         format!("app.kubernetes.io/instance={},app.kubernetes.io/component=replica", self.name)
     }
 
-    /// Where a client in the cluster finds the service.
+    /// Returns the in-cluster address of the client Service.
     pub fn endpoint(&self) -> String {
         format!("{}.{}.svc:{CLIENT_PORT}", self.name, self.scope.namespace)
     }
 
-    /// Where a client in the cluster finds every replica.
+    /// Returns the in-cluster address of the headless Service, which resolves to every replica.
     pub fn peers_endpoint(&self) -> String {
         format!("{}-peers.{}.svc:{CLIENT_PORT}", self.name, self.scope.namespace)
     }

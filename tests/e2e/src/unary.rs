@@ -1,5 +1,6 @@
-//! Plain unary gRPC calls, as any program in any language makes them: no session, no retry, no library of ours. From here,
-//! and from a pod that runs this very program.
+//! A plain unary gRPC client without sessions, retries or the Lockstep client library.
+//!
+//! The tests use it directly, and from a pod that runs this binary.
 
 use std::process::ExitCode;
 
@@ -11,11 +12,10 @@ use tonic::transport::{Channel, Endpoint};
 use crate::failure::Failure;
 use crate::{Result, ensure};
 
-/// `e2e --unary HOST:PORT COUNT` is what the pod runs.
+/// The flag that makes this binary act as the client: `e2e --unary HOST:PORT COUNT`.
 pub const FLAG: &str = "--unary";
 
-/// Puts one key `count` times and reads it, each call over a connection of its own, so that a Service has to choose a
-/// replica each time.
+/// Writes and reads one key `count` times. Each call opens a new connection, so the Service picks a replica each time.
 pub async fn puts(address: &str, count: &str) -> ExitCode {
     let work = async {
         let count: u64 = count.parse()?;
@@ -36,7 +36,7 @@ pub async fn puts(address: &str, count: &str) -> ExitCode {
     }
 }
 
-/// Calls over one connection.
+/// A client on a single connection.
 #[derive(Debug)]
 pub struct Unary(KeyValueClient<Channel>);
 
@@ -47,14 +47,14 @@ impl Unary {
         Ok(Unary(KeyValueClient::new(channel)))
     }
 
-    /// Puts, and gives the key's new version.
+    /// Writes a key and returns its new version.
     pub async fn put(&mut self, key: &str, value: &str) -> Result<u64> {
         let request = PutRequest { key: bytes(key), value: bytes(value) };
         let answer = self.0.put(request).await.map_err(|status| Failure(format!("put {key}: {status}")))?;
         Ok(answer.into_inner().version)
     }
 
-    /// Gets a value, which must be there.
+    /// Reads a key that must exist.
     pub async fn get(&mut self, key: &str) -> Result<String> {
         let request = GetRequest { key: bytes(key) };
         let answer = self.0.get(request).await.map_err(|status| Failure(format!("get {key}: {status}")))?.into_inner();

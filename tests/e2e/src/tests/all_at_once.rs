@@ -1,4 +1,4 @@
-//! All replicas are lost at the same moment, while a client writes: nobody leads, and nobody is left who could be asked.
+//! All replicas fail at the same moment under load, and the service recovers from their disks alone.
 
 use std::time::{Duration, Instant};
 
@@ -8,92 +8,91 @@ use lockstep_client::{Client, ClientOptions, Kv, ReplicaStatus};
 use super::NODE_READY_WITHIN;
 use crate::client_pod::{ClientPod, Report};
 use crate::forward::Forward;
-use crate::recovery::{Recoveries, Recovery, Whom};
+use crate::recovery::{Recoveries, Recovery, Target};
 use crate::scope::Scope;
 use crate::service::{CLIENT_PORT, Pod, Service};
 use crate::{Result, ensure, fail, wait};
 
-/// Until all is Ready again. Kubernetes starts a container that has died before only after 10 s.
+/// Timeout for recovery, including the 10 s back-off for a container that restarted before.
 const RECOVERS_WITHIN: Duration = Duration::from_secs(90);
 const WITHIN: Duration = Duration::from_secs(30);
-/// A call to a pod whose node is off is never answered; it is unknown after this time.
+/// The client's timeout. A call to a pod on a powered-off node never returns.
 const ANSWERS_WITHIN: Duration = Duration::from_secs(5);
-/// Writes that show that the service works, before and after.
+/// The number of writes that must succeed before and after each fault.
 const WRITES: u64 = 100;
-/// The client waits for a service that is away rather than tell an error.
-const PATIENT: [&str; 6] = ["--concurrency", "4", "--rate", "400", "--timeout", "60s"];
+/// Load options with a timeout long enough for the client to wait out the outage.
+const LONG_TIMEOUT: [&str; 6] = ["--concurrency", "4", "--rate", "400", "--timeout", "60s"];
 
-/// What is done to all of them.
+/// A fault that is injected into all replicas.
 #[derive(Clone, Copy, Debug)]
-enum Strike {
+enum Outage {
     /// SIGKILL to every process.
     Killed,
-    /// Their pods deleted.
+    /// All pods are deleted.
     Deleted,
-    /// The same without waiting for anything to end.
+    /// All pods are deleted with `--force` and no grace period.
     Forced,
 }
 
-impl Strike {
+impl Outage {
     fn name(self) -> &'static str {
         match self {
-            Strike::Killed => "killed",
-            Strike::Deleted => "deleted",
-            Strike::Forced => "forced",
+            Outage::Killed => "killed",
+            Outage::Deleted => "deleted",
+            Outage::Forced => "forced",
         }
     }
 }
 
 pub async fn run(scope: &Scope, recoveries: &mut Recoveries) -> Result {
     let service = Service::start(scope, "kv", 3).await?;
-    // Killed first: Kubernetes starts a container again at once only if it has not died before.
-    for strike in [Strike::Killed, Strike::Deleted, Strike::Forced] {
-        recoveries.add(one(&service, strike).await?);
+    // The kill comes first, because Kubernetes restarts a container without back-off only the first time.
+    for outage in [Outage::Killed, Outage::Deleted, Outage::Forced] {
+        recoveries.add(one(&service, outage).await?);
     }
     recoveries.add(power_cut(&service).await?);
     service.until_equal(WITHIN).await.map(drop)
 }
 
-async fn one(service: &Service, strike: Strike) -> Result<Recovery> {
+async fn one(service: &Service, outage: Outage) -> Result<Recovery> {
     let node = &service.scope.cluster.nodes().await?[0];
-    let client = ClientPod::start_with(service, &format!("load-{}", strike.name()), node, &PATIENT).await?;
+    let client = ClientPod::start_with(service, &format!("load-{}", outage.name()), node, &LONG_TIMEOUT).await?;
     client.until_more(WRITES, WITHIN).await?;
     let before = all(service).await?;
     let since = Instant::now();
-    strike_all(service, strike, &before).await?;
-    let recovered = until_back(service, &before, since).await?;
+    inject_all(service, outage, &before).await?;
+    let recovered = until_recovered(service, &before, since).await?;
     client.until_more(WRITES, WITHIN).await?;
     let report = client.stop().await?;
-    let delayed = matches!(strike, Strike::Killed) && before.iter().any(|(pod, _)| pod.restarts > 0);
+    let delayed = matches!(outage, Outage::Killed) && before.iter().any(|(pod, _)| pod.restarts > 0);
     let place = "all pods".to_owned();
-    let recovery = Recovery { fault: strike.name(), whom: Whom::All, place, delayed, recovered, report };
+    let recovery = Recovery { fault: outage.name(), target_role: Target::All, place, delayed, recovered, report };
     println!("        {recovery}");
     Ok(recovery)
 }
 
-async fn strike_all(service: &Service, strike: Strike, before: &[(Pod, ReplicaStatus)]) -> Result {
+async fn inject_all(service: &Service, outage: Outage, before: &[(Pod, ReplicaStatus)]) -> Result {
     let scope = &service.scope;
     let selector = service.selector();
     let delete = ["delete", "pod", "--selector", &selector, "--wait=false"];
-    match strike {
-        Strike::Killed => {
+    match outage {
+        Outage::Killed => {
             let names: Vec<_> = before.iter().map(|(pod, _)| format!("{}/{}", scope.namespace, pod.name)).collect();
-            // Side by side, so that none is back before the last one dies.
-            let kills = names.iter().map(async |name| scope.cluster.switch(&["signal", name, "KILL"]).await);
+            // Send the signals concurrently, so that no replica is back before the last one dies.
+            let kills = names.iter().map(async |name| scope.cluster.control(&["signal", name, "KILL"]).await);
             try_join_all(kills).await.map(drop)
         }
-        Strike::Deleted => scope.kubectl(&delete).await.map(drop),
-        Strike::Forced => scope.kubectl(&[&delete[..], &["--grace-period=0", "--force"]].concat()).await.map(drop),
+        Outage::Deleted => scope.kubectl(&delete).await.map(drop),
+        Outage::Forced => scope.kubectl(&[&delete[..], &["--grace-period=0", "--force"]].concat()).await.map(drop),
     }
 }
 
-/// The power of all nodes goes at once, and with it every process of the cluster but the control plane's; the client stands
-/// outside, and keeps its own account.
+/// Powers off all worker nodes at once. The client runs outside the cluster and counts its own writes.
 async fn power_cut(service: &Service) -> Result<Recovery> {
     let scope = &service.scope;
     let (before, nodes) = (all(service).await?, scope.cluster.nodes().await?);
     let target = format!("service/{}", service.name);
-    // By sessions: a plain unary write may be executed twice when a leader is lost.
+    // Use a session, because a plain unary write may be executed twice when the leader fails.
     let connect = async || -> Result<(Forward, Kv)> {
         let forward = Forward::open(&scope.cluster, &scope.namespace, &target, CLIENT_PORT).await?;
         let options = ClientOptions::new([forward.address.as_str()]).with_timeout(ANSWERS_WITHIN);
@@ -113,7 +112,7 @@ async fn power_cut(service: &Service) -> Result<Recovery> {
     };
     let cut = async {
         for node in &nodes {
-            scope.cluster.switch(&["node", "kill", &node.number.to_string()]).await?;
+            scope.cluster.control(&["node", "kill", &node.number.to_string()]).await?;
         }
         Result::<()>::Ok(())
     };
@@ -122,39 +121,39 @@ async fn power_cut(service: &Service) -> Result<Recovery> {
 
     let since = Instant::now();
     for node in &nodes {
-        scope.cluster.switch(&["node", "start", &node.number.to_string()]).await?;
+        scope.cluster.control(&["node", "start", &node.number.to_string()]).await?;
     }
-    // Writes that may have been executed or not: the one under way when the power went, and those that failed since.
-    let (mut unsure, mut gap) = (1, Duration::ZERO);
-    let again = wait::until("a write after the return of the power", RECOVERS_WITHIN, async || {
+    // These writes have an unknown outcome: the one in flight at power-off, and every failed attempt since.
+    let (mut uncertain, mut gap) = (1, Duration::ZERO);
+    let again = wait::until("a write after power-on", RECOVERS_WITHIN, async || {
         let (_forward, ledger) = connect().await?;
-        unsure += 1;
+        uncertain += 1;
         let version = ledger.put("ledger", "after").await?;
-        unsure -= 1;
+        uncertain -= 1;
         gap = last.elapsed();
         Ok(version)
     })
     .await?;
-    // None of those before is lost, none is done twice.
+    // The version shows that no acknowledged write was lost and none was executed twice.
     let unknown = match again.checked_sub(acknowledged + 1) {
-        Some(unknown) if unknown <= unsure => unknown,
-        _ => fail!("{acknowledged} writes were acknowledged, {unsure} are unsure, and the next one is number {again}"),
+        Some(unknown) if unknown <= uncertain => unknown,
+        _ => fail!("{acknowledged} writes were acknowledged, {uncertain} are unknown, but the next version is {again}"),
     };
-    let recovered = until_back(service, &before, since).await?;
+    let recovered = until_recovered(service, &before, since).await?;
     for node in &nodes {
         let ready = async || scope.cluster.node_is_ready(node, true).await;
         wait::until(&format!("node {} ready", node.name), NODE_READY_WITHIN, ready).await?;
     }
     let longest_gap_ms = u64::try_from(gap.as_millis()).unwrap_or(u64::MAX);
-    let report = Report::of_ledger(again - unknown, unknown, longest_gap_ms);
+    let report = Report::from_counts(again - unknown, unknown, longest_gap_ms);
     let delayed = before.iter().any(|(pod, _)| pod.restarts > 0);
     let place = "all nodes".to_owned();
-    let recovery = Recovery { fault: "node off", whom: Whom::All, place, delayed, recovered, report };
+    let recovery = Recovery { fault: "node off", target_role: Target::All, place, delayed, recovered, report };
     println!("        {recovery}");
     Ok(recovery)
 }
 
-/// All pods and what their replicas say.
+/// Waits until every replica responds, and returns the pods and their statuses.
 async fn all(service: &Service) -> Result<Vec<(Pod, ReplicaStatus)>> {
     wait::until("an answer of every replica", WITHIN, async || {
         let statuses = service.statuses().await?;
@@ -164,12 +163,12 @@ async fn all(service: &Service) -> Result<Vec<(Pod, ReplicaStatus)>> {
     .await
 }
 
-/// Waits until all are ready, and started anew from the disks that they had: nobody remembers who led.
-async fn until_back(service: &Service, before: &[(Pod, ReplicaStatus)], since: Instant) -> Result<Duration> {
+/// Waits until all replicas are ready. Checks that each kept its identity, restarted and entered a later view.
+async fn until_recovered(service: &Service, before: &[(Pod, ReplicaStatus)], since: Instant) -> Result<Duration> {
     let recovered = wait::until("all replicas back", RECOVERS_WITHIN, async || {
         for pod in service.pods().await? {
             let old = before.iter().find(|(old, _)| old.name == pod.name);
-            ensure!(old.is_some_and(|(old, _)| pod.is_another_than(old)), "{} is the same process still", pod.name);
+            ensure!(old.is_some_and(|(old, _)| pod.restarted_since(old)), "{} has not restarted yet", pod.name);
         }
         service.is_ready().await?;
         Ok(since.elapsed())
@@ -178,7 +177,7 @@ async fn until_back(service: &Service, before: &[(Pod, ReplicaStatus)], since: I
     for (pod, now) in all(service).await? {
         let old = before.iter().find(|(old, _)| old.name == pod.name).map(|(_, status)| status);
         let again = old.is_some_and(|old| old.replica == now.replica && old.boot < now.boot && old.view < now.view);
-        ensure!(again, "{} is not what it was, started again in a later view: {now:?} after {old:?}", pod.name);
+        ensure!(again, "{} did not restart with its identity in a later view: {now:?} after {old:?}", pod.name);
     }
     Ok(recovered)
 }

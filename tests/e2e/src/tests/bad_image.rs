@@ -1,4 +1,4 @@
-//! An image that is not there costs one replica, not the service, and is healed by a correction of the resource.
+//! A missing image stops the rollout at the first pod. The service stays available and recovers when the spec is fixed.
 
 use std::time::Duration;
 
@@ -18,7 +18,7 @@ pub async fn run(scope: &Scope) -> Result {
     let before = service.pods().await?;
 
     service.change(BAD).await?;
-    let stuck = wait::until("the bad image told", WITHIN, async || {
+    let stuck = wait::until("the bad image in the Degraded condition", WITHIN, async || {
         let (status, reason, message) = service.condition("Degraded").await?;
         ensure!(status == "True" && reason == "PodsStuck", "Degraded is {status} ({reason}): {message}");
         ensure!(message.contains("cannot pull image localhost/lockstep:absent"), "it says {message:?}");
@@ -31,7 +31,7 @@ pub async fn run(scope: &Scope) -> Result {
     let others = async || -> Result {
         for pod in service.pods().await?.iter().filter(|pod| pod.name != stuck) {
             let same = before.iter().any(|old| old.uid == pod.uid);
-            ensure!(same && pod.ready, "{} was touched as well", pod.name);
+            ensure!(same && pod.ready, "{} was replaced or is not ready", pod.name);
         }
         Ok(())
     };
@@ -39,7 +39,7 @@ pub async fn run(scope: &Scope) -> Result {
 
     service.change("").await?;
     service.until_ready(READY_WITHIN).await?;
-    // They are of the corrected template: it is what it was.
+    // The corrected template equals the original one, so the other pods need no replacement.
     others().await?;
     client.until_more(WRITES, WITHIN).await?;
     client.stop().await.map(drop)

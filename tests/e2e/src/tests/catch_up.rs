@@ -1,4 +1,4 @@
-//! A replica that lags, and cannot hear the leader, gets what it lacks from the log of another follower.
+//! A lagging replica that is partitioned from the leader catches up from another follower's log.
 
 use std::time::Duration;
 
@@ -14,24 +14,24 @@ const WITHIN: Duration = Duration::from_secs(30);
 
 pub async fn run(scope: &Scope) -> Result {
     let service = Service::start(scope, "kv", 3).await?;
-    let (leader, led) = wait::until("a leader", WITHIN, async || service.leader().await).await?;
+    let (leader, leader_status) = wait::until("a leader", WITHIN, async || service.leader().await).await?;
     let followers: Vec<Pod> = service.pods().await?.into_iter().filter(|pod| pod.uid != leader.uid).collect();
     ensure!(followers.len() == 2, "expected two followers of {}", leader.name);
     let (lagging, source) = (&followers[0], &followers[1]);
     let nodes: Vec<Node> = scope.cluster.nodes().await?.into_iter().filter(|node| node.name != lagging.node).collect();
     let client = ClientPod::start(&service, "load", &nodes[0]).await?;
 
-    // Stopped first, so that it lags; cut off from the leader before it goes on, so that the leader cannot help.
+    // Pause the replica so that it lags. Partition it from the leader before it resumes.
     let stopped_at = service.status(&lagging.name).await?.applied;
     let name = format!("{}/{}", scope.namespace, lagging.name);
-    scope.cluster.switch(&["signal", &name, "STOP"]).await?;
+    scope.cluster.control(&["signal", &name, "STOP"]).await?;
     client.until_more(MISSED, WITHIN).await?;
-    scope.cluster.switch(&["block", &lagging.ip, &leader.ip]).await?;
+    scope.cluster.control(&["block", &lagging.ip, &leader.ip]).await?;
     let cut_at = service.status(&leader.name).await?.head;
-    ensure!(cut_at > stopped_at, "nothing was written while {} stood still", lagging.name);
+    ensure!(cut_at > stopped_at, "nothing was written while {} was paused", lagging.name);
     client.until_more(MISSED, WITHIN).await?;
     let missed = service.status(&leader.name).await?.committed;
-    scope.cluster.switch(&["signal", &name, "CONT"]).await?;
+    scope.cluster.control(&["signal", &name, "CONT"]).await?;
 
     wait::until(&format!("{} at {missed} by way of {}", lagging.name, source.name), WITHIN, async || {
         let status = service.status(&lagging.name).await?;
@@ -41,19 +41,19 @@ pub async fn run(scope: &Scope) -> Result {
     .await?;
     let status = service.status(&leader.name).await?;
     ensure!(
-        status.view == led.view,
-        "the replica that could not hear the leader has changed the view from {} to {}",
-        led.view,
+        status.view == leader_status.view,
+        "the partitioned replica changed the view from {} to {}",
+        leader_status.view,
         status.view
     );
     let report = client.stop().await?;
-    scope.cluster.switch(&["unblock", &lagging.ip, &leader.ip]).await?;
+    scope.cluster.control(&["unblock", &lagging.ip, &leader.ip]).await?;
     let equal = service.until_equal(WITHIN).await?;
     let same = |pod: &Pod| pod.uid == lagging.uid && pod.restarts == lagging.restarts;
-    ensure!(equal.iter().any(|(pod, _)| same(pod)), "{} was started again on the way", lagging.name);
+    ensure!(equal.iter().any(|(pod, _)| same(pod)), "{} restarted during the test", lagging.name);
     service.until_ready(WITHIN).await?;
     println!(
-        "        {} stood still at {stopped_at}, was cut off from {} at {cut_at}, reached {missed} by {}; {} writes",
+        "        {} paused at {stopped_at}, was partitioned from {} at {cut_at}, reached {missed} via {}; {} writes",
         lagging.name, leader.name, source.name, report.acknowledged
     );
     Ok(())

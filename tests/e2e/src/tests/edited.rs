@@ -1,13 +1,13 @@
-//! The resource is edited while the operator is in the middle of something: what was written last is what comes out.
+//! The resource is edited during a rollout and during a replacement. The service converges on the last edit.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use super::faults::replaced;
-use super::roll::ROLLS_WITHIN;
+use super::rollout::ROLLOUT_TIMEOUT;
 use crate::client_pod::ClientPod;
 use crate::cluster::{Node, items, text};
-use crate::recovery::{Recoveries, Recovery, Whom};
+use crate::recovery::{Recoveries, Recovery, Target};
 use crate::scope::Scope;
 use crate::service::{Pod, Service};
 use crate::{Result, ensure, wait};
@@ -23,16 +23,16 @@ pub async fn run(scope: &Scope, recoveries: &mut Recoveries) -> Result {
     Ok(())
 }
 
-/// A second and a third template while pods are on their way to the first one.
+/// Changes the template twice more while the first rollout is in progress.
 async fn roll(service: &Service, node: &Node) -> Result<Recovery> {
     let client = ClientPod::start(service, "load-roll", node).await?;
     let before = service.pods().await?;
-    let mut watch = Watch::default();
+    let mut watch = DowntimeRecord::default();
     let since = Instant::now();
     for (level, others) in [("warn", 1), ("debug", 2)] {
         edit(service, level).await?;
         wait::until(&format!("{others} pods replaced"), WITHIN, async || {
-            let now = watch.look(service).await?;
+            let now = watch.check(service).await?;
             let replaced = now.iter().filter(|pod| before.iter().all(|old| old.uid != pod.uid)).count();
             ensure!(replaced >= others, "only {replaced}");
             Ok(())
@@ -40,9 +40,9 @@ async fn roll(service: &Service, node: &Node) -> Result<Recovery> {
         .await?;
     }
     edit(service, "error").await?;
-    wait::until("the last template everywhere", ROLLS_WITHIN, async || {
-        watch.look(service).await?;
-        all_log(service, "error").await?;
+    wait::until("the last template everywhere", ROLLOUT_TIMEOUT, async || {
+        watch.check(service).await?;
+        all_use_log_level(service, "error").await?;
         service.is_ready().await
     })
     .await?;
@@ -51,7 +51,7 @@ async fn roll(service: &Service, node: &Node) -> Result<Recovery> {
     finish(client, "roll", recovered).await
 }
 
-/// Another template while a lost replica is being replaced.
+/// Changes the template while the operator replaces a lost replica.
 async fn replacement(service: &Service, node: &Node) -> Result<Recovery> {
     let client = ClientPod::start(service, "load-disk-lost", node).await?;
     let before = service.status("kv-2").await?;
@@ -65,10 +65,10 @@ async fn replacement(service: &Service, node: &Node) -> Result<Recovery> {
     })
     .await?;
     edit(service, "info").await?;
-    let mut watch = Watch::default();
-    wait::until("the new replica a voter, and the template everywhere", ROLLS_WITHIN, async || {
-        watch.look(service).await?;
-        all_log(service, "info").await?;
+    let mut watch = DowntimeRecord::default();
+    wait::until("the new replica a voter, and the template everywhere", ROLLOUT_TIMEOUT, async || {
+        watch.check(service).await?;
+        all_use_log_level(service, "info").await?;
         service.is_ready().await?;
         replaced(service, &before, &service.status("kv-2").await?).await
     })
@@ -87,31 +87,31 @@ async fn finish(client: ClientPod, place: &str, recovered: Duration) -> Result<R
     client.until_more(WRITES, WITHIN).await?;
     let report = client.stop().await?;
     let (fault, place) = ("edited", place.to_owned());
-    let recovery = Recovery { fault, whom: Whom::Resource, place, delayed: false, recovered, report };
+    let recovery = Recovery { fault, target_role: Target::Resource, place, delayed: false, recovered, report };
     println!("        {recovery}");
     Ok(recovery)
 }
 
-/// Fails unless every pod is of the template with this log level.
-async fn all_log(service: &Service, level: &str) -> Result {
+/// Fails unless every pod has this log level.
+async fn all_use_log_level(service: &Service, level: &str) -> Result {
     let argument = format!("--log-level={level}");
     let pods = service.scope.get(&["pods", "--selector", &service.selector()]).await?;
     for pod in items(&pods) {
         let arguments = pod["spec"]["containers"][0]["args"].as_array().cloned().unwrap_or_default();
-        ensure!(arguments.contains(&argument.as_str().into()), "{} is not of it", text(pod, "/metadata/name"));
+        ensure!(arguments.contains(&argument.as_str().into()), "{} has another log level", text(pod, "/metadata/name"));
     }
     Ok(())
 }
 
-/// The most pods that were seen to be down at a time.
+/// Records the largest set of pods that were down at the same time.
 #[derive(Debug, Default)]
-struct Watch {
+struct DowntimeRecord {
     down: BTreeSet<String>,
 }
 
-impl Watch {
-    /// Looks, and gives the pods that there are.
-    async fn look(&mut self, service: &Service) -> Result<Vec<Pod>> {
+impl DowntimeRecord {
+    /// Updates the record and returns the current pods.
+    async fn check(&mut self, service: &Service) -> Result<Vec<Pod>> {
         let pods = service.pods().await?;
         let ready = |name: &String| pods.iter().any(|pod| pod.name == *name && pod.ready);
         let all = (0..service.replicas).map(|ordinal| format!("{}-{ordinal}", service.name));

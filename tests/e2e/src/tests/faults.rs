@@ -1,4 +1,4 @@
-//! Each pod in turn, and then the leader, is lost and comes back, or another replica in its place, while a client writes without pause.
+//! Injects one kind of fault into each pod in turn and then into the leader, while a client writes continuously.
 
 use std::time::{Duration, Instant};
 
@@ -7,16 +7,16 @@ use lockstep_client::ReplicaStatus;
 use crate::client_pod::ClientPod;
 use crate::cluster::Node;
 use crate::failure::Failure;
-use crate::recovery::{Fault, Recoveries, Recovery, Whom};
+use crate::recovery::{Fault, Recoveries, Recovery, Target};
 use crate::scope::Scope;
 use crate::service::{Pod, Service};
 use crate::{Result, ensure, fail, wait};
 
-/// Until all is Ready again.
+/// Timeout for the service to become ready again.
 const RECOVERS_WITHIN: Duration = Duration::from_secs(90);
-/// Until Kubernetes notices that a node is off, and until writes go on without it.
+/// Timeout for Kubernetes to notice a powered-off node, and for writes to resume without it.
 const NOTICED_WITHIN: Duration = Duration::from_secs(30);
-/// Writes that show that the service works, before, between and after.
+/// The number of writes that must succeed before, during and after a fault.
 const WRITES: u64 = 100;
 
 pub async fn run(scope: &Scope, fault: Fault, recoveries: &mut Recoveries) -> Result {
@@ -31,23 +31,23 @@ pub async fn run(scope: &Scope, fault: Fault, recoveries: &mut Recoveries) -> Re
     service.until_equal(NOTICED_WITHIN).await.map(drop)
 }
 
-/// `target` is a pod, or whoever leads.
+/// Injects the fault into the pod `target`, or into the leader if it is `None`.
 async fn one(service: &Service, fault: Fault, target: Option<&str>) -> Result<Recovery> {
     let (leader, _) = wait::until("a leader", NOTICED_WITHIN, async || service.leader().await).await?;
     let name = target.unwrap_or(&leader.name);
     let pod = service.pods().await?.into_iter().find(|pod| pod.name == name);
     let pod = pod.ok_or_else(|| Failure(format!("there is no pod {name}")))?;
     let before = service.status(name).await?;
-    let (its_node, other_node) = nodes(service, &pod).await?;
+    let (own_node, other_node) = nodes(service, &pod).await?;
     let client_name = format!("load-{}", target.unwrap_or("leader"));
-    // Elsewhere, or it would go off with the node.
+    // The client runs on another node so that it survives a power cut.
     let client = ClientPod::start(service, &client_name, &other_node).await?;
     client.until_more(WRITES, NOTICED_WITHIN).await?;
 
-    let since = strike(service, fault, &pod, &its_node, &client).await?;
+    let since = inject(service, fault, &pod, &own_node, &client).await?;
     let recovered = wait::until(&format!("{name} back"), RECOVERS_WITHIN, async || {
         let now = service.pods().await?.into_iter().find(|now| now.name == pod.name);
-        ensure!(now.is_some_and(|now| now.is_another_than(&pod)), "it is the same process still");
+        ensure!(now.is_some_and(|now| now.restarted_since(&pod)), "the replica has not restarted yet");
         service.is_ready().await?;
         Ok(since.elapsed())
     })
@@ -58,7 +58,7 @@ async fn one(service: &Service, fault: Fault, target: Option<&str>) -> Result<Re
     match fault {
         Fault::Deleted | Fault::Killed | Fault::NodeOff => {
             let same = status.replica == before.replica && status.boot > before.boot;
-            ensure!(same, "{name} is not what it was, started again: {status:?}");
+            ensure!(same, "{name} did not restart with the same identity: {status:?}");
         }
         Fault::VolumeDestroyed => replaced(service, &before, &status).await?,
     }
@@ -66,16 +66,16 @@ async fn one(service: &Service, fault: Fault, target: Option<&str>) -> Result<Re
     client.until_more(WRITES, NOTICED_WITHIN).await?;
     let report = client.stop().await.map_err(|error| Failure(format!("{name} {fault}: {error}")))?;
     let delayed = fault == Fault::Killed && pod.restarts > 0;
-    let whom = if leader.uid == pod.uid { Whom::Leader } else { Whom::Follower };
-    let recovery = Recovery { fault: fault.name(), whom, place: pod.name, delayed, recovered, report };
+    let target_role = if leader.uid == pod.uid { Target::Leader } else { Target::Follower };
+    let recovery = Recovery { fault: fault.name(), target_role, place: pod.name, delayed, recovered, report };
     println!("        {recovery}");
     Ok(recovery)
 }
 
-/// Fails unless a new identity votes in the place of the one that is lost, which never returns.
+/// Fails unless a new identity has replaced the lost one as a voter, and the lost one is recorded as removed.
 pub async fn replaced(service: &Service, before: &ReplicaStatus, now: &ReplicaStatus) -> Result {
     ensure!(now.replica != before.replica, "{} is back from a volume that was destroyed", now.replica);
-    let Some(known) = &now.membership else { fail!("{} knows no members", now.replica) };
+    let Some(known) = &now.membership else { fail!("{} reports no membership", now.replica) };
     let members = &known.configuration;
     ensure!(members.voters().values().any(|id| *id == now.replica), "{} does not vote: {members}", now.replica);
     ensure!(members.removed().values().any(|id| *id == before.replica), "{} is not removed", before.replica);
@@ -85,8 +85,8 @@ pub async fn replaced(service: &Service, before: &ReplicaStatus, now: &ReplicaSt
     Ok(())
 }
 
-/// Does it, and gives the moment from which the recovery counts.
-async fn strike(service: &Service, fault: Fault, pod: &Pod, node: &Node, client: &ClientPod) -> Result<Instant> {
+/// Injects the fault and returns the time at which recovery starts.
+async fn inject(service: &Service, fault: Fault, pod: &Pod, node: &Node, client: &ClientPod) -> Result<Instant> {
     let (scope, number) = (&service.scope, node.number.to_string());
     let mut since = Instant::now();
     match fault {
@@ -98,26 +98,26 @@ async fn strike(service: &Service, fault: Fault, pod: &Pod, node: &Node, client:
         }
         Fault::Killed => {
             let name = format!("{}/{}", scope.namespace, pod.name);
-            scope.cluster.switch(&["signal", &name, "KILL"]).await?;
+            scope.cluster.control(&["signal", &name, "KILL"]).await?;
         }
         Fault::NodeOff => {
-            scope.cluster.switch(&["node", "kill", &number]).await?;
+            scope.cluster.control(&["node", "kill", &number]).await?;
             let noticed = async || scope.cluster.node_is_ready(node, false).await;
             wait::until(&format!("{} noticed to be off", node.name), NOTICED_WITHIN, noticed).await?;
             client.until_more(WRITES, NOTICED_WITHIN).await?;
             since = Instant::now();
-            scope.cluster.switch(&["node", "start", &number]).await?;
+            scope.cluster.control(&["node", "start", &number]).await?;
         }
     }
     Ok(since)
 }
 
-/// The node of a pod, and another one.
+/// Returns the pod's node and one other node.
 async fn nodes(service: &Service, pod: &Pod) -> Result<(Node, Node)> {
-    let (its, others): (Vec<_>, Vec<_>) =
+    let (own, others): (Vec<_>, Vec<_>) =
         service.scope.cluster.nodes().await?.into_iter().partition(|node| node.name == pod.node);
-    match (its.into_iter().next(), others.into_iter().next()) {
-        (Some(its), Some(other)) => Ok((its, other)),
+    match (own.into_iter().next(), others.into_iter().next()) {
+        (Some(own), Some(other)) => Ok((own, other)),
         _ => Err(Failure(format!("pod {} is on an unknown node {:?}", pod.name, pod.node))),
     }
 }

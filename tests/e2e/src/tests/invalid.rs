@@ -1,4 +1,4 @@
-//! What makes no sense is refused by the API server itself, and the text says what to do.
+//! The API server rejects invalid resources with a message that says how to fix them.
 
 use lockstep_api::rules;
 
@@ -18,21 +18,17 @@ pub async fn run(scope: &Scope) -> Result {
         ("an even number of replicas", with("replicas: 3", "replicas: 4"), rules::REPLICAS_ODD.1),
         ("an unknown machine", with("KeyValue", "Blockchain"), rules::MACHINE_KNOWN.1),
         ("a name that is too long", manifest(&long, 3, ""), rules::NAME_LENGTH.1),
-        ("a name that is no DNS label", manifest("a.b", 3, ""), rules::NAME_DNS.1),
-        ("a size that is none", with("100Mi", "lots"), rules::SIZE_QUANTITY.1),
-        ("a service id that is none", manifest("kv", 3, "  serviceId: abc"), rules::SERVICE_ID.1),
+        ("a name that is not a DNS label", manifest("a.b", 3, ""), rules::NAME_DNS.1),
+        ("an invalid size", with("100Mi", "lots"), rules::SIZE_QUANTITY.1),
+        ("an invalid service id", manifest("kv", 3, "  serviceId: abc"), rules::SERVICE_ID.1),
+        ("a reserved label", manifest("kv", 3, "  pod: {labels: {lockstep.dev/team: blue}}"), rules::POD_LABELS.1),
         (
-            "a label of the operator's",
-            manifest("kv", 3, "  pod: {labels: {lockstep.dev/team: blue}}"),
-            rules::POD_LABELS.1,
-        ),
-        (
-            "snapshots that come too often",
+            "a snapshot interval that is too small",
             manifest("kv", 3, "  snapshots: {everyBytes: 1Ki}"),
             rules::EVERY_BYTES_QUANTITY.1,
         ),
         (
-            "a log kept that is no quantity",
+            "an invalid log retention",
             manifest("kv", 3, "  snapshots: {retainLogBytes: all}"),
             rules::RETAIN_LOG_BYTES_QUANTITY.1,
         ),
@@ -42,7 +38,7 @@ pub async fn run(scope: &Scope) -> Result {
         refused(scope, what, &manifest, rule).await?;
     }
 
-    // What may not change needs something that it could have changed from.
+    // The rules on immutable fields apply only to updates.
     Service::apply(scope, "kv", 3, "").await?;
     for (what, manifest, rule) in [
         ("an even number of replicas", with("replicas: 3", "replicas: 4"), rules::REPLICAS_ODD.1),
@@ -56,14 +52,18 @@ pub async fn run(scope: &Scope) -> Result {
         refused(scope, what, &manifest, rule).await?;
     }
     let scaled = ["--namespace", &scope.namespace, "scale", "replicatedservice/kv", "--replicas", "4"];
-    let said = scope.cluster.try_kubectl(&scaled, None).await?;
-    ensure!(!said.ok && said.err.contains(rules::REPLICAS_ODD.1), "kubectl scale to 4 says {:?}", said.out + &said.err);
+    let output = scope.cluster.try_kubectl(&scaled, None).await?;
+    ensure!(
+        !output.ok && output.err.contains(rules::REPLICAS_ODD.1),
+        "kubectl scale to 4 says {:?}",
+        output.out + &output.err
+    );
     Ok(())
 }
 
 async fn refused(scope: &Scope, what: &str, manifest: &str, text: &str) -> Result {
-    let said = scope.try_apply(manifest).await?;
-    ensure!(!said.ok, "{what} is accepted: {}", said.out.trim());
-    ensure!(said.err.contains(text), "{what} is refused without {text:?}: {}", said.err.trim());
+    let output = scope.try_apply(manifest).await?;
+    ensure!(!output.ok, "{what} is accepted: {}", output.out.trim());
+    ensure!(output.err.contains(text), "{what} is refused without {text:?}: {}", output.err.trim());
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! `kubectl lockstep`, as kubectl finds it: from outside the cluster, with nothing but the kubeconfig.
+//! The `kubectl lockstep` plugin works from outside the cluster with only a kubeconfig.
 
 use std::time::Duration;
 
@@ -26,7 +26,7 @@ pub async fn run(scope: &Scope) -> Result {
     let addresses = rows.iter().filter_map(|row| row["address"].as_str());
     ensure!(addresses.filter(|address| address.ends_with(&own)).count() == 3, "status shows {rows:?}");
 
-    // The only service of the namespace need not be named.
+    // The service name is optional if the namespace has only one service.
     let version = plugin.succeed(&["kv", "put", "colour", "blue"]).await?;
     ensure!(version.trim() == "1", "the first put of a key gives version {version:?}");
     let value = plugin.succeed(&["kv", "get", "colour"]).await?;
@@ -34,15 +34,15 @@ pub async fn run(scope: &Scope) -> Result {
     let taken = plugin.succeed(&["snapshot"]).await?;
     ensure!(taken.contains("a quorum has it"), "snapshot, which needs the token, prints {taken:?}");
     let wrong = plugin.run(&["status", "-s", "absent"]).await?;
-    ensure!(!wrong.ok && wrong.err.contains("there are kv"), "another name is answered with {}", wrong.err);
+    ensure!(!wrong.ok && wrong.err.contains("available: kv"), "another name is answered with {}", wrong.err);
 
     plugin.until_fine().await?;
     service.change(BAD).await?;
     wait::until("why names the bad image", WITHIN, async || {
-        let said = plugin.run(&["why"]).await?;
-        let named = said.out.contains("image localhost/lockstep:absent cannot be pulled");
-        ensure!(!said.ok && named, "why says {} {}", said.out, said.err);
-        ensure!(said.out.starts_with("kv answers requests; one thing is wrong"), "why says {}", said.out);
+        let output = plugin.run(&["why"]).await?;
+        let named = output.out.contains("image localhost/lockstep:absent cannot be pulled");
+        ensure!(!output.ok && named, "why says {} {}", output.out, output.err);
+        ensure!(output.out.starts_with("kv is available, but has 1 problem"), "why says {}", output.out);
         Ok(())
     })
     .await?;
@@ -52,7 +52,7 @@ pub async fn run(scope: &Scope) -> Result {
     plugin.until_fine().await
 }
 
-/// A bundle tells what there is, and not the token, wherever somebody wrote it down.
+/// Checks that a support bundle is complete and omits the admin token, even where a user copied it into an annotation.
 async fn bundle(scope: &Scope, plugin: &Plugin<'_>) -> Result {
     let template = "--output=go-template={{.data.token | base64decode}}";
     let token = scope.kubectl(&["get", "secret", "kv-admin", template]).await?;
@@ -64,7 +64,7 @@ async fn bundle(scope: &Scope, plugin: &Plugin<'_>) -> Result {
     std::fs::create_dir_all(&folder)?;
     let file = folder.join("bundle.tar.gz").display().to_string();
     let outcome = async {
-        let said = plugin.succeed(&["bundle", "--file", &file]).await?;
+        let output = plugin.succeed(&["bundle", "--file", &file]).await?;
         let names = process::succeed("tar", &["-tzf", &file], None).await?;
         let text = process::succeed("tar", &["-xzOf", &file], None).await?;
         for wanted in [
@@ -79,11 +79,11 @@ async fn bundle(scope: &Scope, plugin: &Plugin<'_>) -> Result {
             "replicas/kv-0.metrics.txt",
             "operator/deployments.yaml",
         ] {
-            ensure!(names.lines().any(|name| name.ends_with(wanted)), "{wanted} is not in the bundle: {said}");
+            ensure!(names.lines().any(|name| name.ends_with(wanted)), "{wanted} is not in the bundle: {output}");
         }
         let noted = text.lines().any(|line| line.contains("note: ") && line.contains("[redacted]"));
         ensure!(noted, "the annotation is not there");
-        ensure!(!text.contains(token) && !said.contains(token), "the bundle holds the admin token");
+        ensure!(!text.contains(token) && !output.contains(token), "the bundle holds the admin token");
         Ok(())
     };
     let outcome = outcome.await;
@@ -97,24 +97,29 @@ struct Plugin<'a> {
 }
 
 impl Plugin<'_> {
-    async fn run(&self, arguments: &[&str]) -> Result<process::Said> {
+    async fn run(&self, arguments: &[&str]) -> Result<process::Output> {
         let arguments = [&["lockstep", "--namespace", &self.scope.namespace], arguments].concat();
         self.scope.cluster.try_kubectl(&arguments, None).await
     }
 
     async fn succeed(&self, arguments: &[&str]) -> Result<String> {
-        let said = self.run(arguments).await?;
-        if !said.ok {
-            fail!("kubectl lockstep {} fails: {} {}", arguments.join(" "), said.out, said.err.trim());
+        let output = self.run(arguments).await?;
+        if !output.ok {
+            fail!("kubectl lockstep {} fails: {} {}", arguments.join(" "), output.out, output.err.trim());
         }
-        Ok(said.out)
+        Ok(output.out)
     }
 
-    /// Nothing is wrong once the operator has seen what the replicas know already.
+    /// Waits until `why` reports no problem. The operator's status lags behind the replicas.
     async fn until_fine(&self) -> Result {
-        wait::until("nothing wrong with kv", WITHIN, async || {
-            let said = self.run(&["why"]).await?;
-            ensure!(said.ok && said.out.starts_with("nothing is wrong with kv"), "why says {} {}", said.out, said.err);
+        wait::until("no problems with kv", WITHIN, async || {
+            let output = self.run(&["why"]).await?;
+            ensure!(
+                output.ok && output.out.starts_with("kv has no known problems"),
+                "why says {} {}",
+                output.out,
+                output.err
+            );
             Ok(())
         })
         .await

@@ -1,7 +1,7 @@
-//! The operator with rights in one namespace does there all that it does elsewhere.
+//! An operator with permissions in a single namespace can bootstrap a service and roll it out.
 
 use super::install;
-use super::roll::{ROLLS_WITHIN, TEMPLATE, all_replaced};
+use super::rollout::{ROLLOUT_TIMEOUT, TEMPLATE, all_replaced};
 use crate::cluster::{OPERATOR_NAMESPACE, items, text};
 use crate::scope::Scope;
 use crate::service::Service;
@@ -9,7 +9,7 @@ use crate::{Result, ensure};
 
 pub async fn run(scope: &Scope) -> Result {
     let outcome = alone(scope).await;
-    // Whatever came of it, the namespace goes only if there is an operator that may see to it.
+    // Reinstall the cluster-wide operator even after a failure, so that the namespace can be cleaned up.
     outcome.and(install(&scope.cluster, None).await)
 }
 
@@ -25,14 +25,14 @@ async fn alone(scope: &Scope) -> Result {
         {
             let part = format!("--subresource={part}");
             let asked = ["auth", "can-i", verb, resource, &part, "--namespace", namespace, "--as", &user];
-            let said = cluster.try_kubectl(&asked, None).await?.out;
-            ensure!(said.starts_with(expected), "may it {verb} {resource} in {namespace}? {said}");
+            let output = cluster.try_kubectl(&asked, None).await?.out;
+            ensure!(output.starts_with(expected), "can-i {verb} {resource} in {namespace}: {output}");
         }
     }
 
     let service = Service::start(scope, "kv", 3).await?;
     let before = service.pods().await?;
     service.change(TEMPLATE).await?;
-    service.until_ready(ROLLS_WITHIN).await?;
+    service.until_ready(ROLLOUT_TIMEOUT).await?;
     all_replaced(&service, &before).await
 }

@@ -1,6 +1,8 @@
-//! A node that never comes back takes its volumes with it: without `replaceAfter` the resource says what can be done, with it the
-//! operator notes on the claim since when the volume is out of reach, and then a new replica comes up elsewhere, though the operator dies
-//! in between.
+//! A node fails permanently, together with its local volumes.
+//!
+//! Without `replaceAfter`, the Degraded condition explains the options. With it, the operator records on the claim when
+//! the volume became unreachable, and later starts a new replica on another node. The test kills the operator in
+//! between.
 
 use std::time::{Duration, Instant};
 
@@ -10,12 +12,12 @@ use super::operator::kill;
 use crate::client_pod::ClientPod;
 use crate::cluster::{OPERATOR_NAMESPACE, items, text};
 use crate::failure::Failure;
-use crate::recovery::{Recoveries, Recovery, Whom};
+use crate::recovery::{Recoveries, Recovery, Target};
 use crate::scope::Scope;
 use crate::service::Service;
 use crate::{Result, ensure, wait};
 
-/// How long a replica may be away with its node.
+/// The value of `replaceAfter`.
 const AFTER: &str = "20s";
 const REPLACED_WITHIN: Duration = Duration::from_secs(150);
 const WITHIN: Duration = Duration::from_secs(60);
@@ -34,18 +36,18 @@ pub async fn run(scope: &Scope, recoveries: &mut Recoveries) -> Result {
     client.until_more(WRITES, WITHIN).await?;
 
     let start = Instant::now();
-    scope.cluster.switch(&["node", "kill", &lost[0].number.to_string()]).await?;
-    wait::until("the way out in the condition", WITHIN, async || {
+    scope.cluster.control(&["node", "kill", &lost[0].number.to_string()]).await?;
+    wait::until("advice in the Degraded condition", WITHIN, async || {
         let (status, reason, message) = service.condition("Degraded").await?;
-        let told = message.contains("is not ready; if that is for good, set spec.storage.replaceAfter");
-        ensure!(status == "True" && told, "Degraded is {status} ({reason}): {message}");
+        let reported = message.contains("is not ready; if the node will not return, set spec.storage.replaceAfter");
+        ensure!(status == "True" && reported, "Degraded is {status} ({reason}): {message}");
         Ok(())
     })
     .await?;
     let set = format!(r#"{{"spec":{{"storage":{{"replaceAfter":"{AFTER}"}}}}}}"#);
     scope.kubectl(&["patch", "replicatedservice", "kv", "--type", "merge", "--patch", &set]).await?;
     let claim = format!("data-{}", pod.name);
-    wait::until("the note on the claim", WITHIN, async || {
+    wait::until("the annotation on the claim", WITHIN, async || {
         let claim = scope.get(&["persistentvolumeclaim", &claim]).await?;
         let note = text(&claim, "/metadata/annotations/lockstep.dev~1stranded");
         ensure!(note.contains(&pod.uid) && note.contains(&pod.node), "it says {note:?}");
@@ -69,8 +71,8 @@ pub async fn run(scope: &Scope, recoveries: &mut Recoveries) -> Result {
     ensure!(voters.len() == 3 && !voters.contains(&before.replica), "voters are {voters:?}");
     client.until_more(WRITES, WITHIN).await?;
     let report = client.stop().await?;
-    let whom = if before.role == Role::Leader { Whom::Leader } else { Whom::Follower };
-    let recovery = Recovery { fault: "node lost", whom, place: pod.name, delayed: false, recovered, report };
+    let target_role = if before.role == Role::Leader { Target::Leader } else { Target::Follower };
+    let recovery = Recovery { fault: "node lost", target_role, place: pod.name, delayed: false, recovered, report };
     println!("        {recovery}");
     recoveries.add(recovery);
     Ok(())

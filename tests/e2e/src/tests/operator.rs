@@ -1,15 +1,16 @@
-//! The operator may die at any moment: what it was doing is in the resource, and its next process goes on from there.
+//! The operator can crash at any moment. Its progress is stored in the cluster, and the next process resumes from
+//! there.
 
 use std::time::{Duration, Instant};
 
 use serde_json::Value;
 
 use super::faults::replaced;
-use super::roll::{ROLLS_WITHIN, TEMPLATE, all_replaced};
+use super::rollout::{ROLLOUT_TIMEOUT, TEMPLATE, all_replaced};
 use crate::client_pod::ClientPod;
 use crate::cluster::{Node, OPERATOR_NAMESPACE, items, text};
 use crate::failure::Failure;
-use crate::recovery::{Recoveries, Recovery, Whom};
+use crate::recovery::{Recoveries, Recovery, Target};
 use crate::scope::Scope;
 use crate::service::{Pod, READY_WITHIN, Service};
 use crate::{Result, ensure, fail, wait};
@@ -25,7 +26,7 @@ pub async fn run(scope: &Scope, recoveries: &mut Recoveries) -> Result {
     deletion(&service, node).await
 }
 
-/// Killed as soon as there are pods, and again once the genesis is recorded and perhaps sent to some.
+/// Kills the operator as soon as pods exist, and again once the genesis is recorded and possibly sent to some replicas.
 async fn genesis(scope: &Scope) -> Result<Service> {
     let service = Service::apply(scope, "kv", 3, "").await?;
     wait::until("pods", WITHIN, async || {
@@ -44,12 +45,12 @@ async fn genesis(scope: &Scope) -> Result<Service> {
     service.until_ready(WITHIN).await?;
     for (pod, status) in service.statuses().await? {
         let id = status.service.map(|id| id.to_string()).unwrap_or_default();
-        ensure!(id == recorded, "{} is of service {id}, and {recorded} was recorded", pod.name);
+        ensure!(id == recorded, "{} belongs to service {id}, but {recorded} was recorded", pod.name);
     }
     Ok(service)
 }
 
-/// Killed each time that one more pod is replaced.
+/// Kills the operator after each pod of a rollout is replaced.
 async fn roll(service: &Service, node: &Node) -> Result<Recovery> {
     let client = ClientPod::start(service, "load-roll", node).await?;
     let before = service.pods().await?;
@@ -61,39 +62,40 @@ async fn roll(service: &Service, node: &Node) -> Result<Recovery> {
         Ok((gone > 0).then(|| format!("{gone} replaced")))
     };
     let done = async || -> Result {
-        // In this order: a dead operator's word on the last pod but one may still stand in the resource.
+        // Check the pods first. The resource may still hold a Ready status that a killed operator wrote earlier.
         all_replaced(service, &before).await?;
         service.is_ready().await
     };
-    let kills = kill_at_each(service, replaced, done, ROLLS_WITHIN).await?;
+    let kills = kill_at_each(service, replaced, done, ROLLOUT_TIMEOUT).await?;
     ensure!(kills.len() >= 2, "the operator was killed only after {kills:?}");
     finish(client, "roll", &kills, since.elapsed()).await
 }
 
-/// Killed before the first step, while the new replica cannot catch up, and at each later step that is seen.
+/// Kills the operator before a replacement starts, while the new replica cannot catch up, and at each later step that
+/// the test observes.
 async fn replacement(service: &Service, node: &Node) -> Result<Recovery> {
     let scope = &service.scope;
     let client = ClientPod::start(service, "load-disk-lost", node).await?;
     let before = service.status("kv-2").await?;
-    // A container that has never died is back at once.
+    // Get a fresh pod, because only a container's first restart has no back-off.
     if operator(scope).await?.restarts > 0 {
         kill(scope).await?;
     }
-    // It sees nothing until the newcomer is there, and cut off.
+    // Pause the operator until the new replica is running and partitioned from its peers.
     signal(scope, "STOP").await?;
     let since = Instant::now();
     scope.kubectl(&["delete", "persistentvolumeclaim", "data-kv-2", "--wait=false"]).await?;
     scope.kubectl(&["delete", "pod", "kv-2", "--wait=false"]).await?;
     wait::until("a fresh replica", WITHIN, async || {
         let now = service.status("kv-2").await?;
-        ensure!(now.replica != before.replica, "it is the old one still");
+        ensure!(now.replica != before.replica, "the old replica is still running");
         Ok(())
     })
     .await?;
     let (newcomer, others): (Vec<_>, Vec<_>) = service.pods().await?.into_iter().partition(|pod| pod.name == "kv-2");
     let links = newcomer.iter().flat_map(|pod| others.iter().map(|other| (&pod.ip, &other.ip)));
     for (newcomer, other) in links.clone() {
-        scope.cluster.switch(&["block", newcomer, other]).await?;
+        scope.cluster.control(&["block", newcomer, other]).await?;
     }
     kill(scope).await?;
     let mut kills = vec!["before AddStandby".to_owned()];
@@ -108,24 +110,24 @@ async fn replacement(service: &Service, node: &Node) -> Result<Recovery> {
     kill(scope).await?;
     kills.push("CatchUp".to_owned());
     for (newcomer, other) in links {
-        scope.cluster.switch(&["unblock", newcomer, other]).await?;
+        scope.cluster.control(&["unblock", newcomer, other]).await?;
     }
     let later = async || -> Result<Option<String>> {
         let step = step().await?;
         Ok((step == "Promote" || step == "Remove").then_some(step))
     };
     let done = async || -> Result {
-        // Quick while there is a step, so that the next one is not overlooked.
+        // Return early while a step is in progress, so that polling does not miss the next step.
         let step = step().await?;
         ensure!(step.is_empty(), "step {step} is under way");
         service.is_ready().await?;
         replaced(service, &before, &service.status("kv-2").await?).await
     };
-    kills.extend(kill_at_each(service, later, done, ROLLS_WITHIN).await?);
+    kills.extend(kill_at_each(service, later, done, ROLLOUT_TIMEOUT).await?);
     finish(client, "disk lost", &kills, since.elapsed()).await
 }
 
-/// Killed right after the resource was deleted: all goes but the volumes, and a new resource takes them up again.
+/// Kills the operator right after the resource is deleted. Only the volumes remain, and a new resource adopts them.
 async fn deletion(service: &Service, node: &Node) -> Result {
     let scope = &service.scope;
     let client = ClientPod::start(service, "reader", node).await?;
@@ -162,12 +164,12 @@ async fn finish(client: ClientPod, place: &str, kills: &[String], recovered: Dur
     client.until_more(WRITES, WITHIN).await?;
     let report = client.stop().await?;
     let (fault, place) = ("killed", place.to_owned());
-    let recovery = Recovery { fault, whom: Whom::Operator, place, delayed: false, recovered, report };
+    let recovery = Recovery { fault, target_role: Target::Operator, place, delayed: false, recovered, report };
     println!("        {recovery}\n        the operator died {} times: {}", kills.len(), kills.join(", "));
     Ok(recovery)
 }
 
-/// Kills the operator each time that `mark` says something new, until it is `done`. Gives what was said.
+/// Kills the operator each time `mark` returns a new value, until `done` succeeds. Returns those values.
 async fn kill_at_each(
     service: &Service,
     mark: impl AsyncFn() -> Result<Option<String>>,
@@ -193,8 +195,7 @@ async fn kill_at_each(
     }
 }
 
-/// Ends the operator's process, and waits until there is another one. By SIGKILL; or, where that would make Kubernetes wait
-/// before it starts the container again, by deleting the pod.
+/// Kills the operator and waits for a new process. Uses SIGKILL, or deletes the pod if a restart would back off.
 pub async fn kill(scope: &Scope) -> Result {
     let before = operator(scope).await?;
     if before.restarts == 0 {
@@ -205,7 +206,7 @@ pub async fn kill(scope: &Scope) -> Result {
     }
     wait::until("another process of the operator", WITHIN, async || {
         let now = operator(scope).await?;
-        ensure!(now.is_another_than(&before), "{} was not started again", now.name);
+        ensure!(now.restarted_since(&before), "{} has not restarted yet", now.name);
         Ok(())
     })
     .await
@@ -213,10 +214,10 @@ pub async fn kill(scope: &Scope) -> Result {
 
 async fn signal(scope: &Scope, signal: &str) -> Result {
     let name = format!("{OPERATOR_NAMESPACE}/{}", operator(scope).await?.name);
-    scope.cluster.switch(&["signal", &name, signal]).await.map(drop)
+    scope.cluster.control(&["signal", &name, signal]).await.map(drop)
 }
 
-/// The operator's pod that is not on its way out, and runs.
+/// Returns the operator's pod, which must be running and not terminating.
 async fn operator(scope: &Scope) -> Result<Pod> {
     let pods = scope.cluster.get(&["pods", "--namespace", OPERATOR_NAMESPACE]).await?;
     let stays = |pod: &&Value| pod["metadata"]["deletionTimestamp"].is_null();

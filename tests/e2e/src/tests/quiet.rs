@@ -1,4 +1,4 @@
-//! A converged service costs no API write, by the API server's own word.
+//! A converged service causes no API writes, according to the API server's audit log.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use crate::service::{READY_WITHIN, Service};
 use crate::{Result, audit, ensure, wait};
 
 const MINUTE: Duration = Duration::from_secs(60);
-/// Kubernetes' own controllers write down what they saw for a while after the last pod got ready.
+/// The built-in controllers keep updating statuses for a while after the last pod becomes ready.
 const SETTLED: Duration = Duration::from_secs(5);
 
 pub async fn run(scope: &Scope) -> Result {
@@ -30,9 +30,9 @@ pub async fn run(scope: &Scope) -> Result {
     let mark = audit::mark(log).await?;
     tokio::time::sleep(MINUTE).await;
     let changes = changes(scope, mark).await?;
-    let said: Vec<_> = changes.iter().map(ToString::to_string).collect();
-    ensure!(said.is_empty(), "{} changes in the quiet minute: {}", said.len(), said.join("; "));
-    // The log works, and the operator was there: it renewed its Lease.
+    let output: Vec<_> = changes.iter().map(ToString::to_string).collect();
+    ensure!(output.is_empty(), "{} changes in the quiet minute: {}", output.len(), output.join("; "));
+    // Lease renewals show that the audit log works and that the operator was running.
     let all = audit::since(log, mark).await?;
     let renewals =
         all.iter().filter(|change| change.user.starts_with(&operator()) && change.resource == "leases").count();
@@ -40,7 +40,8 @@ pub async fn run(scope: &Scope) -> Result {
     service.is_ready().await
 }
 
-/// What anyone changed in the namespace, and what the operator changed elsewhere, but for Leases and the namespaces of other tests.
+/// Returns all writes in this namespace, and the operator's writes elsewhere except to Leases and other test
+/// namespaces.
 async fn changes(scope: &Scope, mark: audit::Mark) -> Result<Vec<audit::Change>> {
     let all = audit::since(&scope.cluster.audit_log, mark).await?;
     let counts = |change: &audit::Change| {

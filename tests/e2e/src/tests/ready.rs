@@ -1,4 +1,4 @@
-//! The thinnest path: apply, Ready, put, get.
+//! The basic path: apply a resource, wait for Ready, put and get.
 
 use std::collections::BTreeSet;
 
@@ -24,7 +24,7 @@ pub async fn run(scope: &Scope) -> Result {
     }
     let (leader, status) = service.leader().await?;
     let id = status.service.map(|id| id.to_string()).unwrap_or_default();
-    ensure!(text(&resource, "/status/serviceId") == id, "status.serviceId is not {id}, which the replicas say");
+    ensure!(text(&resource, "/status/serviceId") == id, "status.serviceId is not {id}, which the replicas report");
     let line = scope.kubectl(&["get", "rsvc", "kv", "--no-headers"]).await?;
     let columns: Vec<_> = line.split_whitespace().collect();
     ensure!(columns.get(..3) == Some(&["kv", "True", "3"]), "kubectl get rsvc prints {line:?}");

@@ -1,19 +1,19 @@
-//! `kubectl scale`: replicas come and go one by one while a client writes without pause, and the operator dies on the way.
+//! `kubectl scale` adds and removes replicas one at a time under load. The test kills the operator in both directions.
 
 use std::time::{Duration, Instant};
 
 use super::operator::kill;
 use crate::client_pod::ClientPod;
 use crate::cluster::number;
-use crate::recovery::{Recoveries, Recovery, Whom};
+use crate::recovery::{Recoveries, Recovery, Target};
 use crate::scope::Scope;
 use crate::service::Service;
 use crate::{Result, ensure, wait};
 
-/// Until all replicas that were asked for are ready, or gone: Kubernetes lets the operator wait between its deaths.
+/// Timeout for scaling, including the back-off between restarts of the operator.
 const SCALES_WITHIN: Duration = Duration::from_secs(150);
 const WITHIN: Duration = Duration::from_secs(30);
-/// Writes that show that the service works, before, between and after.
+/// The number of writes that must succeed before, between and after the two changes.
 const WRITES: u64 = 100;
 
 pub async fn run(scope: &Scope, recoveries: &mut Recoveries) -> Result {
@@ -21,13 +21,13 @@ pub async fn run(scope: &Scope, recoveries: &mut Recoveries) -> Result {
     let node = &scope.cluster.nodes().await?[0];
     let client = ClientPod::start(&service, "load", node).await?;
     client.until_more(WRITES, WITHIN).await?;
-    let (born, began) = (service.pods().await?, Instant::now());
+    let (original, began) = (service.pods().await?, Instant::now());
 
     for wanted in [5, 3] {
         let (start, before) = (Instant::now(), u64::try_from(service.replicas).expect("a few"));
         let replicas = format!("--replicas={wanted}");
         scope.kubectl(&["scale", "replicatedservice", "kv", &replicas]).await?;
-        // Fewer than a second lies between one step and the next.
+        // The steps of scaling are less than a second apart.
         wait::until("the first change of voters", SCALES_WITHIN, async || {
             let voters = number(&service.resource().await?, "/status/voters");
             ensure!(voters != before, "there are still {voters}");
@@ -39,19 +39,19 @@ pub async fn run(scope: &Scope, recoveries: &mut Recoveries) -> Result {
         service.until_ready(SCALES_WITHIN).await?;
         println!("        scaled to {wanted} in {:.1} s", start.elapsed().as_secs_f64());
         client.until_more(WRITES, WITHIN).await?;
-        members_are(&service).await?;
+        check_members(&service).await?;
     }
 
     let (recovered, report) = (began.elapsed(), client.stop().await?);
     service.until_equal(WITHIN).await?;
     let (fault, place) = ("scaled", "3→5→3".to_owned());
-    let recovery = Recovery { fault, whom: Whom::Resource, place, delayed: false, recovered, report };
+    let recovery = Recovery { fault, target_role: Target::Resource, place, delayed: false, recovered, report };
     println!("        {recovery}");
     recoveries.add(recovery);
     let kept = service.pods().await?;
-    let same = born.iter().filter(|pod| kept.iter().any(|now| now.uid == pod.uid)).count();
+    let same = original.iter().filter(|pod| kept.iter().any(|now| now.uid == pod.uid)).count();
     ensure!(same == 3, "only {same} of the first three pods are the same: {kept:?}");
-    wait::until("the claims of those that went gone", WITHIN, async || {
+    wait::until("deletion of the removed replicas' claims", WITHIN, async || {
         let claims = scope.kubectl(&["get", "persistentvolumeclaims", "--output", "name"]).await?;
         ensure!(!claims.contains("data-kv-3") && !claims.contains("data-kv-4"), "there are {claims}");
         Ok(())
@@ -59,14 +59,14 @@ pub async fn run(scope: &Scope, recoveries: &mut Recoveries) -> Result {
     .await
 }
 
-/// Fails unless as many vote as were asked for, nobody stands by, and the pods that went are soon counted no more.
-async fn members_are(service: &Service) -> Result {
+/// Checks that the service has the desired number of voters and no standby, and that `status.replicas` follows.
+async fn check_members(service: &Service) -> Result {
     let (pod, status) = service.leader().await?;
     let members = status.membership.map(|known| known.configuration);
     let (voters, standbys) =
         members.as_ref().map_or((0, 0), |members| (members.voters().len(), members.standbys().len()));
     ensure!((voters, standbys) == (service.replicas, 0), "{} knows {voters} voters, {standbys} standbys", pod.name);
-    // A pod that is removed from the group needs a moment to end.
+    // The pod of a removed member needs a moment to terminate.
     wait::until("status.replicas as asked for", WITHIN, async || {
         let scaled = number(&service.resource().await?, "/status/replicas");
         ensure!(scaled as usize == service.replicas, "status.replicas is {scaled}");

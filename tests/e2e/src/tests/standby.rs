@@ -1,26 +1,26 @@
-//! Two operators, of which one works: when its pod is gone without a word, the other one goes on.
+//! With two operator replicas, the standby takes over when the active one disappears without releasing its Lease.
 
 use std::time::{Duration, Instant};
 
-use super::roll::{ROLLS_WITHIN, TEMPLATE, all_replaced};
+use super::rollout::{ROLLOUT_TIMEOUT, TEMPLATE, all_replaced};
 use super::{install, install_many};
 use crate::client_pod::ClientPod;
 use crate::cluster::{OPERATOR_NAMESPACE, items, text};
-use crate::recovery::{Recoveries, Recovery, Whom};
+use crate::recovery::{Recoveries, Recovery, Target};
 use crate::scope::Scope;
 use crate::service::Service;
 use crate::{Result, ensure, wait};
 
-/// The name of the Lease, as the chart gives it.
+/// The name of the Lease in the chart.
 const LEASE: &str = "lockstep-operator";
-/// Until the lease of a silent holder has expired and another one has it.
+/// Timeout for the Lease to expire and be acquired by the standby.
 const TAKEN_OVER_WITHIN: Duration = Duration::from_secs(40);
 const WITHIN: Duration = Duration::from_secs(60);
 const WRITES: u64 = 100;
 
 pub async fn run(scope: &Scope, recoveries: &mut Recoveries) -> Result {
     let outcome = two(scope, recoveries).await;
-    // Whatever came of it, the other tests know of one.
+    // The other tests expect a single operator, so restore it even after a failure.
     outcome.and(install(&scope.cluster, None).await)
 }
 
@@ -45,31 +45,31 @@ async fn two(scope: &Scope, recoveries: &mut Recoveries) -> Result {
         Ok(())
     })
     .await?;
-    // Stopped first, or it would free the lease on its way out.
+    // Pause the process first, or it would release the Lease during shutdown.
     let since = Instant::now();
-    cluster.switch(&["signal", &format!("{OPERATOR_NAMESPACE}/{first}"), "STOP"]).await?;
+    cluster.control(&["signal", &format!("{OPERATOR_NAMESPACE}/{first}"), "STOP"]).await?;
     let delete = ["delete", "pod", &first, "--namespace", OPERATOR_NAMESPACE, "--grace-period=0", "--force"];
     cluster.kubectl(&delete).await?;
-    let taken = wait::until(&format!("{second} at work"), TAKEN_OVER_WITHIN, async || {
+    let taken = wait::until(&format!("{second} to take over"), TAKEN_OVER_WITHIN, async || {
         let now = holder(scope).await?;
         ensure!(now != first, "{now} holds the lease");
         Ok(now)
     })
     .await?;
     let took_over = since.elapsed().as_secs_f64();
-    service.until_ready(ROLLS_WITHIN).await?;
+    service.until_ready(ROLLOUT_TIMEOUT).await?;
     let recovered = since.elapsed();
     all_replaced(&service, &before).await?;
     client.until_more(WRITES, WITHIN).await?;
     let report = client.stop().await?;
-    let (whom, place) = (Whom::Operator, "roll".to_owned());
-    let recovery = Recovery { fault: "forced", whom, place, delayed: false, recovered, report };
+    let (target_role, place) = (Target::Operator, "roll".to_owned());
+    let recovery = Recovery { fault: "forced", target_role, place, delayed: false, recovered, report };
     println!("        {recovery}\n        {taken} took over from {first} after {took_over:.1} s");
     recoveries.add(recovery);
     Ok(())
 }
 
-/// Who holds the lease: the name of a pod.
+/// Returns the name of the pod that holds the Lease.
 async fn holder(scope: &Scope) -> Result<String> {
     let lease = scope.cluster.get(&["lease", LEASE, "--namespace", OPERATOR_NAMESPACE]).await?;
     Ok(text(&lease, "/spec/holderIdentity"))

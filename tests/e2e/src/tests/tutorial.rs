@@ -1,4 +1,4 @@
-//! The part of docs/tutorial.md on Kubernetes, run as it stands there, beside what it says that is printed.
+//! Runs the Kubernetes part of docs/tutorial.md verbatim and compares the output with the output shown there.
 
 use std::env;
 use std::fs;
@@ -13,7 +13,7 @@ use crate::{Result, ensure};
 
 const DOCUMENT: &str = "docs/tutorial.md";
 const HEADING: &str = "## On Kubernetes";
-/// The namespace of a reader's kubeconfig.
+/// The namespace that the tutorial's output shows.
 const NAMESPACE: &str = "default";
 
 pub async fn run(scope: &Scope) -> Result {
@@ -36,8 +36,8 @@ async fn follow(scope: &Scope, folder: &Path) -> Result {
     Ok(())
 }
 
-/// A folder like a clone of the repository, a kubeconfig whose namespace is that of this test, and the programs that a reader
-/// has. Gives the PATH with them.
+/// Sets up what a reader has: a directory like a checkout, a kubeconfig for this test's namespace, and the tools.
+/// Returns the PATH that contains the tools.
 async fn prepare(scope: &Scope, folder: &Path) -> Result<String> {
     let programs = folder.join("programs");
     fs::create_dir_all(&programs)?;
@@ -47,13 +47,13 @@ async fn prepare(scope: &Scope, folder: &Path) -> Result<String> {
     let original = env::var("KUBECONFIG")?;
     fs::copy(&original, kubeconfig(folder))?;
     stand_in(&programs, "kubectl", &format!("exec '{}' \"$@\"", scope.cluster.kubectl_path()))?;
-    // The operator that the other tests need is there already, in releases of its own, and stays as it is.
+    // The operator is already installed for the other tests, so helm must keep its values.
     let helm = format!("KUBECONFIG='{original}' exec '{}' \"$@\" --reuse-values", scope.cluster.helm_path());
     stand_in(&programs, "helm", &helm)?;
     let namespace = format!("--namespace={}", scope.namespace);
     let file = format!("--kubeconfig={}", kubeconfig(folder).display());
     scope.cluster.kubectl(&["config", "set-context", "--current", &namespace, &file]).await?;
-    // kubectl-lockstep is in it already: see tests/e2e/run.
+    // tests/e2e/run has already put kubectl-lockstep on the PATH.
     Ok(format!("{}:{}", programs.display(), env::var("PATH").unwrap_or_default()))
 }
 
@@ -73,10 +73,15 @@ async fn one(scope: &Scope, folder: &Path, path: &str, mut block: Block) -> Resu
     let environment = environment.iter().map(String::as_str);
     let script = block.script();
     let arguments: Vec<&str> = environment.chain(["bash", "-c", &script]).collect();
-    let said = process::run("env", &arguments, None).await?;
+    let output = process::run("env", &arguments, None).await?;
     let commands = &block.commands;
-    ensure!(said.ok, "the tutorial's\n{commands}fails:\n{}", said.out);
-    let missing = block.missing(&said.out);
-    ensure!(missing.is_empty(), "the tutorial's\n{commands}does not say\n{}\nbut\n{}", missing.join("\n"), said.out);
+    ensure!(output.ok, "the tutorial's\n{commands}fails:\n{}", output.out);
+    let missing = block.missing(&output.out);
+    ensure!(
+        missing.is_empty(),
+        "the tutorial's\n{commands}does not print\n{}\nbut\n{}",
+        missing.join("\n"),
+        output.out
+    );
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! Unary calls need neither the library nor the leader: whichever replica gets them sees to them.
+//! Unary gRPC calls work through any replica, without the client library.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use crate::unary::{FLAG, Unary};
 use crate::{Result, ensure, wait};
 
 const PUTS: u64 = 100;
-/// Made by `tests/e2e/run` of this very program.
+/// The image of this binary, built by `tests/e2e/run`.
 const CLIENT_IMAGE: &str = "localhost/lockstep-e2e:dev";
 const WITHIN: Duration = Duration::from_secs(30);
 
@@ -20,7 +20,7 @@ pub async fn run(scope: &Scope) -> Result {
     let arguments = [FLAG, &service.endpoint(), &PUTS.to_string()];
     scope.apply(&pod("unary", CLIENT_IMAGE, &arguments, "")).await?;
 
-    // A follower's port-forward shows that it need not be the leader's.
+    // The second target shows that a follower forwards requests to the leader.
     let (leader, _) = service.leader().await?;
     let follower = service.pods().await?.into_iter().find(|pod| pod.uid != leader.uid);
     let follower = format!("pod/{}", follower.map(|pod| pod.name).unwrap_or_default());
@@ -41,8 +41,8 @@ pub async fn run(scope: &Scope) -> Result {
         Ok(())
     })
     .await?;
-    let said = scope.kubectl(&["logs", "unary"]).await?;
+    let output = scope.kubectl(&["logs", "unary"]).await?;
     let phase = text(&scope.get(&["pod", "unary"]).await?, "/status/phase");
-    ensure!(phase == "Succeeded", "through the Service: {}", said.trim());
+    ensure!(phase == "Succeeded", "through the Service: {}", output.trim());
     Ok(())
 }

@@ -1,5 +1,5 @@
-//! Volumes outlive their resource, and a new one of the same name takes them only if it names their service. With `onDelete: Delete`
-//! they go with the resource, and with nothing else.
+//! Volumes are retained when their resource is deleted. A new resource of the same name adopts them only if it names
+//! their service id. With `onDelete: Delete`, volumes are deleted with the resource but not with the StatefulSet.
 
 use std::time::Duration;
 
@@ -25,7 +25,7 @@ pub async fn run(scope: &Scope) -> Result {
     let claims = scope.get(&["persistentvolumeclaims", "--selector", &service.selector()]).await?;
     ensure!(items(&claims).len() == 3, "{} claims of three are kept", items(&claims).len());
 
-    // Admitted, and refused by the operator: that must not keep another one from its birth.
+    // The API server admits this resource and the operator refuses it. The refusal must not block another service.
     service.change("").await?;
     let other = Service::apply(scope, "other", 1, "").await?;
     wait::until("the refusal over kept volumes", REFUSED_WITHIN, async || {
@@ -41,44 +41,48 @@ pub async fn run(scope: &Scope) -> Result {
     })
     .await?;
     other.until_ready(READY_WITHIN).await?;
-    // Nothing runs on them meanwhile: their replicas would elect a leader and serve clients.
+    // No pod may run on the retained volumes yet, because the replicas would elect a leader and serve clients.
     let pods: Vec<_> = service.pods().await?.into_iter().map(|pod| pod.name).collect();
-    ensure!(pods.is_empty(), "over kept volumes there are {pods:?}");
+    ensure!(pods.is_empty(), "pods run on the retained volumes: {pods:?}");
     let refused = service.resource().await?;
-    ensure!(refused["status"]["genesis"].is_null(), "a genesis over kept volumes: {}", refused["status"]);
+    ensure!(
+        refused["status"]["genesis"].is_null(),
+        "a genesis was recorded despite retained volumes: {}",
+        refused["status"]
+    );
 
     service.change(&format!("  serviceId: \"{id}\"")).await?;
     service.until_ready(READY_WITHIN).await?;
     let adopted = text(&service.resource().await?, "/status/serviceId");
     ensure!(adopted == id, "service {adopted} instead of {id}");
     let value = connect(&service).await?.get("colour").await?;
-    ensure!(value == "blue", "the kept data says {value:?}");
-    go_with_the_resource_alone(&service).await
+    ensure!(value == "blue", "the adopted volumes hold {value:?}");
+    deleted_only_with_resource(&service).await
 }
 
-async fn go_with_the_resource_alone(service: &Service) -> Result {
+async fn deleted_only_with_resource(service: &Service) -> Result {
     let set = r#"{"spec":{"storage":{"onDelete":"Delete"}}}"#;
     service.scope.kubectl(&["patch", "replicatedservice", "kv", "--type", "merge", "--patch", set]).await?;
     let claims = async || -> Result<Vec<Value>> {
         let claims = service.scope.get(&["persistentvolumeclaims", "--selector", &service.selector()]).await?;
         Ok(items(&claims).to_vec())
     };
-    wait::until("claims that go with the resource", WITHIN, async || {
+    wait::until("claims owned by the resource", WITHIN, async || {
         let owners: Vec<_> =
             claims().await?.iter().map(|claim| text(claim, "/metadata/ownerReferences/0/kind")).collect();
-        ensure!(owners == ["ReplicatedService"; 3], "they go with {owners:?}");
+        ensure!(owners == ["ReplicatedService"; 3], "their owners are {owners:?}");
         Ok(())
     })
     .await?;
     let before = service.pods().await?;
     service.scope.kubectl(&["delete", "statefulset", "kv"]).await?;
     wait::until("the pods of another StatefulSet", READY_WITHIN, async || {
-        super::roll::all_replaced(service, &before).await?;
+        super::rollout::all_replaced(service, &before).await?;
         service.is_ready().await
     })
     .await?;
     let value = connect(service).await?.get("colour").await?;
-    ensure!(value == "blue", "without its StatefulSet the data says {value:?}");
+    ensure!(value == "blue", "after the StatefulSet was deleted, the value is {value:?}");
     service.delete().await?;
     wait::until("no claims", WITHIN, async || {
         let left = claims().await?.len();
@@ -88,7 +92,7 @@ async fn go_with_the_resource_alone(service: &Service) -> Result {
     .await
 }
 
-/// A connection of its own each time: the pods change.
+/// Opens a new connection, because the pods change during the test.
 async fn connect(service: &Service) -> Result<Connected> {
     let target = format!("service/{}", service.name);
     let forward = Forward::open(&service.scope.cluster, &service.scope.namespace, &target, CLIENT_PORT).await?;

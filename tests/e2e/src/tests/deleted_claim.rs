@@ -1,8 +1,9 @@
-//! A claim that is deleted under its pod lives as long as that pod: the operator must not be who ends it.
+//! A PersistentVolumeClaim that is being deleted survives as long as its pod runs. The operator must not replace that
+//! pod.
 
 use std::time::Duration;
 
-use super::roll::{ROLLS_WITHIN, TEMPLATE};
+use super::rollout::{ROLLOUT_TIMEOUT, TEMPLATE};
 use crate::cluster::text;
 use crate::scope::Scope;
 use crate::service::{Pod, Service};
@@ -30,21 +31,21 @@ pub async fn run(scope: &Scope) -> Result {
     let same = |pod: &&Pod| before.iter().any(|old| old.uid == pod.uid);
     let now = service.pods().await?;
     let kept = now.iter().filter(same).count();
-    ensure!(kept == 3, "only {kept} are the pods that they were");
+    ensure!(kept == 3, "only {kept} of the original pods are left");
 
-    // The choice of a human: without its pod the claim goes. What comes back is empty, joins as another replica, and the roll
-    // that waited goes on.
+    // Deleting the pod is the user's decision, and it releases the claim. The new pod has an empty volume and joins as
+    // a new replica. The blocked rollout then continues.
     let lost = service.status("kv-2").await?.replica;
     scope.kubectl(&["delete", "pod", "kv-2", "--wait=false"]).await?;
-    wait::until("another replica in the place of the lost one", WITHIN, async || {
+    wait::until("a replacement for the lost replica", WITHIN, async || {
         let now = service.status("kv-2").await?;
         ensure!(now.replica != lost && now.is_ready(), "not yet: {:?}", now.not_ready);
         Ok(())
     })
     .await?;
-    service.until_ready(ROLLS_WITHIN).await?;
+    service.until_ready(ROLLOUT_TIMEOUT).await?;
     let left = service.pods().await?.iter().filter(same).count();
-    ensure!(left == 0, "{left} pods are of the old template");
+    ensure!(left == 0, "{left} pods still use the old template");
     Ok(())
 }
 

@@ -1,4 +1,4 @@
-//! A changed template reaches all pods, one by one, while a client writes without pause.
+//! A template change is rolled out one pod at a time while a client writes continuously.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -9,12 +9,12 @@ use crate::scope::Scope;
 use crate::service::{Pod, Service};
 use crate::{Result, audit, ensure, wait};
 
-/// Until all pods are replaced and ready.
-pub const ROLLS_WITHIN: Duration = Duration::from_secs(120);
-/// A change of the template that leaves the image alone.
+/// Timeout for all pods to be replaced and ready.
+pub const ROLLOUT_TIMEOUT: Duration = Duration::from_secs(120);
+/// A template change that keeps the image.
 pub const TEMPLATE: &str = "  logLevel: warn\n";
 const WITHIN: Duration = Duration::from_secs(30);
-/// Writes that show that the service works, before and after.
+/// The number of writes that must succeed before and after the rollout.
 const WRITES: u64 = 100;
 
 pub async fn run(scope: &Scope) -> Result {
@@ -27,7 +27,7 @@ pub async fn run(scope: &Scope) -> Result {
 
     let start = Instant::now();
     service.change(TEMPLATE).await?;
-    service.until_ready(ROLLS_WITHIN).await?;
+    service.until_ready(ROLLOUT_TIMEOUT).await?;
     let took = start.elapsed().as_secs_f64();
     all_replaced(&service, &before).await?;
     client.until_more(WRITES, WITHIN).await?;
@@ -56,7 +56,7 @@ pub async fn run(scope: &Scope) -> Result {
     Ok(())
 }
 
-/// Fails unless every pod is another one than before.
+/// Fails unless every pod was replaced.
 pub async fn all_replaced(service: &Service, before: &[Pod]) -> Result {
     let old: BTreeSet<_> = before.iter().map(|pod| pod.uid.as_str()).collect();
     let now = service.pods().await?;
