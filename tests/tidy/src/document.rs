@@ -1,5 +1,7 @@
-//! Commands in documents, so that tests run them as a reader would: the ```sh blocks of a section, in order, and what the
-//! ```text block right below one says that it prints. Not here: what they run against (`client/cli/tests`, `tests/e2e`).
+//! Extracts commands from the docs so that tests can run them as a reader would.
+//!
+//! A section's `sh` code blocks are its commands. A `text` block directly below one is its expected output. The tests
+//! in `client/cli/tests` and `tests/e2e` run them.
 
 use std::fs;
 use std::io;
@@ -8,39 +10,40 @@ use std::path::Path;
 
 use regex::Regex;
 
-/// What a reader types at a time.
+/// One block of commands and its expected output.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Block {
-    /// The commands, as they stand there.
+    /// The commands, verbatim.
     pub commands: String,
-    /// The lines that export variables in earlier blocks of the section: a reader's terminal still has them.
+    /// The `export` and `unset` lines of earlier blocks in the section, which still apply in a reader's shell.
     pub exports: String,
-    /// The lines of the ```text block right below; none if there is none.
+    /// The lines of the `text` block directly below, if there is one.
     pub expected: Vec<String>,
 }
 
 impl Block {
-    /// For bash: stops at the first command that fails, and prints all to standard output.
+    /// Returns a bash script that stops at the first failing command and sends all output to standard output.
     pub fn script(&self) -> String {
         format!("set -euo pipefail\nexec 2>&1\n{}{}", self.exports, self.commands)
     }
 
-    /// The expected lines that `said` has not. Numbers, ids, times and the width of columns may differ, `…` stands for
-    /// anything, and there may be other lines between them.
-    pub fn missing<'a>(&'a self, said: &str) -> Vec<&'a str> {
-        let said: Vec<&str> = said.lines().map(str::trim).collect();
-        let lacks = |line: &&str| !said.iter().any(|said| pattern(line).is_match(said));
+    /// Returns the expected lines that `output` lacks.
+    ///
+    /// Numbers, ids, durations and column widths may differ. `…` matches anything, and extra lines are allowed.
+    pub fn missing<'a>(&'a self, output: &str) -> Vec<&'a str> {
+        let output: Vec<&str> = output.lines().map(str::trim).collect();
+        let lacks = |line: &&str| !output.iter().any(|output| pattern(line).is_match(output));
         self.expected.iter().map(String::as_str).filter(lacks).collect()
     }
 }
 
-/// The blocks under a heading, such as `## On Kubernetes`, up to the next one of its rank.
+/// Returns the blocks under a heading, such as `## On Kubernetes`, up to the next heading of the same level.
 pub fn blocks(document: &str, heading: &str) -> Vec<Block> {
     let rank = format!("{} ", heading.split(' ').next().unwrap_or_default());
     let mut blocks: Vec<Block> = Vec::new();
     let mut exports = String::new();
     let mut inside = false;
-    // Whether nothing but empty lines stands between the last commands and here.
+    // Whether only blank lines separate the last `sh` block from the current line.
     let mut follows = false;
     let mut lines = document.lines();
     while let Some(line) = lines.next() {
@@ -62,35 +65,35 @@ pub fn blocks(document: &str, heading: &str) -> Vec<Block> {
             let kept = body.iter().filter(|line| line.starts_with("export ") || line.starts_with("unset "));
             exports.extend(kept.map(|line| format!("{line}\n")));
         } else if let (true, "text", Some(block)) = (follows, language, blocks.last_mut()) {
-            let says = |line: &&str| !line.trim().is_empty() && line.trim() != "…";
-            block.expected = body.into_iter().filter(says).map(str::to_owned).collect();
+            let is_content = |line: &&str| !line.trim().is_empty() && line.trim() != "…";
+            block.expected = body.into_iter().filter(is_content).map(str::to_owned).collect();
         }
         follows = language == "sh";
     }
     blocks
 }
 
-/// Writes a program of bash that a document's commands find under this name.
+/// Writes an executable bash script that stands in for the program `name`.
 ///
 /// # Errors
-/// The folder cannot be written.
+/// Fails if the directory is not writable.
 pub fn stand_in(folder: &Path, name: &str, script: &str) -> io::Result<()> {
     let path = folder.join(name);
     fs::write(&path, format!("#!/usr/bin/env bash\n{script}\n"))?;
     fs::set_permissions(&path, fs::Permissions::from_mode(0o755))
 }
 
-/// What is like this line.
+/// Builds the regular expression for an expected line.
 fn pattern(line: &str) -> Regex {
-    let varies = Regex::new(r"\b[0-9a-f]{8,}\b|[0-9]+(?:\.[0-9]+)?( ?(?:µs|ms|s|m|h)\b)?|…|\s+").expect("it is one");
+    let varies = Regex::new(r"\b[0-9a-f]{8,}\b|[0-9]+(?:\.[0-9]+)?( ?(?:µs|ms|s|m|h)\b)?|…|\s+").expect("valid regex");
     let line = line.trim();
-    let mut like = String::from("^");
+    let mut regex_text = String::from("^");
     let mut end = 0;
     for found in varies.captures_iter(line) {
         let part = found.get(0).expect("the whole match");
-        like += &regex::escape(&line[end..part.start()]);
+        regex_text += &regex::escape(&line[end..part.start()]);
         end = part.end();
-        like += match part.as_str() {
+        regex_text += match part.as_str() {
             "…" => ".*",
             text if text.trim().is_empty() => r"\s+",
             _ if found.get(1).is_some() => r"[0-9][0-9.]*( ?(µs|ms|s|m|h)[0-9.]*)+",
@@ -98,8 +101,8 @@ fn pattern(line: &str) -> Regex {
             _ => r"[0-9]+(\.[0-9]+)?",
         };
     }
-    like += &regex::escape(&line[end..]);
-    Regex::new(&format!("{like}$")).expect("all but the patterns is escaped")
+    regex_text += &regex::escape(&line[end..]);
+    Regex::new(&format!("{regex_text}$")).expect("literal text is escaped")
 }
 
 #[cfg(test)]
@@ -137,7 +140,7 @@ third
 ";
 
     #[test]
-    fn blocks_of_a_section_carry_exports_and_the_text_right_below() {
+    fn blocks_carry_exports_and_expected_output() {
         let blocks = blocks(DOCUMENT, "## One");
         let commands: Vec<&str> = blocks.iter().map(|block| block.commands.as_str()).collect();
         assert_eq!(commands, ["export A=1\nfirst\n", "second\n"]);
@@ -146,7 +149,7 @@ third
     }
 
     #[test]
-    fn expected_lines_match_with_other_numbers_ids_times_and_widths_only() {
+    fn expected_lines_allow_only_numbers_and_widths_to_vary() {
         let block = &blocks(DOCUMENT, "## One")[0];
         assert!(block.missing("before\nr2     00ff1122   took 12 ms\n").is_empty());
         for other in ["r2 00ff1122 takes 12 ms", "r2 00ff1122 took 12 ms more", "r2 took 12 ms", ""] {
@@ -155,10 +158,10 @@ third
     }
 
     #[test]
-    fn ages_and_anything_match_what_they_stand_for() {
-        let like = |line: &str, said: &str| pattern(line).is_match(said);
-        assert!(like("kv  True  9s", "kv   True   2m3s"));
-        assert!(like("killed r1; … gap 3 ms", "killed r2; 12 written, gap 1.2 s"));
-        assert!(!like("kv  True  9s", "kv  False  9s"));
+    fn durations_and_ellipses_are_wildcards() {
+        let matches = |line: &str, output: &str| pattern(line).is_match(output);
+        assert!(matches("kv  True  9s", "kv   True   2m3s"));
+        assert!(matches("killed r1; … gap 3 ms", "killed r2; 12 written, gap 1.2 s"));
+        assert!(!matches("kv  True  9s", "kv  False  9s"));
     }
 }

@@ -1,22 +1,22 @@
-//! House checks: what the compiler cannot see. The checks are in `tests/`; this crate holds what they share.
+//! Helpers for the repository checks in `tests/`, which cover what the compiler cannot: layering, licenses and docs.
 
 pub mod document;
 
 use std::path::{Path, PathBuf};
 
-/// The root of the repository.
+/// Returns the root of the repository.
 pub fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../..").canonicalize().expect("the repository")
 }
 
-/// All files that git knows, or would take in, with these endings.
+/// Returns the tracked and untracked files that have one of these suffixes. Ignored files are left out.
 pub fn files(endings: &[&str]) -> Vec<PathBuf> {
     let root = root();
     let listed = std::process::Command::new("git")
         .args(["ls-files", "--cached", "--others", "--exclude-standard"])
         .current_dir(&root)
         .output()
-        .expect("git is there, since the repository is");
+        .expect("git runs");
     assert!(listed.status.success(), "git ls-files failed");
     let mut files: Vec<PathBuf> = String::from_utf8(listed.stdout)
         .expect("names are UTF-8")
@@ -29,7 +29,7 @@ pub fn files(endings: &[&str]) -> Vec<PathBuf> {
     files
 }
 
-/// What cargo says of this workspace's packages, without those that they depend on.
+/// Returns the `cargo metadata` of the workspace's own packages.
 pub fn packages() -> Vec<serde_json::Value> {
     let cargo = std::env::var("CARGO").unwrap_or_else(|_| "cargo".into());
     let output = std::process::Command::new(cargo)
@@ -41,7 +41,7 @@ pub fn packages() -> Vec<serde_json::Value> {
     metadata["packages"].as_array().expect("packages").clone()
 }
 
-/// A file's text.
+/// Reads a text file, and panics with its path on failure.
 pub fn read(path: &Path) -> String {
     std::fs::read_to_string(path).unwrap_or_else(|error| panic!("failed to read {}: {error}", path.display()))
 }

@@ -1,11 +1,13 @@
-//! The tables of the documents for users are what the code and the charts say.
+//! Checks that the docs agree with the code and the charts, and that links and citations resolve.
 
 use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
 
 use lockstep_tidy::{files, read, root};
+use regex::Regex;
 use serde_json::Value;
 
-/// The rows of all tables of a document whose first cell is code, with the cells after it.
+/// Returns the table rows of a page whose first cell is code, keyed by that cell.
 fn rows(document: &str) -> BTreeMap<String, Vec<String>> {
     let text = read(&root().join(document));
     let cells = |line: &str| -> Vec<String> {
@@ -15,7 +17,7 @@ fn rows(document: &str) -> BTreeMap<String, Vec<String>> {
     lines.map(|cells| (cells[0].trim_matches('`').to_owned(), cells[1..].to_vec())).collect()
 }
 
-/// The values that are no maps of named values, by their paths.
+/// Collects the leaf values of the chart, keyed by their dotted paths.
 fn leaves(path: &str, value: &Value, found: &mut BTreeMap<String, Value>) {
     match value.as_object().filter(|map| !map.is_empty() && path != "resources") {
         None => drop(found.insert(path.to_owned(), value.clone())),
@@ -29,7 +31,7 @@ fn leaves(path: &str, value: &Value, found: &mut BTreeMap<String, Value>) {
 }
 
 #[test]
-fn values_of_the_chart_and_their_defaults_are_documented() {
+fn chart_values_and_defaults_are_documented() {
     let values: Value =
         serde_saphyr::from_str(&read(&root().join("charts/lockstep/values.yaml"))).expect("the values are YAML");
     let mut expected = BTreeMap::new();
@@ -48,7 +50,7 @@ fn values_of_the_chart_and_their_defaults_are_documented() {
 }
 
 #[test]
-fn refusals_of_the_operator_are_documented_with_what_to_do() {
+fn operator_refusals_are_documented_with_a_remedy() {
     let code = read(&root().join("operator/src/decide/refusal.rs"));
     let (_, reasons) = code.split_once("pub fn reason(").expect("the reasons of refusals");
     let (reasons, _) = reasons.split_once("\n    }\n").expect("the end of the function");
@@ -63,17 +65,17 @@ fn refusals_of_the_operator_are_documented_with_what_to_do() {
     for name in documented.keys() {
         let known = code.contains(&format!("\"{name}\"")) || conditions.contains(&format!("\"{name}\""));
         let elsewhere = ["InvalidSpec", "GenesisUnreadable", "StateDiverged"].contains(&name.as_str());
-        assert!(known || elsewhere, "the operator gives no {name}");
+        assert!(known || elsewhere, "the operator does not report {name}");
     }
 }
 
-/// The number at the beginning of a text such as `4,096 bytes`.
+/// Parses the number at the start of a text such as `4,096 bytes`.
 fn number(text: &str) -> Option<u64> {
     let digits: String = text.split(' ').next()?.chars().filter(|letter| *letter != ',').collect();
     digits.parse().ok()
 }
 
-/// The value of such as `64 << 20`, `10_000` or `Duration::from_secs(10)`; of a name none.
+/// Evaluates an expression such as `64 << 20`, `10_000` or `Duration::from_secs(10)`. A name gives `None`.
 fn value(expression: &str) -> Option<u64> {
     let expression = expression.trim().trim_start_matches("Duration::from_secs(").trim_end_matches(')');
     let part = |text: &str| text.trim().replace('_', "").parse::<u64>().ok();
@@ -83,7 +85,7 @@ fn value(expression: &str) -> Option<u64> {
     }
 }
 
-/// The expression of a constant, or the default of an option.
+/// Returns the expression that defines a constant or the default of a flag.
 fn defined<'a>(code: &'a str, name: &str) -> Option<&'a str> {
     if let Some(option) = name.strip_prefix("--") {
         let variable = format!("LOCKSTEP_{}\"", option.to_uppercase().replace('-', "_"));
@@ -111,51 +113,92 @@ fn limits_are_documented_as_they_are_defined() {
     assert!(compared > 25, "only {compared} limits were compared");
 }
 
+/// Returns the anchors that GitHub generates for the headings of a page.
+fn anchors(page: &str) -> Vec<String> {
+    let mut in_code = false;
+    let headings = page.lines().filter(|line| {
+        in_code ^= line.starts_with("```");
+        !in_code && line.starts_with('#')
+    });
+    let anchor = |heading: &str| {
+        let text = heading.trim_start_matches('#').trim().to_lowercase().replace(' ', "-");
+        text.chars().filter(|c| c.is_alphanumeric() || "-_".contains(*c)).collect()
+    };
+    headings.map(anchor).collect()
+}
+
+/// Returns an error message unless `page` exists and has the heading `anchor`, if one is given.
+fn check_link(page: &Path, anchor: Option<&str>) -> Option<String> {
+    if !page.exists() {
+        return Some(format!("{} does not exist", page.display()));
+    }
+    let anchor = anchor.filter(|anchor| !anchors(&read(page)).iter().any(|known| known == anchor))?;
+    Some(format!("{} has no heading #{anchor}", page.display()))
+}
+
 #[test]
-fn tests_that_show_a_bug_is_gone_exist() {
+fn links_in_docs_resolve() {
+    let link = Regex::new(r"\]\(([^)#:]*)(?:#([^)]+))?\)").expect("valid regex");
+    let (mut links, mut broken) = (0, Vec::new());
+    for file in files(&[".md"]) {
+        for found in link.captures_iter(&read(&file)) {
+            let page = if found[1].is_empty() { file.clone() } else { file.with_file_name(&found[1]) };
+            let error = check_link(&page, found.get(2).map(|anchor| anchor.as_str()));
+            broken.extend(error.map(|error| format!("{}: {error}", file.display())));
+            links += 1;
+        }
+    }
+    assert!(broken.is_empty(), "{}", broken.join("\n"));
+    assert!(links > 50, "only {links} links were found");
+}
+
+#[test]
+fn pages_cited_outside_the_docs_exist() {
+    let citation = Regex::new(r"\b(docs/[a-z-]+\.md)(?:#([a-z0-9-]+))?").expect("valid regex");
+    let (mut citations, mut broken) = (0, Vec::new());
+    for (file, text) in text_files() {
+        for found in citation.captures_iter(&text) {
+            let error = check_link(&root().join(&found[1]), found.get(2).map(|anchor| anchor.as_str()));
+            broken.extend(error.map(|error| format!("{}: {error}", file.display())));
+            citations += 1;
+        }
+    }
+    assert!(broken.is_empty(), "{}", broken.join("\n"));
+    assert!(citations > 100, "only {citations} citations were found");
+}
+
+#[test]
+fn cited_counterexamples_are_in_the_protocol() {
+    let known = anchors(&read(&root().join("docs/protocol.md")));
+    // The name may follow on the next comment line, or stand in a string literal.
+    let citation = Regex::new(r#"[Cc]ounterexamples?[\s/!#]+\\?"([a-z-]+)"#).expect("valid regex");
+    let mut citations = 0;
+    for (file, text) in text_files() {
+        for found in citation.captures_iter(&text) {
+            let name = found[1].to_owned();
+            assert!(known.contains(&name), "{}: docs/protocol.md has no counterexample {name}", file.display());
+            citations += 1;
+        }
+    }
+    assert!(citations > 50, "only {citations} citations were found");
+}
+
+/// Returns the path and content of every UTF-8 file in the repository.
+fn text_files() -> impl Iterator<Item = (PathBuf, String)> {
+    files(&[""]).into_iter().filter_map(|file| std::fs::read_to_string(&file).ok().map(|text| (file, text)))
+}
+
+#[test]
+fn error_messages_in_the_runbooks_exist_in_the_source() {
+    let continuation = Regex::new(r"\\\n\s*").expect("valid regex");
     let code: String = files(&[".rs"]).iter().map(|file| read(file)).collect();
-    let scripts = root().join("replica/consensus/testscripts");
-    let text = read(&root().join("docs/found.md"));
-    let is_test = |name: &&str| {
-        name.split('_').count() > 3 && name.chars().all(|letter| letter == '_' || letter.is_ascii_alphanumeric())
-    };
-    let named: Vec<&str> = text.split('`').skip(1).step_by(2).filter(is_test).collect();
-    assert!(named.len() > 100, "only {} were found", named.len());
-    for name in named {
-        let exists = code.contains(&format!("fn {name}(")) || scripts.join(name).is_file();
-        assert!(exists, "docs/found.md names a test {name}, which is not there");
+    let code = continuation.replace_all(&code, "");
+    let page = read(&root().join("docs/runbooks.md"));
+    let (_, section) = page.split_once("\n## Error messages\n").expect("the section of error messages");
+    let messages: Vec<&str> = section.lines().filter_map(|line| line.strip_prefix("| `")?.split('`').next()).collect();
+    assert!(messages.len() >= 12, "only {} messages were found", messages.len());
+    // An ellipsis stands for a value that the message includes.
+    for part in messages.iter().flat_map(|message| message.split('…')).map(str::trim) {
+        assert!(code.contains(part), "docs/runbooks.md quotes {part:?}, which the source does not contain");
     }
-}
-
-#[test]
-fn sections_and_schedules_that_are_cited_are_in_the_protocol() {
-    let protocol = read(&root().join("docs/protocol.md"));
-    let scripts = root().join("replica/consensus/testscripts");
-    let scripts = files(&[""]).into_iter().filter(|file| file.starts_with(&scripts));
-    let is_label = |word: &&str| {
-        word.strip_prefix(['S', 'L', 'M']).is_some_and(|rest| rest.starts_with(|first: char| first.is_ascii_digit()))
-    };
-    let (mut sections, mut schedules) = (0, 0);
-    for file in files(&[".rs", ".md"]).into_iter().chain(scripts) {
-        let (text, file) = (read(&file), file.display());
-        // A citation ends where another source is named.
-        let citations = text
-            .split("PROTOCOL ")
-            .skip(1)
-            .filter_map(|rest| rest.split(['\n', '.']).next()?.split(char::is_uppercase).next());
-        for section in citations.flat_map(|cited| cited.split('§').skip(1)).filter_map(|rest| words(rest).next()) {
-            assert!(protocol.contains(&format!("\n## {section}. ")), "{file}: docs/protocol.md has no §{section}");
-            sections += 1;
-        }
-        for label in words(&text).filter(is_label) {
-            let told = protocol.contains(&format!("### {label}\n")) || protocol.contains(&format!("**{label}.**"));
-            assert!(told, "{file}: docs/protocol.md has no schedule {label}");
-            schedules += 1;
-        }
-    }
-    assert!(sections > 100 && schedules > 50, "only {sections} and {schedules} were found");
-}
-
-fn words(text: &str) -> impl Iterator<Item = &str> {
-    text.split(|letter: char| !letter.is_ascii_alphanumeric())
 }

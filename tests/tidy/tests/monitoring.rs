@@ -1,13 +1,13 @@
-//! Alerts, dashboard and runbooks speak of metrics that exist, and of each other.
+//! Checks that the alerts, the dashboard and the runbooks agree with each other and use metrics that exist.
 //!
-//! Not here: whether queries parse and alerts fire, which promtool says (charts/lint); whether the pages are what the programs
-//! serve, which their own tests say.
+//! `charts/lint` checks with promtool that queries parse and alerts fire. The tests of the replica and the operator
+//! check that the pages in `tests/monitoring/pages` match what they serve.
 
 use std::collections::BTreeSet;
 
 use lockstep_tidy::{read, root};
 
-/// Names of metrics in `text`, as queries and people write them.
+/// Returns the metric names that occur in `text`.
 fn named(text: &str) -> BTreeSet<String> {
     let word = |c: char| c.is_ascii_alphanumeric() || c == '_';
     text.split(|c| !word(c))
@@ -16,7 +16,7 @@ fn named(text: &str) -> BTreeSet<String> {
         .collect()
 }
 
-/// Names of the samples of both pages.
+/// Returns the names of the samples that the replica and the operator serve.
 fn served() -> BTreeSet<String> {
     let pages =
         ["replica", "operator"].map(|program| read(&root().join(format!("tests/monitoring/pages/{program}.txt"))));
@@ -46,10 +46,10 @@ fn alerts_dashboard_and_runbooks_use_metrics_that_exist() {
         let names = named(&read(&root().join(file)));
         assert!(names.len() >= 4, "{file} names only {names:?}");
         for name in names {
-            // A beginning is enough for people and grep.
-            let there =
+            // The docs may give a prefix, for use with grep.
+            let exists =
                 served.contains(&name) || (file.ends_with(".md") && served.iter().any(|one| one.starts_with(&name)));
-            assert!(there, "{file} names {name}, which neither a replica nor the operator serves");
+            assert!(exists, "{file} names {name}, which neither a replica nor the operator serves");
         }
     }
 }
@@ -79,7 +79,7 @@ fn every_alert_has_its_runbook_and_every_runbook_its_alert() {
         assert!(rules.contains(&link), "{alert} has no {link}");
         let section = document.split("\n## ").find(|section| section.lines().next() == Some(alert));
         let section = section.unwrap_or_else(|| panic!("docs/runbooks.md has no section {alert}"));
-        for part in ["**Means** ", "**Users notice** ", "**Look**", "**Do** "] {
+        for part in ["**Meaning.** ", "**Impact.** ", "**Diagnosis.**", "**Mitigation.**"] {
             assert!(section.contains(part), "the runbook of {alert} lacks {part}");
         }
     }
@@ -113,7 +113,7 @@ fn runbook_commands_reach_every_replica_and_leave_no_forward_behind() {
 }
 
 #[test]
-fn every_alert_says_how_grave_it_is_and_fires_in_a_test() {
+fn every_alert_has_annotations_and_a_firing_test() {
     let rules = read(&root().join("charts/lockstep/monitoring/alerts.yaml"));
     let tests = read(&root().join("tests/monitoring/alerts_test.yaml"));
     for rule in rules.split("- alert: ").skip(1) {

@@ -1,10 +1,10 @@
-//! The reference of the custom resource names the reasons that the operator gives, all of them and no other.
+//! Checks that the resource reference lists exactly the condition reasons that the operator reports.
 
 use std::collections::BTreeSet;
 
 use lockstep_tidy::{files, read, root};
 
-/// Texts in quotes that are one capitalised word, as reasons are.
+/// Returns the string literals in `code` that look like reasons: one capitalised word.
 fn reasons(code: &str) -> impl Iterator<Item = &str> {
     let is_reason = |text: &&str| {
         text.len() > 3
@@ -14,14 +14,14 @@ fn reasons(code: &str) -> impl Iterator<Item = &str> {
     code.split('"').skip(1).step_by(2).filter(is_reason)
 }
 
-/// The bodies of functions of this name.
+/// Returns the bodies of the methods with this name.
 fn bodies<'a>(code: &'a str, name: &str) -> Vec<&'a str> {
     let start = format!("fn {name}(");
     let ends_at = |rest: &'a str| rest.split_once("\n    }\n").map_or(rest, |(body, _)| body);
     code.split(start.as_str()).skip(1).map(ends_at).collect()
 }
 
-fn given_by_the_operator() -> BTreeSet<String> {
+fn operator_reasons() -> BTreeSet<String> {
     let folder = root().join("operator/src");
     let mut found = BTreeSet::new();
     for file in files(&[".rs"]) {
@@ -51,12 +51,12 @@ fn reference_names_every_condition_and_reason_of_the_operator() {
         .lines()
         .filter_map(|line| line.strip_prefix("| `")?.split_once('`').map(|(name, _)| name.to_owned()))
         .collect();
-    let given = given_by_the_operator();
+    let given = operator_reasons();
     let missing: Vec<_> = given.difference(&named).collect();
     assert!(missing.is_empty(), "put these into operator/api/src/reference/reasons.rs, then make crds: {missing:?}");
-    // Said outside of those functions.
+    // The operator sets these outside the functions that are scanned.
     let elsewhere: BTreeSet<String> = ["Converged", "Unreadable", "Unavailable"].map(str::to_owned).into();
     let stale: Vec<_> = named.difference(&given).filter(|name| !elsewhere.contains(*name)).collect();
-    assert!(stale.is_empty(), "the operator gives these no more: {stale:?}");
+    assert!(stale.is_empty(), "the operator does not report these reasons: {stale:?}");
     assert!(given.len() > 40, "only {} reasons were found", given.len());
 }

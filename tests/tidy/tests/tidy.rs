@@ -1,11 +1,11 @@
-//! Arrows only go down; documents say what is there; nothing unfinished lands.
+//! Checks the layering of the crates and the conventions of the source tree.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use lockstep_tidy::{files, read, root};
 
-/// What each of our crates may depend on among our own. Dev-dependencies are free.
-const ARROWS: [(&str, &[&str]); 21] = [
+/// The workspace crates that each workspace crate may depend on. Dev-dependencies are not restricted.
+const LAYERS: [(&str, &[&str]); 21] = [
     ("lockstep-types", &[]),
     ("lockstep-wal", &[]),
     ("lockstep-api", &[]),
@@ -64,7 +64,7 @@ const ARROWS: [(&str, &[&str]); 21] = [
     ),
 ];
 
-/// What the pure crates may depend on outside: nothing with a clock, a socket, a thread or a hash order.
+/// The external dependencies of the pure crates. None of them uses a clock, a socket, a thread or hash ordering.
 const PURE: [(&str, &[&str]); 3] = [
     ("lockstep-types", &["blake3", "bytes", "thiserror"]),
     ("lockstep-consensus", &["bytes"]),
@@ -75,9 +75,9 @@ const PURE: [(&str, &[&str]); 3] = [
 fn dependencies_between_crates_point_down() {
     let packages = packages();
     let ours: BTreeSet<&String> = packages.keys().collect();
-    let allowed: BTreeMap<&str, &[&str]> = ARROWS.into_iter().collect();
+    let allowed: BTreeMap<&str, &[&str]> = LAYERS.into_iter().collect();
     for (name, dependencies) in &packages {
-        let allowed = allowed.get(name.as_str()).unwrap_or_else(|| panic!("{name} is new: give it a place in ARROWS"));
+        let allowed = allowed.get(name.as_str()).unwrap_or_else(|| panic!("{name} is new: give it a place in LAYERS"));
         for dependency in dependencies.iter().filter(|dependency| ours.contains(dependency)) {
             assert!(allowed.contains(&dependency.as_str()), "{name} may not depend on {dependency}");
         }
@@ -94,14 +94,14 @@ fn pure_crates_depend_on_nothing_impure() {
     }
 }
 
-/// Our packages with their ordinary and build dependencies.
+/// Returns the workspace's packages with their normal and build dependencies.
 fn packages() -> BTreeMap<String, BTreeSet<String>> {
     let text = |value: &serde_json::Value| value.as_str().expect("a string").to_owned();
     lockstep_tidy::packages()
         .iter()
         .map(|package| {
             let dependencies = package["dependencies"].as_array().expect("dependencies").iter();
-            // A build with planted bugs is nobody's build.
+            // Builds with planted bugs are never released.
             let planted = |dependency: &serde_json::Value| dependency["target"] == "cfg(planted)";
             let ordinary = dependencies.filter(|dependency| dependency["kind"] != "dev" && !planted(dependency));
             (text(&package["name"]), ordinary.map(|dependency| text(&dependency["name"])).collect())
@@ -113,12 +113,12 @@ fn packages() -> BTreeMap<String, BTreeSet<String>> {
 fn modules_open_with_a_header() {
     for file in files(&[".rs"]) {
         let text = read(&file);
-        assert!(text.starts_with("//!"), "{} does not open with a header: //! what it is, and is not", file.display());
+        assert!(text.starts_with("//!"), "{} does not start with a //! header", file.display());
     }
 }
 
 #[test]
-fn nothing_unfinished_lands() {
+fn no_unfinished_work_markers() {
     let marks = [
         concat!("TO", "DO"),
         concat!("FIX", "ME"),
@@ -137,45 +137,12 @@ fn nothing_unfinished_lands() {
 }
 
 #[test]
-fn files_carry_no_path_of_a_machine() {
+fn files_contain_no_machine_paths() {
     for file in files(&[".rs", ".sh", ".go", ".yaml", ".md", ".proto", ".toml", "Makefile", "Dockerfile"]) {
         let text = read(&file);
         for path in [concat!("/ro", "ot/."), concat!("/wo", "rk/"), concat!("/ho", "me/")] {
             assert!(!text.contains(path), "{} names {path}", file.display());
         }
-    }
-}
-
-#[test]
-fn documented_errors_have_their_tests() {
-    let document = read(&root().join("docs/errors.md"));
-    let code: String = files(&[".rs", ".go", "selftest"]).iter().map(|file| read(file)).collect();
-    let mut rows = 0;
-    for line in document.lines().filter(|line| line.starts_with("| ") && !line.starts_with("| input")) {
-        let cells: Vec<&str> = line.trim_matches('|').split('|').map(str::trim).collect();
-        assert!(cells.len() >= 3, "docs/errors.md: a row is input, test, message: {line}");
-        for test in cells[1].split(", ") {
-            let name = test.trim_matches('`');
-            let name = name.rsplit("::").next().expect("split gives one part at least");
-            assert!(
-                code.contains(&format!("fn {name}(")) || code.contains(&format!("\"{name}\"")),
-                "docs/errors.md names test {name}, which does not exist"
-            );
-        }
-        rows += 1;
-    }
-    assert!(rows >= 12, "docs/errors.md has only {rows} rows");
-}
-
-#[test]
-fn found_bugs_name_tests_that_exist() {
-    let code: String = files(&[".rs", "RULES.md"]).iter().map(|file| read(file)).collect();
-    let document = read(&root().join("docs/found.md"));
-    let exists = |name: &str| code.contains(&format!("fn {name}(")) || code.contains(&format!("| {name} |"));
-    for row in document.lines().filter(|line| line.starts_with("| ")).skip(1) {
-        let shown_by = row.rsplit('|').nth(1).expect("a row ends with a bar");
-        let mut names = shown_by.split('`').skip(1).step_by(2);
-        assert!(names.any(exists), "docs/found.md names no test or script that exists: {row}");
     }
 }
 
@@ -201,7 +168,7 @@ fn every_script_has_its_rule_and_every_rule_its_script() {
 }
 
 #[test]
-fn planted_bugs_each_have_a_place_and_a_row() {
+fn planted_bug_list_matches_the_hooks() {
     let list = root().join("replica/types/src/planted.rs");
     let names = |text: &str, before: &str| -> BTreeSet<String> {
         let found = text.split(before).skip(1).filter_map(|rest| rest.split_once('"'));
@@ -211,30 +178,14 @@ fn planted_bugs_each_have_a_place_and_a_row() {
     assert!(listed.len() >= 30, "only {} bugs are planted", listed.len());
     let code = files(&[".rs"]).into_iter().filter(|file| *file != list && !file.ends_with("tidy.rs"));
     let planted: BTreeSet<String> = code.flat_map(|file| names(&read(&file), "planted!(\"")).collect();
-    assert_eq!(listed, planted, "the list of planted bugs, and what the code asks for, differ");
+    assert_eq!(listed, planted, "the list of planted bugs differs from the hooks in the code");
     let tests: String =
         files(&[".rs", "RULES.md"]).iter().filter(|file| **file != list).map(|file| read(file)).collect();
     for test in names(&read(&list), ".directed(\"") {
         let there = tests.contains(&format!("fn {test}(")) || tests.contains(&format!("| {test} |"));
         assert!(there, "the list of planted bugs names test {test}, which does not exist");
     }
-    let document = read(&root().join("docs/reliability.md"));
-    for name in &listed {
-        assert!(document.contains(&format!("| `{name}` |")), "docs/reliability.md has no row for planted bug {name}");
-    }
-}
-
-#[test]
-fn links_in_documents_lead_somewhere() {
-    for file in files(&[".md"]) {
-        let text = read(&file);
-        for link in text.split("](").skip(1).filter_map(|rest| rest.split(')').next()) {
-            let target = link.split('#').next().unwrap_or_default();
-            if target.is_empty() || target.contains("://") {
-                continue;
-            }
-            let path = file.parent().expect("a folder").join(target);
-            assert!(path.exists(), "{} links to {target}, which is not there", file.display());
-        }
-    }
+    let count = format!("{} planted bugs", listed.len());
+    let document = read(&root().join("docs/testing.md")).replace('\n', " ");
+    assert!(document.contains(&count), "docs/testing.md does not say that there are {count}");
 }

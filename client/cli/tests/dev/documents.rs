@@ -56,7 +56,9 @@ impl Reader {
         let path = format!("{}:{}", self.programs.display(), std::env::var("PATH").unwrap());
         let mut command = Command::new("bash");
         command.arg("-c").arg(&*address.replace_all(script, here)).env("PATH", path).current_dir(self.dir.path());
-        command.env_remove("LOCKSTEP_ENDPOINTS").env_remove("LOCKSTEP_ADMIN_TOKEN_FILE");
+        // This stands in for the default endpoint, which is the first port of `lockstep dev`.
+        command.env("LOCKSTEP_ENDPOINTS", format!("127.0.0.1:{}", self.base));
+        command.env_remove("LOCKSTEP_ADMIN_TOKEN_FILE");
         command.env("DEV", self.dev.as_ref().map(Dev::id).unwrap_or_default().to_string());
         command
     }
@@ -118,9 +120,10 @@ fn tutorial_commands_work_as_shown() {
 #[test]
 fn readme_commands_work_as_shown() {
     let blocks = document("README.md");
-    let (demo, rest) = blocks.split_first().expect("the demo comes first");
+    let [install, demo, rest @ ..] = &blocks[..] else { panic!("expected the installation and the demo: {blocks:?}") };
     assert!(demo.commands.contains("--demo") && demo.expected.len() > 5 && !rest.is_empty(), "{blocks:?}");
     let mut reader = Reader::new();
+    reader.follow(install);
     reader.follow(demo);
     let long_running = Block { commands: demo.commands.replace(" --demo", ""), expected: vec![], ..demo.clone() };
     reader.start(&long_running);
