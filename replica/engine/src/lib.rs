@@ -71,6 +71,3 @@ pub use scrubbing::ScrubbingCounters;
 pub use snapshot_files::SnapshotError;
 pub use snapshots::{SnapshotCounters, SnapshotOptions, SnapshotStatus};
 pub use status::{MemberStatus, MembershipStatus, Progress, Status};
-
-// TEMPORARY ALIAS
-pub use rollback as witness;

@@ -39,9 +39,6 @@ mod records;
 pub mod recovery;
 pub mod reservation;
 
-pub use recovery as owed; // TEMPORARY ALIAS
-pub use reservation as rounds; // TEMPORARY ALIAS
-
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
 use std::sync::Arc;

@@ -97,7 +97,7 @@ fn grow(disk: &mut Disk, log: &mut Log<FileDisk>, writer: &mut Writer<FileDisk>,
 }
 
 #[test]
-fn log_is_not_cut_before_the_disk_says_what_it_stands_on() {
+fn compaction_waits_for_durable_base_record() {
     let mut disk = Disk { folder: TempDir::new().expect("the temporary directory is usable"), seq: RecordSeq::ZERO };
     let (mut log, _) = disk.open(None).expect("the log opens");
     let mut writer = log.writer();
@@ -122,7 +122,7 @@ fn log_is_not_cut_before_the_disk_says_what_it_stands_on() {
 #[should_panic(expected = "log.next_cut().is_none()")]
 fn planted_log_cut_early_is_seen() {
     assert!(lockstep_types::planted::plant("log-cut-early"));
-    log_is_not_cut_before_the_disk_says_what_it_stands_on();
+    compaction_waits_for_durable_base_record();
 }
 
 #[test]

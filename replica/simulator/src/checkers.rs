@@ -24,7 +24,7 @@ use std::fmt;
 
 use bytes::Bytes;
 use lockstep_consensus::{Message, RoleName};
-use lockstep_engine::engine::AppliedBlock;
+use lockstep_engine::AppliedBlock;
 use lockstep_engine::{PeerMessage, Progress};
 use lockstep_types::{Block, BlockRef, Change, Digest, Height, LogTime, SessionId, Slot, View};
 use lockstep_wal::WalId;

@@ -76,7 +76,7 @@ pub const BUGS: &[Bug] = &[
     bug("promise-cut-off", "log compaction discards the hard state", "counterexample corrupt-tail"),
     bug("lost-promise-guessed", "a replica that lost its hard state assumes round 0", "counterexample corrupt-tail"),
     bug("log-cut-early", "the log is compacted before its new base is durable", "tikv#11746")
-        .directed("log_is_not_cut_before_the_disk_says_what_it_stands_on"),
+        .directed("compaction_waits_for_durable_base_record"),
     bug("manifest-first", "a snapshot's manifest is written before its chunks", "ALICE 2014"),
     bug("forgetful-heard", "a rolled-back replica is not rejected", "KAFKA-14077, counterexample restored-volume"),
     // Divergence.

@@ -3,11 +3,10 @@
 //! | Module | Contents |
 //! |---|---|
 //! | [`process`] | Child processes that end with their parent, and their metrics |
-//! | [`birth`] | Bootstrapping a service on new replicas |
+//! | [`bootstrap`] | Bootstrapping a service on new replicas |
 //! | [`machine`] | The kernel's CPU and disk counters |
 
-// RENAME: bootstrap
-pub mod birth;
+pub mod bootstrap;
 pub mod machine;
 pub mod process;
 

@@ -39,7 +39,7 @@ use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use clap::Parser;
-use lockstep_bench::{BenchError, birth, machine, process};
+use lockstep_bench::{BenchError, bootstrap, machine, process};
 use lockstep_tally::machine::{describe, said_by};
 
 use crate::floor::Floor;

@@ -11,7 +11,7 @@ use lockstep_wire::limits;
 use tokio::runtime::Runtime;
 
 use crate::BenchError;
-use crate::birth;
+use crate::bootstrap;
 use crate::process::{Memory, Metrics, Process, loopback};
 
 /// How long a system may take to start or to elect a leader.
@@ -127,7 +127,7 @@ impl System {
         let mut system = System { members, names: LOCKSTEP, service: ServiceId::from_bytes(rand::random()) };
         let clients: Vec<SocketAddr> = system.clients().collect();
         let (service, snapshot_bytes) = (system.service, Genesis::SNAPSHOT_BYTES);
-        runtime.block_on(birth::give(&clients, &token, service, snapshot_bytes, || system.check(interrupted)))?;
+        runtime.block_on(bootstrap::give(&clients, &token, service, snapshot_bytes, || system.check(interrupted)))?;
         system.wait(interrupted)?;
         Ok(system)
     }

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use futures::future::join_all;
 use lockstep_bench::process::{Process, loopback};
-use lockstep_bench::{BenchError, birth};
+use lockstep_bench::{BenchError, bootstrap};
 use lockstep_client::{AdminClient, ReplicaStatus, Role};
 use lockstep_types::ServiceId;
 use lockstep_wal::is_segment_in_use;
@@ -123,7 +123,7 @@ impl Group {
         let mut group = Group { replicas, network };
         let clients: Vec<SocketAddr> = group.replicas.iter().map(|replica| replica.client).collect();
         let service = ServiceId::from_bytes(rand::random());
-        birth::give(&clients, &token, service, SNAPSHOT_BYTES, || group.check()).await?;
+        bootstrap::give(&clients, &token, service, SNAPSHOT_BYTES, || group.check()).await?;
         Ok(group)
     }
 

@@ -57,9 +57,6 @@ pub use status::{Cause, DivergenceCounters, DivergenceStatus, StateDoubt};
 use verdict::{Mismatch, Verdict};
 use writes::{KeySearch, RecentWrites};
 
-// TEMPORARY ALIAS
-pub use crate::fence;
-
 /// Microseconds before a failed update of the fence file is retried.
 const FENCE_RETRY: u64 = 100_000;
 

@@ -53,9 +53,6 @@ pub use options::{EngineOptions, Portions};
 pub use start::StartError;
 use step::HeldMessages;
 
-// TEMPORARY ALIAS
-pub use crate::output::{AppliedBlock, Outgoing};
-
 /// One replica of one service.
 pub struct Engine<D: Disk, C = CrashConsensus> {
     consensus: C,

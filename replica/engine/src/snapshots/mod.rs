@@ -61,9 +61,6 @@ use server::Server;
 use sweeper::Sweeper;
 use writer::Writer;
 
-// TEMPORARY ALIAS
-pub use crate::snapshot_files::{inventory, manifest};
-
 /// The maximum number of snapshots on the disk. More than two accumulate while no quorum agrees on the newer ones, or
 /// while peers fetch the older ones.
 const KEPT_MAX: usize = 4;

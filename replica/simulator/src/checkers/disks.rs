@@ -6,8 +6,8 @@ use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use lockstep_engine::log::owed;
-use lockstep_engine::snapshots::manifest::{Manifest, chunk_digest, chunk_file, is_beginning, is_manifest};
+use lockstep_engine::log::recovery;
+use lockstep_engine::snapshot_files::manifest::{Manifest, chunk_digest, chunk_file, is_beginning, is_manifest};
 use lockstep_types::{Block, BlockRef, Configuration, Digest, Height, View, codec};
 use lockstep_wal::Disk as _;
 
@@ -86,7 +86,7 @@ impl Checkers {
         let mut durable = DurableLog { blocks: self.snapshot(replica, &copy)?, ..DurableLog::default() };
         let base = durable.head();
         let mut failure = None;
-        if let Ok(file) = copy.read(owed::FILE) {
+        if let Ok(file) = copy.read(recovery::FILE) {
             failure = decode_recovery_file(&mut durable, file.into()).err();
         }
         let read = lockstep_wal::read(&copy, &self.ids[replica], &mut |record| {

@@ -6,7 +6,7 @@
 //! it.
 
 use lockstep_engine::Damage;
-use lockstep_engine::snapshots::manifest::chunk_digest;
+use lockstep_engine::snapshot_files::manifest::chunk_digest;
 
 use super::*;
 

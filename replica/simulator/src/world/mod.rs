@@ -46,7 +46,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use lockstep_consensus::{Message, Moment, RoleName};
-use lockstep_engine::witness::Mark;
+use lockstep_engine::rollback::Mark;
 use lockstep_engine::{
     Amnesia, Answer, Cause, Claim, DivergenceCounters, DivergenceStatus, Engine, EngineOptions, Event as EngineEvent,
     Identity, Job, JobDone, MembershipStatus, Operation, Output, PeerMessage, Progress, Refusal, ScrubbingCounters,
