@@ -176,6 +176,6 @@ mod tests {
         metrics.count_write(Kind::Pod);
         metrics.set_ready("apps", "kv", true);
         metrics.observe_duration(Duration::from_millis(7));
-        lockstep_telemetry::assert_alike(&page(&metrics), "operator");
+        lockstep_telemetry::assert_matches_golden(&page(&metrics), "operator");
     }
 }

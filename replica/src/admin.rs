@@ -270,9 +270,9 @@ fn snapshots(status: SnapshotStatus) -> SnapshotsStatus {
             chunks: chunks(have),
             of: chunks(of),
         }),
-        trouble: status.trouble,
+        trouble: status.last_error,
         taken: status.counters.taken,
-        left_out: status.counters.left_out,
+        left_out: status.counters.skipped,
         installed: status.counters.installed,
         install_failures: status.counters.not_installed,
         chunks_served: status.counters.served,
@@ -282,7 +282,7 @@ fn snapshots(status: SnapshotStatus) -> SnapshotsStatus {
 fn divergence(status: DivergenceStatus) -> Divergence {
     let text = status.to_string();
     let (block, exact, key, witness) = match status.cause {
-        Cause::Differs { block, exact, key, witness } => (block, exact, key, Some(witness)),
+        Cause::Differs { block, exact, key, peer: witness } => (block, exact, key, Some(witness)),
         Cause::Unreadable { base, why: _ } => (base, false, None, None),
     };
     let doubt = match status.state {
@@ -299,8 +299,8 @@ fn refused(error: &IdentityError) -> Status {
     match error {
         IdentityError::OtherGenesis { .. }
         | IdentityError::OtherSlot { .. }
-        | IdentityError::Differs { .. }
-        | IdentityError::NotNamed { .. }
+        | IdentityError::ConflictingGenesis { .. }
+        | IdentityError::NotInGenesis { .. }
         | IdentityError::Retired { .. } => Status::failed_precondition(error.to_string()),
         IdentityError::Invalid(_) => Status::invalid_argument(error.to_string()),
         IdentityError::Disk { .. } => Status::unavailable(error.to_string()),

@@ -126,7 +126,7 @@ pub(crate) fn start<D: Disk>(parts: CoreParts<D>, runtime: &Handle) -> io::Resul
     let (calls, responses) = mpsc::unbounded_channel();
     tokio::spawn(deliver(responses));
     let core = Core {
-        recovering: engine.owes(),
+        recovering: engine.is_recovering(),
         engine,
         clock,
         peers,
@@ -243,7 +243,9 @@ impl<D: Disk> Core<D> {
                 Control::HandOver(target) => self.engine.handle(now, Event::HandOver(target)),
                 // The caller may have gone away, so send errors are ignored.
                 Control::Change(change, expected, reply) => drop(reply.send(self.engine.change(now, change, expected))),
-                Control::CheckPeer(replica, report, reply) => drop(reply.send(self.engine.meet(now, replica, report))),
+                Control::CheckPeer(replica, report, reply) => {
+                    let _ = reply.send(self.engine.admit_peer(now, replica, report));
+                }
                 Control::Status(reply) => drop(reply.send(self.engine.status(now))),
                 Control::Stop => return ControlFlow::Break(()),
             }
@@ -259,7 +261,7 @@ impl<D: Disk> Core<D> {
                     }
                     drop(share);
                 }
-                FromPeer::Disconnected(from) => self.engine.handle(now, Event::Parted(from)),
+                FromPeer::Disconnected(from) => self.engine.handle(now, Event::PeerDisconnected(from)),
             }
         }
         let (mut commands, mut reads) = (0, 0);
@@ -293,7 +295,7 @@ impl<D: Disk> Core<D> {
         let Output {
             send,
             write,
-            cut,
+            compaction,
             write_commands,
             jobs,
             replies,
@@ -348,13 +350,15 @@ impl<D: Disk> Core<D> {
             let work = Work::Commit { prepared, commands: write_commands };
             self.batches.send(work).expect("the wal thread outlives the core loop");
         }
-        if let Some(cut) = cut {
-            self.batches.send(Work::Cut(cut)).expect("the wal thread outlives the core loop");
+        if let Some(compaction) = compaction {
+            self.batches.send(Work::Compact(compaction)).expect("the wal thread outlives the core loop");
         }
         for job in jobs {
             match job {
                 // The next log batch may depend on this job, so it must not queue behind snapshot jobs.
-                Job::Note(_) => self.batches.send(Work::Job(job)).expect("the wal thread outlives the core loop"),
+                Job::ReserveRounds(_) => {
+                    self.batches.send(Work::Job(job)).expect("the wal thread outlives the core loop")
+                }
                 job => self.jobs.send(job).expect("the snapshots thread outlives the core loop"),
             }
         }
@@ -413,12 +417,12 @@ impl<D: Disk> Core<D> {
         {
             log_divergence(divergence);
         }
-        if let Some(error) = &status.snapshots.trouble
-            && self.publish.borrow().snapshots.trouble.as_ref() != Some(error)
+        if let Some(error) = &status.snapshots.last_error
+            && self.publish.borrow().snapshots.last_error.as_ref() != Some(error)
         {
             tracing::warn!(%error, "snapshot or storage operation failed");
         }
-        if self.recovering && !self.engine.owes() {
+        if self.recovering && !self.engine.is_recovering() {
             self.recovering = false;
             tracing::info!("log recovery finished");
         }

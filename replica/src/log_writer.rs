@@ -9,7 +9,7 @@ use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
 use lockstep_engine::Job;
-use lockstep_wal::{Allocator, CommitError, Cut, Disk, Prepared, Writer};
+use lockstep_wal::{Allocator, CommitError, Compaction, Disk, Prepared, Writer};
 use tokio::sync::mpsc::UnboundedSender;
 
 use crate::core::{Control, ExitOnPanic};
@@ -26,7 +26,7 @@ pub(crate) enum Work {
     /// Write and sync a batch that contains `commands` client commands.
     Commit { prepared: Prepared, commands: usize },
     /// Recycle or delete compacted segments.
-    Cut(Cut),
+    Compact(Compaction),
     /// Run a small job that the next batch may depend on.
     Job(Job),
 }
@@ -57,10 +57,10 @@ pub(crate) fn start<D: Disk>(
     Ok((batches, thread))
 }
 
-fn compact_log<D: Disk>(writer: &mut Writer<D>, cut: &Cut) {
-    match writer.cut(cut) {
+fn compact_log<D: Disk>(writer: &mut Writer<D>, compaction: &Compaction) {
+    match writer.compact(compaction) {
         Ok(freed) => tracing::debug!(
-            first_segment = %cut.first_kept(),
+            first_segment = %compaction.first_kept(),
             recycled = freed.recycled,
             removed = freed.removed,
             "compacted the log"
@@ -81,8 +81,8 @@ fn write<D: Disk>(
     while let Some(work) = next(&mut writer, queue) {
         let (prepared, commands) = match work {
             Work::Commit { prepared, commands } => (prepared, commands),
-            Work::Cut(cut) => {
-                compact_log(&mut writer, &cut);
+            Work::Compact(compaction) => {
+                compact_log(&mut writer, &compaction);
                 continue;
             }
             Work::Job(job) => {
@@ -102,7 +102,7 @@ fn write<D: Disk>(
         if done.send(Control::Written(prepared.seq())).is_err() {
             return;
         }
-        if writer.lacks_next() {
+        if writer.needs_spare() {
             // If the channel is full, a request is already pending.
             let _ = missing.try_send(());
         }
@@ -112,11 +112,11 @@ fn write<D: Disk>(
 /// Waits for the next work item, and writes the last batch's identifier if the thread goes idle. Returns `None` once
 /// the sender is dropped.
 fn next<D: Disk>(writer: &mut Writer<D>, queue: &Receiver<Work>) -> Option<Work> {
-    if writer.is_unvouched() {
+    if writer.has_pending_marker() {
         match queue.recv_timeout(IDLE_TIMEOUT) {
             Ok(work) => return Some(work),
             Err(RecvTimeoutError::Timeout | RecvTimeoutError::Disconnected) => {
-                writer.vouch().unwrap_or_else(|error| stop(&error));
+                writer.flush_marker().unwrap_or_else(|error| stop(&error));
             }
         }
     }

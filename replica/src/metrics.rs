@@ -278,10 +278,10 @@ impl Metrics {
         self.snapshot_agreed_height.set(signed(snapshots.agreed.map_or(0, Height::get)));
         self.log_begins_above.set(signed(snapshots.log_begins_above.get()));
         self.snapshot_fetching.set(i64::from(snapshots.fetching.is_some()));
-        self.snapshot_error.set(i64::from(snapshots.trouble.is_some()));
+        self.snapshot_error.set(i64::from(snapshots.last_error.is_some()));
         let counters = &snapshots.counters;
         advance(&self.snapshots_taken, &last.snapshots_taken, counters.taken);
-        advance(&self.snapshots_skipped, &last.snapshots_skipped, counters.left_out);
+        advance(&self.snapshots_skipped, &last.snapshots_skipped, counters.skipped);
         advance(&self.snapshots_installed, &last.snapshots_installed, counters.installed);
         advance(&self.snapshot_install_failures, &last.snapshot_install_failures, counters.not_installed);
         advance(&self.snapshot_chunks_served, &last.snapshot_chunks_served, counters.served);
@@ -418,6 +418,6 @@ mod tests {
             metrics.role.get_or_create(&RoleLabel { role: RoleValue(role) }).set(0);
         }
         metrics.observe_at_scrape(false, QueuedBytes::default(), None);
-        lockstep_telemetry::assert_alike(&metrics.page(), "replica");
+        lockstep_telemetry::assert_matches_golden(&metrics.page(), "replica");
     }
 }

@@ -148,7 +148,7 @@ pub(crate) async fn run(args: Args) -> Result<(), RunError> {
     let starting = Arc::clone(&process);
     tokio::spawn(async move {
         let identity = starting.identity.lock().await;
-        if let Err(error) = identity.check_fit() {
+        if let Err(error) = identity.check_not_retired() {
             tracing::error!(%error, "replica is retired");
             return;
         }
@@ -298,7 +298,7 @@ impl Process {
 
     /// Opens the log, then starts the core loop and the worker threads. The caller holds the identity lock.
     async fn start_engine(&self, identity: &Identity) -> Result<(), RunError> {
-        let no_member = lockstep_engine::StartError::NoMember { replica: identity.replica };
+        let no_member = lockstep_engine::StartError::NotMember { replica: identity.replica };
         let (Some(genesis), Some(slot)) = (identity.genesis.clone(), identity.slot) else {
             return Err(no_member.into());
         };
@@ -306,7 +306,7 @@ impl Process {
         let addresses = Addresses { client: self.client_address.clone(), peer };
         let wal = lockstep_wal::Options { segment_bytes: self.args.segment_bytes };
         let snapshots = self.args.snapshots();
-        let options = EngineOptions { rules: self.args.consensus(), wal, snapshots, ..EngineOptions::default() };
+        let options = EngineOptions { consensus: self.args.consensus(), wal, snapshots, ..EngineOptions::default() };
         let (disk, copy, clock) = (Arc::clone(&self.disk), identity.clone(), self.clock);
         let (metrics, max_queued_bytes) = (Arc::clone(&self.metrics), self.args.max_queued_bytes);
         let (retire, own_genesis, runtime) = (self.retiring.clone(), genesis.clone(), self.core_runtime.clone());
@@ -321,17 +321,17 @@ impl Process {
             if let Some(torn) = engine.torn_tail() {
                 tracing::info!(detail = %torn, "truncated a torn write at the end of the log");
             }
-            if engine.owes() {
+            if engine.is_recovering() {
                 metrics.log_repairs.inc();
                 tracing::warn!("the log was damaged; not voting until the missing blocks are fetched from peers");
             }
-            if let Some(error) = &status.snapshots.trouble {
+            if let Some(error) = &status.snapshots.last_error {
                 tracing::warn!(%error, "snapshot or storage operation failed");
             }
             if let Some(divergence) = &status.divergence {
                 core::log_divergence(divergence);
             }
-            let me = (copy.replica, slot, engine.claim());
+            let me = (copy.replica, slot, engine.boot_report());
             let first = own_genesis.configuration();
             let peers = Arc::new(Peers::new(own_genesis.service, me, first, addresses, Arc::clone(&metrics)));
             let others = Arc::clone(&peers);
@@ -370,7 +370,7 @@ impl Process {
         match recorded {
             Ok(retired) => {
                 *identity = retired;
-                identity.check_fit().expect_err("the identity was just retired").into()
+                identity.check_not_retired().expect_err("the identity was just retired").into()
             }
             Err(error) => error.into(),
         }

@@ -73,7 +73,7 @@ impl Trace {
     pub fn sent(&mut self, outgoing: &Outgoing) {
         let to = outgoing.to;
         if let PeerMessage::Forward { id: forward, .. } = &outgoing.message {
-            let id = self.local.get(&Token::of_forward(*forward));
+            let id = self.local.get(&Token::from_wire_id(*forward));
             tracing::debug!(target: TARGET, request = %Id(id), forward, %to, "request forwarded");
         } else if let PeerMessage::ForwardReply { id: forward, result } = &outgoing.message {
             let id = self.forwarded.remove(&(to, *forward));

@@ -229,7 +229,7 @@ impl Replica {
                     && self.chain.at(snapshot.block.height).is_some()
                     && !self.fenced =>
             {
-                FetchRefusal::Forgotten { snapshot }
+                FetchRefusal::Compacted { snapshot }
             }
             (Some(_) | None, _) => FetchRefusal::Nothing,
         };
@@ -272,7 +272,7 @@ impl Replica {
                 taken?;
             }
             Err(FetchRefusal::Diverged) => self.step_back(now, after),
-            Err(FetchRefusal::Forgotten { snapshot }) => self.on_offer(now, from, after, snapshot, out),
+            Err(FetchRefusal::Compacted { snapshot }) => self.on_offer(now, from, after, snapshot, out),
             Ok(_) | Err(FetchRefusal::Nothing) => self.try_next_peer(now),
         }
         self.commit_to(committed, out);

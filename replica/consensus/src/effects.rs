@@ -97,8 +97,7 @@ pub enum Input {
         /// The epoch on which the caller based the change. The change is refused if the current epoch differs.
         expected: Epoch,
         /// Members that the host suspects of divergence. They do not count as healthy, however current their logs are.
-        // RENAME: suspects
-        doubted: BTreeSet<Slot>,
+        suspects: BTreeSet<Slot>,
     },
     /// All records up to and including this one are durable.
     Durable(RecordSeq),
@@ -133,18 +132,15 @@ pub enum Input {
     ///
     /// The connections of a killed process close at once, so this often reveals a dead leader long before the election
     /// timeout. It is only a hint: it starts a pre-vote early, and a quorum must still agree.
-    // RENAME: Disconnected
-    Parted(Slot),
+    Disconnected(Slot),
     /// This member's disk was rolled back to an older copy, so its votes are discarded
     /// (counterexample "restored-volume"). The host must deliver no further messages from it.
-    // RENAME: RolledBack
-    Forgot(Slot),
+    RolledBack(Slot),
     /// The host is about to compact the log below this height, which a durable snapshot covers.
     ///
     /// The height must be durable and applied. A fenced replica applies nothing and relies on a snapshot that a quorum
     /// of other replicas holds. For such a replica the height must be durable and committed.
-    // RENAME: Compact
-    Forget(Height),
+    Compact(Height),
     /// Requests a linearizable read. The result arrives in [`Effects::reads`].
     Read(ReadId),
     /// Transfers leadership to another voter.
@@ -163,14 +159,12 @@ pub enum Record {
     /// record but without that snapshot must not fall back to the earlier log.
     Base(BlockRef),
     /// An update of the hard state. The newest record of each kind applies.
-    // RENAME: HardState
-    Promise(Promise),
+    HardState(HardState),
 }
 
 /// The hard state: the commitments about views that must survive a restart.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-// RENAME: HardState
-pub enum Promise {
+pub enum HardState {
     /// The replica voted for this view. It acknowledges no more blocks in lower views.
     Timeout(View),
     /// The replica leads this view. After a restart it does not propose in this view or a lower one
@@ -178,11 +172,11 @@ pub enum Promise {
     Lead(View),
 }
 
-impl fmt::Display for Promise {
+impl fmt::Display for HardState {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Promise::Timeout(view) => write!(f, "hard-state Timeout view={view}"),
-            Promise::Lead(view) => write!(f, "hard-state Lead view={view}"),
+            HardState::Timeout(view) => write!(f, "hard-state Timeout view={view}"),
+            HardState::Lead(view) => write!(f, "hard-state Lead view={view}"),
         }
     }
 }

@@ -68,7 +68,7 @@ impl Replica {
             return Err(Reject::StaleView { received: view, current: self.view });
         }
         if view.leader != from {
-            return Err(Reject::NotItsLeader { view, from });
+            return Err(Reject::WrongLeader { view, from });
         }
         match &mut self.role {
             Role::Follower(follower) if self.view == view => {
@@ -113,7 +113,7 @@ impl Replica {
         // The epoch can be checked only if the parent is present. A buffered block is checked when it is appended.
         let fits = block.view() == view && height > Height::ZERO && (!anchored || self.is_valid(&block));
         if !fits {
-            return Err(Reject::BadBlock { height });
+            return Err(Reject::InvalidBlock { height });
         }
         // A duplicate must not be appended again. That would truncate later blocks that are already acknowledged.
         let duplicate = self.chain.at(height).filter(|own| own.view == view);

@@ -16,7 +16,7 @@ use alloc::collections::{BTreeMap, VecDeque};
 use bytes::Bytes;
 use lockstep_types::{Block, BlockHeader, BlockRef, Change, Digest, Height, LogTime, Slot, View, block::encode_body};
 
-use crate::effects::{Effects, Moment, Promise, ReadId, Record};
+use crate::effects::{Effects, HardState, Moment, ReadId, Record};
 use crate::message::Message;
 use crate::planted::{inject, invariant};
 use crate::reject::Reject;
@@ -83,7 +83,7 @@ impl Replica {
         invariant!(self.can_vote() && self.vote_is_durable(), "leading view {} without a durable vote", self.view);
         self.catch_up = None;
         let start = self.chain.head();
-        let lead = self.persist(Record::Promise(Promise::Lead(self.view)), out);
+        let lead = self.persist(Record::HardState(HardState::Lead(self.view)), out);
         self.role = Role::Leader(LeaderState {
             since: now,
             start: start.height,
@@ -144,7 +144,7 @@ impl Replica {
 
     pub(crate) fn propose(&mut self, now: Moment, body: Bytes, wall: LogTime, out: &mut Effects) -> Result<(), Reject> {
         if !self.can_propose() {
-            return Err(Reject::NotNow);
+            return Err(Reject::NotReady);
         }
         out.proposed = Some(self.extend(now, body, wall, None, out));
         Ok(())
@@ -215,7 +215,7 @@ impl Replica {
         let (current, first_unsynced, is_voter) =
             (self.view, self.first_unsynced(), self.config().voter(from).is_some());
         let Role::Leader(leader) = &mut self.role else {
-            return Err(Reject::NotItsLeader { view, from: self.me });
+            return Err(Reject::WrongLeader { view, from: self.me });
         };
         if view != current {
             return Err(Reject::StaleView { received: view, current });

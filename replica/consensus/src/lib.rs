@@ -57,7 +57,7 @@
 //! - Followers pull missing blocks. Hashes let them verify blocks from any peer, so the leader keeps no nextIndex.
 //! - Membership changes add or remove one member at a time, and also need a joint quorum until they are committed.
 //! - Raft assumes that disks do not lose data. Here a replica that has lost acknowledged blocks does not vote until it
-//!   has fetched them again ([`Recovered::owes`]).
+//!   has fetched them again ([`Recovered::set_recovery_target`]).
 //!
 //! # Driving a replica
 //!
@@ -95,7 +95,7 @@ mod transfer;
 mod view_change;
 
 pub use chain::Chain;
-pub use effects::{Effects, Input, Moment, Promise, ReadId, ReadOutcome, Record, RecordSeq, Serve};
+pub use effects::{Effects, HardState, Input, Moment, ReadId, ReadOutcome, Record, RecordSeq, Serve};
 pub use membership::{Membership, Standing};
 pub use message::{Envelope, FetchRefusal, Message};
 pub use recovered::Recovered;

@@ -147,8 +147,7 @@ impl Replica {
     }
 
     /// If this replica lost acknowledged blocks, returns the rank that its head must reach before it votes again.
-    // RENAME: recovery_target
-    pub fn owed(&self) -> Option<(View, Height)> {
+    pub fn recovery_target(&self) -> Option<(View, Height)> {
         self.recovery_target
     }
 
@@ -185,8 +184,7 @@ impl Replica {
 
     /// Returns true if messages from this sender are accepted. The host applies the same check to its own peer
     /// messages.
-    // RENAME: accepts_from
-    pub fn hears(&self, from: Slot, epoch: Epoch) -> bool {
+    pub fn accepts_from(&self, from: Slot, epoch: Epoch) -> bool {
         self.check_sender(from, epoch).is_ok()
     }
 
@@ -249,7 +247,7 @@ impl Replica {
         let ready = self.can_change();
         inject!(planted!("change-before-no-op"), ready = matches!(self.role, Role::Leader(_)));
         if !ready {
-            return Err(Reject::NotNow);
+            return Err(Reject::NotReady);
         }
         self.check_change(now, &change, expected, suspects).map_err(Reject::Change)?;
         out.proposed = Some(self.extend(now, encode_body(&[]), self.chain.log_time(), Some(change), out));

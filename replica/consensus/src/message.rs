@@ -156,8 +156,7 @@ pub enum FetchRefusal {
     /// The sender has no blocks to serve above the anchor.
     Nothing,
     /// The sender has compacted its log beyond the anchor and offers a snapshot instead.
-    // RENAME: Compacted
-    Forgotten {
+    Compacted {
         /// A snapshot that a quorum agrees on. The sender's log continues from its block.
         snapshot: SnapshotRef,
     },
@@ -168,7 +167,7 @@ impl fmt::Display for FetchRefusal {
         match self {
             FetchRefusal::Diverged => f.write_str("diverged"),
             FetchRefusal::Nothing => f.write_str("nothing"),
-            FetchRefusal::Forgotten { snapshot } => write!(f, "compacted, {snapshot}"),
+            FetchRefusal::Compacted { snapshot } => write!(f, "compacted, {snapshot}"),
         }
     }
 }

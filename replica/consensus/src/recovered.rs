@@ -3,7 +3,7 @@
 use lockstep_types::{BlockHeader, BlockRef, Configuration, Digest, Height, LogTime, View};
 
 use crate::chain::Chain;
-use crate::effects::Promise;
+use crate::effects::HardState;
 
 /// The durable state from which a replica starts: an optional snapshot and the write-ahead log.
 ///
@@ -92,24 +92,21 @@ impl Recovered {
     }
 
     /// Replays hard state, from the log or from its backup copy. The highest view of each kind applies.
-    // RENAME: hard_state
-    pub fn promise(&mut self, state: Promise) {
+    pub fn hard_state(&mut self, state: HardState) {
         match state {
-            Promise::Timeout(view) => self.timeout = self.timeout.max(Some(view)),
-            Promise::Lead(view) => self.lead = self.lead.max(Some(view)),
+            HardState::Timeout(view) => self.timeout = self.timeout.max(Some(view)),
+            HardState::Lead(view) => self.lead = self.lead.max(Some(view)),
         }
     }
 
     /// Records that the replica may have lost acknowledged blocks up to `rank` to disk damage. It will not vote until
     /// its head reaches that rank again.
-    // RENAME: set_recovery_target
-    pub fn owes(&mut self, rank: (View, Height)) {
+    pub fn set_recovery_target(&mut self, rank: (View, Height)) {
         self.recovery_target = self.recovery_target.max(Some(rank));
     }
 
-    /// Returns the recovery target set by [`Self::owes`], unless the chain already reaches it.
-    // RENAME: recovery_target
-    pub fn owed(&self) -> Option<(View, Height)> {
+    /// Returns the recovery target set by [`Self::set_recovery_target`], unless the chain already reaches it.
+    pub fn recovery_target(&self) -> Option<(View, Height)> {
         self.recovery_target.filter(|target| self.chain.head().rank() < *target)
     }
 

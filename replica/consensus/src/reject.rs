@@ -20,8 +20,7 @@ pub enum Reject {
         current: View,
     },
     /// The message is valid only from, or to, the leader of its view.
-    // RENAME: WrongLeader
-    NotItsLeader {
+    WrongLeader {
         /// The view.
         view: View,
         /// The replica that was treated as the leader.
@@ -38,13 +37,11 @@ pub enum Reject {
         slot: Slot,
     },
     /// The message asks for a vote, and this replica is not a voter or is recovering.
-    // RENAME: NotAVoter
-    NoVoter,
+    NotAVoter,
     /// The leader refused a membership change.
     Change(ChangeRefusal),
     /// A block has the wrong service, epoch, view, height or parent.
-    // RENAME: InvalidBlock
-    BadBlock {
+    InvalidBlock {
         /// The height in the block's header.
         height: Height,
     },
@@ -63,8 +60,7 @@ pub enum Reject {
     /// A reply matches no outstanding request.
     Unexpected,
     /// This replica is not the leader, or is not ready for the proposal, membership change or leadership transfer.
-    // RENAME: NotReady
-    NotNow,
+    NotReady,
 }
 
 impl Reject {
@@ -87,16 +83,16 @@ impl Reject {
         match self {
             Reject::StaleView { .. } => "stale_view",
             Reject::FarView { .. } => "far_view",
-            Reject::NotItsLeader { .. } => "wrong_leader",
+            Reject::WrongLeader { .. } => "wrong_leader",
             Reject::UnknownSlot { .. } => "unknown_slot",
             Reject::Removed { .. } => "removed_member",
-            Reject::NoVoter => "not_a_voter",
+            Reject::NotAVoter => "not_a_voter",
             Reject::Change(_) => "change_refused",
-            Reject::BadBlock { .. } => "invalid_block",
+            Reject::InvalidBlock { .. } => "invalid_block",
             Reject::BelowCommitted { .. } => "below_committed",
             Reject::OtherChain { .. } => "other_chain",
             Reject::Unexpected => "unexpected_reply",
-            Reject::NotNow => "not_ready",
+            Reject::NotReady => "not_ready",
         }
     }
 }
@@ -156,18 +152,18 @@ impl fmt::Display for Reject {
         match self {
             Reject::StaleView { received, current } => write!(f, "stale view {received} < {current}"),
             Reject::FarView { current } => write!(f, "view is too far ahead of {current}"),
-            Reject::NotItsLeader { view, from } => write!(f, "{from} does not lead view {view}"),
+            Reject::WrongLeader { view, from } => write!(f, "{from} does not lead view {view}"),
             Reject::UnknownSlot { slot } => write!(f, "{slot} is unknown"),
             Reject::Removed { slot } => write!(f, "{slot} was removed"),
-            Reject::NoVoter => f.write_str("this replica cannot vote"),
+            Reject::NotAVoter => f.write_str("this replica cannot vote"),
             Reject::Change(refusal) => refusal.fmt(f),
-            Reject::BadBlock { height } => write!(f, "invalid block at {height}"),
+            Reject::InvalidBlock { height } => write!(f, "invalid block at {height}"),
             Reject::BelowCommitted { height, committed } => {
                 write!(f, "block {height} is not above the committed height {committed}")
             }
             Reject::OtherChain { height } => write!(f, "acknowledged block {height} is not on this chain"),
             Reject::Unexpected => f.write_str("unexpected reply"),
-            Reject::NotNow => f.write_str("not the leader, or not ready"),
+            Reject::NotReady => f.write_str("not the leader, or not ready"),
         }
     }
 }
@@ -184,11 +180,11 @@ mod tests {
         let rejections = [
             Reject::StaleView { received: view, current: view },
             Reject::FarView { current: view },
-            Reject::NotItsLeader { view, from: slot },
+            Reject::WrongLeader { view, from: slot },
             Reject::UnknownSlot { slot },
             Reject::Removed { slot },
-            Reject::NoVoter,
-            Reject::BadBlock { height },
+            Reject::NotAVoter,
+            Reject::InvalidBlock { height },
             Reject::BelowCommitted { height, committed: height },
             Reject::OtherChain { height },
             Reject::Unexpected,

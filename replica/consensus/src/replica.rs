@@ -141,7 +141,7 @@ impl Replica {
     /// own chain need not contain that change yet; see [`Self::standing`].
     pub fn start(service: ServiceId, me: Slot, options: Options, recovered: Recovered, now: Moment) -> Self {
         let head = recovered.chain.head();
-        let recovery_target = recovered.owed();
+        let recovery_target = recovered.recovery_target();
         let persisted = [recovered.timeout, recovered.lead, recovery_target.map(|(view, _)| view)];
         let view = persisted.into_iter().flatten().fold(head.view, View::max);
         let vote = recovered.timeout.map(|view| (view, RecordSeq::ZERO));
@@ -195,7 +195,7 @@ impl Replica {
             Input::Tick => Ok(()),
             Input::Receive { from, epoch, message } => self.receive(now, from, epoch, message, &mut out),
             Input::Propose { body, wall } => self.propose(now, body, wall, &mut out),
-            Input::Change { change, expected, doubted } => self.change(now, change, expected, &doubted, &mut out),
+            Input::Change { change, expected, suspects } => self.change(now, change, expected, &suspects, &mut out),
             Input::Durable(seq) => {
                 self.on_durable(now, seq, &mut out);
                 Ok(())
@@ -226,15 +226,15 @@ impl Replica {
                 self.fenced = fenced;
                 Ok(())
             }
-            Input::Parted(member) => {
+            Input::Disconnected(member) => {
                 self.on_disconnected(now, member);
                 Ok(())
             }
-            Input::Forgot(member) => {
+            Input::RolledBack(member) => {
                 self.discard_votes(member);
                 Ok(())
             }
-            Input::Forget(height) => {
+            Input::Compact(height) => {
                 self.compact(height);
                 Ok(())
             }

@@ -58,7 +58,11 @@ impl Replica {
             // chain.
             self.restart_fetch(now);
             let committed = self.committed.height;
-            return Err(if below { Reject::BelowCommitted { height, committed } } else { Reject::BadBlock { height } });
+            return Err(if below {
+                Reject::BelowCommitted { height, committed }
+            } else {
+                Reject::InvalidBlock { height }
+            });
         };
         let head = self.chain.head();
         let catch_up = self.catch_up.as_mut().expect("checked by the caller");

@@ -66,7 +66,7 @@ impl Replica {
     }
 
     /// Returns the highest vote received from `member` since startup: the view and the member's head.
-    pub fn heard_timeout(&self, member: Slot) -> Option<(View, BlockRef)> {
+    pub fn last_vote(&self, member: Slot) -> Option<(View, BlockRef)> {
         self.peer_votes.get(&member).copied()
     }
 

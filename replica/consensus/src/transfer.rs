@@ -35,10 +35,10 @@ impl Replica {
         }
         let target = target.unwrap_or_else(|| self.best_target(now, Height::ZERO));
         if target == self.me || !self.no_op_committed() {
-            return Err(Reject::NotNow);
+            return Err(Reject::NotReady);
         }
         let until = now.plus(self.options.election);
-        let Role::Leader(leader) = &mut self.role else { return Err(Reject::NotNow) };
+        let Role::Leader(leader) = &mut self.role else { return Err(Reject::NotReady) };
         leader.hand_over = Some(HandOver { target, until });
         Ok(())
     }
@@ -100,10 +100,10 @@ impl Replica {
             return Err(Reject::StaleView { received: view, current: self.view });
         }
         if view.leader != from {
-            return Err(Reject::NotItsLeader { view, from });
+            return Err(Reject::WrongLeader { view, from });
         }
         if !self.can_vote() {
-            return Err(Reject::NoVoter);
+            return Err(Reject::NotAVoter);
         }
         if !self.is_counted(next.leader) {
             return Err(Reject::UnknownSlot { slot: next.leader });

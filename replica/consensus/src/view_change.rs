@@ -22,7 +22,7 @@ use core::cmp::Reverse;
 
 use lockstep_types::{BlockRef, Configuration, Slot, View};
 
-use crate::effects::{Effects, Moment, Promise, Record, RecordSeq};
+use crate::effects::{Effects, HardState, Moment, Record, RecordSeq};
 use crate::follower::FollowerState;
 use crate::message::Message;
 use crate::planted::{self, inject, invariant};
@@ -72,7 +72,7 @@ impl Replica {
         self.fail_reads(out);
         self.catch_up = None;
         self.view = view;
-        let seq = self.persist(Record::Promise(Promise::Timeout(view)), out);
+        let seq = self.persist(Record::HardState(HardState::Timeout(view)), out);
         self.vote = Some((view, seq));
         let mut nominations = match &mut self.role {
             Role::Candidate(candidate) => core::mem::take(&mut candidate.nominations),
@@ -213,7 +213,7 @@ impl Replica {
             if ahead || self.recovery_target.is_some() {
                 self.fetch_higher_chain(now, from, rank, out);
             }
-            return Err(if unknown { Reject::UnknownSlot { slot: view.leader } } else { Reject::NoVoter });
+            return Err(if unknown { Reject::UnknownSlot { slot: view.leader } } else { Reject::NotAVoter });
         }
         if view < self.view {
             return Err(Reject::StaleView { received: view, current: self.view });

@@ -137,7 +137,7 @@ impl World {
                     }
                 }
                 Record::Base(block) => recovered.base(*block),
-                Record::Promise(promise) => recovered.promise(*promise),
+                Record::HardState(hard_state) => recovered.hard_state(*hard_state),
             }
         }
         assert_eq!(recovered.missing(), None, "the log of {slot} has a gap");
@@ -312,9 +312,9 @@ impl World {
         let Some(host) = self.hosts.get_mut(&slot) else { return };
         host.synced.retain(|record| match record {
             Record::Block(other) => other.height() > block.height,
-            Record::Base(_) | Record::Promise(_) => true,
+            Record::Base(_) | Record::HardState(_) => true,
         });
-        self.step(slot, Input::Forget(block.height));
+        self.step(slot, Input::Compact(block.height));
     }
 
     fn random_step(&mut self) {
@@ -339,7 +339,7 @@ impl World {
                 let change = self.random_change();
                 for leader in self.leaders() {
                     let expected = self.hosts[&leader].core.as_ref().expect("the replica is running").config().epoch();
-                    self.step(leader, Input::Change { change, expected, doubted: Default::default() });
+                    self.step(leader, Input::Change { change, expected, suspects: Default::default() });
                 }
             }
             61..=120 => self.leaders().into_iter().for_each(|leader| self.propose(leader)),

@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt::Write as _;
 
 use lockstep_consensus::{
-    Effects, Envelope, Input, Membership, Message, Moment, Options, Promise, ReadId, Record, RecordSeq, Recovered,
+    Effects, Envelope, HardState, Input, Membership, Message, Moment, Options, ReadId, Record, RecordSeq, Recovered,
     Replica, Serve,
 };
 use lockstep_types::block::encode_body;
@@ -92,11 +92,11 @@ impl World {
                     }
                 }
                 Record::Base(block) => recovered.base(*block),
-                Record::Promise(promise) => recovered.promise(*promise),
+                Record::HardState(hard_state) => recovered.hard_state(*hard_state),
             }
         }
         assert_eq!(recovered.missing(), None, "the log has a gap");
-        host.recovery_target.into_iter().for_each(|rank| recovered.owes(rank));
+        host.recovery_target.into_iter().for_each(|rank| recovered.set_recovery_target(rank));
         host.core = Some(Replica::start(SERVICE, slot, self.options.clone(), recovered, self.now));
     }
 
@@ -126,7 +126,7 @@ impl World {
                     writeln!(self.out, "{slot} queues {seq} block {block}{change}").unwrap();
                 }
                 Record::Base(block) => writeln!(self.out, "{slot} queues {seq} base {block}").unwrap(),
-                Record::Promise(promise) => writeln!(self.out, "{slot} queues {seq} {promise}").unwrap(),
+                Record::HardState(hard_state) => writeln!(self.out, "{slot} queues {seq} {hard_state}").unwrap(),
             }
             host.queued.push((seq, record));
         }

@@ -12,8 +12,7 @@ const TOKEN_BITS: u32 = 40;
 
 impl Token {
     /// Returns the token that the forwarding replica uses for the request with this wire id.
-    // RENAME: from_wire_id
-    pub fn of_forward(id: u64) -> Token {
+    pub fn from_wire_id(id: u64) -> Token {
         Token(id & ((1 << TOKEN_BITS) - 1))
     }
 }

@@ -182,7 +182,7 @@ impl ConsensusView for CrashConsensus {
     }
 
     fn last_vote(&self, member: Slot) -> Option<(View, BlockRef)> {
-        self.replica.heard_timeout(member)
+        self.replica.last_vote(member)
     }
 }
 
@@ -197,7 +197,7 @@ impl Consensus for CrashConsensus {
     }
 
     fn accepts(&self, from: Slot, epoch: Epoch) -> bool {
-        self.replica.hears(from, epoch)
+        self.replica.accepts_from(from, epoch)
     }
 
     fn view(&self) -> View {
@@ -205,7 +205,7 @@ impl Consensus for CrashConsensus {
     }
 
     fn is_recovering(&self) -> bool {
-        self.replica.owed().is_some()
+        self.replica.recovery_target().is_some()
     }
 
     fn is_dispensable(&self) -> bool {

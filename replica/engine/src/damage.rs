@@ -28,8 +28,7 @@ impl Damage {
     }
 
     /// The damage that a failed read indicates.
-    // RENAME: unreadable
-    pub(crate) fn unread(file: &str, error: &io::Error) -> Self {
+    pub(crate) fn unreadable(file: &str, error: &io::Error) -> Self {
         match error.kind() {
             io::ErrorKind::NotFound => Damage::missing(file),
             _ => Damage::new(file, format_args!("it cannot be read: {error}")),

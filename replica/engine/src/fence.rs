@@ -68,7 +68,7 @@ impl Fence {
         let bytes = match sealed::load(disk, FILE).map_err(|source| FenceError::Disk { source })? {
             Sealed::Missing => return Ok(None),
             Sealed::Damaged(why) => return Err(damaged(why)),
-            Sealed::Whole(bytes) => bytes,
+            Sealed::Intact(bytes) => bytes,
         };
         Self::decode(Bytes::from(bytes)).map(Some).map_err(|error| match error {
             DecodeError::NewerVersion { found, .. } => FenceError::Newer { found },

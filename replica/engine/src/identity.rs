@@ -36,8 +36,7 @@ pub struct Identity {
     pub slot: Option<Slot>,
     /// True once a log was created in this directory. From then on, a missing log, `rounds` or `inventory` file counts
     /// as damage.
-    // RENAME: has_log
-    pub logged: bool,
+    pub has_log: bool,
     /// The reason why the replica retired, if it did. A replica retires when a rollback of its data is detected, and
     /// never votes again.
     pub retired: Option<String>,
@@ -97,8 +96,7 @@ pub enum IdentityError {
     },
     /// The offered genesis has the same service id but different contents.
     #[error("this replica has another genesis for service {service}; only the one recorded first is ever valid")]
-    // RENAME: ConflictingGenesis
-    Differs {
+    ConflictingGenesis {
         /// The service.
         service: ServiceId,
     },
@@ -107,8 +105,7 @@ pub enum IdentityError {
         "the genesis of service {service} does not name replica {replica}; \
          add the replica to the running service as a standby"
     )]
-    // RENAME: NotInGenesis
-    NotNamed {
+    NotInGenesis {
         /// The service.
         service: ServiceId,
         /// This replica.
@@ -159,7 +156,7 @@ impl Identity {
                 boot: 0,
                 genesis: None,
                 slot: None,
-                logged: false,
+                has_log: false,
                 retired: None,
                 start: 0,
                 damage: Vec::new(),
@@ -187,7 +184,7 @@ impl Identity {
         match genesis.configuration().slot_of(self.replica) {
             Some(slot) => self.become_member(genesis, slot, disk),
             None if self.genesis.is_some() => self.check_genesis(&genesis).map(|()| false),
-            None => Err(IdentityError::NotNamed { service: genesis.service, replica: self.replica }),
+            None => Err(IdentityError::NotInGenesis { service: genesis.service, replica: self.replica }),
         }
     }
 
@@ -201,7 +198,7 @@ impl Identity {
     }
 
     fn become_member(&mut self, genesis: Genesis, slot: Slot, disk: &impl Disk) -> Result<bool, IdentityError> {
-        self.check_fit()?;
+        self.check_not_retired()?;
         self.check_genesis(&genesis)?;
         match self.slot {
             Some(current) if current == slot => return Ok(false),
@@ -230,8 +227,7 @@ impl Identity {
     ///
     /// # Errors
     /// Fails if the replica has retired.
-    // RENAME: check_not_retired
-    pub fn check_fit(&self) -> Result<(), IdentityError> {
+    pub fn check_not_retired(&self) -> Result<(), IdentityError> {
         match &self.retired {
             None => Ok(()),
             Some(reason) => Err(IdentityError::Retired { replica: self.replica, reason: reason.clone() }),
@@ -243,7 +239,7 @@ impl Identity {
         match &self.genesis {
             Some(current) if current == genesis => Ok(()),
             Some(current) if current.service == genesis.service => {
-                Err(IdentityError::Differs { service: genesis.service })
+                Err(IdentityError::ConflictingGenesis { service: genesis.service })
             }
             Some(current) => Err(IdentityError::OtherGenesis { current: current.service, offered: genesis.service }),
             None => Ok(()),
@@ -254,9 +250,8 @@ impl Identity {
     ///
     /// # Errors
     /// Fails on an I/O error.
-    // RENAME: record_log_created
-    pub(crate) fn note_log(&self, disk: &impl Disk) -> Result<(), IdentityError> {
-        if self.logged { Ok(()) } else { Identity { logged: true, ..self.clone() }.store(disk) }
+    pub(crate) fn record_log_created(&self, disk: &impl Disk) -> Result<(), IdentityError> {
+        if self.has_log { Ok(()) } else { Identity { has_log: true, ..self.clone() }.store(disk) }
     }
 
     fn store(&self, disk: &impl Disk) -> Result<(), IdentityError> {
@@ -266,7 +261,7 @@ impl Identity {
             None => out.u8(0),
             Some(genesis) => out.u8(1).bytes(&genesis.encode()).u32(self.slot.map_or(0, Slot::get)),
         };
-        out.u8(self.logged.into());
+        out.u8(self.has_log.into());
         out.bytes(self.retired.as_deref().unwrap_or_default().as_bytes());
         sealed::overwrite(disk, FILE, out.finish()).map_err(|source| IdentityError::Disk { action: "write", source })
     }
@@ -275,7 +270,7 @@ impl Identity {
         match sealed::load(disk, FILE).map_err(|source| IdentityError::Disk { action: "read", source })? {
             Sealed::Missing => Ok(None),
             Sealed::Damaged(reason) => Err(IdentityError::Damaged { reason: reason.to_owned() }),
-            Sealed::Whole(bytes) => Self::parse(bytes).map(Some),
+            Sealed::Intact(bytes) => Self::parse(bytes).map(Some),
         }
     }
 
@@ -307,10 +302,10 @@ impl Identity {
             1 => (Some(Genesis::decode(reader.bytes("genesis")?)?), Some(Slot::new(reader.u32("slot")?))),
             tag => return Err(DecodeError::UnknownTag { what: "genesis flag", tag }),
         };
-        let logged = reader.u8("log flag")? != 0;
+        let has_log = reader.u8("log flag")? != 0;
         let retired = reader.bytes("retirement")?;
         let retired = (!retired.is_empty()).then(|| String::from_utf8_lossy(&retired).into_owned());
         reader.finish("identity")?;
-        Ok(Identity { replica, boot, genesis, slot, logged, retired, start: 0, damage: Vec::new() })
+        Ok(Identity { replica, boot, genesis, slot, has_log, retired, start: 0, damage: Vec::new() })
     }
 }

@@ -9,7 +9,8 @@
 //!
 //! 1. Pass each [`Event`] to [`Engine::handle`], together with the current time.
 //! 2. Call [`Engine::poll`], which returns an [`Output`]. Send its messages and replies.
-//! 3. Commit [`Output::write`] with the log's `Writer` and report [`Event::Written`]. Then carry out [`Output::cut`].
+//! 3. Commit [`Output::write`] with the log's `Writer` and report [`Event::Written`]. Then carry out
+//!    [`Output::compaction`].
 //! 4. Run [`Output::jobs`] in order on another thread and report each result as [`Event::Job`].
 //! 5. Poll again at [`Output::wake_at`] at the latest.
 //!
@@ -61,12 +62,12 @@ pub mod status;
 pub use client::{Answer, Operation, Refusal, Token};
 pub use damage::Damage;
 pub use divergence::{Cause, DivergenceCounters, DivergenceStatus, StateDoubt};
-pub use engine::{Engine, EngineOptions, Event, Portions, StartError};
+pub use engine::{BatchLimits, Engine, EngineOptions, Event, StartError};
 pub use identity::{Identity, IdentityError};
 pub use jobs::{Job, JobDone};
 pub use message::{ForwardResult, PeerMessage};
 pub use output::{AppliedBlock, Outgoing, Output, RejectedMessage};
-pub use rollback::{Amnesia, Claim};
+pub use rollback::{BootReport, Rollback};
 pub use scrubbing::ScrubbingCounters;
 pub use snapshot_files::SnapshotError;
 pub use snapshots::{SnapshotCounters, SnapshotOptions, SnapshotStatus};

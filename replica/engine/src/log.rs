@@ -21,7 +21,7 @@
 //! # Compaction
 //!
 //! The *base* is the block after which the log starts: the genesis, or the block of a snapshot. Once a durable snapshot
-//! covers a prefix of the log, [`Log::forget_below`] advances the base. The segments below the first remaining block
+//! covers a prefix of the log, [`Log::compact_through`] advances the base. The segments below the first remaining block
 //! are then handed to the writer, which recycles or deletes them. After a snapshot is installed, the old segments stay
 //! until the base record is durable, because a restart before that point still needs them.
 //!
@@ -43,20 +43,21 @@ use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
 use std::sync::Arc;
 
-use lockstep_consensus::{Moment, Promise, Record, RecordSeq, Recovered};
+use lockstep_consensus::{HardState, Moment, Record, RecordSeq, Recovered};
 use lockstep_types::{Block, BlockRef, DecodeError, Genesis, Height, ReplicaId};
 use lockstep_wal::{
-    BatchSeq, Cut, Disk, Location, MetadataCorruption, Options, Prepared, Reader, RecoveredRecord, TornTail, Wal, WalId,
+    BatchSeq, Compaction, Disk, Location, MetadataCorruption, Options, Prepared, Reader, RecoveredRecord, TornTail,
+    Wal, WalId,
 };
 
 use crate::damage::Damage;
-use crate::rollback::{Mark, Witness};
-pub use base::Beginning;
+use crate::rollback::{PeerRecords, Watermark};
+pub use base::BaseKind;
 use base::{Candidate, replay_record};
 pub use error::{LogError, ReadError};
 use metadata::BatchMetadata;
 use records::{commands, encode, record_round, record_size};
-use recovery::Owed;
+use recovery::RecoveryTarget;
 use reservation::{RoundReserver, Rounds};
 
 /// The maximum size of the records in one batch. A single record may exceed it.
@@ -76,7 +77,7 @@ pub struct Log<D: Disk> {
     /// The height of the base. A snapshot covers the blocks up to this height, and they are or will be compacted.
     base: Height,
     /// The kind of base that the log had when it was opened.
-    base_kind: Beginning,
+    base_kind: BaseKind,
     /// The torn tail that was discarded when the log was opened.
     torn: Option<TornTail>,
     /// The metadata corruption that was repaired when the log was opened.
@@ -90,13 +91,13 @@ pub struct Log<D: Disk> {
     queue: Vec<(RecordSeq, Record)>,
     queued_bytes: usize,
     /// The batch being synced, its last record, and the watermark that the log reaches with it.
-    syncing: Option<(BatchSeq, RecordSeq, Mark)>,
-    durable_watermark: Mark,
+    syncing: Option<(BatchSeq, RecordSeq, Watermark)>,
+    durable_watermark: Watermark,
     /// The number of client commands in the batch being synced.
     syncing_commands: usize,
     durable: RecordSeq,
     /// The compaction that has not been handed to the writer yet.
-    compaction: Option<Cut>,
+    compaction: Option<Compaction>,
     /// The latest base record. Until it is durable, a restart needs the segments before it.
     base_record: RecordSeq,
     /// The metadata of the latest batch.
@@ -106,8 +107,7 @@ pub struct Log<D: Disk> {
     /// The last queued record.
     queued: RecordSeq,
     /// The round reservation, which limits the rounds that batches may contain.
-    // RENAME: reserver
-    pub(crate) noting: RoundReserver,
+    pub(crate) reserver: RoundReserver,
 }
 
 impl<D: Disk> Log<D> {
@@ -127,7 +127,7 @@ impl<D: Disk> Log<D> {
     ///
     /// # Errors
     /// Fails if the log is corrupt, has a gap, belongs to another replica or service, or was written by a newer
-    /// release. Returns [`LogError::Beside`] after an interrupted snapshot installation.
+    /// release. Returns [`LogError::SnapshotNotInLog`] after an interrupted snapshot installation.
     pub fn open(
         disk: Arc<D>,
         genesis: &Genesis,
@@ -135,8 +135,8 @@ impl<D: Disk> Log<D> {
         options: Options,
         bases: Vec<Recovered>,
         committed: BlockRef,
-        target: Option<&Owed>,
-    ) -> Result<(Self, Recovered, Witness), LogError> {
+        target: Option<&RecoveryTarget>,
+    ) -> Result<(Self, Recovered, PeerRecords), LogError> {
         let id = wal_id(genesis, replica);
         let mut candidates: Vec<Candidate> = bases.into_iter().map(Candidate::new).collect();
         let mut count = 0;
@@ -154,13 +154,13 @@ impl<D: Disk> Log<D> {
         }
         let undecodable = |error: DecodeError| LogError::Record { record: count, reason: error.to_string() };
         let (mut metadata, mut rollback_state) =
-            recovery.note.map_or(Ok(Default::default()), BatchMetadata::decode).map_err(undecodable)?;
-        let saved = target.map(Owed::metadata).transpose().map_err(undecodable)?;
+            recovery.metadata.map_or(Ok(Default::default()), BatchMetadata::decode).map_err(undecodable)?;
+        let saved = target.map(RecoveryTarget::metadata).transpose().map_err(undecodable)?;
         let mut covered_at_open = true;
         // The hard state from before the truncation still binds the replica, so merge it in.
         let target = saved.map(|(saved, saved_rollback_state)| {
             covered_at_open = metadata.covers(saved);
-            if !metadata.watermark().covers(saved.watermark()) && saved_rollback_state != Witness::default() {
+            if !metadata.watermark().covers(saved.watermark()) && saved_rollback_state != PeerRecords::default() {
                 rollback_state = saved_rollback_state;
             }
             metadata.merge(saved);
@@ -180,30 +180,31 @@ impl<D: Disk> Log<D> {
         let Some(Candidate { mut recovered, locations, installed }) = chosen else {
             return Err(match gap {
                 Some((base, head)) => LogError::Gap { head, base },
-                None => LogError::Beginning { file: lockstep_wal::segment_file(recovery.first_segment) },
+                None => LogError::MissingPrefix { file: lockstep_wal::segment_file(recovery.first_segment) },
             });
         };
         if !recovered.committed(committed) {
-            return Err(LogError::Beside { snapshot: committed });
+            return Err(LogError::SnapshotNotInLog { snapshot: committed });
         }
         let base = recovered.chain().base();
         let head_on_chain = metadata.head.is_some_and(|head| recovered.chain().holds(head));
         let base_kind = match base {
-            BlockRef::GENESIS => Beginning::Whole,
-            _ if installed => Beginning::Installed,
-            _ if head_on_chain => Beginning::Cut,
+            BlockRef::GENESIS => BaseKind::Genesis,
+            _ if installed => BaseKind::Installed,
+            _ if head_on_chain => BaseKind::Compacted,
             // The log ends below this snapshot and every lower base is gone, so later starts must use this base too.
             _ => {
                 metadata.set_head(base);
-                Beginning::Unnamed
+                BaseKind::Unreferenced
             }
         };
         let target = target.filter(|_| !lockstep_types::planted!("votes-across-damage"));
         if let Some(target) = target {
-            recovered.owes(target.rank);
+            recovered.set_recovery_target(target.rank);
         }
-        for hard_state in metadata.timeout.map(Promise::Timeout).into_iter().chain(metadata.lead.map(Promise::Lead)) {
-            recovered.promise(hard_state);
+        for hard_state in metadata.timeout.map(HardState::Timeout).into_iter().chain(metadata.lead.map(HardState::Lead))
+        {
+            recovered.hard_state(hard_state);
         }
         let log = Log {
             id,
@@ -227,7 +228,7 @@ impl<D: Disk> Log<D> {
             metadata,
             covered_at_open,
             queued: RecordSeq::ZERO,
-            noting: RoundReserver::new(metadata.round()),
+            reserver: RoundReserver::new(metadata.round()),
         };
         Ok((log, recovered, rollback_state))
     }
@@ -238,8 +239,7 @@ impl<D: Disk> Log<D> {
     }
 
     /// Returns one report for each segment in which metadata corruption was repaired when the log was opened.
-    // RENAME: repaired_segments
-    pub(crate) fn blemished(&self) -> impl Iterator<Item = Damage> {
+    pub(crate) fn repaired_segments(&self) -> impl Iterator<Item = Damage> {
         self.repaired.chunk_by(|one, next| one.segment == next.segment).map(|of_segment| {
             let MetadataCorruption { segment, offset } = of_segment[0];
             Damage::new(
@@ -250,15 +250,13 @@ impl<D: Disk> Log<D> {
     }
 
     /// Returns the kind of base that the log had when it was opened.
-    // RENAME: base_kind
-    pub fn beginning(&self) -> Beginning {
+    pub fn base_kind(&self) -> BaseKind {
         self.base_kind
     }
 
     /// Returns true if the last durable batch covers all hard state that the log was opened with. Otherwise some of it
-    /// exists only in the recovery target ([`Owed`]).
-    // RENAME: holds_hard_state
-    pub fn repeats(&self) -> bool {
+    /// exists only in the recovery target ([`RecoveryTarget`]).
+    pub fn holds_hard_state(&self) -> bool {
         self.covered_at_open || self.durable > RecordSeq::ZERO
     }
 
@@ -274,7 +272,7 @@ impl<D: Disk> Log<D> {
 
     /// Queues a record.
     pub fn push(&mut self, seq: RecordSeq, record: Record) {
-        self.noting.observe(record_round(&record));
+        self.reserver.observe(record_round(&record));
         match &record {
             Record::Block(block) => {
                 let index = self.index(block.height());
@@ -286,7 +284,7 @@ impl<D: Disk> Log<D> {
                 self.queued_bytes += block.body().len();
             }
             Record::Base(_) => self.base_record = seq,
-            Record::Promise(_) => {}
+            Record::HardState(_) => {}
         }
         self.queue.push((seq, record));
         self.queued = seq;
@@ -298,17 +296,15 @@ impl<D: Disk> Log<D> {
     }
 
     /// Returns the round reservation to write, if the stored one needs an update.
-    // RENAME: next_reservation
-    pub fn next_rounds(&mut self, now: Moment) -> Option<Rounds> {
-        self.noting.next(now, self.metadata.dispensable)
+    pub fn next_reservation(&mut self, now: Moment) -> Option<Rounds> {
+        self.reserver.next(now, self.metadata.dispensable)
     }
 
     /// Returns the round reservation that the caller must store at startup, before the replica sends anything.
     /// `dispensable` is true if the other voters form a quorum without this replica.
-    // RENAME: initial_reservation
-    pub fn first_rounds(&mut self, dispensable: bool) -> Rounds {
+    pub fn initial_reservation(&mut self, dispensable: bool) -> Rounds {
         self.metadata.dispensable = dispensable;
-        self.noting.first(dispensable)
+        self.reserver.first(dispensable)
     }
 
     /// Prepares the next batch. Returns `None` if no record is queued, a batch is being synced, or the round
@@ -316,12 +312,12 @@ impl<D: Disk> Log<D> {
     ///
     /// The batch metadata includes `rollback_state` and `dispensable`, which is true if the other voters form a quorum
     /// without this replica.
-    pub fn next_batch(&mut self, rollback_state: &Witness, dispensable: impl FnOnce() -> bool) -> Option<Prepared> {
+    pub fn next_batch(&mut self, rollback_state: &PeerRecords, dispensable: impl FnOnce() -> bool) -> Option<Prepared> {
         if !self.is_ready() {
             return None;
         }
         self.metadata.dispensable = dispensable();
-        if !self.noting.allows(self.metadata.dispensable) {
+        if !self.reserver.allows(self.metadata.dispensable) {
             return None;
         }
         let mut size = 0;
@@ -344,7 +340,7 @@ impl<D: Disk> Log<D> {
             self.metadata.observe(&record);
             blocks.push(match &record {
                 Record::Block(block) => Some(block.reference()),
-                Record::Base(_) | Record::Promise(_) => None,
+                Record::Base(_) | Record::HardState(_) => None,
             });
             if let Record::Block(block) = &record {
                 self.syncing_commands += commands(block);
@@ -378,14 +374,12 @@ impl<D: Disk> Log<D> {
     }
 
     /// Returns the highest watermark that the log has reached, including the batch being synced.
-    // RENAME: watermark
-    pub fn mark(&self) -> Mark {
+    pub fn watermark(&self) -> Watermark {
         self.metadata.watermark()
     }
 
     /// Returns the highest durable watermark.
-    // RENAME: durable_watermark
-    pub fn durable_mark(&self) -> Mark {
+    pub fn durable_watermark(&self) -> Watermark {
         self.durable_watermark
     }
 
@@ -444,8 +438,7 @@ impl<D: Disk> Log<D> {
 
     /// Compacts the log up to and including `height`. That block must be durable, and a durable snapshot on this
     /// replica or on a quorum must cover it.
-    // RENAME: compact_through
-    pub fn forget_below(&mut self, height: Height) {
+    pub fn compact_through(&mut self, height: Height) {
         let gone = usize::try_from(height.above(self.base)).expect("a log fits in memory").min(self.locations.len());
         self.locations.drain(..gone);
         self.base = self.base.max(height);
@@ -474,15 +467,13 @@ impl<D: Disk> Log<D> {
 
     /// Takes the pending compaction, once the latest base record is durable. The host must run it after the batches
     /// that were prepared before this call.
-    // RENAME: next_compaction
-    pub fn next_cut(&mut self) -> Option<Cut> {
-        let allowed = self.stands() || lockstep_types::planted!("log-cut-early");
+    pub fn next_compaction(&mut self) -> Option<Compaction> {
+        let allowed = self.is_base_durable() || lockstep_types::planted!("log-cut-early");
         if allowed { self.compaction.take() } else { None }
     }
 
     /// Returns true unless a base record is still waiting to become durable.
-    // RENAME: is_base_durable
-    pub fn stands(&self) -> bool {
+    pub fn is_base_durable(&self) -> bool {
         self.base_record <= self.durable
     }
 
@@ -498,8 +489,7 @@ impl<D: Disk> Log<D> {
 
     /// Drops the durable blocks up to height `upto` from memory. The engine calls this for blocks that it has applied
     /// or may not apply yet.
-    // RENAME: evict_blocks
-    pub fn forget_bodies(&mut self, upto: Height) {
+    pub fn evict_blocks(&mut self, upto: Height) {
         while let Some(entry) = self.bodies.first_entry() {
             if *entry.key() > upto || entry.get().0 > self.durable {
                 return;

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use lockstep_consensus::Message;
 use lockstep_types::{Digest, Height, Outcome, ReplicaId, SnapshotRef};
 
-use crate::rollback::Remembered;
+use crate::rollback::PeerRecord;
 
 /// The maximum number of digests in one message, which amounts to 32 KiB.
 pub const DIGESTS_MAX: usize = 1024;
@@ -43,19 +43,16 @@ pub enum PeerMessage {
         height: Option<Height>,
     },
     /// The sender's rollback detection records, including those of itself and of the receiver.
-    // RENAME: PeerRecords
-    Remembered(Vec<(ReplicaId, Remembered)>),
+    PeerRecords(Vec<(ReplicaId, PeerRecord)>),
     /// Announces the intact snapshots on the sender's disk.
     Snapshots {
         /// The snapshots, oldest first.
         kept: Vec<SnapshotRef>,
         /// The sender wants the receiver's announcement in return.
-        // RENAME: wants_reply
-        asks: bool,
+        wants_reply: bool,
         /// The sender needs a new snapshot to be taken, because it has no state and finds none to fetch, or because it
         /// has damaged files to replace.
-        // RENAME: wants_snapshot
-        lacks: bool,
+        wants_snapshot: bool,
     },
     /// Requests a manifest or a chunk.
     FetchChunk {
@@ -73,16 +70,14 @@ pub enum PeerMessage {
     Digests {
         /// The sender's generation. It increases whenever the sender's state is rebuilt, which invalidates its earlier
         /// digests.
-        // RENAME: generation
-        round: u64,
+        generation: u64,
         /// The height of the first digest. Zero means that the sender has no state to compare.
         first: Height,
         /// At most [`DIGESTS_MAX`] digests.
         digests: Vec<Digest>,
         /// Acknowledges the receiver's digests: the receiver's generation, and the height up to which the sender has
         /// them.
-        // RENAME: acknowledged
-        have: (u64, Height),
+        acknowledged: (u64, Height),
     },
     /// Requests the writes of a block, to find the key on which two executions differ.
     FetchWrites {
@@ -125,11 +120,11 @@ impl fmt::Display for PeerMessage {
                 write!(f, "ReadIndexReply id={id} height={height}")
             }
             PeerMessage::ReadIndexReply { id, height: None } => write!(f, "ReadIndexReply id={id} not leader"),
-            PeerMessage::Remembered(records) => {
+            PeerMessage::PeerRecords(records) => {
                 write!(f, "PeerRecords")?;
-                records.iter().try_for_each(|(replica, record)| write!(f, " {replica} {}", record.heard))
+                records.iter().try_for_each(|(replica, record)| write!(f, " {replica} {}", record.observed))
             }
-            PeerMessage::Snapshots { kept, asks: wants_reply, lacks: wants_snapshot } => {
+            PeerMessage::Snapshots { kept, wants_reply, wants_snapshot } => {
                 write!(f, "Snapshots")?;
                 kept.iter().try_for_each(|snapshot| write!(f, " {}", snapshot.block))?;
                 f.write_str(if *wants_reply { " wants-reply" } else { "" })?;
@@ -138,7 +133,7 @@ impl fmt::Display for PeerMessage {
             PeerMessage::FetchChunk { digest } => write!(f, "FetchChunk {digest}"),
             PeerMessage::Chunk { digest, bytes: Some(bytes) } => write!(f, "Chunk {digest} {}B", bytes.len()),
             PeerMessage::Chunk { digest, bytes: None } => write!(f, "Chunk {digest} missing"),
-            PeerMessage::Digests { round: generation, first, digests, have: (ack_generation, ack_height) } => {
+            PeerMessage::Digests { generation, first, digests, acknowledged: (ack_generation, ack_height) } => {
                 write!(
                     f,
                     "Digests gen={generation} {first}+{} ack={ack_height} ack_gen={ack_generation}",

@@ -2,13 +2,13 @@
 
 use lockstep_consensus::{Envelope, Moment, Reject};
 use lockstep_types::{BlockRef, Digest, Epoch, Height, SessionId, Slot, SnapshotRef};
-use lockstep_wal::{Cut, Prepared};
+use lockstep_wal::{Compaction, Prepared};
 
 use crate::client::{Answer, Token};
 use crate::damage::Damage;
 use crate::jobs::Job;
 use crate::message::PeerMessage;
-use crate::rollback::Amnesia;
+use crate::rollback::Rollback;
 
 /// The deadline of a component that has no timer running.
 pub(crate) const NEVER: Moment = Moment::from_micros(u64::MAX);
@@ -21,7 +21,7 @@ pub struct Output {
     /// A batch for the log's writer. At most one batch is in flight at a time.
     pub write: Option<Prepared>,
     /// Log segments to delete once all earlier batches are committed.
-    pub cut: Option<Cut>,
+    pub compaction: Option<Compaction>,
     /// The number of client commands in the batch in flight, for metrics.
     pub write_commands: usize,
     /// Jobs to run on another thread, one at a time and in order.
@@ -40,7 +40,7 @@ pub struct Output {
     pub rejected: Vec<RejectedMessage>,
     /// Set if this replica's own data was rolled back. The host must retire the identity and drop the engine, which
     /// ignores all further events.
-    pub retired: Option<Amnesia>,
+    pub retired: Option<Rollback>,
     /// The latest time for the next poll.
     pub wake_at: Moment,
 }

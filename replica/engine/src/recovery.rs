@@ -51,7 +51,9 @@ impl LogRecovery {
                 self.stage = Stage::Syncing { record: log.queued(), not_before: now };
                 false
             }
-            Stage::Syncing { record, not_before } if now >= not_before && log.durable() >= record && log.repeats() => {
+            Stage::Syncing { record, not_before }
+                if now >= not_before && log.durable() >= record && log.holds_hard_state() =>
+            {
                 self.stage = Stage::Idle;
                 out.start_job(Job::FinishRecovery);
                 true

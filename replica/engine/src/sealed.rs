@@ -19,8 +19,7 @@ pub enum Sealed {
     /// Neither the file nor its copy exists.
     Missing,
     /// The verified contents, without the digest.
-    // RENAME: Intact
-    Whole(Vec<u8>),
+    Intact(Vec<u8>),
     /// Neither file is intact. Describes the problem with the first one that exists.
     Damaged(&'static str),
 }
@@ -61,7 +60,7 @@ pub(crate) fn write_in_place(disk: &impl Disk, file: &str, bytes: &[u8]) -> io::
 
 /// Reads and verifies one file.
 pub(crate) fn read(disk: &impl Disk, file: &str) -> Result<Vec<u8>, Damage> {
-    let bytes = disk.read(file).map_err(|error| Damage::unread(file, &error))?;
+    let bytes = disk.read(file).map_err(|error| Damage::unreadable(file, &error))?;
     open(bytes).map_err(|reason| Damage::new(file, reason))
 }
 
@@ -90,7 +89,7 @@ pub fn load(disk: &impl Disk, name: &str) -> io::Result<Sealed> {
             read => read?,
         };
         match open(read) {
-            Ok(bytes) => return Ok(Sealed::Whole(bytes)),
+            Ok(bytes) => return Ok(Sealed::Intact(bytes)),
             Err(reason) if found == Sealed::Missing => found = Sealed::Damaged(reason),
             Err(_) => {}
         }

@@ -127,9 +127,9 @@ fn is_spare(folder: &Path, file: &str) -> bool {
 /// Returns true if a replica reports log recovery, a snapshot error or unresolved divergence.
 fn reports_problem(group: &Group, number: u32) -> bool {
     let status = group.status(number);
-    let recovering = group.hosts[&slot(number)].up.as_ref().expect("the replica is running").engine.owes();
+    let recovering = group.hosts[&slot(number)].up.as_ref().expect("the replica is running").engine.is_recovering();
     recovering
-        || status.snapshots.trouble.is_some()
+        || status.snapshots.last_error.is_some()
         || status.divergence.is_some_and(|found| found.state != StateDoubt::Over)
 }
 
@@ -245,9 +245,9 @@ fn scrub_finds_corrupt_chunk() {
     let chunk = group.files(2, |file| chunk_digest(file).is_some()).pop().expect("there are snapshots");
     flip(&group, 2, &chunk, 20);
     group.until("the damage is detected", |group| {
-        group.status(2).snapshots.trouble.is_some_and(|error| error.contains(&chunk))
+        group.status(2).snapshots.last_error.is_some_and(|error| error.contains(&chunk))
     });
-    group.until("the error clears without client writes", |group| group.status(2).snapshots.trouble.is_none());
+    group.until("the error clears without client writes", |group| group.status(2).snapshots.last_error.is_none());
     group.until("the file is repaired or removed", |group| damaged(group, 2).is_empty());
     assert_eq!(group.reported(2), [chunk]);
 }
@@ -295,9 +295,10 @@ fn scrub_finds_corrupt_segment_and_compacts_it_away() {
     let file = lockstep_wal::segment_file(2);
     flip(&group, follower, &file, SEGMENT / 2);
     group.until("the damage is detected", |group| {
-        group.status(follower).snapshots.trouble.is_some_and(|error| error.contains(&file))
+        group.status(follower).snapshots.last_error.is_some_and(|error| error.contains(&file))
     });
-    group.until("the error clears without client writes", |group| group.status(follower).snapshots.trouble.is_none());
+    group
+        .until("the error clears without client writes", |group| group.status(follower).snapshots.last_error.is_none());
     group.until("the segment is gone", |group| damaged(group, follower).is_empty());
     assert_eq!(group.reported(follower), [file]);
 }

@@ -79,7 +79,7 @@ fn failed_fence_removal_is_retried() {
     fs::remove_file(&fence).unwrap();
     fs::create_dir(&fence).unwrap();
     group.until("the state is rebuilt", |group| has_state(group, diverged, StateDoubt::Over));
-    group.until("the error is reported", |group| group.status(diverged).snapshots.trouble.is_some());
+    group.until("the error is reported", |group| group.status(diverged).snapshots.last_error.is_some());
     fs::remove_dir(&fence).unwrap();
     fs::write(&fence, "").unwrap();
     group.until("the fence is gone", |group| group.files(diverged, |file| file.starts_with("fence")).is_empty());
@@ -196,7 +196,7 @@ fn fence_is_lifted_after_restart_once_state_matches() {
 #[test]
 fn divergence_at_unknown_block_discards_suspect_snapshots() {
     // Digests are compared so rarely that two snapshots of the diverged state are written first.
-    let mut group = Group::start_with(3, EngineOptions { compare: 3_600_000_000, ..EngineOptions::default() });
+    let mut group = Group::start_with(3, EngineOptions { digest_interval: 3_600_000_000, ..EngineOptions::default() });
     group.write(3);
     let diverged = group.follower();
     let (block, _) = diverge(&mut group, diverged, false);
@@ -333,7 +333,7 @@ fn damaged_log_base_file_is_reported_and_repaired() {
 #[test]
 fn snapshot_mismatch_with_quorum_fences_replica() {
     // Compare often, so that the execution digests have been confirmed before the snapshots differ.
-    let mut group = Group::start_with(3, EngineOptions { compare: 1_000, ..EngineOptions::default() });
+    let mut group = Group::start_with(3, EngineOptions { digest_interval: 1_000, ..EngineOptions::default() });
     group.write(60);
     group.until_quiescent();
     let diverged = group.follower();
@@ -351,7 +351,7 @@ fn snapshot_mismatch_with_quorum_fences_replica() {
     let manifest = Manifest::from_file(fs::read(group.folder(diverged).join(file)).unwrap()).unwrap();
     let other = SnapshotRef { manifest: Digest::of(b"another"), block: manifest.block };
     for from in (1..=3).filter(|number| *number != diverged).map(Slot::new) {
-        let message = PeerMessage::Snapshots { kept: vec![other], asks: false, lacks: false };
+        let message = PeerMessage::Snapshots { kept: vec![other], wants_reply: false, wants_snapshot: false };
         group.deliver(diverged, Event::Peer { from, epoch: Epoch::FIRST, message });
     }
     assert_eq!(state(&group, diverged), Some(StateDoubt::Fenced));
@@ -386,7 +386,8 @@ fn installed() -> (Group, u32, u32, Height) {
 fn report_other_digest(group: &mut Group, replica: u32, from: &[u32], block: Height) {
     for number in from {
         let digests = vec![Digest::of(b"another state")];
-        let message = PeerMessage::Digests { round: 1 << 62, first: block, digests, have: (0, Height::ZERO) };
+        let message =
+            PeerMessage::Digests { generation: 1 << 62, first: block, digests, acknowledged: (0, Height::ZERO) };
         group.deliver(replica, Event::Peer { from: Slot::new(*number), epoch: Epoch::FIRST, message });
     }
 }
@@ -446,7 +447,7 @@ fn fence_at_log_base_does_not_prevent_start() {
 #[test]
 fn late_detection_reports_first_diverged_block_and_key() {
     // The replicas do not compare digests until a difference is reported.
-    let mut group = Group::start_with(5, EngineOptions { compare: 3_600_000_000, ..EngineOptions::default() });
+    let mut group = Group::start_with(5, EngineOptions { digest_interval: 3_600_000_000, ..EngineOptions::default() });
     group.write(3);
     let diverged = group.follower();
     let (block, key) = diverge(&mut group, diverged, false);
@@ -465,7 +466,7 @@ fn late_detection_reports_first_diverged_block_and_key() {
 
 #[test]
 fn acknowledged_digests_are_not_resent() {
-    let mut group = Group::start_with(3, EngineOptions { compare: 10_000, ..EngineOptions::default() });
+    let mut group = Group::start_with(3, EngineOptions { digest_interval: 10_000, ..EngineOptions::default() });
     group.write(3);
     group.until_quiescent();
     (0..200).for_each(|_| group.turn());

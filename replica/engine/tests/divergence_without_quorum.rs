@@ -70,7 +70,7 @@ fn repeated_divergence_waits_for_third_replica() {
 #[test]
 fn state_confirmed_by_agreed_snapshot_is_not_suspect() {
     // The third replica stops before digests are first compared.
-    let mut group = Group::start_with(3, EngineOptions { compare: 10_000_000, ..EngineOptions::default() });
+    let mut group = Group::start_with(3, EngineOptions { digest_interval: 10_000_000, ..EngineOptions::default() });
     group.write(3);
     let diverged = group.follower();
     let (leader, gone) = group.leader_and_other(diverged);

@@ -38,7 +38,7 @@ fn forward_reply_is_accepted_after_reconnect() {
     let mut host = Host::following(folder.path());
     host.put(1);
     let id = forwards(&host)[0];
-    host.deliver(Event::Parted(PEER));
+    host.deliver(Event::PeerDisconnected(PEER));
     host.turn();
     // The new connection delivers a heartbeat and the reply before the engine is polled again.
     host.deliver(from_peer(PeerMessage::Consensus(heartbeat())));
@@ -55,7 +55,7 @@ fn old_request_survives_brief_loss_of_leader() {
     let mut host = Host::following(folder.path());
     host.open_session(1);
     host.follow_for(4_000);
-    host.deliver(Event::Parted(PEER));
+    host.deliver(Event::PeerDisconnected(PEER));
     for _ in 0..4 {
         host.now = host.now.plus(100_000);
         host.turn();
@@ -96,7 +96,7 @@ fn sessionless_write_fails_sooner_after_disconnect() {
     let mut host = Host::following(folder.path());
     let began = host.now;
     host.put(1);
-    host.deliver(Event::Parted(PEER));
+    host.deliver(Event::PeerDisconnected(PEER));
     for _ in 0..12 {
         assert!(
             host.replies.is_empty() || host.now >= began.plus(1_000_000),

@@ -60,7 +60,7 @@ fn adopted_genesis_cannot_be_replaced() {
     let other = identity.adopt(genesis(6, identity.replica), &disk).unwrap_err();
     assert!(matches!(other, IdentityError::OtherGenesis { .. }), "{other}");
     let differs = identity.adopt(Genesis { sessions_max: 7, ..original.clone() }, &disk).unwrap_err();
-    assert!(matches!(differs, IdentityError::Differs { .. }), "{differs}");
+    assert!(matches!(differs, IdentityError::ConflictingGenesis { .. }), "{differs}");
     drop(disk);
     assert_eq!(start(&folder, 9).unwrap().genesis, Some(original));
 }
@@ -71,7 +71,7 @@ fn foreign_or_invalid_genesis_is_refused() {
     let mut identity = start(&folder, 1).unwrap();
     let disk = FileDisk::open(folder.path()).unwrap();
     let error = identity.adopt(genesis(5, ReplicaId::from_bytes([9; 16])), &disk).unwrap_err();
-    assert!(matches!(error, IdentityError::NotNamed { .. }), "{error}");
+    assert!(matches!(error, IdentityError::NotInGenesis { .. }), "{error}");
     let even =
         Genesis { voters: vec![identity.replica, ReplicaId::from_bytes([9; 16])], ..genesis(5, identity.replica) };
     let error = identity.adopt(even, &disk).unwrap_err();
@@ -95,7 +95,7 @@ fn replica_that_joined_keeps_its_genesis_and_its_slot() {
     let other = identity.join(genesis(6, ReplicaId::from_bytes([9; 16])), Slot::new(4), &disk).unwrap_err();
     assert!(matches!(other, IdentityError::OtherGenesis { .. }), "{other}");
     let differs = identity.join(Genesis { sessions_max: 7, ..joined.clone() }, Slot::new(4), &disk).unwrap_err();
-    assert!(matches!(differs, IdentityError::Differs { .. }), "{differs}");
+    assert!(matches!(differs, IdentityError::ConflictingGenesis { .. }), "{differs}");
     drop(disk);
     let again = start(&folder, 2).unwrap();
     assert_eq!((again.replica, again.genesis, again.slot), (identity.replica, Some(joined), Some(Slot::new(4))));

@@ -68,7 +68,7 @@ impl Disk {
         let newest = newest.unwrap_or(BlockRef::GENESIS);
         let bases = bases.into_iter().collect();
         let (mut log, recovered, _) = Log::open(disk, &genesis(), REPLICA, options, bases, newest, None)?;
-        log.first_rounds(true);
+        log.initial_reservation(true);
         Ok((log, recovered))
     }
 
@@ -108,12 +108,15 @@ fn compaction_waits_for_durable_base_record() {
     let in_flight = log.next_batch(&Default::default(), || true).expect("a block is queued");
     log.start_above(Height::new(100));
     disk.push(&mut log, Record::Base(snapshot(2, 100)));
-    assert!(log.next_cut().is_none() && !log.stands());
+    assert!(log.next_compaction().is_none() && !log.is_base_durable());
     writer.commit(&in_flight).expect("the commit succeeds");
     log.written(in_flight.seq());
-    assert!(log.next_cut().is_none() && !log.stands(), "the first batch does not contain the base record");
+    assert!(
+        log.next_compaction().is_none() && !log.is_base_durable(),
+        "the first batch does not contain the base record"
+    );
     commit(&mut log, &mut writer);
-    assert!(log.stands() && log.next_cut().is_some());
+    assert!(log.is_base_durable() && log.next_compaction().is_some());
 }
 
 /// Checks that the test above catches this planted bug, which the simulator rarely triggers. Run by `make planted`.
@@ -134,7 +137,7 @@ fn interrupted_installation_over_stale_suffix_is_not_a_gap() {
     let head = grow(&mut disk, &mut log, &mut writer, &[1, 1, 4, 4]);
     drop((log, writer));
     let fetched = snapshot(3, 3);
-    assert!(matches!(disk.open(Some(fetched)), Err(LogError::Beside { snapshot }) if snapshot == fetched));
+    assert!(matches!(disk.open(Some(fetched)), Err(LogError::SnapshotNotInLog { snapshot }) if snapshot == fetched));
     let (_, recovered) = disk.open(None).expect("the log opens without the snapshot");
     assert_eq!(recovered.chain().head(), head);
     // Once the base record is durable, the log cannot be opened without the snapshot.
@@ -152,14 +155,14 @@ fn interrupted_installation_over_stale_suffix_is_not_a_gap() {
 fn interrupted_installation_far_above_log_is_skipped() {
     let mut disk = Disk { folder: TempDir::new().expect("the temporary directory is usable"), seq: RecordSeq::ZERO };
     let fetched = snapshot(1, 100);
-    assert!(matches!(disk.open(Some(fetched)), Err(LogError::Beside { .. })), "the log is empty");
+    assert!(matches!(disk.open(Some(fetched)), Err(LogError::SnapshotNotInLog { .. })), "the log is empty");
     let (mut log, _) = disk.open(None).expect("the log opens");
     let mut writer = log.writer();
     let head = grow(&mut disk, &mut log, &mut writer, &[1, 1]);
     drop((log, writer));
-    assert!(matches!(disk.open(Some(fetched)), Err(LogError::Beside { snapshot }) if snapshot == fetched));
+    assert!(matches!(disk.open(Some(fetched)), Err(LogError::SnapshotNotInLog { snapshot }) if snapshot == fetched));
     let (log, recovered) = disk.open(None).expect("the log opens without the snapshot");
-    assert_eq!((recovered.chain().head(), log.mark().rank), (head, head.rank()));
+    assert_eq!((recovered.chain().head(), log.watermark().rank), (head, head.rank()));
 }
 
 #[test]
@@ -173,7 +176,7 @@ fn sole_remaining_snapshot_becomes_base_and_watermark() {
     drop((log, writer));
     let fetched = snapshot(1, 100);
     let (mut log, recovered) = disk.open_from([above(fetched)], Some(fetched)).expect("the only base is accepted");
-    assert_eq!((recovered.chain().head(), log.mark().rank), (fetched, fetched.rank()));
+    assert_eq!((recovered.chain().head(), log.watermark().rank), (fetched, fetched.rank()));
     let mut writer = log.writer();
     let next = block(1, fetched);
     disk.push(&mut log, Record::Block(next.clone()));

@@ -65,7 +65,7 @@ fn corrupt_log_is_recovered_from_peers() {
 fn failed_quarantine_removal_is_retried() {
     let (mut group, victim, _) = start_recovery();
     group.set_disk(victim, Condition::FailsOn(is_quarantined));
-    group.until("the removal fails", |group| group.status(victim).snapshots.trouble.is_some());
+    group.until("the removal fails", |group| group.status(victim).snapshots.last_error.is_some());
     assert!(is_recovering(&group, victim));
     group.set_disk(victim, Condition::Healthy);
     until_recovered(&mut group, victim);

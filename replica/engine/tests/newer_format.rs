@@ -73,7 +73,7 @@ fn add_batch(folder: &Path, records: Vec<Record>, metadata: Bytes) {
     let mut writer = wal.writer();
     writer.commit(&batch).unwrap();
     // Otherwise the next start would write the sync marker and so change a file.
-    writer.vouch().unwrap();
+    writer.flush_marker().unwrap();
 }
 
 fn newest_manifest(folder: &Path) -> String {
@@ -179,7 +179,7 @@ fn garbled_manifest_is_damage_not_a_newer_format() {
     let engine = Engine::start(disk, &identity, options, Moment::from_micros(1)).unwrap();
     let snapshots = engine.status(Moment::from_micros(1)).snapshots;
     assert_eq!(snapshots.newest, Some(Height::new(53)));
-    assert!(snapshots.trouble.is_some_and(|error| error.contains("is not a valid manifest of this service")));
+    assert!(snapshots.last_error.is_some_and(|error| error.contains("is not a valid manifest of this service")));
 }
 
 #[test]

@@ -18,7 +18,7 @@ fn follower_with_a_hung_disk_is_not_ready() {
     group.hosts.get_mut(&slot(follower)).unwrap().stalled = true;
     group.write(1);
     group.until("the replica reports its disk", |group| reports_hung_disk(group, follower));
-    assert!(group.now.since(began) < 2 * group.options.rules.slow_disk);
+    assert!(group.now.since(began) < 2 * group.options.consensus.slow_disk);
     group.hosts.get_mut(&slot(follower)).unwrap().stalled = false;
     group.until("the replica is ready again", |group| group.status(follower).not_ready.is_none());
 }
@@ -31,7 +31,7 @@ fn hung_disk_of_sole_voter_is_reported_later() {
     group.send(1, Operation::Command(Command::Snapshot.encode()));
     group.until("the replica reports its disk", |group| reports_hung_disk(group, 1));
     assert!(
-        group.now.since(began) > 2 * group.options.rules.slow_disk,
+        group.now.since(began) > 2 * group.options.consensus.slow_disk,
         "a disk that is merely slow must not cost readiness"
     );
 }

@@ -40,7 +40,7 @@ fn laggard_reports_failing_disk_and_later_catches_up() {
     group.set_disk(laggard, Condition::FailsOn(|_| true));
     group.until("two installations have failed", |group| group.status(laggard).snapshots.counters.not_installed > 1);
     let status = group.status(laggard);
-    assert!(status.not_ready.is_some() && status.snapshots.trouble.is_some(), "{status:?}");
+    assert!(status.not_ready.is_some() && status.snapshots.last_error.is_some(), "{status:?}");
     group.set_disk(laggard, Condition::Healthy);
     group.until_equal();
 }

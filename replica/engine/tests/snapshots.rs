@@ -92,7 +92,7 @@ fn transfer_resumes_after_restart() {
     let (mut group, laggard) = with_laggard();
     group.up(laggard);
     group.until("a chunk has arrived", |group| {
-        group.status(laggard).snapshots.fetching.is_some_and(|(_, have, of)| have > 0 && have < of)
+        group.status(laggard).snapshots.fetching.is_some_and(|(_, fetched, total)| fetched > 0 && fetched < total)
     });
     group.down(laggard);
     let served = |group: &Group| -> u64 {
@@ -119,7 +119,7 @@ fn transfer_switches_source_after_partition() {
     group.partitions.insert((slot(laggard), slot(other)));
     group.up(laggard);
     group.until("a chunk has arrived", |group| {
-        group.status(laggard).snapshots.fetching.is_some_and(|(_, have, of)| have > 0 && have + 4 < of)
+        group.status(laggard).snapshots.fetching.is_some_and(|(_, fetched, total)| fetched > 0 && fetched + 4 < total)
     });
     group.partitions = BTreeSet::from([(slot(laggard), slot(leader))]);
     let since = group.now;
@@ -146,7 +146,7 @@ fn snapshot_is_retained_while_slow_peer_fetches_it() {
     group.write(20);
     group.up(laggard);
     group.until("a chunk has arrived", |group| {
-        group.status(laggard).snapshots.fetching.is_some_and(|(_, have, of)| have > 0 && have + 2 < of)
+        group.status(laggard).snapshots.fetching.is_some_and(|(_, fetched, total)| fetched > 0 && fetched + 2 < total)
     });
     let (first, _, _) = group.status(laggard).snapshots.fetching.expect("a transfer is in progress");
     // Two newer snapshots are agreed on before the transfer ends.
@@ -173,7 +173,7 @@ fn transfer_moves_to_newer_snapshot_and_reuses_chunks() {
     group.write(20);
     group.up(laggard);
     group.until("some chunks have arrived", |group| {
-        group.status(laggard).snapshots.fetching.is_some_and(|(_, have, of)| have > 2 && have + 4 < of)
+        group.status(laggard).snapshots.fetching.is_some_and(|(_, fetched, total)| fetched > 2 && fetched + 4 < total)
     });
     let fetching = |group: &Group| group.status(laggard).snapshots.fetching.map(|(height, _, _)| height);
     let first = fetching(&group).expect("a transfer is in progress");
@@ -210,7 +210,7 @@ fn silent_peers_during_sweep_cause_no_busy_loop() {
     group.up(laggard);
     let sweeps = |group: &Group| {
         let jobs = &group.hosts[&slot(laggard)].up.as_ref().unwrap().jobs;
-        let fetches = group.status(laggard).snapshots.fetching.is_some_and(|(_, have, of)| have < of);
+        let fetches = group.status(laggard).snapshots.fetching.is_some_and(|(_, fetched, total)| fetched < total);
         fetches && jobs.iter().any(|job| matches!(job, Job::Sweep(_)))
     };
     // Slow the jobs down, so that the test sees the sweep before it runs.
@@ -272,7 +272,7 @@ fn damaged_snapshot_falls_back_to_older_one() {
     let after = group.status(1);
     let older: u64 = kept[0].rsplit('-').next().unwrap().parse().unwrap();
     assert_eq!(after.applied, Height::new(older));
-    assert!(after.snapshots.trouble.is_some_and(|error| error.contains(&kept[1])));
+    assert!(after.snapshots.last_error.is_some_and(|error| error.contains(&kept[1])));
     group.until("the log is replayed", |group| group.status(1).applied > before.applied);
 }
 
@@ -306,8 +306,8 @@ fn full_disk_skips_snapshot_and_loses_nothing() {
     group.until("the others agree", |group| group.status(2).snapshots.agreed.is_some());
     let snapshots = group.status(1).snapshots;
     assert_eq!((snapshots.newest, snapshots.counters.taken), (None, 0));
-    assert!(snapshots.counters.left_out > 0);
-    let error = snapshots.trouble.expect("the error is reported");
+    assert!(snapshots.counters.skipped > 0);
+    let error = snapshots.last_error.expect("the error is reported");
     assert!(error.starts_with("failed to write a chunk: "), "{error}");
     assert!(error.ends_with("; free space or grow the volume, the next snapshot is tried anyway"), "{error}");
     assert_eq!(group.files(1, is_snapshot_file), Vec::<String>::new());
@@ -315,7 +315,7 @@ fn full_disk_skips_snapshot_and_loses_nothing() {
     group.write(60);
     group.until_quiescent();
     let snapshots = group.status(1).snapshots;
-    assert!(snapshots.agreed.is_some() && snapshots.trouble.is_none(), "{snapshots:?}");
+    assert!(snapshots.agreed.is_some() && snapshots.last_error.is_none(), "{snapshots:?}");
 }
 
 #[test]
@@ -348,7 +348,7 @@ fn damaged_chunk_on_the_laggard_is_fetched_again() {
     group.until("the replica is ready", |group| group.status(laggard).not_ready.is_none());
     group.write(60);
     group.until_quiescent();
-    assert_eq!(group.status(laggard).snapshots.trouble, None);
+    assert_eq!(group.status(laggard).snapshots.last_error, None);
     for file in group.files(laggard, |file| file.starts_with("chunk-")) {
         assert_ne!(fs::read(group.folder(laggard).join(&file)).unwrap(), b"rot", "{file} is still corrupt");
     }
@@ -413,7 +413,7 @@ fn loss_of_installed_snapshot_starts_log_recovery() {
     }
     group.up(laggard);
     let is_recovering =
-        |group: &Group| group.hosts[&slot(laggard)].up.as_ref().expect("the replica is running").engine.owes();
+        |group: &Group| group.hosts[&slot(laggard)].up.as_ref().expect("the replica is running").engine.is_recovering();
     assert!(is_recovering(&group), "the replica must not ignore what it acknowledged");
     group.until("recovery ends", |group| !is_recovering(group));
     group.until_equal();

@@ -233,7 +233,7 @@ fn stateless_replica_ignores_old_or_minority_snapshots() {
         SnapshotRef { block, manifest: Digest::of(b"a snapshot") }
     };
     let name = |group: &mut Group, from: u32, snapshot: SnapshotRef| {
-        let message = PeerMessage::Snapshots { kept: vec![snapshot], asks: false, lacks: false };
+        let message = PeerMessage::Snapshots { kept: vec![snapshot], wants_reply: false, wants_snapshot: false };
         group.deliver(diverged, Event::Peer { from: Slot::new(from), epoch: Epoch::FIRST, message });
         (0..1_100).for_each(|_| group.turn());
         group.status(diverged).snapshots.fetching.map(|(height, _, _)| height)
@@ -328,7 +328,7 @@ fn stateless_replica_falls_back_to_another_source() {
     group.down(gone);
     group.up(diverged);
     // Deliver the last announcement of the stopped replica.
-    let message = PeerMessage::Snapshots { kept, asks: false, lacks: false };
+    let message = PeerMessage::Snapshots { kept, wants_reply: false, wants_snapshot: false };
     group.deliver(diverged, Event::Peer { from: slot(gone), epoch: Epoch::FIRST, message });
     group.until("the state is restored", |group| is_restored(group, diverged));
     assert_eq!(group.status(diverged).snapshots.counters.not_installed, 1, "the newest snapshot was tried once");

@@ -233,7 +233,7 @@ impl Checkers {
                         blocks.iter().try_for_each(|block| self.record_block(block))?;
                     }
                     Err(lockstep_consensus::FetchRefusal::Diverged) => counters.add(Kind::Diverged),
-                    Err(lockstep_consensus::FetchRefusal::Forgotten { snapshot }) => {
+                    Err(lockstep_consensus::FetchRefusal::Compacted { snapshot }) => {
                         counters.add(Kind::SnapshotOffered);
                         self.check_commit_pointer(replica, snapshot.block)?;
                     }

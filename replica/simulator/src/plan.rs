@@ -6,7 +6,7 @@
 use std::fmt;
 
 use lockstep_consensus::Options;
-use lockstep_engine::{Portions, SnapshotOptions};
+use lockstep_engine::{BatchLimits, SnapshotOptions};
 use lockstep_machine::ChunkSizes;
 
 use crate::Micros;
@@ -48,7 +48,7 @@ pub struct Plan {
     /// The sizes of snapshot chunks.
     pub chunks: ChunkSizes,
     /// The number of blocks that are served and applied at a time.
-    pub portions: Portions,
+    pub portions: BatchLimits,
     /// The interval between two messages with execution digests.
     pub compare: Micros,
     /// The maximum number of sessions.
@@ -323,9 +323,9 @@ impl Plan {
         // On a slow link, a response can take longer than the election timeout.
         let micros_per_kib = random.pick(&[0, 0, 0, 1, 5]) * MILLISECOND;
         let portions = match random.below(4) {
-            0 => Portions { serve: 20, apply: 5 },
-            1 => Portions { serve: 4, apply: 1 },
-            _ => Portions::default(),
+            0 => BatchLimits { serve: 20, apply: 5 },
+            1 => BatchLimits { serve: 4, apply: 1 },
+            _ => BatchLimits::default(),
         };
         // Some parameters come from a forked generator, which does not advance the main one. With those features
         // disabled, the regression seeds in `tests/seeds.rs` draw the same numbers as when they failed.
@@ -373,7 +373,7 @@ impl Plan {
             snapshot_bytes: random.pick(&[4096, 4096, 20_000, 1 << 40]),
             snapshots: SnapshotOptions {
                 serve_bytes_per_second: random.pick(&[10_000, 1 << 30]),
-                announce: random.pick(&[200 * MILLISECOND, SECOND]),
+                announce_interval: random.pick(&[200 * MILLISECOND, SECOND]),
                 retain_bytes: random.pick(&[0, 256 << 20]),
             },
             chunks: random.pick(&[

@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use lockstep_consensus::{Moment, Reject};
-use lockstep_engine::{Amnesia, Answer, Claim, JobDone, Operation, PeerMessage, Status};
+use lockstep_engine::{Answer, BootReport, JobDone, Operation, PeerMessage, Rollback, Status};
 use lockstep_types::{Change, Epoch, Height, NotReadyCode, ReplicaId, Slot};
 use lockstep_wal::BatchSeq;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot, watch};
@@ -37,7 +37,7 @@ pub(crate) enum Control {
     /// Propose a membership change, provided that the current epoch is the given one.
     Change(Change, Epoch, oneshot::Sender<Result<Height, Reject>>),
     /// Check the boot report from a peer's Hello for a rollback.
-    CheckPeer(ReplicaId, Claim, oneshot::Sender<Result<(), Amnesia>>),
+    CheckPeer(ReplicaId, BootReport, oneshot::Sender<Result<(), Rollback>>),
     /// Return the engine's current status.
     Status(oneshot::Sender<Status>),
     /// Stop the core loop.
@@ -170,7 +170,11 @@ impl CoreHandle {
     }
 
     /// Checks a peer's boot report. The inner error means that the peer was rolled back and must be refused.
-    pub async fn check_peer(&self, replica: ReplicaId, report: Claim) -> Result<Result<(), Amnesia>, CoreStopped> {
+    pub async fn check_peer(
+        &self,
+        replica: ReplicaId,
+        report: BootReport,
+    ) -> Result<Result<(), Rollback>, CoreStopped> {
         let (reply, answer) = oneshot::channel();
         self.control.send(Control::CheckPeer(replica, report, reply)).map_err(|_| CoreStopped)?;
         answer.await.map_err(|_| CoreStopped)

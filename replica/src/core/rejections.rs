@@ -35,7 +35,7 @@ impl RejectionLog {
         let Some(suppressed) = self.admit(now, reason) else { return };
         match reject {
             // A correct peer never sends these.
-            Reject::FarView { .. } | Reject::BadBlock { .. } => {
+            Reject::FarView { .. } | Reject::InvalidBlock { .. } => {
                 tracing::warn!(peer = %from, %reason, detail = %reject, suppressed, "rejected an invalid message");
             }
             // A race with a view change can cause these, but rarely.
@@ -43,13 +43,13 @@ impl RejectionLog {
                 tracing::info!(peer = %from, %reason, detail = %reject, suppressed, "ignored a conflicting message");
             }
             Reject::StaleView { .. }
-            | Reject::NotItsLeader { .. }
+            | Reject::WrongLeader { .. }
             | Reject::UnknownSlot { .. }
             | Reject::Removed { .. }
-            | Reject::NoVoter
+            | Reject::NotAVoter
             | Reject::Unexpected
             | Reject::Change(_)
-            | Reject::NotNow => {
+            | Reject::NotReady => {
                 tracing::debug!(peer = %from, %reason, detail = %reject, suppressed, "ignored an outdated message");
             }
         }

@@ -3,8 +3,8 @@
 
 use bytes::{Bytes, BytesMut};
 use lockstep_consensus::{FetchRefusal, Message};
-use lockstep_engine::rollback::{Mark, Remembered};
-use lockstep_engine::{Claim, ForwardResult, Outgoing, PeerMessage};
+use lockstep_engine::rollback::{PeerRecord, Watermark};
+use lockstep_engine::{BootReport, ForwardResult, Outgoing, PeerMessage};
 use lockstep_types::{Block, Epoch, Height, Outcome, ReplicaId, SnapshotRef};
 use lockstep_wire::WireError;
 use lockstep_wire::convert::{block_ref, digest, digest_bytes, id_bytes, replica_id, view};
@@ -25,11 +25,11 @@ pub(crate) fn encode(outgoing: Outgoing) -> v1::PeerMessage {
         PeerMessage::ReadIndexReply { id, height } => {
             peer_message::Message::ReadIndexReply(v1::ReadIndexReply { id, height: height.map(Height::get) })
         }
-        PeerMessage::Remembered(all) => {
+        PeerMessage::PeerRecords(all) => {
             let replicas = all.into_iter().map(encode_remembered).collect();
             peer_message::Message::Remembered(v1::Remembered { replicas })
         }
-        PeerMessage::Snapshots { kept, asks, lacks } => {
+        PeerMessage::Snapshots { kept, wants_reply: asks, wants_snapshot: lacks } => {
             let kept = kept.into_iter().map(encode_snapshot).collect();
             peer_message::Message::Snapshots(v1::Snapshots { kept, asks, lacks })
         }
@@ -39,7 +39,7 @@ pub(crate) fn encode(outgoing: Outgoing) -> v1::PeerMessage {
         PeerMessage::Chunk { digest, bytes } => {
             peer_message::Message::Chunk(v1::Chunk { digest: digest_bytes(&digest), bytes })
         }
-        PeerMessage::Digests { round, first, digests, have: (have_round, have) } => {
+        PeerMessage::Digests { generation: round, first, digests, acknowledged: (have_round, have) } => {
             let mut bytes = BytesMut::with_capacity(32 * digests.len());
             digests.iter().for_each(|digest| bytes.extend_from_slice(digest.as_bytes()));
             peer_message::Message::Digests(v1::Digests {
@@ -118,7 +118,7 @@ fn encode_consensus(message: Message) -> peer_message::Message {
                 Ok(blocks) => (blocks.iter().map(encode_block).collect(), v1::FetchRefusal::FetchOk, None),
                 Err(FetchRefusal::Diverged) => (Vec::new(), v1::FetchRefusal::FetchDiverged, None),
                 Err(FetchRefusal::Nothing) => (Vec::new(), v1::FetchRefusal::FetchNothing, None),
-                Err(FetchRefusal::Forgotten { snapshot }) => {
+                Err(FetchRefusal::Compacted { snapshot }) => {
                     (Vec::new(), v1::FetchRefusal::FetchForgotten, Some(encode_snapshot(snapshot)))
                 }
             };
@@ -133,39 +133,39 @@ fn encode_consensus(message: Message) -> peer_message::Message {
     }
 }
 
-pub(crate) fn encode_mark(mark: Mark) -> v1::Mark {
+pub(crate) fn encode_mark(mark: Watermark) -> v1::Mark {
     let (view, height) = mark.rank;
-    v1::Mark { view: Some(view.into()), height: height.get(), promised: Some(mark.promised.into()) }
+    v1::Mark { view: Some(view.into()), height: height.get(), promised: Some(mark.voted.into()) }
 }
 
-pub(crate) fn decode_mark(field: &'static str, mark: Option<v1::Mark>) -> Result<Mark, WireError> {
+pub(crate) fn decode_mark(field: &'static str, mark: Option<v1::Mark>) -> Result<Watermark, WireError> {
     let mark = mark.ok_or(WireError::Missing { field })?;
     let rank = (view(field, mark.view)?, Height::new(mark.height));
-    Ok(Mark { rank, promised: view(field, mark.promised)? })
+    Ok(Watermark { rank, voted: view(field, mark.promised)? })
 }
 
-fn encode_remembered((replica, known): (ReplicaId, Remembered)) -> v1::RememberedReplica {
-    let Remembered { claim: Claim { boot, start, holds }, heard, found_out } = known;
+fn encode_remembered((replica, known): (ReplicaId, PeerRecord)) -> v1::RememberedReplica {
+    let PeerRecord { report: BootReport { boot, nonce: start, at_boot }, observed, rejected } = known;
     // Boot counts start at 1, so 0 encodes `None`.
-    let (found_out_boot, found_out_start) = found_out.unwrap_or_default();
+    let (found_out_boot, found_out_start) = rejected.unwrap_or_default();
     v1::RememberedReplica {
         replica_id: id_bytes(replica.as_bytes()),
         boot,
         start,
-        held: Some(encode_mark(holds)),
-        heard: Some(encode_mark(heard)),
+        held: Some(encode_mark(at_boot)),
+        heard: Some(encode_mark(observed)),
         found_out_boot,
         found_out_start,
     }
 }
 
-fn decode_remembered(known: v1::RememberedReplica) -> Result<(ReplicaId, Remembered), WireError> {
-    let holds = decode_mark("remembered.held", known.held)?;
-    let claim = Claim { boot: known.boot, start: known.start, holds };
-    let heard = decode_mark("remembered.heard", known.heard)?;
+fn decode_remembered(known: v1::RememberedReplica) -> Result<(ReplicaId, PeerRecord), WireError> {
+    let at_boot = decode_mark("remembered.held", known.held)?;
+    let report = BootReport { boot: known.boot, nonce: known.start, at_boot };
+    let observed = decode_mark("remembered.heard", known.heard)?;
     let replica = replica_id("remembered.replica_id", &known.replica_id)?;
-    let found_out = (known.found_out_boot > 0).then_some((known.found_out_boot, known.found_out_start));
-    Ok((replica, Remembered { claim, heard, found_out }))
+    let rejected = (known.found_out_boot > 0).then_some((known.found_out_boot, known.found_out_start));
+    Ok((replica, PeerRecord { report, observed, rejected }))
 }
 
 fn encode_snapshot(snapshot: SnapshotRef) -> v1::SnapshotRef {
@@ -274,11 +274,11 @@ fn decode_message(message: peer_message::Message) -> Result<PeerMessage, WireErr
                 return Err(WireError::TooMany { field: "replicas remembered", limit, actual });
             }
             let all = remembered.replicas.into_iter().map(decode_remembered).collect::<Result<_, _>>()?;
-            return Ok(PeerMessage::Remembered(all));
+            return Ok(PeerMessage::PeerRecords(all));
         }
         peer_message::Message::Snapshots(snapshots) => {
             let kept = snapshots.kept.into_iter().map(|kept| decode_snapshot(Some(kept))).collect::<Result<_, _>>()?;
-            return Ok(PeerMessage::Snapshots { kept, asks: snapshots.asks, lacks: snapshots.lacks });
+            return Ok(PeerMessage::Snapshots { kept, wants_reply: snapshots.asks, wants_snapshot: snapshots.lacks });
         }
         peer_message::Message::FetchChunk(fetch) => {
             return Ok(PeerMessage::FetchChunk { digest: digest("fetch_chunk.digest", &fetch.digest)? });
@@ -289,10 +289,10 @@ fn decode_message(message: peer_message::Message) -> Result<PeerMessage, WireErr
         peer_message::Message::Digests(message) => {
             let each = message.digests.chunks(32).map(|bytes| digest("digests.digests", bytes));
             return Ok(PeerMessage::Digests {
-                round: message.round,
+                generation: message.round,
                 first: Height::new(message.first),
                 digests: each.collect::<Result<_, _>>()?,
-                have: (message.have_round, Height::new(message.have)),
+                acknowledged: (message.have_round, Height::new(message.have)),
             });
         }
         peer_message::Message::FetchWrites(fetch) => {
@@ -315,7 +315,7 @@ fn decode_fetched(fetched: v1::Fetched) -> Result<Message, WireError> {
         v1::FetchRefusal::FetchDiverged => Err(FetchRefusal::Diverged),
         v1::FetchRefusal::FetchNothing => Err(FetchRefusal::Nothing),
         v1::FetchRefusal::FetchForgotten => {
-            Err(FetchRefusal::Forgotten { snapshot: decode_snapshot(fetched.snapshot)? })
+            Err(FetchRefusal::Compacted { snapshot: decode_snapshot(fetched.snapshot)? })
         }
     };
     let committed = block_ref("fetched.committed", fetched.committed)?;

@@ -19,7 +19,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use lockstep_engine::{Amnesia, Claim, MembershipStatus, Outgoing};
+use lockstep_engine::{BootReport, MembershipStatus, Outgoing, Rollback};
 use lockstep_types::{Configuration, Epoch, ReplicaId, ServiceId, Slot};
 use lockstep_wire::{Leader, convert as wire, limits, v1};
 use thiserror::Error;
@@ -40,7 +40,7 @@ pub(crate) struct Peers {
     service: ServiceId,
     me: ReplicaId,
     slot: Slot,
-    report: Claim,
+    report: BootReport,
     addresses: Addresses,
     metrics: Arc<Metrics>,
     members: Mutex<Members>,
@@ -92,7 +92,7 @@ pub(crate) enum HelloError {
         "the data of replica {replica} was rolled back: {rollback}; its volume is an old copy, or its disk lost synced \
          writes; give it an empty data directory, never a restored or cloned one"
     )]
-    RolledBack { replica: ReplicaId, rollback: Amnesia },
+    RolledBack { replica: ReplicaId, rollback: Rollback },
     #[error("the replica is shutting down")]
     Stopping,
     #[error("malformed Hello: {0}")]
@@ -126,7 +126,7 @@ pub(crate) enum Remote {
         /// The member's identity.
         replica: ReplicaId,
         /// The boot report of the member's current process.
-        report: Claim,
+        report: BootReport,
     },
 }
 
@@ -134,7 +134,7 @@ impl Peers {
     /// Creates the peer table of replica `me`, starting from the genesis configuration `first`.
     pub fn new(
         service: ServiceId,
-        (me, slot, report): (ReplicaId, Slot, Claim),
+        (me, slot, report): (ReplicaId, Slot, BootReport),
         first: Configuration,
         addresses: Addresses,
         metrics: Arc<Metrics>,
@@ -264,8 +264,8 @@ impl Peers {
             slot: self.slot.get(),
             epoch: lock(&self.members).newest().epoch().get(),
             peer_address: self.addresses.peer.clone(),
-            start: self.report.start,
-            holds: Some(convert::encode_mark(self.report.holds)),
+            start: self.report.nonce,
+            holds: Some(convert::encode_mark(self.report.at_boot)),
         }
     }
 
@@ -287,7 +287,11 @@ impl Peers {
         let (theirs, epoch) = (Slot::new(hello.slot), Epoch::new(hello.epoch));
         let slot = lock(&self.members).slot_of(self.service, replica, theirs, epoch)?;
         let holds = convert::decode_mark("holds", hello.holds)?;
-        Ok(Remote::Member { slot, replica, report: Claim { boot: hello.boot, start: hello.start, holds } })
+        Ok(Remote::Member {
+            slot,
+            replica,
+            report: BootReport { boot: hello.boot, nonce: hello.start, at_boot: holds },
+        })
     }
 
     /// Validates a Hello, has the engine check its boot report for a rollback, and records the sender's details.
@@ -338,7 +342,7 @@ mod tests {
             snapshot_bytes: Genesis::SNAPSHOT_BYTES,
         };
         let addresses = Addresses { client: "one:7400".to_owned(), peer: "one:7401".to_owned() };
-        let me = (replica(1), Slot::new(1), Claim { boot: 1, ..Claim::default() });
+        let me = (replica(1), Slot::new(1), BootReport { boot: 1, ..BootReport::default() });
         Peers::new(genesis.service, me, genesis.configuration(), addresses, Arc::new(Metrics::new()))
     }
 

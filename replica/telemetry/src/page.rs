@@ -11,7 +11,7 @@ use std::path::Path;
 /// # Panics
 ///
 /// If the shapes differ, or if the file cannot be written.
-pub fn assert_alike(page: &str, program: &str) {
+pub fn assert_matches_golden(page: &str, program: &str) {
     let file =
         Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/monitoring/pages").join(format!("{program}.txt"));
     let shape = shape(page);

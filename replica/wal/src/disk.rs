@@ -36,8 +36,7 @@ pub trait Disk: Send + Sync + 'static {
 
     /// Like [`Disk::read_at`], but replaces permanently unreadable blocks with filler bytes, so that a caller that
     /// verifies checksums treats them as corrupt. Returns true if there was such a block.
-    // RENAME: read_lossy
-    fn read_damaged(&self, name: &str, offset: u64, buf: &mut [u8]) -> io::Result<bool> {
+    fn read_lossy(&self, name: &str, offset: u64, buf: &mut [u8]) -> io::Result<bool> {
         match self.read_at(name, offset, buf) {
             Err(error) if is_unreadable(&error) => {}
             read => return read.map(|()| false),
@@ -45,7 +44,7 @@ pub trait Disk: Send + Sync + 'static {
         let mut found_bad_block = false;
         for (at, block) in (offset..).step_by(BLOCK).zip(buf.chunks_mut(BLOCK)) {
             match self.read_at(name, at, block) {
-                Err(error) if is_unreadable(&error) && self.is_worn(name, at, block.len())? => {
+                Err(error) if is_unreadable(&error) && self.is_bad_block(name, at, block.len())? => {
                     block.fill(UNREADABLE);
                     found_bad_block = true;
                 }
@@ -61,8 +60,7 @@ pub trait Disk: Send + Sync + 'static {
     ///
     /// # Errors
     /// Fails if no other file can be read either.
-    // RENAME: is_bad_block
-    fn is_worn(&self, name: &str, offset: u64, len: usize) -> io::Result<bool> {
+    fn is_bad_block(&self, name: &str, offset: u64, len: usize) -> io::Result<bool> {
         is_isolated_read_error(self, name, offset, len)
     }
 

@@ -130,8 +130,7 @@ pub enum OpenError {
          if it is the only replica, back up its data directory first, then check the disk",
         segment_name(*.segment)
     )]
-    // RENAME: Corrupt
-    Faulty {
+    Corrupt {
         /// The number of the segment.
         segment: u64,
         /// The offset in the segment file, or 0 if the segment as a whole is affected.

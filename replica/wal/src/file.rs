@@ -156,7 +156,7 @@ impl Disk for FileDisk {
     }
 
     // An outage of less than half a minute, such as a storage path failover, must not count as corruption.
-    fn is_worn(&self, name: &str, offset: u64, len: usize) -> io::Result<bool> {
+    fn is_bad_block(&self, name: &str, offset: u64, len: usize) -> io::Result<bool> {
         let mut last_bad_block = self.last_bad_block.lock().unwrap_or_else(PoisonError::into_inner);
         // Bad sectors come in clusters. Waiting half a minute for each would stall the start.
         let retry_slowly =

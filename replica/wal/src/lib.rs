@@ -31,16 +31,16 @@
 //! - The batch is *torn*: the process or the machine stopped before the sync returned. Nothing was acknowledged on the
 //!   strength of the batch, so recovery discards it.
 //! - The batch is *corrupt*: it was durable and was damaged later. Discarding it could lose acknowledged data, so
-//!   [`Wal::open`] fails with [`OpenError::Faulty`] and leaves the disk unchanged.
+//!   [`Wal::open`] fails with [`OpenError::Corrupt`] and leaves the disk unchanged.
 //!
 //! A checksum cannot distinguish the two. The log therefore writes a *sync marker* for each batch, in a different part
 //! of the file, after the sync of that batch has returned. The marker holds the sequence number, the digest and a
 //! second copy of the metadata. It normally shares the write and the sync of the next batch. If the log is idle, the
-//! host writes it separately with [`Writer::vouch`]. An invalid batch is corrupt if there is a marker for it or for a
-//! later batch. Otherwise it is torn.
+//! host writes it separately with [`Writer::flush_marker`]. An invalid batch is corrupt if there is a marker for it or
+//! for a later batch. Otherwise it is torn.
 //!
 //! A valid batch does not need its marker, and recovery rewrites a missing one. Damage to a single place therefore
-//! never destroys the latest metadata: either the last batch is intact or its marker is (see [`last_note`]).
+//! never destroys the latest metadata: either the last batch is intact or its marker is (see [`last_metadata`]).
 //!
 //! This design has a gap. The last batch has no marker for a short time, up to a second in a replica. If the process
 //! crashes in that window *and* the batch is damaged, recovery treats the batch as torn. Writing the marker in the same
@@ -97,8 +97,8 @@
 //!
 //! # Compaction and segment recycling
 //!
-//! [`Wal::compact_below`] selects the segments to drop, and [`Writer::cut`] drops them in order with the commits. It
-//! starts with the lowest and makes each step durable before the next, so a crash never leaves a gap. The segment of
+//! [`Wal::compact_below`] selects the segments to drop, and [`Writer::compact`] drops them in order with the commits.
+//! It starts with the lowest and makes each step durable before the next, so a crash never leaves a gap. The segment of
 //! the last batch always stays, because it holds the latest metadata.
 //!
 //! Up to [`SPARES`] dropped segments of the configured size are recycled: they are renamed to upcoming segment numbers
@@ -119,8 +119,8 @@
 //!
 //! Damage to padding, sync markers or seals loses no record. Recovery repairs it and reports a [`MetadataCorruption`].
 //!
-//! If a batch is corrupt, a caller that can fetch its records from elsewhere saves the result of [`last_note`],
-//! truncates the log at the damage with [`let_go`] and opens it again.
+//! If a batch is corrupt, a caller that can fetch its records from elsewhere saves the result of [`last_metadata`],
+//! truncates the log at the damage with [`truncate_at`] and opens it again.
 
 // Normal builds depend on no other Lockstep crate, so they need their own `planted!`.
 #[cfg(planted)]
@@ -157,10 +157,10 @@ pub use file::FileDisk;
 pub use metadata_corruption::MetadataCorruption;
 pub use reader::Reader;
 pub use recover::read;
-pub use salvage::{forget_damaged, is_begun, last_note, let_go};
+pub use salvage::{last_metadata, log_exists, remove_quarantined, truncate_at};
 pub use scrub::SegmentCheck;
 pub use spares::Allocator;
-pub use wal::{Cut, Prepared, Wal};
+pub use wal::{Compaction, Prepared, Wal};
 pub use writer::{CompactionStats, Writer};
 
 /// The maximum size of a batch's metadata, in bytes.
@@ -169,7 +169,7 @@ pub const MAX_METADATA: usize = 2560;
 /// The bytes of framing that each record counts against [`Wal::max_batch_bytes`].
 pub const RECORD_OVERHEAD: u64 = format::FRAME as u64;
 
-/// The maximum number of spare segments that [`Writer::cut`] keeps for reuse. It deletes the rest.
+/// The maximum number of spare segments that [`Writer::compact`] keeps for reuse. It deletes the rest.
 pub const SPARES: usize = 2;
 
 /// The owner of a log. Every segment header, batch, record digest, sync marker and seal is bound to it.
@@ -213,8 +213,7 @@ impl Options {
 
     /// Returns the smallest segment size whose [`Options::max_batch_bytes`] is at least `max_batch_bytes`. The result
     /// may exceed the maximum segment size.
-    // RENAME: min_segment_bytes
-    pub fn least_segment_bytes(max_batch_bytes: u64) -> u64 {
+    pub fn min_segment_bytes(max_batch_bytes: u64) -> u64 {
         wal::MIN_SEGMENT.max(format::padded(max_batch_bytes + format::SEGMENT_OVERHEAD + wal::BATCH_OVERHEAD))
     }
 }
@@ -297,8 +296,7 @@ pub struct Recovery {
     /// The last batch, or `None` if the log is empty.
     pub last: Option<BatchSeq>,
     /// The metadata of the last batch.
-    // RENAME: metadata
-    pub note: Option<Bytes>,
+    pub metadata: Option<Bytes>,
     /// The data that was discarded after the last batch, if any.
     pub torn_tail: Option<TornTail>,
     /// Corrupt padding, sync markers and seals that were found and rewritten. Inconsistencies that a crash explains are

@@ -105,7 +105,7 @@ pub(crate) fn recover<D: Disk>(
     let last = tail.recent.back().map(|recent| &recent.marker);
     let recovery = Recovery {
         last: last.map(|last| last.seq),
-        note: last.map(|last| last.metadata.clone()),
+        metadata: last.map(|last| last.metadata.clone()),
         torn_tail,
         repaired,
         created: false,
@@ -184,7 +184,7 @@ pub(crate) fn inspect_segment<D: Disk>(disk: &D, id: &WalId, number: u64) -> Res
     let len = disk.len(&file).map_err(IoFailure::of("read the size of", &file))?;
     let mut head = [0; SEGMENT_HEADER];
     let available = len.min(SEGMENT_HEADER as u64) as usize;
-    disk.read_damaged(&file, 0, &mut head[..available]).map_err(IoFailure::of("read", &file))?;
+    disk.read_lossy(&file, 0, &mut head[..available]).map_err(IoFailure::of("read", &file))?;
     let header = match SegmentHeader::decode(&head) {
         DecodedHeader::Newer(version) => {
             return Err(OpenError::NewerFormat { file, version, supported: format::VERSION });
@@ -199,7 +199,7 @@ pub(crate) fn inspect_segment<D: Disk>(disk: &D, id: &WalId, number: u64) -> Res
     let trailer = read_trailer(disk, id, number, len, header.as_ref())?;
     let segment = Segment { number, len, header, trailer };
 
-    let corrupt = |sequence, fault| Err(OpenError::Faulty { segment: number, offset: 0, sequence, fault });
+    let corrupt = |sequence, fault| Err(OpenError::Corrupt { segment: number, offset: 0, sequence, fault });
     match &segment.header {
         Some(header) if !valid_segment_bytes(header.segment_bytes) => {
             return corrupt(header.first, Fault::Contradiction("the segment header has an invalid size"));
@@ -239,7 +239,7 @@ pub(crate) fn read_trailer<D: Disk>(
     }
     let file = segment_name(number);
     let mut bytes = vec![0; TRAILER as usize];
-    let unreadable = disk.read_damaged(&file, seal_at(size), &mut bytes).map_err(IoFailure::of("read", &file))?;
+    let unreadable = disk.read_lossy(&file, seal_at(size), &mut bytes).map_err(IoFailure::of("read", &file))?;
     let slot = |slot| SyncMarker::decode(&bytes[slot_at(0, BatchSeq(slot)) as usize..], id, number, slot);
     let markers = (0..SLOTS).filter_map(slot).collect();
     Ok(Trailer { markers, seal: Seal::decode(&bytes, id, number), unreadable, bytes })
@@ -262,12 +262,12 @@ fn check_segment_sequence(segments: &BTreeMap<u64, Segment>) -> Result<u64, Open
             Some(_) => Fault::SegmentHeader,
             None => Fault::SegmentMissing,
         };
-        return Err(OpenError::Faulty { segment: number, offset: 0, sequence, fault });
+        return Err(OpenError::Corrupt { segment: number, offset: 0, sequence, fault });
     }
     if let Some(seal) = &segments[last].trailer.seal {
         let segment = last + 1;
         let fault = if segments.contains_key(&segment) { Fault::SegmentHeader } else { Fault::SegmentMissing };
-        return Err(OpenError::Faulty { segment, offset: 0, sequence: seal.next, fault });
+        return Err(OpenError::Corrupt { segment, offset: 0, sequence: seal.next, fault });
     }
     Ok(*last)
 }
@@ -406,7 +406,7 @@ impl<D: Disk> Scan<'_, D> {
         let end = segment.header.map_or(segment.len, |header| seal_at(header.segment_bytes));
         let read = |offset| {
             let mut bytes = vec![0; BLOCK as usize];
-            let unreadable = self.disk.read_damaged(&name, offset, &mut bytes).map_err(IoFailure::of("read", &name))?;
+            let unreadable = self.disk.read_lossy(&name, offset, &mut bytes).map_err(IoFailure::of("read", &name))?;
             Ok::<_, IoFailure>((unreadable, bytes != ZEROS))
         };
         let (seal_unreadable, _) = read(end)?;
@@ -442,7 +442,7 @@ impl<D: Disk> Scan<'_, D> {
     }
 
     fn corrupt(&self, segment: u64, offset: u64, sequence: BatchSeq, fault: Fault) -> OpenError {
-        OpenError::Faulty { segment, offset, sequence, fault }
+        OpenError::Corrupt { segment, offset, sequence, fault }
     }
 }
 
@@ -473,7 +473,7 @@ pub(crate) fn read_batch<D: Disk>(
     }
     let name = segment_name(segment);
     let mut bytes = BytesMut::zeroed(BLOCK as usize);
-    disk.read_damaged(&name, offset, &mut bytes).map_err(IoFailure::of("read", &name))?;
+    disk.read_lossy(&name, offset, &mut bytes).map_err(IoFailure::of("read", &name))?;
     let Some(header) = BatchHeader::decode(&bytes, id, segment, offset) else { return Ok(None) };
     let next = expected.is_none_or(|expected| expected == (header.seq, &header.previous));
     if !next || format::padded(u64::from(header.len)) > space {
@@ -483,7 +483,7 @@ pub(crate) fn read_batch<D: Disk>(
     let available = bytes.len();
     bytes.resize(format::padded(len as u64) as usize, 0);
     if available < len {
-        disk.read_damaged(&name, offset + available as u64, &mut bytes[available..])
+        disk.read_lossy(&name, offset + available as u64, &mut bytes[available..])
             .map_err(IoFailure::of("read", &name))?;
     }
     let padding = bytes.split_off(len);

@@ -48,7 +48,7 @@ pub(crate) fn create<D: Disk>(
     finalize_tail(disk, id, &Tail { cursor, header, before: None, recent: VecDeque::new() })?;
     let recovery = Recovery {
         last: None,
-        note: None,
+        metadata: None,
         torn_tail: None,
         repaired: Vec::new(),
         created: true,
@@ -158,7 +158,7 @@ fn zero_rest<D: Disk>(disk: &D, name: &str, cursor: &Cursor) -> Result<Option<To
     let mut at = cursor.offset;
     while at < cursor.end {
         let chunk = &mut buffer[..CHUNK.min(cursor.end - at) as usize];
-        disk.read_damaged(name, at, chunk).map_err(IoFailure::of("read", name))?;
+        disk.read_lossy(name, at, chunk).map_err(IoFailure::of("read", name))?;
         for block in chunk.chunks(BLOCK as usize) {
             let len = block.len();
             if block != &ZEROS[..len] {

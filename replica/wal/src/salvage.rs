@@ -21,8 +21,7 @@ use crate::{BatchSeq, Disk, WalId};
 ///
 /// # Errors
 /// Fails on an I/O error.
-// RENAME: log_exists
-pub fn is_begun<D: Disk>(disk: &D, id: &WalId) -> Result<bool, OpenError> {
+pub fn log_exists<D: Disk>(disk: &D, id: &WalId) -> Result<bool, OpenError> {
     match inspect_segments(disk, id) {
         Ok(segments) => Ok(segments.values().any(Segment::is_in_use)),
         Err(OpenError::Io(failure)) => Err(failure.into()),
@@ -38,8 +37,7 @@ pub fn is_begun<D: Disk>(disk: &D, id: &WalId) -> Result<bool, OpenError> {
 ///
 /// # Errors
 /// Fails on an I/O error.
-// RENAME: last_metadata
-pub fn last_note<D: Disk>(disk: &D, id: &WalId) -> Result<Option<Bytes>, IoFailure> {
+pub fn last_metadata<D: Disk>(disk: &D, id: &WalId) -> Result<Option<Bytes>, IoFailure> {
     // Set if the next higher segment is in use but empty: the sequence number that its first batch would have.
     let mut above: Option<BatchSeq> = None;
     for number in segments(&list(disk)?).into_iter().rev() {
@@ -91,13 +89,12 @@ const COPY_CHUNK: u64 = 1 << 20;
 /// Truncates the log at byte `offset` of `segment`. An `offset` of 0 drops that whole segment.
 ///
 /// The remaining log opens unless it has more damage further down. The call can be repeated after a crash. The dropped
-/// segments stay quarantined, unchanged, until [`forget_damaged`] removes them. The segment that is truncated in the
-/// middle is copied to the quarantine only if there is enough free space.
+/// segments stay quarantined, unchanged, until [`remove_quarantined`] removes them. The segment that is truncated in
+/// the middle is copied to the quarantine only if there is enough free space.
 ///
 /// # Errors
 /// Fails on an I/O error.
-// RENAME: truncate_at
-pub fn let_go<D: Disk>(disk: &D, id: &WalId, segment: u64, offset: u64) -> Result<(), IoFailure> {
+pub fn truncate_at<D: Disk>(disk: &D, id: &WalId, segment: u64, offset: u64) -> Result<(), IoFailure> {
     let files = list(disk)?;
     let mut numbers = segments(&files);
     let kept = numbers.partition_point(|number| *number < segment || (*number == segment && offset > 0));
@@ -136,8 +133,7 @@ pub fn let_go<D: Disk>(disk: &D, id: &WalId, segment: u64, offset: u64) -> Resul
 ///
 /// # Errors
 /// Fails on an I/O error.
-// RENAME: remove_quarantined
-pub fn forget_damaged<D: Disk>(disk: &D) -> io::Result<bool> {
+pub fn remove_quarantined<D: Disk>(disk: &D) -> io::Result<bool> {
     let quarantined: Vec<String> =
         disk.list()?.into_iter().filter(|file| file.starts_with(QUARANTINE_PREFIX)).collect();
     for file in &quarantined {
@@ -161,7 +157,7 @@ pub(crate) fn allocate<D: Disk>(disk: &D, name: &str, len: u64) -> Result<(), Io
         result.map_err(IoFailure::of("allocate", name))
     };
     match try_allocate() {
-        Err(failure) if failure.is_no_space() && forget_damaged(disk).unwrap_or(false) => try_allocate(),
+        Err(failure) if failure.is_no_space() && remove_quarantined(disk).unwrap_or(false) => try_allocate(),
         result => result,
     }
 }
@@ -185,7 +181,7 @@ fn quarantine_copy<D: Disk>(disk: &D, files: &[String], name: &str, len: u64) ->
         let mut bytes = vec![0; COPY_CHUNK.min(len) as usize];
         for at in (0..len).step_by(COPY_CHUNK as usize) {
             let piece = &mut bytes[..COPY_CHUNK.min(len - at) as usize];
-            disk.read_damaged(name, at, piece)?;
+            disk.read_lossy(name, at, piece)?;
             disk.write_at(&part, &[(at, &[piece])])?;
         }
         disk.sync(&part)?;
@@ -240,7 +236,7 @@ fn header<D: Disk>(disk: &D, id: &WalId, number: u64, len: u64) -> Result<Option
     let name = segment_name(number);
     let mut head = [0; SEGMENT_HEADER];
     let available = len.min(SEGMENT_HEADER as u64) as usize;
-    disk.read_damaged(&name, 0, &mut head[..available]).map_err(IoFailure::of("read", &name))?;
+    disk.read_lossy(&name, 0, &mut head[..available]).map_err(IoFailure::of("read", &name))?;
     Ok(match SegmentHeader::decode(&head) {
         DecodedHeader::Valid(header) if header.id == *id && header.segment == number => Some(header),
         DecodedHeader::Valid(_) | DecodedHeader::Newer(_) | DecodedHeader::Invalid => None,
@@ -250,6 +246,6 @@ fn header<D: Disk>(disk: &D, id: &WalId, number: u64, len: u64) -> Result<Option
 /// Returns true if a slot is empty or holds a valid sync marker, possibly from before the file was recycled.
 fn is_slot_intact<D: Disk>(disk: &D, id: &WalId, name: &str, at: u64) -> Result<bool, IoFailure> {
     let mut slot = vec![0; BLOCK as usize];
-    disk.read_damaged(name, at, &mut slot).map_err(IoFailure::of("read", name))?;
+    disk.read_lossy(name, at, &mut slot).map_err(IoFailure::of("read", name))?;
     Ok(slot == ZEROS[..] || SyncMarker::read(&slot, id).is_some())
 }

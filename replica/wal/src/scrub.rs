@@ -25,7 +25,7 @@ impl SegmentCheck {
     /// Fails if the segment is corrupt or unreadable.
     pub fn begin<D: Disk>(disk: &D, id: &WalId, segment: u64) -> Result<Self, OpenError> {
         let found = inspect_segment(disk, id, segment)?;
-        let corrupt = |fault| OpenError::Faulty { segment, offset: 0, sequence: BatchSeq(0), fault };
+        let corrupt = |fault| OpenError::Corrupt { segment, offset: 0, sequence: BatchSeq(0), fault };
         let header = found.header.ok_or_else(|| corrupt(Fault::SegmentHeader))?;
         if found.trailer.seal.is_none() {
             // Without a seal, the loss of the last batches could go unnoticed.
@@ -39,8 +39,7 @@ impl SegmentCheck {
     ///
     /// # Errors
     /// Fails if the data is corrupt or unreadable.
-    // RENAME: advance
-    pub fn go_on<D: Disk>(&mut self, disk: &D, id: &WalId, bytes: u64) -> Result<bool, OpenError> {
+    pub fn advance<D: Disk>(&mut self, disk: &D, id: &WalId, bytes: u64) -> Result<bool, OpenError> {
         let recent = std::mem::take(&mut self.recent);
         let mut scan = Scan { disk, id, segments: &self.segments, recent, found: Vec::new(), mismatches: Vec::new() };
         let until = self.position.offset + bytes;

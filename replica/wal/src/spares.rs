@@ -60,7 +60,7 @@ impl<D: Disk> Spares<D> {
     }
 
     /// Returns true if the next segment neither exists nor is being allocated.
-    pub fn lacks_next(&self) -> bool {
+    pub fn needs_spare(&self) -> bool {
         let state = self.state();
         !state.allocating && !state.ready.contains(&(state.active + 1))
     }

@@ -189,16 +189,16 @@ impl<D: Disk> Wal<D> {
     /// Selects all segments below `segment` (see [`Location::segment`]) for compaction. Returns `None` if there are
     /// none. The segment of the last prepared batch, which holds the latest metadata, is always kept.
     ///
-    /// The caller must not read from the selected segments again. It must pass the result to [`Writer::cut`] after
+    /// The caller must not read from the selected segments again. It must pass the result to [`Writer::compact`] after
     /// committing all batches prepared so far. This call does no I/O, so until the writer has finished, a restart may
     /// still find some or all of the segments.
-    pub fn compact_below(&mut self, segment: u64) -> Option<Cut> {
+    pub fn compact_below(&mut self, segment: u64) -> Option<Compaction> {
         let below = segment.min(self.last_segment?);
         if below <= self.first_segment {
             return None;
         }
         self.first_segment = below;
-        Some(Cut { below })
+        Some(Compaction { below })
     }
 
     /// Returns the lowest segment that holds records. Segments selected for compaction do not count, even if they still
@@ -243,15 +243,14 @@ pub(crate) fn valid_segment_bytes(bytes: u64) -> bool {
     (MIN_SEGMENT..=MAX_SEGMENT).contains(&bytes) && bytes.is_multiple_of(BLOCK)
 }
 
-/// A request to drop the lowest segments, to be passed to [`Writer::cut`].
+/// A request to drop the lowest segments, to be passed to [`Writer::compact`].
 #[derive(Debug, PartialEq, Eq)]
-// RENAME: Compaction
-pub struct Cut {
+pub struct Compaction {
     /// The lowest segment to keep.
     pub(crate) below: u64,
 }
 
-impl Cut {
+impl Compaction {
     /// Returns the number of the lowest segment to keep.
     pub fn first_kept(&self) -> u64 {
         self.below

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use crate::error::{CommitError, IoFailure};
 use crate::format::{self, BLOCK, MARKER, TRAILER, ZEROS, seal_at, segment_name, slot_at};
 use crate::spares::{Allocator, Spares};
-use crate::wal::{Cursor, Cut, Prepared, SegmentSwitch};
+use crate::wal::{Compaction, Cursor, Prepared, SegmentSwitch};
 use crate::{BatchSeq, Disk, Options};
 
 /// The writing side of a log, as held by the WAL thread.
@@ -82,15 +82,13 @@ impl<D: Disk> Writer<D> {
     }
 
     /// Returns true if the last batch has no sync marker yet.
-    // RENAME: has_pending_marker
-    pub fn is_unvouched(&self) -> bool {
+    pub fn has_pending_marker(&self) -> bool {
         self.pending_marker.is_some()
     }
 
     /// Writes and syncs the pending sync marker, if any. Call this when the log is idle. Until the marker is durable,
     /// corruption of the last batch looks like a torn write.
-    // RENAME: flush_marker
-    pub fn vouch(&mut self) -> Result<(), CommitError> {
+    pub fn flush_marker(&mut self) -> Result<(), CommitError> {
         self.spares.check_poison()?;
         let Some(marker) = self.pending_marker.take() else { return Ok(()) };
         self.write(&self.name, &[(marker.at, &marker.slot())]).map_err(|error| self.poison(error))
@@ -98,9 +96,8 @@ impl<D: Disk> Writer<D> {
 
     /// Returns true if the next segment neither exists nor is being allocated. The host should then call
     /// [`Allocator::make_next`].
-    // RENAME: needs_spare
-    pub fn lacks_next(&self) -> bool {
-        self.spares.lacks_next()
+    pub fn needs_spare(&self) -> bool {
+        self.spares.needs_spare()
     }
 
     /// Does the work of [`Allocator::make_next`] on the calling thread, with the same errors.
@@ -121,8 +118,7 @@ impl<D: Disk> Writer<D> {
     /// # Panics
     /// Panics if the compaction includes the active segment, which holds the latest metadata. That happens only if a
     /// batch prepared before the compaction has not been committed.
-    // RENAME: compact
-    pub fn cut(&mut self, compaction: &Cut) -> Result<CompactionStats, CommitError> {
+    pub fn compact(&mut self, compaction: &Compaction) -> Result<CompactionStats, CommitError> {
         self.spares.check_poison()?;
         assert!(
             compaction.below <= self.segment,

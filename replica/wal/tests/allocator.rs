@@ -98,19 +98,19 @@ fn spawn_allocation(allocator: Allocator<Gated>) -> thread::JoinHandle<Result<()
 #[test]
 fn writer_commits_during_allocation() {
     let (disk, mut opened) = gated(&one_block_batches(1));
-    assert!(opened.writer.lacks_next());
+    assert!(opened.writer.needs_spare());
     let (calls, end) = disk.close();
     let thread = spawn_allocation(opened.writer.allocator());
     calls.recv().unwrap();
-    assert!(!opened.writer.lacks_next(), "the allocation is in progress");
+    assert!(!opened.writer.needs_spare(), "the allocation is in progress");
     for number in 2..=4 {
         opened.append(&batch(number)).unwrap();
     }
     end.send(Ok(())).unwrap();
     thread.join().unwrap().unwrap();
-    assert!(!opened.writer.lacks_next());
+    assert!(!opened.writer.needs_spare());
     opened.append(&batch(5)).unwrap();
-    assert!(opened.writer.lacks_next());
+    assert!(opened.writer.needs_spare());
     assert_eq!(open(&disk.disk).unwrap().assert_prefix(&one_block_batches(5)), 5);
 }
 
@@ -135,7 +135,7 @@ fn unused_spare_is_used_after_restart() {
     let disk = log_of(&one_block_batches(3));
     open(&disk).unwrap().writer.allocator().make_next().unwrap();
     let mut opened = open(&disk).unwrap();
-    assert!(!opened.writer.lacks_next());
+    assert!(!opened.writer.needs_spare());
     disk.inject(DiskFault::Full);
     for number in 4..=8 {
         opened.append(&batch(number)).unwrap();
@@ -186,7 +186,7 @@ fn recycled_segment_replaces_failed_allocation() {
     calls.recv().unwrap();
     // Segment 3 is being allocated, so segment 1 is recycled as segment 4.
     let compaction = opened.wal.compact_below(2).unwrap();
-    assert_eq!(opened.writer.cut(&compaction).unwrap(), CompactionStats { recycled: 1, removed: 0 });
+    assert_eq!(opened.writer.compact(&compaction).unwrap(), CompactionStats { recycled: 1, removed: 0 });
     assert_eq!(disk.disk.files(), ["wal-000000000002.log", "wal-000000000004.log"]);
     end.send(Err(io::Error::from_raw_os_error(28))).unwrap();
     thread.join().unwrap().unwrap_err();
@@ -218,7 +218,7 @@ fn allocation_in_progress_counts_as_spare() {
     let thread = spawn_allocation(opened.writer.allocator());
     calls.recv().unwrap();
     let compaction = opened.wal.compact_below(4).unwrap();
-    assert_eq!(opened.writer.cut(&compaction).unwrap(), CompactionStats { recycled: 1, removed: 2 });
+    assert_eq!(opened.writer.compact(&compaction).unwrap(), CompactionStats { recycled: 1, removed: 2 });
     end.send(Ok(())).unwrap();
     thread.join().unwrap().unwrap();
     assert_eq!(disk.disk.files().len(), 3);

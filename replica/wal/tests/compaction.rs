@@ -47,7 +47,7 @@ fn compaction_keeps_the_given_segment_and_all_above() {
     assert_eq!(locations[10].segment(), 3);
     let compaction = opened.wal.compact_below(locations[10].segment()).unwrap();
     assert_eq!((compaction.first_kept(), opened.wal.first_segment()), (3, 3));
-    assert_eq!(opened.writer.cut(&compaction).unwrap(), CompactionStats { recycled: 2, removed: 0 });
+    assert_eq!(opened.writer.compact(&compaction).unwrap(), CompactionStats { recycled: 2, removed: 0 });
     assert_eq!(disk.files(), names(&[3, 4, 5, 6, 7]));
     for (index, location) in locations.iter().enumerate() {
         let read = opened.wal.reader().read(*location);
@@ -74,16 +74,16 @@ fn compaction_is_idempotent() {
     let compaction = opened.wal.compact_below(2).unwrap();
     assert_eq!(opened.wal.compact_below(2), None);
     assert_eq!(opened.wal.compact_below(1), None);
-    assert_eq!(opened.writer.cut(&compaction).unwrap(), CompactionStats { recycled: 1, removed: 0 });
+    assert_eq!(opened.writer.compact(&compaction).unwrap(), CompactionStats { recycled: 1, removed: 0 });
     let image = disk.killed();
-    assert_eq!(opened.writer.cut(&compaction).unwrap(), CompactionStats { recycled: 0, removed: 0 });
+    assert_eq!(opened.writer.compact(&compaction).unwrap(), CompactionStats { recycled: 0, removed: 0 });
     assert!(disk.killed() == image);
 
     // After a restart, the host may request the same compaction again.
     let mut opened = open(&disk).unwrap();
     assert_eq!(opened.wal.compact_below(2), None);
     let compaction = opened.wal.compact_below(3).unwrap();
-    assert_eq!(opened.writer.cut(&compaction).unwrap(), CompactionStats { recycled: 1, removed: 0 });
+    assert_eq!(opened.writer.compact(&compaction).unwrap(), CompactionStats { recycled: 1, removed: 0 });
     assert_eq!(open(&disk).unwrap().assert_prefix_without(&one_block_batches(10), batches_below(3)), 10);
 }
 
@@ -95,11 +95,11 @@ fn compaction_keeps_last_batch_and_its_metadata() {
         let compaction = opened.wal.compact_below(u64::MAX);
         assert_eq!(compaction.as_ref().map(|compaction| compaction.first_kept()), (last > 1).then_some(last));
         if let Some(compaction) = compaction {
-            opened.writer.cut(&compaction).unwrap();
+            opened.writer.compact(&compaction).unwrap();
         }
         let opened = open(&disk).unwrap();
         assert_eq!(opened.assert_prefix_without(&one_block_batches(count), batches_below(last)), usize::from(count));
-        assert_eq!(opened.recovery.note.as_deref(), Some(format!("meta {count}").as_bytes()));
+        assert_eq!(opened.recovery.metadata.as_deref(), Some(format!("meta {count}").as_bytes()));
     }
 }
 
@@ -128,7 +128,7 @@ fn compaction_keeps_segment_before_empty_active_one() {
         assert_eq!(opened.wal.compact_below(u64::MAX), None, "after {sectors} sectors");
         opened.append(&batch(5)).unwrap();
         let compaction = opened.wal.compact_below(u64::MAX).unwrap();
-        opened.writer.cut(&compaction).unwrap();
+        opened.writer.compact(&compaction).unwrap();
         assert_eq!(open(&disk).unwrap().assert_prefix_without(&one_block_batches(5), 4), 5);
     }
 }
@@ -146,12 +146,12 @@ fn compaction_accounts_for_prepared_batches() {
     for batch in &ahead {
         opened.writer.commit(batch).unwrap();
     }
-    opened.writer.cut(&compaction).unwrap();
+    opened.writer.compact(&compaction).unwrap();
     assert_eq!(open(&disk).unwrap().assert_prefix_without(&one_block_batches(9), batches_below(3)), 9);
 }
 
 fn metadata(number: u8) -> bytes::Bytes {
-    batch(number).note.into()
+    batch(number).metadata.into()
 }
 
 #[test]
@@ -160,7 +160,7 @@ fn compaction_before_earlier_commits_panics() {
     let (_, mut opened) = opened_log(4);
     opened.wal.prepare(Vec::new(), metadata(5)).unwrap();
     let compaction = opened.wal.compact_below(2).unwrap();
-    let _ = opened.writer.cut(&compaction);
+    let _ = opened.writer.compact(&compaction);
 }
 
 #[test]
@@ -168,7 +168,7 @@ fn compaction_recycles_up_to_the_spare_limit() {
     let (disk, mut opened) = opened_log(30);
     let compaction = opened.wal.compact_below(8).unwrap();
     assert_eq!(
-        opened.writer.cut(&compaction).unwrap(),
+        opened.writer.compact(&compaction).unwrap(),
         CompactionStats { recycled: SPARES as u64, removed: 7 - SPARES as u64 }
     );
     assert_eq!(disk.files(), names(&[8, 9, 10]));
@@ -181,7 +181,7 @@ fn segment_of_another_size_is_removed_and_not_recycled() {
     let larger = Options { segment_bytes: (DATA_AT + 16 * BLOCK + TRAILER) as u64 };
     let mut opened = open_with(&disk, ID, larger).unwrap();
     let compaction = opened.wal.compact_below(2).unwrap();
-    assert_eq!(opened.writer.cut(&compaction).unwrap(), CompactionStats { recycled: 0, removed: 1 });
+    assert_eq!(opened.writer.compact(&compaction).unwrap(), CompactionStats { recycled: 0, removed: 1 });
     assert_eq!(disk.files(), names(&[2]));
     assert_eq!(open_with(&disk, ID, larger).unwrap().assert_prefix_without(&one_block_batches(5), 4), 5);
 }
@@ -196,7 +196,7 @@ fn interrupted_compaction_leaves_no_gap() {
         let mut opened = open(&disk).unwrap();
         disk.die_after(operations);
         let compaction = opened.wal.compact_below(6).unwrap();
-        let done = opened.writer.cut(&compaction).is_ok();
+        let done = opened.writer.compact(&compaction).is_ok();
         for image in [disk.killed(), disk.power_cut(|_| false)] {
             let disk = MemDisk::of(image);
             let mut opened = open(&disk).unwrap_or_else(|error| panic!("after {operations} operations: {error}"));
@@ -205,7 +205,7 @@ fn interrupted_compaction_leaves_no_gap() {
             seen.push(first);
             // Repeat the compaction, then continue through the recycled segments.
             if let Some(compaction) = opened.wal.compact_below(6) {
-                opened.writer.cut(&compaction).unwrap();
+                opened.writer.compact(&compaction).unwrap();
             }
             let mut all = written.clone();
             for number in 27..=40 {
@@ -225,11 +225,11 @@ fn interrupted_compaction_leaves_no_gap() {
 fn recycled_log() -> (Vec<Batch>, Image) {
     let (disk, mut opened) = opened_log(14);
     let compaction = opened.wal.compact_below(3).unwrap();
-    opened.writer.cut(&compaction).unwrap();
+    opened.writer.compact(&compaction).unwrap();
     for number in 15..=18 {
         opened.append(&batch(number)).unwrap();
     }
-    opened.writer.vouch().unwrap();
+    opened.writer.flush_marker().unwrap();
     assert_eq!(disk.files(), names(&[3, 4, 5, 6]));
     (one_block_batches(18), disk.killed())
 }
@@ -298,7 +298,7 @@ fn gap_in_compacted_log_is_corruption() {
     let (_, mut image) = recycled_log();
     image.remove("wal-000000000004.log");
     let error = open_err(&MemDisk::of(image));
-    assert!(matches!(error, OpenError::Faulty { segment: 4, fault: Fault::SegmentMissing, .. }), "{error}");
+    assert!(matches!(error, OpenError::Corrupt { segment: 4, fault: Fault::SegmentMissing, .. }), "{error}");
 }
 
 #[test]
@@ -324,13 +324,13 @@ fn failed_rename_poisons_the_writer() {
     disk.inject(DiskFault::Renames(5));
     let compaction = opened.wal.compact_below(3).unwrap();
     assert_eq!(
-        opened.writer.cut(&compaction).unwrap_err().to_string(),
+        opened.writer.compact(&compaction).unwrap_err().to_string(),
         "failed to rename wal-000000000001.log: Input/output error (os error 5); the device is failing and unsynced \
          writes may be lost; restart the replica, and if the error recurs, replace the replica and its volume"
     );
     disk.inject(DiskFault::None);
     assert!(matches!(opened.append(&batch(10)), Err(CommitError::Poisoned { .. })));
-    assert!(matches!(opened.writer.cut(&compaction), Err(CommitError::Poisoned { .. })));
+    assert!(matches!(opened.writer.compact(&compaction), Err(CommitError::Poisoned { .. })));
     assert_eq!(open(&disk).unwrap().assert_prefix(&one_block_batches(9)), 9);
 }
 
@@ -350,7 +350,7 @@ fn compacted_log_survives_reopening_on_file_system() {
         if number % 6 == 0
             && let Some(compaction) = opened.wal.compact_below(location.segment() - 1)
         {
-            opened.writer.cut(&compaction).unwrap();
+            opened.writer.compact(&compaction).unwrap();
             first_segment = compaction.first_kept();
         }
     }
@@ -399,7 +399,7 @@ proptest! {
                 Action::Compact(back) => {
                     let below = segments.last().map_or(1, |last| last.saturating_sub(back));
                     if let Some(compaction) = opened.wal.compact_below(below) {
-                        opened.writer.cut(&compaction).unwrap();
+                        opened.writer.compact(&compaction).unwrap();
                     }
                 }
                 Action::AllocateAhead => opened.writer.allocate_ahead().unwrap(),
@@ -414,7 +414,7 @@ proptest! {
                         segments.push(locations[0].segment());
                         written.push(batch.clone());
                         if let Some(compaction) = opened.wal.compact_below(u64::MAX) {
-                            let _ = opened.writer.cut(&compaction);
+                            let _ = opened.writer.compact(&compaction);
                         }
                     }
                     disk = MemDisk::of(disk.power_cut(|at| (at ^ sectors) % 3 > 0));

@@ -10,7 +10,7 @@ use common::{
     BLOCK, Batch, DATA_AT, ID, Image, MemDisk, SEAL_AT, SECTOR, batch, changed, log_of, near_content, open, open_err,
     open_with, small_log,
 };
-use lockstep_wal::{Fault, OpenError, SegmentCheck, WalId, last_note, let_go};
+use lockstep_wal::{Fault, OpenError, SegmentCheck, WalId, last_metadata, truncate_at};
 use proptest::prelude::*;
 
 /// Asserts that the log either opens with all `batches` or fails to open. Returns true if it opened.
@@ -31,7 +31,7 @@ fn scrub_detects_every_harmful_bit_flip() {
     // Two batches at a time.
     let check = |disk: &Arc<MemDisk>| {
         let mut check = SegmentCheck::begin(&**disk, &ID, 1)?;
-        while !check.go_on(&**disk, &ID, 2 * BLOCK as u64)? {}
+        while !check.advance(&**disk, &ID, 2 * BLOCK as u64)? {}
         Ok::<_, OpenError>(())
     };
     check(&MemDisk::of(image.clone())).unwrap();
@@ -104,7 +104,7 @@ fn truncated_sole_segment_looks_new_only_without_header() {
         let disk = changed(&image, "wal-000000000001.log", |file| file.truncate(len));
         match open(&disk) {
             Ok(opened) => assert!(opened.recovery.created && opened.records.is_empty() && len < SECTOR, "at {len}"),
-            Err(error) => assert!(matches!(error, OpenError::Faulty { .. }), "at {len}: {error}"),
+            Err(error) => assert!(matches!(error, OpenError::Corrupt { .. }), "at {len}: {error}"),
         }
     }
 }
@@ -140,7 +140,7 @@ fn unreadable_block_is_treated_as_corrupt() {
         for truncations in 0..4 {
             match open(disk) {
                 Ok(opened) => return (opened.assert_prefix(&batches), truncations),
-                Err(OpenError::Faulty { segment, offset, .. }) => let_go(&**disk, &ID, segment, offset).unwrap(),
+                Err(OpenError::Corrupt { segment, offset, .. }) => truncate_at(&**disk, &ID, segment, offset).unwrap(),
                 Err(error) => panic!("{error}"),
             }
         }
@@ -169,7 +169,7 @@ fn unreadable_tail_is_not_treated_as_torn() {
     disk.make_unreadable(name, DATA_AT / BLOCK + 1);
     (SEAL_AT / BLOCK..SEAL_AT / BLOCK + 5).for_each(|block| disk.make_unreadable(name, block));
     let error = open_err(&disk);
-    assert!(matches!(error, OpenError::Faulty { segment: 2, fault: Fault::Unreadable, .. }), "{error}");
+    assert!(matches!(error, OpenError::Corrupt { segment: 2, fault: Fault::Unreadable, .. }), "{error}");
     assert_eq!(disk.killed(), image);
 }
 
@@ -194,7 +194,7 @@ fn missing_later_segment_is_corruption() {
         image.remove(name);
         let error = open_err(&MemDisk::of(image));
         assert!(
-            matches!(error, OpenError::Faulty { segment, fault: Fault::SegmentMissing, .. } if segment == number),
+            matches!(error, OpenError::Corrupt { segment, fault: Fault::SegmentMissing, .. } if segment == number),
             "{name}: {error}"
         );
     }
@@ -216,7 +216,7 @@ fn zeroed_lowest_segment_is_corruption() {
     // With all its contents gone, only its position below segment 2 shows that the segment was in use.
     let disk = changed(&image, "wal-000000000001.log", |file| file.fill(0));
     let error = open_err(&disk);
-    assert!(matches!(error, OpenError::Faulty { segment: 1, fault: Fault::SegmentHeader, .. }), "{error}");
+    assert!(matches!(error, OpenError::Corrupt { segment: 1, fault: Fault::SegmentHeader, .. }), "{error}");
 }
 
 #[test]
@@ -226,7 +226,7 @@ fn missing_last_segment_is_detected_by_seal() {
     let mut image = disk.power_cut(|_| false);
     image.remove("wal-000000000002.log");
     let error = open_err(&MemDisk::of(image));
-    assert!(matches!(error, OpenError::Faulty { segment: 2, fault: Fault::SegmentMissing, .. }), "{error}");
+    assert!(matches!(error, OpenError::Corrupt { segment: 2, fault: Fault::SegmentMissing, .. }), "{error}");
     assert!(
         error
             .to_string()
@@ -249,14 +249,14 @@ fn damaged_header_of_sole_segment_is_corruption() {
     let name = "wal-000000000001.log";
     for at in (0..SECTOR).filter(|at| *at < 104 || *at >= 480) {
         let error = open_err(&changed(&image, name, |file| file[at] ^= 0x10));
-        assert!(matches!(error, OpenError::Faulty { fault: Fault::SegmentHeader, .. }), "byte {at}: {error}");
+        assert!(matches!(error, OpenError::Corrupt { fault: Fault::SegmentHeader, .. }), "byte {at}: {error}");
     }
     // Without sync markers, the first batch is the only evidence that there was a log.
     let error = open_err(&changed(&image, name, |file| {
         file[..DATA_AT].fill(0);
         file[SEAL_AT..].fill(0);
     }));
-    assert!(matches!(error, OpenError::Faulty { fault: Fault::SegmentHeader, .. }), "{error}");
+    assert!(matches!(error, OpenError::Corrupt { fault: Fault::SegmentHeader, .. }), "{error}");
 }
 
 #[test]
@@ -284,14 +284,14 @@ fn damaged_last_batch_without_marker_reads_as_torn() {
     let mut opened = open(&disk).unwrap();
     opened.append(&batches[1]).unwrap();
     let damaged = |at: usize| changed(&disk.killed(), "wal-000000000001.log", |file| file[DATA_AT + at * BLOCK] ^= 1);
-    assert!(opened.writer.is_unvouched());
+    assert!(opened.writer.has_pending_marker());
     assert_eq!(open(&damaged(1)).unwrap().assert_prefix(&batches), 1);
     opened.append(&batches[2]).unwrap();
-    assert!(matches!(open_err(&damaged(1)), OpenError::Faulty { .. }), "the next batch wrote the marker");
+    assert!(matches!(open_err(&damaged(1)), OpenError::Corrupt { .. }), "the next batch wrote the marker");
     assert_eq!(open(&damaged(2)).unwrap().assert_prefix(&batches), 2);
-    opened.writer.vouch().unwrap();
-    assert!(!opened.writer.is_unvouched());
-    assert!(matches!(open_err(&damaged(2)), OpenError::Faulty { .. }), "the idle flush wrote the marker");
+    opened.writer.flush_marker().unwrap();
+    assert!(!opened.writer.has_pending_marker());
+    assert!(matches!(open_err(&damaged(2)), OpenError::Corrupt { .. }), "the idle flush wrote the marker");
 }
 
 #[test]
@@ -306,8 +306,8 @@ fn corrupt_last_batch_fails_open_and_changes_nothing() {
          durable; the replica stops and keeps its data; if other replicas are serving, replace this replica or its \
          volume; if it is the only replica, back up its data directory first, then check the disk"
     );
-    let OpenError::Faulty { segment: 2, fault: Fault::SyncMarker(seq), .. } = error else { panic!("{error}") };
-    let metadata = last_note(&*disk, &ID).unwrap();
+    let OpenError::Corrupt { segment: 2, fault: Fault::SyncMarker(seq), .. } = error else { panic!("{error}") };
+    let metadata = last_metadata(&*disk, &ID).unwrap();
     assert_eq!((seq.get(), metadata.as_deref()), (6, Some(&b"meta 6"[..])), "the sync marker has the latest metadata");
     assert!(disk.killed() == before);
 }

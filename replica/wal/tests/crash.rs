@@ -7,7 +7,7 @@ use common::{
     BLOCK, Batch, DATA_AT, DiskFault, ID, Image, MemDisk, SEAL_AT, SECTOR, batch, changed, log_of, open, open_err,
     sized_batch,
 };
-use lockstep_wal::{CommitError, IoFailure, let_go};
+use lockstep_wal::{CommitError, IoFailure, truncate_at};
 use proptest::prelude::*;
 
 /// Appends until an operation fails. Returns the number of commits that succeeded.
@@ -180,7 +180,7 @@ fn batch_from_another_history_is_discarded() {
 
 #[test]
 fn torn_metadata_discards_its_batch() {
-    let written = [batch(1), Batch { records: Vec::new(), note: vec![7; 1000] }];
+    let written = [batch(1), Batch { records: Vec::new(), metadata: vec![7; 1000] }];
     for sectors in 1..3 {
         let disk = log_of(&written[..1]);
         let mut opened = open(&disk).unwrap();
@@ -293,7 +293,7 @@ fn full_disk_reclaims_quarantined_segments() {
     disk.inject(DiskFault::Capacity(image.values().map(|file| file.len()).sum()));
     let quarantined = || disk.files().into_iter().filter(|file| file.starts_with("damaged-")).collect::<Vec<_>>();
     // There is no space to quarantine a copy of the truncated segment.
-    let_go(&*disk, &ID, 1, (DATA_AT + 2 * BLOCK) as u64).unwrap();
+    truncate_at(&*disk, &ID, 1, (DATA_AT + 2 * BLOCK) as u64).unwrap();
     assert!(!quarantined().is_empty() && !quarantined().contains(&"damaged-wal-000000000001.log".to_owned()));
     let mut opened = open(&disk).unwrap();
     assert_eq!(opened.assert_prefix(&written), 2);
@@ -331,7 +331,8 @@ proptest! {
 
 #[test]
 fn torn_multi_sector_marker_is_not_corruption() {
-    let with_metadata = |number: u8| Batch { note: vec![number; 300 + usize::from(number) % 3 * 500], ..batch(number) };
+    let with_metadata =
+        |number: u8| Batch { metadata: vec![number; 300 + usize::from(number) % 3 * 500], ..batch(number) };
     let batches: Vec<Batch> = (1..=7).map(with_metadata).collect();
     for sectors in 0.. {
         let disk = MemDisk::empty();

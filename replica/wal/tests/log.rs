@@ -15,7 +15,7 @@ fn empty_directory_becomes_an_empty_log() {
     let disk = MemDisk::empty();
     let opened = open(&disk).unwrap();
     let recovery = &opened.recovery;
-    assert!(recovery.created && recovery.last.is_none() && recovery.note.is_none() && recovery.torn_tail.is_none());
+    assert!(recovery.created && recovery.last.is_none() && recovery.metadata.is_none() && recovery.torn_tail.is_none());
     assert_eq!(opened.wal.next_seq().get(), 1);
     drop(opened);
     let opened = open(&disk).unwrap();
@@ -29,7 +29,7 @@ fn batches_prepared_ahead_are_recovered_in_order() {
     let mut opened = open(&disk).unwrap();
     let mut queue = Vec::new();
     for batch in &batches {
-        queue.push(opened.wal.prepare(records(batch), Bytes::copy_from_slice(&batch.note)).unwrap());
+        queue.push(opened.wal.prepare(records(batch), Bytes::copy_from_slice(&batch.metadata)).unwrap());
     }
     let reader = opened.wal.reader();
     for ((prepared, locations), batch) in queue.iter().zip(&batches) {
@@ -70,7 +70,7 @@ fn read_visits_all_records_without_modifying_the_log() {
     let disk = MemDisk::of(disk.killed());
     let (before, mut found) = (disk.killed(), Vec::new());
     let metadata = lockstep_wal::read(&*disk, &ID, &mut |record| found.push(record)).unwrap();
-    assert_eq!(metadata.as_deref(), Some(&batch(1).note[..]));
+    assert_eq!(metadata.as_deref(), Some(&batch(1).metadata[..]));
     assert!(disk.killed() == before, "reading modified the log");
 
     let mut recovered = Vec::new();
@@ -104,14 +104,17 @@ fn largest_batch_fits_and_one_byte_more_does_not() {
     opened.writer.commit(&prepared).unwrap();
     let opened = open(&disk).unwrap();
     assert_eq!(opened.records.last().unwrap().2, vec![7; payload]);
-    assert_eq!(opened.recovery.note, Some(metadata));
+    assert_eq!(opened.recovery.metadata, Some(metadata));
 }
 
 #[test]
 fn batch_without_records_keeps_its_metadata() {
-    let disk = log_of(&[batch(1), Batch { records: Vec::new(), note: b"only this".to_vec() }]);
+    let disk = log_of(&[batch(1), Batch { records: Vec::new(), metadata: b"only this".to_vec() }]);
     let opened = open(&disk).unwrap();
-    assert_eq!((opened.recovery.last.unwrap().get(), opened.recovery.note.as_deref()), (2, Some(&b"only this"[..])));
+    assert_eq!(
+        (opened.recovery.last.unwrap().get(), opened.recovery.metadata.as_deref()),
+        (2, Some(&b"only this"[..]))
+    );
 }
 
 #[test]
@@ -147,7 +150,7 @@ fn segment_size_may_change_between_starts() {
 #[test]
 fn minimum_segment_size_is_tight() {
     for batch in [0, 1, 7024, 7025, 2 << 20, (2 << 20) + 1] {
-        let segment_bytes = Options::least_segment_bytes(batch);
+        let segment_bytes = Options::min_segment_bytes(batch);
         assert!(Options { segment_bytes }.max_batch_bytes() >= batch, "{batch} in {segment_bytes}");
         let less = Options { segment_bytes: segment_bytes - BLOCK as u64 };
         assert!(less.max_batch_bytes() < batch || segment_bytes == 32_768, "{batch} in {segment_bytes}");
@@ -199,7 +202,7 @@ fn any_batch() -> impl Strategy<Value = Batch> {
     ];
     let records = prop::collection::vec((any::<u8>(), payload), 0..3);
     let metadata = (any::<u8>(), 0..=MAX_METADATA).prop_map(|(byte, len)| vec![byte; len]);
-    (records, metadata).prop_map(|(records, bytes)| Batch { records, note: bytes })
+    (records, metadata).prop_map(|(records, bytes)| Batch { records, metadata: bytes })
 }
 
 proptest! {

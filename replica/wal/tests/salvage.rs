@@ -9,14 +9,14 @@ use std::sync::Arc;
 use common::{
     BLOCK, Batch, DATA_AT, ID, MemDisk, SEAL_AT, batch, changed, log_of, near_content, open, open_err, small_log,
 };
-use lockstep_wal::{OpenError, last_note, let_go};
+use lockstep_wal::{OpenError, last_metadata, truncate_at};
 
 /// Truncates at each corruption until the log opens. Returns the number of remaining batches.
 fn truncate_until_open(disk: &Arc<MemDisk>, batches: &[Batch], what: &dyn Fn() -> String) -> usize {
     for _ in 0..4 {
         match open(disk) {
             Ok(opened) => return opened.assert_prefix(batches),
-            Err(OpenError::Faulty { segment, offset, .. }) => let_go(&**disk, &ID, segment, offset).unwrap(),
+            Err(OpenError::Corrupt { segment, offset, .. }) => truncate_at(&**disk, &ID, segment, offset).unwrap(),
             Err(error) => panic!("{}: {error}", what()),
         }
     }
@@ -32,8 +32,8 @@ fn single_corruption_keeps_metadata_and_earlier_batches() {
             let what = || format!("byte {at} of {name}");
             let disk = changed(&image, name, |file| file[at] ^= 0x10);
             let Err(error) = open(&disk) else { continue };
-            if matches!(error, OpenError::Faulty { .. }) {
-                let metadata = last_note(&*disk, &ID).unwrap();
+            if matches!(error, OpenError::Corrupt { .. }) {
+                let metadata = last_metadata(&*disk, &ID).unwrap();
                 assert_eq!(metadata.as_deref(), Some(&b"meta 6"[..]), "{}: {error}", what());
                 left.insert(truncate_until_open(&disk, &batches, &what));
             }
@@ -57,9 +57,9 @@ fn recovery_restores_second_copy_of_last_metadata() {
         let count = open(&disk).unwrap().assert_prefix(&batches);
         let (name, at) = if count == 4 { ("wal-000000000001.log", 3) } else { ("wal-000000000002.log", 0) };
         let disk = changed(&disk.killed(), name, |file| file[DATA_AT + at * BLOCK + 200] ^= 1);
-        assert!(matches!(open_err(&disk), OpenError::Faulty { .. }), "killed after {budget}");
-        let metadata = last_note(&*disk, &ID).unwrap();
-        assert_eq!(metadata.as_deref(), Some(&batches[count - 1].note[..]), "killed after {budget}");
+        assert!(matches!(open_err(&disk), OpenError::Corrupt { .. }), "killed after {budget}");
+        let metadata = last_metadata(&*disk, &ID).unwrap();
+        assert_eq!(metadata.as_deref(), Some(&batches[count - 1].metadata[..]), "killed after {budget}");
         kept.insert(count);
         if done {
             break;
@@ -75,11 +75,11 @@ fn last_metadata_is_unknown_when_both_copies_are_lost() {
         file[DATA_AT + BLOCK + 200] ^= 1;
         file[SEAL_AT + BLOCK + 6 % 4 * BLOCK + 80] ^= 1;
     });
-    assert_eq!(last_note(&*both, &ID).unwrap(), None);
+    assert_eq!(last_metadata(&*both, &ID).unwrap(), None);
     let mut missing = image.clone();
     missing.remove("wal-000000000002.log");
     missing.remove("wal-000000000003.log");
-    assert_eq!(last_note(&*MemDisk::of(missing), &ID).unwrap(), None);
+    assert_eq!(last_metadata(&*MemDisk::of(missing), &ID).unwrap(), None);
 }
 
 #[test]
@@ -89,7 +89,7 @@ fn interrupted_truncation_can_be_repeated() {
     for budget in 0.. {
         let disk = damaged();
         disk.die_after(budget);
-        let done = let_go(&*disk, &ID, 1, (DATA_AT + 2 * BLOCK) as u64).is_ok();
+        let done = truncate_at(&*disk, &ID, 1, (DATA_AT + 2 * BLOCK) as u64).is_ok();
         let disk = MemDisk::of(disk.power_cut(|sector| sector % 2 == 0));
         assert_eq!(truncate_until_open(&disk, &batches, &|| format!("killed after {budget}")), 2);
         if done {

@@ -18,8 +18,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 ///
 /// # Errors
 /// `check` fails, or a replica does not respond or rejects the genesis.
-// RENAME: send_genesis
-pub async fn give(
+pub async fn send_genesis(
     clients: &[SocketAddr],
     token: &str,
     service: ServiceId,

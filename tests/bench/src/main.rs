@@ -40,7 +40,7 @@ use std::time::Duration;
 
 use clap::Parser;
 use lockstep_bench::{BenchError, bootstrap, machine, process};
-use lockstep_tally::machine::{describe, said_by};
+use lockstep_tally::machine::{describe, first_output_line};
 
 use crate::floor::Floor;
 use crate::grpc_floor::GrpcFloor;
@@ -183,9 +183,9 @@ fn machine_of(folder: &Path) -> String {
 
 /// Describes the commit, the date and the programs' versions.
 fn versions(programs: &[&Path]) -> String {
-    let commit = said_by("git", &["describe", "--always", "--dirty"]);
-    let versions: Vec<String> = programs.iter().map(|program| said_by(program, &["--version"])).collect();
-    format!("Commit {commit}, {}; {}.", said_by("date", &["--utc", "+%Y-%m-%d"]), versions.join("; "))
+    let commit = first_output_line("git", &["describe", "--always", "--dirty"]);
+    let versions: Vec<String> = programs.iter().map(|program| first_output_line(program, &["--version"])).collect();
+    format!("Commit {commit}, {}; {}.", first_output_line("date", &["--utc", "+%Y-%m-%d"]), versions.join("; "))
 }
 
 fn write_part(file: &Path, part: Part, text: &str) -> Result<(), BenchError> {

@@ -279,7 +279,7 @@ fn table(out: &mut String, head: &[&str], rows: Vec<Vec<String>>) {
 /// # Errors
 /// The markers are missing or in the wrong order.
 pub(crate) fn placed(document: &str, part: Part, text: &str) -> Result<String, String> {
-    lockstep_tally::placed(document, part.markers(), text)
+    lockstep_tally::replace_section(document, part.markers(), text)
 }
 
 #[cfg(test)]

@@ -127,7 +127,9 @@ impl System {
         let mut system = System { members, names: LOCKSTEP, service: ServiceId::from_bytes(rand::random()) };
         let clients: Vec<SocketAddr> = system.clients().collect();
         let (service, snapshot_bytes) = (system.service, Genesis::SNAPSHOT_BYTES);
-        runtime.block_on(bootstrap::give(&clients, &token, service, snapshot_bytes, || system.check(interrupted)))?;
+        runtime.block_on(bootstrap::send_genesis(&clients, &token, service, snapshot_bytes, || {
+            system.check(interrupted)
+        }))?;
         system.wait(interrupted)?;
         Ok(system)
     }

@@ -85,9 +85,9 @@ fn load_fixture() -> Frozen {
     let log = open_with(&MemDisk::of(image.clone()), id, SEGMENTS).expect("a fixture log");
     image.retain(|name, _| !lockstep_wal::is_segment(name));
 
-    let note = log.recovery.note.expect("the fixture has batches").to_vec();
+    let metadata = log.recovery.metadata.expect("the fixture has batches").to_vec();
     let mut recovery_target = Writer::default();
-    recovery_target.u16(FORMAT_VERSION).bytes(&note).u64(0).u64(0);
+    recovery_target.u16(FORMAT_VERSION).bytes(&metadata).u64(0).u64(0);
     let unsealed = |bytes| sealed::open(bytes).expect("a fixture file is intact");
     let alone = |name| {
         let hex = fs::read_to_string(Fixtures::of("v1", name).folder().join(format!("{name}.hex")));
@@ -98,7 +98,7 @@ fn load_fixture() -> Frozen {
     let mut parts = Parts::from([
         (Part::File(identity::FILE), unsealed(file)),
         alone(reservation::FILE),
-        (Part::BatchMetadata, note),
+        (Part::BatchMetadata, metadata),
     ]);
     for (number, (_, kind, payload)) in log.records.iter().enumerate() {
         parts.insert(Part::Record(number), [&[*kind], &payload[..]].concat());
@@ -145,10 +145,10 @@ fn start(frozen: &Frozen, parts: &Parts) -> Option<(Engine<MemDisk>, Arc<MemDisk
             Part::BatchMetadata => {}
         }
     }
-    if let Some(note) = parts.get(&Part::BatchMetadata) {
+    if let Some(metadata) = parts.get(&Part::BatchMetadata) {
         let mut log = open_with(&disk, frozen.id, SEGMENTS).expect("a new log");
-        let records = common::records(&Batch { records, note: Vec::new() });
-        let (batch, _) = log.wal.prepare(records, Bytes::copy_from_slice(note)).ok()?;
+        let records = common::records(&Batch { records, metadata: Vec::new() });
+        let (batch, _) = log.wal.prepare(records, Bytes::copy_from_slice(metadata)).ok()?;
         log.writer.commit(&batch).expect("the disk is fine");
     }
     let identity = Identity::start(&*disk, [7; 16]).ok()?;

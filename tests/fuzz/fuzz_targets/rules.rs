@@ -90,7 +90,7 @@ fn message(to: &Replica, dice: &mut Dice) -> Message {
         }
         kind => {
             let snapshot = SnapshotRef { block: block(to, dice), manifest: Digest::ZERO };
-            let refusals = [FetchRefusal::Diverged, FetchRefusal::Nothing, FetchRefusal::Forgotten { snapshot }];
+            let refusals = [FetchRefusal::Diverged, FetchRefusal::Nothing, FetchRefusal::Compacted { snapshot }];
             let blocks = if kind == 8 { Ok(Vec::new()) } else { Err(refusals[dice.below(3) as usize]) };
             Message::Fetched { after: height(to, dice), blocks, committed: block(to, dice) }
         }

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, LazyLock};
 
 use lockstep_fuzz::fuzz_target;
-use lockstep_wal::{BatchSeq, OpenError, RecoveredRecord, last_note, let_go};
+use lockstep_wal::{BatchSeq, OpenError, RecoveredRecord, last_metadata, truncate_at};
 
 #[path = "../../../replica/wal/tests/common/mod.rs"]
 mod common;
@@ -57,13 +57,17 @@ fn check(written: &Written, faults: &[u8]) {
     let image = damaged(written.image.clone(), faults);
     let (is_intact, is_single) = (image == written.image, faults.len() < 2 * FAULT_BYTES);
     let disk = MemDisk::of(image);
-    let note = last_note(&*disk, &ID).ok().flatten();
-    if is_intact || is_single && note.is_some() {
-        assert_eq!(note.as_deref(), written.batches.last().map(|last| &last.note[..]), "not the last batch's metadata");
+    let metadata = last_metadata(&*disk, &ID).ok().flatten();
+    if is_intact || is_single && metadata.is_some() {
+        assert_eq!(
+            metadata.as_deref(),
+            written.batches.last().map(|last| &last.metadata[..]),
+            "not the last batch's metadata"
+        );
     }
     let (opened, kept) = match open(&disk) {
         Err(error) if is_intact => panic!("a log without damage is refused: {error}"),
-        Err(OpenError::Faulty { segment, offset, .. }) if let_go(&*disk, &ID, segment, offset).is_ok() => {
+        Err(OpenError::Corrupt { segment, offset, .. }) if truncate_at(&*disk, &ID, segment, offset).is_ok() => {
             (open(&disk), written.below(segment))
         }
         opened => (opened, written.batches.len() as u64),

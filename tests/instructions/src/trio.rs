@@ -119,9 +119,9 @@ impl Trio {
     /// Exchanges boot reports between all members.
     fn exchange_boot_reports(&mut self) {
         for of in 0..self.members.len() {
-            let (claim, id) = (self.members[of].engine.claim(), [of as u8 + 1; 16]);
+            let (report, id) = (self.members[of].engine.boot_report(), [of as u8 + 1; 16]);
             for other in (0..self.members.len()).filter(|other| *other != of) {
-                let result = self.members[other].engine.meet(self.now, ReplicaId::from_bytes(id), claim);
+                let result = self.members[other].engine.admit_peer(self.now, ReplicaId::from_bytes(id), report);
                 result.expect("a new replica cannot be rolled back");
             }
         }

@@ -67,8 +67,8 @@ impl Ledger {
             return Err(format!("failed to read the sources; run make {} in the root of the repository", self.target));
         };
         Ok(Origin {
-            date: machine::said_by("date", &["--utc", "+%Y-%m-%d"]),
-            commit: machine::said_by("git", &["rev-parse", "--short", "HEAD"]),
+            date: machine::first_output_line("date", &["--utc", "+%Y-%m-%d"]),
+            commit: machine::first_output_line("git", &["rev-parse", "--short", "HEAD"]),
             source: String::from_utf8_lossy(&digest.stdout).trim().to_owned(),
             machine,
         })
@@ -111,7 +111,7 @@ impl Ledger {
     /// Returns the documentation page with this ledger's current totals.
     fn document(&self) -> Result<String, String> {
         let [begin, end] = ["begin", "end"].map(|edge| format!("<!-- make {}: {edge} -->", self.target));
-        placed(&read(DOCUMENT)?, (&begin, &end), &summary::of(&self.runs()?, self.deterministic))
+        replace_section(&read(DOCUMENT)?, (&begin, &end), &summary::of(&self.runs()?, self.deterministic))
             .map_err(|reason| format!("failed to write {DOCUMENT}: {reason}"))
     }
 }
@@ -124,8 +124,7 @@ fn read(file: &str) -> Result<String, String> {
 ///
 /// # Errors
 /// The markers are missing or in the wrong order.
-// RENAME: replace_section
-pub fn placed(document: &str, (begin, end): (&str, &str), text: &str) -> Result<String, String> {
+pub fn replace_section(document: &str, (begin, end): (&str, &str), text: &str) -> Result<String, String> {
     let missing = || format!("the marker {begin:?}, followed by {end:?}, is missing");
     let (before, rest) = document.split_once(begin).ok_or_else(missing)?;
     let (_, after) = rest.split_once(end).ok_or_else(missing)?;

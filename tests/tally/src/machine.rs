@@ -15,7 +15,7 @@ pub fn describe(folder: &Path) -> String {
     let memory =
         memory.lines().find_map(|line| line.strip_prefix("MemTotal:")?.trim().strip_suffix(" kB")?.parse().ok());
     let file_system =
-        said_by("findmnt", &["--noheadings", "--output=FSTYPE", "--target", &folder.display().to_string()]);
+        first_output_line("findmnt", &["--noheadings", "--output=FSTYPE", "--target", &folder.display().to_string()]);
     format!(
         "{count} × {}, {:.0} GiB, Linux {}, {file_system}",
         model.map_or("unknown processor", |(_, name)| name.trim()),
@@ -25,8 +25,7 @@ pub fn describe(folder: &Path) -> String {
 }
 
 /// Runs a program and returns the first line of its output, or "unknown" if there is none.
-// RENAME: first_output_line
-pub fn said_by(program: impl AsRef<std::ffi::OsStr>, arguments: &[&str]) -> String {
+pub fn first_output_line(program: impl AsRef<std::ffi::OsStr>, arguments: &[&str]) -> String {
     let output = Command::new(program).args(arguments).output();
     let text = output.map(|output| String::from_utf8_lossy(&output.stdout).into_owned()).unwrap_or_default();
     text.lines().next().map_or_else(|| "unknown".to_owned(), |line| line.trim().to_owned())
@@ -46,7 +45,7 @@ mod tests {
 
     #[test]
     fn missing_program_yields_unknown() {
-        assert_eq!(said_by("no-such-program-here", &[]), "unknown");
-        assert_eq!(said_by("echo", &["one"]), "one");
+        assert_eq!(first_output_line("no-such-program-here", &[]), "unknown");
+        assert_eq!(first_output_line("echo", &["one"]), "one");
     }
 }

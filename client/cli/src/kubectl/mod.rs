@@ -1,7 +1,7 @@
 //! The `kubectl lockstep` plugin: runs the `lockstep` commands against a service on Kubernetes.
 //!
 //! The plugin finds the service through the user's kubeconfig, reads the admin token from its Secret, and reaches the
-//! replicas through port forwarding (see [`crate::k8s`]). [`help`] adapts the command tree, and [`list`] implements the
+//! replicas through port forwarding (see `crate::k8s`). `help` adapts the command tree, and `list` implements the
 //! one command that only the plugin has.
 
 mod help;

@@ -6,7 +6,7 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use lockstep_consensus::{
-    Effects, Envelope, Input, Message, Moment, Options, Promise, Record, RecordSeq, Recovered, Replica, RoleName,
+    Effects, Envelope, HardState, Input, Message, Moment, Options, Record, RecordSeq, Recovered, Replica, RoleName,
 };
 use lockstep_types::block::encode_body;
 use lockstep_types::{
@@ -90,8 +90,8 @@ impl Disk {
                 self.blocks.truncate(block.height().prev().get() as usize);
                 self.blocks.push(block.clone());
             }
-            Record::Promise(Promise::Timeout(view)) => self.timeout = self.timeout.max(Some(*view)),
-            Record::Promise(Promise::Lead(view)) => self.lead = self.lead.max(Some(*view)),
+            Record::HardState(HardState::Timeout(view)) => self.timeout = self.timeout.max(Some(*view)),
+            Record::HardState(HardState::Lead(view)) => self.lead = self.lead.max(Some(*view)),
             Record::Base(block) => unreachable!("unexpected snapshot at {block}"),
         }
     }
@@ -180,7 +180,7 @@ impl Host {
         let mut out = Vec::new();
         let mut step = |host: &mut Host, input| host.step(input, settings, &mut out);
         let expected = self.core.config().epoch();
-        let change = |change| Input::Change { change, expected, doubted: BTreeSet::new() };
+        let change = |change| Input::Change { change, expected, suspects: BTreeSet::new() };
         match event {
             Event::Sync => {
                 let Some((last, _)) = self.queued.last() else { return out };
@@ -206,7 +206,7 @@ impl Host {
                 self.clock = self.clock.plus(2 * settings.options.election);
                 step(self, Input::Tick);
             }
-            Event::Disconnect => step(self, Input::Parted(self.core.view().leader)),
+            Event::Disconnect => step(self, Input::Disconnected(self.core.view().leader)),
             Event::Timer => {
                 self.clock = self.clock.max(self.core.deadline());
                 step(self, Input::Tick);
@@ -238,8 +238,8 @@ impl Host {
         for block in &self.disk.blocks {
             assert!(recovered.block(block.header(), block.hash()), "the log has a gap");
         }
-        self.disk.timeout.into_iter().for_each(|view| recovered.promise(Promise::Timeout(view)));
-        self.disk.lead.into_iter().for_each(|view| recovered.promise(Promise::Lead(view)));
+        self.disk.timeout.into_iter().for_each(|view| recovered.hard_state(HardState::Timeout(view)));
+        self.disk.lead.into_iter().for_each(|view| recovered.hard_state(HardState::Lead(view)));
         self.core = Replica::start(SERVICE, self.core.me(), settings.options.clone(), recovered, self.clock);
         self.queued.clear();
         self.held.clear();

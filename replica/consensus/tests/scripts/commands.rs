@@ -96,8 +96,8 @@ impl Runner for World {
                 };
                 let known = self.hosts[&at].core.as_ref().ok_or("the replica is down")?.config().epoch();
                 let expected = args.take_key("epoch").map(str::parse).transpose()?.map_or(known, Epoch::new);
-                let doubted = args.take_key("suspect").map(slot).transpose()?.into_iter().collect();
-                self.step(at, Input::Change { change, expected, doubted });
+                let suspects = args.take_key("suspect").map(slot).transpose()?.into_iter().collect();
+                self.step(at, Input::Change { change, expected, suspects });
             }
             "membership" => {
                 let at = slot(args.next_pos().ok_or("missing replica")?)?;
@@ -143,7 +143,7 @@ impl Runner for World {
                 let host = self.hosts.get_mut(&at).expect("the replica exists");
                 let block = |record: &Record| match record {
                     Record::Block(block) => Some(block.reference()),
-                    Record::Base(_) | Record::Promise(_) => None,
+                    Record::Base(_) | Record::HardState(_) => None,
                 };
                 host.recovery_target = host.synced.iter().filter_map(block).map(|block| block.rank()).max();
                 host.synced.retain(|record| block(record).is_none_or(|block| block.height < from));
@@ -151,7 +151,7 @@ impl Runner for World {
                     let above = View::before(round + 1);
                     host.recovery_target = Some((above, Height::ZERO));
                     host.synced.retain(|record| block(record).is_some());
-                    host.synced.push(Record::Promise(Promise::Timeout(above)));
+                    host.synced.push(Record::HardState(HardState::Timeout(above)));
                 }
             }
             "restart" => {
@@ -183,7 +183,10 @@ impl Runner for World {
             "rollback" | "disconnect" => {
                 let at = slot(args.next_pos().ok_or("missing replica")?)?;
                 let member = slot(args.next_pos().ok_or("missing member")?)?;
-                self.step(at, if command.name == "disconnect" { Input::Parted(member) } else { Input::Forgot(member) });
+                self.step(
+                    at,
+                    if command.name == "disconnect" { Input::Disconnected(member) } else { Input::RolledBack(member) },
+                );
             }
             "snapshot" => {
                 let at = slot(args.next_pos().ok_or("missing replica")?)?;
@@ -205,9 +208,9 @@ impl Runner for World {
                 // goes.
                 host.synced.retain(|record| match record {
                     Record::Block(block) => block.height() > snapshot.block.height,
-                    Record::Base(_) | Record::Promise(_) => true,
+                    Record::Base(_) | Record::HardState(_) => true,
                 });
-                self.step(at, Input::Forget(snapshot.block.height));
+                self.step(at, Input::Compact(snapshot.block.height));
             }
             "install" => {
                 let at = slot(args.next_pos().ok_or("missing replica")?)?;

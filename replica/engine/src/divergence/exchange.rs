@@ -196,6 +196,6 @@ impl Exchange {
             if is_comparable { self.local.above(after, DIGESTS_MAX) } else { (Height::ZERO, Vec::new()) };
         // Digests below the local range cannot be compared, so they are acknowledged without having been received.
         let ack = (peer.generation, if peer.digests.is_empty() { before_local } else { peer.digests.last() });
-        Some(PeerMessage::Digests { round: self.generation, first, digests, have: ack })
+        Some(PeerMessage::Digests { generation: self.generation, first, digests, acknowledged: ack })
     }
 }

@@ -122,7 +122,7 @@ impl Halt {
                     (false, _) => StateDoubt::Open,
                 };
                 let Mismatch { block, exact, peer, digest: _ } = *mismatch;
-                DivergenceStatus { state, cause: Cause::Differs { block, exact, key: key_search.key(), witness: peer } }
+                DivergenceStatus { state, cause: Cause::Differs { block, exact, key: key_search.key(), peer } }
             }
         }
     }

@@ -37,8 +37,7 @@ pub enum Cause {
         /// The first key that the block wrote differently. `None` if it is unknown or only the replies differ.
         key: Option<Bytes>,
         /// One of the replicas that differ.
-        // RENAME: peer
-        witness: Slot,
+        peer: Slot,
     },
     /// No snapshot that the log continues from can be read.
     Unreadable {
@@ -67,7 +66,7 @@ pub enum StateDoubt {
 impl fmt::Display for DivergenceStatus {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.cause {
-            Cause::Differs { block, exact, key, witness: peer } => {
+            Cause::Differs { block, exact, key, peer } => {
                 let at = if *exact { "at" } else { "at or below" };
                 let key = key.as_ref().map(|key| format!(", key {:?}", String::from_utf8_lossy(key)));
                 describe_mismatch(f, self.state, *peer, &format!("{at} block {block}{}", key.unwrap_or_default()))

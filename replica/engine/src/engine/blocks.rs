@@ -45,7 +45,7 @@ impl<D: Disk, C: Consensus> Engine<D, C> {
         // later.
         let applied = self.executor.applied();
         let evict_up_to = if self.divergence.is_halted() { self.consensus.chain().head().height } else { applied };
-        self.log.forget_bodies(evict_up_to);
+        self.log.evict_blocks(evict_up_to);
         if applied > before {
             self.step_applied(now);
         }
@@ -148,8 +148,8 @@ impl<D: Disk, C: Consensus> Engine<D, C> {
 
     /// Makes `height` the new log base.
     pub(super) fn compact(&mut self, now: Moment, height: Height) {
-        self.step(now, Input::Forget(height));
-        self.log.forget_below(height);
+        self.step(now, Input::Compact(height));
+        self.log.compact_through(height);
         self.scrubber.on_log_compacted(height);
     }
 }

@@ -39,8 +39,7 @@ pub enum Event {
     /// A background job has finished.
     Job(JobDone),
     /// The connection from this peer has closed, and all of its messages have been passed in.
-    // RENAME: PeerDisconnected
-    Parted(Slot),
+    PeerDisconnected(Slot),
     /// The host could not send the [`PeerMessage::Forward`] with this id to this peer.
     Unsent(Slot, u64),
     /// Leadership should be transferred to this voter. `None` selects the most up-to-date voter.
@@ -64,9 +63,9 @@ impl<D: Disk, C: Consensus> Engine<D, C> {
             }
             Event::Written(batch) => self.on_written(now, batch),
             Event::Job(done) => self.on_job_done(now, done),
-            Event::Parted(peer) => {
+            Event::PeerDisconnected(peer) => {
                 self.snapshots.on_peer_disconnected(peer);
-                self.step(now, Input::Parted(peer));
+                self.step(now, Input::Disconnected(peer));
             }
             Event::Unsent(to, id) => self.requests.on_forward_failed(to, id),
             Event::HandOver(target) => _ = self.step(now, Input::HandOver { target }),
@@ -96,14 +95,14 @@ impl<D: Disk, C: Consensus> Engine<D, C> {
                 self.requests.on_read_index_reply(now, from, id, height, &self.consensus, out);
             }
 
-            PeerMessage::Remembered(records) => {
-                let distrusted = self.rollback.on_gossip(now, records, self.log.mark(), &self.consensus);
+            PeerMessage::PeerRecords(records) => {
+                let distrusted = self.rollback.on_gossip(now, records, self.log.watermark(), &self.consensus);
                 self.discard_votes(now, distrusted);
             }
 
-            PeerMessage::Snapshots { kept, asks, lacks } => {
-                self.snapshots.on_announcement(from, kept, asks, self.consensus.log_base(), out);
-                if lacks {
+            PeerMessage::Snapshots { kept, wants_reply, wants_snapshot } => {
+                self.snapshots.on_announcement(from, kept, wants_reply, self.consensus.log_base(), out);
+                if wants_snapshot {
                     self.propose_snapshot(now);
                 }
                 self.check_snapshots(now);
@@ -111,8 +110,8 @@ impl<D: Disk, C: Consensus> Engine<D, C> {
             PeerMessage::FetchChunk { digest } => self.snapshots.on_chunk_request(now, from, digest),
             PeerMessage::Chunk { digest, bytes } => self.snapshots.on_chunk(now, from, digest, bytes, out),
 
-            PeerMessage::Digests { round, first, digests, have } => {
-                self.divergence.on_digests(from, round, first, &digests, have);
+            PeerMessage::Digests { generation, first, digests, acknowledged } => {
+                self.divergence.on_digests(from, generation, first, &digests, acknowledged);
             }
             PeerMessage::FetchWrites { height } => self.divergence.on_writes_request(from, height, out),
             PeerMessage::Writes { height, writes } => self.divergence.on_writes(height, writes),
@@ -177,7 +176,7 @@ impl<D: Disk, C: Consensus> Engine<D, C> {
             }
             JobDone::RoundsReserved(result) => {
                 let failed = self.record_failure(result);
-                self.log.noting.done(now, !failed);
+                self.log.reserver.done(now, !failed);
             }
         }
     }

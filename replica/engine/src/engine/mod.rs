@@ -44,12 +44,12 @@ use crate::message::PeerMessage;
 use crate::output::{NEVER, Outbox, Output};
 use crate::recovery::LogRecovery;
 use crate::requests::Requests;
-use crate::rollback::{Amnesia, Claim, RollbackDetector};
+use crate::rollback::{BootReport, Rollback, RollbackDetector};
 use crate::scrubbing::Scrubber;
 use crate::snapshots::Snapshots;
 
 pub use events::Event;
-pub use options::{EngineOptions, Portions};
+pub use options::{BatchLimits, EngineOptions};
 pub use start::StartError;
 use step::HeldMessages;
 
@@ -76,7 +76,7 @@ pub struct Engine<D: Disk, C = CrashConsensus> {
     /// Whether the last poll deferred applying blocks.
     apply_deferred: bool,
 
-    limits: Portions,
+    limits: BatchLimits,
     /// The number of blocks by which a follower may lag and still be ready.
     ready_lag_max: u64,
 }
@@ -141,7 +141,7 @@ impl<D: Disk, C: Consensus> Engine<D, C> {
     /// This replica is not the leader, the current epoch is not `expected`, or the change is not possible now.
     pub fn change(&mut self, now: Moment, change: Change, expected: Epoch) -> Result<Height, Reject> {
         let suspects = self.divergence.suspects(self.consensus.me());
-        let stepped = self.step(now, Input::Change { change, expected, doubted: suspects });
+        let stepped = self.step(now, Input::Change { change, expected, suspects });
         match stepped.rejected {
             Some(reject) => Err(reject),
             None => Ok(stepped.proposed.expect("consensus either proposes or rejects a change").height),
@@ -152,8 +152,7 @@ impl<D: Disk, C: Consensus> Engine<D, C> {
     ///
     /// # Errors
     /// The peer's data was rolled back. The host must refuse the connection.
-    // RENAME: admit_peer
-    pub fn meet(&mut self, now: Moment, replica: ReplicaId, report: Claim) -> Result<(), Amnesia> {
+    pub fn admit_peer(&mut self, now: Moment, replica: ReplicaId, report: BootReport) -> Result<(), Rollback> {
         let (admitted, distrusted) = self.rollback.admit(now, replica, report, &self.consensus);
         self.discard_votes(now, distrusted);
         admitted
@@ -186,16 +185,16 @@ impl<D: Disk, C: Consensus> Engine<D, C> {
     }
 
     fn poll_rollback(&mut self, now: Moment) {
-        let Some(gossip) = self.rollback.poll(now, self.log.durable_mark(), &self.consensus) else { return };
+        let Some(gossip) = self.rollback.poll(now, self.log.durable_watermark(), &self.consensus) else { return };
         for to in gossip.recipients {
-            self.outbox.send(to, PeerMessage::Remembered(gossip.records.clone()));
+            self.outbox.send(to, PeerMessage::PeerRecords(gossip.records.clone()));
         }
     }
 
     /// Makes consensus discard the votes of members whose data was rolled back.
     fn discard_votes(&mut self, now: Moment, members: Vec<Slot>) {
         for member in members {
-            self.step(now, Input::Forgot(member));
+            self.step(now, Input::RolledBack(member));
         }
     }
 
@@ -205,8 +204,8 @@ impl<D: Disk, C: Consensus> Engine<D, C> {
         // quorum without it, so it stays dispensable until it has caught up.
         let is_dispensable = || self.recovery.is_fetching() || self.consensus.is_dispensable();
         output.write = self.log.next_batch(self.rollback.records(), is_dispensable);
-        output.cut = self.log.next_cut();
-        output.jobs.extend(self.log.next_rounds(now).map(Job::Note));
+        output.compaction = self.log.next_compaction();
+        output.jobs.extend(self.log.next_reservation(now).map(Job::ReserveRounds));
         output.write_commands = self.log.syncing_commands();
     }
 

@@ -11,8 +11,7 @@ use crate::snapshots::SnapshotOptions;
 #[derive(Clone, Debug)]
 pub struct EngineOptions {
     /// The timeouts and limits of consensus.
-    // RENAME: consensus
-    pub rules: lockstep_consensus::Options,
+    pub consensus: lockstep_consensus::Options,
     /// The sizes of the log's files. A batch must be able to hold the largest block.
     pub wal: lockstep_wal::Options,
     /// The rates at which snapshots are served and announced.
@@ -21,13 +20,11 @@ pub struct EngineOptions {
     /// Only simulations, whose segments and commands are small, set it below [`BLOCK_BYTES_MAX`].
     pub block_bytes: usize,
     /// The number of blocks that are served or applied at a time.
-    // RENAME: batch_limits
-    pub portions: Portions,
+    pub batch_limits: BatchLimits,
     /// The sizes of snapshot chunks. They must be the same on all replicas.
     pub chunks: ChunkSizes,
     /// Microseconds between two digest messages to a peer.
-    // RENAME: digest_interval
-    pub compare: u64,
+    pub digest_interval: u64,
     /// Microseconds between two scrubbing passes.
     pub scrub_pause: u64,
     /// The state machine. `None` selects the built-in machine that the genesis names.
@@ -37,13 +34,13 @@ pub struct EngineOptions {
 impl Default for EngineOptions {
     fn default() -> Self {
         EngineOptions {
-            rules: lockstep_consensus::Options::default(),
+            consensus: lockstep_consensus::Options::default(),
             wal: lockstep_wal::Options::default(),
             block_bytes: BLOCK_BYTES_MAX,
             snapshots: SnapshotOptions::default(),
-            portions: Portions::default(),
+            batch_limits: BatchLimits::default(),
             chunks: ChunkSizes::default(),
-            compare: 200_000,
+            digest_interval: 200_000,
             scrub_pause: 3_600_000_000,
             machine: None,
         }
@@ -52,16 +49,15 @@ impl Default for EngineOptions {
 
 /// Limits on the number of blocks that are processed at a time.
 #[derive(Clone, Copy, Debug)]
-// RENAME: BatchLimits
-pub struct Portions {
+pub struct BatchLimits {
     /// The maximum number of blocks in one reply to a lagging peer. At least 1.
     pub serve: usize,
     /// The maximum number of blocks applied in one poll. At least 1.
     pub apply: usize,
 }
 
-impl Default for Portions {
+impl Default for BatchLimits {
     fn default() -> Self {
-        Portions { serve: 1024, apply: 256 }
+        BatchLimits { serve: 1024, apply: 256 }
     }
 }

@@ -21,12 +21,12 @@ use crate::damage::Damage;
 use crate::divergence::Divergence;
 use crate::fence::{self, Fence, FenceError};
 use crate::identity::{Identity, IdentityError};
-use crate::log::recovery::{self, Owed, OwedError};
+use crate::log::recovery::{self, RecoveryError, RecoveryTarget};
 use crate::log::{Log, LogError, reservation, wal_id};
 use crate::output::Outbox;
 use crate::recovery::LogRecovery;
 use crate::requests::Requests;
-use crate::rollback::{Claim, RollbackDetector, Witness};
+use crate::rollback::{BootReport, PeerRecords, RollbackDetector};
 use crate::scrubbing::Scrubber;
 use crate::sealed;
 use crate::snapshot_files::{MachineSpec, SnapshotError};
@@ -41,8 +41,7 @@ const RESERVE_SEGMENTS: u64 = 2;
 pub enum StartError {
     /// The replica has no genesis or no slot.
     #[error("replica {replica} is not a member of a service yet")]
-    // RENAME: NotMember
-    NoMember {
+    NotMember {
         /// The replica.
         replica: ReplicaId,
     },
@@ -86,16 +85,16 @@ impl<D: Disk> Engine<D> {
     pub fn start(disk: Arc<D>, identity: &Identity, options: EngineOptions, now: Moment) -> Result<Self, StartError> {
         check_segment_size(&options)?;
         let (Some(genesis), Some(me)) = (&identity.genesis, identity.slot) else {
-            return Err(StartError::NoMember { replica: identity.replica });
+            return Err(StartError::NotMember { replica: identity.replica });
         };
-        identity.check_fit()?;
+        identity.check_not_retired()?;
 
         let machine = options.machine.map_or_else(|| by_name(&genesis.machine), Ok)?;
         let spec = MachineSpec { genesis: genesis.clone(), machine, chunk_sizes: options.chunks };
         let fence = Fence::load(&*disk)?;
         let reserve = RESERVE_SEGMENTS * options.wal.segment_bytes;
         let (mut snapshots, mut state) =
-            Snapshots::open(&*disk, spec, options.snapshots, reserve, fence, identity.logged)?;
+            Snapshots::open(&*disk, spec, options.snapshots, reserve, fence, identity.has_log)?;
         let OpenedLog { mut log, recovered, peer_records, is_recovering, damage } =
             open_log(&disk, identity, genesis, options.wal, fence.is_some(), &mut snapshots, &mut state)?;
 
@@ -104,26 +103,26 @@ impl<D: Disk> Engine<D> {
         let state = state.filter(|executor| executor.applied() >= base.height);
         let has_state = state.is_some() || base == BlockRef::GENESIS;
         let executor = state.unwrap_or_else(|| snapshots.spec().initial_state());
-        let offer = snapshots.on_log_opened(base, log.beginning());
+        let offer = snapshots.on_log_opened(base, log.base_kind());
 
-        let (election_timeout, window) = (options.rules.election, options.rules.window);
-        let consensus = CrashConsensus::start(genesis.service, me, options.rules, recovered, now);
-        let reservation = log.first_rounds(is_recovering || consensus.is_dispensable());
-        reservation
-            .store(&*disk)
-            .map_err(|source| LogError::from(OwedError::Disk { action: "write", file: reservation::FILE, source }))?;
+        let (election_timeout, window) = (options.consensus.election, options.consensus.window);
+        let consensus = CrashConsensus::start(genesis.service, me, options.consensus, recovered, now);
+        let reservation = log.initial_reservation(is_recovering || consensus.is_dispensable());
+        reservation.store(&*disk).map_err(|source| {
+            LogError::from(RecoveryError::Disk { action: "write", file: reservation::FILE, source })
+        })?;
         snapshots.complete_inventory(&*disk);
         // This write comes last. From now on, the absence of any file that startup creates counts as damage.
-        identity.note_log(&*disk)?;
+        identity.record_log_created(&*disk)?;
 
         let mut outbox = Outbox::new(consensus.config().epoch());
         outbox.report_damage(damage);
         snapshots.start_verification(executor.applied(), &mut outbox);
-        let report = Claim { boot: identity.boot, start: identity.start, holds: log.mark() };
+        let report = BootReport { boot: identity.boot, nonce: identity.start, at_boot: log.watermark() };
         let mut engine = Engine {
             requests: Requests::new(identity.boot, options.block_bytes),
             snapshots,
-            divergence: Divergence::new(identity.boot, options.compare, election_timeout, &executor),
+            divergence: Divergence::new(identity.boot, options.digest_interval, election_timeout, &executor),
             scrubber: Scrubber::new(now, options.scrub_pause),
             rollback: RollbackDetector::new(identity.replica, report, peer_records),
             recovery: LogRecovery::new(is_recovering),
@@ -135,7 +134,7 @@ impl<D: Disk> Engine<D> {
             held: HeldMessages::default(),
             to_serve: VecDeque::new(),
             apply_deferred: false,
-            limits: options.portions,
+            limits: options.batch_limits,
             ready_lag_max: 2 * window,
         };
         engine.step_applied(now);
@@ -155,7 +154,7 @@ fn check_segment_size(options: &EngineOptions) -> Result<(), StartError> {
     let block = (HEADER_BYTES_MAX + options.block_bytes) as u64 + RECORD_OVERHEAD;
     let batch = options.wal.max_batch_bytes();
     if block > batch {
-        let least = lockstep_wal::Options::least_segment_bytes(block);
+        let least = lockstep_wal::Options::min_segment_bytes(block);
         return Err(StartError::SegmentBytes { segment: options.wal.segment_bytes, batch, block, least });
     }
     Ok(())
@@ -165,7 +164,7 @@ fn check_segment_size(options: &EngineOptions) -> Result<(), StartError> {
 struct OpenedLog<D: Disk> {
     log: Log<D>,
     recovered: Recovered,
-    peer_records: Witness,
+    peer_records: PeerRecords,
     /// Whether the data directory holds a recovery target, from this start or from an earlier one.
     is_recovering: bool,
     damage: Vec<Damage>,
@@ -184,39 +183,39 @@ fn open_log<D: Disk>(
 ) -> Result<OpenedLog<D>, StartError> {
     let (dir, replica) = (&**disk, identity.replica);
     let id = wal_id(genesis, replica);
-    let mut target = Owed::load(dir).map_err(LogError::from)?;
+    let mut target = RecoveryTarget::load(dir).map_err(LogError::from)?;
     let mut damage = small_file_damage(dir, identity, is_fenced, target.is_some());
     let mut repair = |error: LogError, target| {
         damage.extend(error.damage());
-        recovery::mend(dir, &id, error, target)
+        recovery::begin_recovery(dir, &id, error, target)
     };
 
     if target.is_none() {
-        Owed::forget_set_aside(dir).map_err(LogError::from)?;
+        RecoveryTarget::clear_quarantine(dir).map_err(LogError::from)?;
     }
     // An interrupted repair may have quarantined the whole log. In any other case a missing log is damage.
-    let must_exist = identity.logged && !target.as_ref().is_some_and(Owed::is_going);
-    if must_exist && !lockstep_wal::is_begun(dir, &id).map_err(LogError::from)? {
+    let must_exist = identity.has_log && !target.as_ref().is_some_and(RecoveryTarget::is_truncating);
+    if must_exist && !lockstep_wal::log_exists(dir, &id).map_err(LogError::from)? {
         target = Some(repair(LogError::Gone { replica }, target)?);
     }
     if let Some(target) = &target {
-        target.go_on(dir, &id)?;
+        target.resume_truncation(dir, &id)?;
     }
 
     let (log, recovered, peer_records) = loop {
         let (bases, newest) = (snapshots.log_bases(), snapshots.newest_block());
         match Log::open(Arc::clone(disk), genesis, replica, options, bases, newest, target.as_ref()) {
             Ok(opened) => break opened,
-            Err(LogError::Beside { .. }) => *state = snapshots.drop_newest(dir, target.is_some())?,
+            Err(LogError::SnapshotNotInLog { .. }) => *state = snapshots.drop_newest(dir, target.is_some())?,
             Err(error) => target = Some(repair(error, target)?),
         }
     };
 
     let is_recovering = target.is_some();
     match target {
-        Some(target) => target.opened(dir).map_err(LogError::from)?,
+        Some(target) => target.finish_truncation(dir).map_err(LogError::from)?,
         // Truncating a damaged tail also removes metadata, so metadata corruption counts only outside of recovery.
-        None => damage.extend(log.blemished()),
+        None => damage.extend(log.repaired_segments()),
     }
     Ok(OpenedLog { log, recovered, peer_records, is_recovering, damage })
 }
@@ -224,7 +223,7 @@ fn open_log<D: Disk>(
 /// Returns the damage to the small files that are stored twice. This must run before startup rewrites any of them.
 fn small_file_damage(disk: &impl Disk, identity: &Identity, is_fenced: bool, is_recovering: bool) -> Vec<Damage> {
     let mut damage = identity.damage.clone();
-    if identity.logged {
+    if identity.has_log {
         damage.extend(sealed::damage(disk, reservation::FILE));
     }
     for file in is_fenced.then_some(fence::FILE).into_iter().chain(is_recovering.then_some(recovery::FILE)) {

@@ -7,7 +7,7 @@ use lockstep_wal::{Disk, TornTail};
 use super::Engine;
 use crate::consensus::{Consensus, Diagnostics};
 use crate::divergence::DivergenceStatus;
-use crate::rollback::{Claim, Mark, Remembered};
+use crate::rollback::{BootReport, PeerRecord, Watermark};
 use crate::snapshots::SnapshotStatus;
 use crate::status::{MemberStatus, MembershipStatus, Progress, Status};
 
@@ -94,32 +94,31 @@ impl<D: Disk, C: Consensus> Engine<D, C> {
     }
 
     /// Returns whether this replica still lacks blocks that it acknowledged before its log was damaged.
-    // RENAME: is_recovering
-    pub fn owes(&self) -> bool {
+    pub fn is_recovering(&self) -> bool {
         self.consensus.is_recovering()
     }
 
     /// Returns the boot report that this replica presents to its peers. It does not change while the process runs.
-    // RENAME: boot_report
-    pub fn claim(&self) -> Claim {
+    pub fn boot_report(&self) -> BootReport {
         self.rollback.own_report()
     }
 
     /// Returns the watermark of this replica's log, including the batch in flight.
-    // RENAME: watermark
-    pub fn mark(&self) -> Mark {
-        self.log.mark()
+    pub fn watermark(&self) -> Watermark {
+        self.log.watermark()
     }
 
     /// Returns this replica's rollback detection record for another replica.
-    // RENAME: peer_record
-    pub fn remembers(&self, replica: ReplicaId) -> Option<Remembered> {
+    pub fn peer_record(&self, replica: ReplicaId) -> Option<PeerRecord> {
         self.rollback.records().get(replica)
     }
 
     fn snapshot_status(&self) -> SnapshotStatus {
         let status = self.snapshots.status(self.consensus.log_base());
-        SnapshotStatus { trouble: status.trouble.or_else(|| self.scrubber.describe_log_damage(&self.log)), ..status }
+        SnapshotStatus {
+            last_error: status.last_error.or_else(|| self.scrubber.describe_log_damage(&self.log)),
+            ..status
+        }
     }
 
     fn members(&self, now: Moment) -> Vec<MemberStatus> {

@@ -24,7 +24,7 @@ use lockstep_wal::{Disk, WalId};
 use thiserror::Error;
 
 use crate::fence::{self, Fence};
-use crate::log::recovery::Owed;
+use crate::log::recovery::RecoveryTarget;
 use crate::log::reservation::{self, Rounds};
 use crate::snapshot_files::manifest::{Chunk, Manifest, Snapshot};
 use crate::snapshot_files::{
@@ -82,8 +82,7 @@ pub enum Job {
     /// Removes the recovery target and the quarantined log segments.
     FinishRecovery,
     /// Writes the round reservation.
-    // RENAME: ReserveRounds
-    Note(Rounds),
+    ReserveRounds(Rounds),
 }
 
 /// The result of a [`Job`].
@@ -178,10 +177,10 @@ impl Job {
             Job::UpdateFence(None) => {
                 JobDone::FenceUpdated(Fence::remove(disk).map_err(failed_to("remove", fence::FILE)))
             }
-            Job::FinishRecovery => {
-                JobDone::RecoveryFinished(Owed::settle(disk).map_err(failed_to("remove", "the files of log recovery")))
-            }
-            Job::Note(reservation) => {
+            Job::FinishRecovery => JobDone::RecoveryFinished(
+                RecoveryTarget::finish(disk).map_err(failed_to("remove", "the files of log recovery")),
+            ),
+            Job::ReserveRounds(reservation) => {
                 JobDone::RoundsReserved(reservation.store(disk).map_err(failed_to("write", reservation::FILE)))
             }
         }

@@ -76,7 +76,7 @@ impl Check {
         match self {
             Check::Segment { segment, progress } => check_segment(disk, id, segment, progress).map_err(|error| {
                 let why = match error {
-                    OpenError::Faulty { offset, fault, .. } => format!("at byte {offset}: {fault}"),
+                    OpenError::Corrupt { offset, fault, .. } => format!("at byte {offset}: {fault}"),
                     error => error.to_string(),
                 };
                 CheckFailure::Segment(segment, why)
@@ -100,7 +100,7 @@ fn check_segment(
 ) -> Result<Checked, OpenError> {
     let mut check = progress.map_or_else(|| SegmentCheck::begin(disk, id, segment).map(Box::new), Ok)?;
     let before = check.bytes();
-    let is_complete = check.go_on(disk, id, SEGMENT_BYTES_PER_JOB)?;
+    let is_complete = check.advance(disk, id, SEGMENT_BYTES_PER_JOB)?;
     Ok(Checked { bytes: check.bytes() - before, progress: (!is_complete).then_some(check), repaired: None })
 }
 
@@ -109,7 +109,7 @@ fn check_segment(
 fn check_manifest(disk: &impl Disk, file: &str, expected: &[u8]) -> Result<Checked, SnapshotError> {
     let damage = match disk.drop_cache(file).and_then(|()| disk.read(file)) {
         Ok(found) => (found != expected).then(|| Damage::new(file, "its contents differ from what was written")),
-        Err(error) => Some(Damage::unread(file, &error)),
+        Err(error) => Some(Damage::unreadable(file, &error)),
     };
     if damage.is_some() {
         write_file(disk, file, expected)?;

@@ -9,7 +9,9 @@ use std::sync::Arc;
 use lockstep_types::Digest;
 use lockstep_wal::Disk;
 
-use crate::snapshot_files::manifest::{Manifest, Snapshot, chunk_digest, is_beginning, is_manifest, is_snapshot_file};
+use crate::snapshot_files::manifest::{
+    Manifest, Snapshot, chunk_digest, is_base_manifest, is_manifest, is_snapshot_file,
+};
 use crate::snapshot_files::{SnapshotError, inventory, with_context};
 
 /// The maximum number of chunks that one job removes.
@@ -83,7 +85,7 @@ fn scan(disk: &impl Disk, retained: Retained) -> Result<Swept, SnapshotError> {
     let listed = with_context("list", "the data directory", disk.list())?;
     let candidates = listed.into_iter().filter(|file| is_snapshot_file(file) && !manifests.contains(file));
     let (unused_manifests, mut rest): (Vec<String>, Vec<String>) =
-        candidates.partition(|file| is_manifest(file) || is_beginning(file));
+        candidates.partition(|file| is_manifest(file) || is_base_manifest(file));
     rest.retain(|file| !chunk_digest(file).is_some_and(is_retained));
 
     // References are removed before their targets, so that a crash never leaves one dangling: first the inventory

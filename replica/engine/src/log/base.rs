@@ -6,7 +6,7 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
-use lockstep_consensus::{Promise, Recovered};
+use lockstep_consensus::{HardState, Recovered};
 use lockstep_types::codec::Reader;
 use lockstep_types::{Block, BlockRef, DecodeError, Genesis, View};
 use lockstep_wal::{Location, RecoveredRecord};
@@ -15,19 +15,15 @@ use super::records::{BASE, BLOCK, LEAD, TIMEOUT};
 
 /// The relation between a log and its base.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-// RENAME: BaseKind
-pub enum Beginning {
+pub enum BaseKind {
     /// The base is the genesis, so the log is complete.
-    // RENAME: Genesis
-    Whole,
+    Genesis,
     /// A base record says that a peer's snapshot was installed at the base.
     Installed,
     /// The blocks up to the base are gone, and the head recorded in the log is on the base's chain.
-    // RENAME: Compacted
-    Cut,
+    Compacted,
     /// The blocks up to the base are gone, and nothing in the log refers to the base.
-    // RENAME: Unreferenced
-    Unnamed,
+    Unreferenced,
 }
 
 /// The result of replaying the log on top of one base.
@@ -80,8 +76,8 @@ pub(super) fn replay_record(
         }
         kind @ (TIMEOUT | LEAD) => {
             let view = view()?;
-            let hard_state = if kind == TIMEOUT { Promise::Timeout(view) } else { Promise::Lead(view) };
-            candidates.iter_mut().for_each(|candidate| candidate.recovered.promise(hard_state));
+            let hard_state = if kind == TIMEOUT { HardState::Timeout(view) } else { HardState::Lead(view) };
+            candidates.iter_mut().for_each(|candidate| candidate.recovered.hard_state(hard_state));
         }
         BASE => {
             let block = read_base(record.payload.clone()).map_err(|error| error.to_string())?;

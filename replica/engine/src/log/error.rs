@@ -3,7 +3,7 @@
 use lockstep_types::{BlockRef, DecodeError, Height, ReplicaId};
 use thiserror::Error;
 
-use super::recovery::OwedError;
+use super::recovery::RecoveryError;
 use crate::damage::{self, Damage};
 
 /// The reason why a replica cannot start from its log.
@@ -14,8 +14,7 @@ pub enum LogError {
     Wal(#[from] lockstep_wal::OpenError),
     /// The recovery target or the round reservation could not be read or written.
     #[error(transparent)]
-    // RENAME: Recovery
-    Owed(#[from] OwedError),
+    Recovery(#[from] RecoveryError),
     /// The replica has written a log before, but there is none now.
     #[error(
         "the log of replica {replica} is gone from the data directory, and without it the replica could contradict its \
@@ -31,8 +30,7 @@ pub enum LogError {
          the replica stops and keeps its data; put the segments back, \
          or give this replica an empty directory so that it joins as a new replica"
     )]
-    // RENAME: MissingPrefix
-    Beginning {
+    MissingPrefix {
         /// The file of the lowest segment.
         file: String,
     },
@@ -50,8 +48,7 @@ pub enum LogError {
     /// The log is complete but does not contain the block of the newest snapshot. The replica stopped while installing
     /// that snapshot and has not reported it to anyone. The caller must skip the snapshot and open the log again.
     #[error("the log does not contain the block of the newest snapshot, {snapshot}")]
-    // RENAME: SnapshotNotInLog
-    Beside {
+    SnapshotNotInLog {
         /// The block of the snapshot.
         snapshot: BlockRef,
     },
@@ -72,14 +69,16 @@ impl LogError {
     /// Returns a damage report if this error means that a file is corrupt or missing.
     pub(crate) fn damage(&self) -> Option<Damage> {
         match self {
-            LogError::Wal(lockstep_wal::OpenError::Faulty { segment, offset, fault, .. }) => {
+            LogError::Wal(lockstep_wal::OpenError::Corrupt { segment, offset, fault, .. }) => {
                 Some(Damage::new(lockstep_wal::segment_file(*segment), format_args!("at byte {offset}: {fault}")))
             }
             LogError::Gone { .. } => Some(Damage::missing(damage::LOG)),
-            LogError::Beginning { .. } | LogError::Gap { .. } => {
+            LogError::MissingPrefix { .. } | LogError::Gap { .. } => {
                 Some(Damage::new(damage::LOG, "the start of the log is missing, and no snapshot covers it"))
             }
-            LogError::Wal(_) | LogError::Owed(_) | LogError::Beside { .. } | LogError::Record { .. } => None,
+            LogError::Wal(_) | LogError::Recovery(_) | LogError::SnapshotNotInLog { .. } | LogError::Record { .. } => {
+                None
+            }
         }
     }
 }

@@ -5,11 +5,11 @@
 //! log recovery can still read it when the last batch is corrupt.
 
 use bytes::Bytes;
-use lockstep_consensus::{Promise, Record};
+use lockstep_consensus::{HardState, Record};
 use lockstep_types::codec::{Reader, Writer};
 use lockstep_types::{BlockRef, DecodeError, Digest, Height, View};
 
-use crate::rollback::{self, Mark, Rank, Witness};
+use crate::rollback::{self, PeerRecords, Rank, Watermark};
 
 /// The log's own part of the batch metadata. The rollback detection state is encoded along with it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -37,9 +37,9 @@ impl BatchMetadata {
         match record {
             Record::Block(block) => self.set_head(block.reference()),
             Record::Base(block) => self.set_head(*block),
-            Record::Promise(_) if lockstep_types::planted!("promise-cut-off") => {}
-            Record::Promise(Promise::Timeout(view)) => self.timeout = self.timeout.max(Some(*view)),
-            Record::Promise(Promise::Lead(view)) => self.lead = self.lead.max(Some(*view)),
+            Record::HardState(_) if lockstep_types::planted!("promise-cut-off") => {}
+            Record::HardState(HardState::Timeout(view)) => self.timeout = self.timeout.max(Some(*view)),
+            Record::HardState(HardState::Lead(view)) => self.lead = self.lead.max(Some(*view)),
         }
     }
 
@@ -49,8 +49,8 @@ impl BatchMetadata {
         voted_or_led.max(self.highest.0).round
     }
 
-    pub fn watermark(&self) -> Mark {
-        Mark { rank: self.highest, promised: self.timeout.unwrap_or(View::ZERO) }
+    pub fn watermark(&self) -> Watermark {
+        Watermark { rank: self.highest, voted: self.timeout.unwrap_or(View::ZERO) }
     }
 
     /// Returns true if the hard state and the highest rank are at least those of `other`.
@@ -71,19 +71,19 @@ impl BatchMetadata {
         self.highest = self.highest.max(head.rank());
     }
 
-    pub fn encode(&self, rollback_state: &Witness) -> Bytes {
-        const { assert!(FIXED_BYTES + rollback::NOTE_BYTES_MAX <= lockstep_wal::MAX_METADATA) };
-        let mut out = Writer::with_capacity(FIXED_BYTES + rollback::NOTE_BYTES_MAX);
+    pub fn encode(&self, rollback_state: &PeerRecords) -> Bytes {
+        const { assert!(FIXED_BYTES + rollback::ENCODED_BYTES_MAX <= lockstep_wal::MAX_METADATA) };
+        let mut out = Writer::with_capacity(FIXED_BYTES + rollback::ENCODED_BYTES_MAX);
         let head = self.head.unwrap_or(BlockRef::GENESIS);
         out.u8(Self::VERSION).view(head.view).height(head.height).raw(head.hash.as_bytes());
-        rollback::put(&mut out, self.watermark());
+        rollback::encode_watermark(&mut out, self.watermark());
         out.view(self.lead.unwrap_or(View::ZERO));
         rollback_state.encode(&mut out);
         out.u8(self.dispensable.into());
         Bytes::from(out.finish())
     }
 
-    pub fn decode(bytes: Bytes) -> Result<(Self, Witness), DecodeError> {
+    pub fn decode(bytes: Bytes) -> Result<(Self, PeerRecords), DecodeError> {
         let mut reader = Reader::new(bytes);
         let found = reader.u8("batch metadata version")?;
         if ![Self::VERSION, Self::PREVIOUS_VERSION].contains(&found) {
@@ -100,15 +100,15 @@ impl BatchMetadata {
         let height = reader.height("batch metadata head")?;
         let hash: Digest = reader.digest("batch metadata head")?;
         let known = |view: View| (view > View::ZERO).then_some(view);
-        let watermark = rollback::mark(&mut reader)?;
+        let watermark = rollback::decode_watermark(&mut reader)?;
         let mut metadata = BatchMetadata {
             head: (height > Height::ZERO).then_some(BlockRef { view, height, hash }),
             highest: watermark.rank,
-            timeout: known(watermark.promised),
+            timeout: known(watermark.voted),
             lead: known(reader.view("batch metadata lead view")?),
             dispensable: false,
         };
-        let rollback_state = Witness::decode(&mut reader)?;
+        let rollback_state = PeerRecords::decode(&mut reader)?;
         if found == Self::VERSION {
             metadata.dispensable = reader.u8("batch metadata dispensable flag")? != 0;
         }

@@ -1,7 +1,7 @@
 //! The encoding of consensus records as WAL records.
 
 use bytes::Bytes;
-use lockstep_consensus::{Promise, Record};
+use lockstep_consensus::{HardState, Record};
 use lockstep_types::Block;
 use lockstep_types::codec::{Reader, Writer};
 
@@ -19,7 +19,7 @@ pub(super) fn commands(block: &Block) -> usize {
 pub(super) fn record_size(record: &Record) -> usize {
     match record {
         Record::Block(block) => block.body().len(),
-        Record::Base(_) | Record::Promise(_) => 0,
+        Record::Base(_) | Record::HardState(_) => 0,
     }
 }
 
@@ -27,7 +27,7 @@ pub(super) fn record_round(record: &Record) -> u64 {
     match record {
         Record::Block(block) => block.view().round,
         Record::Base(block) => block.view.round,
-        Record::Promise(Promise::Timeout(view) | Promise::Lead(view)) => view.round,
+        Record::HardState(HardState::Timeout(view) | HardState::Lead(view)) => view.round,
     }
 }
 
@@ -39,10 +39,10 @@ pub(super) fn encode(record: Record) -> lockstep_wal::Record {
             out.view(block.view).height(block.height).raw(block.hash.as_bytes());
             lockstep_wal::Record { kind: BASE, payload: vec![Bytes::from(out.finish())] }
         }
-        Record::Promise(promise) => {
-            let (kind, view) = match promise {
-                Promise::Timeout(view) => (TIMEOUT, view),
-                Promise::Lead(view) => (LEAD, view),
+        Record::HardState(hard_state) => {
+            let (kind, view) = match hard_state {
+                HardState::Timeout(view) => (TIMEOUT, view),
+                HardState::Lead(view) => (LEAD, view),
             };
             let mut out = Writer::default();
             out.view(view);

@@ -9,8 +9,8 @@
 //!    reservation ([`Rounds`]) supplies an upper bound instead.
 //! 2. It truncates the log at the damage. The dropped segments are quarantined.
 //! 3. It starts with the saved hard state and catches up like any lagging follower. Until its log reaches the target
-//!    rank, it does not vote ([`Recovered::owes`](lockstep_consensus::Recovered::owes)). A view change that needs its
-//!    vote waits until it has the blocks again.
+//!    rank, it does not vote ([`Recovered::set_recovery_target`](lockstep_consensus::Recovered::owes)). A view change
+//!    that needs its vote waits until it has the blocks again.
 //! 4. Once the log has reached the target and a batch repeats the hard state, the replica removes the quarantined
 //!    segments and the file.
 //!
@@ -25,13 +25,13 @@ use bytes::Bytes;
 use lockstep_types::DecodeError;
 use lockstep_types::codec::{Reader, Writer};
 use lockstep_types::limits::FORMAT_VERSION;
-use lockstep_wal::{Disk, OpenError, WalId, forget_damaged, last_note, let_go};
+use lockstep_wal::{Disk, OpenError, WalId, last_metadata, remove_quarantined, truncate_at};
 use thiserror::Error;
 
 use super::LogError;
 use super::metadata::BatchMetadata;
 use super::reservation::{self, Rounds};
-use crate::rollback::Witness;
+use crate::rollback::PeerRecords;
 use crate::sealed::{self, Sealed};
 
 /// The name of the file that holds the recovery target.
@@ -39,8 +39,7 @@ pub const FILE: &str = "owed";
 
 /// A failure to read or write the recovery target or the round reservation. The replica must not start.
 #[derive(Debug, Error)]
-// RENAME: RecoveryError
-pub enum OwedError {
+pub enum RecoveryError {
     /// A disk operation failed.
     #[error(
         "failed to {action} file {file} in the data directory: {source}; check the volume, then restart the replica"
@@ -66,25 +65,24 @@ pub enum OwedError {
 
 /// The recovery target, as stored in [`FILE`].
 #[derive(Clone, Debug)]
-// RENAME: RecoveryTarget
-pub struct Owed {
+pub struct RecoveryTarget {
     /// The encoded metadata of the corrupt log's last batch.
     metadata: Bytes,
     /// The segment and offset of the truncation in progress. `None` once the truncated log has been opened.
     truncation: Option<(u64, u64)>,
 }
 
-impl Owed {
+impl RecoveryTarget {
     /// Loads the recovery target. Returns `None` if the replica is not recovering.
     ///
     /// # Errors
     /// Fails on an I/O error or if the file is corrupt.
-    pub fn load(disk: &impl Disk) -> Result<Option<Self>, OwedError> {
-        let damaged = |reason: &str| OwedError::Damaged { reason: reason.to_owned() };
-        match sealed::load(disk, FILE).map_err(|source| OwedError::Disk { action: "read", file: FILE, source })? {
+    pub fn load(disk: &impl Disk) -> Result<Option<Self>, RecoveryError> {
+        let damaged = |reason: &str| RecoveryError::Damaged { reason: reason.to_owned() };
+        match sealed::load(disk, FILE).map_err(|source| RecoveryError::Disk { action: "read", file: FILE, source })? {
             Sealed::Missing => Ok(None),
             Sealed::Damaged(reason) => Err(damaged(reason)),
-            Sealed::Whole(bytes) => {
+            Sealed::Intact(bytes) => {
                 Self::decode(Bytes::from(bytes)).map(Some).map_err(|error| damaged(&error.to_string()))
             }
         }
@@ -99,26 +97,26 @@ impl Owed {
         let metadata = reader.bytes("batch metadata")?;
         let truncation = (reader.u64("segment")?, reader.u64("offset")?);
         reader.finish(FILE)?;
-        Ok(Owed { metadata, truncation: (truncation.0 > 0).then_some(truncation) })
+        Ok(RecoveryTarget { metadata, truncation: (truncation.0 > 0).then_some(truncation) })
     }
 
-    fn store(&self, disk: &impl Disk) -> Result<(), OwedError> {
+    fn store(&self, disk: &impl Disk) -> Result<(), RecoveryError> {
         let mut out = Writer::default();
         let (segment, offset) = self.truncation.unwrap_or_default();
         out.u16(FORMAT_VERSION).bytes(&self.metadata).u64(segment).u64(offset);
         let bytes = out.finish();
         let written = match sealed::overwrite(disk, FILE, bytes.clone()) {
             // Being able to start matters more than the segments that an earlier attempt quarantined.
-            Err(error) if error.kind() == io::ErrorKind::StorageFull && forget_damaged(disk).unwrap_or(false) => {
+            Err(error) if error.kind() == io::ErrorKind::StorageFull && remove_quarantined(disk).unwrap_or(false) => {
                 sealed::overwrite(disk, FILE, bytes)
             }
             written => written,
         };
-        written.map_err(|source| OwedError::Disk { action: "write", file: FILE, source })
+        written.map_err(|source| RecoveryError::Disk { action: "write", file: FILE, source })
     }
 
     /// Decodes the saved metadata and rollback detection state.
-    pub(super) fn metadata(&self) -> Result<(BatchMetadata, Witness), DecodeError> {
+    pub(super) fn metadata(&self) -> Result<(BatchMetadata, PeerRecords), DecodeError> {
         BatchMetadata::decode(self.metadata.clone())
     }
 
@@ -126,16 +124,14 @@ impl Owed {
     ///
     /// # Errors
     /// Fails on an I/O error.
-    // RENAME: resume_truncation
-    pub fn go_on(&self, disk: &impl Disk, id: &WalId) -> Result<(), LogError> {
+    pub fn resume_truncation(&self, disk: &impl Disk, id: &WalId) -> Result<(), LogError> {
         self.truncation
-            .map_or(Ok(()), |(segment, offset)| let_go(disk, id, segment, offset).map_err(OpenError::from))?;
+            .map_or(Ok(()), |(segment, offset)| truncate_at(disk, id, segment, offset).map_err(OpenError::from))?;
         Ok(())
     }
 
     /// Returns true if a truncation is in progress. The directory may then hold no log at all.
-    // RENAME: is_truncating
-    pub fn is_going(&self) -> bool {
+    pub fn is_truncating(&self) -> bool {
         self.truncation.is_some()
     }
 
@@ -143,20 +139,18 @@ impl Owed {
     ///
     /// # Errors
     /// Fails on an I/O error.
-    // RENAME: finish_truncation
-    pub fn opened(self, disk: &impl Disk) -> Result<(), OwedError> {
+    pub fn finish_truncation(self, disk: &impl Disk) -> Result<(), RecoveryError> {
         // Write even if the file is already up to date, because its copy may not be.
-        Owed { truncation: None, ..self }.store(disk)
+        RecoveryTarget { truncation: None, ..self }.store(disk)
     }
 
     /// Removes quarantined segments left by an earlier recovery. A new recovery would mistake them for its own.
     ///
     /// # Errors
     /// Fails on an I/O error.
-    // RENAME: clear_quarantine
-    pub fn forget_set_aside(disk: &impl Disk) -> Result<(), OwedError> {
-        let done = forget_damaged(disk).map(drop);
-        done.map_err(|source| OwedError::Disk {
+    pub fn clear_quarantine(disk: &impl Disk) -> Result<(), RecoveryError> {
+        let done = remove_quarantined(disk).map(drop);
+        done.map_err(|source| RecoveryError::Disk {
             action: "remove the quarantined segments that belong to",
             file: FILE,
             source,
@@ -165,9 +159,8 @@ impl Owed {
 
     /// Ends recovery by removing the quarantined segments and then the file. The file goes last, so that an interrupted
     /// cleanup is resumed.
-    // RENAME: finish
-    pub fn settle(disk: &impl Disk) -> io::Result<()> {
-        forget_damaged(disk)?;
+    pub fn finish(disk: &impl Disk) -> io::Result<()> {
+        remove_quarantined(disk)?;
         sealed::remove(disk, FILE)
     }
 }
@@ -178,23 +171,27 @@ impl Owed {
 /// # Errors
 /// Returns `error` itself if it is not about damage, if the log may be the only copy, if the latest hard state cannot
 /// be bounded, or if an earlier truncation did not remove the damage. Also fails on an I/O error.
-// RENAME: begin_recovery
-pub fn mend(disk: &impl Disk, id: &WalId, error: LogError, existing: Option<Owed>) -> Result<Owed, LogError> {
+pub fn begin_recovery(
+    disk: &impl Disk,
+    id: &WalId,
+    error: LogError,
+    existing: Option<RecoveryTarget>,
+) -> Result<RecoveryTarget, LogError> {
     let at = match error {
-        LogError::Wal(OpenError::Faulty { segment, offset, .. }) => (segment, offset),
+        LogError::Wal(OpenError::Corrupt { segment, offset, .. }) => (segment, offset),
         // The log has no usable base, so all of it is dropped.
-        LogError::Gone { .. } | LogError::Beginning { .. } | LogError::Gap { .. } => (1, 0),
+        LogError::Gone { .. } | LogError::MissingPrefix { .. } | LogError::Gap { .. } => (1, 0),
         _ => return Err(error),
     };
     let metadata = match existing {
         // The log has more damage below the last truncation point. The saved target still applies.
-        Some(Owed { metadata, truncation: Some(before) }) if at < before => metadata,
-        Some(Owed { truncation: Some(_), .. }) => return Err(error),
-        existing => match last_note(disk, id).map_err(OpenError::from)? {
+        Some(RecoveryTarget { metadata, truncation: Some(before) }) if at < before => metadata,
+        Some(RecoveryTarget { truncation: Some(_), .. }) => return Err(error),
+        existing => match last_metadata(disk, id).map_err(OpenError::from)? {
             // Every batch written during a recovery covers its target. If the last batch does not, it is older.
             Some(last) => existing.map(|target| target.metadata).filter(|saved| !covers(&last, saved)).unwrap_or(last),
             None => {
-                let read_failed = |source| OwedError::Disk { action: "read", file: reservation::FILE, source };
+                let read_failed = |source| RecoveryError::Disk { action: "read", file: reservation::FILE, source };
                 match Rounds::load(disk).map_err(read_failed)? {
                     Some(reservation) => reservation.to_metadata(),
                     None => return Err(error),
@@ -205,9 +202,9 @@ pub fn mend(disk: &impl Disk, id: &WalId, error: LogError, existing: Option<Owed
     if !BatchMetadata::decode(metadata.clone()).is_ok_and(|(metadata, _)| metadata.dispensable) {
         return Err(error);
     }
-    let target = Owed { metadata, truncation: Some(at) };
+    let target = RecoveryTarget { metadata, truncation: Some(at) };
     target.store(disk)?;
-    target.go_on(disk, id)?;
+    target.resume_truncation(disk, id)?;
     Ok(target)
 }
 

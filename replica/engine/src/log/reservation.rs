@@ -3,9 +3,9 @@
 //! Log recovery needs the replica's latest hard state, which is normally in the metadata of the last batch. If the end
 //! of the log is lost together with that metadata, this bound replaces it. The replica restarts as if it had voted to
 //! leave every reserved round, so it cannot contradict an earlier vote. It also does not vote until it holds a block
-//! from a later round ([`Recovered::owes`](lockstep_consensus::Recovered::owes)). The leader of that round was elected
-//! without it, so the leader's chain contains every block that was committed with its acknowledgement. See
-//! `docs/protocol.md#log-recovery`.
+//! from a later round ([`Recovered::set_recovery_target`](lockstep_consensus::Recovered::owes)). The leader of that
+//! round was elected without it, so the leader's chain contains every block that was committed with its
+//! acknowledgement. See `docs/protocol.md#log-recovery`.
 //!
 //! The bound is kept in the file `rounds`, apart from the log. It is raised in steps of 1,024 rounds, a whole step
 //! before it is needed, so elections do not wait for it. The log holds back any batch that the stored bound does not
@@ -21,7 +21,7 @@ use lockstep_types::{DecodeError, Height, View};
 use lockstep_wal::Disk;
 
 use super::metadata::BatchMetadata;
-use crate::rollback::Witness;
+use crate::rollback::PeerRecords;
 use crate::sealed::{self, Sealed};
 
 /// The name of the file that holds the reservation.
@@ -54,7 +54,7 @@ impl Rounds {
     /// # Errors
     /// Fails on an I/O error or if the file has a newer format.
     pub fn load(disk: &impl Disk) -> io::Result<Option<Self>> {
-        let Sealed::Whole(bytes) = sealed::load(disk, FILE)? else { return Ok(None) };
+        let Sealed::Intact(bytes) = sealed::load(disk, FILE)? else { return Ok(None) };
         Self::decode(Bytes::from(bytes)).map(Some).map_err(io::Error::other)
     }
 
@@ -86,7 +86,7 @@ impl Rounds {
             dispensable: self.dispensable,
             ..BatchMetadata::default()
         };
-        metadata.encode(&Witness::default())
+        metadata.encode(&PeerRecords::default())
     }
 }
 

@@ -263,7 +263,7 @@ impl Pending {
 
     /// Returns the pending request that this process forwarded with the wire id `id`.
     fn find_forwarded(&mut self, id: u64) -> Option<(Token, &mut Request)> {
-        let token = Token::of_forward(id);
+        let token = Token::from_wire_id(id);
         if id != self.wire_id(token) {
             return None;
         }

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use lockstep_consensus::Moment;
 use lockstep_types::{ReplicaId, Slot};
 
-use super::{Amnesia, Claim, Mark, Remembered, Witness};
+use super::{BootReport, PeerRecord, PeerRecords, Rollback, Watermark};
 use crate::consensus::ConsensusView;
 
 /// Microseconds between two gossip rounds, if the records have changed.
@@ -19,30 +19,30 @@ const OBSERVE_INTERVAL: u64 = 50_000;
 /// Records to send to peers.
 pub(crate) struct Gossip {
     pub recipients: BTreeSet<Slot>,
-    pub records: Vec<(ReplicaId, Remembered)>,
+    pub records: Vec<(ReplicaId, PeerRecord)>,
 }
 
 /// The rollback detection component.
 #[derive(Debug)]
 pub(crate) struct RollbackDetector {
     me: ReplicaId,
-    own_report: Claim,
+    own_report: BootReport,
     /// The evidence that this replica's own data was rolled back.
-    own_rollback: Option<Amnesia>,
-    records: Witness,
+    own_rollback: Option<Rollback>,
+    records: PeerRecords,
     /// The last admitted boot report of each peer. Messages from the peer come from that process.
-    admitted: BTreeMap<ReplicaId, Claim>,
+    admitted: BTreeMap<ReplicaId, BootReport>,
     /// The members whose admitted process has since been rejected or superseded.
     distrusted: BTreeSet<Slot>,
     observe_at: Moment,
     gossip_at: Moment,
     /// The records in the last gossip round, and its time.
-    last_gossip: Vec<(ReplicaId, Remembered)>,
+    last_gossip: Vec<(ReplicaId, PeerRecord)>,
     last_gossip_at: Moment,
 }
 
 impl RollbackDetector {
-    pub fn new(me: ReplicaId, own_report: Claim, records: Witness) -> Self {
+    pub fn new(me: ReplicaId, own_report: BootReport, records: PeerRecords) -> Self {
         RollbackDetector {
             me,
             own_report,
@@ -57,16 +57,16 @@ impl RollbackDetector {
         }
     }
 
-    pub fn own_report(&self) -> Claim {
+    pub fn own_report(&self) -> BootReport {
         self.own_report
     }
 
     #[inline]
-    pub fn own_rollback(&self) -> Option<Amnesia> {
+    pub fn own_rollback(&self) -> Option<Rollback> {
         self.own_rollback
     }
 
-    pub fn records(&self) -> &Witness {
+    pub fn records(&self) -> &PeerRecords {
         &self.records
     }
 
@@ -84,9 +84,9 @@ impl RollbackDetector {
         &mut self,
         now: Moment,
         replica: ReplicaId,
-        report: Claim,
+        report: BootReport,
         consensus: &impl ConsensusView,
-    ) -> (Result<(), Amnesia>, Vec<Slot>) {
+    ) -> (Result<(), Rollback>, Vec<Slot>) {
         self.observe(now, consensus);
         let admitted = self.records.admit(replica, report);
         if admitted.is_ok() {
@@ -104,8 +104,8 @@ impl RollbackDetector {
     pub fn on_gossip(
         &mut self,
         now: Moment,
-        records: Vec<(ReplicaId, Remembered)>,
-        own_watermark: Mark,
+        records: Vec<(ReplicaId, PeerRecord)>,
+        own_watermark: Watermark,
         consensus: &impl ConsensusView,
     ) -> Vec<Slot> {
         // Local observations go first. They may refute a boot that the sender trusts. They also give a new member a
@@ -113,7 +113,7 @@ impl RollbackDetector {
         self.observe(now, consensus);
         for (replica, record) in records {
             if replica == self.me {
-                let own = Remembered::new(self.own_report, own_watermark);
+                let own = PeerRecord::new(self.own_report, own_watermark);
                 self.own_rollback = self.own_rollback.or(own.rollback_shown_by(&record));
             } else if members(consensus).any(|(_, member)| member == replica) {
                 self.records.merge(replica, record);
@@ -124,7 +124,7 @@ impl RollbackDetector {
 
     /// Observes the peers and returns gossip if it is due. The gossip includes this replica's `durable` watermark,
     /// because no peer sees a leader's acknowledgements of its own blocks.
-    pub fn poll(&mut self, now: Moment, durable: Mark, consensus: &impl ConsensusView) -> Option<Gossip> {
+    pub fn poll(&mut self, now: Moment, durable: Watermark, consensus: &impl ConsensusView) -> Option<Gossip> {
         if now >= self.observe_at {
             self.observe_at = now.plus(OBSERVE_INTERVAL);
             self.observe(now, consensus);
@@ -135,7 +135,7 @@ impl RollbackDetector {
         self.gossip_at = now.plus(GOSSIP_INTERVAL);
         self.records.retain(|replica| members(consensus).any(|(_, member)| member == replica));
 
-        let own = (self.me, Remembered::new(self.own_report, durable));
+        let own = (self.me, PeerRecord::new(self.own_report, durable));
         let records: Vec<_> = [own].into_iter().chain(self.records.iter()).collect();
         if records == self.last_gossip && now < self.last_gossip_at.plus(GOSSIP_REPEAT) {
             return None;
@@ -156,9 +156,10 @@ impl RollbackDetector {
             // The observation belongs to the admitted boot. The record may still name an earlier one if gossip is late.
             let Some(&report) = self.admitted.get(&replica) else { continue };
             let block = consensus.acknowledged(slot, now).and_then(|(height, _)| consensus.chain().at(height));
-            let acknowledged = Mark { rank: block.map(|block| block.rank()).unwrap_or_default(), ..Mark::default() };
-            let vote = consensus.last_vote(slot).map(|(view, block)| Mark { rank: block.rank(), promised: view });
-            self.records.merge(replica, Remembered::new(report, acknowledged.max(vote.unwrap_or_default())));
+            let acknowledged =
+                Watermark { rank: block.map(|block| block.rank()).unwrap_or_default(), ..Watermark::default() };
+            let vote = consensus.last_vote(slot).map(|(view, block)| Watermark { rank: block.rank(), voted: view });
+            self.records.merge(replica, PeerRecord::new(report, acknowledged.max(vote.unwrap_or_default())));
         }
     }
 

@@ -5,12 +5,12 @@
 //! cause the loss of a committed block (counterexample "restored-volume"). It cannot notice this by itself, so its
 //! peers do:
 //!
-//! 1. At startup, a replica creates a *boot report* ([`Claim`]) with its boot count and a *watermark* ([`Mark`]) of
-//!    what its disk holds. It presents the report on every connection.
-//! 2. Each replica keeps a record ([`Remembered`]) of the highest watermark that it has observed of every peer, from
+//! 1. At startup, a replica creates a *boot report* ([`BootReport`]) with its boot count and a *watermark*
+//!    ([`Watermark`]) of what its disk holds. It presents the report on every connection.
+//! 2. Each replica keeps a record ([`PeerRecord`]) of the highest watermark that it has observed of every peer, from
 //!    acknowledgements and votes. Replicas gossip these records, and their own watermarks, once per second.
-//! 3. A boot report that falls short of the record reveals a rollback ([`Amnesia`]). The peers ignore that process from
-//!    then on, and it retires its identity as soon as it learns of this.
+//! 3. A boot report that falls short of the record reveals a rollback ([`Rollback`]). The peers ignore that process
+//!    from then on, and it retires its identity as soon as it learns of this.
 //!
 //! The records are stored in the metadata of every log batch, so they need no writes of their own.
 //!
@@ -27,8 +27,8 @@ use lockstep_types::{Height, View};
 use thiserror::Error;
 
 pub(crate) use detector::RollbackDetector;
-pub use records::Witness;
-pub(crate) use records::{NOTE_BYTES_MAX, mark, put};
+pub use records::PeerRecords;
+pub(crate) use records::{ENCODED_BYTES_MAX, decode_watermark, encode_watermark};
 
 /// The rank of a block. Blocks are ordered by view and then by height.
 pub type Rank = (View, Height);
@@ -41,156 +41,146 @@ const NO_NONCE: u64 = 0;
 
 /// A watermark: how far a replica's log and its votes have advanced.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
-// RENAME: Watermark
-pub struct Mark {
+pub struct Watermark {
     /// The rank of the highest block that the replica has written or acknowledged.
     pub rank: Rank,
     /// The highest view that the replica has voted for.
-    // RENAME: voted
-    pub promised: View,
+    pub voted: View,
 }
 
-impl Mark {
+impl Watermark {
     /// Returns the maximum of each field.
-    pub fn max(self, other: Mark) -> Mark {
-        Mark { rank: self.rank.max(other.rank), promised: self.promised.max(other.promised) }
+    pub fn max(self, other: Watermark) -> Watermark {
+        Watermark { rank: self.rank.max(other.rank), voted: self.voted.max(other.voted) }
     }
 
     /// Returns whether both fields are at least those of `other`.
-    pub fn covers(self, other: Mark) -> bool {
-        self.rank >= other.rank && self.promised >= other.promised
+    pub fn covers(self, other: Watermark) -> bool {
+        self.rank >= other.rank && self.voted >= other.voted
     }
 }
 
-impl fmt::Display for Mark {
+impl fmt::Display for Watermark {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (view, height) = self.rank;
-        write!(f, "block {height}@{view}, vote {}", self.promised)
+        write!(f, "block {height}@{view}, vote {}", self.voted)
     }
 }
 
 /// A boot report: the description that a replica gives of itself for the lifetime of one process.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-// RENAME: BootReport
-pub struct Claim {
+pub struct BootReport {
     /// The number of times that the replica has started, including this time.
     pub boot: u64,
     /// A random number that distinguishes two processes with the same boot count.
-    // RENAME: nonce
-    pub start: u64,
+    pub nonce: u64,
     /// The watermark of the disk at startup.
-    // RENAME: at_boot
-    pub holds: Mark,
+    pub at_boot: Watermark,
 }
 
-impl Claim {
+impl BootReport {
     pub(crate) fn id(&self) -> BootId {
-        (self.boot, self.start)
+        (self.boot, self.nonce)
     }
 }
 
 /// The record that one replica keeps about another.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-// RENAME: PeerRecord
-pub struct Remembered {
+pub struct PeerRecord {
     /// The newest boot report that has not been rejected.
-    // RENAME: report
-    pub claim: Claim,
+    pub report: BootReport,
     /// The highest watermark that was observed, in that boot or an earlier one.
-    // RENAME: observed
-    pub heard: Mark,
+    pub observed: Watermark,
     /// The newest boot that was rejected as rolled back.
-    // RENAME: rejected
-    pub found_out: Option<BootId>,
+    pub rejected: Option<BootId>,
 }
 
-impl Remembered {
+impl PeerRecord {
     /// Creates a record without a rejected boot.
-    fn new(report: Claim, observed: Mark) -> Self {
-        Remembered { claim: report, heard: observed, found_out: None }
+    fn new(report: BootReport, observed: Watermark) -> Self {
+        PeerRecord { report, observed, rejected: None }
     }
 
     /// Compares a replica's record of itself with a peer's record of it, and returns the rollback that this reveals.
-    fn rollback_shown_by(&self, other: &Remembered) -> Option<Amnesia> {
-        let (boot, nonce) = self.claim.id();
-        if other.rejects(self.claim) || !self.heard.covers(other.heard) {
-            Some(Amnesia::DataLost { at_boot: self.claim.holds, observed: other.heard })
-        } else if other.claim.boot > boot {
-            Some(Amnesia::BootCountDecreased { reported: boot, observed: other.claim.boot })
-        } else if other.claim.boot == boot && other.claim.start < nonce {
-            Some(Amnesia::Duplicate { boot })
+    fn rollback_shown_by(&self, other: &PeerRecord) -> Option<Rollback> {
+        let (boot, nonce) = self.report.id();
+        if other.rejects(self.report) || !self.observed.covers(other.observed) {
+            Some(Rollback::DataLost { at_boot: self.report.at_boot, observed: other.observed })
+        } else if other.report.boot > boot {
+            Some(Rollback::BootCountDecreased { reported: boot, observed: other.report.boot })
+        } else if other.report.boot == boot && other.report.nonce < nonce {
+            Some(Rollback::Duplicate { boot })
         } else {
             None
         }
     }
 
-    fn rejects(&self, report: Claim) -> bool {
-        self.found_out == Some(report.id())
+    fn rejects(&self, report: BootReport) -> bool {
+        self.rejected == Some(report.id())
     }
 
-    fn reject(&mut self, report: Claim) {
-        self.found_out = self.found_out.max(Some(report.id()));
+    fn reject(&mut self, report: BootReport) {
+        self.rejected = self.rejected.max(Some(report.id()));
     }
 
     /// Merges two records of the same replica. The observed watermark never decreases, except for observations of a
     /// boot that the other record has already rejected.
-    fn merge(self, other: Remembered) -> Remembered {
-        let (observed, rejected) = (self.heard.max(other.heard), self.found_out.max(other.found_out));
-        let with_report = |report| Remembered { claim: report, heard: observed, found_out: rejected };
+    fn merge(self, other: PeerRecord) -> PeerRecord {
+        let (observed, rejected) = (self.observed.max(other.observed), self.rejected.max(other.rejected));
+        let with_report = |report| PeerRecord { report, observed, rejected };
         // The original once held what the copy started with. What the copy did afterwards does not bind the original.
-        let without_copy = |original: Remembered, copy: Remembered| Remembered {
-            heard: original.heard.max(copy.claim.holds),
-            ..with_report(original.claim)
+        let without_copy = |original: PeerRecord, copy: PeerRecord| PeerRecord {
+            observed: original.observed.max(copy.report.at_boot),
+            ..with_report(original.report)
         };
-        match (self.rejects(other.claim), other.rejects(self.claim)) {
+        match (self.rejects(other.report), other.rejects(self.report)) {
             (true, true) => return self.reject_both(other),
             (true, false) => return without_copy(self, other),
             (false, true) => return without_copy(other, self),
-            (false, false) if self.claim.id() == other.claim.id() => return with_report(self.claim),
+            (false, false) if self.report.id() == other.report.id() => return with_report(self.report),
             (false, false) => {}
         }
 
-        let (older, newer) = if other.claim.id() < self.claim.id() { (other, self) } else { (self, other) };
-        let (original, copy) = if older.claim.boot == newer.claim.boot {
+        let (older, newer) = if other.report.id() < self.report.id() { (other, self) } else { (self, other) };
+        let (original, copy) = if older.report.boot == newer.report.boot {
             // The copy is the one that lacks what was observed of the other. If neither does, the lower nonce wins, so
             // that all replicas make the same choice.
-            if older.claim.holds.covers(newer.heard) {
+            if older.report.at_boot.covers(newer.observed) {
                 (older, newer)
-            } else if newer.claim.holds.covers(older.heard) {
+            } else if newer.report.at_boot.covers(older.observed) {
                 (newer, older)
             } else {
                 return self.reject_both(other);
             }
-        } else if newer.claim.holds.covers(older.heard) {
+        } else if newer.report.at_boot.covers(older.observed) {
             // This is an ordinary restart.
-            return with_report(newer.claim);
-        } else if older.heard.covers(newer.heard) {
+            return with_report(newer.report);
+        } else if older.observed.covers(newer.observed) {
             (older, newer)
         } else {
             return self.reject_both(other);
         };
-        let mut merged = with_report(original.claim);
-        merged.reject(copy.claim);
+        let mut merged = with_report(original.report);
+        merged.reject(copy.report);
         merged
     }
 
     /// Merges two boots of which each did something that the other lacks. The result has a boot report that matches no
     /// process and a watermark that neither disk reaches.
-    fn reject_both(self, other: Remembered) -> Remembered {
-        let observed = self.heard.max(other.heard);
-        let report = Claim { boot: self.claim.boot.max(other.claim.boot), start: NO_NONCE, holds: observed };
+    fn reject_both(self, other: PeerRecord) -> PeerRecord {
+        let observed = self.observed.max(other.observed);
+        let report = BootReport { boot: self.report.boot.max(other.report.boot), nonce: NO_NONCE, at_boot: observed };
         let mut merged =
-            Remembered { found_out: self.found_out.max(other.found_out), ..Remembered::new(report, observed) };
-        merged.reject(self.claim);
-        merged.reject(other.claim);
+            PeerRecord { rejected: self.rejected.max(other.rejected), ..PeerRecord::new(report, observed) };
+        merged.reject(self.report);
+        merged.reject(other.report);
         merged
     }
 }
 
 /// The evidence that a replica's data was rolled back or cloned.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
-// RENAME: Rollback
-pub enum Amnesia {
+pub enum Rollback {
     /// The replica reports a lower boot count than it did before.
     #[error("it reports boot count {reported}, but it had already started {observed} times")]
     BootCountDecreased {
@@ -209,9 +199,9 @@ pub enum Amnesia {
     #[error("its disk holds {at_boot}, but it had reached {observed}")]
     DataLost {
         /// The watermark in its report.
-        at_boot: Mark,
+        at_boot: Watermark,
         /// The watermark on record.
-        observed: Mark,
+        observed: Watermark,
     },
 }
 

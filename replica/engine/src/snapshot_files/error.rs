@@ -126,7 +126,7 @@ impl SnapshotError {
     pub(crate) fn damage(&self) -> Option<Damage> {
         match self {
             SnapshotError::Damaged { file } => Some(Damage::new(file, DIGEST_MISMATCH)),
-            SnapshotError::Disk { file, source, .. } => Some(Damage::unread(file, source)),
+            SnapshotError::Disk { file, source, .. } => Some(Damage::unreadable(file, source)),
             SnapshotError::Missing { file } => Some(Damage::missing(file)),
             SnapshotError::Manifest { file, why } => Some(Damage::new(file, why)),
             SnapshotError::TooLarge { .. }

@@ -185,8 +185,7 @@ pub fn chunk_digest(file: &str) -> Option<Digest> {
 }
 
 /// Returns whether the file is a manifest that is stored without chunks, only as the log base.
-// RENAME: is_base_manifest
-pub fn is_beginning(file: &str) -> bool {
+pub fn is_base_manifest(file: &str) -> bool {
     file.starts_with(BASE_PREFIX)
 }
 
@@ -203,7 +202,7 @@ pub(crate) fn height_of(file: &str) -> Option<Height> {
 
 /// Returns whether the file is a manifest or a chunk.
 pub fn is_snapshot_file(file: &str) -> bool {
-    is_manifest(file) || is_beginning(file) || file.starts_with(CHUNK_PREFIX)
+    is_manifest(file) || is_base_manifest(file) || file.starts_with(CHUNK_PREFIX)
 }
 
 #[cfg(test)]

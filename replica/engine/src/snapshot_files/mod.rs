@@ -14,7 +14,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use lockstep_machine::{ChunkSizes, Chunks, Executor, RestoreError, Restoring, StateMachine};
 use lockstep_types::{Digest, Genesis, planted};
-use lockstep_wal::{Disk, forget_damaged};
+use lockstep_wal::{Disk, remove_quarantined};
 
 pub use error::SnapshotError;
 pub(crate) use error::{disk_remedy, with_context};
@@ -79,7 +79,7 @@ pub(crate) fn write_chunk(disk: &impl Disk, digest: Digest, bytes: &[u8], reserv
     let file = chunk_file(digest);
     let is_short = |free: &u64| *free < reserve.saturating_add(bytes.len() as u64);
     let mut free = disk.free();
-    if free.as_ref().is_ok_and(is_short) && forget_damaged(disk).unwrap_or(false) {
+    if free.as_ref().is_ok_and(is_short) && remove_quarantined(disk).unwrap_or(false) {
         free = disk.free();
     }
     match free {

@@ -116,7 +116,7 @@ impl Snapshots {
             self.last_error = Some(format!("{from} has a different state at height {}", conflict.block.height));
         }
         if wants_reply {
-            out.send(from, PeerMessage::Snapshots { kept: local, asks: false, lacks: false });
+            out.send(from, PeerMessage::Snapshots { kept: local, wants_reply: false, wants_snapshot: false });
         }
         if let Some(transfer) = self.fetcher.transfer_mut()
             && announced.contains(&transfer.snapshot())

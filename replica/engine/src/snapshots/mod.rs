@@ -71,8 +71,7 @@ pub struct SnapshotOptions {
     /// The rate limit for serving snapshots, shared by all peers.
     pub serve_bytes_per_second: u64,
     /// Microseconds between two announcements to a member that is not known to have the newest snapshot.
-    // RENAME: announce_interval
-    pub announce: u64,
+    pub announce_interval: u64,
     /// The bytes of log that a leader retains for a follower that lags but responds. Beyond this, the follower has to
     /// fetch a snapshot.
     pub retain_bytes: u64,
@@ -80,7 +79,7 @@ pub struct SnapshotOptions {
 
 impl Default for SnapshotOptions {
     fn default() -> Self {
-        SnapshotOptions { serve_bytes_per_second: 64 << 20, announce: 1_000_000, retain_bytes: 256 << 20 }
+        SnapshotOptions { serve_bytes_per_second: 64 << 20, announce_interval: 1_000_000, retain_bytes: 256 << 20 }
     }
 }
 
@@ -91,8 +90,7 @@ pub struct SnapshotCounters {
     pub taken: u64,
     /// The number of snapshot points skipped because the write failed, was cancelled, or would have overlapped the
     /// previous one.
-    // RENAME: skipped
-    pub left_out: u64,
+    pub skipped: u64,
     /// The number of snapshots installed from peers.
     pub installed: u64,
     /// The number of failed attempts to fetch and install a snapshot.
@@ -114,8 +112,7 @@ pub struct SnapshotStatus {
     pub fetching: Option<(Height, usize, usize)>,
     /// The last error of a background job, or a description of log damage. The next successful snapshot clears an
     /// error.
-    // RENAME: last_error
-    pub trouble: Option<String>,
+    pub last_error: Option<String>,
     /// Counters since startup.
     pub counters: SnapshotCounters,
 }
@@ -192,7 +189,7 @@ impl Snapshots {
     pub fn counters(&self) -> SnapshotCounters {
         SnapshotCounters {
             taken: self.writer.taken(),
-            left_out: self.writer.skipped(),
+            skipped: self.writer.skipped(),
             installed: self.fetcher.installed(),
             not_installed: self.fetcher.failed(),
             served: self.server.served(),
@@ -208,7 +205,7 @@ impl Snapshots {
                 let (stored, total) = transfer.progress();
                 (transfer.snapshot().block.height, stored, total)
             }),
-            trouble: self.last_error.clone(),
+            last_error: self.last_error.clone(),
             counters: self.counters(),
         }
     }

@@ -44,7 +44,7 @@ impl Snapshots {
         consensus: &impl ConsensusView,
         out: &mut Outbox,
     ) {
-        self.announcements.schedule(now.plus(self.options.announce));
+        self.announcements.schedule(now.plus(self.options.announce_interval));
         let local = self.announceable();
         let has_no_source = health.needs_snapshot && !self.is_fetching() && self.fetchable(consensus).is_none();
         let wants_new = wants_new || has_no_source;
@@ -52,7 +52,7 @@ impl Snapshots {
             let lacks = |newest: &SnapshotRef| self.announcements.holders(*newest).all(|holder| holder != to);
             let wants_reply = health.needs_snapshot || local.last().is_some_and(lacks);
             if wants_reply || wants_new || audience == Audience::All {
-                out.send(to, PeerMessage::Snapshots { kept: local.clone(), asks: wants_reply, lacks: wants_new });
+                out.send(to, PeerMessage::Snapshots { kept: local.clone(), wants_reply, wants_snapshot: wants_new });
             }
         }
     }
@@ -102,7 +102,7 @@ impl Snapshots {
             self.advance_transfer(now, out);
         }
         // Until the log has durably recorded its new base, a restart needs the snapshots of the old one.
-        if self.sweeper.is_due(now) && log.stands() {
+        if self.sweeper.is_due(now) && log.is_base_durable() {
             self.start_sweep(out);
         }
         if !self.sweeper.is_running()

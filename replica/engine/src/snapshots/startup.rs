@@ -15,7 +15,7 @@ use super::catalog::Condition;
 use super::{SnapshotOptions, Snapshots};
 use crate::fence::Fence;
 use crate::jobs::Job;
-use crate::log::Beginning;
+use crate::log::BaseKind;
 use crate::output::Outbox;
 use crate::snapshot_files::manifest::{self, Chunk, Manifest, Snapshot};
 use crate::snapshot_files::{MachineSpec, SnapshotError, inventory, load, with_context};
@@ -72,7 +72,7 @@ impl Snapshots {
     ) -> Result<(), SnapshotError> {
         // Complete snapshots come second, so that they replace a bare manifest of the same height.
         let bases =
-            files.iter().filter(|file| manifest::is_beginning(file)).map(|file| (file, Condition::ManifestOnly));
+            files.iter().filter(|file| manifest::is_base_manifest(file)).map(|file| (file, Condition::ManifestOnly));
         let complete = files.iter().filter(|file| manifest::is_manifest(file)).map(|file| (file, Condition::Complete));
         for (file, condition) in bases.chain(complete) {
             match read_manifest(disk, file, condition, self.spec.genesis.service) {
@@ -157,16 +157,16 @@ impl Snapshots {
     /// Agreement is not persisted, but the log base implies it, because only agreed snapshots are installed or used for
     /// compaction. A replica can therefore offer this snapshot even if all replicas have restarted or the others that
     /// agreed are gone.
-    pub fn on_log_opened(&mut self, base: BlockRef, beginning: Beginning) -> Option<SnapshotRef> {
+    pub fn on_log_opened(&mut self, base: BlockRef, base_kind: BaseKind) -> Option<SnapshotRef> {
         if self.catalog.drop_suspect(base) {
             self.sweeper.request();
         }
-        let agreed = match beginning {
-            Beginning::Installed => true,
+        let agreed = match base_kind {
+            BaseKind::Installed => true,
             // If a lower manifest is lost, the log may have been compacted for that one, and this one only stands in
             // for it.
-            Beginning::Cut => !self.catalog.lost_manifest_up_to(base.height),
-            Beginning::Whole | Beginning::Unnamed => false,
+            BaseKind::Compacted => !self.catalog.lost_manifest_up_to(base.height),
+            BaseKind::Genesis | BaseKind::Unreferenced => false,
         };
         self.catalog.set_base_agreed(base, agreed)
     }
@@ -234,7 +234,7 @@ fn read_manifest(
 ) -> Result<Manifest, SnapshotError> {
     let invalid = |why: String| SnapshotError::Manifest { file: file.to_owned(), why };
     let mut bytes = vec![0; with_context("read", file, disk.len(file))? as usize];
-    if with_context("read", file, disk.read_damaged(file, 0, &mut bytes))? {
+    if with_context("read", file, disk.read_lossy(file, 0, &mut bytes))? {
         return Err(invalid("the device cannot read it".to_owned()));
     }
     // Corruption can produce any version number, but hardly together with the correct service id after it.

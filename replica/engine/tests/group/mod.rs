@@ -13,7 +13,7 @@ use std::{fs, io};
 use lockstep_consensus::{Moment, Reject, RoleName};
 use lockstep_engine::snapshot_files::manifest::{Manifest, is_manifest};
 use lockstep_engine::{
-    Amnesia, Answer, Damage, Engine, EngineOptions, Event, Identity, Job, JobDone, Operation, PeerMessage,
+    Answer, Damage, Engine, EngineOptions, Event, Identity, Job, JobDone, Operation, PeerMessage, Rollback,
     SnapshotError, StartError, Status, Token,
 };
 use lockstep_machine::KeyValueWithFaults;
@@ -46,7 +46,7 @@ pub struct Host {
     /// Holds back log writes, as a hung disk would.
     pub stalled: bool,
     /// The rollback that made the replica retire, if any.
-    pub retired: Option<Amnesia>,
+    pub retired: Option<Rollback>,
 }
 
 /// A running replica.
@@ -158,12 +158,12 @@ impl Group {
         let options = EngineOptions { machine: Some(Arc::clone(&host.machine) as _), ..self.options.clone() };
         let mut engine = Engine::start(Arc::clone(&disk), &identity, options, self.now)?;
         let writer = engine.take_writer();
-        let (me, claim) = (identity.replica, engine.claim());
+        let (me, report) = (identity.replica, engine.boot_report());
         for (slot, other) in &mut self.hosts {
             let Some(other) = &mut other.up else { continue };
             let id = ReplicaId::from_bytes([slot.get() as u8; 16]);
-            engine.meet(self.now, id, other.engine.claim()).unwrap();
-            other.engine.meet(self.now, me, claim).unwrap();
+            engine.admit_peer(self.now, id, other.engine.boot_report()).unwrap();
+            other.engine.admit_peer(self.now, me, report).unwrap();
         }
         let up = Running { disk, engine, writer, writes: VecDeque::new(), jobs: VecDeque::new(), damage: Vec::new() };
         self.hosts.get_mut(&slot(number)).unwrap().up = Some(up);
@@ -229,11 +229,11 @@ impl Group {
             {
                 up.writer.commit(&batch).unwrap();
                 // Write the sync marker at once, as an idle replica would, because tests corrupt the last batch.
-                up.writer.vouch().unwrap();
+                up.writer.flush_marker().unwrap();
                 up.engine.handle(self.now, Event::Written(batch.seq()));
             }
-            if let Some(cut) = output.cut {
-                up.writer.cut(&cut).unwrap();
+            if let Some(compaction) = output.compaction {
+                up.writer.compact(&compaction).unwrap();
             }
             up.jobs.extend(output.jobs);
             if !host.jobs_paused

@@ -78,8 +78,8 @@ impl Disk for Volume {
     fn read_at(&self, name: &str, offset: u64, buf: &mut [u8]) -> io::Result<()> {
         self.inner.read_at(name, offset, buf)
     }
-    fn is_worn(&self, name: &str, offset: u64, len: usize) -> io::Result<bool> {
-        self.inner.is_worn(name, offset, len)
+    fn is_bad_block(&self, name: &str, offset: u64, len: usize) -> io::Result<bool> {
+        self.inner.is_bad_block(name, offset, len)
     }
     fn write_at(&self, name: &str, difference: &[(u64, &[&[u8]])]) -> io::Result<()> {
         self.inner.write_at(name, difference)

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use lockstep_engine::log::recovery;
-use lockstep_engine::snapshot_files::manifest::{Manifest, chunk_digest, chunk_file, is_beginning, is_manifest};
+use lockstep_engine::snapshot_files::manifest::{Manifest, chunk_digest, chunk_file, is_base_manifest, is_manifest};
 use lockstep_types::{Block, BlockRef, Configuration, Digest, Height, View, codec};
 use lockstep_wal::Disk as _;
 
@@ -117,7 +117,7 @@ impl Checkers {
     fn snapshot(&self, replica: usize, disk: &SimDisk) -> Result<Vec<BlockRef>, Violation> {
         let me = slot(replica);
         let files = disk.list().expect("the simulated disk lists its files");
-        let manifests = files.iter().filter(|file| is_manifest(file) || is_beginning(file));
+        let manifests = files.iter().filter(|file| is_manifest(file) || is_base_manifest(file));
         // The file names end with the height.
         let Some(file) = manifests.max_by_key(|file| file.rsplit('-').next()) else { return Ok(Vec::new()) };
         let manifest = disk.read(file).ok().and_then(|bytes| Manifest::from_file(bytes).ok());
@@ -127,7 +127,7 @@ impl Checkers {
                 detail: format!("{me}: {file} does not decode"),
             });
         };
-        let chunks = if is_beginning(file) { &[] } else { &manifest.chunks[..] };
+        let chunks = if is_base_manifest(file) { &[] } else { &manifest.chunks[..] };
         for chunk in chunks {
             let chunk_name = chunk_file(chunk.digest);
             require!(

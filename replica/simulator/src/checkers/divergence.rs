@@ -102,7 +102,9 @@ impl Checkers {
     /// taint if it was the one that diverged.
     pub fn check_divergence_report(&mut self, replica: usize, found: &DivergenceStatus) -> Result<(), Violation> {
         let me = slot(replica);
-        let Cause::Differs { block: named_block, exact, key: named_key, witness } = &found.cause else { return Ok(()) };
+        let Cause::Differs { block: named_block, exact, key: named_key, peer } = &found.cause else {
+            return Ok(());
+        };
         // The wrong state was either this replica's or that of the peer it disagreed with.
         let key = |wrong: usize| KeyValueWithFaults::key(&slot(wrong).to_string(), false);
         let matches = |wrong: &usize| {
@@ -116,7 +118,7 @@ impl Checkers {
             let flipped = self.replicas[*wrong].flipped;
             flipped.is_some_and(|flipped| flipped == *named_block || (!exact && flipped < *named_block))
         };
-        let wrong = [replica, index_of(*witness)].into_iter().filter(matches).min_by_key(|wrong| !has_flipped(wrong));
+        let wrong = [replica, index_of(*peer)].into_iter().filter(matches).min_by_key(|wrong| !has_flipped(wrong));
         require!(
             wrong.is_some(),
             "divergence reports name the block and key",

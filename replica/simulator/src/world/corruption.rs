@@ -93,7 +93,7 @@ impl World {
     /// the process first.
     pub(super) fn cut_power_at_rest(&mut self, victim: usize) -> Result<bool, Violation> {
         if let State::Up { writer, .. } = &mut self.hosts[victim].state
-            && let Err(error) = writer.vouch()
+            && let Err(error) = writer.flush_marker()
         {
             return self.stop(victim, &error).map(|()| false);
         }
@@ -186,7 +186,7 @@ impl World {
         if has_state && self.checkers.check_chunk_repaired(replica, &self.hosts[replica].disk) {
             self.counters.add(Kind::ChunkRepaired);
         }
-        if !self.checkers.has_corrupt_log(replica) || engine.owes() {
+        if !self.checkers.has_corrupt_log(replica) || engine.is_recovering() {
             return Ok(());
         }
         if self.checkers.check_log_recovered(replica, &self.hosts[replica].disk, &mut self.counters)? {

@@ -25,7 +25,7 @@ impl World {
         for (holds, kind) in [
             (power && host.writes, Kind::PowerCutInWrite),
             (host.job_runs, Kind::CrashInJob),
-            (matches!(&host.state, State::Up { engine, .. } if engine.owes()), Kind::CrashRecovering),
+            (matches!(&host.state, State::Up { engine, .. } if engine.is_recovering()), Kind::CrashRecovering),
             (host.is_fenced(), Kind::CrashFenced),
             (matches!(host.state, State::Starting(_)), Kind::CrashStarting),
             (host.role == RoleName::Candidate && host.view.leader == slot(replica), Kind::CrashCandidate),

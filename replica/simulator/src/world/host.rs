@@ -54,7 +54,7 @@ pub(super) struct Host {
     pub(super) role: RoleName,
     pub(super) view: View,
     /// The boot report of the current process.
-    pub(super) boot_report: Claim,
+    pub(super) boot_report: BootReport,
     /// Whether the current process has sent an acknowledgement.
     pub(super) acknowledged: bool,
     /// For each peer, the start of that peer with which the current process has completed a handshake.
@@ -105,7 +105,7 @@ impl Host {
             stale_clock: (0, Moment::default()),
             role: RoleName::Follower,
             view: View::ZERO,
-            boot_report: Claim::default(),
+            boot_report: BootReport::default(),
             acknowledged: false,
             handshakes: BTreeMap::new(),
             copy: None,

@@ -235,7 +235,7 @@ impl World {
                         status.applied,
                         status.requests,
                         status.not_ready.unwrap_or_default(),
-                        status.snapshots.trouble.map_or(String::new(), |trouble| format!(" ({trouble})")),
+                        status.snapshots.last_error.map_or(String::new(), |trouble| format!(" ({trouble})")),
                         lacks,
                     )
                 }

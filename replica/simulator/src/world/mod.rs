@@ -46,11 +46,11 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use lockstep_consensus::{Message, Moment, RoleName};
-use lockstep_engine::rollback::Mark;
+use lockstep_engine::rollback::Watermark;
 use lockstep_engine::{
-    Amnesia, Answer, Cause, Claim, DivergenceCounters, DivergenceStatus, Engine, EngineOptions, Event as EngineEvent,
-    Identity, Job, JobDone, MembershipStatus, Operation, Output, PeerMessage, Progress, Refusal, ScrubbingCounters,
-    SnapshotCounters, StartError, StateDoubt, Token,
+    Answer, BootReport, Cause, DivergenceCounters, DivergenceStatus, Engine, EngineOptions, Event as EngineEvent,
+    Identity, Job, JobDone, MembershipStatus, Operation, Output, PeerMessage, Progress, Refusal, Rollback,
+    ScrubbingCounters, SnapshotCounters, StartError, StateDoubt, Token,
 };
 use lockstep_machine::KeyValueWithFaults;
 use lockstep_session::{
@@ -338,7 +338,7 @@ impl World {
             Event::PeerDisconnected { from, to } => {
                 self.counters.add(Kind::PeerDisconnected);
                 self.trace.line(self.now, format_args!("{} is disconnected from {}", slot(to), slot(from)));
-                self.handle(to, EngineEvent::Parted(slot(from)))
+                self.handle(to, EngineEvent::PeerDisconnected(slot(from)))
             }
             Event::Unsent { from, to, id, process } => {
                 if self.hosts[from].process == process {

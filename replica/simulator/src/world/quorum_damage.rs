@@ -23,9 +23,9 @@ impl World {
     pub(super) fn may_refuse_to_start(&self, replica: usize, error: &StartError) -> bool {
         let StartError::Log(error) = error else { return false };
         let is_reported = match error {
-            LogError::Wal(error) => matches!(error, OpenError::Faulty { .. }),
-            LogError::Gone { .. } | LogError::Beginning { .. } | LogError::Gap { .. } => true,
-            LogError::Owed(_) | LogError::Beside { .. } | LogError::Record { .. } => false,
+            LogError::Wal(error) => matches!(error, OpenError::Corrupt { .. }),
+            LogError::Gone { .. } | LogError::MissingPrefix { .. } | LogError::Gap { .. } => true,
+            LogError::Recovery(_) | LogError::SnapshotNotInLog { .. } | LogError::Record { .. } => false,
         };
         is_reported && self.quorum_damaged && self.checkers.has_corrupt_log(replica)
     }
@@ -61,7 +61,7 @@ impl World {
                 || engine.membership().newest.voter(slot(replica)).is_none();
             let is_reported = code == Some(NotReadyCode::RecoveringLog) || (has_other_reason && code.is_some());
             require!(
-                !engine.owes() || is_reported,
+                !engine.is_recovering() || is_reported,
                 "log recovery is reported",
                 "{} reports {code:?}\n{}",
                 slot(replica),

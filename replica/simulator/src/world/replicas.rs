@@ -102,7 +102,7 @@ impl World {
             self.check_committed()?;
         }
         self.check_divergence(replica, before, &progress, divergence, &output.replies)?;
-        let Output { send, write, cut, jobs, replies, retired, wake_at, .. } = output;
+        let Output { send, write, compaction, jobs, replies, retired, wake_at, .. } = output;
         if let Some(rollback) = retired {
             return self.retire(replica, rollback);
         }
@@ -157,22 +157,22 @@ impl World {
             self.after(latency, Event::Written { replica, process, batch: batch.seq() });
         } else if self.now > self.hosts[replica].wrote + self.plan.second
             && let State::Up { writer, .. } = &mut self.hosts[replica].state
-            && let Err(error) = writer.vouch()
+            && let Err(error) = writer.flush_marker()
         {
             return self.stop(replica, &error);
         }
-        if let Some(cut) = cut {
+        if let Some(compaction) = compaction {
             self.counters.add(Kind::LogCompacted);
             let State::Up { writer, .. } = &mut self.hosts[replica].state else {
                 unreachable!("the replica was just polled")
             };
-            if let Err(error) = writer.cut(&cut) {
+            if let Err(error) = writer.compact(&compaction) {
                 return self.stop(replica, &error);
             }
         }
         for job in jobs {
             match job {
-                Job::Note(_) => self.run_on_log_thread(replica, job),
+                Job::ReserveRounds(_) => self.run_on_log_thread(replica, job),
                 job => self.hosts[replica].jobs.push_back(job),
             }
         }
@@ -236,9 +236,9 @@ impl World {
 
     pub(super) fn count_snapshots(&mut self, replica: usize, counters: &SnapshotCounters) {
         let before = std::mem::replace(&mut self.hosts[replica].snapshots, *counters);
-        let SnapshotCounters { taken, left_out, installed, not_installed, served } = *counters;
+        let SnapshotCounters { taken, skipped: left_out, installed, not_installed, served } = *counters;
         self.counters.add_many(Kind::SnapshotTaken, taken - before.taken);
-        self.counters.add_many(Kind::SnapshotSkipped, left_out - before.left_out);
+        self.counters.add_many(Kind::SnapshotSkipped, left_out - before.skipped);
         self.counters.add_many(Kind::SnapshotInstalled, installed - before.installed);
         self.counters.add_many(Kind::SnapshotNotInstalled, not_installed - before.not_installed);
         self.counters.add_many(Kind::ChunkServed, served - before.served);
@@ -327,13 +327,13 @@ impl World {
         let random = self.random.bytes();
         let identity = Identity::start(&*disk, random)?;
         let options = EngineOptions {
-            rules: self.plan.consensus.clone(),
+            consensus: self.plan.consensus.clone(),
             wal: lockstep_wal::Options { segment_bytes: self.plan.segment_bytes },
             snapshots: self.plan.snapshots.clone(),
             block_bytes: self.plan.block_bytes,
-            portions: self.plan.portions,
+            batch_limits: self.plan.portions,
             chunks: self.plan.chunks,
-            compare: self.plan.compare,
+            digest_interval: self.plan.compare,
             scrub_pause: 6 * self.plan.second,
             machine: Some(Arc::clone(&self.hosts[replica].machine) as _),
         };
@@ -356,7 +356,7 @@ impl World {
         };
         host.disk.complete();
         // A replica sends its boot report only after its boot count is durable.
-        host.boot_report = engine.claim();
+        host.boot_report = engine.boot_report();
         host.acknowledged = false;
         host.handshakes.clear();
         let (known, _, _) = engine.epochs();

@@ -149,7 +149,7 @@ impl World {
         match message {
             PeerMessage::Forward { command, .. } => !is_repeatable(command),
             PeerMessage::ForwardReply { id, .. } => {
-                let waiting = self.hosts[to].tokens.get(&Token::of_forward(*id));
+                let waiting = self.hosts[to].tokens.get(&Token::from_wire_id(*id));
                 waiting.is_some_and(|Waiting { requester, .. }| {
                     matches!(requester.operation, ClientOperation::Command(Command::Plain { .. }))
                 })

@@ -10,7 +10,7 @@ pub(super) struct VolumeCopy {
     disk: SimDisk,
     taken: Micros,
     /// An upper bound on the progress that the copy contains.
-    holds: Mark,
+    holds: Watermark,
 }
 
 impl World {
@@ -23,7 +23,7 @@ impl World {
         let host = &self.hosts[victim];
         let State::Up { engine, .. } = &host.state else { return Ok(()) };
         let Some(VolumeCopy { taken, holds, .. }) = &host.copy else {
-            let copy = VolumeCopy { disk: host.disk.synced_copy(), taken: self.now, holds: engine.mark() };
+            let copy = VolumeCopy { disk: host.disk.synced_copy(), taken: self.now, holds: engine.watermark() };
             self.hosts[victim].copy = Some(copy);
             return Ok(());
         };
@@ -64,8 +64,8 @@ impl World {
     /// Returns whether `replica`, if restarted from its synced disk, would remember a block of replica `id` that ranks
     /// above `than`. A remembered vote is not enough, because the restored replica can cast the same vote again before
     /// it meets a peer.
-    fn remembers_more(&mut self, replica: usize, id: ReplicaId, than: Mark) -> Result<bool, Violation> {
-        Ok(self.engine_from_disk(replica)?.remembers(id).is_some_and(|known| known.heard.rank > than.rank))
+    fn remembers_more(&mut self, replica: usize, id: ReplicaId, than: Watermark) -> Result<bool, Violation> {
+        Ok(self.engine_from_disk(replica)?.peer_record(id).is_some_and(|known| known.observed.rank > than.rank))
     }
 
     fn believes_it_votes(&mut self, replica: usize) -> Result<bool, Violation> {
@@ -85,12 +85,12 @@ impl World {
             return self.detect_rollback(to, from).map(|()| false);
         }
         let (report, id) = (self.hosts[from].boot_report, self.hosts[from].id);
-        if self.hosts[to].handshakes.get(&from) == Some(&report.start) {
+        if self.hosts[to].handshakes.get(&from) == Some(&report.nonce) {
             return Ok(true);
         }
         let now = self.local(to);
         let State::Up { engine, .. } = &mut self.hosts[to].state else { return Ok(false) };
-        match engine.meet(now, id, report) {
+        match engine.admit_peer(now, id, report) {
             Ok(()) => {
                 // Messages from the process before the rollback may still be in flight. They are valid as long as the
                 // restored replica is not up, because it cannot have sent them.
@@ -98,7 +98,7 @@ impl World {
                 let can_detect =
                     self.hosts[from].rolled_back.as_ref().is_some_and(|observers| runs && observers.contains(&to));
                 require!(!can_detect, "rollback is detected", "{} accepts messages from {}", slot(to), slot(from));
-                self.hosts[to].handshakes.insert(from, report.start);
+                self.hosts[to].handshakes.insert(from, report.nonce);
                 Ok(true)
             }
             Err(rollback) => {
@@ -115,7 +115,7 @@ impl World {
         let reachable = !self.cut[replica][observer] && self.hosts[observer].paused_until[0] <= self.now;
         let (State::Up { .. }, true) = (&self.hosts[replica].state, reachable) else { return Ok(()) };
         let State::Up { engine, .. } = &mut self.hosts[observer].state else { return Ok(()) };
-        match engine.meet(now, id, report) {
+        match engine.admit_peer(now, id, report) {
             Err(rollback) => self.retire(replica, rollback),
             Ok(()) => Err(Violation {
                 property: "rollback is detected",
@@ -125,7 +125,7 @@ impl World {
     }
 
     /// Retires a replica that has learned of its rollback, and schedules its replacement.
-    pub(super) fn retire(&mut self, replica: usize, rollback: Amnesia) -> Result<(), Violation> {
+    pub(super) fn retire(&mut self, replica: usize, rollback: Rollback) -> Result<(), Violation> {
         require!(
             self.hosts[replica].rolled_back.is_some(),
             "no false rollback detection",

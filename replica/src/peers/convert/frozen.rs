@@ -88,16 +88,16 @@ fn consensus() -> Vec<(&'static str, Message)> {
         ("fetched", fetched(Ok(vec![block()]))),
         ("fetched-diverged", fetched(Err(FetchRefusal::Diverged))),
         ("fetched-nothing", fetched(Err(FetchRefusal::Nothing))),
-        ("fetched-forgotten", fetched(Err(FetchRefusal::Forgotten { snapshot: snapshot() }))),
+        ("fetched-forgotten", fetched(Err(FetchRefusal::Compacted { snapshot: snapshot() }))),
     ]
 }
 
 /// Returns one message of each of the remaining kinds.
 fn others() -> Vec<(&'static str, PeerMessage)> {
     let reply = |result| PeerMessage::ForwardReply { id: 6, result };
-    let mark = |height| Mark { rank: (view(4), Height::new(height)), promised: view(5) };
-    let claim = Claim { boot: 2, start: 99, holds: mark(10) };
-    let remembered = |found_out| Remembered { claim, heard: mark(16), found_out };
+    let mark = |height| Watermark { rank: (view(4), Height::new(height)), voted: view(5) };
+    let report = BootReport { boot: 2, nonce: 99, at_boot: mark(10) };
+    let remembered = |rejected| PeerRecord { report, observed: mark(16), rejected };
     let bytes = || Some(Bytes::from_static(b"bytes"));
     let digest = Digest::of(b"chunk");
     let height = Height::new(15);
@@ -112,22 +112,22 @@ fn others() -> Vec<(&'static str, PeerMessage)> {
         ("read-index-reply-not-leader", PeerMessage::ReadIndexReply { id: 8, height: None }),
         (
             "remembered",
-            PeerMessage::Remembered(vec![
+            PeerMessage::PeerRecords(vec![
                 (ReplicaId::from_bytes([1; 16]), remembered(None)),
                 (ReplicaId::from_bytes([2; 16]), remembered(Some((1, 98)))),
             ]),
         ),
-        ("snapshots", PeerMessage::Snapshots { kept: vec![snapshot()], asks: true, lacks: false }),
+        ("snapshots", PeerMessage::Snapshots { kept: vec![snapshot()], wants_reply: true, wants_snapshot: false }),
         ("fetch-chunk", PeerMessage::FetchChunk { digest }),
         ("chunk", PeerMessage::Chunk { digest, bytes: bytes() }),
         ("chunk-missing", PeerMessage::Chunk { digest, bytes: None }),
         (
             "digests",
             PeerMessage::Digests {
-                round: 1,
+                generation: 1,
                 first: height,
                 digests: vec![Digest::of(b"one"), Digest::of(b"two")],
-                have: (1, Height::new(14)),
+                acknowledged: (1, Height::new(14)),
             },
         ),
         ("fetch-writes", PeerMessage::FetchWrites { height }),
@@ -136,9 +136,25 @@ fn others() -> Vec<(&'static str, PeerMessage)> {
     ]
 }
 
+/// The Rust names in the descriptions of the version 1 fixtures, and the current names.
+const V1_NAMES: &[(&str, &str)] = &[
+    ("Forgotten {", "Compacted {"),
+    ("Remembered(", "PeerRecords("),
+    ("Remembered {", "PeerRecord {"),
+    ("claim: Claim", "report: BootReport"),
+    ("start:", "nonce:"),
+    ("holds: Mark", "at_boot: Watermark"),
+    ("heard: Mark", "observed: Watermark"),
+    ("promised:", "voted:"),
+    ("found_out:", "rejected:"),
+    ("asks:", "wants_reply:"),
+    ("Digests {\n        round:", "Digests {\n        generation:"),
+    ("have:", "acknowledged:"),
+];
+
 #[test]
 fn version_1_messages_decode() {
-    let frozen = Fixtures::of("v1", "peer");
+    let frozen = Fixtures::of("v1", "peer").with_renames(V1_NAMES);
     let consensus = consensus().into_iter().map(|(name, message)| (name, PeerMessage::Consensus(message)));
     for (name, message) in consensus.chain(others()) {
         let to_wire = |(epoch, message): &(Epoch, PeerMessage)| {

@@ -66,7 +66,7 @@ fn any_consensus() -> impl Strategy<Value = Message> {
         vec(any_block(), 0..3).prop_map(Ok),
         Just(Err(FetchRefusal::Diverged)),
         Just(Err(FetchRefusal::Nothing)),
-        any_snapshot().prop_map(|snapshot| Err(FetchRefusal::Forgotten { snapshot })),
+        any_snapshot().prop_map(|snapshot| Err(FetchRefusal::Compacted { snapshot })),
     ];
     prop_oneof![
         (any_view(), any_block(), any_ref()).prop_map(|(view, block, committed)| Message::Propose {
@@ -123,15 +123,15 @@ fn any_result() -> impl Strategy<Value = ForwardResult> {
     ]
 }
 
-fn any_remembered() -> impl Strategy<Value = (ReplicaId, Remembered)> {
+fn any_remembered() -> impl Strategy<Value = (ReplicaId, PeerRecord)> {
     let mark = || {
         (any_view(), any::<u64>(), any_view())
-            .prop_map(|(view, height, promised)| Mark { rank: (view, Height::new(height)), promised })
+            .prop_map(|(view, height, voted)| Watermark { rank: (view, Height::new(height)), voted })
     };
     (any::<[u8; 16]>(), any::<u64>(), any::<u64>(), mark(), mark(), proptest::option::of((1u64.., any::<u64>())))
-        .prop_map(|(replica, boot, start, holds, heard, found_out)| {
-            let claim = Claim { boot, start, holds };
-            (ReplicaId::from_bytes(replica), Remembered { claim, heard, found_out })
+        .prop_map(|(replica, boot, start, at_boot, observed, rejected)| {
+            let report = BootReport { boot, nonce: start, at_boot };
+            (ReplicaId::from_bytes(replica), PeerRecord { report, observed, rejected })
         })
 }
 
@@ -144,17 +144,19 @@ fn any_message() -> impl Strategy<Value = PeerMessage> {
         1 => (any::<u64>(), any::<Option<u64>>())
             .prop_map(|(id, height)| PeerMessage::ReadIndexReply { id, height: height.map(Height::new) }),
         1 => (vec(any_snapshot(), 0..4), any::<bool>(), any::<bool>())
-            .prop_map(|(kept, asks, lacks)| PeerMessage::Snapshots { kept, asks, lacks }),
-        1 => vec(any_remembered(), 0..4).prop_map(PeerMessage::Remembered),
+            .prop_map(|(kept, wants_reply, wants_snapshot)| {
+                PeerMessage::Snapshots { kept, wants_reply, wants_snapshot }
+            }),
+        1 => vec(any_remembered(), 0..4).prop_map(PeerMessage::PeerRecords),
         1 => any_digest().prop_map(|digest| PeerMessage::FetchChunk { digest }),
         1 => (any_digest(), proptest::option::of(any_bytes()))
             .prop_map(|(digest, bytes)| PeerMessage::Chunk { digest, bytes }),
         1 => (any::<u64>(), any::<u64>(), vec(any_digest(), 0..4), any::<(u64, u64)>()).prop_map(
-            |(round, first, digests, (of, have))| PeerMessage::Digests {
-                round,
+            |(round, first, digests, (of, acknowledged))| PeerMessage::Digests {
+                generation: round,
                 first: Height::new(first),
                 digests,
-                have: (of, Height::new(have)),
+                acknowledged: (of, Height::new(acknowledged)),
             }
         ),
         1 => any::<u64>().prop_map(|height| PeerMessage::FetchWrites { height: Height::new(height) }),

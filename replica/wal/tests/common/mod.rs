@@ -278,8 +278,7 @@ impl Disk for MemDisk {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Batch {
     pub records: Vec<(u8, Vec<u8>)>,
-    // RENAME: metadata
-    pub note: Vec<u8>,
+    pub metadata: Vec<u8>,
 }
 
 /// Returns a batch of two records whose bytes identify it.
@@ -289,7 +288,7 @@ pub fn batch(number: u8) -> Batch {
 
 pub fn sized_batch(number: u8, bytes: usize) -> Batch {
     let metadata = format!("meta {number}").into_bytes();
-    Batch { records: vec![(number, vec![number; bytes]), (200, vec![number, 1, 2, 3])], note: metadata }
+    Batch { records: vec![(number, vec![number; bytes]), (200, vec![number, 1, 2, 3])], metadata }
 }
 
 /// Converts a batch to records, splitting each payload into two parts.
@@ -330,7 +329,7 @@ pub fn open_err(disk: &Arc<MemDisk>) -> OpenError {
 
 impl<D: Disk> Opened<D> {
     pub fn append(&mut self, batch: &Batch) -> Result<Vec<Location>, lockstep_wal::CommitError> {
-        let metadata = Bytes::copy_from_slice(&batch.note);
+        let metadata = Bytes::copy_from_slice(&batch.metadata);
         let (prepared, locations) = self.wal.prepare(records(batch), metadata).unwrap();
         self.writer.commit(&prepared)?;
         Ok(locations)
@@ -353,8 +352,8 @@ impl<D: Disk> Opened<D> {
             expected.extend(batch.records.iter().map(|(kind, bytes)| (index as u64 + 1, *kind, bytes.clone())));
         }
         assert!(self.records == expected, "records differ from what was written");
-        let metadata = count.checked_sub(1).map(|last| written[last].note.clone());
-        assert_eq!(self.recovery.note.as_deref(), metadata.as_deref());
+        let metadata = count.checked_sub(1).map(|last| written[last].metadata.clone());
+        assert_eq!(self.recovery.metadata.as_deref(), metadata.as_deref());
         count
     }
 }
@@ -366,7 +365,7 @@ pub fn log_of(batches: &[Batch]) -> Arc<MemDisk> {
     for batch in batches {
         opened.append(batch).unwrap();
     }
-    opened.writer.vouch().unwrap();
+    opened.writer.flush_marker().unwrap();
     disk
 }
 
@@ -383,7 +382,7 @@ pub fn small_log() -> (Vec<Batch>, Image) {
     let disk = log_of(&batches[..5]);
     let mut opened = open(&disk).unwrap();
     opened.append(&batches[5]).unwrap();
-    opened.writer.vouch().unwrap();
+    opened.writer.flush_marker().unwrap();
     opened.writer.allocate_ahead().unwrap();
     let image = disk.killed();
     assert_eq!(image.len(), 3);
