@@ -1,10 +1,8 @@
-# Lockstep's three programs, static, and nothing else: no shell, no package.
-# Pods name the program that they run: /bin/lockstep-operator,
-# /bin/lockstep-replica or /bin/lockstep.
+# The image contains three static programs and no shell or packages. A pod names the one that it runs:
+# /bin/lockstep-operator, /bin/lockstep-replica or /bin/lockstep.
 #
-# tests/cluster/build-image makes target/image and builds this, with Docker or
-# without any container engine; so only what tests/cluster/go/image understands
-# may be used here.
+# tests/cluster/build-image creates target/image and builds this file, with Docker or with the builder in
+# tests/cluster/go/image. Use only instructions that this builder supports.
 FROM scratch
 COPY target/image/ /
 ENV PATH=/bin

@@ -1,5 +1,4 @@
-# The tests' own client: a program that knows the gRPC interface and nothing else of ours.
-# Built by tests/e2e/run with tests/cluster/image.
+# The plain gRPC client of the `unary` test. tests/e2e/run builds this image with tests/cluster/image.
 FROM scratch
 COPY e2e /e2e
 USER 65532:65532
