@@ -124,8 +124,9 @@ impl TokenOptions {
                 file.display()
             ))),
             ("", None) => Err(CliError::Usage(
-                "this command needs the service's admin token: pass --admin-token-file or set LOCKSTEP_ADMIN_TOKEN; \
-                 `lockstep dev` stores it in .lockstep/NAME/admin-token, and the operator in the Secret NAME-admin"
+                "this command needs the service's admin token: pass --admin-token-file or set \
+                 LOCKSTEP_ADMIN_TOKEN_FILE; `lockstep dev` stores it in .lockstep/NAME/admin-token, and the operator \
+                 in the Secret NAME-admin"
                     .to_owned(),
             )),
             (token, _) => Ok(token.to_owned()),

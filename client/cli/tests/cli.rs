@@ -144,8 +144,8 @@ fn snapshot_and_transfer_without_a_token_are_usage_errors() {
         assert_eq!(
             stderr(&output),
             "lockstep: this command needs the service's admin token: pass --admin-token-file or set \
-             LOCKSTEP_ADMIN_TOKEN; `lockstep dev` stores it in .lockstep/NAME/admin-token, and the operator in the \
-             Secret NAME-admin\n"
+             LOCKSTEP_ADMIN_TOKEN_FILE; `lockstep dev` stores it in .lockstep/NAME/admin-token, \
+             and the operator in the Secret NAME-admin\n"
         );
     }
 }

@@ -39,7 +39,8 @@ pub async fn run(fleet: &mut Fleet, kills: u32) -> Result<(), StopReason> {
         rate: 0,
         settle: Duration::from_secs(30),
     };
-    print_line!("writing with {WRITERS} writers while killing the leader {kills} times (SIGKILL)");
+    let times = if kills == 1 { "once".to_owned() } else { format!("{kills} times") };
+    print_line!("writing with {WRITERS} writers while killing the leader {times} (SIGKILL)");
     let stats = Arc::new(Stats::new(options.keys));
     let (stop, stopped) = watch::channel(false);
     let writing = {

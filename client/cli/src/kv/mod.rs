@@ -59,7 +59,7 @@ Examples:
         /// The key to delete.
         key: String,
     },
-    /// Write a key only if it is in the expected state (compare-and-swap). Exits with 3 if it is not.
+    /// Write a key only if it is in the expected state (compare-and-set). Exits with 3 if it is not.
     #[command(after_help = "\
 Examples:
   lockstep kv cas colour --expect-version 3 red
@@ -191,7 +191,7 @@ fn write_error(key: &str) -> impl FnOnce(ClientError) -> CliError {
     }
 }
 
-/// Returns the error for a compare-and-swap that found `current` instead of the expected state.
+/// Returns the error for a compare-and-set that found `current` instead of the expected state.
 fn mismatch(key: &str, current: Option<&Versioned>) -> CliError {
     let Some(Versioned { value, version }) = current else {
         return CliError::Unmet(format!("key {key:?} does not exist; nothing was written"));

@@ -144,12 +144,18 @@ pub(super) async fn remove(service: &ServiceOptions, output: Output, args: Chang
     }
     let remove = Change::Remove { slot: named.slot };
     let (membership, _) = change(service, &token, remove, membership_epoch(status)?, deadline).await?;
-    print_result(
-        output,
-        named,
-        &membership,
-        &format!("; {}; you can now stop the replica and delete its data", describe_tolerance(&membership)),
-    )
+    let advice = removal_advice(named, &names::members(status, &rows));
+    print_result(output, named, &membership, &format!("; {}; {advice}", describe_tolerance(&membership)))
+}
+
+/// Says what to do with a removed replica. Its replacement may already run at the same address and in the same
+/// directory.
+fn removal_advice(removed: &Named, members: &[Named]) -> String {
+    let shares_address = |member: &&Named| member.address.is_some() && member.address == removed.address;
+    match members.iter().filter(shares_address).find(|member| member.slot != removed.slot) {
+        Some(successor) => format!("{} now uses this address, so keep its data", successor.slot),
+        None => "you can now stop the replica and delete its data".to_owned(),
+    }
 }
 
 /// Checks that removing the leader leaves a quorum of caught-up voters. The check precedes the leadership transfer, so
@@ -369,6 +375,20 @@ mod tests {
 
     use super::*;
     use crate::survey::tests::{genesis, row};
+
+    #[test]
+    fn removal_does_not_advise_deleting_the_replacement() {
+        let member = |slot: u8, address: Option<&str>| Named {
+            slot: Slot::new(slot.into()),
+            replica: ReplicaId::from_bytes([slot; 16]),
+            address: address.map(str::to_owned),
+        };
+        let members =
+            [member(1, None), member(2, Some("b:7400")), member(3, Some("c:7400")), member(4, Some("c:7400"))];
+        assert_eq!(removal_advice(&members[2], &members), "r4 now uses this address, so keep its data");
+        assert!(removal_advice(&members[1], &members).ends_with("delete its data"));
+        assert!(removal_advice(&member(5, None), &members).ends_with("delete its data"));
+    }
 
     #[test]
     fn replica_of_another_service_is_rejected() {

@@ -40,8 +40,8 @@ enum MembersCommand {
     List,
     /// Add the replica at an address, and wait until it has caught up.
     ///
-    /// Start the replica first, with an empty data directory, the service's admin token and --peers. It also needs
-    /// --advertise-peer if the other replicas do not know its address.
+    /// Start `lockstep-replica` first, with an empty data directory, the service's admin token and --peers. It also
+    /// needs --advertise-peer if the other replicas do not know its address.
     ///
     /// It joins as a standby (non-voting member). If the command is interrupted, run it again to resume.
     #[command(after_help = "\

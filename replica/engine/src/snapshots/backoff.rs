@@ -9,7 +9,7 @@
 
 use lockstep_types::{Digest, Height};
 
-/// The highest minimum level. It selects one point in 64.
+/// The limit for raising the minimum level. At this level, one snapshot point in 64 is taken.
 const LEVEL_MAX: u32 = 6;
 
 /// The minimum level of the points that this replica takes.

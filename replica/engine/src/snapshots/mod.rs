@@ -172,8 +172,8 @@ impl Snapshots {
         self.sweeper.is_idle() && !self.writer.is_cancelled()
     }
 
-    /// Finds a local snapshot for whose block a quorum has announced a different one. Returns its manifest and one
-    /// member of that quorum.
+    /// Finds a local snapshot that differs from the one that a quorum has announced for the same block. Returns its
+    /// manifest and one member of that quorum.
     pub fn outvoted(&self, consensus: &impl ConsensusView) -> Option<(&Manifest, Slot)> {
         self.catalog.unagreed().find_map(|snapshot| {
             let opponent = self.announcements.quorum_against(snapshot.reference, consensus)?;
@@ -240,7 +240,7 @@ impl Snapshots {
         self.sweeper.request();
     }
 
-    /// Drops the snapshots that were set aside for the duration of log recovery.
+    /// Drops the snapshots that were kept, but not used, while the log was being recovered.
     pub fn drop_set_aside(&mut self) {
         if self.catalog.drop_set_aside() {
             self.sweeper.request();
