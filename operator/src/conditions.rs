@@ -47,7 +47,7 @@ pub fn is_ready(status: &ReplicatedServiceStatus) -> bool {
 
 /// Returns the decision that the status should describe: normally its [`Decision::visible`] part.
 ///
-/// A failed update of outage annotations is reported, although a successful one does not appear in the status.
+/// Recording on a claim that its volume is unreachable is normally invisible, but a failure to do so is reported.
 pub fn subject<'a>(decision: &'a Decision, history: &History) -> Cow<'a, Decision> {
     match (&history.last_error, decision) {
         (Some(_), Decision::Act(Action::RecordOutages { .. })) => Cow::Borrowed(decision),

@@ -12,17 +12,17 @@ use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use kube::api::{Api, ListParams};
 use kube::core::{DeserializeGuard, PartialObjectMeta};
 use kube::runtime::controller::{Action as Next, Config, Controller};
-use kube::runtime::reflector::ObjectRef;
+use kube::runtime::reflector::{ObjectRef, Store};
 use kube::runtime::watcher;
 use kube::{Client, Resource, ResourceExt};
 use lockstep_api::ReplicatedService;
 
-use crate::context::Context;
+use crate::context::{Context, Target};
 use crate::decide::{Action, Wait};
 use crate::error::Error;
 use crate::metrics::ReconcileResult;
 use crate::object::MANAGER;
-use crate::reconcile::{Outcome, Target, reconcile};
+use crate::reconcile::{Outcome, reconcile};
 use crate::state::ServiceState;
 
 /// A resource that may fail to deserialize. Without the guard, one malformed resource would break the whole watch.
@@ -69,7 +69,9 @@ pub async fn run(
     let client = context.client.clone();
     let all = watcher::Config::default().page_size(PAGE);
     let ours = all.clone().labels(&format!("app.kubernetes.io/managed-by={MANAGER}"));
-    Controller::new(scoped::<Guarded>(&client, namespace), all)
+    let controller = Controller::new(scoped::<Guarded>(&client, namespace), all);
+    let pruning = prune_deleted(context.clone(), controller.store());
+    let reconciling = controller
         .owns(scoped::<StatefulSet>(&client, namespace), ours.clone())
         .owns(scoped::<KubernetesService>(&client, namespace), ours.clone())
         .owns(scoped::<ServiceAccount>(&client, namespace), ours.clone())
@@ -83,8 +85,28 @@ pub async fn run(
                 // `on_error` has logged reconcile errors. The rest concern watches and deleted objects.
                 tracing::debug!(%error, "controller error");
             }
-        })
-        .await;
+        });
+    tokio::select! {
+        () = reconciling => {}
+        () = pruning => {}
+    }
+}
+
+/// Periodically drops what the operator holds for deleted resources. The operator sets no finalizer, so a deletion
+/// normally triggers no reconcile. Never returns.
+async fn prune_deleted(context: Arc<Context>, store: Store<Guarded>) {
+    loop {
+        tokio::time::sleep(context.poll).await;
+        context.retain(&store.state().iter().map(|resource| target(resource)).collect());
+    }
+}
+
+fn target(resource: &Guarded) -> Target {
+    Target {
+        namespace: resource.namespace().unwrap_or_default(),
+        name: resource.name_any(),
+        uid: resource.uid().unwrap_or_default(),
+    }
 }
 
 fn scoped<K>(client: &Client, namespace: Option<&str>) -> Api<K>
@@ -105,12 +127,8 @@ fn service_of(pod: &PartialObjectMeta<Pod>) -> Option<ObjectRef<Guarded>> {
 
 /// Runs one reconcile with the resource's state, and schedules the next.
 async fn on_trigger(cached: Arc<Guarded>, context: Arc<Context>) -> Result<Next, Error> {
-    let target = Target {
-        namespace: cached.namespace().unwrap_or_default(),
-        name: cached.name_any(),
-        uid: cached.uid().unwrap_or_default(),
-    };
-    let mut state = context.take_state(&target.uid);
+    let target = target(&cached);
+    let mut state = context.take_state(&target);
     let started = Instant::now();
     let result = reconcile(&context, &target, &mut state).await;
     context.metrics.observe_duration(started.elapsed());
@@ -135,19 +153,19 @@ async fn on_trigger(cached: Arc<Guarded>, context: Arc<Context>) -> Result<Next,
         }
         Err(error) => Err(error),
     };
-    context.put_state(target.uid, state);
+    context.put_state(target, state);
     next
 }
 
 /// Schedules the retry of a failed reconcile.
 fn on_error(cached: Arc<Guarded>, error: &Error, context: Arc<Context>) -> Next {
-    let uid = cached.uid().unwrap_or_default();
-    let mut state = context.take_state(&uid);
+    let target = target(&cached);
+    let mut state = context.take_state(&target);
     let attempts = state.reconcile_failed();
-    context.put_state(uid, state);
     let retry_in = backoff(attempts, rand::random());
-    let (service, namespace) = (cached.name_any(), cached.namespace().unwrap_or_default());
+    let Target { name: service, namespace, .. } = &target;
     tracing::warn!(%service, %namespace, %error, attempts, ?retry_in, "reconcile failed");
+    context.put_state(target, state);
     context.metrics.count_reconcile(ReconcileResult::Failed);
     Next::requeue(retry_in)
 }

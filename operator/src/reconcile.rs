@@ -29,23 +29,13 @@ use lockstep_api::ReplicatedService;
 use lockstep_types::ServiceId;
 
 use crate::apply::{Applied, Executor};
-use crate::context::Context;
+use crate::context::{Context, Target};
 use crate::decide::{self, Action, Decision, Wait};
 use crate::error::Error;
 use crate::observed::Observed;
 use crate::state::ServiceState;
 use crate::validate::{Service, validate};
 use crate::{build, conditions, observe, report};
-
-/// The resource to reconcile, as the watch identifies it.
-pub struct Target {
-    /// The resource's namespace.
-    pub namespace: String,
-    /// The resource's name.
-    pub name: String,
-    /// The resource's UID, under which its state and its rollout are tracked.
-    pub uid: String,
-}
 
 /// The result of a reconcile that did not fail.
 #[derive(Debug, PartialEq, Eq)]
@@ -96,8 +86,8 @@ pub async fn reconcile(context: &Context, target: &Target, state: &mut ServiceSt
         }
     };
 
-    // 3. Observe.
-    let observed = observe::observe(context, &service).await?;
+    // 3. Observe. A pod may have responded during a failed observation, so its misses are not consecutive any more.
+    let observed = observe::observe(context, &service).await.inspect_err(|_| state.reset_failure_detector())?;
 
     // 4. Track.
     let now = Instant::now();

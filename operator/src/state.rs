@@ -32,6 +32,11 @@ impl ServiceState {
         self.detector.record(unreachable, now);
     }
 
+    /// Discards the misses of all pods.
+    pub fn reset_failure_detector(&mut self) {
+        self.detector = FailureDetector::default();
+    }
+
     /// Returns the history that applies to `observed`.
     pub fn history(&self, observed: &Observed, rollout_limit_reached: bool, now: Instant) -> History {
         let unchanged = observed

@@ -58,6 +58,6 @@ fn describe(code: NotReadyCode) -> &'static str {
         NotReadyCode::NoLeader => "has no leader",
         NotReadyCode::Lagging => "lags behind the leader",
         // A replica of another release sent no code, or one that this operator does not know.
-        _ => "reason unknown",
+        _ => "is not ready, see `kubectl lockstep status`",
     }
 }

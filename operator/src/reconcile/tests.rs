@@ -1,6 +1,7 @@
 //! Tests for whole reconciles against a fake API server.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use serde_json::{Value, json};
 
@@ -116,6 +117,24 @@ async fn failed_action_appears_in_the_next_status() {
     let statuses = writes(&api).into_iter().filter(|(path, _)| path.ends_with("/status"));
     let messages: Vec<_> = statuses.map(|(_, body)| body["status"]["conditions"][0]["message"].clone()).collect();
     assert_eq!(messages, ["creating and updating the objects", "failed to apply StatefulSet kv: Forbidden"]);
+}
+
+#[tokio::test]
+async fn failed_observation_restarts_the_failure_detector() {
+    let (start, mut state) = (Instant::now(), ServiceState::default());
+    let down =
+        |state: &ServiceState| state.history(&Observed::default(), false, start + Duration::from_secs(60)).down_pods;
+    for _ in 0..3 {
+        state.record_unreachable(["uid-0".to_owned()].into(), start);
+    }
+    assert_eq!(down(&state).len(), 1);
+    let resource = new_service().remove(RESOURCE).expect("the resource");
+    let api = FakeApi::new(move |_: &str, path: &str| match path {
+        RESOURCE => Reply::Ok(resource.clone()),
+        _ => Reply::Forbidden,
+    });
+    run(&api, &mut state).await.expect_err("the objects cannot be read");
+    assert!(down(&state).is_empty());
 }
 
 #[tokio::test]

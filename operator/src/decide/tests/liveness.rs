@@ -72,5 +72,8 @@ fn not_ready_reason_is_described_from_its_code() {
         wait.describe(&service)
     };
     assert_eq!(message(NotReadyCode::Lagging), "waiting until kv-2 (lags behind the leader) is ready");
-    assert_eq!(message(NotReadyCode::Unknown), "waiting until kv-2 (reason unknown) is ready");
+    assert_eq!(
+        message(NotReadyCode::Unknown),
+        "waiting until kv-2 (is not ready, see `kubectl lockstep status`) is ready"
+    );
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-use crate::cluster::{condition, items, text};
+use crate::cluster::{OPERATOR_NAMESPACE, condition, items, text};
 use crate::forward::Forward;
 use crate::scope::Scope;
 use crate::service::{CLIENT_PORT, READY_WITHIN, Service};
@@ -83,13 +83,31 @@ async fn deleted_only_with_resource(service: &Service) -> Result {
     .await?;
     let value = connect(service).await?.get("colour").await?;
     ensure!(value == "blue", "after the StatefulSet was deleted, the value is {value:?}");
+    ensure!(has_metric(service).await?, "the operator has no metric for {}", service.name);
     service.delete().await?;
+    wait::until("removal of the deleted service's metric", WITHIN, async || {
+        ensure!(!has_metric(service).await?, "the operator still exports it");
+        Ok(())
+    })
+    .await?;
     wait::until("no claims", WITHIN, async || {
         let left = claims().await?.len();
         ensure!(left == 0, "{left} are left");
         Ok(())
     })
     .await
+}
+
+/// Whether the operator exports the readiness of this service.
+async fn has_metric(service: &Service) -> Result<bool> {
+    let cluster = &service.scope.cluster;
+    let pods = cluster.get(&["pods", "--namespace", OPERATOR_NAMESPACE]).await?;
+    let operator = items(&pods).first().map(|pod| text(pod, "/metadata/name")).unwrap_or_default();
+    let path = format!("/api/v1/namespaces/{OPERATOR_NAMESPACE}/pods/{operator}:8080/proxy/metrics");
+    let page = cluster.kubectl(&["get", "--raw", &path]).await?;
+    let labels = [&service.scope.namespace, &service.name].map(|value| format!("\"{value}\""));
+    let mut series = page.lines().filter(|line| line.starts_with("lockstep_operator_resource_ready{"));
+    Ok(series.any(|line| labels.iter().all(|label| line.contains(label))))
 }
 
 /// Opens a new connection, because the pods change during the test.
