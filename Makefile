@@ -52,7 +52,7 @@ fuzz: ## fuzzes the decoders and consensus; options: TARGET=wal SECONDS=600
 planted: ## enables each planted bug and checks that a test finds it; options: BUG=read SEEDS=0..500 SHORT=1
 	RUSTFLAGS="--cfg planted" cargo run --quiet --release -p lockstep-simulator --target-dir $(PLANTED_DIR) -- \
 		--hunt "$(BUG)" --seeds $(if $(filter command%,$(origin SEEDS)),$(SEEDS),0..10000) --jobs 2 $(if $(SHORT),--short)
-	RUSTFLAGS="--cfg planted" cargo test --quiet --release -p lockstep-engine --test log --target-dir $(PLANTED_DIR) planted
+	RUSTFLAGS="--cfg planted" cargo test --quiet --release -p lockstep-engine --test engine --target-dir $(PLANTED_DIR) planted
 
 instructions: ## compares instruction counts of the hot paths with the expected ones; UPDATE=1 records them
 ifdef UPDATE

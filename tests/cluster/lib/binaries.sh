@@ -95,7 +95,9 @@ build_program() { # PROGRAM: prints where it is, after building it if need be
     # -mod=readonly and go.sum make the build reproducible; no cgo makes the
     # program static, and so usable in an image.
     cd "$here/go/$name" || exit
-    GOWORK=off CGO_ENABLED=0 go build -mod=readonly -trimpath -buildvcs=false -tags "$(program_tags "$name")" \
+    # GOGC and -dwarf=false shorten the build and leave the generated code as it is.
+    GOGC=400 GOWORK=off CGO_ENABLED=0 go build -mod=readonly -trimpath -buildvcs=false -gcflags=all=-dwarf=false \
+      -tags "$(program_tags "$name")" \
       -ldflags "$(program_ldflags "$name")" -o "$tmp/$name" "$(program_package "$name")" >&2 8>&-
     chmod 755 "$tmp"
     rm -rf "$dir"

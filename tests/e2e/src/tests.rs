@@ -158,7 +158,7 @@ pub const TESTS: &[Test] = &[
     Test {
         name: "scale",
         description: "kubectl scale from 3 to 5 and back under load, with the operator killed both times",
-        suite: Suite::Main,
+        suite: Suite::Long,
         concurrent: false,
         run: |scope, recoveries| Box::pin(scale::run(scope, recoveries)),
     },

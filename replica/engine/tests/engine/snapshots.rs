@@ -1,14 +1,12 @@
 //! Tests of snapshots: taking them at the same heights, restarting from them, transferring them to a lagging replica,
 //! and coping with corrupt or full disks.
 
-mod group;
-
 use std::collections::BTreeSet;
 use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::sync::Arc;
 
-use group::{Group, slot, with_laggard};
+use crate::group::{Group, slot, with_laggard};
 use lockstep_engine::snapshot_files::manifest::{chunk_digest, is_manifest, is_snapshot_file};
 use lockstep_engine::{Engine, EngineOptions, Event, Identity, Job, PeerMessage, SnapshotOptions};
 use lockstep_types::{Epoch, Height, LogTime};

@@ -1,9 +1,7 @@
 //! Tests of a lagging replica whose disk cannot store the snapshot that it needs. It must put little load on its peers.
 
-mod group;
-
-use group::volume::Condition;
-use group::{Group, with_laggard};
+use crate::group::volume::Condition;
+use crate::group::{Group, with_laggard};
 use lockstep_engine::snapshot_files::manifest::is_manifest;
 
 /// Runs a lagging replica for ten seconds on a disk in this condition, checks that it backs off, and then lets it catch

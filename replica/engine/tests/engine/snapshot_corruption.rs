@@ -1,13 +1,11 @@
 //! Tests of snapshots with latent corruption that a peer requests before a scrub has found it. The peer must still get
 //! a usable snapshot.
 
-mod group;
-
 use std::fs;
 use std::path::PathBuf;
 
-use group::volume::Condition;
-use group::{Group, slot, with_laggard};
+use crate::group::volume::Condition;
+use crate::group::{Group, slot, with_laggard};
 use lockstep_engine::snapshot_files::manifest::{chunk_file, is_manifest};
 use lockstep_engine::{Event, PeerMessage};
 use lockstep_types::{Digest, Epoch, Height};

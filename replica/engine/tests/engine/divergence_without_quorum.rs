@@ -1,14 +1,12 @@
 //! Tests of divergence in which no side has a quorum. Both sides stop applying until it is known which is correct,
 //! except for a replica whose state a quorum has already confirmed. See `docs/protocol.md#divergence`.
 
-mod group;
-
 use std::fs;
 use std::sync::Arc;
 
+use crate::group::Group;
+use crate::group::divergence::{difference, diverge, divergence_of, has_state, key, put, state};
 use bytes::Bytes;
-use group::Group;
-use group::divergence::{difference, diverge, divergence_of, has_state, key, put, state};
 use lockstep_engine::{EngineOptions, StateDoubt};
 use lockstep_machine::KeyValueWithFaults;
 use lockstep_types::{Height, Slot};

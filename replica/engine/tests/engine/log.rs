@@ -122,7 +122,7 @@ fn compaction_waits_for_durable_base_record() {
 /// Checks that the test above catches this planted bug, which the simulator rarely triggers. Run by `make planted`.
 #[cfg(planted)]
 #[test]
-#[should_panic(expected = "log.next_cut().is_none()")]
+#[should_panic(expected = "log.next_compaction().is_none()")]
 fn planted_log_cut_early_is_seen() {
     assert!(lockstep_types::planted::plant("log-cut-early"));
     compaction_waits_for_durable_base_record();

@@ -4,17 +4,15 @@
 //! To run a longer campaign and print its totals:
 //!
 //! ```text
-//! CORRUPTIONS=1000 cargo test --release -p lockstep-engine --test corruption -- --nocapture
+//! CORRUPTIONS=1000 cargo test --release -p lockstep-engine --test engine -- --nocapture damage_to_any_file
 //! ```
-
-mod group;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
-use group::{Group, divergence, slot};
+use crate::group::{Group, divergence, slot};
 use lockstep_engine::log::reservation;
 use lockstep_engine::snapshot_files::inventory;
 use lockstep_engine::snapshot_files::manifest::{Manifest, chunk_digest, chunk_file, is_manifest};

@@ -1,10 +1,8 @@
 //! Tests of restarts after a crash during snapshot work, and after the loss of a manifest.
 
-mod group;
-
 use std::fs;
 
-use group::{Group, slot};
+use crate::group::{Group, slot};
 use lockstep_engine::snapshot_files::manifest::is_manifest;
 use lockstep_engine::{EngineOptions, Event, Job, JobDone};
 use lockstep_types::Height;

@@ -1,14 +1,12 @@
 //! Tests of view changes: the requests of a leader that is deposed, and the message order of a follower that votes to
 //! leave its view.
 
-mod scripted;
-
+use crate::scripted::{Host, SERVICE, from_peer, view};
 use lockstep_consensus::{Message, RoleName};
 use lockstep_engine::{Operation, PeerMessage};
 use lockstep_types::block::encode_body;
 use lockstep_types::kv::KvRequest;
 use lockstep_types::{Block, BlockHeader, BlockRef, Digest, Epoch, LogTime, View};
-use scripted::{Host, SERVICE, from_peer, view};
 
 /// Returns an empty block on top of `parent`.
 fn empty_block(view: View, parent: BlockRef) -> Block {

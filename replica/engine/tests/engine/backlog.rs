@@ -1,12 +1,10 @@
 //! Tests that a leader which cannot make progress, for example because disks hang, holds only a bounded number of reads
 //! and forwarded commands.
 
-mod scripted;
-
+use crate::scripted::{Host, from_peer, view};
 use lockstep_consensus::Message;
 use lockstep_engine::{ForwardResult, PeerMessage};
 use lockstep_types::{BlockRef, Command};
-use scripted::{Host, from_peer, view};
 
 /// The engine's limits on pending read index requests and on pending commands.
 const READ_INDEX_REQUESTS_MAX: u64 = 4096;

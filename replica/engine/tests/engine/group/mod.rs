@@ -1,6 +1,5 @@
 //! A test harness that runs a group of engines on real directories. It has no threads and a simulated clock: each
 //! [`Group::turn`] advances all engines by one millisecond.
-#![allow(dead_code, reason = "each test binary uses only some of the helpers")]
 
 pub mod divergence;
 pub mod volume;

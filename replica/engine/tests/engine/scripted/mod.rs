@@ -1,5 +1,4 @@
 //! A test harness for one engine on a real directory. The test scripts the messages of its two peers.
-#![allow(dead_code, reason = "each test binary uses only some of the helpers")]
 
 use std::path::Path;
 use std::sync::Arc;

@@ -2,13 +2,11 @@
 //! with blocks, hard state and a base record. Every later release must start from them and reach the state recorded
 //! next to them.
 
-mod group;
-
 use std::fmt::Write as _;
 use std::fs;
 
+use crate::group::{Group, slot};
 use bytes::Bytes;
-use group::{Group, slot};
 use lockstep_engine::log::reservation::{self, Rounds};
 use lockstep_engine::snapshot_files::inventory;
 use lockstep_engine::{Answer, EngineOptions, Event, Operation};

@@ -1,8 +1,6 @@
 //! Tests that a request is promptly proposed again after another leader has replaced its block.
 
-mod group;
-
-use group::{Group, slot};
+use crate::group::{Group, slot};
 use lockstep_engine::{Answer, Event, Operation, Token};
 use lockstep_types::Command;
 use lockstep_types::kv::KvRequest;

@@ -1,12 +1,10 @@
 //! Tests of a replica whose snapshots are unreadable and whose log is compacted. It starts fenced but still votes and
 //! acknowledges. It fetches the state from its peers and keeps its log and identity. See `docs/protocol.md#divergence`.
 
-mod group;
-
 use std::fs;
 
+use crate::group::{Group, slot};
 use bytes::Bytes;
-use group::{Group, slot};
 use lockstep_consensus::RoleName;
 use lockstep_engine::snapshot_files::manifest::{Manifest, is_manifest};
 use lockstep_engine::{Answer, Cause, EngineOptions, Event, Operation, PeerMessage, Refusal, StateDoubt};

@@ -1,11 +1,9 @@
 //! Tests of requests that a follower forwards to its leader. None may be left unanswered, refused too early or executed
 //! twice.
 
-mod scripted;
-
+use crate::scripted::{Host, PEER, from_peer, heartbeat, view};
 use lockstep_engine::{Answer, Event, ForwardResult, PeerMessage, Refusal, Token};
 use lockstep_types::{Outcome, block};
-use scripted::{Host, PEER, from_peer, heartbeat, view};
 
 fn read_index_requests(host: &Host) -> usize {
     host.sent.iter().filter(|message| matches!(message, PeerMessage::ReadIndex { .. })).count()

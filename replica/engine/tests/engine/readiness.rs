@@ -1,9 +1,7 @@
 //! Tests that a replica with a hung disk reports itself as not ready, even though it still applies the blocks that the
 //! others commit.
 
-mod group;
-
-use group::{Group, slot};
+use crate::group::{Group, slot};
 use lockstep_engine::Operation;
 use lockstep_types::Command;
 

@@ -2,13 +2,11 @@
 //! write is lost. See `docs/protocol.md#log-recovery`, counterexample "corrupt-tail" and counterexample
 //! "vote-after-log-loss".
 
-mod group;
-
 use std::fs;
 use std::sync::Arc;
 
-use group::volume::{Condition, is_quarantined};
-use group::{Group, slot, with_laggard};
+use crate::group::volume::{Condition, is_quarantined};
+use crate::group::{Group, slot, with_laggard};
 use lockstep_engine::snapshot_files::manifest::is_manifest;
 use lockstep_engine::{Engine, Identity, Status, sealed};
 use lockstep_types::Change;

@@ -1,12 +1,10 @@
 //! Tests of rollback detection. Once a replica learns that a peer's data was rolled back, it stops trusting that peer,
 //! including the votes that it has already received.
 
-mod group;
-
 use std::path::Path;
 use std::sync::Arc;
 
-use group::{Group, genesis, slot};
+use crate::group::{Group, genesis, slot};
 use lockstep_consensus::{Message, Moment, RoleName};
 use lockstep_engine::rollback::{PeerRecord, Watermark};
 use lockstep_engine::{BootReport, Engine, EngineOptions, Event, Identity, PeerMessage};

@@ -3,15 +3,13 @@
 //!
 //! `divergence_without_quorum.rs` covers the cases in which no side has a quorum.
 
-mod group;
-
 use std::collections::BTreeMap;
 use std::fs;
 
+use crate::group::divergence::{difference, diverge, divergence_of, has_state, key, put, state};
+use crate::group::volume::Condition;
+use crate::group::{Group, slot};
 use bytes::Bytes;
-use group::divergence::{difference, diverge, divergence_of, has_state, key, put, state};
-use group::volume::Condition;
-use group::{Group, slot};
 use lockstep_consensus::{ChangeRefusal, Reject, RoleName};
 use lockstep_engine::snapshot_files::manifest::{Manifest, is_manifest};
 use lockstep_engine::{Answer, EngineOptions, Event, Job, Operation, PeerMessage, Refusal, StateDoubt};
@@ -162,16 +160,16 @@ fn healthy_voter_cannot_be_removed_while_another_is_fenced() {
     diverge(&mut group, diverged, true);
     group.until("the replica diverges again", |group| has_state(group, diverged, StateDoubt::FencedAgain));
     let (leader, other) = group.leader_and_other(diverged);
-    for slot in [leader, other].map(group::slot) {
+    for slot in [leader, other].map(crate::group::slot) {
         let refused = group.change(leader, Change::Remove { slot });
         assert_eq!(refused, Err(Reject::Change(ChangeRefusal::NoQuorumLeft { slot, left: 1, needed: 2 })));
     }
     // The fenced replica can be removed, and after that any other.
     for number in [diverged, other] {
-        group.change(leader, Change::Remove { slot: group::slot(number) }).expect("the removal is accepted");
+        group.change(leader, Change::Remove { slot: crate::group::slot(number) }).expect("the removal is accepted");
         group.until("the removal is settled", |group| {
             let membership = group.status(leader).membership;
-            membership.settled && membership.committed.voter(group::slot(number)).is_none()
+            membership.settled && membership.committed.voter(crate::group::slot(number)).is_none()
         });
     }
     group.put(leader, "alone".to_owned(), 7);

@@ -1,0 +1,24 @@
+//! Integration tests of the engine. They form one binary, so the engine and the helpers are compiled only once.
+
+mod backlog;
+mod corruption;
+mod divergence;
+mod divergence_without_quorum;
+mod format_v1;
+mod forwarding;
+mod group;
+mod identity;
+mod leadership;
+mod log;
+mod log_recovery;
+mod newer_format;
+mod readiness;
+mod replaced_block;
+mod rollback;
+mod scripted;
+mod single_voter;
+mod snapshot_corruption;
+mod snapshot_disk_full;
+mod snapshot_restart;
+mod snapshots;
+mod unreadable_snapshots;
