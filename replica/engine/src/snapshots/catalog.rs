@@ -326,7 +326,7 @@ impl Catalog {
         }
     }
 
-    /// Drops the snapshots that were set aside. Returns whether there were any.
+    /// Drops the snapshots that were kept unused during log recovery. Returns whether there were any.
     pub(super) fn drop_set_aside(&mut self) -> bool {
         !std::mem::take(&mut self.set_aside).is_empty()
     }
