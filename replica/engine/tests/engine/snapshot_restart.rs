@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use crate::group::{Group, slot};
+use crate::group::{Group, slot, with_laggard};
 use lockstep_engine::snapshot_files::manifest::is_manifest;
 use lockstep_engine::{EngineOptions, Event, Job, JobDone};
 use lockstep_types::Height;
@@ -38,14 +38,7 @@ fn crash_during_installation(group: &mut Group, laggard: u32) {
 
 #[test]
 fn interrupted_installation_completes_in_idle_service() {
-    let mut group = Group::start(3);
-    group.write(3);
-    group.until_quiescent();
-    let laggard = group.follower();
-    group.down(laggard);
-    // Wait until the leader stops retaining its log for this follower.
-    (0..1_000).for_each(|_| group.turn());
-    group.write(80);
+    let (mut group, laggard) = with_laggard();
     // Make the snapshot cover the last block, so that no later block is written above it.
     let leader = group.leader().expect("there is a leader");
     while group.status(leader).snapshots.agreed != Some(group.status(leader).head) {
