@@ -5,13 +5,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use lockstep_tidy::{files, read, root};
 
 /// The workspace crates that each workspace crate may depend on. Dev-dependencies are not restricted.
-const LAYERS: [(&str, &[&str]); 21] = [
+const LAYERS: [(&str, &[&str]); 24] = [
     ("lockstep-types", &[]),
     ("lockstep-wal", &[]),
     ("lockstep-api", &[]),
     ("lockstep-telemetry", &[]),
     ("lockstep-consensus", &["lockstep-types"]),
     ("lockstep-machine", &["lockstep-types"]),
+    ("lockstep-wasm", &["lockstep-machine", "lockstep-types"]),
+    ("lockstep-project", &["lockstep-wasm"]),
+    ("lockstep-tester", &["lockstep-machine", "lockstep-types"]),
     ("lockstep-session", &["lockstep-types"]),
     ("lockstep-wire", &["lockstep-types"]),
     ("lockstep-engine", &["lockstep-consensus", "lockstep-machine", "lockstep-types", "lockstep-wal"]),
@@ -24,6 +27,7 @@ const LAYERS: [(&str, &[&str]); 21] = [
             "lockstep-telemetry",
             "lockstep-types",
             "lockstep-wal",
+            "lockstep-wasm",
             "lockstep-wire",
         ],
     ),
@@ -41,7 +45,18 @@ const LAYERS: [(&str, &[&str]); 21] = [
     ),
     ("lockstep-client", &["lockstep-session", "lockstep-types", "lockstep-wire"]),
     ("lockstep-operator", &["lockstep-api", "lockstep-client", "lockstep-telemetry", "lockstep-types"]),
-    ("lockstep", &["lockstep-api", "lockstep-client", "lockstep-replica", "lockstep-types"]),
+    (
+        "lockstep",
+        &[
+            "lockstep-api",
+            "lockstep-client",
+            "lockstep-project",
+            "lockstep-replica",
+            "lockstep-tester",
+            "lockstep-types",
+            "lockstep-wasm",
+        ],
+    ),
     ("lockstep-e2e", &["lockstep-api", "lockstep-client", "lockstep-tidy", "lockstep-types", "lockstep-wire"]),
     ("lockstep-bench", &["lockstep-client", "lockstep-tally", "lockstep-types", "lockstep-wire"]),
     ("lockstep-fixtures", &[]),

@@ -1,0 +1,1 @@
+//! Creates and builds state machine projects.

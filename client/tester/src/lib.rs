@@ -1,0 +1,1 @@
+//! Tests a state machine for determinism on simulated replicas.

@@ -1,0 +1,1 @@
+//! The host that runs WebAssembly components as deterministic state machines.
