@@ -198,6 +198,9 @@ fn outcome_of(ticket: Ticket, reply: Reply, waited: Duration) -> Result<Bytes, C
         Outcome::Rejected { reason: Rejection::Cancelled } => {
             return Err(ClientError::Rejected { reason: "it was cancelled by a resolve".to_owned() });
         }
+        Outcome::Rejected { reason: Rejection::Failed { failure } } => {
+            return Err(ClientError::Rejected { reason: failure.to_string() });
+        }
         Outcome::Rejected { reason: Rejection::Invalid { reason } } => return Err(ClientError::Rejected { reason }),
         Outcome::Unknown { reason } => reason,
     };

@@ -187,6 +187,20 @@ impl AdminService {
 
 #[tonic::async_trait]
 impl v1::admin_server::Admin for AdminService {
+    async fn upload_code(
+        &self,
+        _: tonic::Request<tonic::Streaming<v1::UploadCodeRequest>>,
+    ) -> Result<tonic::Response<v1::UploadCodeResponse>, tonic::Status> {
+        Err(tonic::Status::unimplemented("this replica cannot store code"))
+    }
+
+    async fn activate_code(
+        &self,
+        _: tonic::Request<v1::ActivateCodeRequest>,
+    ) -> Result<tonic::Response<v1::ActivateCodeResponse>, tonic::Status> {
+        Err(tonic::Status::unimplemented("this replica cannot run code"))
+    }
+
     async fn status(&self, _request: Request<v1::StatusRequest>) -> Result<Response<v1::StatusResponse>, Status> {
         Ok(Response::new(self.current_status().await.into()))
     }

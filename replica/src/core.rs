@@ -269,7 +269,7 @@ impl<D: Disk> Core<D> {
             for request in batch.requests {
                 let kind = match request.operation {
                     Operation::Command(_) => RequestKind::Command,
-                    Operation::Read(_) => RequestKind::Read,
+                    Operation::Read(_) | Operation::Barrier => RequestKind::Read,
                 };
                 match kind {
                     RequestKind::Command => commands += 1,
@@ -298,6 +298,8 @@ impl<D: Disk> Core<D> {
             compaction,
             write_commands,
             jobs,
+            task: _,
+            view: _,
             replies,
             installed,
             rebuilt,

@@ -45,7 +45,7 @@ impl Trace {
     pub fn arrived(&mut self, token: Token, operation: &Operation, reply: &ReplyTo) {
         let (kind, id) = match operation {
             Operation::Command(bytes) => ("command", session_id(bytes)),
-            Operation::Read(_) => ("read", None),
+            Operation::Read(_) | Operation::Barrier => ("read", None),
         };
         let id: Arc<str> = id.unwrap_or_else(|| caller_id(reply, token)).into();
         tracing::debug!(target: TARGET, request = %id, kind, "request received");
@@ -120,7 +120,7 @@ fn session_id(command: &Bytes) -> Option<String> {
             Some(lockstep_types::RequestId { session, sequence }.to_string())
         }
         Command::CloseSession { session } => Some(format!("{session}#close")),
-        Command::OpenSession { .. } | Command::Plain { .. } | Command::Snapshot => None,
+        _ => None,
     }
 }
 

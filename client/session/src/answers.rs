@@ -62,6 +62,7 @@ impl Session {
                 LogOutcome::SessionOpened { session } => self.opened(now, session),
                 LogOutcome::SessionClosed
                 | LogOutcome::Replied { .. }
+                | LogOutcome::Failed { .. }
                 | LogOutcome::Cancelled
                 | LogOutcome::Gap { .. }
                 | LogOutcome::OverWindow { .. }
@@ -73,6 +74,9 @@ impl Session {
             Subject::Close => self.closed(out),
             Subject::Read(ticket) => match outcome {
                 LogOutcome::Replied { reply } => self.read_done(ticket, Outcome::Committed { reply }, out),
+                LogOutcome::Failed { failure } => {
+                    self.read_done(ticket, Outcome::Rejected { reason: Rejection::Failed { failure } }, out)
+                }
                 LogOutcome::SessionOpened { .. }
                 | LogOutcome::SessionClosed
                 | LogOutcome::Cancelled
@@ -103,6 +107,9 @@ impl Session {
     ) {
         match outcome {
             LogOutcome::Replied { reply } => self.settle(sequence, Outcome::Committed { reply }, out),
+            LogOutcome::Failed { failure } => {
+                self.settle(sequence, Outcome::Rejected { reason: Rejection::Failed { failure } }, out)
+            }
             LogOutcome::Cancelled => {
                 self.settle(sequence, Outcome::Rejected { reason: Rejection::Cancelled }, out);
             }

@@ -240,6 +240,11 @@ pub enum Rejection {
         /// A human-readable reason.
         reason: String,
     },
+    /// The state machine failed the request, and its effects were rolled back.
+    Failed {
+        /// The reason.
+        failure: lockstep_types::Failure,
+    },
     /// The session was closed before the request was sent.
     Closed,
 }

@@ -73,7 +73,7 @@ impl Service {
 
     /// Returns how often this ticket's request was executed.
     fn executions(&self, ticket: Ticket) -> u64 {
-        match KvReply::decode(self.executor.query(&KvRequest::Get { key: key(ticket) }.encode())).unwrap() {
+        match KvReply::decode(self.executor.query(&KvRequest::Get { key: key(ticket) }.encode()).unwrap()).unwrap() {
             KvReply::Found(found) => found.version,
             reply => {
                 assert_eq!(reply, KvReply::Missing);

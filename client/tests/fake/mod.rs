@@ -90,7 +90,7 @@ impl Service {
     }
 
     pub fn query(&self, body: &Bytes) -> Bytes {
-        self.executor.lock().unwrap().query(body)
+        self.executor.lock().unwrap().query(body).unwrap()
     }
 
     pub fn sessions(&self) -> usize {
@@ -315,6 +315,20 @@ impl v1::client_server::Client for Server {
 
 #[tonic::async_trait]
 impl v1::admin_server::Admin for Server {
+    async fn upload_code(
+        &self,
+        _: tonic::Request<tonic::Streaming<v1::UploadCodeRequest>>,
+    ) -> Result<tonic::Response<v1::UploadCodeResponse>, tonic::Status> {
+        Err(tonic::Status::unimplemented("this replica cannot store code"))
+    }
+
+    async fn activate_code(
+        &self,
+        _: tonic::Request<v1::ActivateCodeRequest>,
+    ) -> Result<tonic::Response<v1::ActivateCodeResponse>, tonic::Status> {
+        Err(tonic::Status::unimplemented("this replica cannot run code"))
+    }
+
     async fn status(&self, request: Request<v1::StatusRequest>) -> Result<Response<v1::StatusResponse>, Status> {
         if request.metadata().contains_key("authorization") {
             return Err(Status::invalid_argument("the token must not be sent with a status call"));

@@ -30,6 +30,9 @@ pub enum Operation {
     Command(Bytes),
     /// A linearizable read of the state machine.
     Read(Bytes),
+    /// A read without a query. Once it is answered, the last [`Output::view`](crate::Output::view) includes everything
+    /// that was committed when it arrived.
+    Barrier,
 }
 
 impl Operation {
@@ -37,6 +40,7 @@ impl Operation {
     pub(crate) fn size(&self) -> usize {
         match self {
             Operation::Command(bytes) | Operation::Read(bytes) => bytes.len(),
+            Operation::Barrier => 0,
         }
     }
 }
@@ -44,9 +48,9 @@ impl Operation {
 /// The answer to a client's request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Answer {
-    /// The command was committed and applied.
+    /// The command was committed and applied, or a read has [failed](Outcome::Failed).
     Outcome(Outcome),
-    /// The state machine's reply to a read.
+    /// The state machine's reply to a read. It is empty for a barrier.
     Read(Bytes),
     /// The request ended without a result.
     Refused(Refusal),

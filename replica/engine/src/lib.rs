@@ -12,7 +12,8 @@
 //! 3. Commit [`Output::write`] with the log's `Writer` and report [`Event::Written`]. Then carry out
 //!    [`Output::compaction`].
 //! 4. Run [`Output::jobs`] in order on another thread and report each result as [`Event::Job`].
-//! 5. Poll again at [`Output::wake_at`] at the latest.
+//! 5. Run [`Output::task`] on a third thread and report [`Event::Executed`].
+//! 6. Poll again at [`Output::wake_at`] at the latest.
 //!
 //! Group commit needs no timer. Records and commands accumulate while one batch is being synced, and the next batch
 //! takes all of them.
@@ -27,6 +28,8 @@
 //! | Component | Responsibility |
 //! |---|---|
 //! | `requests` | Tracks client requests from arrival to reply: proposing, forwarding, reads |
+//! | [`execution`] | Owns the replicated state and lends it to the tasks that apply blocks and answer reads |
+//! | `ticker`, `features` | Measure the service clock on the leader, and decide when it may raise the feature level |
 //! | [`snapshots`] | Takes, agrees on, serves and fetches snapshots, and decides how far to compact the log |
 //! | [`divergence`] | Compares execution digests, then fences and rebuilds a state that differs from a quorum's |
 //! | [`scrubbing`] | Rereads idle files to find latent corruption |
@@ -43,6 +46,8 @@ pub mod consensus;
 pub mod damage;
 pub mod divergence;
 pub mod engine;
+pub mod execution;
+mod features;
 pub mod fence;
 pub mod identity;
 pub mod jobs;
@@ -58,11 +63,13 @@ pub mod sealed;
 pub mod snapshot_files;
 pub mod snapshots;
 pub mod status;
+mod ticker;
 
 pub use client::{Answer, Operation, Refusal, Token};
 pub use damage::Damage;
 pub use divergence::{Cause, DivergenceCounters, DivergenceStatus, StateDoubt};
 pub use engine::{BatchLimits, Engine, EngineOptions, Event, StartError};
+pub use execution::{Task, TaskDone};
 pub use identity::{Identity, IdentityError};
 pub use jobs::{Job, JobDone};
 pub use message::{ForwardResult, PeerMessage};

@@ -1,11 +1,13 @@
 //! The result of a poll, and the outbox in which it accumulates.
 
 use lockstep_consensus::{Envelope, Moment, Reject};
+use lockstep_machine::{FailedTimer, MachineView};
 use lockstep_types::{BlockRef, Digest, Epoch, Height, SessionId, Slot, SnapshotRef};
 use lockstep_wal::{Compaction, Prepared};
 
 use crate::client::{Answer, Token};
 use crate::damage::Damage;
+use crate::execution::Task;
 use crate::jobs::Job;
 use crate::message::PeerMessage;
 use crate::rollback::Rollback;
@@ -26,6 +28,10 @@ pub struct Output {
     pub write_commands: usize,
     /// Jobs to run on another thread, one at a time and in order.
     pub jobs: Vec<Job>,
+    /// A task to run on a thread of its own. At most one task is in flight at a time.
+    pub task: Option<Task>,
+    /// The machine's events and status, if they have changed. The view includes everything that `replies` imply.
+    pub view: Option<Box<MachineView>>,
     /// Answers for clients.
     pub replies: Vec<(Token, Answer)>,
     /// A peer's snapshot that replaced the state before the blocks in `applied` were executed.
@@ -74,8 +80,10 @@ pub struct AppliedBlock {
     pub digest: Digest,
     /// The session requests that were executed, as session and sequence number. Duplicates are not included.
     pub executed: Vec<(SessionId, u64)>,
-    /// The number of duplicate requests that were answered from the session table.
+    /// The number of duplicate requests that were answered from the session table or by an idempotency key.
     pub answered_from_table: u32,
+    /// The timers whose handlers failed.
+    pub failed_timers: Vec<FailedTimer>,
 }
 
 /// An append-only builder of the next [`Output`].
@@ -121,6 +129,14 @@ impl Outbox {
 
     pub fn start_job(&mut self, job: Job) {
         self.output.jobs.push(job);
+    }
+
+    pub fn execute(&mut self, task: Task) {
+        self.output.task = Some(task);
+    }
+
+    pub fn publish(&mut self, view: MachineView) {
+        self.output.view = Some(Box::new(view));
     }
 
     pub fn report_damage(&mut self, damage: impl IntoIterator<Item = Damage>) {

@@ -1,7 +1,7 @@
 //! The status that a replica reports about itself.
 
 use lockstep_consensus::{RoleName, Standing};
-use lockstep_types::{Configuration, Digest, Epoch, Height, NotReadyCode, ReplicaId, Slot, View};
+use lockstep_types::{Configuration, Digest, Epoch, FeatureLevel, Height, NotReadyCode, ReplicaId, Slot, View};
 
 use crate::divergence::{DivergenceCounters, DivergenceStatus};
 use crate::scrubbing::ScrubbingCounters;
@@ -50,6 +50,8 @@ pub struct Status {
     pub log_bytes: u64,
     /// Statistics of the state machine and its sessions.
     pub machine: lockstep_machine::Stats,
+    /// The feature level at `applied`.
+    pub feature_level: FeatureLevel,
     /// The snapshots and the log base.
     pub snapshots: SnapshotStatus,
     /// The current or the most recent divergence. `None` if there has been none since startup.

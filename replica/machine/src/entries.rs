@@ -37,8 +37,17 @@ impl Entries {
         self.slots.len()
     }
 
+    /// Returns the value of a key. [`Indexed::find`] is faster.
+    pub fn get(&self, key: &[u8]) -> Option<&Bytes> {
+        self.order.get(key).map(|slot| &self.slots[*slot as usize].1)
+    }
+
     /// Iterates over the entries from `start` to `end` in key order.
-    pub fn range(&self, start: Bound<&[u8]>, end: Bound<&[u8]>) -> impl Iterator<Item = (&Arc<[u8]>, &Bytes)> {
+    pub fn range<'a>(
+        &'a self,
+        start: Bound<&[u8]>,
+        end: Bound<&[u8]>,
+    ) -> impl Iterator<Item = (&'a Arc<[u8]>, &'a Bytes)> + use<'a> {
         let range: (Bound<&[u8]>, Bound<&[u8]>) = (start, end);
         self.order.range::<_, [u8]>(range).map(|(key, slot)| (key, &self.slots[*slot as usize].1))
     }
@@ -96,9 +105,13 @@ impl Indexed {
         entries.iter().map(|(key, value)| first(key) + first(value)).sum()
     }
 
-    /// Replaces the value in a slot.
-    pub fn replace(&mut self, slot: u32, value: Bytes) {
-        self.entries.slots[slot as usize].1 = value;
+    /// Sets the value of a key, given its slot if it exists. Returns the previous value.
+    pub fn set(&mut self, key: &[u8], slot: Option<u32>, value: Bytes) -> Option<Bytes> {
+        let Some(slot) = slot else {
+            self.insert(key.into(), value);
+            return None;
+        };
+        Some(std::mem::replace(&mut self.entries.slots[slot as usize].1, value))
     }
 
     /// Inserts a key that does not exist yet.
@@ -111,18 +124,19 @@ impl Indexed {
         self.entries.slots.push_back((key, value));
     }
 
-    /// Removes the entry in a slot. The last entry moves into that slot to keep the vector dense.
-    pub fn remove(&mut self, slot: u32) {
+    /// Removes the entry in a slot and returns its value. The last entry moves into that slot to keep the vector dense.
+    pub fn remove(&mut self, slot: u32) -> Bytes {
         let removed = self.entries.slots[slot as usize].0.clone();
         self.index_entry(&removed, slot).remove();
         self.entries.order.remove(&removed);
         let last = self.entries.slots.pop_back().expect("the slot exists");
         let from = self.entries.len() as u32;
-        if slot != from {
-            self.index_entry(&last.0, from).get_mut().slot = slot;
-            self.entries.order.insert(last.0.clone(), slot);
-            self.entries.slots.set(slot as usize, last);
+        if slot == from {
+            return last.1;
         }
+        self.index_entry(&last.0, from).get_mut().slot = slot;
+        self.entries.order.insert(last.0.clone(), slot);
+        self.entries.slots.set(slot as usize, last).1
     }
 
     /// Returns the index entry for the key in this slot.
@@ -165,7 +179,7 @@ mod tests {
                         model.remove(&key);
                     }
                     (Some(slot), _) => {
-                        indexed.replace(slot, value.clone());
+                        indexed.set(&key, Some(slot), value.clone());
                         model.insert(key, value);
                     }
                     (None, _) => {

@@ -8,25 +8,27 @@
 
 use std::borrow::Cow;
 use std::collections::BTreeSet;
-use std::sync::{Mutex, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock};
 
 use bytes::Bytes;
 use lockstep_types::kv::KvRequest;
+use lockstep_types::{Failure, FeatureLevel};
 
-use crate::key_value::KeyValue;
-use crate::machine::{Context, StateMachine};
+use crate::key_value::{KeyValue, KeyValueInstance};
+use crate::machine::{Code, Context, Instance, StateMachine, Unavailable};
 use crate::store::Store;
+use crate::transaction::Transaction;
 
 /// The name of the replica that this process runs.
 static THIS_PROCESS: OnceLock<String> = OnceLock::new();
 
 /// [`KeyValue`] with injectable faults.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct KeyValueWithFaults {
     /// Overrides the name of the process.
     name: Option<String>,
     /// The keys of the one-time faults that have already fired.
-    fired: Mutex<BTreeSet<Bytes>>,
+    fired: Arc<Mutex<BTreeSet<Bytes>>>,
 }
 
 impl KeyValueWithFaults {
@@ -35,7 +37,7 @@ impl KeyValueWithFaults {
 
     /// Creates the machine for the named replica. Use it when one process runs several replicas.
     pub fn named(name: String) -> Self {
-        KeyValueWithFaults { name: Some(name), fired: Mutex::default() }
+        KeyValueWithFaults { name: Some(name), fired: Arc::default() }
     }
 
     /// Sets the name of the replica that this process runs. Only the first call has an effect.
@@ -70,38 +72,52 @@ impl KeyValueWithFaults {
 }
 
 impl StateMachine for KeyValueWithFaults {
-    fn apply(&self, context: &Context, requests: &[&[u8]], store: &mut Store) -> Vec<Bytes> {
-        let altered: Vec<Cow<'_, [u8]>> = requests.iter().map(|request| self.altered(request)).collect();
-        let requests: Vec<&[u8]> = altered.iter().map(|request| &**request).collect();
-        KeyValue.apply(context, &requests, store)
+    fn instantiate(&self, _: Option<&Code>) -> Result<Box<dyn Instance>, Unavailable> {
+        Ok(Box::new(FaultyInstance { faults: self.clone(), inner: KeyValueInstance::default() }))
     }
 
     fn check(&self, key: &[u8], value: &[u8]) -> Result<(), &'static str> {
         KeyValue.check(key, value)
     }
 
-    fn query(&self, request: &[u8], store: &Store) -> Bytes {
-        KeyValue.query(request, store)
+    fn runs_inline(&self) -> bool {
+        KeyValue.runs_inline()
+    }
+
+    fn initial_level(&self) -> FeatureLevel {
+        KeyValue.initial_level()
+    }
+}
+
+struct FaultyInstance {
+    faults: KeyValueWithFaults,
+    inner: KeyValueInstance,
+}
+
+impl Instance for FaultyInstance {
+    fn apply(&mut self, context: &Context, request: &[u8], transaction: &mut Transaction) -> Result<Bytes, Failure> {
+        self.inner.apply(context, &self.faults.altered(request), transaction)
+    }
+
+    fn query(&mut self, context: &Context, request: &[u8], store: &Store) -> Result<Bytes, Failure> {
+        self.inner.query(context, request, store)
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use lockstep_types::{Digest, Height, LogTime, View};
-
     use super::*;
+    use crate::sandbox::Sandbox;
     use crate::store::first_difference;
 
     /// Returns the write sets of a put to `key` on two replicas, and then of a second put on each.
     fn writes(key: &Bytes) -> [Vec<u8>; 4] {
-        let context =
-            Context { height: Height::new(1), view: View::ZERO, log_time: LogTime::from_millis(1), seed: Digest::ZERO };
         let machines = [KeyValueWithFaults::named("s1".into()), KeyValueWithFaults::named("s2".into())];
         [0, 1, 0, 1].map(|replica: usize| {
-            let mut store = Store::default();
+            let mut service = Sandbox::new(Arc::new(machines[replica].clone()));
             let request = KvRequest::Put { key: key.clone(), value: Bytes::from_static(b"value") }.encode();
-            machines[replica].apply(&context, &[&request], &mut store);
-            store.writes().to_vec()
+            service.call(request).expect("a put never fails");
+            service.executor().writes().to_vec()
         })
     }
 

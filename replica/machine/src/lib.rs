@@ -5,8 +5,9 @@
 //!
 //! 1. *Filter.* The session table goes through the commands in order and answers those that need no execution: retries,
 //!    session commands and invalid requests. It also detects a retry within the same block.
-//! 2. *Execute.* The [`StateMachine`] receives the remaining requests as one batch, with a [`Context`] and the
-//!    [`Store`]. It does not see sessions.
+//! 2. *Execute.* An [`Instance`] of the [`StateMachine`] receives the due timers and then the remaining requests, one
+//!    call at a time. Each call runs in a [`Transaction`], which is rolled back if it fails. The machine does not see
+//!    sessions or idempotency keys.
 //! 3. *Record and evict.* The replies are cached in the session table. Sessions over the limits are then evicted, with
 //!    effect from the next block.
 //! 4. *Digest.* The previous digest, the block hash, the ordered writes, the outcomes and the evictions are hashed into
@@ -18,7 +19,10 @@
 //! | Module | Contents |
 //! |---|---|
 //! | [`executor`] | [`Executor`], which applies blocks |
-//! | [`machine`] | The [`StateMachine`] trait and the lookup of built-in machines |
+//! | [`machine`] | The [`StateMachine`] contract and the lookup of built-in machines |
+//! | [`transaction`] | [`Transaction`], through which a call writes, emits events and sets timers |
+//! | `system` | The replicated state beside the store: code, events, timers and idempotency keys |
+//! | [`sandbox`] | [`Sandbox`], which runs a machine without consensus for tests and tools |
 //! | [`key_value`] | [`KeyValue`], the built-in key-value machine |
 //! | [`faults`] | [`KeyValueWithFaults`], which diverges on request for drills and tests |
 //! | [`store`] | [`Store`], the ordered map that holds a machine's state |
@@ -32,8 +36,8 @@
 //!   restarts and restores. The crate reads no clock and iterates over no unordered map. Its one random value, the seed
 //!   of the key index, affects no result.
 //! - No committed command causes a panic. An undecodable command yields
-//!   [`Invalid::Malformed`](lockstep_types::Invalid), and the machine itself replies to an undecodable request. A panic
-//!   means a bug, such as a block applied out of order or a machine that omits a reply or exceeds a limit.
+//!   [`Invalid::Malformed`](lockstep_types::Invalid), and a call that exceeds a limit fails. A panic means a bug, such
+//!   as a block applied out of order.
 //! - A request with a session is executed at most once, and its outcome does not change while it is cached.
 //! - Freezing the state for a snapshot takes constant time, because the store and the sessions are persistent data
 //!   structures.
@@ -47,15 +51,23 @@ pub mod key_value;
 pub mod machine;
 #[cfg(test)]
 mod model;
+pub mod sandbox;
 mod sessions;
 pub mod snapshot;
 pub mod store;
+mod system;
 #[cfg(test)]
 mod testing;
+pub mod transaction;
 
-pub use executor::{Applied, Executor, Stats};
+pub use executor::{
+    Applied, BLOCK_OUTPUT_BYTES_MAX, BLOCK_STEPS_MAX, Executor, FailedTimer, REPLY_BYTES_MAX, StateReader, Stats,
+};
 pub use faults::KeyValueWithFaults;
 pub use key_value::KeyValue;
-pub use machine::{Context, MachineError, StateMachine, by_name};
+pub use machine::{Code, Context, Instance, MachineError, StateMachine, Unavailable, by_name};
+pub use sandbox::Sandbox;
 pub use snapshot::{CHUNK_BYTES_MAX, ChunkSizes, Chunks, Frozen, RestoreError, Restoring};
-pub use store::{Change, Store, first_difference};
+pub use store::{Change, FrozenStore, Store, first_difference};
+pub use system::{MachineView, Retention, TICK_MAX, TIMER_RETRY_MS, TIMERS_MAX};
+pub use transaction::Transaction;

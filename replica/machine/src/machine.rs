@@ -1,26 +1,27 @@
-//! The [`StateMachine`] trait and the lookup of built-in machines by name.
+//! The contract between Lockstep and a state machine, and the lookup of built-in machines by name.
 
 use std::fmt::Debug;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use lockstep_types::{Digest, Height, LogTime, View};
+use lockstep_types::{CodeId, CodeLimits, Digest, Failure, FeatureLevel, Height, LogTime};
 use thiserror::Error;
 
 use crate::faults::KeyValueWithFaults;
 use crate::key_value::KeyValue;
 use crate::store::Store;
+use crate::system::Retention;
+use crate::transaction::Transaction;
 
-/// The logic of a replicated state machine. `docs/state-machines.md` explains how to add one.
+/// A kind of replicated state machine. It creates the [`Instance`]s that do the work.
 ///
 /// # Determinism
 ///
-/// Every replica runs its own copy of the machine on the same requests, and runs it again when it replays the log after
-/// a restart. All these runs must produce the same replies and the same writes, in the same order. The results may
-/// therefore depend only on the [`Context`], the requests and the [`Store`]. In particular, a machine must not:
+/// Every replica runs its own copy of the machine on the same calls, and runs it again when it replays the log after a
+/// restart. All these runs must produce the same results and the same writes, in the same order. A call may therefore
+/// depend only on its arguments and on earlier calls of the same instance. In particular, a machine must not:
 ///
-/// - keep state outside the store, since snapshots would not include it;
-/// - read a clock other than [`Context::log_time`], or use randomness other than [`Context::seed`];
+/// - read a clock, or use randomness other than [`Context::seed`];
 /// - do I/O, read the environment or depend on thread scheduling;
 /// - let the iteration order of a `HashMap`, or platform-dependent floating-point results, affect its output;
 /// - change its behaviour for an existing request in a later release.
@@ -28,60 +29,155 @@ use crate::store::Store;
 /// Replicas compare a digest of all writes and replies. A replica that disagrees with a quorum fences itself, and stays
 /// fenced if executing the blocks again does not fix the difference.
 ///
-/// # Errors and limits
+/// # Errors
 ///
-/// A request is already committed when the machine sees it, and is executed again after every restart. A panic or an
-/// endless loop would therefore take down all replicas permanently. A machine must report a bad request in its reply,
-/// and must bound the time and memory that one block can use.
-///
-/// The executor panics if a reply exceeds [`REPLY_BYTES_MAX`](crate::executor::REPLY_BYTES_MAX), or if a write exceeds
-/// [`Store::KEY_BYTES_MAX`] or [`Store::VALUE_BYTES_MAX`]. Writes are never rolled back, so a request must be validated
-/// before it writes.
+/// A request is already committed when the machine sees it. A panic or an endless loop would therefore take down all
+/// replicas permanently. A machine must return a [`Failure`] instead, which rolls back the call.
 pub trait StateMachine: Debug + Send + Sync {
-    /// Executes the requests of one block in order, and returns exactly one reply for each, including malformed ones.
-    /// Retries within a session have already been filtered out.
-    fn apply(&self, context: &Context, requests: &[&[u8]], store: &mut Store) -> Vec<Bytes>;
+    /// Creates an instance for the calls of one block, or for queries at one height. `code` is `None` for a built-in
+    /// machine. This method must not block.
+    ///
+    /// # Errors
+    /// This replica cannot run the code now. It applies no blocks and asks again later.
+    fn instantiate(&self, code: Option<&Code>) -> Result<Box<dyn Instance>, Unavailable>;
 
-    /// Checks that this machine could have written the entry. A snapshot with an invalid entry is rejected, so `apply`
-    /// and `query` may assume that stored entries are valid.
+    /// Checks that this machine could have written the entry. A snapshot with an invalid entry is rejected, so an
+    /// instance may assume that stored entries are valid.
     ///
     /// # Errors
     /// A short description of the problem.
-    fn check(&self, key: &[u8], value: &[u8]) -> Result<(), &'static str>;
+    fn check(&self, _key: &[u8], _value: &[u8]) -> Result<(), &'static str> {
+        Ok(())
+    }
 
-    /// Serves a read-only request on one replica. A request that would write must get an error reply.
-    fn query(&self, request: &[u8], store: &Store) -> Bytes;
+    /// Returns whether the machine runs code from the log. Its requests then fail until code has been activated.
+    fn runs_code(&self) -> bool {
+        false
+    }
+
+    /// Returns whether any block takes only a few milliseconds. The engine then executes it on the consensus thread,
+    /// which saves two thread switches for each block and each batch of reads.
+    fn runs_inline(&self) -> bool {
+        false
+    }
+
+    /// Returns the feature level of a new service. A machine that starts at [`FeatureLevel::BASE`] must not use events
+    /// or timers.
+    fn initial_level(&self) -> FeatureLevel {
+        FeatureLevel::MACHINES
+    }
+
+    /// Returns how long events and idempotency keys are kept. Only simulations override this.
+    fn retention(&self) -> Retention {
+        Retention::default()
+    }
 }
 
-/// The information that a state machine gets about the block that it executes. It is the same on every replica.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// A running state machine. No instance outlives its block, so all lasting state must be in the store.
+///
+/// Each call is atomic. If it returns a [`Failure`], its writes, events and timers are discarded.
+pub trait Instance {
+    /// Executes a request and returns the reply. Retries have already been filtered out.
+    ///
+    /// # Errors
+    /// The request failed.
+    fn apply(&mut self, context: &Context, request: &[u8], transaction: &mut Transaction) -> Result<Bytes, Failure>;
+
+    /// Serves a read-only request on one replica.
+    ///
+    /// # Errors
+    /// The query failed.
+    fn query(&mut self, context: &Context, request: &[u8], store: &Store) -> Result<Bytes, Failure>;
+
+    /// Handles a timer that is due. The timer is no longer set.
+    ///
+    /// # Errors
+    /// The handler failed. The timer fires again after [`TIMER_RETRY_MS`](crate::TIMER_RETRY_MS).
+    fn on_timer(&mut self, _context: &Context, _name: &[u8], _transaction: &mut Transaction) -> Result<(), Failure> {
+        Ok(())
+    }
+
+    /// Prepares the state for this code. It runs once for each activation of different code, including the first.
+    ///
+    /// # Errors
+    /// The migration failed, and the previous code stays active.
+    fn migrate(&mut self, _context: &Context, _transaction: &mut Transaction) -> Result<(), Failure> {
+        Ok(())
+    }
+
+    /// Announces up to [`Store::PREFETCH_BATCH`] upcoming requests, so that the machine can call [`Store::prefetch`].
+    fn prefetch(&self, _requests: &[&[u8]], _store: &Store) {}
+
+    /// Returns the work of all calls so far. It must be deterministic, because it bounds the work of a block
+    /// ([`BLOCK_STEPS_MAX`](crate::BLOCK_STEPS_MAX)). A machine whose work is bounded by its input can return 0.
+    fn steps(&self) -> u64 {
+        0
+    }
+}
+
+/// The information that a state machine gets about a call. It is the same on every replica.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Context {
-    /// The height of the block.
+    /// The height of the block. For a query, this and the other fields describe the last applied block.
     pub height: Height,
-    /// The view in which the block was proposed.
-    pub view: View,
-    /// The block's timestamp, which is the only clock that a machine may use.
+    /// The number of this call. Requests, timers and migrations are counted together from 1, whether they fail or not.
+    pub sequence: u64,
+    /// The block's timestamp. It follows the leader's wall clock, but lags after an outage.
     pub log_time: LogTime,
-    /// The only randomness that a machine may use. It differs for each block. It is not secret, and the leader can bias
-    /// it.
-    pub seed: Digest,
+    /// The service clock in microseconds, which drives timers. It never runs faster than real time, and it stands still
+    /// while there is no leader.
+    pub clock: u64,
+    /// The version of the code, which counts activations. It is 0 for a built-in machine.
+    pub version: u64,
+    /// A value that differs for each block. It is zero for a query.
+    pub block_seed: Digest,
 }
+
+impl Context {
+    /// Returns the only randomness that a call may use. It is not secret, and the leader can bias it.
+    pub fn seed(&self) -> u64 {
+        let digest = Digest::of_parts(&[self.block_seed.as_bytes(), &self.sequence.to_le_bytes()]);
+        u64::from_le_bytes(*digest.as_bytes().first_chunk().expect("a digest has 32 bytes"))
+    }
+}
+
+/// Code from the log. A clone shares the bytes.
+#[derive(Clone, PartialEq, Eq)]
+pub struct Code {
+    /// The identity that the uploader declared. The executor does not verify it.
+    pub id: CodeId,
+    /// The limits for each call.
+    pub limits: CodeLimits,
+    /// The packed code, in the chunks in which it was uploaded.
+    pub chunks: Vec<Bytes>,
+}
+
+impl Debug for Code {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Code").field("id", &self.id).field("limits", &self.limits).finish_non_exhaustive()
+    }
+}
+
+/// The reason why this replica cannot execute a block now, although other replicas may. It is never part of the state.
+#[derive(Clone, Debug, PartialEq, Eq, Error)]
+#[error("{0}")]
+pub struct Unavailable(pub String);
 
 /// The reason why a state machine is not available.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum MachineError {
-    /// This release has no machine of that name.
-    #[error("unknown state machine {name:?}; this release has KeyValue")]
+    /// This release has no built-in machine of that name.
+    #[error("unknown built-in state machine {name:?}; this release has KeyValue")]
     Unknown {
         /// The name given.
         name: String,
     },
 }
 
-/// Returns the built-in machine with this name.
+/// Returns the built-in machine with this name. The WebAssembly machine is in `lockstep-wasm`.
 ///
 /// # Errors
-/// The name is not in [`Genesis::MACHINES`](lockstep_types::Genesis::MACHINES).
+/// There is no such machine.
 pub fn by_name(name: &str) -> Result<Arc<dyn StateMachine>, MachineError> {
     match name {
         KeyValue::NAME => Ok(Arc::new(KeyValue)),

@@ -204,6 +204,7 @@ impl Model {
             }
             Command::Plain { body } => execute(&mut self.executed, &body),
             Command::Snapshot => Outcome::SnapshotPoint { height: at.height },
+            command => unreachable!("the model does not generate {command}"),
         }
     }
 

@@ -23,6 +23,28 @@ pub struct Store {
     /// strings of [`lockstep_types::codec`]. One reusable buffer hashes several times faster than thousands of small
     /// writes would.
     writes: Vec<u8>,
+    /// The writes since [`Store::commit`]: the offset of each in `writes`, and the value that it replaced.
+    undo: Vec<(usize, Option<Bytes>)>,
+}
+
+/// The entries of a [`Store`] at one moment. A clone takes constant time.
+#[derive(Clone, Debug, Default)]
+pub struct FrozenStore(Entries);
+
+impl FrozenStore {
+    /// Returns the value of `key`.
+    pub fn get(&self, key: &[u8]) -> Option<&Bytes> {
+        self.0.get(key)
+    }
+
+    /// Iterates over the entries from `start` to `end` in key order.
+    pub fn range<'a>(
+        &'a self,
+        start: Bound<&[u8]>,
+        end: Bound<&[u8]>,
+    ) -> impl Iterator<Item = (&'a [u8], &'a Bytes)> + use<'a> {
+        self.0.range(start, end).map(|(key, value)| (&**key, value))
+    }
 }
 
 /// The action that [`Store::update`] takes on a key.
@@ -67,18 +89,43 @@ impl Store {
             (Change::Keep, _) | (Change::Delete, None) => {}
             (Change::Put(value), slot) => {
                 assert_bounded(key, &value);
-                record_put(&mut self.writes, key, &value);
-                match slot {
-                    Some(slot) => self.entries.replace(slot, value.into()),
-                    None => self.entries.insert(key.into(), value.into()),
-                }
+                self.write(key, slot, value);
             }
             (Change::Delete, Some(slot)) => {
+                self.undo.push((self.writes.len(), Some(self.entries.remove(slot))));
                 record_delete(&mut self.writes, key);
-                self.entries.remove(slot);
             }
         }
         result
+    }
+
+    /// Sets `key` to a value that may exceed [`Store::VALUE_BYTES_MAX`]. It must still fit in a snapshot chunk.
+    pub(crate) fn put_unbounded(&mut self, key: &[u8], value: Vec<u8>) {
+        self.write(key, self.entries.find(key).map(|(slot, _)| slot), value);
+    }
+
+    fn write(&mut self, key: &[u8], slot: Option<u32>, value: Vec<u8>) {
+        let offset = self.writes.len();
+        record_put(&mut self.writes, key, &value);
+        self.undo.push((offset, self.entries.set(key, slot, value.into())));
+    }
+
+    /// Makes the writes so far final.
+    pub(crate) fn commit(&mut self) {
+        self.undo.clear();
+    }
+
+    /// Undoes the writes since [`Store::commit`], and removes them from the write set.
+    pub(crate) fn roll_back(&mut self) {
+        while let Some((offset, replaced)) = self.undo.pop() {
+            let key = Reader::new(&self.writes[offset + 1..]).bytes("key").expect("a write starts with its key");
+            let slot = self.entries.find(key).map(|(slot, _)| slot);
+            match replaced {
+                Some(value) => self.entries.set(key, slot, value),
+                None => slot.map(|slot| self.entries.remove(slot)),
+            };
+            self.writes.truncate(offset);
+        }
     }
 
     /// Loads the entries of these keys into the CPU cache. A machine can speed up a block by calling this for
@@ -98,7 +145,11 @@ impl Store {
     }
 
     /// Iterates over the entries from `start` to `end` in key order.
-    pub fn range(&self, start: Bound<&[u8]>, end: Bound<&[u8]>) -> impl Iterator<Item = (&[u8], &Bytes)> {
+    pub fn range<'a>(
+        &'a self,
+        start: Bound<&[u8]>,
+        end: Bound<&[u8]>,
+    ) -> impl Iterator<Item = (&'a [u8], &'a Bytes)> + use<'a> {
         self.entries.entries().range(start, end).map(|(key, value)| (&**key, value))
     }
 
@@ -113,8 +164,8 @@ impl Store {
     }
 
     /// Returns a frozen copy of the entries, in constant time.
-    pub(crate) fn entries(&self) -> Entries {
-        self.entries.entries().clone()
+    pub fn freeze(&self) -> FrozenStore {
+        FrozenStore(self.entries.entries().clone())
     }
 
     /// Inserts a new key from a snapshot, without recording a write.
@@ -125,6 +176,7 @@ impl Store {
     /// Clears the write set at the start of a block.
     pub(crate) fn begin(&mut self) {
         self.writes.clear();
+        self.undo.clear();
     }
 
     /// Returns the encoded writes since [`Store::begin`].

@@ -2,13 +2,14 @@
 
 use bytes::Bytes;
 use lockstep_types::{
-    Block, BlockHeader, Command, Digest, Epoch, FaultModel, Genesis, LogTime, Outcome, ReplicaId, ServiceId, SessionId,
-    Slot, View, block,
+    Block, BlockHeader, Command, Digest, Epoch, Failure, FaultModel, FeatureLevel, Genesis, LogTime, Outcome,
+    ReplicaId, ServiceId, SessionId, Slot, View, block,
 };
 
 use crate::executor::{Applied, Executor};
-use crate::machine::{Context, StateMachine};
+use crate::machine::{Code, Context, Instance, StateMachine, Unavailable};
 use crate::store::{Change, Store};
+use crate::transaction::Transaction;
 
 /// Returns a single-voter genesis with these session limits.
 pub(crate) fn genesis(sessions_max: u32, reply_bytes_max: u64) -> Genesis {
@@ -95,16 +96,52 @@ pub(crate) fn feed(executor: &mut Executor, block: &Block) -> Applied {
 pub(crate) struct Journal;
 
 impl StateMachine for Journal {
-    fn apply(&self, _: &Context, requests: &[&[u8]], store: &mut Store) -> Vec<Bytes> {
-        requests.iter().map(|request| journal(request, store)).collect()
+    fn instantiate(&self, _: Option<&Code>) -> Result<Box<dyn Instance>, Unavailable> {
+        Ok(Box::new(Journal))
     }
 
     fn check(&self, _: &[u8], value: &[u8]) -> Result<(), &'static str> {
         if value.len() == 8 { Ok(()) } else { Err("a count has eight bytes") }
     }
 
-    fn query(&self, _: &[u8], store: &Store) -> Bytes {
-        store.get(b"executed").cloned().unwrap_or_default()
+    fn initial_level(&self) -> FeatureLevel {
+        FeatureLevel::BASE
+    }
+}
+
+impl Instance for Journal {
+    fn apply(&mut self, _: &Context, request: &[u8], transaction: &mut Transaction) -> Result<Bytes, Failure> {
+        Ok(journal(request, transaction.store_mut()))
+    }
+
+    fn query(&mut self, _: &Context, _: &[u8], store: &Store) -> Result<Bytes, Failure> {
+        Ok(store.get(b"executed").cloned().unwrap_or_default())
+    }
+}
+
+/// A machine whose requests run a function.
+#[derive(Clone)]
+pub(crate) struct FnMachine<F>(pub F);
+
+impl<F> std::fmt::Debug for FnMachine<F> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("FnMachine")
+    }
+}
+
+impl<F: Fn(&Context, &mut Transaction) -> Bytes + Clone + Send + Sync + 'static> StateMachine for FnMachine<F> {
+    fn instantiate(&self, _: Option<&Code>) -> Result<Box<dyn Instance>, Unavailable> {
+        Ok(Box::new(self.clone()))
+    }
+}
+
+impl<F: Fn(&Context, &mut Transaction) -> Bytes> Instance for FnMachine<F> {
+    fn apply(&mut self, context: &Context, _: &[u8], transaction: &mut Transaction) -> Result<Bytes, Failure> {
+        Ok(self.0(context, transaction))
+    }
+
+    fn query(&mut self, _: &Context, _: &[u8], _: &Store) -> Result<Bytes, Failure> {
+        Ok(Bytes::new())
     }
 }
 

@@ -184,6 +184,7 @@ fn deadline(process: &Process, timeout: Duration) -> Moment {
 fn bytes_of(operation: &Operation) -> usize {
     match operation {
         Operation::Command(bytes) | Operation::Read(bytes) => REQUEST_OVERHEAD + bytes.len(),
+        Operation::Barrier => REQUEST_OVERHEAD,
     }
 }
 

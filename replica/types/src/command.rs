@@ -6,9 +6,12 @@ use core::fmt;
 
 use bytes::Bytes;
 
+use crate::code::{CodeId, CodeLimits, CodeUpload};
 use crate::codec::{ByteString, DecodeError, Reader, Writer};
-use crate::ids::Height;
-use crate::limits::REQUEST_BYTES_MAX;
+use crate::failure::Failure;
+use crate::feature::FeatureLevel;
+use crate::ids::{Digest, Height};
+use crate::limits::{IDEMPOTENCY_KEY_BYTES_MAX, REQUEST_BYTES_MAX};
 
 /// Identifies a session by the position of its [`Command::OpenSession`] in the log.
 ///
@@ -45,6 +48,15 @@ impl fmt::Display for RequestId {
 
 /// The first byte of [`Command::Plain`].
 const PLAIN: u8 = 5;
+/// The first byte of [`Command::SetFeatureLevel`].
+const SET_FEATURE_LEVEL: u8 = 7;
+/// The first byte of [`Command::ActivateCode`].
+const ACTIVATE_CODE: u8 = 11;
+/// The first bytes of the commands that [`FeatureLevel::MACHINES`] adds.
+const MACHINE_COMMANDS: core::ops::RangeInclusive<u8> = 8..=11;
+
+/// The maximum size of an encoded command.
+pub const COMMAND_BYTES_MAX: usize = REQUEST_BYTES_MAX + IDEMPOTENCY_KEY_BYTES_MAX + 128;
 
 /// One entry of a block. All replicas execute commands in log order. `B` is the type of the request body, which may
 /// borrow from the block.
@@ -86,9 +98,57 @@ pub enum Command<B = Bytes> {
     },
     /// Makes this block a snapshot point: every replica takes a snapshot of the state after it.
     Snapshot,
+    /// Raises the service's feature level for the commands that follow. Only the leader creates this command, and only
+    /// if every member supports the level.
+    SetFeatureLevel {
+        /// The new level.
+        level: FeatureLevel,
+    },
+    /// Advances the service clock and fires the timers that are due. The leader puts it first in each of its blocks.
+    Tick {
+        /// The microseconds since the leader's previous proposal in the same view, by its monotonic clock.
+        elapsed: u64,
+    },
+    /// Executes `body` once for the given key, for as long as the key is remembered.
+    Idempotent {
+        /// The client's key, of 1 to [`IDEMPOTENCY_KEY_BYTES_MAX`] bytes.
+        key: B,
+        /// The request to the state machine.
+        body: B,
+    },
+    /// Stores one chunk of a state machine's code. Chunks must arrive in order, and repeating one has no effect.
+    UploadCode {
+        /// The code to which the chunk belongs.
+        upload: CodeUpload,
+        /// The position of the chunk in the packed code.
+        offset: u32,
+        /// The chunk.
+        bytes: B,
+    },
+    /// Runs the migration of code that an earlier block stored. If that succeeds, the code executes all later requests.
+    ActivateCode {
+        /// The code.
+        id: CodeId,
+        /// The limits for the code.
+        limits: CodeLimits,
+        /// The version that the activation replaces. It keeps a delayed retry from undoing a later activation.
+        expected_version: u64,
+    },
 }
 
 impl Command {
+    /// Returns the commands that upload `packed` in chunks of `chunk_bytes`. The caller checks its size.
+    pub fn upload(id: CodeId, packed: &Bytes, chunk_bytes: usize) -> impl Iterator<Item = Command> {
+        let size = u32::try_from(packed.len()).unwrap_or(u32::MAX);
+        let upload = CodeUpload { id, digest: Digest::of(packed), size };
+        let offsets = (0..size).step_by(chunk_bytes);
+        offsets.zip(packed.chunks(chunk_bytes)).map(move |(offset, chunk)| Command::UploadCode {
+            upload,
+            offset,
+            bytes: packed.slice_ref(chunk),
+        })
+    }
+
     /// Returns the canonical encoding.
     pub fn encode(&self) -> Bytes {
         let mut out = Writer::default();
@@ -105,6 +165,13 @@ impl Command {
                 out.u8(PLAIN).bytes(body)
             }
             Command::Snapshot => out.u8(6),
+            Command::SetFeatureLevel { level } => out.u8(SET_FEATURE_LEVEL).u16(level.get()),
+            Command::Tick { elapsed } => out.u8(8).u64(*elapsed),
+            Command::Idempotent { key, body } => out.u8(9).bytes(key).bytes(body),
+            Command::UploadCode { upload, offset, bytes } => upload.write(out.u8(10)).u32(*offset).bytes(bytes),
+            Command::ActivateCode { id, limits, expected_version } => {
+                limits.write(out.u8(ACTIVATE_CODE).raw(&id.0)).u64(*expected_version)
+            }
         };
         Bytes::from(out.finish())
     }
@@ -115,11 +182,24 @@ pub fn is_repeatable(command: &[u8]) -> bool {
     command.first() != Some(&PLAIN)
 }
 
+/// Returns true if the encoded command can change how later commands are executed.
+pub fn changes_execution(command: &[u8]) -> bool {
+    matches!(command.first(), Some(&(SET_FEATURE_LEVEL | ACTIVATE_CODE)))
+}
+
+/// Returns the feature level that a service needs in order to execute the encoded command.
+pub fn required_level(command: &[u8]) -> FeatureLevel {
+    match command.first() {
+        Some(tag) if MACHINE_COMMANDS.contains(tag) => FeatureLevel::MACHINES,
+        _ => FeatureLevel::BASE,
+    }
+}
+
 impl<B: ByteString> Command<B> {
     /// Decodes a command without copying its body.
     ///
     /// # Errors
-    /// The input has an unknown tag, is truncated, has trailing bytes, or has a body above [`REQUEST_BYTES_MAX`].
+    /// The input has an unknown tag, is truncated, has trailing bytes, or has a field that exceeds its limit.
     pub fn decode(bytes: B) -> Result<Self, DecodeError> {
         let mut reader = Reader::new(bytes);
         let command = match reader.u8("command")? {
@@ -138,6 +218,19 @@ impl<B: ByteString> Command<B> {
             4 => Command::Resolve { session: read_session(&mut reader)?, sequence: reader.u64("sequence")? },
             PLAIN => Command::Plain { body: read_body(&mut reader)? },
             6 => Command::Snapshot,
+            SET_FEATURE_LEVEL => Command::SetFeatureLevel { level: FeatureLevel::new(reader.u16("feature level")?) },
+            8 => Command::Tick { elapsed: reader.u64("elapsed time")? },
+            9 => Command::Idempotent { key: read_key(&mut reader)?, body: read_body(&mut reader)? },
+            10 => Command::UploadCode {
+                upload: CodeUpload::read(&mut reader)?,
+                offset: reader.u32("chunk offset")?,
+                bytes: read_body(&mut reader)?,
+            },
+            ACTIVATE_CODE => Command::ActivateCode {
+                id: CodeId::read(&mut reader)?,
+                limits: CodeLimits::read(&mut reader)?,
+                expected_version: reader.u64("expected version")?,
+            },
             tag => return Err(DecodeError::UnknownTag { what: "command", tag }),
         };
         reader.finish("command")?;
@@ -156,6 +249,13 @@ impl fmt::Display for Command {
             Command::Resolve { session, sequence } => write!(f, "resolve {session}/{sequence}"),
             Command::Plain { body } => write!(f, "plain {}B", body.len()),
             Command::Snapshot => f.write_str("snapshot"),
+            Command::SetFeatureLevel { level } => write!(f, "feature level {level}"),
+            Command::Tick { elapsed } => write!(f, "tick {elapsed}us"),
+            Command::Idempotent { key, body } => write!(f, "idempotent key={}B {}B", key.len(), body.len()),
+            Command::UploadCode { upload, offset, bytes } => {
+                write!(f, "upload {} {offset}+{}/{}B", upload.id, bytes.len(), upload.size)
+            }
+            Command::ActivateCode { id, expected_version, .. } => write!(f, "activate {id} after v{expected_version}"),
         }
     }
 }
@@ -176,6 +276,14 @@ fn read_body<B: ByteString>(reader: &mut Reader<B>) -> Result<B, DecodeError> {
     }
 }
 
+fn read_key<B: ByteString>(reader: &mut Reader<B>) -> Result<B, DecodeError> {
+    let key = reader.bytes("idempotency key")?;
+    match key.len() {
+        1..=IDEMPOTENCY_KEY_BYTES_MAX => Ok(key),
+        _ => Err(DecodeError::OutOfRange { what: "idempotency key" }),
+    }
+}
+
 /// The result of applying a committed [`Command`]. Every replica computes the same outcome.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Outcome {
@@ -186,7 +294,7 @@ pub enum Outcome {
     },
     /// The session is closed, or had already ended.
     SessionClosed,
-    /// The request was executed, now or earlier.
+    /// The request was executed, now or earlier. A command that is not a request succeeds with an empty reply.
     Replied {
         /// The state machine's reply.
         reply: Bytes,
@@ -218,6 +326,20 @@ pub enum Outcome {
         /// The height of that block.
         height: Height,
     },
+    /// The request failed, now or earlier, and changed nothing.
+    Failed {
+        /// The reason.
+        failure: Failure,
+    },
+}
+
+impl From<Result<Bytes, Failure>> for Outcome {
+    fn from(result: Result<Bytes, Failure>) -> Self {
+        match result {
+            Ok(reply) => Outcome::Replied { reply },
+            Err(failure) => Outcome::Failed { failure },
+        }
+    }
 }
 
 /// The reason why a committed command is invalid.
@@ -227,7 +349,7 @@ pub enum Invalid {
     UnknownSession,
     /// The sequence number is 0, or is not above `acknowledged`.
     Sequence,
-    /// The command could not be decoded.
+    /// The command could not be decoded, or it needs a higher feature level.
     Malformed,
 }
 
@@ -266,6 +388,7 @@ impl Outcome {
                 Invalid::Malformed => 3,
             }),
             Outcome::SnapshotPoint { height } => out.u8(10).height(*height),
+            Outcome::Failed { failure } => failure.write(out.u8(11)),
         };
     }
 
@@ -293,6 +416,7 @@ impl Outcome {
                 },
             },
             10 => Outcome::SnapshotPoint { height: reader.height("snapshot point")? },
+            11 => Outcome::Failed { failure: Failure::read(&mut reader)? },
             tag => return Err(DecodeError::UnknownTag { what: "outcome", tag }),
         };
         reader.finish("outcome")?;
@@ -313,6 +437,7 @@ impl fmt::Display for Outcome {
             Outcome::Evicted => f.write_str("evicted"),
             Outcome::Invalid { reason } => write!(f, "invalid: {reason}"),
             Outcome::SnapshotPoint { height } => write!(f, "snapshot point {height}"),
+            Outcome::Failed { failure } => write!(f, "failed: {}", failure.code.name()),
         }
     }
 }

@@ -89,7 +89,7 @@ pub enum GenesisError {
         bytes: u64,
     },
     /// This release has no state machine of that name.
-    #[error("unknown state machine {machine:?}; this release has KeyValue")]
+    #[error("unknown state machine {machine:?}; this release has KeyValue and Wasm")]
     Machine {
         /// The name given.
         machine: String,
@@ -108,7 +108,7 @@ pub struct Genesis {
     pub fault_model: FaultModel,
     /// The initial voters, which get slots 1, 2, 3 and so on in this order.
     pub voters: Vec<ReplicaId>,
-    /// The name of the built-in state machine.
+    /// The name of the state machine, one of [`Genesis::MACHINES`].
     pub machine: String,
     /// The maximum number of sessions. Beyond it, the least recently used sessions are evicted.
     pub sessions_max: u32,
@@ -128,8 +128,10 @@ impl Genesis {
     pub const SNAPSHOT_BYTES: u64 = 64 << 20;
     /// The minimum for `snapshot_bytes`.
     pub const SNAPSHOT_BYTES_MIN: u64 = 4096;
-    /// The names of the built-in state machines. The second one injects faults for drills and tests.
-    pub const MACHINES: [&'static str; 2] = ["KeyValue", "KeyValueWithFaults"];
+    /// The name of the state machine that runs a user's WebAssembly code.
+    pub const WASM: &'static str = "Wasm";
+    /// The names of the state machines. The second one injects faults for drills and tests.
+    pub const MACHINES: [&'static str; 3] = ["KeyValue", "KeyValueWithFaults", Self::WASM];
 
     /// Checks that a service can start from this genesis.
     ///

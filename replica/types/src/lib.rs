@@ -10,6 +10,9 @@
 //! | [`config`] | [`Genesis`] and [`FaultModel`], the settings that are fixed when a service is bootstrapped |
 //! | [`membership`] | [`Configuration`] and [`Change`]: members, quorums and membership changes |
 //! | [`command`] | [`Command`], a client operation in the log, and its [`Outcome`] |
+//! | [`failure`] | [`Failure`], the result of a request that was rolled back |
+//! | [`feature`] | [`FeatureLevel`], which switches on new commands and formats |
+//! | [`code`], [`machine`] | The code of a user's state machine, and a machine's events and status |
 //! | [`snapshot`] | [`SnapshotRef`], which identifies a snapshot |
 //! | [`kv`] | The requests and replies of the built-in key-value state machine |
 //! | [`limits`] | The size limits that all replicas enforce |
@@ -19,12 +22,16 @@
 extern crate alloc;
 
 pub mod block;
+pub mod code;
 pub mod codec;
 pub mod command;
 pub mod config;
+pub mod failure;
+pub mod feature;
 pub mod ids;
 pub mod kv;
 pub mod limits;
+pub mod machine;
 pub mod membership;
 #[cfg(planted)]
 pub mod planted;
@@ -32,10 +39,14 @@ pub mod readiness;
 pub mod snapshot;
 
 pub use block::{Block, BlockHeader, BlockRef};
+pub use code::{CodeId, CodeLimits, CodeUpload, Deployment, FailedMigration, StagedCode};
 pub use codec::DecodeError;
 pub use command::{Command, Invalid, Outcome, RequestId, SessionId};
 pub use config::{FaultModel, Genesis};
+pub use failure::{Failure, FailureCode};
+pub use feature::FeatureLevel;
 pub use ids::{Digest, Epoch, Height, LogTime, ReplicaId, ServiceId, Slot, View};
+pub use machine::{MachineEvent, MachineStatus};
 pub use membership::{Change, ChangeError, Configuration};
 pub use readiness::NotReadyCode;
 pub use snapshot::SnapshotRef;

@@ -24,3 +24,15 @@ pub const VOTERS_MAX: usize = 9;
 
 /// The maximum number of standbys, which is enough to prepare a replacement for every voter.
 pub const STANDBYS_MAX: usize = 9;
+
+/// The maximum size of an idempotency key.
+pub const IDEMPOTENCY_KEY_BYTES_MAX: usize = 255;
+
+/// The maximum size of a state machine's code file.
+pub const CODE_BYTES_MAX: usize = 64 << 20;
+
+/// The maximum size of a state machine's code in the log, where it is compressed.
+pub const PACKED_CODE_BYTES_MAX: usize = 16 << 20;
+
+/// The size of the chunks in which code is uploaded to the log.
+pub const CODE_CHUNK_BYTES: usize = 256 << 10;

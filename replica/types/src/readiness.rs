@@ -37,4 +37,6 @@ pub enum NotReadyCode {
     NoLeader,
     /// The replica is too far behind the leader.
     Lagging,
+    /// The replica cannot execute blocks, because it has not compiled the state machine's code or needs a newer release.
+    ExecutionStalled,
 }

@@ -347,6 +347,7 @@ impl From<ReplicaStatus> for v1::StatusResponse {
             snapshots: Some(status.snapshots.into()),
             retired: status.retired.unwrap_or_default(),
             not_ready_code: v1::NotReadyCode::Unspecified.into(),
+            machine: None,
             divergence: status.divergence.map(v1::Divergence::from),
         }
     }

@@ -57,7 +57,7 @@ pub enum WireError {
         /// The value.
         value: i32,
     },
-    /// A client tried to send a command that only an admin call may append to the log.
+    /// A client tried to send a command that only a leader, an admin call or a unary call may append to the log.
     #[error("clients cannot send a {command} command; use the admin API")]
     NotForClients {
         /// The command.
@@ -129,7 +129,7 @@ pub struct Leader {
     pub address: String,
 }
 
-fn array<const N: usize>(field: &'static str, bytes: &[u8]) -> Result<[u8; N], WireError> {
+pub(crate) fn array<const N: usize>(field: &'static str, bytes: &[u8]) -> Result<[u8; N], WireError> {
     bytes.try_into().map_err(|_| WireError::Length { field, expected: N, actual: bytes.len() })
 }
 
@@ -236,7 +236,7 @@ impl From<v1::SessionId> for SessionId {
 impl TryFrom<Operation> for v1::request::Operation {
     type Error = WireError;
 
-    /// Rejects [`Command::Snapshot`], which can only be issued through `Admin.TakeSnapshot`.
+    /// Rejects the commands that a [`v1::Request`] cannot express.
     fn try_from(operation: Operation) -> Result<Self, WireError> {
         Ok(match operation {
             Operation::Command(Command::OpenSession { nonce }) => {
@@ -258,6 +258,15 @@ impl TryFrom<Operation> for v1::request::Operation {
             }
             Operation::Command(Command::Plain { body }) => v1::request::Operation::Plain(v1::Plain { body }),
             Operation::Command(Command::Snapshot) => return Err(WireError::NotForClients { command: "snapshot" }),
+            Operation::Command(Command::SetFeatureLevel { .. } | Command::Tick { .. }) => {
+                return Err(WireError::NotForClients { command: "leader" });
+            }
+            Operation::Command(Command::Idempotent { .. }) => {
+                return Err(WireError::NotForClients { command: "keyed" });
+            }
+            Operation::Command(Command::UploadCode { .. } | Command::ActivateCode { .. }) => {
+                return Err(WireError::NotForClients { command: "code" });
+            }
             Operation::Read { body } => v1::request::Operation::Read(v1::Read { body }),
         })
     }
@@ -309,6 +318,7 @@ impl From<Outcome> for v1::response::Result {
             Outcome::AlreadyAcknowledged => v1::response::Result::AlreadyAcknowledged(v1::Empty {}),
             Outcome::Evicted => v1::response::Result::Evicted(v1::Empty {}),
             Outcome::Invalid { reason } => v1::response::Result::Invalid(reason.to_string()),
+            Outcome::Failed { failure } => v1::response::Result::Failure(failure.into()),
             // No client request produces this outcome.
             outcome @ Outcome::SnapshotPoint { .. } => {
                 v1::response::Result::Invalid(format!("unexpected outcome: {outcome}"))
@@ -346,6 +356,7 @@ pub fn answer(result: Option<v1::response::Result>) -> Result<Answer, WireError>
         v1::response::Result::OverWindowLimit(limit) => Outcome::OverWindow { limit },
         v1::response::Result::AlreadyAcknowledged(v1::Empty {}) => Outcome::AlreadyAcknowledged,
         v1::response::Result::Evicted(v1::Empty {}) => Outcome::Evicted,
+        v1::response::Result::Failure(failure) => Outcome::Failed { failure: failure.into() },
         v1::response::Result::Invalid(reason) => return Ok(Answer::Invalid { reason }),
         v1::response::Result::Refusal(refusal) => return Ok(Answer::Refused(refusal.try_into()?)),
     }))

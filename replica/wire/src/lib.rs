@@ -10,6 +10,7 @@
 //! | [`convert`] | Conversions of commands, outcomes and identities |
 //! | [`admin`], `status_report` | The typed form of [`v1::StatusResponse`] |
 //! | `key_value` | Conversions of key-value requests and replies |
+//! | [`machine`] | Conversions of failures, events and code |
 //! | `codec` | The gRPC codec of the client and admin services |
 //! | `sealed` | The gRPC codec of the peer service, which adds a checksum to each message |
 
@@ -19,6 +20,7 @@ mod codec;
 pub mod convert;
 mod key_value;
 pub mod limits;
+pub mod machine;
 #[cfg(feature = "grpc")]
 mod sealed;
 mod status_report;

@@ -1,6 +1,6 @@
 //! A replica's status together with the machine-readable reason why it is not ready.
 
-use lockstep_types::NotReadyCode;
+use lockstep_types::{MachineStatus, NotReadyCode};
 
 use crate::admin::ReplicaStatus;
 use crate::convert::WireError;
@@ -17,12 +17,14 @@ pub struct StatusReport {
     /// The code for [`ReplicaStatus::not_ready`], or `None` if the replica is ready. It is [`NotReadyCode::Unknown`] if
     /// the replica sent no code or one that this release does not know.
     pub not_ready_code: Option<NotReadyCode>,
+    /// The state machine's code, events and timers. `None` before bootstrap, and for a release that does not report them.
+    pub machine: Option<MachineStatus>,
 }
 
 impl StatusReport {
     /// Creates a report. The code is sent only if `status` is not ready.
     pub fn new(status: ReplicaStatus, not_ready_code: Option<NotReadyCode>) -> Self {
-        StatusReport { status, not_ready_code }
+        StatusReport { status, not_ready_code, machine: None }
     }
 }
 
@@ -30,17 +32,22 @@ impl From<StatusReport> for v1::StatusResponse {
     fn from(report: StatusReport) -> Self {
         let code = report.not_ready_code.filter(|_| !report.status.is_ready());
         let code = code.map_or(v1::NotReadyCode::Unspecified, v1::NotReadyCode::from);
-        v1::StatusResponse { not_ready_code: code.into(), ..report.status.into() }
+        v1::StatusResponse {
+            not_ready_code: code.into(),
+            machine: report.machine.map(Into::into),
+            ..report.status.into()
+        }
     }
 }
 
 impl TryFrom<v1::StatusResponse> for StatusReport {
     type Error = WireError;
 
-    fn try_from(response: v1::StatusResponse) -> Result<Self, WireError> {
+    fn try_from(mut response: v1::StatusResponse) -> Result<Self, WireError> {
         // The generated getter maps an unrecognised number to `Unspecified`.
         let not_ready_code = (!response.ready).then(|| response.not_ready_code().into());
-        Ok(StatusReport { status: response.try_into()?, not_ready_code })
+        let machine = response.machine.take().map(MachineStatus::try_from).transpose()?;
+        Ok(StatusReport { status: response.try_into()?, not_ready_code, machine })
     }
 }
 
@@ -61,6 +68,7 @@ impl From<NotReadyCode> for v1::NotReadyCode {
             NotReadyCode::ViewStarting => Self::ViewStarting,
             NotReadyCode::NoLeader => Self::NoLeader,
             NotReadyCode::Lagging => Self::Lagging,
+            NotReadyCode::ExecutionStalled => Self::ExecutionStalled,
             // `Unknown`. The enum is non-exhaustive, so a code added to it must also be added above.
             _ => Self::Unspecified,
         }
@@ -85,6 +93,7 @@ impl From<v1::NotReadyCode> for NotReadyCode {
             v1::NotReadyCode::ViewStarting => Self::ViewStarting,
             v1::NotReadyCode::NoLeader => Self::NoLeader,
             v1::NotReadyCode::Lagging => Self::Lagging,
+            v1::NotReadyCode::ExecutionStalled => Self::ExecutionStalled,
         }
     }
 }

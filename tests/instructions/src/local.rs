@@ -4,7 +4,7 @@ use std::hint::black_box;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use lockstep_machine::{Context, Executor, KeyValue, StateMachine, Store};
+use lockstep_machine::{Context, Executor, KeyValue, StateMachine, Store, Transaction};
 use lockstep_types::block::encode_body;
 use lockstep_types::kv::KvRequest;
 use lockstep_types::{Block, BlockHeader, Command, Digest, Epoch, Height, LogTime, SessionId, Slot, View};
@@ -92,43 +92,46 @@ pub fn execute_put(iterations: u64) {
     assert_eq!(executor.stats().executed, iterations * REQUESTS, "every request was executed");
 }
 
-fn context(height: u64) -> Context {
-    let log_time = LogTime::from_millis(height);
-    Context { height: Height::new(height), view: View::new(1, Slot::new(1)), log_time, seed: Digest::ZERO }
+/// Applies the requests as the executor applies one block, but without sessions and digests.
+fn apply(requests: &[&[u8]], transaction: &mut Transaction) {
+    let mut instance = KeyValue.instantiate(None).expect("a built-in machine is available");
+    for requests in requests.chunks(Store::PREFETCH_BATCH) {
+        instance.prefetch(requests, transaction.store());
+        requests.iter().for_each(|request| drop(black_box(instance.apply(&Context::default(), request, transaction))));
+    }
 }
 
 fn borrowed(requests: &[Bytes]) -> Vec<&[u8]> {
     requests.iter().map(|request| &**request).collect()
 }
 
-/// Returns a store that contains all keys.
-fn store() -> Store {
-    let mut store = Store::default();
+/// Returns a transaction whose store contains all keys.
+fn filled() -> Transaction {
+    let mut transaction = Transaction::default();
     let requests: Vec<Bytes> = (0..KEYS).map(put).collect();
-    KeyValue.apply(&context(1), &borrowed(&requests), &mut store);
-    store
+    apply(&borrowed(&requests), &mut transaction);
+    transaction
 }
 
 /// Overwrites existing keys, using only the state machine.
 pub fn overwrite(iterations: u64) {
-    let mut store = store();
+    let mut transaction = filled();
     for height in 2..iterations + 2 {
         let requests: Vec<Bytes> = (0..REQUESTS).map(|number| put(height * REQUESTS + number)).collect();
         let requests = borrowed(&requests);
-        measured(&mut || {
-            black_box(KeyValue.apply(&context(height), &requests, &mut store));
-        });
+        measured(&mut || apply(&requests, &mut transaction));
     }
 }
 
 /// Reads existing keys.
 pub fn get(iterations: u64) {
-    let store = store();
+    let (transaction, context) = (filled(), Context::default());
+    let mut instance = KeyValue.instantiate(None).expect("a built-in machine is available");
     for round in 0..iterations {
         let get = |number| KvRequest::Get { key: key(round * REQUESTS + number) }.encode();
         let requests: Vec<Bytes> = (0..REQUESTS).map(get).collect();
         measured(&mut || {
-            requests.iter().for_each(|request| drop(black_box(KeyValue.query(request, &store))));
+            requests.iter().for_each(|request| drop(black_box(instance.query(&context, request, transaction.store()))));
         });
     }
 }

@@ -55,6 +55,7 @@ use halt::{Dispute, Halt, Stage};
 pub(crate) use rebuild::LoadPurpose;
 pub use status::{Cause, DivergenceCounters, DivergenceStatus, StateDoubt};
 use verdict::{Mismatch, Verdict};
+pub(crate) use writes::KEPT_WRITE_BYTES;
 use writes::{KeySearch, RecentWrites};
 
 /// Microseconds before a failed update of the fence file is retried.
@@ -158,7 +159,7 @@ impl Divergence {
 // Events and messages.
 impl Divergence {
     /// Records the digest and the writes of an applied block.
-    pub fn on_applied(&mut self, height: Height, digest: Digest, writes: &[u8]) {
+    pub fn on_applied(&mut self, height: Height, digest: Digest, writes: Bytes) {
         self.exchange.on_applied(height, digest);
         self.writes.push(height, writes);
         self.needs_verdict = true;

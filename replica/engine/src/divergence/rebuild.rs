@@ -9,6 +9,7 @@ use super::verdict::Mismatch;
 use super::writes::KeySearch;
 use super::{Action, Divergence};
 use crate::consensus::ConsensusView;
+use crate::execution::Summary;
 use crate::fence::Fence;
 use crate::jobs::Job;
 use crate::output::Outbox;
@@ -173,11 +174,11 @@ impl Divergence {
 
     /// Handles the replacement of the state by an installed or a restored snapshot.
     #[must_use]
-    pub fn on_state_replaced(&mut self, now: Moment, executor: &Executor, out: &mut Outbox) -> Option<Action> {
+    pub fn on_state_replaced(&mut self, now: Moment, state: &Summary, out: &mut Outbox) -> Option<Action> {
         self.exchange.next_generation();
-        self.exchange.restart_local(executor.applied(), executor.digest());
+        self.exchange.restart_local(state.applied, state.digest);
         match self.halt.as_mut()? {
-            Halt::Disputed(dispute) if executor.applied() < dispute.mismatch.block => {
+            Halt::Disputed(dispute) if state.applied < dispute.mismatch.block => {
                 dispute.stage = Stage::Replaying;
                 None
             }

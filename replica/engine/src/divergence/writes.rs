@@ -8,7 +8,7 @@ use lockstep_machine::first_difference;
 use lockstep_types::Height;
 
 /// The bytes of writes that are kept per block. A difference beyond this prefix cannot be attributed to a key.
-const BLOCK_BYTES: usize = 256 << 10;
+pub(crate) const KEPT_WRITE_BYTES: usize = 256 << 10;
 /// The bytes of writes that are kept in total.
 const TOTAL_BYTES: usize = 4 << 20;
 /// The maximum number of blocks whose writes are kept.
@@ -25,9 +25,8 @@ pub(super) struct RecentWrites {
 }
 
 impl RecentWrites {
-    /// Adds the canonically encoded writes of a block.
-    pub fn push(&mut self, height: Height, writes: &[u8]) {
-        let writes = Bytes::copy_from_slice(&writes[..writes.len().min(BLOCK_BYTES)]);
+    /// Adds the canonically encoded writes of a block, truncated to [`KEPT_WRITE_BYTES`].
+    pub fn push(&mut self, height: Height, writes: Bytes) {
         self.bytes += writes.len();
         self.blocks.push_back((height, writes));
         while self.bytes > TOTAL_BYTES || self.blocks.len() > BLOCKS_MAX {
@@ -93,11 +92,11 @@ mod tests {
     #[test]
     fn recent_writes_are_kept_up_to_a_limit() {
         let mut writes = RecentWrites::default();
-        (1..=40).for_each(|height| writes.push(Height::new(height), &vec![height as u8; BLOCK_BYTES + 1]));
+        (1..=40).for_each(|height| writes.push(Height::new(height), vec![height as u8; KEPT_WRITE_BYTES].into()));
         assert_eq!(writes.get(Height::new(24)), None);
-        assert_eq!(writes.get(Height::new(25)), Some(Bytes::from(vec![25; BLOCK_BYTES])));
+        assert_eq!(writes.get(Height::new(25)), Some(Bytes::from(vec![25; KEPT_WRITE_BYTES])));
         // After a replay, the last execution counts.
-        writes.push(Height::new(40), b"again");
+        writes.push(Height::new(40), Bytes::from_static(b"again"));
         assert_eq!(writes.get(Height::new(40)), Some(Bytes::from_static(b"again")));
     }
 }

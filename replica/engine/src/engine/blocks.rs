@@ -1,89 +1,18 @@
-//! Applies committed blocks, serves blocks to lagging peers, and compacts the log.
+//! Serves blocks to lagging peers, and compacts the log.
 
 use lockstep_consensus::{FetchRefusal, Input, Message, Moment, Serve};
-use lockstep_types::{Block, Height, Outcome, block, planted};
+use lockstep_types::{Block, Height, block};
 use lockstep_wal::Disk;
 
 use super::Engine;
 use crate::consensus::Consensus;
 use crate::log::ReadError;
 use crate::message::PeerMessage;
-use crate::output::AppliedBlock;
 
 /// The size at which a reply to a lagging peer is full. The last block may exceed it.
 const SERVE_BYTES: usize = 1 << 20;
-/// The bytes applied per poll. The limit keeps the replica responsive while it replays a long log.
-const APPLY_BYTES: usize = 8 << 20;
 
 impl<D: Disk, C: Consensus> Engine<D, C> {
-    /// The highest block that may be applied.
-    fn apply_limit(&self) -> Height {
-        let committed = self.consensus.committed().height;
-        let committed = if planted!("committed-too-far") { self.consensus.chain().head().height } else { committed };
-        self.divergence.apply_limit().map_or(committed, |limit| committed.min(limit))
-    }
-
-    pub(super) fn has_blocks_to_apply(&self) -> bool {
-        self.apply_limit() > self.executor.applied()
-    }
-
-    /// Applies a bounded number of committed blocks.
-    pub(super) fn apply_committed(&mut self, now: Moment) -> Result<(), ReadError> {
-        let (before, limit) = (self.executor.applied(), self.apply_limit());
-        let mut bytes = 0;
-        for _ in 0..self.limits.apply {
-            let height = self.executor.applied().next();
-            if height > limit || bytes >= APPLY_BYTES {
-                break;
-            }
-            let block = self.log.block(height)?;
-            bytes += block.body().len();
-            self.apply_block(height, &block);
-        }
-
-        // A halt can last indefinitely. Blocks that wait for its end are dropped from memory and read from the disk
-        // later.
-        let applied = self.executor.applied();
-        let evict_up_to = if self.divergence.is_halted() { self.consensus.chain().head().height } else { applied };
-        self.log.evict_blocks(evict_up_to);
-        if applied > before {
-            self.step_applied(now);
-        }
-        Ok(())
-    }
-
-    fn apply_block(&mut self, height: Height, block: &Block) {
-        let chain = self.consensus.chain();
-        let reference = chain.at(height).expect("a committed block is on the chain");
-        assert!(block.hash() == reference.hash, "the log and the chain disagree on the block at height {height}");
-        let commands = block::decode_body(&**block.body()).expect("the body was validated when the block was decoded");
-
-        let applied = self.executor.apply(block.header(), block.hash(), &commands);
-        self.outbox.report_applied(AppliedBlock {
-            block: reference,
-            digest: self.executor.digest(),
-            executed: applied.executed,
-            answered_from_table: applied.answered_from_table,
-        });
-        self.divergence.on_applied(height, self.executor.digest(), self.executor.writes());
-
-        if self.divergence.is_halted() {
-            // The block ran only for its digest. A suspect state yields neither replies nor snapshots.
-            self.requests.on_outcomes_lost(height, &mut self.outbox);
-            return;
-        }
-        if applied.snapshot_point {
-            let requested = applied.outcomes.iter().any(|outcome| matches!(outcome, Outcome::SnapshotPoint { .. }));
-            self.snapshots.on_snapshot_point(block.header(), reference, requested, chain, &self.executor);
-        }
-        self.requests.on_applied(reference, applied.outcomes, &mut self.outbox);
-    }
-
-    /// Reports the executor's height and digest to consensus.
-    pub(super) fn step_applied(&mut self, now: Moment) {
-        self.step(now, Input::Applied { height: self.executor.applied(), digest: self.executor.digest() });
-    }
-
     /// Sends the blocks that lagging peers have requested.
     pub(super) fn serve_blocks(&mut self, now: Moment) -> Result<(), ReadError> {
         while let Some(Serve { to, after, upto, committed }) = self.to_serve.pop_front() {
@@ -140,7 +69,7 @@ impl<D: Disk, C: Consensus> Engine<D, C> {
 
     /// Compacts the log up to `height`, but not beyond what is durable and applied. A snapshot must cover `height`.
     pub(super) fn compact_applied(&mut self, now: Moment, height: Height) {
-        let height = height.min(self.consensus.durable_height()).min(self.executor.applied());
+        let height = height.min(self.consensus.durable_height()).min(self.execution.applied());
         if height > self.consensus.log_base() {
             self.compact(now, height);
         }

@@ -1,12 +1,13 @@
 //! Routes events, peer messages and job results to the components that own them.
 
 use lockstep_consensus::{Input, Moment};
-use lockstep_types::{Epoch, Slot};
+use lockstep_types::{Epoch, FeatureLevel, Slot};
 use lockstep_wal::{BatchSeq, Disk};
 
 use super::Engine;
 use crate::client::{Answer, Operation, Refusal, Token};
 use crate::consensus::Consensus;
+use crate::execution::TaskDone;
 use crate::jobs::{FileError, Job, JobDone};
 use crate::message::PeerMessage;
 use crate::snapshots::Audience;
@@ -38,6 +39,10 @@ pub enum Event {
     Written(BatchSeq),
     /// A background job has finished.
     Job(JobDone),
+    /// The task from [`Output::task`](crate::Output::task) has finished.
+    Executed(TaskDone),
+    /// This peer has connected, and supports feature levels up to this one.
+    PeerConnected(Slot, FeatureLevel),
     /// The connection from this peer has closed, and all of its messages have been passed in.
     PeerDisconnected(Slot),
     /// The host could not send the [`PeerMessage::Forward`] with this id to this peer.
@@ -55,14 +60,22 @@ impl<D: Disk, C: Consensus> Engine<D, C> {
         match event {
             Event::Tick => _ = self.step(now, Input::Tick),
             Event::Peer { from, epoch, message } => self.on_peer_message(now, from, epoch, message),
-            Event::Request { token, operation: Operation::Read(_), .. } if self.divergence.is_fenced() => {
+            Event::Request { token, operation: Operation::Read(_) | Operation::Barrier, .. }
+                if self.divergence.is_fenced() =>
+            {
                 self.outbox.reply(token, Answer::Refused(Refusal::Fenced));
             }
             Event::Request { token, operation, deadline } => {
                 self.requests.on_request(now, token, operation, deadline, &self.consensus, &mut self.outbox);
             }
             Event::Written(batch) => self.on_written(now, batch),
-            Event::Job(done) => self.on_job_done(now, done),
+            Event::Job(done) => {
+                if let Some(done) = self.execution.admit_job(done) {
+                    self.on_job_done(now, done);
+                }
+            }
+            Event::Executed(done) => self.on_executed(now, done),
+            Event::PeerConnected(peer, supported) => self.features.on_peer_connected(peer, supported),
             Event::PeerDisconnected(peer) => {
                 self.snapshots.on_peer_disconnected(peer);
                 self.step(now, Input::Disconnected(peer));
@@ -118,7 +131,7 @@ impl<D: Disk, C: Consensus> Engine<D, C> {
         }
     }
 
-    fn on_job_done(&mut self, now: Moment, done: JobDone) {
+    pub(super) fn on_job_done(&mut self, now: Moment, done: JobDone) {
         let out = &mut self.outbox;
         match done {
             // Taking a snapshot.

@@ -1,6 +1,6 @@
 //! The event loop of one replica.
 //!
-//! The [`Engine`] owns consensus, the log, the executor and the components, and it is the only code that changes more
+//! The [`Engine`] owns consensus, the log and the components, and it is the only code that changes more
 //! than one of them. [`Engine::handle`] routes an event to its owner. [`Engine::poll`] runs each component's due work
 //! in a fixed order and returns what the host must do.
 //!
@@ -10,20 +10,24 @@
 //! 2. `poll` packs the queued commands into a block and steps consensus, which emits the block as a log record and as
 //!    messages to the followers. The same poll returns the messages and a log batch.
 //! 3. [`Event::Written`] and the followers' acknowledgements step consensus until the block is committed.
-//! 4. The next `poll` applies the block and gives the outcomes to `requests`, which replies to the client.
+//! 4. The next `poll` starts a task that applies the block. Its outcomes go to `requests`, which replies to the client.
 //!
 //! | Module | Contents |
 //! |---|---|
 //! | `options`, `start` | Configuration, and startup from the data directory |
 //! | `step` | The only place that steps consensus and applies its effects |
 //! | `events` | The routing of peer messages and job results |
-//! | `blocks` | Applying, serving and compacting blocks |
+//! | `propose` | Packing commands into blocks, with ticks and feature levels |
+//! | `execute` | Applying blocks and answering reads |
+//! | `blocks` | Serving and compacting blocks |
 //! | `state` | Actions that span snapshots, divergence and the executor |
 //! | `status` | Status and readiness |
 
 mod blocks;
 mod events;
+mod execute;
 mod options;
+mod propose;
 mod start;
 mod state;
 mod status;
@@ -32,12 +36,13 @@ mod step;
 use std::collections::VecDeque;
 
 use lockstep_consensus::{Input, Moment, Reject, Serve};
-use lockstep_machine::Executor;
 use lockstep_types::{Change, Epoch, Height, LogTime, ReplicaId, Slot};
 use lockstep_wal::{Disk, Writer};
 
 use crate::consensus::{Consensus, CrashConsensus};
 use crate::divergence::Divergence;
+use crate::execution::Execution;
+use crate::features::Features;
 use crate::jobs::Job;
 use crate::log::{Log, ReadError};
 use crate::message::PeerMessage;
@@ -47,6 +52,7 @@ use crate::requests::Requests;
 use crate::rollback::{BootReport, Rollback, RollbackDetector};
 use crate::scrubbing::Scrubber;
 use crate::snapshots::Snapshots;
+use crate::ticker::Ticker;
 
 pub use events::Event;
 pub use options::{BatchLimits, EngineOptions};
@@ -59,14 +65,16 @@ pub struct Engine<D: Disk, C = CrashConsensus> {
     log: Log<D>,
     /// The log's writer, until the host takes it.
     writer: Option<Writer<D>>,
-    executor: Executor,
 
+    execution: Execution,
     requests: Requests,
     snapshots: Snapshots,
     divergence: Divergence,
     scrubber: Scrubber,
     rollback: RollbackDetector,
     recovery: LogRecovery,
+    ticker: Ticker,
+    features: Features,
 
     outbox: Outbox,
     /// Consensus messages that wait for a record to become durable.
@@ -75,6 +83,10 @@ pub struct Engine<D: Disk, C = CrashConsensus> {
     to_serve: VecDeque<Serve>,
     /// Whether the last poll deferred applying blocks.
     apply_deferred: bool,
+    /// Whether a peer announced its snapshots while a task was running.
+    snapshots_unchecked: bool,
+    /// The last value that consensus received in [`Input::Fence`].
+    is_fenced: bool,
 
     limits: BatchLimits,
     /// The number of blocks by which a follower may lag and still be ready.
@@ -102,20 +114,13 @@ impl<D: Disk, C: Consensus> Engine<D, C> {
         if let Some(read) = self.requests.poll(now, &self.consensus, &mut self.outbox) {
             self.step(now, Input::Read(read));
         }
-        self.propose_queued(now, wall);
+        self.propose(now, wall);
 
-        // 3. Digests from peers are evaluated before anything is applied, because applying a block sends replies. The
-        //    digests of the new blocks are evaluated right afterwards, before any read sees the new state.
+        // 3. Digests from peers are evaluated before anything is applied, because applying a block sends replies.
         self.poll_divergence(now);
-        self.apply_deferred = self.should_defer_apply();
-        if !self.apply_deferred {
-            self.apply_committed(now)?;
-            self.check_digests(now);
-        }
-        let more_to_apply = self.has_blocks_to_apply();
 
-        // 4. Reads follow, because they wait for the applied height.
-        let more_to_read = self.requests.answer_reads(&self.executor, self.divergence.is_halted(), &mut self.outbox);
+        // 4. Blocks are applied, and reads that waited for them are answered.
+        let more_to_execute = self.poll_execution(now)?;
 
         // 5. Background work. Blocks are served before the snapshot phase can compact them. The scrubber then chooses
         //    among the files that remain.
@@ -130,7 +135,7 @@ impl<D: Disk, C: Consensus> Engine<D, C> {
         // 6. The log batch is sealed last, so that one sync covers the records of all phases.
         let mut output = self.outbox.take();
         self.flush_log(now, &mut output);
-        output.wake_at = if more_to_apply || more_to_read { now } else { self.deadline() };
+        output.wake_at = if more_to_execute { now } else { self.deadline() };
         Ok(output)
     }
 
@@ -166,24 +171,6 @@ impl<D: Disk, C: Consensus> Engine<D, C> {
         self.writer.take().expect("the writer is taken only once")
     }
 
-    /// Proposes the queued commands, as far as the replication window allows.
-    fn propose_queued(&mut self, now: Moment, wall: LogTime) {
-        // A halted replica cannot answer commands. If it proposed them, every retry would add another copy to the log.
-        while self.requests.has_queued_commands() && self.consensus.can_propose() && !self.divergence.is_halted() {
-            let (body, proposal) = self.requests.next_proposal();
-            let proposed = self.step(now, Input::Propose { body, wall }).proposed;
-            self.requests.on_proposed(proposal, proposed.expect("consensus can propose"), &mut self.outbox);
-        }
-    }
-
-    /// Returns whether to leave committed blocks to the next poll, so that the disk and the peers get this poll's
-    /// output at once and work while this replica executes. Two polls in a row never defer, because under load there is
-    /// always output.
-    fn should_defer_apply(&self) -> bool {
-        let has_output = self.outbox.has_messages() || self.log.is_ready();
-        has_output && !self.apply_deferred && self.has_blocks_to_apply()
-    }
-
     fn poll_rollback(&mut self, now: Moment) {
         let Some(gossip) = self.rollback.poll(now, self.log.durable_watermark(), &self.consensus) else { return };
         for to in gossip.recipients {
@@ -211,11 +198,15 @@ impl<D: Disk, C: Consensus> Engine<D, C> {
 
     /// The time of the earliest timer.
     fn deadline(&self) -> Moment {
+        // The end of a running task causes a poll, and the divergence component waits for it.
+        let divergence = if self.execution.is_busy() { NEVER } else { self.divergence.deadline() };
         self.consensus
             .deadline()
             .min(self.requests.deadline())
             .min(self.snapshots.deadline())
-            .min(self.divergence.deadline())
+            .min(divergence)
+            .min(self.execution.deadline())
+            .min(self.idle_tick_at().unwrap_or(NEVER))
             .min(self.rollback.deadline())
             .min(self.scrubber.deadline())
     }

@@ -52,7 +52,7 @@ impl Default for EngineOptions {
 pub struct BatchLimits {
     /// The maximum number of blocks in one reply to a lagging peer. At least 1.
     pub serve: usize,
-    /// The maximum number of blocks applied in one poll. At least 1.
+    /// The maximum number of blocks applied in one task. At least 1.
     pub apply: usize,
 }
 

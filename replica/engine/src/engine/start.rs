@@ -19,6 +19,8 @@ use super::{Engine, EngineOptions};
 use crate::consensus::{Consensus, ConsensusView, CrashConsensus};
 use crate::damage::Damage;
 use crate::divergence::Divergence;
+use crate::execution::Execution;
+use crate::features::Features;
 use crate::fence::{self, Fence, FenceError};
 use crate::identity::{Identity, IdentityError};
 use crate::log::recovery::{self, RecoveryError, RecoveryTarget};
@@ -31,6 +33,7 @@ use crate::scrubbing::Scrubber;
 use crate::sealed;
 use crate::snapshot_files::{MachineSpec, SnapshotError};
 use crate::snapshots::Snapshots;
+use crate::ticker::Ticker;
 
 /// The free space that snapshots leave for the log, in segments. The log can keep growing by this much after snapshots
 /// stop fitting.
@@ -129,11 +132,15 @@ impl<D: Disk> Engine<D> {
             consensus,
             writer: Some(log.writer()),
             log,
-            executor,
+            execution: Execution::new(now, executor),
+            ticker: Ticker::default(),
+            features: Features::default(),
             outbox,
             held: HeldMessages::default(),
             to_serve: VecDeque::new(),
             apply_deferred: false,
+            snapshots_unchecked: false,
+            is_fenced: false,
             limits: options.batch_limits,
             ready_lag_max: 2 * window,
         };

@@ -43,7 +43,7 @@ impl<D: Disk, C: Consensus> Engine<D, C> {
         if self.snapshots.take_failed_fetch(now) {
             self.step(now, Input::InstallFailed);
         }
-        self.snapshots.start_work(now, health, &self.consensus, &self.log, &self.executor, &mut self.outbox);
+        self.snapshots.start_work(now, health, &self.consensus, &self.log, self.execution.executor(), &mut self.outbox);
 
         if let Some(height) = self.snapshots.compaction_height(now, health, &self.consensus, &self.log) {
             self.compact_applied(now, height);
@@ -72,6 +72,9 @@ impl<D: Disk, C: Consensus> Engine<D, C> {
 
     /// Runs the due work of the divergence component. Each part sees the results of the previous part's action.
     pub(super) fn poll_divergence(&mut self, now: Moment) {
+        if self.execution.is_busy() {
+            return;
+        }
         self.check_digests(now);
         let action = self.divergence.advance(now, &self.consensus, &self.snapshots, &mut self.outbox);
         self.perform(now, action);
@@ -81,13 +84,17 @@ impl<D: Disk, C: Consensus> Engine<D, C> {
 
     /// Compares the local execution digests with those of the peers.
     pub(super) fn check_digests(&mut self, now: Moment) {
-        let applied = self.executor.applied();
+        let applied = self.execution.applied();
         let action = self.divergence.check_digests(now, applied, &self.consensus, &self.snapshots, &mut self.outbox);
         self.perform(now, action);
     }
 
     /// Compares the local snapshots with those that the peers have announced.
     pub(super) fn check_snapshots(&mut self, now: Moment) {
+        if self.execution.is_busy() {
+            self.snapshots_unchecked = true;
+            return;
+        }
         let action = self.divergence.check_snapshots(now, &self.consensus, &self.snapshots, &mut self.outbox);
         self.perform(now, action);
     }
@@ -97,16 +104,16 @@ impl<D: Disk, C: Consensus> Engine<D, C> {
         let Some(action) = action else { return };
         match action {
             Action::Fence { discard } => {
-                self.step(now, Input::Fence(true));
+                self.update_fence(now);
                 self.requests.refuse_reads(&mut self.outbox);
                 self.perform(now, discard.map(Action::DiscardSnapshots));
             }
-            Action::Unfence => _ = self.step(now, Input::Fence(false)),
+            Action::Unfence => self.update_fence(now),
             Action::DiscardSnapshots(suspect) => self.snapshots.discard(suspect, self.consensus.log_base()),
             Action::FetchSnapshot => self.snapshots.fetch_agreed(&self.consensus),
             Action::ResetState(executor) => {
-                self.executor = *executor;
-                self.outbox.report_rebuilt(self.executor.applied());
+                self.execution.replace(now, *executor);
+                self.outbox.report_rebuilt(self.execution.applied());
                 self.step_applied(now);
             }
         }
@@ -119,9 +126,9 @@ impl<D: Disk, C: Consensus> Engine<D, C> {
         self.snapshots.on_installed(installed);
 
         // The replica may have applied blocks beyond the snapshot during the transfer.
-        let replaces_state = block.height > self.executor.applied() || self.divergence.health().needs_snapshot;
+        let replaces_state = block.height > self.execution.applied() || self.divergence.health().needs_snapshot;
         if replaces_state {
-            self.replace_state(executor);
+            self.replace_state(now, executor);
             self.outbox.report_installed(snapshot);
         }
         let keeps_log = self.consensus.chain().holds(block) || self.consensus.log_base() >= block.height;
@@ -156,7 +163,7 @@ impl<D: Disk, C: Consensus> Engine<D, C> {
             }
             (Some(LoadPurpose::Restore), Ok(executor)) => {
                 if self.snapshots.mark_readable(manifest) {
-                    self.replace_state(*executor);
+                    self.replace_state(now, *executor);
                     self.outbox.report_rebuilt(height);
                     self.step_applied(now);
                     self.restart_comparison(now);
@@ -177,14 +184,14 @@ impl<D: Disk, C: Consensus> Engine<D, C> {
 
     /// Replaces the state with that of a snapshot. The blocks that it covers are not executed here, so their outcomes
     /// are unknown.
-    fn replace_state(&mut self, executor: Executor) {
-        self.executor = executor;
-        self.requests.on_outcomes_lost(self.executor.applied(), &mut self.outbox);
+    fn replace_state(&mut self, now: Moment, executor: Executor) {
+        self.execution.replace(now, executor);
+        self.requests.on_outcomes_lost(self.execution.applied(), &mut self.outbox);
     }
 
     /// Restarts digest comparison from a replaced state, which may end a halt.
     fn restart_comparison(&mut self, now: Moment) {
-        let action = self.divergence.on_state_replaced(now, &self.executor, &mut self.outbox);
+        let action = self.divergence.on_state_replaced(now, self.execution.summary(), &mut self.outbox);
         self.perform(now, action);
     }
 }

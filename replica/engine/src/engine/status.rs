@@ -38,7 +38,8 @@ impl<D: Disk, C: Consensus> Engine<D, C> {
             requests: self.requests.pending_count(),
             queued_bytes: self.log.queued_bytes(),
             log_bytes: self.log.bytes(),
-            machine: self.executor.stats(),
+            machine: self.execution.summary().stats,
+            feature_level: self.execution.summary().level,
             snapshots: self.snapshot_status(),
             divergence: self.divergence.status(),
             divergences,
@@ -52,8 +53,8 @@ impl<D: Disk, C: Consensus> Engine<D, C> {
             view: self.consensus.view(),
             head: self.consensus.chain().head().height,
             committed: self.consensus.committed().height,
-            applied: self.executor.applied(),
-            digest: self.executor.digest(),
+            applied: self.execution.applied(),
+            digest: self.execution.summary().digest,
             snapshots: self.snapshots.counters(),
             divergences: self.divergence.counters(),
             scrubbing: self.scrubber.counters(),
@@ -155,6 +156,9 @@ impl<D: Disk, C: Consensus> Engine<D, C> {
         if self.divergence.is_halted() {
             return self.divergence.status().map(|status| (NotReadyCode::Diverged, status.to_string()));
         }
+        if let Some(stall) = self.execution.stall() {
+            return Some((NotReadyCode::ExecutionStalled, format!("cannot execute requests: {stall}")));
+        }
         let view = self.consensus.view();
         if self.consensus.is_recovering() {
             let until = match view.is_nobodys() {
@@ -178,7 +182,7 @@ impl<D: Disk, C: Consensus> Engine<D, C> {
             return reason(NotReadyCode::NoLeader, "has not heard from a leader recently");
         }
         let leader_head = diagnostics.leader_contact.map_or(Height::ZERO, |(_, head)| head.height);
-        let lag = leader_head.above(self.executor.applied());
+        let lag = leader_head.above(self.execution.applied());
         (lag > self.ready_lag_max).then(|| (NotReadyCode::Lagging, format!("lags {lag} blocks behind the leader")))
     }
 }

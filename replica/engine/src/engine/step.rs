@@ -24,7 +24,7 @@ impl<D: Disk, C: Consensus> Engine<D, C> {
     /// Gives one input to consensus and applies the effects. Nothing else calls [`Consensus::step`].
     pub(super) fn step(&mut self, now: Moment, input: Input) -> Stepped {
         // `committed` reports only that the commit pointer moved. Blocks are applied later, in bounded batches, and
-        // again from a lower height after a rebuild, so `apply_committed` reads the current pointer instead.
+        // again from a lower height after a rebuild, so `poll_execution` reads the current pointer instead.
         let Effects { send, persist, send_after, serve, install, proposed, committed: _, reads, rejected } =
             self.consensus.step(now, input);
         self.outbox.set_epoch(self.consensus.config().epoch());

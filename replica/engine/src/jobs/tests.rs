@@ -83,7 +83,7 @@ fn spec() -> MachineSpec {
 #[test]
 fn snapshot_write_respects_the_log_reserve() {
     let spec = spec();
-    let chunks = spec.chunks_of(&spec.initial_state());
+    let chunks = spec.initial_state().freeze().chunks(spec.chunk_sizes);
     let first = chunks.clone().next().expect("every state has a first chunk").len() as u64;
     for (free, taken) in [(1_000 + first, true), (1_000 + first - 1, false)] {
         let folder = tempfile::tempdir().unwrap();

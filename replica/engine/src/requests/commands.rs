@@ -3,16 +3,15 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
-use lockstep_types::limits::{BLOCK_COMMANDS_MAX, REQUEST_BYTES_MAX};
-use lockstep_types::{BlockRef, Height, Outcome, Slot, View, block, planted};
+use lockstep_types::command::{COMMAND_BYTES_MAX, required_level};
+use lockstep_types::limits::BLOCK_COMMANDS_MAX;
+use lockstep_types::{BlockRef, Command, FeatureLevel, Height, Outcome, Slot, View, block, planted};
 
 use super::pending::{PENDING_BYTES_MAX, PENDING_MAX, Pending};
 use crate::client::{Answer, Token};
 use crate::message::{ForwardResult, PeerMessage};
 use crate::output::Outbox;
 
-/// The maximum size of a command: a request body plus its envelope.
-const COMMAND_BYTES_MAX: usize = REQUEST_BYTES_MAX + 64;
 /// The size of the count that starts a block body, and of the length that precedes each command.
 const PREFIX_BYTES: usize = 4;
 
@@ -82,12 +81,20 @@ impl Commands {
         self.enqueue(Submitter::Peer(from, id), command);
     }
 
-    /// Takes as many queued commands as fit into one block and returns the block's body.
-    pub fn next_proposal(&mut self) -> (Bytes, Proposal) {
-        let (mut commands, mut submitters, mut size) = (Vec::new(), Vec::new(), PREFIX_BYTES);
+    /// Returns the highest feature level that a command for the next block needs.
+    pub fn required_level(&self) -> FeatureLevel {
+        let levels = self.queue.iter().take(BLOCK_COMMANDS_MAX).map(|(_, command)| required_level(command));
+        levels.max().unwrap_or_default()
+    }
+
+    /// Takes as many queued commands as fit into one block after `first`, and returns the block's body.
+    pub fn next_proposal(&mut self, first: Option<&Command>) -> (Bytes, Proposal) {
+        let mut commands: Vec<Bytes> = first.into_iter().map(Command::encode).collect();
+        let (mut submitters, own) = (vec![Submitter::Internal; commands.len()], commands.len());
+        let mut size = PREFIX_BYTES + commands.iter().map(|command| PREFIX_BYTES + command.len()).sum::<usize>();
         while let Some((_, command)) = self.queue.front() {
             size += PREFIX_BYTES + command.len();
-            if !commands.is_empty() && (size > self.block_bytes || commands.len() == BLOCK_COMMANDS_MAX) {
+            if commands.len() > own && (size > self.block_bytes || commands.len() == BLOCK_COMMANDS_MAX) {
                 break;
             }
             let (submitter, command) = self.queue.pop_front().expect("the queue is not empty");

@@ -22,11 +22,11 @@ mod reads;
 
 use bytes::Bytes;
 use lockstep_consensus::{Moment, ReadId, ReadOutcome};
-use lockstep_machine::Executor;
-use lockstep_types::{BlockRef, Command, Height, Outcome, Slot, planted};
+use lockstep_types::{BlockRef, Command, FeatureLevel, Height, Outcome, Slot};
 
 use crate::client::{Answer, Operation, Refusal, Token};
 use crate::consensus::ConsensusView;
+use crate::execution::ReadyRead;
 use crate::message::{ForwardResult, PeerMessage};
 use crate::output::{NEVER, Outbox};
 
@@ -137,7 +137,7 @@ impl Requests {
                     None => self.commands.enqueue(Submitter::Client(token), command),
                 }
             }
-            Some(Operation::Read(_)) => {
+            Some(Operation::Read(_) | Operation::Barrier) => {
                 self.reads.add(token);
                 if !is_leader {
                     self.reads.request_index(now, leader, out);
@@ -183,9 +183,15 @@ impl Requests {
         self.commands.enqueue(Submitter::Internal, Command::Snapshot.encode());
     }
 
-    /// Takes one block's worth of queued commands. The caller proposes the body and then calls [`Self::on_proposed`].
-    pub fn next_proposal(&mut self) -> (Bytes, Proposal) {
-        self.commands.next_proposal()
+    /// Returns the highest feature level that a queued command needs.
+    pub fn required_level(&self) -> FeatureLevel {
+        self.commands.required_level()
+    }
+
+    /// Takes one block's worth of queued commands, after the leader's own `first` command. The caller proposes the body
+    /// and then calls [`Self::on_proposed`].
+    pub fn next_proposal(&mut self, first: Option<&Command>) -> (Bytes, Proposal) {
+        self.commands.next_proposal(first)
     }
 
     /// Records the block that a proposal became.
@@ -260,12 +266,28 @@ impl Requests {
         self.reads.on_decided(id, outcome, &mut self.pending, out);
     }
 
-    /// Answers a bounded number of the reads whose height is applied. Returns whether more may be ready.
-    pub fn answer_reads(&mut self, executor: &Executor, is_halted: bool, out: &mut Outbox) -> bool {
-        if is_halted && !planted!("doubted-state-read") {
-            return false;
+    /// Returns whether any read can be answered from the state at `applied`.
+    pub fn has_ready_reads(&self, applied: Height) -> bool {
+        self.reads.has_ready(applied)
+    }
+
+    /// Takes a bounded number of those reads for a task. They stay pending until [`Self::on_reads_done`].
+    pub fn take_ready_reads(&mut self, applied: Height) -> Vec<ReadyRead> {
+        self.reads.take_ready(applied, &self.pending)
+    }
+
+    /// Delivers the answers of a task that read the state at `applied`, and queues its other reads again.
+    pub fn on_reads_done(
+        &mut self,
+        applied: Height,
+        answers: Vec<(Token, Answer)>,
+        unanswered: Vec<ReadyRead>,
+        out: &mut Outbox,
+    ) {
+        for (token, answer) in answers {
+            self.pending.answer(token, answer, out);
         }
-        self.reads.answer(executor, &mut self.pending, out)
+        self.reads.put_back(applied, unanswered);
     }
 
     /// Refuses all pending reads because the replica has been fenced. The clients can then try another replica.

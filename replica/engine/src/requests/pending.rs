@@ -56,7 +56,7 @@ impl Request {
     /// Returns whether submitting the request twice is harmless.
     fn is_idempotent(&self) -> bool {
         match &self.operation {
-            Operation::Read(_) => true,
+            Operation::Read(_) | Operation::Barrier => true,
             Operation::Command(command) => is_repeatable(command) || planted!("single-repeated"),
         }
     }
@@ -96,6 +96,10 @@ impl Pending {
 
     pub fn contains(&self, token: Token) -> bool {
         self.requests.contains_key(&token)
+    }
+
+    pub fn operation(&self, token: Token) -> Option<&Operation> {
+        self.requests.get(&token).map(|request| &request.operation)
     }
 
     pub fn has_capacity_for(&self, operation: &Operation) -> bool {
@@ -215,7 +219,7 @@ impl Pending {
 
     /// Refuses all reads with [`Refusal::Fenced`].
     pub fn refuse_reads(&mut self, out: &mut Outbox) {
-        for token in self.select(|request| matches!(request.operation, Operation::Read(_))) {
+        for token in self.select(|request| !matches!(request.operation, Operation::Command(_))) {
             self.answer(token, Answer::Refused(Refusal::Fenced), out);
         }
     }

@@ -10,16 +10,16 @@
 use std::collections::BTreeMap;
 
 use lockstep_consensus::{Moment, ReadId, ReadOutcome};
-use lockstep_machine::Executor;
 use lockstep_types::{Height, Slot, planted};
 
 use super::pending::{Pending, RETRY_TIMEOUT};
-use crate::client::{Answer, Operation, Token, wire_id};
+use crate::client::{Operation, Token, wire_id};
+use crate::execution::ReadyRead;
 use crate::message::PeerMessage;
 use crate::output::Outbox;
 
-/// The bytes of read replies per poll. Further reads wait for the next poll.
-const REPLY_BYTES: usize = 1 << 20;
+/// The maximum number of reads in one task.
+const TASK_READS: usize = 2048;
 /// The maximum number of read batches that wait for consensus.
 const CONFIRMING_MAX: usize = 4096;
 
@@ -134,30 +134,36 @@ impl Reads {
         true
     }
 
-    /// Answers the reads whose read index is applied. Returns true if it stopped at the size limit.
-    pub fn answer(&mut self, executor: &Executor, pending: &mut Pending, out: &mut Outbox) -> bool {
-        let mut bytes = 0;
-        while let Some(lowest) = self.by_height.first_entry()
-            && (*lowest.key() <= executor.applied() || planted!("read-before-apply"))
+    /// Returns whether the read index of any read is applied.
+    pub fn has_ready(&self, applied: Height) -> bool {
+        self.by_height.first_key_value().is_some_and(|(height, _)| *height <= applied || planted!("read-before-apply"))
+    }
+
+    /// Takes a bounded number of the reads whose read index is applied.
+    pub fn take_ready(&mut self, applied: Height, pending: &Pending) -> Vec<ReadyRead> {
+        let mut reads = Vec::new();
+        while reads.len() < TASK_READS
+            && self.has_ready(applied)
+            && let Some(mut lowest) = self.by_height.first_entry()
         {
-            let (height, tokens) = lowest.remove_entry();
-            let mut tokens = tokens.into_iter();
-            while let Some(token) = tokens.next() {
-                if let Some(operation) = pending.close(token) {
-                    let Operation::Read(query) = operation else { unreachable!("only reads wait for a height") };
-                    let reply = executor.query(&query);
-                    bytes += reply.len();
-                    out.reply(token, Answer::Read(reply));
-                }
-                if bytes > REPLY_BYTES {
-                    if tokens.len() > 0 {
-                        self.by_height.insert(height, tokens.collect());
-                    }
-                    return true;
-                }
+            let count = lowest.get().len().min(TASK_READS);
+            reads.extend(lowest.get_mut().drain(..count).filter_map(|token| match pending.operation(token)? {
+                Operation::Read(query) => Some((token, Some(query.clone()))),
+                Operation::Barrier => Some((token, None)),
+                Operation::Command(_) => unreachable!("only reads wait for a height"),
+            }));
+            if lowest.get().is_empty() {
+                lowest.remove();
             }
         }
-        false
+        reads
+    }
+
+    /// Puts reads back that a task did not get to. They wait for that task's height, in case the state is rebuilt.
+    pub fn put_back(&mut self, applied: Height, reads: Vec<ReadyRead>) {
+        if !reads.is_empty() {
+            self.by_height.entry(applied).or_default().splice(..0, reads.into_iter().map(|(token, _)| token));
+        }
     }
 
     /// After a leader change, retries the reads that depend on the previous leader.

@@ -12,7 +12,7 @@ pub mod manifest;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use lockstep_machine::{ChunkSizes, Chunks, Executor, RestoreError, Restoring, StateMachine};
+use lockstep_machine::{ChunkSizes, Executor, RestoreError, Restoring, StateMachine};
 use lockstep_types::{Digest, Genesis, planted};
 use lockstep_wal::{Disk, remove_quarantined};
 
@@ -35,11 +35,6 @@ impl MachineSpec {
     /// Returns the state before the first block.
     pub fn initial_state(&self) -> Executor {
         Executor::with_machine(&self.genesis, Arc::clone(&self.machine))
-    }
-
-    /// Freezes the current state in constant time. The result encodes chunks on demand, on any thread.
-    pub(crate) fn chunks_of(&self, executor: &Executor) -> Chunks {
-        executor.freeze().chunks(self.chunk_sizes)
     }
 }
 

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use lockstep_consensus::{Chain, Moment};
-use lockstep_machine::Executor;
+use lockstep_machine::Frozen;
 use lockstep_types::{BlockHeader, BlockRef, Digest, Height, Slot, SnapshotRef, planted};
 
 use super::transfer::Transfer;
@@ -17,7 +17,7 @@ use crate::snapshot_files::manifest::{Manifest, Snapshot, chunk_digest};
 
 // Taking snapshots.
 impl Snapshots {
-    /// Freezes the state after `block`, unless the point is skipped. `requested` says that a command in the block asked
+    /// Prepares a snapshot of `state`, which follows `block`, unless the point is skipped. `requested` says that a command in the block asked
     /// for the snapshot.
     pub fn on_snapshot_point(
         &mut self,
@@ -25,7 +25,7 @@ impl Snapshots {
         block: BlockRef,
         requested: bool,
         chain: &Chain,
-        executor: &Executor,
+        state: &Frozen,
     ) {
         if !self.writer.admit(block.height, requested) {
             return;
@@ -36,12 +36,12 @@ impl Snapshots {
             block,
             log_time: header.log_time,
             configuration: chain.configuration_above(height).clone(),
-            digest: executor.digest(),
+            digest: state.digest(),
             chunks: Vec::new(),
         };
         let (existing, damaged) = (self.catalog.with_chunks().cloned().collect(), self.catalog.damaged_chunks());
         let write =
-            SnapshotWrite::new(manifest, self.spec.chunks_of(executor), existing, damaged.clone(), self.reserve);
+            SnapshotWrite::new(manifest, state.chunks(self.spec.chunk_sizes), existing, damaged.clone(), self.reserve);
         self.writer.prepare(write, damaged.clone());
     }
 

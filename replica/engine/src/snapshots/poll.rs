@@ -88,14 +88,14 @@ impl Snapshots {
         self.fetcher.take_failure(now)
     }
 
-    /// Advances the transfer and starts the jobs that are due.
+    /// Advances the transfer and starts the jobs that are due. `executor` is `None` while a task has it.
     pub fn start_work(
         &mut self,
         now: Moment,
         health: StateHealth,
         consensus: &impl ConsensusView,
         log: &Log<impl Disk>,
-        executor: &Executor,
+        executor: Option<&Executor>,
         out: &mut Outbox,
     ) {
         if !self.sweeper.is_running() {
@@ -110,7 +110,9 @@ impl Snapshots {
         {
             out.start_job(Job::Write(write));
         }
-        self.start_repair(now, Some(executor), health, consensus.log_base(), out);
+        if executor.is_some() {
+            self.start_repair(now, executor, health, consensus.log_base(), out);
+        }
         if self.base_fetch.poll_idle(now) && health.stuck && log.bytes() > self.options.retain_bytes {
             self.fetch_base(now, consensus, out);
         }
@@ -158,7 +160,7 @@ impl Snapshots {
         let method = if state.is_some() { RepairMethod::FromState } else { RepairMethod::Reread };
         let in_use = damaged.iter().copied().filter(|chunk| self.catalog.uses_chunk(*chunk));
         if let Some(chunks) = self.repairer.start(now, method, in_use) {
-            let state = state.map(|executor| self.spec.chunks_of(executor));
+            let state = state.map(|executor| executor.freeze().chunks(self.spec.chunk_sizes));
             out.start_job(Job::Repair(Box::new(ChunkRepair::new(state, chunks, self.reserve))));
         }
     }

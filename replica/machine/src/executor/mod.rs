@@ -1,5 +1,8 @@
 //! The executor, which applies committed blocks to the state machine, the store, the sessions and the execution digest.
 
+mod digest;
+mod reader;
+mod run;
 #[cfg(test)]
 mod tests;
 
@@ -8,17 +11,31 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use lockstep_types::block::HEADER_BYTES_MAX;
-use lockstep_types::codec::Writer;
+use lockstep_types::command::{changes_execution, required_level};
 use lockstep_types::limits::REQUEST_BYTES_MAX;
-use lockstep_types::{BlockHeader, Command, Digest, Genesis, Height, Invalid, Outcome, SessionId};
+use lockstep_types::{
+    BlockHeader, Command, Digest, Failure, FailureCode, FeatureLevel, Genesis, Height, Invalid, MachineStatus, Outcome,
+    SessionId,
+};
 
-use crate::machine::{Context, MachineError, StateMachine, by_name};
+pub use reader::StateReader;
+use run::{Activation, Instances, Run, Tally, Work};
+
+use crate::machine::{Context, Instance, MachineError, StateMachine, Unavailable, by_name};
 use crate::sessions::{Position, Sessions, Verdict};
 use crate::snapshot::{Frozen, Head, Origin, RestoreError, Restoring};
 use crate::store::Store;
+use crate::system::{MachineView, Registers, System};
+use crate::transaction::Transaction;
 
 /// The maximum size of one reply: the largest request plus 32 KiB. A cached reply must fit in one snapshot chunk.
 pub const REPLY_BYTES_MAX: usize = REQUEST_BYTES_MAX + (32 << 10);
+/// The steps after which a block starts no further call. Its remaining requests fail with [`FailureCode::Busy`].
+pub const BLOCK_STEPS_MAX: u64 = 500_000_000;
+/// The same limit for the total size of a block's writes, events and replies.
+pub const BLOCK_OUTPUT_BYTES_MAX: usize = 32 << 20;
+/// The maximum number of timers that fire in one block.
+pub const TIMERS_PER_BLOCK: usize = 1024;
 
 /// The replicated state as of one height. A clone is independent of the original.
 ///
@@ -29,6 +46,7 @@ pub struct Executor {
     machine: Arc<dyn StateMachine>,
     origin: Origin,
     store: Store,
+    system: System,
     sessions: Sessions,
     applied: Height,
     digest: Digest,
@@ -50,15 +68,28 @@ pub(crate) struct Counters {
 pub struct Applied {
     /// The outcome of each command, in order.
     pub outcomes: Vec<Outcome>,
-    /// The number of retries and resolves that were answered from the session table without execution.
+    /// The number of retries and resolves that were answered from the session table or by an idempotency key.
     pub answered_from_table: u32,
     /// The session and sequence number of each request with a session that was executed, in order.
     pub executed: Vec<(SessionId, u64)>,
     /// The sessions that were evicted after this block.
     pub evicted: Vec<SessionId>,
     /// True if replicas take a snapshot after this block. That is the case if the blocks since the last snapshot point
-    /// reach the genesis's `snapshot_bytes`, or if the block contains a [`Command::Snapshot`].
+    /// reach the genesis's `snapshot_bytes`, or if one of the outcomes is [`Outcome::SnapshotPoint`].
     pub snapshot_point: bool,
+    /// The steps that the machine took.
+    pub steps: u64,
+    /// The timers whose handlers failed, in order.
+    pub failed_timers: Vec<FailedTimer>,
+}
+
+/// A timer whose handler failed. No client waits for it, so the replica reports it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct FailedTimer {
+    /// The name of the timer.
+    pub name: Bytes,
+    /// The reason.
+    pub failure: Failure,
 }
 
 /// Current sizes and totals since the genesis. They are the same on every replica at a given height.
@@ -70,7 +101,7 @@ pub struct Stats {
     pub reply_bytes: u64,
     /// The number of keys in the store.
     pub keys: usize,
-    /// The total number of requests that the machine has executed.
+    /// The total number of requests, timers and migrations that the machine has executed.
     pub executed: u64,
     /// The total number of retries and resolves answered from the session table.
     pub answered_from_table: u64,
@@ -89,10 +120,12 @@ impl Executor {
 
     /// Creates the state before the first block, with any state machine.
     pub fn with_machine(genesis: &Genesis, machine: Arc<dyn StateMachine>) -> Self {
+        let registers = Registers { level: machine.initial_level(), ..Registers::default() };
         Executor {
-            machine,
             origin: Origin::from(genesis),
             store: Store::default(),
+            system: System::new(registers, machine.retention()),
+            machine,
             sessions: Sessions::new(genesis.sessions_max, genesis.reply_bytes_max),
             applied: Height::ZERO,
             digest: Digest::ZERO,
@@ -113,9 +146,15 @@ impl Executor {
         restoring.finish()
     }
 
-    pub(crate) fn from_parts(machine: Arc<dyn StateMachine>, head: Head, sessions: Sessions, store: Store) -> Self {
-        let Head { origin, applied, digest, since_point, counters, sessions: _, keys: _ } = head;
-        Executor { machine, origin, store, sessions, applied, digest, since_point, counters }
+    pub(crate) fn from_parts(
+        machine: Arc<dyn StateMachine>,
+        head: Head,
+        sessions: Sessions,
+        store: Store,
+        system: System,
+    ) -> Self {
+        let Head { origin, applied, digest, since_point, counters, .. } = head;
+        Executor { machine, origin, store, system, sessions, applied, digest, since_point, counters }
     }
 
     /// Captures the current state in constant time, so that a snapshot can be written while execution continues.
@@ -128,25 +167,38 @@ impl Executor {
             counters: self.counters,
             sessions: self.sessions.len() as u64,
             keys: self.store.len() as u64,
+            registers: self.system.registers.clone(),
+            system_keys: self.system.store.len() as u64,
         };
-        Frozen::new(head, self.sessions.clone(), self.store.entries())
+        Frozen::new(head, self.sessions.clone(), self.store.freeze(), self.system.store.freeze())
+    }
+
+    /// Like [`Executor::try_apply`], for a machine that is always available.
+    ///
+    /// # Panics
+    /// If the block is not the next one, or the machine is unavailable.
+    pub fn apply(&mut self, header: &BlockHeader, hash: Digest, commands: &[impl AsRef<[u8]>]) -> Applied {
+        self.try_apply(header, hash, commands).unwrap_or_else(|error| panic!("block {}: {error}", header.height))
     }
 
     /// Applies the next committed block. `hash` is the hash of `header`, and `commands` are the commands of its body.
     ///
+    /// # Errors
+    /// This replica cannot execute the block now. The state is unchanged.
+    ///
     /// # Panics
-    /// If the block is not the next one, or the state machine violates its contract. Malformed commands do not panic.
-    pub fn apply(&mut self, header: &BlockHeader, hash: Digest, commands: &[impl AsRef<[u8]>]) -> Applied {
+    /// If the block is not the next one. Malformed commands do not panic.
+    pub fn try_apply(
+        &mut self,
+        header: &BlockHeader,
+        hash: Digest,
+        commands: &[impl AsRef<[u8]>],
+    ) -> Result<Applied, Unavailable> {
         assert!(header.height == self.applied.next(), "block {} applied after {}", header.height, self.applied);
-        let context = Context {
-            height: header.height,
-            view: header.view,
-            log_time: header.log_time,
-            seed: Digest::of_parts(&[b"lockstep seed", hash.as_bytes()]),
-        };
+        let instances = self.instances_for(commands)?;
 
         // Filter the commands through the session table.
-        let mut batch = Batch::default();
+        let mut batch = Batch { work: Vec::with_capacity(commands.len()), owners: Vec::with_capacity(commands.len()) };
         let verdicts: Vec<Verdict> = (0..)
             .zip(commands)
             .map(|(index, command)| {
@@ -154,53 +206,103 @@ impl Executor {
             })
             .collect();
 
-        // Execute the remaining requests.
-        self.store.begin();
-        let replies = self.machine.apply(&context, &batch.requests, &mut self.store);
-        assert!(
-            replies.len() == batch.requests.len(),
-            "machine returned {} replies to {} requests at height {}",
-            replies.len(),
-            batch.requests.len(),
-            header.height
-        );
-        let largest = replies.iter().map(Bytes::len).max().unwrap_or(0);
-        assert!(largest <= REPLY_BYTES_MAX, "machine returned a reply of {largest} bytes at height {}", header.height);
-        self.counters.executed += replies.len() as u64;
+        // Execute the remaining ones.
+        let (results, tally) = self.execute(header, hash, instances, &batch.work);
 
-        // Cache the replies, then evict. Evicting earlier would change how later commands of this block are filtered.
+        // Cache the results, then evict. Evicting earlier would change how later commands of this block are filtered.
         let executed: Vec<(SessionId, u64)> = batch.owners.iter().flatten().copied().collect();
-        let owned = batch.owners.iter().zip(&replies).filter(|(owner, _)| owner.is_some());
-        self.sessions.record(&executed, owned.map(|(_, reply)| &**reply));
+        let owned = batch.owners.iter().zip(&results).filter(|(owner, _)| owner.is_some());
+        self.sessions.record(&executed, owned.map(|(_, result)| result));
         let evicted = self.sessions.evict();
 
-        let mut answered_from_table = 0;
-        // Copy the replies that duplicates in this block need, before each reply is moved into its own outcome.
-        let repeated: Vec<Bytes> =
-            verdicts.iter().filter_map(Verdict::batch_index).map(|batch_index| replies[batch_index].clone()).collect();
-        let (mut replies, mut repeated) = (replies.into_iter(), repeated.into_iter());
-        let outcomes: Vec<Outcome> = verdicts
-            .into_iter()
-            .map(|verdict| match verdict {
-                Verdict::Execute => Outcome::Replied { reply: replies.next().expect("one reply for each request") },
-                Verdict::Decided(outcome) => outcome,
-                Verdict::Cached(outcome) => {
-                    answered_from_table += 1;
-                    outcome
-                }
-                Verdict::DuplicateInBatch(_) => {
-                    answered_from_table += 1;
-                    Outcome::Replied { reply: repeated.next().expect("one reply for each duplicate") }
-                }
-            })
-            .collect();
-
+        let (outcomes, cached) = merge_outcomes(verdicts, results);
+        let answered_from_table = cached + tally.recalled;
         self.counters.answered_from_table += u64::from(answered_from_table);
         self.counters.evictions += evicted.len() as u64;
-        self.digest = next_digest(self.digest, hash, self.store.writes(), &outcomes, &evicted);
+        self.digest = digest::next(self.digest, hash, self.store.writes(), &outcomes, &evicted, &self.system);
         self.applied = header.height;
         let snapshot_point = self.count_toward_snapshot(commands, &outcomes);
-        Applied { outcomes, answered_from_table, executed, evicted, snapshot_point }
+        let Tally { steps, failed_timers, .. } = tally;
+        Ok(Applied { outcomes, answered_from_table, executed, evicted, snapshot_point, steps, failed_timers })
+    }
+
+    /// Creates the instances that a block may need.
+    fn instances_for(&self, commands: &[impl AsRef<[u8]>]) -> Result<Instances, Unavailable> {
+        let mut instances = Instances { active: self.active_instance()?, incoming: Vec::new() };
+        for command in commands.iter().map(AsRef::as_ref).filter(|command| changes_execution(command)) {
+            match Command::decode(command) {
+                Ok(Command::SetFeatureLevel { level }) if level > FeatureLevel::LATEST => {
+                    let latest = FeatureLevel::LATEST;
+                    return Err(Unavailable(format!(
+                        "the service uses feature level {level}, but this release supports only {latest}; upgrade it"
+                    )));
+                }
+                Ok(Command::ActivateCode { id, limits, expected_version }) => {
+                    // An outdated activation never runs, so it must not wait for its code.
+                    if expected_version >= self.system.registers.deployment.version
+                        && let Some(code) = self.system.code(id, limits)
+                    {
+                        let activation = Activation { id, limits, expected_version };
+                        instances.incoming.push((activation, self.machine.instantiate(Some(&code))?));
+                    }
+                }
+                _ => {}
+            }
+        }
+        Ok(instances)
+    }
+
+    /// Creates an instance of the active code, or returns `None` if the machine needs code and has none.
+    fn active_instance(&self) -> Result<Option<Box<dyn Instance>>, Unavailable> {
+        match self.system.active_code() {
+            None if self.machine.runs_code() => Ok(None),
+            code => self.machine.instantiate(code.as_ref()).map(Some),
+        }
+    }
+
+    /// Returns the context of the last call.
+    fn context(&self) -> Context {
+        let registers = &self.system.registers;
+        Context {
+            height: self.applied,
+            sequence: self.counters.executed,
+            log_time: registers.log_time,
+            clock: registers.clock,
+            version: registers.deployment.version,
+            block_seed: Digest::ZERO,
+        }
+    }
+
+    /// Runs the work of a block and returns one outcome for each item.
+    fn execute(
+        &mut self,
+        header: &BlockHeader,
+        hash: Digest,
+        instances: Instances,
+        work: &[Work<'_>],
+    ) -> (Vec<Outcome>, Tally) {
+        let block_seed = Digest::of_parts(&[b"lockstep seed", hash.as_bytes()]);
+        let context = Context { height: header.height, log_time: header.log_time, block_seed, ..self.context() };
+        self.store.begin();
+        self.system.store.begin();
+        let mut run = Run {
+            instances,
+            runs_code: self.machine.runs_code(),
+            context,
+            transaction: Transaction::open(std::mem::take(&mut self.store)),
+            system: &mut self.system,
+            tally: Tally::default(),
+        };
+        let results = run.execute(work);
+        let Run { context, transaction, tally, .. } = run;
+        self.store = transaction.close();
+        self.counters.executed = context.sequence;
+        if self.system.level() > FeatureLevel::BASE {
+            self.system.registers.log_time = header.log_time;
+            self.system.compact_events();
+            self.system.store.commit();
+        }
+        (results, tally)
     }
 
     /// Adds the size of a block to the snapshot interval, and returns true if the block is a snapshot point.
@@ -213,31 +315,85 @@ impl Executor {
         is_point
     }
 
-    /// Passes one command through the session table, and adds its request to the batch if it must be executed.
+    /// Passes one command through the session table, and adds it to the batch if it must be executed.
     fn filter<'a>(&mut self, at: Position, command: &'a [u8], batch: &mut Batch<'a>) -> Verdict {
+        const MALFORMED: Verdict = Verdict::Decided(Outcome::Invalid { reason: Invalid::Malformed });
+        // An older release cannot decode such a command, and all replicas must compute the same outcome.
+        if required_level(command) > self.system.level() {
+            return MALFORMED;
+        }
         match Command::decode(command) {
             Ok(Command::OpenSession { nonce }) => Verdict::Decided(self.sessions.open(at, nonce)),
             Ok(Command::CloseSession { session }) => Verdict::Decided(self.sessions.close(at, session)),
             Ok(Command::Execute { session, sequence, acknowledged, body }) => {
-                let verdict = self.sessions.execute(at, session, sequence, acknowledged, batch.requests.len());
-                if verdict == Verdict::Execute {
-                    batch.push(body, Some((session, sequence)));
+                match self.sessions.execute(at, session, sequence, acknowledged, batch.work.len()) {
+                    Verdict::Execute => batch.push(Work::Request(body), Some((session, sequence))),
+                    verdict => verdict,
                 }
-                verdict
             }
             Ok(Command::Resolve { session, sequence }) => self.sessions.resolve(at, session, sequence),
-            Ok(Command::Plain { body }) => {
-                batch.push(body, None);
-                Verdict::Execute
-            }
+            Ok(Command::Plain { body }) => batch.push(Work::Request(body), None),
+            Ok(Command::Idempotent { key, body }) => batch.push(Work::Idempotent { key, request: body }, None),
             Ok(Command::Snapshot) => Verdict::Decided(Outcome::SnapshotPoint { height: at.height }),
-            Err(_) => Verdict::Decided(Outcome::Invalid { reason: Invalid::Malformed }),
+            Ok(Command::SetFeatureLevel { level }) if level > self.system.level() => {
+                self.system.registers.level = level;
+                // The snapshot has the new format, which keeps an older release from starting on this data.
+                Verdict::Decided(Outcome::SnapshotPoint { height: at.height })
+            }
+            Ok(Command::SetFeatureLevel { .. }) => Verdict::Decided(Outcome::Replied { reply: Bytes::new() }),
+            Ok(Command::Tick { elapsed }) if at.index == 0 => batch.push(Work::Tick { elapsed }, None),
+            Ok(Command::UploadCode { upload, offset, bytes }) => {
+                batch.push(Work::Upload { upload: Box::new(upload), offset, bytes }, None)
+            }
+            Ok(Command::ActivateCode { id, limits, expected_version }) => {
+                batch.push(Work::Activate(Box::new(Activation { id, limits, expected_version })), None)
+            }
+            Ok(Command::Tick { .. }) | Err(_) => MALFORMED,
         }
     }
 
-    /// Serves a read from the state at [`Executor::applied`].
-    pub fn query(&self, body: &[u8]) -> Bytes {
-        self.machine.query(body, &self.store)
+    /// Returns a reader that serves queries from the state at [`Executor::applied`].
+    ///
+    /// # Errors
+    /// This replica cannot run the active code now.
+    pub fn reader(&self) -> Result<StateReader<'_>, Unavailable> {
+        Ok(StateReader::new(self.active_instance()?, self.context(), &self.store))
+    }
+
+    /// Serves one query, for a machine that is always available.
+    ///
+    /// # Errors
+    /// The query failed.
+    ///
+    /// # Panics
+    /// If the machine is unavailable.
+    pub fn query(&self, body: &[u8]) -> Result<Bytes, Failure> {
+        self.reader().unwrap_or_else(|error| panic!("query at {}: {error}", self.applied)).query(body)
+    }
+
+    /// Returns the state machine.
+    pub fn machine(&self) -> &Arc<dyn StateMachine> {
+        &self.machine
+    }
+
+    /// Returns the service's feature level.
+    pub fn feature_level(&self) -> FeatureLevel {
+        self.system.level()
+    }
+
+    /// Returns the microseconds of the service clock until the next timer is due, if any is set.
+    pub fn next_timer(&self) -> Option<u64> {
+        self.system.next_timer()
+    }
+
+    /// Returns the state of the machine's code, events, timers and idempotency keys.
+    pub fn machine_status(&self) -> MachineStatus {
+        self.system.status()
+    }
+
+    /// Captures the machine's events, code and status in constant time.
+    pub fn view(&self) -> MachineView {
+        self.system.view()
     }
 
     /// Returns the height of the last applied block.
@@ -287,39 +443,49 @@ impl fmt::Display for Executor {
     }
 }
 
-/// The requests of a block that go to the machine, each with its session and sequence number if it has them.
-#[derive(Debug, Default)]
+/// The commands of a block that must be executed, each with its session and sequence number if it has them.
+#[derive(Debug)]
 struct Batch<'a> {
-    requests: Vec<&'a [u8]>,
+    work: Vec<Work<'a>>,
     owners: Vec<Option<(SessionId, u64)>>,
 }
 
 impl<'a> Batch<'a> {
-    fn push(&mut self, request: &'a [u8], owner: Option<(SessionId, u64)>) {
-        self.requests.push(request);
+    fn push(&mut self, work: Work<'a>, owner: Option<(SessionId, u64)>) -> Verdict {
+        self.work.push(work);
         self.owners.push(owner);
+        Verdict::Execute
     }
 }
 
-/// The encoded size of a typical write's outcome, used to preallocate the digest input.
-const OUTCOME_BYTES: usize = 18;
-
-/// Computes the next execution digest. Every variable-length part has a length prefix, so that different executions
-/// never hash the same bytes.
-fn next_digest(previous: Digest, block: Digest, writes: &[u8], outcomes: &[Outcome], evicted: &[SessionId]) -> Digest {
-    let mut answers = Writer::with_capacity(8 + OUTCOME_BYTES * outcomes.len());
-    answers.u32(count(outcomes));
-    for outcome in outcomes {
-        answers.nested(|out| outcome.write(out));
+/// Combines the session table's verdicts with the results of the batch. Returns the outcome of each command, and the
+/// number of commands that were retries.
+fn merge_outcomes(verdicts: Vec<Verdict>, results: Vec<Outcome>) -> (Vec<Outcome>, u32) {
+    if verdicts.len() == results.len() {
+        return (results, 0);
     }
-    answers.u32(count(evicted));
-    for session in evicted {
-        answers.height(session.height).u32(session.index);
-    }
-    let length = (writes.len() as u64).to_le_bytes();
-    Digest::of_parts(&[previous.as_bytes(), block.as_bytes(), &length, writes, &answers.finish()])
+    // Copy the results that duplicates in this block need, before each result is moved into its own place.
+    let repeated: Vec<Outcome> =
+        verdicts.iter().filter_map(Verdict::batch_index).map(|batch_index| results[batch_index].clone()).collect();
+    let (mut results, mut repeated, mut retries) = (results.into_iter(), repeated.into_iter(), 0);
+    let outcomes = verdicts.into_iter().map(|verdict| match verdict {
+        Verdict::Execute => results.next().expect("one result for each executed command"),
+        Verdict::Decided(outcome) => outcome,
+        Verdict::Cached(outcome) => {
+            retries += 1;
+            outcome
+        }
+        Verdict::DuplicateInBatch(_) => {
+            retries += 1;
+            repeated.next().expect("one result for each duplicate")
+        }
+    });
+    (outcomes.collect(), retries)
 }
 
-fn count<T>(list: &[T]) -> u32 {
-    u32::try_from(list.len()).expect("the list is short")
+/// Replaces a reply or an error that exceeds [`REPLY_BYTES_MAX`] with a failure.
+#[inline]
+fn bounded(result: Result<Bytes, Failure>) -> Result<Bytes, Failure> {
+    let (Ok(output) | Err(Failure { detail: output, .. })) = &result;
+    if output.len() <= REPLY_BYTES_MAX { result } else { Err(FailureCode::ReplyTooLarge.into()) }
 }

@@ -5,7 +5,7 @@ use lockstep_types::kv::KvRequest;
 use lockstep_types::limits::BLOCK_BYTES_MAX;
 
 use super::*;
-use crate::testing::{Log, execute, feed, genesis, journal_reply, open, plain};
+use crate::testing::{FnMachine, Log, execute, feed, genesis, journal_reply, open, plain};
 
 fn bytes(text: &'static str) -> Bytes {
     Bytes::from_static(text.as_bytes())
@@ -74,28 +74,17 @@ fn digest_is_equal_for_equal_blocks() {
     assert_eq!((clone.digest(), other.digest()), (log.executor.digest(), log.executor.digest()));
 }
 
-/// A machine with fixed writes and a fixed reply. Two instances stand in for replicas that diverge.
-#[derive(Debug)]
-struct Scripted(&'static [(&'static str, Option<&'static str>)], &'static str);
-
-impl StateMachine for Scripted {
-    fn apply(&self, _: &Context, requests: &[&[u8]], store: &mut Store) -> Vec<Bytes> {
-        for (key, value) in self.0 {
+/// Returns a machine with fixed writes and a fixed reply. Two of them stand in for replicas that diverge.
+fn scripted(writes: &'static [(&str, Option<&str>)], reply: &'static str) -> Arc<dyn StateMachine> {
+    Arc::new(FnMachine(move |_: &Context, transaction: &mut Transaction| {
+        for (key, value) in writes {
             match value {
-                Some(value) => store.put(key.as_bytes(), value.as_bytes().to_vec()),
-                None => drop(store.delete(key.as_bytes())),
+                Some(value) => transaction.put(key.as_bytes(), value.as_bytes().to_vec()).unwrap(),
+                None => drop(transaction.delete(key.as_bytes()).unwrap()),
             }
         }
-        requests.iter().map(|_| bytes(self.1)).collect()
-    }
-
-    fn check(&self, _: &[u8], _: &[u8]) -> Result<(), &'static str> {
-        Ok(())
-    }
-
-    fn query(&self, _: &[u8], _: &Store) -> Bytes {
-        Bytes::new()
-    }
+        bytes(reply)
+    }))
 }
 
 #[test]
@@ -103,23 +92,23 @@ fn digest_detects_any_difference() {
     // A difference in a key, a value, the order of writes, an overwritten write, a delete or a reply changes the digest
     // of the same block.
     let machines = [
-        Scripted(&[], "r"),
-        Scripted(&[], "s"),
-        Scripted(&[("a", Some("1"))], "r"),
-        Scripted(&[("a", Some("2"))], "r"),
-        Scripted(&[("b", Some("1"))], "r"),
-        Scripted(&[("a", Some("1")), ("b", Some("1"))], "r"),
-        Scripted(&[("b", Some("1")), ("a", Some("1"))], "r"),
-        Scripted(&[("a", Some("2")), ("a", Some("1"))], "r"),
-        Scripted(&[("a", Some("1")), ("a", None)], "r"),
-        Scripted(&[("ab", Some("1"))], "r"),
-        Scripted(&[("a", Some("b1"))], "r"),
+        scripted(&[], "r"),
+        scripted(&[], "s"),
+        scripted(&[("a", Some("1"))], "r"),
+        scripted(&[("a", Some("2"))], "r"),
+        scripted(&[("b", Some("1"))], "r"),
+        scripted(&[("a", Some("1")), ("b", Some("1"))], "r"),
+        scripted(&[("b", Some("1")), ("a", Some("1"))], "r"),
+        scripted(&[("a", Some("2")), ("a", Some("1"))], "r"),
+        scripted(&[("a", Some("1")), ("a", None)], "r"),
+        scripted(&[("ab", Some("1"))], "r"),
+        scripted(&[("a", Some("b1"))], "r"),
     ];
     let mut digests = std::collections::BTreeSet::new();
     let count = machines.len();
     for machine in machines {
         let mut log = Log::new();
-        log.executor = Executor::with_machine(&genesis(8, 1000), Arc::new(machine));
+        log.executor = Executor::with_machine(&genesis(8, 1000), machine);
         log.block(&[plain(&bytes("a"))]);
         let at_once = log.executor.digest();
         log.block(&[]);
@@ -155,23 +144,9 @@ fn digest_covers_evictions() {
 
 #[test]
 fn seed_differs_by_block_but_not_by_replica() {
-    #[derive(Debug)]
-    struct EchoSeed;
-    impl StateMachine for EchoSeed {
-        fn apply(&self, context: &Context, requests: &[&[u8]], _: &mut Store) -> Vec<Bytes> {
-            requests.iter().map(|_| Bytes::copy_from_slice(context.seed.as_bytes())).collect()
-        }
-
-        fn check(&self, _: &[u8], _: &[u8]) -> Result<(), &'static str> {
-            Ok(())
-        }
-
-        fn query(&self, _: &[u8], _: &Store) -> Bytes {
-            Bytes::new()
-        }
-    }
+    let echo_seed = FnMachine(|context: &Context, _: &mut Transaction| Bytes::from(context.seed().to_string()));
     let mut log = Log::new();
-    log.executor = Executor::with_machine(&genesis(8, 1000), Arc::new(EchoSeed));
+    log.executor = Executor::with_machine(&genesis(8, 1000), Arc::new(echo_seed));
     let mut other = log.executor.clone();
     let [first, second] = [log.block(&[plain(&bytes(""))]), log.block(&[plain(&bytes(""))])];
     assert_ne!(first.outcomes, second.outcomes);
@@ -198,7 +173,7 @@ fn query_changes_nothing() {
     let mut log = Log::new();
     log.block(&[plain(&bytes("a"))]);
     let before = (log.executor.digest(), log.executor.stats());
-    assert_eq!(log.executor.query(&Bytes::new())[..], 1u64.to_le_bytes());
+    assert_eq!(log.executor.query(&Bytes::new()).unwrap()[..], 1u64.to_le_bytes());
     assert_eq!((log.executor.digest(), log.executor.stats()), before);
 }
 

@@ -9,11 +9,12 @@ mod transaction;
 use bytes::Bytes;
 use lockstep_types::kv::{BLOCK_REPLY_BYTES_MAX, Expected, KvReply, KvRequest, Versioned};
 use lockstep_types::limits::REQUEST_BYTES_MAX;
-use smallvec::SmallVec;
+use lockstep_types::{Failure, FeatureLevel};
 
-use crate::machine::{Context, StateMachine};
+use crate::machine::{Code, Context, Instance, StateMachine, Unavailable};
 use crate::snapshot::COUNT_MAX;
 use crate::store::{Change, Store};
+use crate::transaction::Transaction;
 
 /// A map from keys to versioned values. Each stored value starts with its 8-byte version, so both share one allocation.
 #[derive(Clone, Copy, Debug, Default)]
@@ -25,19 +26,16 @@ impl KeyValue {
 }
 
 impl StateMachine for KeyValue {
-    fn apply(&self, _: &Context, requests: &[&[u8]], store: &mut Store) -> Vec<Bytes> {
-        let mut budget = ReplyBudget(BLOCK_REPLY_BYTES_MAX);
-        let mut replies = Vec::with_capacity(requests.len());
-        for requests in requests.chunks(Store::PREFETCH_BATCH) {
-            let requests: SmallVec<[_; Store::PREFETCH_BATCH]> =
-                requests.iter().map(|request| KvRequest::decode(*request)).collect();
-            store.prefetch(requests.iter().flatten().filter_map(KvRequest::key).copied());
-            replies.extend(requests.into_iter().map(|request| match request {
-                Ok(request) => execute(request, store, &mut budget).encode(),
-                Err(_) => KvReply::Invalid.encode(),
-            }));
-        }
-        replies
+    fn instantiate(&self, _: Option<&Code>) -> Result<Box<dyn Instance>, Unavailable> {
+        Ok(Box::new(KeyValueInstance::default()))
+    }
+
+    fn runs_inline(&self) -> bool {
+        true
+    }
+
+    fn initial_level(&self) -> FeatureLevel {
+        FeatureLevel::BASE
     }
 
     fn check(&self, key: &[u8], value: &[u8]) -> Result<(), &'static str> {
@@ -51,22 +49,51 @@ impl StateMachine for KeyValue {
             _ => Err("the version is out of range"),
         }
     }
+}
 
-    fn query(&self, request: &[u8], store: &Store) -> Bytes {
-        let mut budget = ReplyBudget(BLOCK_REPLY_BYTES_MAX);
-        let reply = match KvRequest::decode(request) {
-            Ok(KvRequest::Get { key }) => get(key, store),
-            Ok(KvRequest::Scan(scan)) => scan::scan(&scan, store, &mut budget),
-            Ok(KvRequest::Transaction(transaction)) => transaction::query(&transaction, store, &mut budget),
-            Ok(KvRequest::Put { .. } | KvRequest::Delete { .. } | KvRequest::CompareAndSet { .. }) | Err(_) => {
-                KvReply::Invalid
-            }
-        };
-        reply.encode()
+/// The key-value machine during one block. It never fails a request, because its replies have their own errors.
+#[derive(Debug)]
+pub(crate) struct KeyValueInstance {
+    budget: ReplyBudget,
+}
+
+impl Default for KeyValueInstance {
+    fn default() -> Self {
+        KeyValueInstance { budget: ReplyBudget(BLOCK_REPLY_BYTES_MAX) }
+    }
+}
+
+impl Instance for KeyValueInstance {
+    fn apply(&mut self, _: &Context, request: &[u8], transaction: &mut Transaction) -> Result<Bytes, Failure> {
+        Ok(match KvRequest::decode(request) {
+            Ok(request) => execute(request, transaction.store_mut(), &mut self.budget).encode(),
+            Err(_) => KvReply::Invalid.encode(),
+        })
+    }
+
+    fn query(&mut self, _: &Context, request: &[u8], store: &Store) -> Result<Bytes, Failure> {
+        Ok(query(request, store).encode())
+    }
+
+    fn prefetch(&self, requests: &[&[u8]], store: &Store) {
+        store.prefetch(requests.iter().filter_map(|request| KvRequest::decode(*request).ok()?.key().copied()));
+    }
+}
+
+fn query(request: &[u8], store: &Store) -> KvReply {
+    let mut budget = ReplyBudget(BLOCK_REPLY_BYTES_MAX);
+    match KvRequest::decode(request) {
+        Ok(KvRequest::Get { key }) => get(key, store),
+        Ok(KvRequest::Scan(scan)) => scan::scan(&scan, store, &mut budget),
+        Ok(KvRequest::Transaction(transaction)) => transaction::query(&transaction, store, &mut budget),
+        Ok(KvRequest::Put { .. } | KvRequest::Delete { .. } | KvRequest::CompareAndSet { .. }) | Err(_) => {
+            KvReply::Invalid
+        }
     }
 }
 
 /// The bytes that the replies of the current block may still use. See [`BLOCK_REPLY_BYTES_MAX`].
+#[derive(Debug)]
 struct ReplyBudget(usize);
 
 impl ReplyBudget {

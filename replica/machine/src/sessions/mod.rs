@@ -157,7 +157,7 @@ impl Sessions {
 
     /// Caches the replies of the requests executed in this block. It skips requests that a later command of the block
     /// acknowledged, or whose session was closed.
-    pub fn record<'a>(&mut self, executed: &[(SessionId, u64)], replies: impl IntoIterator<Item = &'a [u8]>) {
+    pub fn record<'a>(&mut self, executed: &[(SessionId, u64)], replies: impl IntoIterator<Item = &'a Outcome>) {
         let mut replies = replies.into_iter();
         // The requests of a busy client are adjacent, so look up its session once for each run.
         for run in executed.chunk_by(|(one, _), (other, _)| one == other) {
@@ -169,8 +169,8 @@ impl Sessions {
             for ((session, sequence), reply) in run.iter().zip(replies) {
                 let Some(answer) = live.answer_mut(*sequence) else { continue };
                 assert!(matches!(answer, Answer::Running(_)), "{session}/{sequence} is answered twice");
-                self.reply_bytes += reply.len() as u64;
-                *answer = Answer::Replied(Reply::from_slice(reply));
+                *answer = Answer::of(reply);
+                self.reply_bytes += answer.bytes();
             }
         }
     }

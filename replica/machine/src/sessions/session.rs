@@ -3,8 +3,8 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
-use lockstep_types::Outcome;
 use lockstep_types::limits::SESSION_WINDOW;
+use lockstep_types::{Failure, Outcome};
 use smallvec::SmallVec;
 
 use super::{Position, Verdict};
@@ -26,6 +26,7 @@ pub(crate) enum Answer {
     /// The request is being executed in the current block, at this batch index.
     Running(usize),
     Replied(Reply),
+    Failed(Box<Failure>),
     Cancelled,
 }
 
@@ -83,11 +84,26 @@ impl Session {
 }
 
 impl Answer {
+    /// Copies the result of an executed request.
+    pub fn of(result: &Outcome) -> Self {
+        match result {
+            Outcome::Replied { reply } => Answer::Replied(Reply::from_slice(reply)),
+            Outcome::Failed { failure } => Answer::failed(failure),
+            outcome => unreachable!("a request cannot have the outcome {outcome}"),
+        }
+    }
+
+    /// Copies a failure, so that it keeps no larger buffer alive.
+    pub fn failed(Failure { code, detail }: &Failure) -> Self {
+        Answer::Failed(Box::new(Failure { code: *code, detail: Bytes::copy_from_slice(detail) }))
+    }
+
     /// Returns the verdict for a retry of the request that has this answer.
     pub fn retry_verdict(&self) -> Verdict {
         match self {
             Answer::Running(batch_index) => Verdict::DuplicateInBatch(*batch_index),
             Answer::Replied(reply) => Verdict::Cached(Outcome::Replied { reply: Bytes::copy_from_slice(reply) }),
+            Answer::Failed(failure) => Verdict::Cached(Outcome::Failed { failure: (**failure).clone() }),
             Answer::Cancelled => Verdict::Cached(Outcome::Cancelled),
         }
     }
@@ -96,6 +112,7 @@ impl Answer {
         match self {
             Answer::Running(_) | Answer::Cancelled => 0,
             Answer::Replied(reply) => reply.len() as u64,
+            Answer::Failed(failure) => failure.detail.len() as u64,
         }
     }
 }

@@ -37,7 +37,7 @@ pub enum Fault {
         /// The size of the chunk.
         bytes: usize,
     },
-    /// The kind is unknown or out of order. The order is head, sessions, store.
+    /// The kind is unknown or out of order. The order is head, sessions, store, system store.
     #[error("unexpected chunk kind {kind}")]
     Kind {
         /// The kind that was found.
@@ -111,10 +111,10 @@ pub enum Fault {
         /// The number expected.
         expected: u64,
     },
-    /// The state machine rejected an entry.
+    /// An entry of the store or the system store is invalid.
     #[error("invalid store entry: {reason}")]
     Entry {
-        /// The state machine's explanation.
+        /// The explanation.
         reason: &'static str,
     },
 }

@@ -3,13 +3,14 @@
 use std::sync::Arc;
 
 use lockstep_types::codec::{Reader, Writer};
-use lockstep_types::{DecodeError, Digest, Genesis, Height, ServiceId};
+use lockstep_types::{DecodeError, Digest, FeatureLevel, Genesis, Height, ServiceId};
 
 use super::error::Fault;
 use super::{COUNT_MAX, FORMAT};
 use crate::executor::Counters;
+use crate::system::Registers;
 
-/// The state apart from the sessions and the store, and the sizes of those two.
+/// The state apart from the sessions and the two stores, and their sizes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Head {
     pub origin: Origin,
@@ -19,6 +20,8 @@ pub(crate) struct Head {
     pub counters: Counters,
     pub sessions: u64,
     pub keys: u64,
+    pub registers: Registers,
+    pub system_keys: u64,
 }
 
 /// The settings from the genesis, which are the same in every snapshot of a service.
@@ -45,21 +48,26 @@ impl From<&Genesis> for Origin {
 
 impl Head {
     pub fn encode(&self, out: &mut Writer) {
-        let Head { origin, applied, digest, since_point, counters, sessions, keys } = self;
-        out.u16(FORMAT).raw(origin.service.as_bytes()).bytes(origin.machine.as_bytes());
+        let Head { origin, applied, digest, since_point, counters, sessions, keys, registers, system_keys } = self;
+        let format = if registers.level == FeatureLevel::BASE { 1 } else { FORMAT };
+        out.u16(format).raw(origin.service.as_bytes()).bytes(origin.machine.as_bytes());
         out.u32(origin.sessions_max).u64(origin.reply_bytes_max).u64(origin.snapshot_bytes);
         out.height(*applied).raw(digest.as_bytes()).u64(*since_point);
         out.u64(counters.executed).u64(counters.answered_from_table).u64(counters.evictions);
         out.u64(*sessions).u64(*keys);
+        if format > 1 {
+            registers.write(out);
+            out.u64(*system_keys);
+        }
     }
 
     /// Decodes a head and checks that it matches the service's settings.
     pub fn decode(mut reader: Reader, expected: &Origin) -> Result<Self, Fault> {
-        match reader.u16("snapshot version")? {
-            FORMAT => {}
+        let format = match reader.u16("snapshot version")? {
+            format @ 1..=FORMAT => format,
             0 => return Err(Fault::OutOfRange { what: "snapshot version" }),
             found => return Err(DecodeError::NewerVersion { what: "snapshot", found, known: FORMAT }.into()),
-        }
+        };
         let service = reader.service("service")?;
         if service != expected.service {
             return Err(Fault::Service { found: service, expected: expected.service });
@@ -88,6 +96,8 @@ impl Head {
             },
             sessions: count(&mut reader, "session count")?,
             keys: count(&mut reader, "key count")?,
+            registers: if format > 1 { Registers::read(&mut reader)? } else { Registers::default() },
+            system_keys: if format > 1 { count(&mut reader, "system key count")? } else { 0 },
         };
         if head.since_point > 0 && head.since_point >= expected.snapshot_bytes {
             return Err(Fault::OutOfRange { what: "bytes since the last snapshot point" });

@@ -10,9 +10,13 @@
 //!
 //! 1. The head, which is the first chunk. It has the format version, service, machine and limits, then the height,
 //!    execution digest, bytes since the last snapshot point and counters, then the numbers of sessions and keys.
+//!    Format 2 adds the system registers and the number of system entries.
 //! 2. Sessions, in id order. A session's record has its id, nonce, acknowledged sequence number, last use (height 0 if
 //!    unused) and number of answers. One record for each answer follows.
 //! 3. Store entries, in key order. Each record has a key and a value.
+//! 4. In format 2, the entries of the system store, in the same form.
+//!
+//! The service's feature level selects the format, so replicas of different releases write the same chunks.
 //!
 //! Chunk boundaries are content-defined (see `chunker`), so consecutive snapshots of a large store share most chunks.
 
@@ -24,7 +28,6 @@ mod restore;
 mod tests;
 
 use std::ops::Bound;
-use std::sync::Arc;
 
 use bytes::Bytes;
 use lockstep_types::codec::Writer;
@@ -36,20 +39,21 @@ pub use error::{Fault, RestoreError};
 pub(crate) use head::{Head, Origin};
 pub use restore::Restoring;
 
-use crate::entries::Entries;
 use crate::executor::REPLY_BYTES_MAX;
 use crate::sessions::{Answer, Session, Sessions};
-use crate::store::Store;
+use crate::store::{FrozenStore, Store};
 
-/// The version of the chunk format.
-const FORMAT: u16 = 1;
+/// The newest version of the chunk format.
+const FORMAT: u16 = 2;
 
 const HEAD: u8 = 1;
 const SESSIONS: u8 = 2;
 const STORE: u8 = 3;
+const SYSTEM: u8 = 4;
 
 const REPLIED: u8 = 1;
 const CANCELLED: u8 = 2;
+const FAILED: u8 = 3;
 
 /// The upper bound on heights, sequence numbers, versions and counters in a snapshot. No service reaches it, and it
 /// leaves enough headroom to rule out overflow.
@@ -60,7 +64,9 @@ const SESSION_BYTES: usize = 12 + 16 + 8 + 12 + 4;
 
 // Records are never split, so the largest one must fit in a chunk.
 const _: () = assert!(1 + 4 + Store::KEY_BYTES_MAX + 4 + Store::VALUE_BYTES_MAX <= CHUNK_BYTES_MAX);
-const _: () = assert!(1 + 1 + 4 + REPLY_BYTES_MAX <= CHUNK_BYTES_MAX && SESSION_BYTES < CHUNK_BYTES_MAX);
+const _: () = assert!(1 + 2 + 4 + REPLY_BYTES_MAX <= CHUNK_BYTES_MAX && SESSION_BYTES < CHUNK_BYTES_MAX);
+// The record of an idempotency key holds the key, a digest and a reply.
+const _: () = assert!(1024 + REPLY_BYTES_MAX <= CHUNK_BYTES_MAX);
 
 /// The replicated state at one height. A clone takes constant time. While it exists, the executor copies the data that
 /// it modifies.
@@ -68,12 +74,13 @@ const _: () = assert!(1 + 1 + 4 + REPLY_BYTES_MAX <= CHUNK_BYTES_MAX && SESSION_
 pub struct Frozen {
     head: Head,
     sessions: Sessions,
-    entries: Entries,
+    store: FrozenStore,
+    system: FrozenStore,
 }
 
 impl Frozen {
-    pub(crate) fn new(head: Head, sessions: Sessions, entries: Entries) -> Self {
-        Frozen { head, sessions, entries }
+    pub(crate) fn new(head: Head, sessions: Sessions, store: FrozenStore, system: FrozenStore) -> Self {
+        Frozen { head, sessions, store, system }
     }
 
     /// Returns the height of the state.
@@ -112,9 +119,10 @@ enum Cursor {
         session: SessionId,
         record: usize,
     },
-    /// After this key, or at the first key.
-    Store {
-        after: Option<Arc<[u8]>>,
+    /// In the entries of this kind, after this key or at the first key.
+    Entries {
+        kind: u8,
+        after: Option<Vec<u8>>,
     },
     End,
 }
@@ -127,7 +135,7 @@ impl Iterator for Chunks {
             let chunk = match self.cursor.clone() {
                 Cursor::Head => self.head(),
                 Cursor::Sessions { session, record } => self.sessions(session, record),
-                Cursor::Store { after } => self.store(after),
+                Cursor::Entries { kind, after } => self.entries(kind, after),
                 Cursor::End => return None,
             };
             // A section without records consists of its kind alone, and is skipped.
@@ -163,28 +171,32 @@ impl Chunks {
             }
             chunker.end_entry(&session_name(id));
         }
-        self.cursor = Cursor::Store { after: None };
+        self.cursor = Cursor::Entries { kind: STORE, after: None };
         out.finish()
     }
 
-    fn store(&mut self, after: Option<Arc<[u8]>>) -> Vec<u8> {
+    fn entries(&mut self, kind: u8, after: Option<Vec<u8>>) -> Vec<u8> {
+        let (store, next) = match kind {
+            STORE => (&self.frozen.store, Cursor::Entries { kind: SYSTEM, after: None }),
+            _ => (&self.frozen.system, Cursor::End),
+        };
         let mut out = Writer::default();
-        out.u8(STORE);
+        out.u8(kind);
         let mut chunker = Chunker::new(self.sizes);
         let start = after.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
         let mut last = None;
-        for (key, value) in self.frozen.entries.range(start, Bound::Unbounded) {
+        for (key, value) in store.range(start, Bound::Unbounded) {
             let bytes = 4 + key.len() + 4 + value.len();
             if chunker.is_full(bytes) {
-                self.cursor = Cursor::Store { after: last };
+                self.cursor = Cursor::Entries { kind, after: last.map(<[u8]>::to_vec) };
                 return out.finish();
             }
             chunker.add(bytes);
             out.bytes(key).bytes(value);
             chunker.end_entry(key);
-            last = Some(key.clone());
+            last = Some(key);
         }
-        self.cursor = Cursor::End;
+        self.cursor = next;
         out.finish()
     }
 }
@@ -194,6 +206,7 @@ fn record_bytes(session: &Session, record: usize) -> usize {
     match record.checked_sub(1).map(|answer| &session.answers[answer]) {
         None => SESSION_BYTES,
         Some(Answer::Replied(reply)) => 1 + 4 + reply.len(),
+        Some(Answer::Failed(failure)) => 2 + 4 + failure.detail.len(),
         Some(Answer::Cancelled) => 1,
         Some(Answer::Running(_)) => unreachable!("a state is frozen between blocks"),
     }
@@ -208,6 +221,7 @@ fn write_record(out: &mut Writer, id: SessionId, session: &Session, record: usiz
             out.u32(u32::try_from(session.answers.len()).expect("a session has a window of answers"))
         }
         Some(Answer::Replied(reply)) => out.u8(REPLIED).bytes(reply),
+        Some(Answer::Failed(failure)) => failure.write(out.u8(FAILED)),
         Some(Answer::Cancelled) => out.u8(CANCELLED),
         Some(Answer::Running(_)) => unreachable!("a state is frozen between blocks"),
     };

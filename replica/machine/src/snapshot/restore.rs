@@ -6,15 +6,16 @@ use std::sync::Arc;
 use bytes::Bytes;
 use lockstep_types::codec::Reader;
 use lockstep_types::limits::SESSION_WINDOW;
-use lockstep_types::{Genesis, Height, SessionId};
+use lockstep_types::{Failure, Genesis, Height, SessionId};
 
 use super::chunker::{CHUNK_BYTES_MAX, ChunkSizes, Chunker};
 use super::error::{Fault, RestoreError};
-use super::{CANCELLED, COUNT_MAX, HEAD, Head, Origin, REPLIED, SESSIONS, STORE, session_name};
+use super::{CANCELLED, COUNT_MAX, FAILED, HEAD, Head, Origin, REPLIED, SESSIONS, STORE, SYSTEM, session_name};
 use crate::executor::{Executor, REPLY_BYTES_MAX};
 use crate::machine::{MachineError, StateMachine, by_name};
 use crate::sessions::{Answer, Position, Reply, Session, Sessions};
 use crate::store::Store;
+use crate::system::{Registers, System};
 
 /// A restore in progress. It takes the chunks of one snapshot in order and does not retain them. After one error, every
 /// later call returns the same error.
@@ -34,6 +35,7 @@ pub struct Restoring {
     /// The session whose answers are still being read.
     partial: Option<Partial>,
     store: Store,
+    system: System,
     last_key: Option<Arc<[u8]>>,
 }
 
@@ -56,6 +58,7 @@ impl Restoring {
     /// Starts a restore with any state machine, for chunks that were written with these sizes.
     pub fn with_machine(genesis: &Genesis, machine: Arc<dyn StateMachine>, sizes: ChunkSizes) -> Self {
         Restoring {
+            system: System::new(Registers::default(), machine.retention()),
             machine,
             origin: Origin::from(genesis),
             sizes,
@@ -109,7 +112,10 @@ impl Restoring {
         if keys != head.keys {
             return Err(missing("keys", keys, head.keys));
         }
-        Ok(Executor::from_parts(self.machine, head, self.sessions, self.store))
+        if self.system.store.len() as u64 != head.system_keys {
+            return Err(missing("system keys", self.system.store.len() as u64, head.system_keys));
+        }
+        Ok(Executor::from_parts(self.machine, head, self.sessions, self.store, self.system))
     }
 
     fn read_chunk(&mut self, chunk: Bytes) -> Result<(), Fault> {
@@ -120,14 +126,19 @@ impl Restoring {
         let kind = reader.u8("chunk kind")?;
         let head = match (kind, &self.head) {
             (HEAD, None) => {
-                self.head = Some(Head::decode(reader, &self.origin)?);
+                let head = Head::decode(reader, &self.origin)?;
+                if head.registers.level < self.machine.initial_level() {
+                    return Err(Fault::OutOfRange { what: "feature level" });
+                }
+                self.system.registers = head.registers.clone();
+                self.head = Some(head);
                 self.kind = HEAD;
                 return Ok(());
             }
-            (SESSIONS | STORE, Some(head)) if kind >= self.kind => head,
+            (SESSIONS | STORE | SYSTEM, Some(head)) if kind >= self.kind => head,
             (kind, _) => return Err(Fault::Kind { kind }),
         };
-        let (applied, sessions, keys) = (head.applied, head.sessions, head.keys);
+        let (applied, sessions, keys, system_keys) = (head.applied, head.sessions, head.keys, head.system_keys);
         if reader.remaining() == 0 {
             return Err(Fault::Empty);
         }
@@ -136,16 +147,18 @@ impl Restoring {
         let mut continues_section = kind == self.kind;
         if !continues_section {
             self.chunker = Chunker::new(self.sizes);
+            self.last_key = None;
         }
         self.kind = kind;
-        if kind == STORE && (self.sessions.len() as u64) < sessions {
+        if kind >= STORE && (self.sessions.len() as u64) < sessions {
             return Err(Fault::Missing { what: "sessions", found: self.sessions.len() as u64, expected: sessions });
         }
         while reader.remaining() > 0 {
             let before = reader.remaining();
             let name = match kind {
                 SESSIONS => self.session_record(&mut reader, applied, sessions)?,
-                _ => Some(self.entry(&mut reader, keys)?),
+                STORE => Some(self.store_entry(&mut reader, keys)?),
+                _ => Some(self.system_entry(&mut reader, system_keys)?),
             };
             let bytes = before - reader.remaining();
             if self.chunker.is_full(bytes) != continues_section {
@@ -196,26 +209,42 @@ impl Restoring {
         Ok(Some(session_name(partial.id)))
     }
 
-    /// Reads a store entry and returns its key.
-    fn entry(&mut self, reader: &mut Reader, expected: u64) -> Result<Vec<u8>, Fault> {
+    /// Reads an entry of the machine's store and returns its key.
+    fn store_entry(&mut self, reader: &mut Reader, expected: u64) -> Result<Vec<u8>, Fault> {
         if self.store.len() as u64 == expected {
             return Err(Fault::More { what: "keys", expected });
         }
+        let (key, value) = self.entry(reader, Store::VALUE_BYTES_MAX)?;
+        self.machine.check(&key, &value).map_err(|reason| Fault::Entry { reason })?;
+        self.store.restore(key.clone(), value);
+        Ok(key.to_vec())
+    }
+
+    /// Reads an entry of the system store and returns its key.
+    fn system_entry(&mut self, reader: &mut Reader, expected: u64) -> Result<Vec<u8>, Fault> {
+        if self.system.store.len() as u64 == expected {
+            return Err(Fault::More { what: "system keys", expected });
+        }
+        let (key, value) = self.entry(reader, CHUNK_BYTES_MAX)?;
+        self.system.restore(key.clone(), value).map_err(|reason| Fault::Entry { reason })?;
+        Ok(key.to_vec())
+    }
+
+    /// Reads and copies a key and a value.
+    fn entry(&mut self, reader: &mut Reader, value_bytes_max: usize) -> Result<(Arc<[u8]>, Bytes), Fault> {
         let [key, value] = [reader.bytes("key")?, reader.bytes("value")?];
         if key.len() > Store::KEY_BYTES_MAX {
             return Err(Fault::OutOfRange { what: "key length" });
         }
-        if value.len() > Store::VALUE_BYTES_MAX {
+        if value.len() > value_bytes_max {
             return Err(Fault::OutOfRange { what: "value length" });
         }
         if self.last_key.as_deref().is_some_and(|last| *key <= *last) {
             return Err(Fault::Order { what: "key" });
         }
-        self.machine.check(&key, &value).map_err(|reason| Fault::Entry { reason })?;
-        let owned: Arc<[u8]> = (*key).into();
-        self.last_key = Some(owned.clone());
-        self.store.restore(owned, Bytes::copy_from_slice(&value));
-        Ok(key.to_vec())
+        let key: Arc<[u8]> = (*key).into();
+        self.last_key = Some(key.clone());
+        Ok((key, Bytes::copy_from_slice(&value)))
     }
 }
 
@@ -258,6 +287,10 @@ fn answer(reader: &mut Reader) -> Result<Answer, Fault> {
                 _ => Err(Fault::OutOfRange { what: "reply length" }),
             }
         }
+        FAILED => match Failure::read(reader)? {
+            failure if failure.detail.len() <= REPLY_BYTES_MAX => Ok(Answer::failed(&failure)),
+            _ => Err(Fault::OutOfRange { what: "reply length" }),
+        },
         CANCELLED => Ok(Answer::Cancelled),
         tag => Err(lockstep_types::DecodeError::UnknownTag { what: "answer", tag }.into()),
     }

@@ -101,7 +101,7 @@ impl Checkers {
                 counters.add(Kind::SessionClosed);
                 return Ok(());
             }
-            Command::Plain { .. } | Command::Snapshot => return Ok(()),
+            _ => return Ok(()),
         };
         let sequence = Sequence { session, number };
         match outcome {
@@ -141,6 +141,7 @@ impl Checkers {
             | Outcome::OverWindow { .. }
             | Outcome::AlreadyAcknowledged
             | Outcome::Invalid { .. }
+            | Outcome::Failed { .. }
             | Outcome::SnapshotPoint { .. } => {}
         }
         Ok(())

@@ -1,0 +1,171 @@
+//! Starts the state machine's tasks and distributes their results.
+
+use lockstep_consensus::{Input, Moment};
+use lockstep_types::{Height, Outcome, planted};
+use lockstep_wal::Disk;
+
+use super::Engine;
+use crate::consensus::Consensus;
+use crate::execution::{ExecutedBlock, Results, TaskDone, Work};
+use crate::log::ReadError;
+use crate::output::AppliedBlock;
+
+/// The bytes of blocks per task. The limit keeps the replica responsive while it replays a long log.
+const APPLY_BYTES: usize = 8 << 20;
+/// The number of blocks per background task. The replies to the first block wait for the last one.
+const BACKGROUND_BLOCKS: usize = 16;
+/// The number of committed blocks that may wait in memory for a slow machine. The others are read from the disk again.
+const BACKLOG_IN_MEMORY: u64 = 32;
+
+impl<D: Disk, C: Consensus> Engine<D, C> {
+    /// Applies committed blocks and answers reads, or starts a task that does one of the two. Returns whether more work
+    /// could start at once.
+    pub(super) fn poll_execution(&mut self, now: Moment) -> Result<bool, ReadError> {
+        self.publish_view();
+        self.apply_deferred = self.should_defer_apply();
+        if self.execution.is_ready(now) {
+            let reads_first = self.execution.reads_next() && self.has_reads_to_answer();
+            if !self.has_blocks_to_apply() {
+                self.execution.retry_stall(now);
+            } else if !self.apply_deferred && !reads_first {
+                let blocks = self.next_blocks()?;
+                self.start_task(now, blocks);
+            }
+        }
+        if !self.execution.is_busy() && !self.apply_deferred {
+            // The digests of new blocks are evaluated before any read or watch sees the new state.
+            self.check_digests(now);
+            self.publish_view();
+        }
+        if self.execution.is_ready(now) && self.has_reads_to_answer() {
+            let reads = self.requests.take_ready_reads(self.execution.applied());
+            self.start_task(now, Work::Reads(reads));
+        }
+        self.update_fence(now);
+        self.evict_blocks();
+        Ok(self.execution.is_ready(now) && (self.has_blocks_to_apply() || self.has_reads_to_answer()))
+    }
+
+    /// The highest block that may be applied.
+    fn apply_limit(&self) -> Height {
+        let committed = self.consensus.committed().height;
+        let committed = if planted!("committed-too-far") { self.consensus.chain().head().height } else { committed };
+        self.divergence.apply_limit().map_or(committed, |limit| committed.min(limit))
+    }
+
+    fn has_blocks_to_apply(&self) -> bool {
+        self.apply_limit() > self.execution.applied()
+    }
+
+    fn has_reads_to_answer(&self) -> bool {
+        (!self.divergence.is_halted() || planted!("doubted-state-read"))
+            && self.requests.has_ready_reads(self.execution.applied())
+    }
+
+    /// The number of committed blocks that are not applied yet.
+    pub(super) fn backlog(&self) -> u64 {
+        self.consensus.committed().height.above(self.execution.applied())
+    }
+
+    /// Returns whether to leave inline execution to the next poll, so that the disk and the peers get this poll's
+    /// output at once and work while this replica executes. Two polls in a row never defer, because under load there is
+    /// always output.
+    fn should_defer_apply(&self) -> bool {
+        let has_output = self.outbox.has_messages() || self.log.is_ready();
+        self.execution.runs_inline() && has_output && !self.apply_deferred && self.has_blocks_to_apply()
+    }
+
+    /// Reads a bounded number of the blocks that may be applied.
+    fn next_blocks(&mut self) -> Result<Work, ReadError> {
+        let count = if self.execution.runs_inline() { usize::MAX } else { BACKGROUND_BLOCKS }.min(self.limits.apply);
+        let (mut blocks, mut bytes, mut height) = (Vec::new(), 0, self.execution.applied().next());
+        while height <= self.apply_limit() && bytes < APPLY_BYTES && blocks.len() < count {
+            let block = self.log.block(height)?;
+            let reference = self.consensus.chain().at(height).expect("a committed block is on the chain");
+            assert!(block.hash() == reference.hash, "the log and the chain disagree on the block at height {height}");
+            bytes += block.body().len();
+            blocks.push(block);
+            height = height.next();
+        }
+        Ok(Work::Blocks(blocks))
+    }
+
+    fn start_task(&mut self, now: Moment, work: Work) {
+        let task = self.execution.start(work);
+        if self.execution.runs_inline() { self.on_executed(now, task.run()) } else { self.outbox.execute(task) }
+    }
+
+    /// Handles the end of a task, and then whatever had to wait for it.
+    pub(super) fn on_executed(&mut self, now: Moment, done: TaskDone) {
+        match self.execution.finish(now, done) {
+            Results::Blocks(blocks) if blocks.is_empty() => {}
+            Results::Blocks(blocks) => {
+                blocks.into_iter().for_each(|block| self.on_block_executed(block));
+                self.step_applied(now);
+            }
+            Results::Reads { answers, unanswered } => {
+                self.requests.on_reads_done(self.execution.applied(), answers, unanswered, &mut self.outbox)
+            }
+        }
+        for done in self.execution.take_held_jobs() {
+            self.on_job_done(now, done);
+        }
+        if std::mem::take(&mut self.snapshots_unchecked) {
+            self.check_snapshots(now);
+        }
+    }
+
+    fn on_block_executed(&mut self, ExecutedBlock { block, applied, digest, writes, frozen }: ExecutedBlock) {
+        let reference = block.reference();
+        self.outbox.report_applied(AppliedBlock {
+            block: reference,
+            digest,
+            executed: applied.executed,
+            answered_from_table: applied.answered_from_table,
+            failed_timers: applied.failed_timers,
+        });
+        self.divergence.on_applied(reference.height, digest, writes);
+
+        if self.divergence.is_halted() {
+            // The block ran only for its digest. A suspect state yields neither replies nor snapshots.
+            self.requests.on_outcomes_lost(reference.height, &mut self.outbox);
+            return;
+        }
+        if let Some(state) = frozen {
+            let requested = applied.outcomes.iter().any(|outcome| matches!(outcome, Outcome::SnapshotPoint { .. }));
+            self.snapshots.on_snapshot_point(block.header(), reference, requested, self.consensus.chain(), &state);
+        }
+        self.requests.on_applied(reference, applied.outcomes, &mut self.outbox);
+    }
+
+    /// Reports the executor's height and digest to consensus.
+    pub(super) fn step_applied(&mut self, now: Moment) {
+        let summary = self.execution.summary();
+        self.step(now, Input::Applied { height: summary.applied, digest: summary.digest });
+    }
+
+    /// Gives the host the machine's newest events and status, unless the state is suspect.
+    fn publish_view(&mut self) {
+        if !self.divergence.is_halted()
+            && let Some(view) = self.execution.take_view()
+        {
+            self.outbox.publish(view);
+        }
+    }
+
+    /// Tells consensus whether this replica should avoid leadership, because it could not answer clients.
+    pub(super) fn update_fence(&mut self, now: Moment) {
+        let is_fenced = self.divergence.is_fenced() || self.execution.stall().is_some();
+        if std::mem::replace(&mut self.is_fenced, is_fenced) != is_fenced {
+            self.step(now, Input::Fence(is_fenced));
+        }
+    }
+
+    /// Drops applied blocks from memory. A halt, a stall or a backlog can last indefinitely, so the blocks that wait for
+    /// its end are dropped too, and read from the disk later.
+    fn evict_blocks(&mut self) {
+        let is_behind = !self.execution.runs_inline() && self.backlog() > BACKLOG_IN_MEMORY;
+        let must_wait = is_behind || self.divergence.is_halted() || self.execution.stall().is_some();
+        self.log.evict_blocks(if must_wait { self.consensus.chain().head().height } else { self.execution.applied() });
+    }
+}

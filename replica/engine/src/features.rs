@@ -1,0 +1,30 @@
+//! Decides when a leader may raise the service's feature level (`docs/protocol.md#feature-levels`).
+//!
+//! The leader raises the level only when a command needs it. A service that uses no new feature can therefore still be
+//! rolled back to the previous release.
+
+use std::collections::BTreeMap;
+
+use lockstep_types::{FeatureLevel, Slot};
+
+use crate::consensus::ConsensusView;
+
+/// The feature levels that the members support.
+#[derive(Debug, Default)]
+pub(crate) struct Features {
+    /// The level that each peer announced when it last connected. A peer that has not connected supports only the base
+    /// level, as far as this replica knows.
+    peers: BTreeMap<Slot, FeatureLevel>,
+}
+
+impl Features {
+    pub fn on_peer_connected(&mut self, peer: Slot, supported: FeatureLevel) {
+        self.peers.insert(peer, supported);
+    }
+
+    /// Returns the highest level that every member supports, including standbys and members that are being removed.
+    pub fn common_level(&self, consensus: &impl ConsensusView) -> FeatureLevel {
+        let supported = |peer: &Slot| self.peers.get(peer).copied().unwrap_or(FeatureLevel::BASE);
+        consensus.peers().iter().map(supported).fold(FeatureLevel::LATEST, FeatureLevel::min)
+    }
+}

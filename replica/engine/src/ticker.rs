@@ -1,0 +1,41 @@
+//! The leader's part of the service clock (`docs/protocol.md#timers`).
+//!
+//! Each block starts with a tick that carries the time since the leader's previous proposal. A leader counts only time
+//! within its own view, so the ticks of different leaders never cover the same interval. While timers are set, an idle
+//! leader also proposes blocks that contain nothing but a tick.
+
+use lockstep_consensus::Moment;
+use lockstep_machine::TICK_MAX;
+use lockstep_types::View;
+
+/// The longest pause between two blocks while timers are set, in microseconds. A change of leader delays a timer by at
+/// most this much, in addition to the election.
+const IDLE_INTERVAL: u64 = TICK_MAX / 2;
+/// The shortest pause before an idle tick. It bounds the rate of blocks that timers can cause.
+const PAUSE_MIN: u64 = 10_000;
+
+/// Measures the time between proposals.
+#[derive(Debug, Default)]
+pub(crate) struct Ticker {
+    /// The view that this replica leads, and the time of its last proposal or of the view's start.
+    leading: Option<(View, Moment)>,
+}
+
+impl Ticker {
+    /// Notes the view that this replica leads, if any.
+    pub fn observe(&mut self, now: Moment, leads: Option<View>) {
+        if self.leading.map(|(view, _)| view) != leads {
+            self.leading = leads.map(|view| (view, now));
+        }
+    }
+
+    /// Returns the microseconds since the previous proposal, and starts the next interval.
+    pub fn take_elapsed(&mut self, now: Moment) -> u64 {
+        self.leading.as_mut().map_or(0, |(_, since)| now.since(std::mem::replace(since, now)))
+    }
+
+    /// Returns the time of the next idle tick, given the microseconds that the next timer had left at the last tick.
+    pub fn idle_tick_at(&self, next_timer: u64) -> Option<Moment> {
+        self.leading.map(|(_, since)| since.plus(next_timer.clamp(PAUSE_MIN, IDLE_INTERVAL)))
+    }
+}

@@ -1,0 +1,231 @@
+//! Runs the work of one block: requests, timers and changes of code, each as an atomic call.
+
+use bytes::Bytes;
+use lockstep_types::{CodeId, CodeLimits, CodeUpload, Digest, Failure, FailureCode, Outcome};
+use smallvec::SmallVec;
+
+use super::{BLOCK_OUTPUT_BYTES_MAX, BLOCK_STEPS_MAX, FailedTimer, TIMERS_PER_BLOCK, bounded};
+use crate::machine::{Context, Instance};
+use crate::store::Store;
+use crate::system::{Recall, System, TIMER_RETRY_MS};
+use crate::transaction::Transaction;
+
+/// A command that has passed the session table and must be executed.
+#[derive(Debug)]
+pub(super) enum Work<'a> {
+    Request(&'a [u8]),
+    Idempotent { key: &'a [u8], request: &'a [u8] },
+    Tick { elapsed: u64 },
+    Upload { upload: Box<CodeUpload>, offset: u32, bytes: &'a [u8] },
+    Activate(Box<Activation>),
+}
+
+impl<'a> Work<'a> {
+    fn request(&self) -> Option<&'a [u8]> {
+        match self {
+            Work::Request(request) | Work::Idempotent { request, .. } => Some(request),
+            Work::Tick { .. } | Work::Upload { .. } | Work::Activate(_) => None,
+        }
+    }
+}
+
+/// The fields of [`Command::ActivateCode`](lockstep_types::Command).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Activation {
+    pub id: CodeId,
+    pub limits: CodeLimits,
+    pub expected_version: u64,
+}
+
+/// The instances that a block needs. They are created before the block changes anything, because that can fail.
+#[derive(Default)]
+pub(super) struct Instances {
+    /// The instance that executes requests, or `None` if there is no code yet.
+    pub active: Option<Box<dyn Instance>>,
+    /// An instance for each of the block's activations whose code an earlier block stored.
+    pub incoming: Vec<(Activation, Box<dyn Instance>)>,
+}
+
+/// The execution of one block.
+pub(super) struct Run<'a> {
+    pub instances: Instances,
+    pub runs_code: bool,
+    /// The context of the previous call.
+    pub context: Context,
+    pub transaction: Transaction,
+    pub system: &'a mut System,
+    pub tally: Tally,
+}
+
+/// What a block has used and produced so far.
+#[derive(Debug, Default)]
+pub(super) struct Tally {
+    pub steps: u64,
+    /// The size of all writes, events, timers and replies.
+    pub bytes: usize,
+    /// The number of retries that an idempotency key answered.
+    pub recalled: u32,
+    pub failed_timers: Vec<FailedTimer>,
+}
+
+impl Run<'_> {
+    /// Executes the work in order and returns one outcome for each item.
+    pub fn execute(&mut self, work: &[Work<'_>]) -> Vec<Outcome> {
+        let mut outcomes = Vec::with_capacity(work.len());
+        for work in work.chunks(Store::PREFETCH_BATCH) {
+            if let Some(instance) = &self.instances.active {
+                let requests: SmallVec<[_; Store::PREFETCH_BATCH]> = work.iter().filter_map(Work::request).collect();
+                instance.prefetch(&requests, self.transaction.store());
+            }
+            outcomes.extend(work.iter().map(|work| match work {
+                Work::Request(request) => self.request(request).into(),
+                Work::Idempotent { key, request } => self.idempotent_request(key, request),
+                Work::Tick { elapsed } => self.tick(*elapsed),
+                Work::Upload { .. } | Work::Activate(_) if !self.runs_code => {
+                    done(Err(FailureCode::Unsupported.into()))
+                }
+                Work::Upload { upload, offset, bytes } => done(self.system.upload(**upload, *offset, bytes)),
+                Work::Activate(activation) => done(self.activate(**activation)),
+            }));
+        }
+        outcomes
+    }
+
+    fn request(&mut self, request: &[u8]) -> Result<Bytes, Failure> {
+        self.call(Transaction::WRITE_BYTES_MAX, |instance, context, transaction| {
+            instance.apply(context, request, transaction)
+        })
+    }
+
+    fn idempotent_request(&mut self, key: &[u8], request: &[u8]) -> Outcome {
+        let digest = Digest::of(request);
+        match self.system.recall(key, digest) {
+            // A recalled reply is hashed and sent like any other, so it counts against the block's budget.
+            Recall::Executed(_) if self.is_full() => Outcome::Failed { failure: FailureCode::Busy.into() },
+            Recall::Executed(outcome) => {
+                self.tally.recalled += 1;
+                self.tally.bytes += outcome_bytes(&outcome);
+                outcome
+            }
+            Recall::Refused(failure) => Outcome::Failed { failure },
+            Recall::New => {
+                let before = self.context.sequence;
+                let outcome = self.request(request).into();
+                // A request that never reached the machine may be sent again with the same key.
+                if self.context.sequence != before {
+                    self.system.remember(key, digest, &outcome);
+                }
+                outcome
+            }
+        }
+    }
+
+    /// Advances the clock and fires the timers that are due. They may use half of the block's budget, so that they
+    /// cannot starve its requests. The remaining ones fire in the next blocks.
+    fn tick(&mut self, elapsed: u64) -> Outcome {
+        self.system.advance_clock(elapsed);
+        self.context.clock = self.system.registers.clock;
+        self.system.expire_keys();
+        for _ in 0..TIMERS_PER_BLOCK {
+            if self.tally.steps >= BLOCK_STEPS_MAX / 2 || self.tally.bytes >= BLOCK_OUTPUT_BYTES_MAX / 2 {
+                break;
+            }
+            let Some(name) = self.system.take_due_timer() else { break };
+            let fired = self.call(Transaction::WRITE_BYTES_MAX, |instance, context, transaction| {
+                instance.on_timer(context, &name, transaction).map(|()| Bytes::new())
+            });
+            if let Err(failure) = fired {
+                // Dropping the timer could leave a lock held forever. An upgrade can fix the handler.
+                self.system.set_timer(&name, TIMER_RETRY_MS);
+                self.tally.failed_timers.push(FailedTimer { name: name.into(), failure });
+            }
+        }
+        done(Ok(()))
+    }
+
+    fn activate(&mut self, activation: Activation) -> Result<(), Failure> {
+        let Activation { id, limits, expected_version } = activation;
+        let deployment = &self.system.registers.deployment;
+        let is_active = deployment.active.is_some_and(|active| active.id == id);
+        if is_active && deployment.limits == limits {
+            return Ok(());
+        }
+        if deployment.version != expected_version {
+            return Err(FailureCode::Conflict.into());
+        }
+        // An upload earlier in this block may have replaced the code.
+        let prepared = self.instances.incoming.iter().position(|(prepared, _)| *prepared == activation);
+        let (Some(prepared), Some(code)) = (prepared, deployment.stored(id)) else {
+            return Err(FailureCode::NoCode.into());
+        };
+        if self.is_full() {
+            return Err(FailureCode::Busy.into());
+        }
+
+        let (_, incoming) = self.instances.incoming.swap_remove(prepared);
+        let outgoing = self.instances.active.replace(incoming);
+        self.context.version += 1;
+        if !is_active {
+            let migrated = self.call(Transaction::MIGRATION_BYTES_MAX, |instance, context, transaction| {
+                instance.migrate(context, transaction).map(|()| Bytes::new())
+            });
+            if let Err(failure) = migrated {
+                self.instances.active = outgoing;
+                self.context.version -= 1;
+                self.system.record_failed_migration(id, limits, &failure);
+                return Err(failure);
+            }
+        }
+        self.system.activate(code, limits);
+        Ok(())
+    }
+
+    /// Makes one call to the active instance, and commits or rolls back its effects.
+    #[inline]
+    fn call(
+        &mut self,
+        bytes_max: usize,
+        call: impl FnOnce(&mut dyn Instance, &Context, &mut Transaction) -> Result<Bytes, Failure>,
+    ) -> Result<Bytes, Failure> {
+        if self.is_full() {
+            return Err(FailureCode::Busy.into());
+        }
+        let instance = self.instances.active.as_deref_mut().ok_or(FailureCode::NoCode)?;
+        self.context.sequence += 1;
+        self.transaction.begin(bytes_max);
+        let steps = instance.steps();
+        let mut result = bounded(call(instance, &self.context, &mut self.transaction));
+        self.tally.steps = self.tally.steps.saturating_add(instance.steps().saturating_sub(steps));
+        let (Ok(output) | Err(Failure { detail: output, .. })) = &result;
+        self.tally.bytes += self.transaction.bytes() + output.len();
+
+        if result.is_ok()
+            && !self.transaction.effects().is_empty()
+            && let Err(failure) = self.system.commit(self.transaction.effects())
+        {
+            result = Err(failure);
+        }
+        match result {
+            Ok(_) => self.transaction.commit(),
+            Err(_) => self.transaction.roll_back(),
+        }
+        result
+    }
+
+    /// Returns whether the block has used up its budget, so that no further call may start.
+    fn is_full(&self) -> bool {
+        self.tally.steps >= BLOCK_STEPS_MAX || self.tally.bytes >= BLOCK_OUTPUT_BYTES_MAX
+    }
+}
+
+/// Returns the outcome of a command that has no reply.
+fn done(result: Result<(), Failure>) -> Outcome {
+    result.map(|()| Bytes::new()).into()
+}
+
+fn outcome_bytes(outcome: &Outcome) -> usize {
+    match outcome {
+        Outcome::Replied { reply: bytes } | Outcome::Failed { failure: Failure { detail: bytes, .. } } => bytes.len(),
+        _ => 0,
+    }
+}

@@ -1,0 +1,150 @@
+//! Runs a state machine in one thread without consensus, for tests and tools.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use lockstep_types::block::encode_body;
+use lockstep_types::limits::CODE_CHUNK_BYTES;
+use lockstep_types::{
+    Block, BlockHeader, CodeId, CodeLimits, Command, Digest, Epoch, Failure, FaultModel, Genesis, LogTime, Outcome,
+    ReplicaId, ServiceId, Slot, View,
+};
+
+use crate::executor::{Applied, Executor};
+use crate::machine::StateMachine;
+use crate::snapshot::{ChunkSizes, RestoreError, Restoring};
+use crate::system::TICK_MAX;
+
+/// An executor and a simulated clock. The machine must be available: load its code before you deploy it.
+///
+/// A clone is independent of the original. Two sandboxes that get the same commands compute the same blocks.
+#[derive(Clone, Debug)]
+pub struct Sandbox {
+    executor: Executor,
+    /// The timestamp of the next block, in milliseconds.
+    time_ms: u64,
+    /// The value that replaces the hash of every block, if any.
+    fixed_hash: Option<Digest>,
+}
+
+impl Sandbox {
+    /// The timestamp of the first block: the start of the year 2030.
+    pub const START_MS: u64 = 1_893_456_000_000;
+
+    /// Creates an empty service.
+    pub fn new(machine: Arc<dyn StateMachine>) -> Self {
+        Sandbox { executor: Executor::with_machine(&genesis(), machine), time_ms: Self::START_MS, fixed_hash: None }
+    }
+
+    /// Makes [`Context::seed`](crate::Context::seed) depend only on `seed` and the call's sequence number, and not on
+    /// how commands are batched into blocks.
+    #[must_use]
+    pub fn with_seed(self, seed: u64) -> Self {
+        Sandbox { fixed_hash: Some(Digest::of(&seed.to_le_bytes())), ..self }
+    }
+
+    /// Returns the state.
+    pub fn executor(&self) -> &Executor {
+        &self.executor
+    }
+
+    /// Applies a block of these commands.
+    pub fn block(&mut self, commands: &[Command]) -> Applied {
+        let commands: Vec<Bytes> = commands.iter().map(Command::encode).collect();
+        let header = BlockHeader {
+            service: SERVICE,
+            epoch: Epoch::FIRST,
+            view: View::new(1, Slot::new(1)),
+            height: self.executor.applied().next(),
+            parent: Digest::ZERO,
+            body: Digest::ZERO,
+            log_time: LogTime::from_millis(self.time_ms),
+            change: None,
+        };
+        let block = Block::new(header, encode_body(&commands));
+        self.executor.apply(block.header(), self.fixed_hash.unwrap_or(block.hash()), &commands)
+    }
+
+    /// Applies a block with one command, and returns its reply.
+    ///
+    /// # Errors
+    /// The command failed.
+    ///
+    /// # Panics
+    /// If the command is invalid, or is of a kind that has no reply.
+    pub fn command(&mut self, command: Command) -> Result<Bytes, Failure> {
+        match self.block(&[command]).outcomes.remove(0) {
+            Outcome::Replied { reply } => Ok(reply),
+            Outcome::Failed { failure } => Err(failure),
+            outcome => panic!("unexpected outcome: {outcome}"),
+        }
+    }
+
+    /// Executes a request in a block of its own.
+    ///
+    /// # Errors
+    /// The request failed.
+    pub fn call(&mut self, request: impl Into<Bytes>) -> Result<Bytes, Failure> {
+        self.command(Command::Plain { body: request.into() })
+    }
+
+    /// Serves a query.
+    ///
+    /// # Errors
+    /// The query failed.
+    pub fn query(&self, request: impl AsRef<[u8]>) -> Result<Bytes, Failure> {
+        self.executor.query(request.as_ref())
+    }
+
+    /// Uploads packed code and activates it.
+    ///
+    /// # Errors
+    /// The upload or the migration failed.
+    pub fn deploy(&mut self, id: CodeId, packed: &Bytes, limits: CodeLimits) -> Result<(), Failure> {
+        for chunk in Command::upload(id, packed, CODE_CHUNK_BYTES) {
+            self.command(chunk)?;
+        }
+        let expected_version = self.executor.machine_status().deployment.version;
+        self.command(Command::ActivateCode { id, limits, expected_version }).map(drop)
+    }
+
+    /// Lets time pass, and returns the blocks that a leader would have proposed on an idle service. Timers fire at their
+    /// deadlines.
+    pub fn advance(&mut self, mut milliseconds: u64) -> Vec<Applied> {
+        let mut blocks = Vec::new();
+        while milliseconds > 0 || self.executor.next_timer() == Some(0) {
+            let until_timer = self.executor.next_timer().map(|micros| micros.min(TICK_MAX).div_ceil(1000));
+            let step = until_timer.map_or(milliseconds, |until_timer| until_timer.min(milliseconds));
+            milliseconds -= step;
+            self.time_ms = self.time_ms.saturating_add(step);
+            blocks.push(self.block(&[Command::Tick { elapsed: step.saturating_mul(1000) }]));
+        }
+        blocks
+    }
+
+    /// Replaces the state with one that is restored from its own snapshot, as after a restart.
+    ///
+    /// # Errors
+    /// The machine rejects one of its own entries.
+    pub fn restart(&mut self) -> Result<(), RestoreError> {
+        let sizes = ChunkSizes::default();
+        let mut restoring = Restoring::with_machine(&genesis(), Arc::clone(self.executor.machine()), sizes);
+        self.executor.freeze().chunks(sizes).try_for_each(|chunk| restoring.chunk(chunk))?;
+        self.executor = restoring.finish()?;
+        Ok(())
+    }
+}
+
+const SERVICE: ServiceId = ServiceId::from_bytes([7; 16]);
+
+fn genesis() -> Genesis {
+    Genesis {
+        service: SERVICE,
+        fault_model: FaultModel::Crash,
+        voters: vec![ReplicaId::from_bytes([1; 16])],
+        machine: "Sandbox".into(),
+        sessions_max: Genesis::SESSIONS_MAX,
+        reply_bytes_max: Genesis::REPLY_BYTES_MAX,
+        snapshot_bytes: Genesis::SNAPSHOT_BYTES,
+    }
+}

@@ -1,0 +1,110 @@
+//! The storage of uploaded code, and the bookkeeping of activations (`docs/protocol.md#code`).
+//!
+//! The executor treats code as opaque bytes. Whether it is valid is decided before an activation is proposed, so the
+//! meaning of the log does not depend on the version of a compiler.
+
+use std::ops::Bound;
+
+use bytes::Bytes;
+use lockstep_types::{CodeId, CodeLimits, CodeUpload, Digest, FailedMigration, Failure, FailureCode, StagedCode};
+
+use super::{System, key};
+use crate::machine::Code;
+use crate::store::FrozenStore;
+
+pub(super) const CHUNKS: u8 = b'c';
+
+/// The bytes of a failed migration's detail that are kept for status reports.
+const FAILURE_DETAIL_BYTES: usize = 1024;
+
+impl System {
+    /// Returns the code with this id, if the service holds all of it.
+    pub fn code(&self, id: CodeId, limits: CodeLimits) -> Option<Code> {
+        self.registers.deployment.stored(id).map(|_| read(&self.store.freeze(), id, limits))
+    }
+
+    pub fn active_code(&self) -> Option<Code> {
+        let deployment = &self.registers.deployment;
+        self.code(deployment.active?.id, deployment.limits)
+    }
+
+    /// Stores a chunk. The first chunk of an upload replaces the staged code.
+    ///
+    /// # Errors
+    /// The chunk does not continue the staged upload, or the completed upload does not match its digest.
+    pub fn upload(&mut self, upload: CodeUpload, offset: u32, bytes: &[u8]) -> Result<(), Failure> {
+        let deployment = &self.registers.deployment;
+        let received = deployment.staged.filter(|staged| staged.upload == upload).map_or(0, |staged| staged.received);
+        if deployment.stored(upload.id).is_some() || offset < received {
+            return Ok(());
+        }
+        let end = u64::from(offset) + bytes.len() as u64;
+        if offset > received || bytes.is_empty() || end > u64::from(upload.size) {
+            return Err(FailureCode::Conflict.into());
+        }
+        if offset == 0 {
+            self.drop_staged();
+        }
+        self.store.put(&chunk_key(upload.id, offset), bytes.to_vec());
+        let staged = StagedCode { upload, received: end as u32 };
+        self.registers.deployment.staged = Some(staged);
+
+        if staged.is_complete() {
+            let chunks = read(&self.store.freeze(), upload.id, CodeLimits::default()).chunks;
+            if Digest::of_parts(&chunks.iter().map(|chunk| &**chunk).collect::<Vec<_>>()) != upload.digest {
+                self.drop_staged();
+                return Err(FailureCode::Conflict.into());
+            }
+        }
+        Ok(())
+    }
+
+    /// Makes stored code the active code, and drops the code that is now two versions old.
+    pub fn activate(&mut self, code: CodeUpload, limits: CodeLimits) {
+        let deployment = &mut self.registers.deployment;
+        (deployment.version, deployment.limits, deployment.failed) = (deployment.version + 1, limits, None);
+        if deployment.active == Some(code) {
+            return;
+        }
+        deployment.staged.take_if(|staged| staged.upload == code);
+        let retired = std::mem::replace(&mut deployment.previous, deployment.active.replace(code));
+        if let Some(retired) = retired.filter(|retired| *retired != code) {
+            self.drop_chunks(retired.id);
+        }
+    }
+
+    pub fn record_failed_migration(&mut self, id: CodeId, limits: CodeLimits, Failure { code, detail }: &Failure) {
+        let detail = Bytes::copy_from_slice(&detail[..detail.len().min(FAILURE_DETAIL_BYTES)]);
+        self.registers.deployment.failed =
+            Some(FailedMigration { id, limits, failure: Failure { code: *code, detail } });
+    }
+
+    fn drop_staged(&mut self) {
+        if let Some(staged) = self.registers.deployment.staged.take() {
+            self.drop_chunks(staged.upload.id);
+        }
+    }
+
+    fn drop_chunks(&mut self, id: CodeId) {
+        let keys: Vec<Vec<u8>> = chunks(&self.store.freeze(), id).map(|(key, _)| key.to_vec()).collect();
+        for key in keys {
+            self.store.delete(&key);
+        }
+    }
+}
+
+pub(super) fn read(store: &FrozenStore, id: CodeId, limits: CodeLimits) -> Code {
+    Code { id, limits, chunks: chunks(store, id).map(|(_, chunk)| chunk.clone()).collect() }
+}
+
+pub(super) fn check(key: &[u8]) -> Result<(), &'static str> {
+    if key.len() == size_of::<CodeId>() + size_of::<u32>() { Ok(()) } else { Err("malformed chunk of code") }
+}
+
+fn chunks(store: &FrozenStore, id: CodeId) -> impl Iterator<Item = (&[u8], &Bytes)> {
+    store.range(Bound::Included(&chunk_key(id, 0)), Bound::Included(&chunk_key(id, u32::MAX)))
+}
+
+fn chunk_key(id: CodeId, offset: u32) -> Vec<u8> {
+    key(CHUNKS, &[&id.0, &offset.to_be_bytes()])
+}

@@ -1,0 +1,72 @@
+//! The history of events. It is replicated state, so a client can resume a watch on any replica.
+
+use std::ops::Bound;
+
+use bytes::Bytes;
+use lockstep_types::MachineEvent;
+
+use super::{System, key, split_number};
+use crate::store::FrozenStore;
+use crate::transaction::is_topic;
+
+pub(super) const EVENTS: u8 = b'e';
+
+/// The approximate memory that an event needs in addition to its content.
+const EVENT_OVERHEAD: u64 = 192;
+
+impl System {
+    pub(super) fn append_event(&mut self, topic: &str, payload: &[u8]) {
+        let topic_bytes = u8::try_from(topic.len()).expect("the transaction limits the topic");
+        let value = [&[topic_bytes], topic.as_bytes(), payload].concat();
+        self.registers.last_event += 1;
+        self.count_event(&value);
+        self.store.put(&key(EVENTS, &[&self.registers.last_event.to_be_bytes()]), value);
+    }
+
+    /// Drops the oldest events until the history fits its limit.
+    pub fn compact_events(&mut self) {
+        while self.totals.event_bytes > self.retention.event_bytes
+            && let Some((sequence, value)) = self.first(EVENTS)
+        {
+            let (oldest, bytes) = (key(EVENTS, &[sequence]), event_bytes(value));
+            self.totals.events -= 1;
+            self.totals.event_bytes -= bytes;
+            self.store.delete(&oldest);
+        }
+    }
+
+    pub(super) fn restore_event(&mut self, sequence: &[u8], value: &Bytes) -> Result<(), &'static str> {
+        match decode(sequence, value) {
+            Some(event) if (1..=self.registers.last_event).contains(&event.sequence) => self.count_event(value),
+            _ => return Err("malformed event"),
+        }
+        Ok(())
+    }
+
+    fn count_event(&mut self, value: &[u8]) {
+        self.totals.events += 1;
+        self.totals.event_bytes += event_bytes(value);
+    }
+}
+
+fn event_bytes(value: &[u8]) -> u64 {
+    EVENT_OVERHEAD + value.len() as u64
+}
+
+/// Iterates over the stored events with sequence numbers above `after`.
+pub(super) fn after(store: &FrozenStore, after: u64) -> impl Iterator<Item = MachineEvent> {
+    let start = key(EVENTS, &[&after.to_be_bytes()]);
+    let entries = store.range(Bound::Excluded(&start), Bound::Excluded(&[EVENTS + 1]));
+    entries.filter_map(|(key, value)| decode(&key[1..], value))
+}
+
+fn decode(sequence: &[u8], value: &Bytes) -> Option<MachineEvent> {
+    let (sequence, []) = split_number(sequence)? else { return None };
+    let (topic_bytes, rest) = value.split_first()?;
+    let (topic, payload) = rest.split_at_checked(usize::from(*topic_bytes)).filter(|(topic, _)| is_topic(topic))?;
+    Some(MachineEvent {
+        sequence,
+        topic: String::from_utf8_lossy(topic).into_owned(),
+        payload: value.slice_ref(payload),
+    })
+}

@@ -1,0 +1,118 @@
+//! Idempotency keys, which make a retry safe without a session (`docs/protocol.md#idempotency-keys`).
+//!
+//! The table maps each key to the digest of its request and to its outcome. Keys age by the service clock, which never
+//! runs faster than real time. A full table refuses new keys rather than forget a young one, because a client cannot
+//! tell that its key was forgotten.
+
+use bytes::Bytes;
+use lockstep_types::codec::{Reader, Writer};
+use lockstep_types::limits::IDEMPOTENCY_KEY_BYTES_MAX;
+use lockstep_types::{DecodeError, Digest, Failure, FailureCode, Outcome};
+
+use super::{System, key, split_number};
+
+pub(super) const BY_KEY: u8 = b'k';
+pub(super) const BY_AGE: u8 = b'l';
+
+/// The approximate memory that a key needs in addition to its content.
+const KEY_OVERHEAD: u64 = 256;
+/// The maximum number of keys that one tick removes for their age.
+const EXPIRED_PER_TICK: usize = 1024;
+
+/// What the table knows about a request with an idempotency key.
+#[derive(Debug)]
+pub(crate) enum Recall {
+    /// The key is new, and there is space to remember it.
+    New,
+    /// The request was executed earlier, with this outcome.
+    Executed(Outcome),
+    /// The request must not be executed.
+    Refused(Failure),
+}
+
+impl System {
+    /// Looks up a key. If it is new, this makes space for it.
+    pub fn recall(&mut self, name: &[u8], request: Digest) -> Recall {
+        if let Some(Ok((first, outcome))) = self.store.get(&key(BY_KEY, &[name])).map(decode) {
+            return if first == request {
+                Recall::Executed(outcome)
+            } else {
+                Recall::Refused(FailureCode::KeyReused.into())
+            };
+        }
+        while self.totals.key_bytes >= self.retention.key_bytes {
+            if !self.forget_oldest_key(self.retention.key_age_min) {
+                return Recall::Refused(FailureCode::Busy.into());
+            }
+        }
+        Recall::New
+    }
+
+    /// Stores the outcome of a new key.
+    pub fn remember(&mut self, name: &[u8], request: Digest, outcome: &Outcome) {
+        let mut value = Writer::default();
+        outcome.write(value.raw(request.as_bytes()));
+        let value = value.finish();
+        self.count_key(name, &value);
+        self.store.put_unbounded(&key(BY_KEY, &[name]), value);
+
+        self.registers.last_key += 1;
+        let age = [&self.registers.clock.to_be_bytes(), name].concat();
+        self.store.put(&key(BY_AGE, &[&self.registers.last_key.to_be_bytes()]), age);
+    }
+
+    /// Removes a bounded number of keys that have reached the maximum age.
+    pub fn expire_keys(&mut self) {
+        for _ in 0..EXPIRED_PER_TICK {
+            if !self.forget_oldest_key(self.retention.key_age_max) {
+                return;
+            }
+        }
+    }
+
+    /// Removes the oldest key and returns true, if it has reached this age.
+    fn forget_oldest_key(&mut self, age: u64) -> bool {
+        let Some((number, value)) = self.first(BY_AGE) else { return false };
+        let Some((since, name)) = split_number(value) else { return false };
+        if self.registers.clock.saturating_sub(since) < age {
+            return false;
+        }
+        let (by_age, by_key) = (key(BY_AGE, &[number]), key(BY_KEY, &[name]));
+        if let Some(value) = self.store.get(&by_key) {
+            self.totals.key_bytes -= key_bytes(name, value);
+            self.totals.keys -= 1;
+        }
+        self.store.delete(&by_age);
+        self.store.delete(&by_key);
+        true
+    }
+
+    pub(super) fn restore_key(&mut self, name: &[u8], value: &Bytes) -> Result<(), &'static str> {
+        decode(value).map_err(|_| "malformed idempotency key")?;
+        self.count_key(name, value);
+        Ok(())
+    }
+
+    fn count_key(&mut self, name: &[u8], value: &[u8]) {
+        self.totals.keys += 1;
+        self.totals.key_bytes += key_bytes(name, value);
+    }
+}
+
+pub(super) fn check_age(number: &[u8], value: &[u8]) -> Result<(), &'static str> {
+    match (split_number(number), split_number(value)) {
+        (Some((_, [])), Some((_, name))) if name.len() <= IDEMPOTENCY_KEY_BYTES_MAX => Ok(()),
+        _ => Err("malformed age of an idempotency key"),
+    }
+}
+
+/// The key is stored in both tables.
+fn key_bytes(name: &[u8], value: &[u8]) -> u64 {
+    KEY_OVERHEAD + (2 * name.len() + value.len()) as u64
+}
+
+fn decode(value: &Bytes) -> Result<(Digest, Outcome), DecodeError> {
+    let mut reader = Reader::new(value.clone());
+    let request = reader.digest("request digest")?;
+    Ok((request, Outcome::decode(reader.raw(reader.remaining(), "outcome")?)?))
+}

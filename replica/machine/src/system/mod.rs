@@ -1,0 +1,176 @@
+//! The replicated state that Lockstep keeps for a machine: its code, events, timers and idempotency keys.
+//!
+//! Bulk data lives in a second [`Store`], so it shares the snapshot format, the write set and the constant-time copies
+//! of the machine's own store. The first byte of a key names its table. Numbers in keys are big-endian, so that key
+//! order is numeric order. The few scalar values are [`Registers`].
+//!
+//! | Module | Key | Value |
+//! |---|---|---|
+//! | `code` | `c`, code id, offset | A chunk of packed code |
+//! | `events` | `e`, sequence number | Topic and payload |
+//! | `idempotency` | `k`, key | Digest of the request, and its outcome |
+//! | `idempotency` | `l`, number | Clock at the first use, and key |
+//! | `timers` | `t`, name | Deadline |
+//! | `timers` | `u`, deadline, name | Empty |
+//!
+//! All of this state is empty at [`FeatureLevel::BASE`]. A snapshot is checked entry by entry, but not across tables,
+//! so the code here tolerates a missing counterpart.
+
+mod code;
+mod events;
+mod idempotency;
+mod registers;
+mod timers;
+
+use std::ops::Bound;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use lockstep_types::{Failure, FeatureLevel, MachineEvent, MachineStatus};
+
+pub(crate) use idempotency::Recall;
+pub(crate) use registers::Registers;
+pub use timers::{TICK_MAX, TIMER_RETRY_MS, TIMERS_MAX};
+
+use crate::machine::Code;
+use crate::store::{FrozenStore, Store};
+use crate::transaction::Effects;
+
+/// How long events and idempotency keys are kept. All replicas must use the same values, in every release.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Retention {
+    /// The size of the event history. The oldest events are dropped beyond it.
+    pub event_bytes: u64,
+    /// The size of the remembered idempotency keys and their replies.
+    pub key_bytes: u64,
+    /// The microseconds for which a key is always remembered. If such keys fill `key_bytes`, new keys are refused.
+    pub key_age_min: u64,
+    /// The microseconds after which a key is forgotten even if there is space.
+    pub key_age_max: u64,
+}
+
+impl Default for Retention {
+    fn default() -> Self {
+        const MINUTE: u64 = 60_000_000;
+        Retention { event_bytes: 16 << 20, key_bytes: 32 << 20, key_age_min: 2 * MINUTE, key_age_max: 24 * 60 * MINUTE }
+    }
+}
+
+/// The system state.
+#[derive(Clone, Debug)]
+pub(crate) struct System {
+    pub registers: Registers,
+    pub store: Store,
+    retention: Retention,
+    totals: Totals,
+}
+
+/// Sums over the tables. A snapshot does not store them.
+#[derive(Clone, Copy, Debug, Default)]
+struct Totals {
+    events: u64,
+    event_bytes: u64,
+    keys: u64,
+    key_bytes: u64,
+    timers: u64,
+}
+
+impl System {
+    pub fn new(registers: Registers, retention: Retention) -> Self {
+        System { registers, store: Store::default(), retention, totals: Totals::default() }
+    }
+
+    pub fn level(&self) -> FeatureLevel {
+        self.registers.level
+    }
+
+    /// Applies the events and timer changes of a call.
+    ///
+    /// # Errors
+    /// There would be too many timers. Nothing has changed.
+    pub fn commit(&mut self, effects: &Effects) -> Result<(), Failure> {
+        assert!(self.level() >= FeatureLevel::MACHINES, "a machine used events or timers at the base feature level");
+        self.change_timers(&effects.timers)?;
+        for (topic, payload) in &effects.events {
+            self.append_event(topic, payload);
+        }
+        Ok(())
+    }
+
+    /// Validates and inserts an entry from a snapshot.
+    pub fn restore(&mut self, key: Arc<[u8]>, value: Bytes) -> Result<(), &'static str> {
+        match key.split_first() {
+            Some((&code::CHUNKS, rest)) => code::check(rest)?,
+            Some((&events::EVENTS, rest)) => self.restore_event(rest, &value)?,
+            Some((&idempotency::BY_KEY, rest)) => self.restore_key(rest, &value)?,
+            Some((&idempotency::BY_AGE, rest)) => idempotency::check_age(rest, &value)?,
+            Some((&timers::BY_NAME, _)) => self.restore_timer(&value)?,
+            Some((&timers::BY_DEADLINE, rest)) => timers::check_deadline(rest)?,
+            _ => return Err("unknown system table"),
+        }
+        self.store.restore(key, value);
+        Ok(())
+    }
+
+    pub fn status(&self) -> MachineStatus {
+        let Registers { level, deployment, last_event, .. } = &self.registers;
+        MachineStatus {
+            feature_level: *level,
+            deployment: deployment.clone(),
+            last_event: *last_event,
+            compacted_event: last_event.saturating_sub(self.totals.events),
+            timers: self.totals.timers,
+            idempotency_keys: self.totals.keys,
+        }
+    }
+
+    pub fn view(&self) -> MachineView {
+        MachineView { status: self.status(), store: self.store.freeze() }
+    }
+
+    /// Returns the first entry of a table, without the table's byte in the key.
+    fn first(&self, table: u8) -> Option<(&[u8], &Bytes)> {
+        let (key, value) = self.store.range(Bound::Included(&[table]), Bound::Unbounded).next()?;
+        Some((key.strip_prefix(&[table])?, value))
+    }
+}
+
+/// Returns the key of an entry in a table.
+fn key(table: u8, parts: &[&[u8]]) -> Vec<u8> {
+    let mut key = Vec::with_capacity(1 + parts.iter().map(|part| part.len()).sum::<usize>());
+    key.push(table);
+    parts.iter().for_each(|part| key.extend_from_slice(part));
+    key
+}
+
+/// Splits a big-endian number off the front of a key or a value.
+fn split_number(bytes: &[u8]) -> Option<(u64, &[u8])> {
+    bytes.split_first_chunk().map(|(number, rest)| (u64::from_be_bytes(*number), rest))
+}
+
+/// The events, code and status of a machine at one height. Any thread can read it while execution continues, and a
+/// clone takes constant time.
+#[derive(Clone, Debug, Default)]
+pub struct MachineView {
+    status: MachineStatus,
+    store: FrozenStore,
+}
+
+impl MachineView {
+    /// Returns the status.
+    pub fn status(&self) -> &MachineStatus {
+        &self.status
+    }
+
+    /// Returns the events with sequence numbers above `after`, in order. Returns `None` if the first of them has been
+    /// dropped from the history.
+    pub fn events_after(&self, after: u64) -> Option<impl Iterator<Item = MachineEvent>> {
+        (after >= self.status.compacted_event).then(|| events::after(&self.store, after))
+    }
+
+    /// Returns the code with this id and the active limits, if the service holds all of it.
+    pub fn code(&self, id: lockstep_types::CodeId) -> Option<Code> {
+        let deployment = &self.status.deployment;
+        deployment.stored(id).map(|_| code::read(&self.store, id, deployment.limits))
+    }
+}

@@ -1,0 +1,99 @@
+//! The service clock and the timers that it drives (`docs/protocol.md#timers`).
+//!
+//! Timers do not use the blocks' timestamps. After an outage those catch up much faster than real time, so every lease
+//! would expire before its holder could reconnect. The service clock instead adds up intervals that leaders measured
+//! with their monotonic clocks. The intervals do not overlap, so a timer never fires early.
+
+use std::collections::BTreeMap;
+
+use lockstep_types::{Failure, FailureCode};
+
+use super::{System, key, split_number};
+use crate::snapshot::COUNT_MAX;
+
+pub(super) const BY_NAME: u8 = b't';
+pub(super) const BY_DEADLINE: u8 = b'u';
+
+/// The maximum number of timers.
+pub const TIMERS_MAX: u64 = 1 << 18;
+/// The delay after which a timer fires again if its handler failed.
+pub const TIMER_RETRY_MS: u64 = 5_000;
+/// The microseconds by which one tick can advance the clock while timers are set. A leader ticks more often than that,
+/// so a longer gap means that the service was unavailable.
+pub const TICK_MAX: u64 = 1_000_000;
+
+impl System {
+    pub fn advance_clock(&mut self, elapsed: u64) {
+        let elapsed = if self.totals.timers > 0 { elapsed.min(TICK_MAX) } else { elapsed };
+        self.registers.clock = self.registers.clock.saturating_add(elapsed).min(COUNT_MAX);
+    }
+
+    /// Returns the microseconds until the next timer is due, if any is set.
+    pub fn next_timer(&self) -> Option<u64> {
+        self.first_timer().map(|(deadline, _)| deadline.saturating_sub(self.registers.clock))
+    }
+
+    /// Removes the earliest timer and returns its name, if it is due.
+    pub fn take_due_timer(&mut self) -> Option<Vec<u8>> {
+        let (deadline, name) = self.first_timer().filter(|(deadline, _)| *deadline <= self.registers.clock)?;
+        let name = name.to_vec();
+        self.store.delete(&deadline_key(deadline, &name));
+        self.cancel_timer(&name);
+        Some(name)
+    }
+
+    /// Applies all of a call's timer changes, or none.
+    pub(super) fn change_timers(&mut self, changes: &[(Vec<u8>, Option<u64>)]) -> Result<(), Failure> {
+        let last: BTreeMap<&[u8], Option<u64>> = changes.iter().map(|(name, delay)| (&**name, *delay)).collect();
+        let set = last.values().flatten().count() as u64;
+        let replaced = last.keys().filter(|name| self.store.get(&key(BY_NAME, &[name])).is_some()).count() as u64;
+        if self.totals.timers + set - replaced > TIMERS_MAX {
+            return Err(FailureCode::TooManyTimers.into());
+        }
+        for (name, delay_ms) in last {
+            match delay_ms {
+                Some(delay_ms) => self.set_timer(name, delay_ms),
+                None => self.cancel_timer(name),
+            }
+        }
+        Ok(())
+    }
+
+    /// Sets a timer. Its deadline is always in the future, so a handler that sets a timer cannot loop within a block.
+    pub fn set_timer(&mut self, name: &[u8], delay_ms: u64) {
+        self.cancel_timer(name);
+        let deadline = self.registers.clock.saturating_add(delay_ms.saturating_mul(1000).max(1));
+        self.store.put(&key(BY_NAME, &[name]), deadline.to_be_bytes().to_vec());
+        self.store.put(&deadline_key(deadline, name), Vec::new());
+        self.totals.timers += 1;
+    }
+
+    fn cancel_timer(&mut self, name: &[u8]) {
+        let by_name = key(BY_NAME, &[name]);
+        let Some((deadline, _)) = self.store.get(&by_name).and_then(|value| split_number(value)) else { return };
+        self.store.delete(&by_name);
+        self.store.delete(&deadline_key(deadline, name));
+        self.totals.timers -= 1;
+    }
+
+    fn first_timer(&self) -> Option<(u64, &[u8])> {
+        split_number(self.first(BY_DEADLINE)?.0)
+    }
+
+    pub(super) fn restore_timer(&mut self, deadline: &[u8]) -> Result<(), &'static str> {
+        let Some((_, [])) = split_number(deadline) else { return Err("malformed timer") };
+        self.totals.timers += 1;
+        Ok(())
+    }
+}
+
+pub(super) fn check_deadline(key: &[u8]) -> Result<(), &'static str> {
+    match split_number(key) {
+        Some((_, name)) if name.len() <= crate::Transaction::TIMER_NAME_BYTES_MAX => Ok(()),
+        _ => Err("malformed timer deadline"),
+    }
+}
+
+fn deadline_key(deadline: u64, name: &[u8]) -> Vec<u8> {
+    key(BY_DEADLINE, &[&deadline.to_be_bytes(), name])
+}

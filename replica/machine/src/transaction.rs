@@ -1,0 +1,168 @@
+//! The effects of one call to a state machine, which are committed or rolled back together.
+
+use lockstep_types::{Failure, FailureCode};
+
+use crate::store::Store;
+
+/// The access that a call has to the replicated state. Reads see the call's own writes.
+///
+/// A method that returns an error has no effect. The transaction owns the store for the duration of a block, so a host
+/// that needs a `'static` value can swap it with a default one.
+#[derive(Debug, Default)]
+pub struct Transaction {
+    store: Store,
+    effects: Effects,
+    /// The size of the call's writes, events and timers so far.
+    bytes: usize,
+    bytes_max: usize,
+}
+
+/// The events and timer changes of a call, in order. They take effect only if the call succeeds.
+#[derive(Debug, Default)]
+pub(crate) struct Effects {
+    /// Topics and payloads.
+    pub events: Vec<(String, Vec<u8>)>,
+    /// Timer names, each with a delay in milliseconds, or `None` to cancel it.
+    pub timers: Vec<(Vec<u8>, Option<u64>)>,
+}
+
+impl Effects {
+    pub fn is_empty(&self) -> bool {
+        self.events.is_empty() && self.timers.is_empty()
+    }
+}
+
+/// The size that each write, event and timer change counts for, in addition to its content.
+const CHANGE_OVERHEAD: usize = 64;
+
+impl Transaction {
+    /// The maximum size of the writes, events and timers of a request or a timer.
+    pub const WRITE_BYTES_MAX: usize = 4 << 20;
+    /// The same limit for a migration.
+    pub const MIGRATION_BYTES_MAX: usize = 64 << 20;
+    /// The maximum size of an event's topic.
+    pub const TOPIC_BYTES_MAX: usize = 128;
+    /// The maximum size of an event's payload.
+    pub const PAYLOAD_BYTES_MAX: usize = 256 << 10;
+    /// The maximum size of a timer's name.
+    pub const TIMER_NAME_BYTES_MAX: usize = 1024;
+
+    /// Returns the store, for reading.
+    pub fn store(&self) -> &Store {
+        &self.store
+    }
+
+    /// Sets `key` to `value`.
+    ///
+    /// # Errors
+    /// The key, the value or the total size of the call's writes exceeds its limit.
+    pub fn put(&mut self, key: &[u8], value: Vec<u8>) -> Result<(), Failure> {
+        require(key.len() <= Store::KEY_BYTES_MAX, FailureCode::KeyTooLarge)?;
+        require(value.len() <= Store::VALUE_BYTES_MAX, FailureCode::ValueTooLarge)?;
+        self.charge(key.len() + value.len())?;
+        self.store.put(key, value);
+        Ok(())
+    }
+
+    /// Removes `key` and returns whether it existed.
+    ///
+    /// # Errors
+    /// The total size of the call's writes exceeds its limit.
+    pub fn delete(&mut self, key: &[u8]) -> Result<bool, Failure> {
+        self.charge(key.len())?;
+        Ok(self.store.delete(key))
+    }
+
+    /// Appends an event to the service's history, which clients can watch.
+    ///
+    /// # Errors
+    /// The topic is not visible ASCII, or a limit is exceeded.
+    pub fn emit(&mut self, topic: String, payload: Vec<u8>) -> Result<(), Failure> {
+        require(is_topic(topic.as_bytes()) && payload.len() <= Self::PAYLOAD_BYTES_MAX, FailureCode::InvalidEvent)?;
+        self.charge(topic.len() + payload.len())?;
+        self.effects.events.push((topic, payload));
+        Ok(())
+    }
+
+    /// Sets the named timer, replacing an earlier one of that name. It fires in a later block, once `delay_ms` have
+    /// passed on the [service clock](crate::Context::clock).
+    ///
+    /// # Errors
+    /// The name or the total size of the call's writes exceeds its limit.
+    pub fn set_timer(&mut self, name: Vec<u8>, delay_ms: u64) -> Result<(), Failure> {
+        self.change_timer(name, Some(delay_ms))
+    }
+
+    /// Cancels the named timer, if it is set.
+    ///
+    /// # Errors
+    /// The name or the total size of the call's writes exceeds its limit.
+    pub fn cancel_timer(&mut self, name: Vec<u8>) -> Result<(), Failure> {
+        self.change_timer(name, None)
+    }
+
+    fn change_timer(&mut self, name: Vec<u8>, delay_ms: Option<u64>) -> Result<(), Failure> {
+        require(name.len() <= Self::TIMER_NAME_BYTES_MAX, FailureCode::KeyTooLarge)?;
+        self.charge(name.len())?;
+        self.effects.timers.push((name, delay_ms));
+        Ok(())
+    }
+
+    fn charge(&mut self, content: usize) -> Result<(), Failure> {
+        let bytes = self.bytes + CHANGE_OVERHEAD + content;
+        require(bytes <= self.bytes_max, FailureCode::WritesTooLarge)?;
+        self.bytes = bytes;
+        Ok(())
+    }
+
+    /// Takes over the store for one block.
+    pub(crate) fn open(store: Store) -> Self {
+        Transaction { store, effects: Effects::default(), bytes: 0, bytes_max: 0 }
+    }
+
+    /// Returns the store at the end of a block.
+    pub(crate) fn close(self) -> Store {
+        self.store
+    }
+
+    /// Gives a built-in machine unchecked access. Its writes must be bounded by the size of its request.
+    pub(crate) fn store_mut(&mut self) -> &mut Store {
+        &mut self.store
+    }
+
+    /// Starts a call that may write this many bytes.
+    pub(crate) fn begin(&mut self, bytes_max: usize) {
+        (self.bytes, self.bytes_max) = (0, bytes_max);
+    }
+
+    /// Returns the size of what the current call has written.
+    pub(crate) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    pub(crate) fn effects(&self) -> &Effects {
+        &self.effects
+    }
+
+    /// Keeps the call's writes. The caller must have applied its [`Effects`].
+    pub(crate) fn commit(&mut self) {
+        self.store.commit();
+        self.effects.events.clear();
+        self.effects.timers.clear();
+    }
+
+    /// Undoes the call.
+    pub(crate) fn roll_back(&mut self) {
+        self.store.roll_back();
+        self.effects = Effects::default();
+    }
+}
+
+/// Returns whether the bytes are a valid topic. Topics appear in HTTP streams and terminals without escaping.
+pub(crate) fn is_topic(topic: &[u8]) -> bool {
+    (1..=Transaction::TOPIC_BYTES_MAX).contains(&topic.len()) && topic.iter().all(u8::is_ascii_graphic)
+}
+
+fn require(condition: bool, code: FailureCode) -> Result<(), Failure> {
+    if condition { Ok(()) } else { Err(code.into()) }
+}

@@ -1,0 +1,206 @@
+//! The code of a user's state machine, which travels through the log (`docs/protocol.md#code`).
+
+use core::fmt;
+use core::ops::RangeInclusive;
+use core::str::FromStr;
+
+use thiserror::Error;
+
+use crate::codec::{ByteString, DecodeError, Reader, Writer};
+use crate::failure::Failure;
+use crate::ids::Digest;
+use crate::limits::PACKED_CODE_BYTES_MAX;
+
+/// Identifies code by the SHA-256 of its uncompressed file.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct CodeId(pub [u8; 32]);
+
+impl CodeId {
+    /// Reads the canonical encoding.
+    ///
+    /// # Errors
+    /// The input is truncated.
+    pub fn read<B: ByteString>(reader: &mut Reader<B>) -> Result<Self, DecodeError> {
+        Ok(CodeId(*reader.digest("code id")?.as_bytes()))
+    }
+}
+
+/// Displays 64 hexadecimal digits, as `sha256sum` does.
+impl fmt::Display for CodeId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.iter().try_for_each(|byte| write!(f, "{byte:02x}"))
+    }
+}
+
+impl fmt::Debug for CodeId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "CodeId({self})")
+    }
+}
+
+/// The text is not a SHA-256.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
+#[error("a SHA-256 consists of 64 hexadecimal digits")]
+pub struct ParseCodeIdError;
+
+impl FromStr for CodeId {
+    type Err = ParseCodeIdError;
+
+    fn from_str(text: &str) -> Result<Self, ParseCodeIdError> {
+        let mut id = [0; 32];
+        if text.len() != 2 * id.len() {
+            return Err(ParseCodeIdError);
+        }
+        for (index, digit) in text.chars().enumerate() {
+            id[index / 2] = id[index / 2] << 4 | digit.to_digit(16).ok_or(ParseCodeIdError)? as u8;
+        }
+        Ok(CodeId(id))
+    }
+}
+
+/// Describes the packed (compressed) form of some code. Every chunk of an upload repeats it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub struct CodeUpload {
+    /// The identity of the code.
+    pub id: CodeId,
+    /// The digest of the packed bytes. It keeps the chunks of differently compressed uploads apart.
+    pub digest: Digest,
+    /// The number of packed bytes, from 1 to [`PACKED_CODE_BYTES_MAX`].
+    pub size: u32,
+}
+
+impl CodeUpload {
+    /// Appends the canonical encoding.
+    pub fn write<'a>(&self, out: &'a mut Writer) -> &'a mut Writer {
+        out.raw(&self.id.0).raw(self.digest.as_bytes()).u32(self.size)
+    }
+
+    /// Reads the canonical encoding.
+    ///
+    /// # Errors
+    /// The input is truncated, or the size is out of range.
+    pub fn read<B: ByteString>(reader: &mut Reader<B>) -> Result<Self, DecodeError> {
+        let (id, digest, size) = (CodeId::read(reader)?, reader.digest("code digest")?, reader.u32("code size")?);
+        match size as usize {
+            1..=PACKED_CODE_BYTES_MAX => Ok(CodeUpload { id, digest, size }),
+            _ => Err(DecodeError::OutOfRange { what: "code size" }),
+        }
+    }
+}
+
+/// The resources that one call of the code may use. They are part of an activation, so all replicas enforce the same
+/// limits at the same heights.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub struct CodeLimits {
+    /// The steps that one request, query or timer may take.
+    pub steps: u64,
+    /// The total size of an instance's memories and tables.
+    pub memory_bytes: u64,
+}
+
+impl CodeLimits {
+    /// The valid values of `steps`.
+    pub const STEPS: RangeInclusive<u64> = 1_000..=250_000_000;
+    /// The valid values of `memory_bytes`.
+    pub const MEMORY_BYTES: RangeInclusive<u64> = 1 << 20..=1 << 30;
+    /// The steps that a migration may take.
+    pub const MIGRATION_STEPS: u64 = 1_000_000_000;
+    /// The version of the rules by which steps, depth and memory are counted. Other rules need a new feature level.
+    const METERING: u8 = 1;
+
+    /// Returns whether both limits are in range.
+    pub fn is_valid(&self) -> bool {
+        Self::STEPS.contains(&self.steps) && Self::MEMORY_BYTES.contains(&self.memory_bytes)
+    }
+
+    /// Appends the canonical encoding.
+    pub fn write<'a>(&self, out: &'a mut Writer) -> &'a mut Writer {
+        out.u8(Self::METERING).u64(self.steps).u64(self.memory_bytes)
+    }
+
+    /// Reads the canonical encoding.
+    ///
+    /// # Errors
+    /// The input is truncated, has unknown metering rules, or has a limit that is out of range.
+    pub fn read<B: ByteString>(reader: &mut Reader<B>) -> Result<Self, DecodeError> {
+        match reader.u8("metering rules")? {
+            Self::METERING => {}
+            tag => return Err(DecodeError::UnknownTag { what: "metering rules", tag }),
+        }
+        let limits = CodeLimits { steps: reader.u64("step limit")?, memory_bytes: reader.u64("memory limit")? };
+        limits.is_valid().then_some(limits).ok_or(DecodeError::OutOfRange { what: "code limit" })
+    }
+}
+
+impl Default for CodeLimits {
+    fn default() -> Self {
+        CodeLimits { steps: 10_000_000, memory_bytes: 64 << 20 }
+    }
+}
+
+/// The code that a service holds. It keeps the active code, its predecessor and one upload.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Deployment {
+    /// The number of successful activations.
+    pub version: u64,
+    /// The code that executes requests.
+    pub active: Option<CodeUpload>,
+    /// The limits of the active code.
+    pub limits: CodeLimits,
+    /// The code that was active before. It can be activated again without an upload.
+    pub previous: Option<CodeUpload>,
+    /// The most recent upload, until it is activated.
+    pub staged: Option<StagedCode>,
+    /// The most recent failed migration, until an activation succeeds.
+    pub failed: Option<FailedMigration>,
+}
+
+impl Deployment {
+    /// Returns the code with this id, if the service holds all of it.
+    pub fn stored(&self, id: CodeId) -> Option<CodeUpload> {
+        let staged = self.staged.filter(StagedCode::is_complete).map(|staged| staged.upload);
+        [self.active, self.previous, staged].into_iter().flatten().find(|upload| upload.id == id)
+    }
+}
+
+/// An upload that has not been activated.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct StagedCode {
+    /// The code.
+    pub upload: CodeUpload,
+    /// The number of packed bytes that have arrived.
+    pub received: u32,
+}
+
+impl StagedCode {
+    /// Returns whether all chunks have arrived.
+    pub fn is_complete(&self) -> bool {
+        self.received == self.upload.size
+    }
+}
+
+/// An activation whose migration failed. The code that was active stayed active.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct FailedMigration {
+    /// The code that was to be activated.
+    pub id: CodeId,
+    /// The limits with which it ran.
+    pub limits: CodeLimits,
+    /// The failure, with at most 1 KiB of its detail.
+    pub failure: Failure,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn code_id_parses_what_it_displays() {
+        let id = CodeId(core::array::from_fn(|index| index as u8 * 8));
+        assert_eq!(id.to_string().parse(), Ok(id));
+        assert_eq!(id.to_string().to_uppercase().parse(), Ok(id));
+        for text in ["", "ab", &"g".repeat(64), &"é".repeat(32), &"+1".repeat(32), &"0".repeat(65)] {
+            assert_eq!(text.parse::<CodeId>(), Err(ParseCodeIdError), "{text}");
+        }
+    }
+}

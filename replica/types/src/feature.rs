@@ -1,0 +1,41 @@
+//! Feature levels, which let replicas of different releases run one service (`docs/protocol.md#feature-levels`).
+
+use core::fmt;
+
+/// The set of commands and formats that a service uses. The level is replicated state and only increases.
+///
+/// A leader raises it with [`Command::SetFeatureLevel`](crate::Command) once every member supports the new level. Until
+/// then, a replica treats the commands of that level as malformed, exactly as an older release does.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct FeatureLevel(u16);
+
+impl FeatureLevel {
+    /// Sessions, plain requests and snapshot format 1.
+    pub const BASE: FeatureLevel = FeatureLevel(1);
+    /// Adds the service clock, timers, events, idempotency keys, uploaded code and snapshot format 2.
+    pub const MACHINES: FeatureLevel = FeatureLevel(2);
+    /// The highest level that this release supports.
+    pub const LATEST: FeatureLevel = FeatureLevel::MACHINES;
+
+    /// Returns the level with this number.
+    pub const fn new(level: u16) -> Self {
+        FeatureLevel(level)
+    }
+
+    /// Returns the number.
+    pub const fn get(self) -> u16 {
+        self.0
+    }
+}
+
+impl Default for FeatureLevel {
+    fn default() -> Self {
+        FeatureLevel::BASE
+    }
+}
+
+impl fmt::Display for FeatureLevel {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.fmt(f)
+    }
+}
