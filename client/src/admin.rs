@@ -5,7 +5,9 @@ use std::future::Future;
 use std::time::Duration;
 
 use bytes::Bytes;
-use lockstep_types::{Change, Epoch, Genesis, Height, ReplicaId, ServiceId, Slot};
+use lockstep_types::limits::CODE_CHUNK_BYTES;
+use lockstep_types::{Change, CodeId, CodeLimits, Epoch, Genesis, Height, ReplicaId, ServiceId, Slot};
+use lockstep_wire::machine::code_id_bytes;
 use lockstep_wire::v1::{admin_client, client_client};
 use lockstep_wire::{Leader, Membership, ReplicaStatus, StatusReport, WireError, convert, limits, v1};
 use tonic::metadata::errors::InvalidMetadataValue;
@@ -27,6 +29,12 @@ pub const HAND_OVER_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The default timeout of [`AdminClient::take_snapshot`], which must commit a block.
 pub const TAKE_SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The default timeout of [`AdminClient::upload_code`], which transfers, checks and commits the whole file.
+pub const UPLOAD_CODE_TIMEOUT: Duration = Duration::from_secs(120);
+
+/// The default timeout of [`AdminClient::activate_code`]. It allows for a migration.
+pub const ACTIVATE_CODE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A client for the admin API of one replica. It connects on the first call and reconnects after a failure. Cloning is
 /// cheap.
@@ -76,8 +84,7 @@ impl AdminClient {
         Ok(AdminClient { address: address.to_owned(), channel, token, timeout: None })
     }
 
-    /// Sets one timeout for every call, in place of [`ADMIN_TIMEOUT`], [`HAND_OVER_TIMEOUT`] and
-    /// [`TAKE_SNAPSHOT_TIMEOUT`].
+    /// Sets one timeout for every call, in place of [`ADMIN_TIMEOUT`] and the other defaults.
     #[must_use]
     pub fn with_timeout(mut self, timeout: Duration) -> Self {
         self.timeout = Some(timeout);
@@ -179,6 +186,44 @@ impl AdminClient {
         let membership = answer.membership.ok_or_else(|| self.other("the response has no membership".to_owned()))?;
         let membership = Membership::try_from(membership).map_err(|error| self.other(error.to_string()))?;
         Ok((membership, Slot::new(answer.slot)))
+    }
+
+    /// Stores a state machine's code in the log, without activating it. `file` is a WebAssembly component, which may be
+    /// compressed with gzip, and `id` is the SHA-256 of its uncompressed form. Any replica accepts the call. Idempotent.
+    ///
+    /// # Errors
+    /// See [`AdminError`]. The code is `InvalidArgument` if the file is not a valid component with this hash.
+    pub async fn upload_code(&self, id: CodeId, file: Bytes) -> Result<(), AdminError> {
+        let mut client = self.client();
+        // An empty file still needs a first message, which carries the hash.
+        let parts = (0..file.len().max(1)).step_by(CODE_CHUNK_BYTES).map(|start| v1::UploadCodeRequest {
+            sha256: if start == 0 { code_id_bytes(id) } else { Bytes::new() },
+            data: file.slice(start..file.len().min(start + CODE_CHUNK_BYTES)),
+        });
+        let request = self.authorized(tokio_stream::iter(parts.collect::<Vec<_>>()));
+        self.call(UPLOAD_CODE_TIMEOUT, client.upload_code(request)).await.map(drop)
+    }
+
+    /// Makes the voters compile stored code, and then activates it with these limits. Any replica accepts the call.
+    /// Idempotent: repeat it while it returns [`Activation::Compiling`].
+    ///
+    /// # Errors
+    /// See [`AdminError`].
+    pub async fn activate_code(&self, id: CodeId, limits: CodeLimits) -> Result<Activation, AdminError> {
+        use v1::activate_code_response::State;
+        let mut client = self.client();
+        let request =
+            self.authorized(v1::ActivateCodeRequest { sha256: code_id_bytes(id), limits: Some(limits.into()) });
+        let answer = self.call(ACTIVATE_CODE_TIMEOUT, client.activate_code(request)).await?;
+        let (state, message) = (answer.state(), answer.message);
+        match state {
+            State::Active => Ok(Activation::Active),
+            State::Compiling => Ok(Activation::Compiling { message }),
+            State::NotStored => Ok(Activation::NotStored { message }),
+            State::CompilationFailed => Ok(Activation::CompilationFailed { message }),
+            State::MigrationFailed => Ok(Activation::MigrationFailed { message }),
+            State::Unspecified => Err(self.other(format!("unknown activation state {}: {message}", answer.state))),
+        }
     }
 
     /// Returns the leader and the members known to this replica, with their client addresses.
@@ -287,6 +332,34 @@ pub struct Located {
     pub voters: Vec<Leader>,
     /// The standbys (non-voting members) whose addresses are known.
     pub standbys: Vec<Leader>,
+}
+
+/// The result of [`AdminClient::activate_code`]. Unless it is `Active`, the code that was active stays active.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Activation {
+    /// The code is active with the requested limits.
+    Active,
+    /// Some voters have not compiled the code yet. Repeat the call.
+    Compiling {
+        /// The replica's explanation.
+        message: String,
+    },
+    /// The service does not have the code. Upload it.
+    NotStored {
+        /// The replica's explanation.
+        message: String,
+    },
+    /// A voter could not compile the code.
+    CompilationFailed {
+        /// The replica's explanation.
+        message: String,
+    },
+    /// The code's migration failed and was rolled back.
+    MigrationFailed {
+        /// The replica's explanation.
+        message: String,
+    },
 }
 
 /// The result of a health check.

@@ -6,12 +6,13 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use lockstep_session::{Outcome, Rejection, Ticket, UnknownReason};
-use lockstep_types::ServiceId;
 use lockstep_types::limits::REQUEST_BYTES_MAX;
+use lockstep_types::{Failure, ServiceId};
 use tokio::sync::{mpsc, oneshot};
 
 use crate::driver::{Call, Driver, Reply};
-use crate::{ClientError, Kv, Routes, endpoint};
+use crate::rotation::Replicas;
+use crate::{ClientError, Kv, Machine, Routes, endpoint};
 
 /// How long a resolve waits beyond its own timeout. The session completes concurrent resolves of one ticket together,
 /// at the latest deadline, so each caller also needs a timer of its own.
@@ -106,6 +107,11 @@ impl Client {
         Kv::new(self.clone())
     }
 
+    /// Returns the interface to any state machine, with typed failures, idempotency keys and events.
+    pub fn machine(&self) -> Machine {
+        Machine::new(self.clone())
+    }
+
     /// Executes a request exactly once and returns the state machine's reply.
     ///
     /// If the future is dropped, the request may still be executed.
@@ -133,16 +139,28 @@ impl Client {
     /// [`ClientError::Unknown`] again if the service does not respond in time, and [`ClientError::Lost`] if the outcome
     /// can never be determined.
     pub async fn resolve(&self, ticket: Ticket) -> Result<Resolution, ClientError> {
-        let answer = self.call(ticket, |ticket, deadline, reply| Call::Resolve { ticket, deadline, reply });
-        match tokio::time::timeout(self.timeout + RESOLVE_GRACE, answer).await {
-            Ok(Ok(reply)) => Ok(Resolution::Executed(reply)),
-            Ok(Err(ClientError::Rejected { .. })) => Ok(Resolution::Cancelled),
-            Ok(Err(ClientError::Closed)) => Err(ClientError::Lost {
+        Ok(self.resolution(ticket).await?.unwrap_or(Resolution::Cancelled))
+    }
+
+    /// Resolves a request. The inner error is the failure of a request that was rolled back.
+    pub(crate) async fn resolution(&self, ticket: Ticket) -> Result<Result<Resolution, Failure>, ClientError> {
+        let deadline = Instant::now() + self.timeout;
+        let answer = self.send(ticket, |reply| Call::Resolve { ticket, deadline, reply });
+        let result = match tokio::time::timeout(self.timeout + RESOLVE_GRACE, answer).await {
+            Ok(Ok(Reply { outcome: Outcome::Rejected { reason: Rejection::Failed { failure } }, .. })) => {
+                return Ok(Err(failure));
+            }
+            Ok(reply) => reply.and_then(|reply| outcome_of(ticket, reply, self.timeout)),
+            Err(_) => Err(ClientError::Unknown { ticket, request: None, waited: self.timeout, tried: String::new() }),
+        };
+        match result {
+            Ok(reply) => Ok(Ok(Resolution::Executed(reply))),
+            Err(ClientError::Rejected { .. }) => Ok(Ok(Resolution::Cancelled)),
+            Err(ClientError::Closed) => Err(ClientError::Lost {
                 ticket,
                 reason: "the client was closed before the outcome was known".to_owned(),
             }),
-            Ok(Err(error)) => Err(error),
-            Err(_) => Err(ClientError::Unknown { ticket, request: None, waited: self.timeout, tried: String::new() }),
+            Err(error) => Err(error),
         }
     }
 
@@ -156,7 +174,7 @@ impl Client {
         }
     }
 
-    fn ticket(&self) -> Ticket {
+    pub(crate) fn ticket(&self) -> Ticket {
         Ticket(self.tickets.fetch_add(1, Ordering::Relaxed))
     }
 
@@ -165,19 +183,35 @@ impl Client {
         ticket: Ticket,
         call: impl FnOnce(Ticket, Instant, oneshot::Sender<Reply>) -> Call,
     ) -> Result<Bytes, ClientError> {
-        let started = Instant::now();
+        let deadline = Instant::now() + self.timeout;
+        let reply = self.send(ticket, |reply| call(ticket, deadline, reply)).await?;
+        outcome_of(ticket, reply, self.timeout)
+    }
+
+    /// Passes a call to the driver and waits for its reply.
+    pub(crate) async fn send(
+        &self,
+        ticket: Ticket,
+        call: impl FnOnce(oneshot::Sender<Reply>) -> Call,
+    ) -> Result<Reply, ClientError> {
         let (sender, reply) = oneshot::channel();
-        if self.calls.send(call(ticket, started + self.timeout, sender)).is_err() {
-            return Err(ClientError::Closed);
-        }
-        match reply.await {
-            Ok(reply) => outcome_of(ticket, reply, self.timeout),
-            Err(_) => Err(ClientError::Lost { ticket, reason: "the client's background task stopped".to_owned() }),
-        }
+        self.calls.send(call(sender)).map_err(|_| ClientError::Closed)?;
+        reply.await.map_err(|_| ClientError::Lost { ticket, reason: "the client's background task stopped".to_owned() })
+    }
+
+    /// Returns the connected replicas, or `None` if the client is closed.
+    pub(crate) async fn replicas(&self) -> Option<Replicas> {
+        let (reply, replicas) = oneshot::channel();
+        self.calls.send(Call::Replicas { reply }).ok()?;
+        replicas.await.ok()
+    }
+
+    pub(crate) fn timeout(&self) -> Duration {
+        self.timeout
     }
 }
 
-fn check_size(body: &Bytes) -> Result<(), ClientError> {
+pub(crate) fn check_size(body: &Bytes) -> Result<(), ClientError> {
     match body.len() {
         0..=REQUEST_BYTES_MAX => Ok(()),
         bytes => Err(ClientError::Rejected {
@@ -186,7 +220,7 @@ fn check_size(body: &Bytes) -> Result<(), ClientError> {
     }
 }
 
-fn outcome_of(ticket: Ticket, reply: Reply, waited: Duration) -> Result<Bytes, ClientError> {
+pub(crate) fn outcome_of(ticket: Ticket, reply: Reply, waited: Duration) -> Result<Bytes, ClientError> {
     let Reply { outcome, tried, request } = reply;
     let reason = match outcome {
         Outcome::Committed { reply } => return Ok(reply),

@@ -37,7 +37,7 @@ pub(crate) enum Event {
 #[derive(Debug)]
 pub(crate) struct Link {
     frames: mpsc::UnboundedSender<v1::ClientFrame>,
-    client: ClientClient<Channel>,
+    pub(crate) channel: Channel,
 }
 
 /// The service, leader and voters that a replica reported.
@@ -70,7 +70,7 @@ impl Link {
 
     /// Starts a `Locate` call, whose result arrives as [`Event::Located`].
     pub(crate) fn locate(&self, target: Target, events: mpsc::UnboundedSender<Event>) {
-        let mut client = self.client.clone();
+        let mut client = ClientClient::new(self.channel.clone());
         tokio::spawn(async move {
             if let Ok(located) = locate(&mut client).await {
                 let _ = events.send(Event::Located { target, located });
@@ -125,7 +125,7 @@ async fn run(
         Ok(Err(error)) => return Err(endpoint::root_cause(&error)),
         Err(_) => return Err("connection timed out".to_owned()),
     };
-    let mut client = ClientClient::new(channel)
+    let mut client = ClientClient::new(channel.clone())
         .max_decoding_message_size(limits::FRAME_BYTES_MAX)
         .max_encoding_message_size(limits::FRAME_BYTES_MAX);
     let located = locate(&mut client).await?;
@@ -136,7 +136,7 @@ async fn run(
     }
 
     let (frames, outbound) = mpsc::unbounded_channel();
-    let link = Link { frames, client: client.clone() };
+    let link = Link { frames, channel };
     let _ = events.send(Event::Up { target, link, located });
     let response = client.exchange(UnboundedReceiverStream::new(outbound)).await;
     let mut inbound = response.map_err(|status| describe_status(&status))?.into_inner();
@@ -165,7 +165,7 @@ fn located(response: v1::LocateResponse) -> Result<Located, WireError> {
 }
 
 /// Describes a failed call by its root cause.
-fn describe_status(status: &Status) -> String {
+pub(crate) fn describe_status(status: &Status) -> String {
     match std::error::Error::source(status) {
         Some(cause) => endpoint::root_cause(cause),
         None => status.message().to_owned(),

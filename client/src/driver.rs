@@ -20,6 +20,7 @@ use tracing::debug;
 use crate::ClientOptions;
 use crate::connection::{Event, Located};
 use crate::pool::Pool;
+use crate::rotation::Replicas;
 
 /// The maximum number of calls or events per batch.
 const BATCH: usize = 1024;
@@ -34,6 +35,7 @@ pub(crate) enum Call {
     Execute { ticket: Ticket, body: Bytes, deadline: Instant, reply: oneshot::Sender<Reply> },
     Read { ticket: Ticket, body: Bytes, deadline: Instant, reply: oneshot::Sender<Reply> },
     Resolve { ticket: Ticket, deadline: Instant, reply: oneshot::Sender<Reply> },
+    Replicas { reply: oneshot::Sender<Replicas> },
     Close { deadline: Instant, reply: oneshot::Sender<()> },
 }
 
@@ -150,6 +152,13 @@ impl Driver {
                 self.resolving.entry(ticket).or_default().push(reply);
                 let deadline = self.micros(deadline);
                 self.step(Input::Resolve { ticket, deadline });
+            }
+            Call::Replicas { reply } => {
+                self.active = true;
+                // A client that is closing drops the sender, which rejects the call.
+                if self.closers.is_empty() {
+                    let _ = reply.send(self.pool.replicas());
+                }
             }
             Call::Close { deadline, reply } => {
                 self.closers.push(reply);

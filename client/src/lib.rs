@@ -2,8 +2,8 @@
 //!
 //! [`Client`] executes requests exactly once through any replica. It multiplexes concurrent calls over one session, and
 //! handles retries and failover itself. Every error says whether the request may have been executed; see
-//! [`ClientError::is_certain`]. [`Kv`] adds typed calls for the built-in key-value state machine, and [`AdminClient`]
-//! makes admin calls to a single replica.
+//! [`ClientError::is_certain`]. [`Machine`] calls, queries and watches your own state machine. [`Kv`] has typed calls
+//! for the built-in key-value state machine. [`AdminClient`] makes admin calls to a single replica.
 //!
 //! ```no_run
 //! # async fn example() -> Result<(), lockstep_client::ClientError> {
@@ -27,22 +27,31 @@ mod driver;
 mod endpoint;
 mod error;
 mod kv;
+mod machine;
 mod pool;
+mod rotation;
 mod routes;
 
-pub use admin::{ADMIN_TIMEOUT, AdminClient, HAND_OVER_TIMEOUT, Health, Located, TAKE_SNAPSHOT_TIMEOUT, health};
+pub use admin::{
+    ACTIVATE_CODE_TIMEOUT, ADMIN_TIMEOUT, Activation, AdminClient, HAND_OVER_TIMEOUT, Health, Located,
+    TAKE_SNAPSHOT_TIMEOUT, UPLOAD_CODE_TIMEOUT, health,
+};
 pub use client::{Client, ClientOptions, Resolution, TIMEOUT};
 pub use error::{AdminError, ClientError};
 pub use kv::{CasOutcome, Kv};
 pub use lockstep_session::Ticket;
-pub use lockstep_types::NotReadyCode;
 pub use lockstep_types::kv::{
     Compare, Entry, Expected, KvOperation, OperationReply, Page, SCAN_ENTRIES_MAX, Scan, Transaction, TransactionReply,
     Versioned,
+};
+pub use lockstep_types::{
+    CodeId, CodeLimits, CodeUpload, Deployment, FailedMigration, Failure, FailureCode, MachineEvent, MachineStatus,
+    NotReadyCode, StagedCode,
 };
 pub use lockstep_wire::{
     Divergence, Leader, MemberStatus, Membership, ReplicaStatus, Role, SnapshotFetch, SnapshotsStatus, StateDoubt,
     StatusReport,
 };
+pub use machine::{Machine, MachineError, Watch, WatchError, WatchOptions};
 pub use routes::{Routes, Way};
 pub use tonic::Code;

@@ -17,6 +17,7 @@ use tokio::task::AbortHandle;
 use tracing::debug;
 
 use crate::connection::{self, Event, Link, Located};
+use crate::rotation::{Replica, Replicas};
 use crate::routes::NO_ROUTE;
 use crate::{ClientOptions, Routes, Way};
 
@@ -106,6 +107,19 @@ impl Pool {
             .filter(|(_, peer)| matches!(peer.state, State::Up { .. }))
             .map(|(target, _)| *target)
             .collect()
+    }
+
+    /// Returns the connections, for calls that bypass the session.
+    pub(crate) fn replicas(&self) -> Replicas {
+        let leader = self.leader();
+        let mut peers: Vec<_> = self.peers.iter().collect();
+        peers.sort_by_key(|(target, _)| Some(**target) != leader);
+        let connected = peers.into_iter().filter_map(|(_, Peer { address, state, .. })| {
+            let State::Up { link, .. } = state else { return None };
+            let name = self.routes.address_of(*address).map_or_else(|| address.to_string(), str::to_owned);
+            Some(Replica { name, address: *address, channel: link.channel.clone() })
+        });
+        Replicas { connected: connected.collect(), service: self.service, tried: self.tried() }
     }
 
     /// Returns the leader, if it is known and connected.

@@ -1,0 +1,102 @@
+//! Calls with an idempotency key. The key makes every retry safe, so these calls need no session.
+
+use std::error::Error as _;
+use std::time::Duration;
+
+use bytes::Bytes;
+use lockstep_types::limits::IDEMPOTENCY_KEY_BYTES_MAX;
+use lockstep_types::{Failure, FailureCode};
+use lockstep_wire::v1::machine_client::MachineClient;
+use lockstep_wire::{limits, v1};
+use tonic::metadata::AsciiMetadataValue;
+use tonic::{Code, Request, Status};
+
+use super::{MachineError, Retry};
+use crate::client::check_size;
+use crate::connection::describe_status;
+use crate::rotation::{Replica, Rotation};
+use crate::{Client, ClientError};
+
+/// The timeout of the first attempt. It doubles with each attempt that exceeds it.
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(1);
+
+pub(super) async fn call(client: &Client, key: &str, body: Bytes) -> Result<Bytes, MachineError> {
+    check_size(&body)?;
+    let key = metadata_value(key)?;
+    let (mut retry, mut rotation) = (Retry::within(client.timeout()), Rotation::default());
+    let mut timeout = ATTEMPT_TIMEOUT;
+    // Once an attempt may have reached a log, only a result from the log settles the call.
+    let mut uncertain = false;
+    let mut busy = None;
+    loop {
+        let replica = match client.replicas().await {
+            Some(replicas) => rotation.next(replicas),
+            None if uncertain => break,
+            None => return Err(ClientError::Closed.into()),
+        };
+        if let Some(replica) = replica {
+            match attempt(&replica, &key, &body, timeout.min(retry.remaining())).await {
+                Ok(Ok(reply)) => return Ok(reply),
+                Ok(Err(failure)) if failure.code == FailureCode::Busy => {
+                    rotation.failed(&replica, failure.to_string());
+                    busy = Some(failure);
+                }
+                Ok(Err(failure)) => return Err(MachineError::Failed(failure)),
+                Err(status) => match refusal(&status) {
+                    Some(reason) if !uncertain => return Err(ClientError::Rejected { reason }.into()),
+                    _ => {
+                        uncertain = true;
+                        if matches!(status.code(), Code::DeadlineExceeded | Code::Cancelled) {
+                            timeout = timeout.saturating_mul(2);
+                        }
+                        rotation.failed(&replica, describe_status(&status));
+                    }
+                },
+            }
+        }
+        if !retry.pause().await {
+            break;
+        }
+    }
+    let (waited, tried) = (client.timeout(), rotation.tried());
+    Err(match busy {
+        _ if uncertain => MachineError::Unconfirmed { waited, tried },
+        Some(failure) => MachineError::Failed(failure),
+        None => ClientError::NeverSent { waited, tried }.into(),
+    })
+}
+
+fn metadata_value(key: &str) -> Result<AsciiMetadataValue, ClientError> {
+    let valid = (1..=IDEMPOTENCY_KEY_BYTES_MAX).contains(&key.len()) && key.bytes().all(|byte| byte.is_ascii_graphic());
+    key.parse().ok().filter(|_| valid).ok_or_else(|| ClientError::Rejected {
+        reason: format!("an idempotency key consists of 1 to {IDEMPOTENCY_KEY_BYTES_MAX} visible ASCII characters"),
+    })
+}
+
+async fn attempt(
+    replica: &Replica,
+    key: &AsciiMetadataValue,
+    body: &Bytes,
+    timeout: Duration,
+) -> Result<Result<Bytes, Failure>, Status> {
+    let mut request = Request::new(v1::MachineRequest { body: body.clone() });
+    request.metadata_mut().insert("idempotency-key", key.clone());
+    request.set_timeout(timeout);
+    let mut client = MachineClient::new(replica.channel.clone()).max_decoding_message_size(limits::FRAME_BYTES_MAX);
+    let late = |_| Status::deadline_exceeded(format!("no answer within {timeout:.1?}"));
+    match tokio::time::timeout(timeout, client.call(request)).await.map_err(late)??.into_inner().result {
+        Some(v1::machine_response::Result::Reply(reply)) => Ok(Ok(reply)),
+        Some(v1::machine_response::Result::Failure(failure)) => Ok(Err(failure.into())),
+        None => Err(Status::internal("the response has no result")),
+    }
+}
+
+/// Returns the reason if the replica refused the request for good, without executing it.
+fn refusal(status: &Status) -> Option<String> {
+    match status.code() {
+        _ if status.source().is_some() => None,
+        Code::InvalidArgument | Code::FailedPrecondition => Some(status.message().to_owned()),
+        Code::Unimplemented => Some("the replica's release does not support idempotency keys".to_owned()),
+        _ => None,
+    }
+}

@@ -1,0 +1,59 @@
+//! Replica selection for calls that bypass the session. The candidates are the pool's connections, so they honour the
+//! client's routes and belong to its service.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+
+use lockstep_types::ServiceId;
+use tonic::transport::Channel;
+
+/// A connected replica.
+#[derive(Clone, Debug)]
+pub(crate) struct Replica {
+    /// The address for error messages.
+    pub(crate) name: String,
+    pub(crate) address: SocketAddr,
+    pub(crate) channel: Channel,
+}
+
+/// A snapshot of the pool.
+#[derive(Debug)]
+pub(crate) struct Replicas {
+    /// The connected replicas. The leader is first, if it is known.
+    pub(crate) connected: Vec<Replica>,
+    pub(crate) service: Option<ServiceId>,
+    /// Each endpoint and its last response or error.
+    pub(crate) tried: String,
+}
+
+/// Tries every connected replica once before it tries any of them again.
+#[derive(Debug, Default)]
+pub(crate) struct Rotation {
+    used: BTreeSet<SocketAddr>,
+    errors: BTreeMap<String, String>,
+    pool_status: String,
+}
+
+impl Rotation {
+    /// Returns the replica for the next attempt, or `None` if none is connected.
+    pub(crate) fn next(&mut self, replicas: Replicas) -> Option<Replica> {
+        self.pool_status = replicas.tried;
+        if replicas.connected.iter().all(|replica| self.used.contains(&replica.address)) {
+            self.used.clear();
+        }
+        replicas.connected.into_iter().find(|replica| self.used.insert(replica.address))
+    }
+
+    /// Records why an attempt failed.
+    pub(crate) fn failed(&mut self, replica: &Replica, reason: String) {
+        self.errors.insert(replica.name.clone(), reason);
+    }
+
+    /// Lists each replica with its last error.
+    pub(crate) fn tried(&self) -> String {
+        if self.errors.is_empty() {
+            return self.pool_status.clone();
+        }
+        self.errors.iter().map(|(name, reason)| format!("{name} ({reason})")).collect::<Vec<_>>().join(", ")
+    }
+}
