@@ -33,7 +33,11 @@ impl Sandbox {
 
     /// Creates an empty service.
     pub fn new(machine: Arc<dyn StateMachine>) -> Self {
-        Sandbox { executor: Executor::with_machine(&genesis(), machine), time_ms: Self::START_MS, fixed_hash: None }
+        Sandbox {
+            executor: Executor::with_machine(&Self::genesis(), machine),
+            time_ms: Self::START_MS,
+            fixed_hash: None,
+        }
     }
 
     /// Makes [`Context::seed`](crate::Context::seed) depend only on `seed` and the call's sequence number, and not on
@@ -41,6 +45,19 @@ impl Sandbox {
     #[must_use]
     pub fn with_seed(self, seed: u64) -> Self {
         Sandbox { fixed_hash: Some(Digest::of(&seed.to_le_bytes())), ..self }
+    }
+
+    /// Returns the genesis of every sandbox, which is needed to restore its snapshots.
+    pub fn genesis() -> Genesis {
+        Genesis {
+            service: SERVICE,
+            fault_model: FaultModel::Crash,
+            voters: vec![ReplicaId::from_bytes([1; 16])],
+            machine: "Sandbox".into(),
+            sessions_max: Genesis::SESSIONS_MAX,
+            reply_bytes_max: Genesis::REPLY_BYTES_MAX,
+            snapshot_bytes: Genesis::SNAPSHOT_BYTES,
+        }
     }
 
     /// Returns the state.
@@ -128,7 +145,7 @@ impl Sandbox {
     /// The machine rejects one of its own entries.
     pub fn restart(&mut self) -> Result<(), RestoreError> {
         let sizes = ChunkSizes::default();
-        let mut restoring = Restoring::with_machine(&genesis(), Arc::clone(self.executor.machine()), sizes);
+        let mut restoring = Restoring::with_machine(&Self::genesis(), Arc::clone(self.executor.machine()), sizes);
         self.executor.freeze().chunks(sizes).try_for_each(|chunk| restoring.chunk(chunk))?;
         self.executor = restoring.finish()?;
         Ok(())
@@ -136,15 +153,3 @@ impl Sandbox {
 }
 
 const SERVICE: ServiceId = ServiceId::from_bytes([7; 16]);
-
-fn genesis() -> Genesis {
-    Genesis {
-        service: SERVICE,
-        fault_model: FaultModel::Crash,
-        voters: vec![ReplicaId::from_bytes([1; 16])],
-        machine: "Sandbox".into(),
-        sessions_max: Genesis::SESSIONS_MAX,
-        reply_bytes_max: Genesis::REPLY_BYTES_MAX,
-        snapshot_bytes: Genesis::SNAPSHOT_BYTES,
-    }
-}

@@ -15,13 +15,13 @@ fn bytes(text: &'static str) -> Bytes {
 fn unknown_machine_is_an_error() {
     let genesis = Genesis { machine: "Abacus".into(), ..genesis(1, 1) };
     let error = Executor::new(&genesis).expect_err("there is no such machine");
-    assert_eq!(error.to_string(), "unknown state machine \"Abacus\"; this release has KeyValue");
+    assert_eq!(error.to_string(), "unknown built-in state machine \"Abacus\"; this release has KeyValue");
 }
 
 #[test]
-fn every_listed_machine_exists() {
+fn every_listed_machine_except_wasm_is_built_in() {
     for name in Genesis::MACHINES {
-        assert!(by_name(name).is_ok(), "{name}");
+        assert_eq!(by_name(name).is_ok(), name != Genesis::WASM, "{name}");
     }
 }
 

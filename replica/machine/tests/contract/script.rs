@@ -1,0 +1,152 @@
+//! A state machine whose requests are small scripts, and helpers that drive it.
+//!
+//! A script is a list of operations separated by `;`. The machine's code is the script of its migration, and the name of
+//! a timer is the script of its handler, with `+` for `;`.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use lockstep_machine::{Code, Context, Instance, Retention, Sandbox, StateMachine, Store, Transaction, Unavailable};
+use lockstep_types::{CodeId, CodeLimits, Command, Digest, Failure, FailureCode, Outcome};
+
+#[derive(Clone, Debug, Default)]
+pub struct Scripted {
+    pub runs_code: bool,
+    pub retention: Retention,
+}
+
+impl StateMachine for Scripted {
+    fn instantiate(&self, code: Option<&Code>) -> Result<Box<dyn Instance>, Unavailable> {
+        let code = code.map(|code| code.chunks.concat()).unwrap_or_default();
+        if code == b"unavailable" {
+            return Err(Unavailable("compiling".into()));
+        }
+        Ok(Box::new(Interpreter { code, steps: 0 }))
+    }
+
+    fn runs_code(&self) -> bool {
+        self.runs_code
+    }
+
+    fn retention(&self) -> Retention {
+        self.retention
+    }
+}
+
+struct Interpreter {
+    code: Vec<u8>,
+    steps: u64,
+}
+
+impl Interpreter {
+    fn run(&mut self, context: &Context, script: &[u8], transaction: &mut Transaction) -> Result<Bytes, Failure> {
+        let mut reply = Vec::new();
+        for operation in std::str::from_utf8(script).unwrap().split([';', '+']) {
+            let number = |text: &str| text.parse::<usize>().unwrap();
+            let (verb, rest) = operation.split_once(' ').unwrap_or((operation, ""));
+            let (first, second) = rest.split_once(' ').unwrap_or((rest, ""));
+            match verb {
+                "put" => transaction.put(first.as_bytes(), second.into())?,
+                "fill" => transaction.put(first.as_bytes(), vec![0; number(second)])?,
+                "delete" => drop(transaction.delete(first.as_bytes())?),
+                "count" => {
+                    let count = transaction.store().get(b"count").map_or(0, |count| count[0]) + 1;
+                    transaction.put(b"count", vec![count])?;
+                    reply = count.to_string().into();
+                }
+                "emit" => transaction.emit(first.into(), second.into())?,
+                "after" => transaction.set_timer(second.replace('&', "+").into(), number(first) as u64)?,
+                "cancel" => transaction.cancel_timer(rest.into())?,
+                "require" if transaction.store().get(first.as_bytes()).is_some() => {}
+                "require" | "fail" => return Err(Failure::rejected(rest.to_owned())),
+                "work" => self.steps += number(first) as u64,
+                "reply" => reply = vec![b'x'; number(first)],
+                "version" => reply = [format!("v{} ", context.version).as_bytes(), &self.code].concat(),
+                "sequence" => reply = context.sequence.to_string().into(),
+                "nothing" => {}
+                _ => panic!("unknown operation {operation:?}"),
+            }
+        }
+        Ok(reply.into())
+    }
+}
+
+impl Instance for Interpreter {
+    fn apply(&mut self, context: &Context, request: &[u8], transaction: &mut Transaction) -> Result<Bytes, Failure> {
+        self.run(context, request, transaction)
+    }
+
+    fn query(&mut self, _: &Context, key: &[u8], store: &Store) -> Result<Bytes, Failure> {
+        store.get(key).cloned().ok_or_else(|| Failure::rejected("missing"))
+    }
+
+    fn on_timer(&mut self, context: &Context, name: &[u8], transaction: &mut Transaction) -> Result<(), Failure> {
+        self.run(context, name, transaction).map(drop)
+    }
+
+    fn migrate(&mut self, context: &Context, transaction: &mut Transaction) -> Result<(), Failure> {
+        self.run(context, &self.code.clone(), transaction).map(drop)
+    }
+
+    fn steps(&self) -> u64 {
+        self.steps
+    }
+}
+
+pub fn service() -> Sandbox {
+    with_retention(Retention::default())
+}
+
+pub fn with_retention(retention: Retention) -> Sandbox {
+    Sandbox::new(Arc::new(Scripted { runs_code: false, retention }))
+}
+
+pub fn service_without_code() -> Sandbox {
+    Sandbox::new(Arc::new(Scripted { runs_code: true, ..Scripted::default() }))
+}
+
+pub fn id(code: &str) -> CodeId {
+    CodeId(*Digest::of(code.as_bytes()).as_bytes())
+}
+
+/// Returns the commands that upload `code` in chunks of three bytes.
+pub fn upload(code: &str) -> Vec<Command> {
+    Command::upload(id(code), &Bytes::from(code.to_owned()), 3).collect()
+}
+
+pub fn activate(code: &str, expected_version: u64) -> Command {
+    Command::ActivateCode { id: id(code), limits: CodeLimits::default(), expected_version }
+}
+
+pub fn deploy(service: &mut Sandbox, code: &str) -> Result<(), Failure> {
+    service.deploy(id(code), &Bytes::from(code.to_owned()), CodeLimits::default())
+}
+
+pub fn plain(script: &str) -> Command {
+    Command::Plain { body: script.to_owned().into() }
+}
+
+pub fn keyed(key: &str, script: &str) -> Command {
+    Command::Idempotent { key: key.to_owned().into(), body: script.to_owned().into() }
+}
+
+pub fn replied(reply: &str) -> Outcome {
+    Outcome::Replied { reply: reply.to_owned().into() }
+}
+
+pub fn failed(code: FailureCode) -> Outcome {
+    Outcome::Failed { failure: code.into() }
+}
+
+/// Returns the store as `key=value` pairs.
+pub fn contents(service: &Sandbox) -> String {
+    let entries = service.executor().store().iter();
+    entries.map(|(key, value)| format!("{}={}", key.escape_ascii(), value.escape_ascii())).collect::<Vec<_>>().join(" ")
+}
+
+/// Returns the events after a sequence number as `sequence:topic`, or `None` if the history was compacted.
+pub fn events(service: &Sandbox, after: u64) -> Option<String> {
+    let view = service.executor().view();
+    let events = view.events_after(after)?.map(|event| format!("{}:{}", event.sequence, event.topic));
+    Some(events.collect::<Vec<_>>().join(" "))
+}

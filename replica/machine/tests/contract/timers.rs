@@ -1,0 +1,117 @@
+//! Timers and the service clock.
+
+use lockstep_machine::executor::TIMERS_PER_BLOCK;
+use lockstep_machine::{BLOCK_STEPS_MAX, FailedTimer, TICK_MAX, TIMER_RETRY_MS, TIMERS_MAX};
+use lockstep_types::{Command, Failure, FailureCode, Invalid, Outcome};
+
+use crate::script::*;
+
+fn tick(elapsed: u64) -> Command {
+    Command::Tick { elapsed }
+}
+
+#[test]
+fn timers_fire_once_in_the_order_of_their_deadlines() {
+    let mut service = service();
+    service.call("after 3000 emit late;after 2000 emit early").unwrap();
+    service.advance(1999);
+    assert_eq!(events(&service, 0).unwrap(), "");
+    service.restart().unwrap();
+    service.advance(1);
+    assert_eq!(events(&service, 0).unwrap(), "1:early");
+    service.advance(60_000);
+    assert_eq!(events(&service, 0).unwrap(), "1:early 2:late");
+    assert_eq!((service.executor().next_timer(), service.executor().machine_status().timers), (None, 0));
+}
+
+#[test]
+fn setting_a_timer_again_moves_it_and_cancelling_removes_it() {
+    let mut service = service();
+    service.call("after 100 emit moved;after 100 emit cancelled").unwrap();
+    service.call("after 500 emit moved;cancel emit cancelled;cancel unknown").unwrap();
+    service.advance(499);
+    assert_eq!(events(&service, 0).unwrap(), "");
+    service.advance(1);
+    assert_eq!(events(&service, 0).unwrap(), "1:moved");
+}
+
+#[test]
+fn due_timers_fire_before_the_requests_of_their_block() {
+    let mut service = service();
+    service.call("after 0 put expired yes").unwrap();
+    assert_eq!(service.block(&[tick(1), plain("require expired")]).outcomes[1], replied(""));
+}
+
+#[test]
+fn timer_set_by_a_handler_waits_for_a_later_block() {
+    let mut service = service();
+    service.call("after 0 after 0 emit second").unwrap();
+    service.block(&[tick(1000)]);
+    assert_eq!(events(&service, 0).unwrap(), "");
+    service.block(&[tick(1000)]);
+    assert_eq!(events(&service, 0).unwrap(), "1:second");
+}
+
+#[test]
+fn outage_does_not_expire_timers() {
+    let mut service = service();
+    service.call("after 5000 emit expired").unwrap();
+    service.block(&[tick(u64::MAX)]);
+    assert_eq!(service.executor().next_timer(), Some(5_000_000 - TICK_MAX));
+}
+
+#[test]
+fn extreme_delays_and_ticks_do_not_overflow() {
+    let mut service = service();
+    service.block(&[tick(u64::MAX)]);
+    service.block(&[tick(u64::MAX), plain(&format!("after {} emit never", u64::MAX))]);
+    service.restart().unwrap();
+    service.block(&[tick(u64::MAX)]);
+    assert_eq!(events(&service, 0).unwrap(), "");
+}
+
+#[test]
+fn only_the_first_command_of_a_block_can_be_a_tick() {
+    let outcomes = service().block(&[tick(1), tick(1)]).outcomes;
+    assert_eq!(outcomes, [replied(""), Outcome::Invalid { reason: Invalid::Malformed }]);
+}
+
+#[test]
+fn failed_handler_is_rolled_back_and_retried() {
+    let mut service = service();
+    service.call("after 1 emit fired&require fixed").unwrap();
+    let failure = FailedTimer { name: "emit fired+require fixed".into(), failure: Failure::rejected("fixed") };
+    assert_eq!(service.block(&[tick(1000)]).failed_timers, [failure]);
+    service.call("put fixed yes").unwrap();
+    service.advance(TIMER_RETRY_MS - 1);
+    assert_eq!(events(&service, 0).unwrap(), "");
+    service.advance(1);
+    assert_eq!(events(&service, 0).unwrap(), "1:fired");
+}
+
+#[test]
+fn timers_cannot_starve_requests() {
+    let mut service = service();
+    for number in 0..4 {
+        service.call(format!("after 1 work {}&put {number} x", BLOCK_STEPS_MAX / 4)).unwrap();
+    }
+    assert_eq!(service.block(&[tick(1000), plain("count")]).outcomes[1], replied("1"));
+    assert_eq!(service.executor().machine_status().timers, 2);
+    service.block(&[tick(0)]);
+    assert_eq!(service.executor().machine_status().timers, 0);
+}
+
+#[test]
+fn number_of_timers_is_bounded() {
+    let mut service = service();
+    for batch in 0..8 {
+        let script: Vec<String> =
+            (0..TIMERS_MAX / 8).map(|number| format!("after 1 nothing {batch}.{number}")).collect();
+        service.call(script.join(";")).unwrap();
+    }
+    assert_eq!(service.call("put a 1;after 1 one more"), Err(FailureCode::TooManyTimers.into()));
+    assert_eq!(contents(&service), "");
+    service.call("after 1 nothing new;cancel nothing 0.0;after 1 nothing 0.1").unwrap();
+    service.block(&[tick(1000)]);
+    assert_eq!(service.executor().machine_status().timers, TIMERS_MAX - TIMERS_PER_BLOCK as u64);
+}
