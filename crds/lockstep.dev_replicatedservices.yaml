@@ -978,9 +978,9 @@ spec:
                     nullable: true
                     type: string
                   resources:
-                    description: >-
-                      The CPU and memory requests and limits of each replica. Defaults to a small
-                      request of both.
+                    description: |-
+                      The CPU and memory requests and limits of each replica. Defaults to a small request of both, with more memory
+                      for a WebAssembly state machine.
                     nullable: true
                     properties:
                       limits:
@@ -1288,23 +1288,163 @@ spec:
                         !quantity(self).isGreaterThan(quantity('1Pi'))
                 type: object
               stateMachine:
-                description: The state machine that the replicas run. Immutable.
+                description: |-
+                  The state machine that the replicas run: a built-in one, or your own WebAssembly code. The kind of machine is
+                  immutable.
                 properties:
                   builtin:
+                    default: Wasm
                     description: |-
                       The name of a built-in state machine. KeyValue: put, get, delete, compare-and-set, range scans and transactions.
-                      KeyValueWithFaults: the same with fault injection, for drills and tests only.
+                      KeyValueWithFaults: the same with fault injection, for drills and tests only. Omit it if you set wasm. It then
+                      defaults to Wasm, the machine that runs your code. Immutable.
                     maxLength: 63
                     type: string
                     x-kubernetes-validations:
                     - message: "unknown state machine: set spec.stateMachine.builtin to KeyValue"
-                      rule: self in ['KeyValue', 'KeyValueWithFaults']
-                required:
-                - builtin
+                      rule: self in ['KeyValue', 'KeyValueWithFaults', 'Wasm']
+                  wasm:
+                    description: |-
+                      Your own state machine, as a WebAssembly component. Changing the hash or the limits upgrades the service without
+                      restarting its pods. If neither configMap nor oci is set, upload the code with kubectl lockstep machine upload.
+                    nullable: true
+                    properties:
+                      configMap:
+                        description: >-
+                          A ConfigMap in this namespace that holds the file, either raw or compressed
+                          with gzip.
+                        nullable: true
+                        properties:
+                          key:
+                            description: The key in the ConfigMap's binaryData or data.
+                            maxLength: 253
+                            type: string
+                            x-kubernetes-validations:
+                            - message: "key must be a key of the ConfigMap, such as bank.wasm: use letters, digits, '-', '_' and '.'"
+                              rule: self.matches('^[-._a-zA-Z0-9]+$')
+                          name:
+                            description: The name of the ConfigMap.
+                            maxLength: 253
+                            type: string
+                            x-kubernetes-validations:
+                            - message: "the name must be that of an object in this namespace: use lower-case letters, digits, '-' and '.'"
+                              rule: self.matches('^[a-z0-9]([-.a-z0-9]*[a-z0-9])?$')
+                        required:
+                        - key
+                        - name
+                        type: object
+                      limits:
+                        default:
+                          memory: 64Mi
+                          steps: 10000000
+                        description: >-
+                          The resources that the code may use. A request that exceeds a limit fails, and
+                          its writes are rolled back.
+                        properties:
+                          memory:
+                            default: 64Mi
+                            description: >-
+                              The memory of one instance of the code, from 1Mi to 1Gi. The service's stored
+                              data does not count.
+                            maxLength: 32
+                            type: string
+                            x-kubernetes-validations:
+                            - message: memory must be a quantity from 1Mi to 1Gi; the default is 64Mi
+                              rule: >-
+                                isQuantity(self) && !quantity(self).isLessThan(quantity('1Mi')) &&
+                                !quantity(self).isGreaterThan(quantity('1Gi'))
+                          steps:
+                            default: 10000000
+                            description: |-
+                              The steps that one request, query or timer may take, from 1000 to 250000000. A step is about one function call
+                              or one iteration of a loop.
+                            format: int64
+                            type: integer
+                            x-kubernetes-validations:
+                            - message: steps must be from 1000 to 250000000; the default is 10000000
+                              rule: self >= 1000 && self <= 250000000
+                        type: object
+                      oci:
+                        description: An OCI artifact that holds the file, either raw or compressed with gzip.
+                        nullable: true
+                        properties:
+                          caConfigMap:
+                            description: |-
+                              A ConfigMap in this namespace with the PEM certificates of a private certificate authority. The operator trusts
+                              them for this artifact, in addition to the public authorities.
+                            nullable: true
+                            properties:
+                              key:
+                                description: The key in the ConfigMap's binaryData or data.
+                                maxLength: 253
+                                type: string
+                                x-kubernetes-validations:
+                                - message: "key must be a key of the ConfigMap, such as bank.wasm: use letters, digits, '-', '_' and '.'"
+                                  rule: self.matches('^[-._a-zA-Z0-9]+$')
+                              name:
+                                description: The name of the ConfigMap.
+                                maxLength: 253
+                                type: string
+                                x-kubernetes-validations:
+                                - message: "the name must be that of an object in this namespace: use lower-case letters, digits, '-' and '.'"
+                                  rule: self.matches('^[a-z0-9]([-.a-z0-9]*[a-z0-9])?$')
+                            required:
+                            - key
+                            - name
+                            type: object
+                          plainHttp:
+                            description: >-
+                              Use HTTP in place of HTTPS. The hash is still checked, but the pull secret is
+                              sent unencrypted.
+                            type: boolean
+                          pullSecret:
+                            description: |-
+                              The name of a Secret of type kubernetes.io/dockerconfigjson in this namespace. If unset, the operator pulls
+                              anonymously.
+                            maxLength: 253
+                            nullable: true
+                            type: string
+                            x-kubernetes-validations:
+                            - message: "the name must be that of an object in this namespace: use lower-case letters, digits, '-' and '.'"
+                              rule: self.matches('^[a-z0-9]([-.a-z0-9]*[a-z0-9])?$')
+                          reference:
+                            description: |-
+                              The artifact's registry, repository and tag or digest, such as registry.example.com/team/bank:v2. The file must
+                              be the artifact's only layer, or its only layer with a WebAssembly media type.
+                            maxLength: 512
+                            type: string
+                            x-kubernetes-validations:
+                            - message: >-
+                                reference must be REGISTRY/REPOSITORY:TAG or REGISTRY/REPOSITORY@sha256:DIGEST
+                                without a scheme, such as registry.example.com/team/bank:v2
+                              rule: >-
+                                self.matches('^(localhost|[a-zA-Z0-9-]+([.][a-zA-Z0-9-]+)+|[a-zA-Z0-9.-]+:[0-9]+)(/[a-z0-9][-._a-z0-9]*)+(:[a-zA-Z0-9_][-.a-zA-Z0-9_]*)?(@sha256:[0-9a-f]{64})?$')
+                        required:
+                        - reference
+                        type: object
+                      sha256:
+                        description: >-
+                          The SHA-256 of the uncompressed .wasm file, as sha256sum prints it. Only code
+                          with this hash is activated.
+                        maxLength: 128
+                        type: string
+                        x-kubernetes-validations:
+                        - message: "sha256 must be 64 lower-case hexadecimal digits without a prefix: run sha256sum on the uncompressed .wasm file"
+                          rule: self.matches('^[0-9a-f]{64}$')
+                    required:
+                    - sha256
+                    type: object
+                    x-kubernetes-validations:
+                    - message: "the code can have only one source: remove either configMap or oci"
+                      rule: "!has(self.configMap) || !has(self.oci)"
                 type: object
                 x-kubernetes-validations:
+                - message: "stateMachine names no machine: set builtin to KeyValue, or set wasm.sha256 to the hash of your code"
+                  rule: self.builtin != 'Wasm' || has(self.wasm)
+                - message: "stateMachine names two machines: remove either builtin or wasm"
+                  rule: self.builtin == 'Wasm' || !has(self.wasm)
                 - message: "stateMachine cannot change: it is part of the genesis; create a new service"
-                  rule: self == oldSelf
+                  rule: self.builtin == oldSelf.builtin
               storage:
                 description: The volumes that hold each replica's log and snapshots.
                 properties:
@@ -1369,11 +1509,36 @@ spec:
             description: The state of the service, as last observed by the operator.
             nullable: true
             properties:
+              code:
+                description: >-
+                  The WebAssembly code that executes requests. Absent for a built-in machine, and
+                  until the first activation.
+                nullable: true
+                properties:
+                  previousSha256:
+                    description: >-
+                      The SHA-256 of the code that was active before. The service still stores it, so
+                      going back needs no source.
+                    nullable: true
+                    type: string
+                  sha256:
+                    description: The SHA-256 of the active code.
+                    type: string
+                  version:
+                    description: >-
+                      The number of activations so far. Every upgrade, return to earlier code or
+                      change of limits adds one.
+                    format: int64
+                    type: integer
+                required:
+                - sha256
+                - version
+                type: object
               conditions:
                 description: |-
                   Ready: every replica is up to date and ready. Available: requests commit. FaultTolerant: one more replica may
                   fail. Progressing: the operator is making a change. Degraded: something is wrong, and the message says what to
-                  do.
+                  do. CodeActive, only for WebAssembly: the code and the limits in the spec are active.
                 items:
                   description: >-
                     Condition contains details for one aspect of the current state of this API

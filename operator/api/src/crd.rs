@@ -3,7 +3,7 @@
 use kube::CustomResourceExt;
 use serde_json::{Value, json};
 
-use crate::ReplicatedService;
+use crate::resource::ReplicatedService;
 
 /// The command that regenerates the CRD, the chart's copy and the reference page.
 pub const COMMAND: &str = "cargo run -p lockstep-api --bin crdgen";

@@ -1,14 +1,15 @@
 //! The `ReplicatedService` custom resource, its validation rules, and the generator of its CRD.
 //!
-//! [`spec`] defines what a user writes, and [`status`] what the operator reports. Every validation rule is a CEL
-//! expression in the CRD (see [`rules`]). [`validate()`] evaluates the same expressions without an API server, for the
-//! operator, `lockstep dev` and tests. This crate contains no Kubernetes client and depends on no other crate of the
-//! workspace.
+//! [`resource`] defines the resource with all its fields. [`spec`], [`status`] and the items at the root are the subset
+//! that release 0.1.0 had. Every validation rule is a CEL expression in the CRD (see [`rules`]).
+//! [`resource::validate`] evaluates the same expressions without an API server, for the operator, `lockstep dev` and
+//! tests. This crate contains no Kubernetes client and depends on no other crate of the workspace.
 
 pub mod crd;
 pub mod parse;
 pub mod quantity;
 pub mod reference;
+pub mod resource;
 pub mod rules;
 pub mod spec;
 pub mod status;

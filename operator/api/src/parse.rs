@@ -6,15 +6,27 @@
 use serde_json::Value;
 use serde_saphyr::Error;
 
-use crate::validate::{schema, validate};
-use crate::{GROUP, KIND, ReplicatedService, VERSION};
+use crate::validate::{schema, validate_resource};
+use crate::{GROUP, KIND, ReplicatedService, VERSION, resource};
 
-/// Parses a `ReplicatedService` from YAML and [`validate`]s it.
+/// Like [`resource::parse`], for the type of release 0.1.0.
+///
+/// # Errors
+/// As for [`resource::parse`]. A WebAssembly state machine is also an error, because the result could not hold it.
+pub fn parse(yaml: &str) -> Result<ReplicatedService, Vec<String>> {
+    let service = parse_resource(yaml)?;
+    if service.spec.state_machine.wasm.is_some() {
+        return Err(vec!["this program does not support spec.stateMachine.wasm".to_owned()]);
+    }
+    serde_json::to_value(service).and_then(serde_json::from_value).map_err(|error| vec![error.to_string()])
+}
+
+/// Parses a `ReplicatedService` from YAML and validates it.
 ///
 /// # Errors
 /// One message for each problem: invalid YAML, a field that is unknown, missing or of the wrong type, or a violated
 /// rule.
-pub fn parse(yaml: &str) -> Result<ReplicatedService, Vec<String>> {
+pub fn parse_resource(yaml: &str) -> Result<resource::ReplicatedService, Vec<String>> {
     let document: Value = serde_saphyr::from_str(yaml).map_err(|error| vec![describe_syntax_error(yaml, &error)])?;
     let api_version = format!("{GROUP}/{VERSION}");
     if document["apiVersion"] != *api_version || document["kind"] != KIND {
@@ -28,9 +40,9 @@ pub fn parse(yaml: &str) -> Result<ReplicatedService, Vec<String>> {
     if document["metadata"]["name"].as_str().unwrap_or_default().is_empty() {
         return Err(vec!["metadata.name is required: give the service a name, such as kv".to_owned()]);
     }
-    let service: ReplicatedService =
+    let service: resource::ReplicatedService =
         serde_saphyr::from_str(yaml).map_err(|error| describe_decode_error(yaml, &document, &error))?;
-    validate(&service)?;
+    validate_resource(&service)?;
     Ok(service)
 }
 
@@ -175,7 +187,9 @@ fn missing_fields(value: &Value, schema: &Value, path: &str) -> Vec<FieldError> 
     let names = required.iter().filter_map(Value::as_str).filter(is_missing);
     let missing = |name: &str| {
         let dot = if path.is_empty() { "" } else { "." };
-        FieldError { name: name.to_owned(), message: format!("{path}{dot}{name} is required; see examples/kv.yaml") }
+        let example = if path.starts_with("spec.stateMachine.wasm") { "bank" } else { "kv" };
+        let message = format!("{path}{dot}{name} is required; see examples/{example}.yaml");
+        FieldError { name: name.to_owned(), message }
     };
     names.map(missing).collect()
 }

@@ -38,12 +38,56 @@ pub const REPLICAS_ODD: Rule = (
 /// Makes `spec.faultModel` immutable.
 pub const FAULT_MODEL_FIXED: Rule =
     ("self == oldSelf", "faultModel cannot change: it is part of the genesis; create a new service");
-/// Requires `spec.stateMachine.builtin` to name a built-in machine.
-pub const MACHINE_KNOWN: Rule =
-    ("self in ['KeyValue', 'KeyValueWithFaults']", "unknown state machine: set spec.stateMachine.builtin to KeyValue");
-/// Makes `spec.stateMachine` immutable.
+/// Requires `spec.stateMachine.builtin` to name a built-in machine, or to have its default.
+pub const MACHINE_KNOWN: Rule = (
+    "self in ['KeyValue', 'KeyValueWithFaults', 'Wasm']",
+    "unknown state machine: set spec.stateMachine.builtin to KeyValue",
+);
+/// Makes the kind of `spec.stateMachine` immutable.
 pub const MACHINE_FIXED: Rule =
-    ("self == oldSelf", "stateMachine cannot change: it is part of the genesis; create a new service");
+    ("self.builtin == oldSelf.builtin", "stateMachine cannot change: it is part of the genesis; create a new service");
+/// Requires `spec.stateMachine.wasm` unless a built-in machine is named.
+pub const MACHINE_CHOSEN: Rule = (
+    "self.builtin != 'Wasm' || has(self.wasm)",
+    "stateMachine names no machine: set builtin to KeyValue, or set wasm.sha256 to the hash of your code",
+);
+/// Forbids `spec.stateMachine.wasm` beside a built-in machine.
+pub const MACHINE_SINGLE: Rule =
+    ("self.builtin == 'Wasm' || !has(self.wasm)", "stateMachine names two machines: remove either builtin or wasm");
+/// Checks the format of `spec.stateMachine.wasm.sha256`.
+pub const WASM_SHA256: Rule = (
+    "self.matches('^[0-9a-f]{64}$')",
+    "sha256 must be 64 lower-case hexadecimal digits without a prefix: run sha256sum on the uncompressed .wasm file",
+);
+/// Allows at most one source in `spec.stateMachine.wasm`.
+pub const WASM_ONE_SOURCE: Rule =
+    ("!has(self.configMap) || !has(self.oci)", "the code can have only one source: remove either configMap or oci");
+/// Limits the range of `spec.stateMachine.wasm.limits.steps`.
+pub const WASM_STEPS: Rule =
+    ("self >= 1000 && self <= 250000000", "steps must be from 1000 to 250000000; the default is 10000000");
+/// Limits the range of `spec.stateMachine.wasm.limits.memory`.
+pub const WASM_MEMORY: Rule = (
+    "isQuantity(self) && !quantity(self).isLessThan(quantity('1Mi')) && !quantity(self).isGreaterThan(quantity('1Gi'))",
+    "memory must be a quantity from 1Mi to 1Gi; the default is 64Mi",
+);
+/// Checks the name of a ConfigMap or a Secret.
+pub const OBJECT_NAME: Rule = (
+    "self.matches('^[a-z0-9]([-.a-z0-9]*[a-z0-9])?$')",
+    "the name must be that of an object in this namespace: use lower-case letters, digits, '-' and '.'",
+);
+/// Checks the key of a ConfigMap.
+pub const CONFIG_MAP_KEY: Rule = (
+    "self.matches('^[-._a-zA-Z0-9]+$')",
+    "key must be a key of the ConfigMap, such as bank.wasm: use letters, digits, '-', '_' and '.'",
+);
+/// Checks the format of `spec.stateMachine.wasm.oci.reference`. A registry is required, so that a mistake does not
+/// send the request to Docker Hub.
+pub const OCI_REFERENCE: Rule = (
+    "self.matches('^(localhost|[a-zA-Z0-9-]+([.][a-zA-Z0-9-]+)+|[a-zA-Z0-9.-]+:[0-9]+)(/[a-z0-9][-._a-z0-9]*)+\
+     (:[a-zA-Z0-9_][-.a-zA-Z0-9_]*)?(@sha256:[0-9a-f]{64})?$')",
+    "reference must be REGISTRY/REPOSITORY:TAG or REGISTRY/REPOSITORY@sha256:DIGEST without a scheme, such as \
+     registry.example.com/team/bank:v2",
+);
 /// Requires `spec.storage.size` to be a positive quantity.
 pub const SIZE_QUANTITY: Rule = (
     "isQuantity(self) && quantity(self).isGreaterThan(quantity('0'))",

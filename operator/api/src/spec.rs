@@ -1,4 +1,5 @@
-//! The spec of a `ReplicatedService`. The doc comments become the field descriptions in the CRD.
+//! The spec of a `ReplicatedService` in release 0.1.0. These types cannot change: new fields go into [`resource`],
+//! which shares the nested types. Their doc comments become the field descriptions in the CRD.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -12,11 +13,12 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::quantity::Amount;
-use crate::rules;
 use crate::status::ReplicatedServiceStatus;
+use crate::{resource, rules};
 
-/// The desired state of the service.
-#[derive(CustomResource, KubeSchema, Clone, Debug, PartialEq, Serialize, Deserialize)]
+/// The fields of [`resource::Spec`] that release 0.1.0 had. They are documented there.
+#[allow(missing_docs)]
+#[derive(CustomResource, JsonSchema, Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[kube(
     group = "lockstep.dev",
     version = "v1alpha1",
@@ -77,54 +79,23 @@ use crate::status::ReplicatedServiceStatus;
     validation = rules::SIZE_GROWS
 )]
 #[serde(rename_all = "camelCase")]
+#[schemars(with = "resource::Spec", description = "")]
 pub struct ReplicatedServiceSpec {
-    /// The number of voting replicas: 1, 3, 5 or 7. A service of 2f+1 replicas tolerates f failures. It can be changed,
-    /// also with kubectl scale; replicas are added or removed one at a time. A removed replica can never rejoin, so its
-    /// volume claim is deleted.
-    #[x_kube(validation = rules::REPLICAS_ODD)]
     pub replicas: i32,
-
-    /// The kind of failure that the service tolerates. Crash: f of 2f+1 replicas may stop, but none is malicious.
-    /// Immutable.
     #[serde(default)]
-    #[x_kube(validation = rules::FAULT_MODEL_FIXED)]
     pub fault_model: FaultModel,
-
-    /// The state machine that the replicas run. Immutable.
-    #[x_kube(validation = rules::MACHINE_FIXED)]
     pub state_machine: StateMachine,
-
-    /// The volumes that hold each replica's log and snapshots.
     pub storage: Storage,
-
-    /// Snapshot frequency and log retention.
     #[serde(default)]
     pub snapshots: Snapshots,
-
-    /// The id (32 hexadecimal digits) of an earlier service whose retained volumes this resource adopts. Omit it for a
-    /// new service.
     #[serde(skip_serializing_if = "Option::is_none")]
-    #[schemars(length(max = 64))]
-    #[x_kube(validation = rules::SERVICE_ID)]
     pub service_id: Option<String>,
-
-    /// The replicas' container image, release 0.1.0 or newer. Defaults to the image configured in the operator.
     #[serde(skip_serializing_if = "Option::is_none")]
-    #[schemars(length(min = 1, max = 512))]
     pub image: Option<String>,
-
-    /// The image pull policy. Defaults to the Kubernetes default for the image's tag.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub image_pull_policy: Option<ImagePullPolicy>,
-
-    /// The replicas' log filter: error, warn, info, debug, trace or off, or a list with per-module levels such as
-    /// info,lockstep_replica=debug.
     #[serde(skip_serializing_if = "Option::is_none")]
-    #[x_kube(validation = rules::LOG_LEVEL)]
-    #[schemars(length(min = 1, max = 256))]
     pub log_level: Option<String>,
-
-    /// Settings for the replicas' pods. The operator manages all other pod fields.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub pod: Option<PodOptions>,
 }
@@ -145,14 +116,12 @@ impl fmt::Display for FaultModel {
     }
 }
 
-/// The state machine that the replicas run.
-#[derive(KubeSchema, Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+/// The fields of [`resource::StateMachine`] that release 0.1.0 had.
+#[derive(JsonSchema, Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
+#[schemars(with = "resource::StateMachine", description = "")]
 pub struct StateMachine {
-    /// The name of a built-in state machine. KeyValue: put, get, delete, compare-and-set, range scans and transactions.
-    /// KeyValueWithFaults: the same with fault injection, for drills and tests only.
-    #[schemars(length(max = 63))]
-    #[x_kube(validation = rules::MACHINE_KNOWN)]
+    /// The name of a built-in state machine, or [`resource::WASM`].
     pub builtin: String,
 }
 
@@ -277,7 +246,8 @@ impl fmt::Display for ImagePullPolicy {
 #[serde(rename_all = "camelCase")]
 #[x_kube(validation = rules::POD_LABELS, validation = rules::POD_ANNOTATIONS)]
 pub struct PodOptions {
-    /// The CPU and memory requests and limits of each replica. Defaults to a small request of both.
+    /// The CPU and memory requests and limits of each replica. Defaults to a small request of both, with more memory
+    /// for a WebAssembly state machine.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub resources: Option<Resources>,
 

@@ -1,70 +1,41 @@
-//! The status of a `ReplicatedService`. The doc comments become the field descriptions in the CRD.
-//!
-//! The status holds no value that changes continuously, such as a log height, so a steady service causes no writes to
-//! the API server.
+//! The status of a `ReplicatedService` in release 0.1.0. These types cannot change: new fields go into [`resource`],
+//! which shares the nested types. Their doc comments become the field descriptions in the CRD.
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
-use kube::KubeSchema;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// The state of the service, as last observed by the operator.
-#[derive(KubeSchema, Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+use crate::resource;
+
+/// The fields of [`resource::Status`] that release 0.1.0 had. They are documented there.
+#[allow(missing_docs)]
+#[derive(JsonSchema, Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
+#[schemars(with = "resource::Status", description = "")]
 pub struct ReplicatedServiceStatus {
-    /// The generation of the spec that this status reflects.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub observed_generation: Option<i64>,
-
-    /// The number of pods.
     #[serde(default)]
     pub replicas: i32,
-
-    /// The number of ready replicas: voters that have caught up and are in contact with a leader.
     #[serde(default)]
     pub ready_replicas: i32,
-
-    /// The number of voters. It differs from spec.replicas during scaling.
     #[serde(default)]
     pub voters: i32,
-
-    /// The label selector of the pods, for the scale subresource.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub selector: Option<String>,
-
-    /// The service's id (32 hexadecimal digits), generated at bootstrap. It is needed to adopt retained volumes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub service_id: Option<String>,
-
-    /// The genesis (the service's immutable initial configuration) in hexadecimal. It is recorded once, before any
-    /// replica receives it.
     #[serde(skip_serializing_if = "Option::is_none")]
-    #[schemars(length(max = 4096))]
     pub genesis: Option<String>,
-
-    /// The pod of the current leader.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub leader: Option<String>,
-
-    /// The voters, and the standbys that are waiting for promotion.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    #[x_kube(merge_strategy = ListMerge::Map(vec!["replicaId".into()]))]
     pub members: Vec<Member>,
-
-    /// The operation in progress, if any.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub operation: Option<Operation>,
-
-    /// The capacity of the largest volume. spec.storage.size can be reduced to this value, but no further.
     #[serde(skip_serializing_if = "Option::is_none")]
-    #[schemars(length(max = 32))]
     pub volume_size: Option<String>,
-
-    /// Ready: every replica is up to date and ready. Available: requests commit. FaultTolerant: one more replica may
-    /// fail. Progressing: the operator is making a change. Degraded: something is wrong, and the message says what to
-    /// do.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    #[x_kube(merge_strategy = ListMerge::Map(vec!["type".into()]))]
     pub conditions: Vec<Condition>,
 }
 

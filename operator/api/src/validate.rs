@@ -4,9 +4,10 @@ use std::sync::OnceLock;
 
 use kube::CustomResourceExt;
 use kube::core::cel::Validator;
+use serde::Serialize;
 use serde_json::Value;
 
-use crate::ReplicatedService;
+use crate::{ReplicatedService, resource};
 
 /// Checks `service` against the rules for a new resource.
 ///
@@ -24,7 +25,26 @@ pub fn validate_update(service: &ReplicatedService, old: &ReplicatedService) -> 
     check(service, Some(old))
 }
 
-fn check(service: &ReplicatedService, old: Option<&ReplicatedService>) -> Result<(), Vec<String>> {
+/// Checks `service` against the rules for a new resource.
+///
+/// # Errors
+/// The API server's message for each violated rule, in schema order.
+pub fn validate_resource(service: &resource::ReplicatedService) -> Result<(), Vec<String>> {
+    check(service, None)
+}
+
+/// Checks `service` against the rules for an update of `old`.
+///
+/// # Errors
+/// The API server's message for each violated rule, in schema order.
+pub fn validate_resource_update(
+    service: &resource::ReplicatedService,
+    old: &resource::ReplicatedService,
+) -> Result<(), Vec<String>> {
+    check(service, Some(old))
+}
+
+fn check<T: Serialize>(service: &T, old: Option<&T>) -> Result<(), Vec<String>> {
     let object = serde_json::to_value(service).map_err(|error| vec![error.to_string()])?;
     let old = old.map(serde_json::to_value).transpose().map_err(|error| vec![error.to_string()])?;
     Validator::new().validate(schema(), &object, old.as_ref()).map_err(|errors| {
@@ -42,7 +62,7 @@ fn check(service: &ReplicatedService, old: Option<&ReplicatedService>) -> Result
 pub(crate) fn schema() -> &'static Value {
     static SCHEMA: OnceLock<Value> = OnceLock::new();
     SCHEMA.get_or_init(|| {
-        let crd = serde_json::to_value(ReplicatedService::crd()).expect("the CRD serializes");
+        let crd = serde_json::to_value(resource::ReplicatedService::crd()).expect("the CRD serializes");
         crd["spec"]["versions"][0]["schema"]["openAPIV3Schema"].clone()
     })
 }
@@ -83,7 +103,8 @@ mod tests {
 
     #[test]
     fn machine_rule_names_every_machine() {
-        let quoted: Vec<String> = crate::MACHINES.iter().map(|name| format!("'{name}'")).collect();
+        let quoted: Vec<String> =
+            crate::MACHINES.iter().chain([&resource::WASM]).map(|name| format!("'{name}'")).collect();
         assert_eq!(rules::MACHINE_KNOWN.0, format!("self in [{}]", quoted.join(", ")));
     }
 

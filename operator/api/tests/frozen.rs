@@ -3,7 +3,8 @@
 
 use std::fs;
 
-use lockstep_api::{ReplicatedService, validate};
+use kube::CustomResourceExt;
+use lockstep_api::{ReplicatedService, resource, validate};
 use lockstep_fixtures::Fixtures;
 use serde_json::Value;
 
@@ -51,4 +52,26 @@ fn fields_of_a_later_release_are_ignored() {
     let resource: ReplicatedService = serde_json::from_value(later).expect("a ReplicatedService");
     let known: ReplicatedService = serde_json::from_value(frozen()).expect("a ReplicatedService");
     assert_eq!((resource.spec, resource.status), (known.spec, known.status));
+}
+
+#[test]
+fn released_types_are_a_subset_of_the_current_ones() {
+    let released: ReplicatedService = serde_json::from_value(frozen()).expect("a ReplicatedService");
+    let current: resource::ReplicatedService = serde_json::from_value(frozen()).expect("a ReplicatedService");
+    assert_eq!(serde_json::to_value(released).expect("JSON"), serde_json::to_value(current).expect("JSON"));
+}
+
+#[test]
+fn released_type_generates_the_current_crd() {
+    assert_eq!(ReplicatedService::crd(), resource::ReplicatedService::crd());
+}
+
+#[test]
+fn released_type_decodes_a_stored_wasm_resource() {
+    let current = resource::parse(include_str!("../../../examples/bank.yaml")).expect("the example");
+    let stored = serde_json::to_value(current).expect("JSON");
+    let released: ReplicatedService = serde_json::from_value(stored).expect("a ReplicatedService");
+    assert_eq!(released.spec.state_machine.builtin, resource::WASM);
+    // Writing it back would drop the code, so the rules refuse that.
+    assert_eq!(validate(&released), Err(vec![format!("spec.stateMachine: {}", lockstep_api::rules::MACHINE_CHOSEN.1)]));
 }

@@ -1,0 +1,17 @@
+//! The `ReplicatedService` with all fields of this release. New programs should use this module.
+//!
+//! The CRD is generated from these types. They are non-exhaustive, so a later release can add fields to them. The
+//! types at the crate's root are those of release 0.1.0: they decode every resource, but omit the newer fields.
+
+mod spec;
+mod status;
+mod wasm;
+
+pub use crate::parse::parse_resource as parse;
+pub use crate::validate::{validate_resource as validate, validate_resource_update as validate_update};
+pub use spec::{ReplicatedService, Spec, StateMachine};
+pub use status::{CodeStatus, Status};
+pub use wasm::{ConfigMapKey, Limits, Oci, Wasm};
+
+/// The value of `spec.stateMachine.builtin` in a service that runs WebAssembly code.
+pub const WASM: &str = "Wasm";

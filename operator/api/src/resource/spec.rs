@@ -1,0 +1,151 @@
+//! The current spec of a `ReplicatedService`. The doc comments become the field descriptions in the CRD.
+
+use kube::{CustomResource, KubeSchema};
+use serde::{Deserialize, Serialize};
+
+use super::{Status, Wasm};
+use crate::rules;
+use crate::spec::{FaultModel, ImagePullPolicy, PodOptions, Snapshots, Storage};
+
+/// The desired state of the service.
+#[derive(CustomResource, KubeSchema, Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[kube(
+    group = "lockstep.dev",
+    version = "v1alpha1",
+    kind = "ReplicatedService",
+    plural = "replicatedservices",
+    shortname = "rsvc",
+    namespaced,
+    status = "Status",
+    derive = "PartialEq",
+    doc = "A replicated, deterministic state machine. Every replica executes the same requests in the same \
+           order, so the service survives the loss of a minority of replicas.",
+    scale(
+        spec_replicas_path = ".spec.replicas",
+        status_replicas_path = ".status.replicas",
+        label_selector_path = ".status.selector"
+    ),
+    printcolumn(
+        name = "Ready",
+        type_ = "string",
+        json_path = ".status.conditions[?(@.type==\"Ready\")].status",
+        description = "Whether every replica is up to date and ready"
+    ),
+    printcolumn(
+        name = "Replicas",
+        type_ = "integer",
+        json_path = ".spec.replicas",
+        description = "The desired number of voters"
+    ),
+    printcolumn(
+        name = "Voters",
+        type_ = "integer",
+        json_path = ".status.voters",
+        description = "The current number of voters"
+    ),
+    printcolumn(
+        name = "Leader",
+        type_ = "string",
+        json_path = ".status.leader",
+        description = "The pod of the current leader"
+    ),
+    printcolumn(
+        name = "Fault model",
+        type_ = "string",
+        json_path = ".spec.faultModel",
+        description = "The kind of failure that the service tolerates"
+    ),
+    printcolumn(name = "Age", type_ = "date", json_path = ".metadata.creationTimestamp"),
+    printcolumn(
+        name = "Why",
+        type_ = "string",
+        json_path = ".status.conditions[?(@.type==\"Ready\")].message",
+        description = "The reason why the service is not ready",
+        priority = 1
+    ),
+    validation = rules::NAME_LENGTH,
+    validation = rules::NAME_DNS,
+    validation = rules::GENESIS_ONCE,
+    validation = rules::SIZE_GROWS
+)]
+#[serde(rename_all = "camelCase")]
+#[non_exhaustive]
+pub struct Spec {
+    /// The number of voting replicas: 1, 3, 5 or 7. A service of 2f+1 replicas tolerates f failures. It can be changed,
+    /// also with kubectl scale; replicas are added or removed one at a time. A removed replica can never rejoin, so its
+    /// volume claim is deleted.
+    #[x_kube(validation = rules::REPLICAS_ODD)]
+    pub replicas: i32,
+
+    /// The kind of failure that the service tolerates. Crash: f of 2f+1 replicas may stop, but none is malicious.
+    /// Immutable.
+    #[serde(default)]
+    #[x_kube(validation = rules::FAULT_MODEL_FIXED)]
+    pub fault_model: FaultModel,
+
+    /// The state machine that the replicas run: a built-in one, or your own WebAssembly code. The kind of machine is
+    /// immutable.
+    #[x_kube(validation = rules::MACHINE_FIXED)]
+    pub state_machine: StateMachine,
+
+    /// The volumes that hold each replica's log and snapshots.
+    pub storage: Storage,
+
+    /// Snapshot frequency and log retention.
+    #[serde(default)]
+    pub snapshots: Snapshots,
+
+    /// The id (32 hexadecimal digits) of an earlier service whose retained volumes this resource adopts. Omit it for a
+    /// new service.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(length(max = 64))]
+    #[x_kube(validation = rules::SERVICE_ID)]
+    pub service_id: Option<String>,
+
+    /// The replicas' container image, release 0.1.0 or newer. Defaults to the image configured in the operator.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(length(min = 1, max = 512))]
+    pub image: Option<String>,
+
+    /// The image pull policy. Defaults to the Kubernetes default for the image's tag.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub image_pull_policy: Option<ImagePullPolicy>,
+
+    /// The replicas' log filter: error, warn, info, debug, trace or off, or a list with per-module levels such as
+    /// info,lockstep_replica=debug.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[x_kube(validation = rules::LOG_LEVEL)]
+    #[schemars(length(min = 1, max = 256))]
+    pub log_level: Option<String>,
+
+    /// Settings for the replicas' pods. The operator manages all other pod fields.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub pod: Option<PodOptions>,
+}
+
+/// The state machine that the replicas run.
+#[derive(KubeSchema, Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+#[x_kube(validation = rules::MACHINE_CHOSEN, validation = rules::MACHINE_SINGLE)]
+#[non_exhaustive]
+pub struct StateMachine {
+    /// The name of a built-in state machine. KeyValue: put, get, delete, compare-and-set, range scans and transactions.
+    /// KeyValueWithFaults: the same with fault injection, for drills and tests only. Omit it if you set wasm. It then
+    /// defaults to Wasm, the machine that runs your code. Immutable.
+    // The default lets programs for release 0.1.0, in which the field is required, decode every resource.
+    #[serde(default = "StateMachine::builtin_default")]
+    #[schemars(length(max = 63))]
+    #[x_kube(validation = rules::MACHINE_KNOWN)]
+    pub builtin: String,
+
+    /// Your own state machine, as a WebAssembly component. Changing the hash or the limits upgrades the service without
+    /// restarting its pods. If neither configMap nor oci is set, upload the code with kubectl lockstep machine upload.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub wasm: Option<Wasm>,
+}
+
+impl StateMachine {
+    fn builtin_default() -> String {
+        super::WASM.to_owned()
+    }
+}

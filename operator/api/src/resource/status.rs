@@ -1,0 +1,97 @@
+//! The current status of a `ReplicatedService`. The doc comments become the field descriptions in the CRD.
+//!
+//! The status holds no value that changes continuously, such as a log height, so a steady service causes no writes to
+//! the API server.
+
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
+use kube::KubeSchema;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use crate::status::{Member, Operation};
+
+/// The state of the service, as last observed by the operator.
+#[derive(KubeSchema, Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+#[non_exhaustive]
+pub struct Status {
+    /// The generation of the spec that this status reflects.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub observed_generation: Option<i64>,
+
+    /// The number of pods.
+    #[serde(default)]
+    pub replicas: i32,
+
+    /// The number of ready replicas: voters that have caught up and are in contact with a leader.
+    #[serde(default)]
+    pub ready_replicas: i32,
+
+    /// The number of voters. It differs from spec.replicas during scaling.
+    #[serde(default)]
+    pub voters: i32,
+
+    /// The label selector of the pods, for the scale subresource.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub selector: Option<String>,
+
+    /// The service's id (32 hexadecimal digits), generated at bootstrap. It is needed to adopt retained volumes.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub service_id: Option<String>,
+
+    /// The genesis (the service's immutable initial configuration) in hexadecimal. It is recorded once, before any
+    /// replica receives it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(length(max = 4096))]
+    pub genesis: Option<String>,
+
+    /// The pod of the current leader.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub leader: Option<String>,
+
+    /// The voters, and the standbys that are waiting for promotion.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[x_kube(merge_strategy = ListMerge::Map(vec!["replicaId".into()]))]
+    pub members: Vec<Member>,
+
+    /// The operation in progress, if any.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub operation: Option<Operation>,
+
+    /// The capacity of the largest volume. spec.storage.size can be reduced to this value, but no further.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(length(max = 32))]
+    pub volume_size: Option<String>,
+
+    /// The WebAssembly code that executes requests. Absent for a built-in machine, and until the first activation.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub code: Option<CodeStatus>,
+
+    /// Ready: every replica is up to date and ready. Available: requests commit. FaultTolerant: one more replica may
+    /// fail. Progressing: the operator is making a change. Degraded: something is wrong, and the message says what to
+    /// do. CodeActive, only for WebAssembly: the code and the limits in the spec are active.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[x_kube(merge_strategy = ListMerge::Map(vec!["type".into()]))]
+    pub conditions: Vec<Condition>,
+}
+
+impl Status {
+    /// Returns the condition of this type.
+    pub fn condition(&self, type_: &str) -> Option<&Condition> {
+        self.conditions.iter().find(|condition| condition.type_ == type_)
+    }
+}
+
+/// The WebAssembly code that executes requests.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+#[non_exhaustive]
+pub struct CodeStatus {
+    /// The SHA-256 of the active code.
+    pub sha256: String,
+    /// The number of activations so far. Every upgrade, return to earlier code or change of limits adds one.
+    pub version: i64,
+    /// The SHA-256 of the code that was active before. The service still stores it, so going back needs no source.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub previous_sha256: Option<String>,
+}
