@@ -139,6 +139,13 @@ impl Sandbox {
         blocks
     }
 
+    /// Lets time pass without a block, so a long wait costs nothing. The next [`Command::Tick`] fires the timers that
+    /// have become due.
+    pub fn skip(&mut self, milliseconds: u64) {
+        self.time_ms = self.time_ms.saturating_add(milliseconds);
+        self.executor.skip_clock(milliseconds.saturating_mul(1000));
+    }
+
     /// Replaces the state with one that is restored from its own snapshot, as after a restart.
     ///
     /// # Errors

@@ -128,6 +128,14 @@ impl Store {
         }
     }
 
+    /// Iterates over the keys that were written since [`Store::commit`], each with the value that the write replaced.
+    pub(crate) fn uncommitted(&self) -> impl Iterator<Item = (&[u8], Option<&Bytes>)> {
+        self.undo.iter().map(|(offset, replaced)| {
+            let key = Reader::new(&self.writes[offset + 1..]).bytes("key").expect("a write starts with its key");
+            (key, replaced.as_ref())
+        })
+    }
+
     /// Loads the entries of these keys into the CPU cache. A machine can speed up a block by calling this for
     /// [`Store::PREFETCH_BATCH`] keys at a time before it uses them.
     pub fn prefetch<'a>(&self, keys: impl Iterator<Item = &'a [u8]>) {

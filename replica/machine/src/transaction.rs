@@ -1,5 +1,6 @@
 //! The effects of one call to a state machine, which are committed or rolled back together.
 
+use bytes::Bytes;
 use lockstep_types::{Failure, FailureCode};
 
 use crate::store::Store;
@@ -101,6 +102,21 @@ impl Transaction {
         self.change_timer(name, None)
     }
 
+    /// Iterates over the call's writes so far, in order. Each item is a key and the value that the write replaced.
+    pub fn written(&self) -> impl Iterator<Item = (&[u8], Option<&Bytes>)> {
+        self.store.uncommitted()
+    }
+
+    /// Returns the topics and payloads of the call's events so far, in order.
+    pub fn events(&self) -> &[(String, Vec<u8>)] {
+        &self.effects.events
+    }
+
+    /// Returns the call's timer changes so far, in order. Each item is a name and a delay, or `None` to cancel.
+    pub fn timers(&self) -> &[(Vec<u8>, Option<u64>)] {
+        &self.effects.timers
+    }
+
     fn change_timer(&mut self, name: Vec<u8>, delay_ms: Option<u64>) -> Result<(), Failure> {
         require(name.len() <= Self::TIMER_NAME_BYTES_MAX, FailureCode::KeyTooLarge)?;
         self.charge(name.len())?;
@@ -136,7 +152,7 @@ impl Transaction {
     }
 
     /// Returns the size of what the current call has written.
-    pub(crate) fn bytes(&self) -> usize {
+    pub fn bytes(&self) -> usize {
         self.bytes
     }
 

@@ -381,6 +381,11 @@ impl Executor {
         self.system.level()
     }
 
+    /// Advances the service clock outside of a block. Only a [`Sandbox`](crate::Sandbox) may do that.
+    pub(crate) fn skip_clock(&mut self, microseconds: u64) {
+        self.system.skip_clock(microseconds);
+    }
+
     /// Returns the microseconds of the service clock until the next timer is due, if any is set.
     pub fn next_timer(&self) -> Option<u64> {
         self.system.next_timer()

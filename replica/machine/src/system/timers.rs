@@ -25,6 +25,11 @@ pub const TICK_MAX: u64 = 1_000_000;
 impl System {
     pub fn advance_clock(&mut self, elapsed: u64) {
         let elapsed = if self.totals.timers > 0 { elapsed.min(TICK_MAX) } else { elapsed };
+        self.skip_clock(elapsed);
+    }
+
+    /// Advances the clock without the bound of one tick.
+    pub fn skip_clock(&mut self, elapsed: u64) {
         self.registers.clock = self.registers.clock.saturating_add(elapsed).min(COUNT_MAX);
     }
 

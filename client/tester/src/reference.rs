@@ -1,0 +1,145 @@
+//! The reference run, in which each call has a new instance. It also turns each wait into the ticks that fire timers.
+
+use bytes::Bytes;
+use lockstep_machine::{Code, Sandbox};
+use lockstep_types::limits::{CODE_CHUNK_BYTES, PACKED_CODE_BYTES_MAX};
+use lockstep_types::{Command, Failure};
+
+use crate::Error;
+use crate::probe::{Call, Mode, Probe};
+use crate::report::Origin;
+use crate::requests::{Action, Line};
+
+/// The number of deadlines at which one wait stops. A timer that repeats every millisecond would otherwise turn a wait
+/// of one day into 86 million calls.
+pub(crate) const DEADLINES_PER_WAIT: usize = 1_000;
+
+/// The command that fires the timers that are due. [`Sandbox::skip`] has already advanced the clock.
+pub(crate) const TICK: Command = Command::Tick { elapsed: 0 };
+
+/// An input to the service.
+#[derive(Clone, Debug)]
+pub(crate) enum Input {
+    Activate(Command),
+    Request(Bytes),
+    Query(Bytes),
+    /// This many milliseconds pass, and then the timers fire that are due.
+    Tick(u64),
+}
+
+/// An input and the calls that it caused in the reference run.
+#[derive(Debug)]
+pub(crate) struct Entry<'a> {
+    /// The line that caused the input. An activation has none.
+    pub line: Option<&'a Line>,
+    pub input: Input,
+    pub calls: Vec<Call>,
+}
+
+impl Entry<'_> {
+    pub fn origin(&self, call: &Call) -> Origin {
+        let (line, text) = self.line.map(|line| (line.number, line.text.clone())).unzip();
+        Origin { kind: call.kind.clone(), line, text: text.unwrap_or_default() }
+    }
+}
+
+/// The record of a reference run, which starts with an activation.
+#[derive(Debug)]
+pub(crate) struct Reference<'a> {
+    /// The state before the activation.
+    pub start: Sandbox,
+    /// The state after the last entry.
+    pub end: Sandbox,
+    pub entries: Vec<Entry<'a>>,
+    /// The numbers of the lines whose waits exceeded [`DEADLINES_PER_WAIT`].
+    pub hurried: Vec<usize>,
+}
+
+/// Stores code in a service without activating it.
+pub(crate) fn upload(mut sandbox: Sandbox, code: &Code) -> Result<Sandbox, Error> {
+    let packed = Bytes::from(code.chunks.concat());
+    if !(1..=PACKED_CODE_BYTES_MAX).contains(&packed.len()) || !code.limits.is_valid() {
+        return Err(Error::InvalidCode);
+    }
+    for chunk in Command::upload(code.id, &packed, CODE_CHUNK_BYTES) {
+        sandbox.command(chunk).map_err(|_| Error::InvalidCode)?;
+    }
+    Ok(sandbox)
+}
+
+impl<'a> Reference<'a> {
+    /// Activates code that `start` stores, and runs the lines if the migration succeeds.
+    pub fn run(probe: &Probe, start: Sandbox, code: &Code, lines: &'a [Line]) -> Result<Self, Error> {
+        let expected_version = start.executor().machine_status().deployment.version;
+        let activate = Command::ActivateCode { id: code.id, limits: code.limits, expected_version };
+        let mut reference = Reference { end: start.clone(), start, entries: Vec::new(), hurried: Vec::new() };
+        probe.set_mode(Mode { isolated: true, as_if_upgraded: false });
+        reference.execute(probe, None, Input::Activate(activate))?;
+        reference.run_lines(probe, lines)?;
+        Ok(reference)
+    }
+
+    /// Runs more lines on the same code, with the contexts that they would have after an upgrade.
+    pub fn run_as_if_upgraded(&mut self, probe: &Probe, lines: &'a [Line]) -> Result<(), Error> {
+        probe.set_mode(Mode { isolated: true, as_if_upgraded: true });
+        self.run_lines(probe, lines)
+    }
+
+    /// Returns the failure of the migration, if it failed.
+    pub fn migration_failure(&self) -> Option<&Failure> {
+        self.calls().next().and_then(|(_, call)| call.result.as_ref().err())
+    }
+
+    pub fn is_activated(&self) -> bool {
+        self.migration_failure().is_none()
+    }
+
+    /// Iterates over all calls in order.
+    pub fn calls(&self) -> impl Iterator<Item = (&Entry<'a>, &Call)> {
+        self.entries.iter().flat_map(|entry| entry.calls.iter().map(move |call| (entry, call)))
+    }
+
+    fn run_lines(&mut self, probe: &Probe, lines: &'a [Line]) -> Result<(), Error> {
+        if !self.is_activated() {
+            return Ok(());
+        }
+        lines.iter().try_for_each(|line| match &line.action {
+            Action::Call(request) => self.execute(probe, Some(line), Input::Request(request.clone())),
+            Action::Query(query) => self.execute(probe, Some(line), Input::Query(query.clone())),
+            Action::Wait(milliseconds) => self.wait(probe, line, *milliseconds),
+            Action::Upgrade => Ok(()),
+        })
+    }
+
+    /// Lets time pass, and stops at each deadline on the way.
+    fn wait(&mut self, probe: &Probe, line: &'a Line, mut remaining: u64) -> Result<(), Error> {
+        let mut deadlines = 0;
+        while remaining > 0 || self.end.executor().next_timer() == Some(0) {
+            let until_timer = self.end.executor().next_timer().map_or(u64::MAX, |micros| micros.div_ceil(1000));
+            let mut step = until_timer.min(remaining);
+            if deadlines >= DEADLINES_PER_WAIT && step < remaining {
+                self.hurried.push(line.number);
+                step = remaining;
+            }
+            deadlines += usize::from(step > 0);
+            remaining -= step;
+            self.execute(probe, Some(line), Input::Tick(step))?;
+        }
+        Ok(())
+    }
+
+    fn execute(&mut self, probe: &Probe, line: Option<&'a Line>, input: Input) -> Result<(), Error> {
+        let sandbox = &mut self.end;
+        let calls = match &input {
+            Input::Activate(command) => probe.block(sandbox, std::slice::from_ref(command), &[0])?.0,
+            Input::Request(body) => probe.block(sandbox, &[Command::Plain { body: body.clone() }], &[0])?.0,
+            Input::Query(query) => probe.queries(sandbox, &[query])?,
+            Input::Tick(milliseconds) => {
+                sandbox.skip(*milliseconds);
+                probe.block(sandbox, &[TICK], &[])?.0
+            }
+        };
+        self.entries.push(Entry { line, input, calls });
+        Ok(())
+    }
+}

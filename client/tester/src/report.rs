@@ -1,0 +1,334 @@
+//! The result of a test, as data.
+
+use std::collections::HashSet;
+
+use bytes::Bytes;
+use lockstep_machine::Code;
+use lockstep_types::{CodeId, CodeLimits, Failure, FailureCode};
+
+use crate::probe::Call;
+use crate::reference::{DEADLINES_PER_WAIT, Reference};
+use crate::requests::{Action, Requests};
+
+/// The result of a test. `Display` renders it for a terminal, and [`Report::to_json`] for programs.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Report {
+    /// The tested code.
+    pub code: CodeId,
+    /// The limits with which it ran.
+    pub limits: CodeLimits,
+    /// The number of requests in the file.
+    pub requests: usize,
+    /// The number of queries in the file.
+    pub queries: usize,
+    /// The number of requests and queries that the machine answered with an error of its own, in the first seed.
+    pub rejected: usize,
+    /// The first seed that ran.
+    pub first_seed: u64,
+    /// The number of consecutive seeds that ran.
+    pub seeds: u64,
+    /// The work of the simulated replicas.
+    pub totals: Totals,
+    /// The request, query or timer that took the most steps in a new instance.
+    pub peak: Option<Peak>,
+    /// The first call that a replica executed differently from the reference run.
+    pub difference: Option<Difference>,
+    /// The calls that failed, except for requests and queries that the machine rejected.
+    pub problems: Vec<Problem>,
+    /// The comparison with the old code.
+    pub upgrade: Option<Upgrade>,
+    /// The reasons why the test shows less than it could.
+    pub warnings: Vec<String>,
+}
+
+/// The work of all simulated replicas together.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Totals {
+    /// The replicas.
+    pub replicas: u64,
+    /// The blocks that they applied, including replays.
+    pub blocks: u64,
+    /// The calls that they executed.
+    pub calls: u64,
+    /// Their crashes.
+    pub crashes: u64,
+    /// The crashes after which they restored a snapshot.
+    pub restores: u64,
+    /// The requests that they received again.
+    pub retries: u64,
+}
+
+/// The function of the machine that a call runs.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[non_exhaustive]
+pub enum CallKind {
+    /// A request.
+    Request,
+    /// A query.
+    Query,
+    /// The handler of the timer with this name.
+    Timer(Bytes),
+    /// The migration.
+    Migration,
+}
+
+/// A call and the line that caused it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Origin {
+    /// The kind of call.
+    pub kind: CallKind,
+    /// The number of the line. For a timer, that is the wait during which it fired. A migration has no line.
+    pub line: Option<usize>,
+    /// The text of the line.
+    pub text: Bytes,
+}
+
+/// The call with the most steps.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Peak {
+    /// The call.
+    pub origin: Origin,
+    /// Its steps.
+    pub steps: u64,
+}
+
+/// A call that a replica executed differently from the reference run.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Difference {
+    /// The seed that reproduces the difference.
+    pub seed: u64,
+    /// True if the call ran on state that the old code wrote.
+    pub after_upgrade: bool,
+    /// The call.
+    pub origin: Origin,
+    /// The reply, the first key, the first event and the first timer, each if it differs.
+    pub mismatches: Vec<Mismatch>,
+    /// The likely cause.
+    pub cause: Cause,
+}
+
+/// The likely cause of a [`Difference`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Cause {
+    /// The instance kept state outside the store, such as in a global variable.
+    InstanceState {
+        /// The calls that the instance had already executed.
+        earlier: Vec<Origin>,
+    },
+    /// Only one of the executions exceeded the step limit.
+    StepLimit,
+    /// Only one of the executions exceeded the memory limit.
+    MemoryLimit,
+    /// Two new instances executed the same call on the same state differently.
+    Nondeterminism,
+    /// All calls agreed, but a retry, a snapshot or the order of calls did not. That is a bug in Lockstep.
+    Lockstep,
+}
+
+/// Two values that should be equal.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Mismatch {
+    /// What the values are.
+    pub subject: Subject,
+    /// The value in the run that is the basis of the comparison.
+    pub expected: Value,
+    /// The value in the other run.
+    pub actual: Value,
+}
+
+/// The part of a call's result that differs.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Subject {
+    /// The reply or the failure.
+    Reply,
+    /// The value of this key after the call.
+    Key(Bytes),
+    /// The event at this position among those of the call, from 1.
+    Event(usize),
+    /// The change to the timer with this name.
+    Timer(Bytes),
+}
+
+/// One side of a [`Mismatch`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Value {
+    /// There is no such key or event, or the call did not change the timer.
+    Absent,
+    /// A reply, or the value of a key.
+    Bytes(Bytes),
+    /// The call failed.
+    Failure(Failure),
+    /// An event.
+    Event {
+        /// Its topic.
+        topic: String,
+        /// Its payload.
+        payload: Bytes,
+    },
+    /// The call set the timer to this many milliseconds.
+    Delay(u64),
+    /// The call cancelled the timer.
+    Cancelled,
+}
+
+/// A call that trapped or exceeded a limit, or a timer or migration that failed for any reason.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Problem {
+    /// The first seed in which the call failed.
+    pub seed: u64,
+    /// True if the call fails only on state that the old code wrote.
+    pub after_upgrade: bool,
+    /// The call.
+    pub origin: Origin,
+    /// The failure.
+    pub failure: Failure,
+}
+
+/// The comparison with the old code.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Upgrade {
+    /// The old code.
+    pub old: CodeId,
+    /// The seed of the comparison.
+    pub seed: u64,
+    /// The last line that the old code ran before the upgrade, if it ran any.
+    pub after_line: Option<usize>,
+    /// True if the migration succeeded on the state of the old code.
+    pub migrated: bool,
+    /// The lines at which the new code (`actual`) differs from the old code (`expected`), if each runs all lines.
+    pub changes: Vec<Change>,
+    /// The lines at which the new code differs after the upgrade (`actual`) from a run on its own state (`expected`).
+    pub state_changes: Vec<Change>,
+}
+
+/// A line whose reply or events differ between two runs.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Change {
+    /// The number of the line.
+    pub line: usize,
+    /// Its text.
+    pub text: Bytes,
+    /// The reply and the first event, each if it differs.
+    pub mismatches: Vec<Mismatch>,
+}
+
+impl Upgrade {
+    /// Returns true if the upgrade changes a line up to which both versions behave the same. No intended change of
+    /// behaviour explains that, so the new code most likely misreads the old state.
+    pub fn misreads_state(&self) -> bool {
+        let first_change = self.changes.first().map_or(usize::MAX, |change| change.line);
+        self.state_changes.first().is_some_and(|change| change.line < first_change)
+    }
+}
+
+impl Report {
+    /// Returns true if the test found no fault. Replies that new code changes are not a fault.
+    pub fn passed(&self) -> bool {
+        self.difference.is_none()
+            && self.problems.is_empty()
+            && !self.upgrade.as_ref().is_some_and(Upgrade::misreads_state)
+    }
+
+    pub(crate) fn new(code: &Code, requests: &Requests, first_seed: u64) -> Self {
+        let actions = || requests.lines().iter().map(|line| &line.action);
+        Report {
+            code: code.id,
+            limits: code.limits,
+            requests: actions().filter(|action| matches!(action, Action::Call(_))).count(),
+            queries: actions().filter(|action| matches!(action, Action::Query(_))).count(),
+            rejected: 0,
+            first_seed,
+            seeds: 0,
+            totals: Totals::default(),
+            peak: None,
+            difference: None,
+            problems: Vec::new(),
+            upgrade: None,
+            warnings: Vec::new(),
+        }
+    }
+
+    /// Adds the failures and step counts of a reference run. A call that fails in several runs is listed once.
+    pub(crate) fn add_reference(&mut self, reference: &Reference<'_>, seed: u64, after_upgrade: bool) {
+        let identity = |origin: &Origin| (origin.line, origin.kind.clone());
+        let mut known: HashSet<_> = self.problems.iter().map(|problem| identity(&problem.origin)).collect();
+        for (entry, call) in reference.calls() {
+            let origin = entry.origin(call);
+            if let (Err(failure), false) = (&call.result, is_rejection(call)) {
+                if known.insert(identity(&origin)) {
+                    self.problems.push(Problem { seed, after_upgrade, origin, failure: failure.clone() });
+                }
+            } else if call.kind != CallKind::Migration && call.steps > self.peak.as_ref().map_or(0, |peak| peak.steps) {
+                self.peak = Some(Peak { origin, steps: call.steps });
+            }
+        }
+        for line in &reference.hurried {
+            self.warn(format!(
+                "line {line} passes over {DEADLINES_PER_WAIT} timer deadlines, so the later ones fired late"
+            ));
+        }
+        if seed == self.first_seed && !after_upgrade && reference.is_activated() {
+            self.check_coverage(reference);
+        }
+    }
+
+    /// Warns if the requests are unlikely to reach the code that could be wrong.
+    fn check_coverage(&mut self, reference: &Reference<'_>) {
+        self.rejected = reference.calls().filter(|(_, call)| is_rejection(call)).count();
+        let succeeded = reference.calls().filter(|(_, call)| call.kind == CallKind::Request && call.result.is_ok());
+        if succeeded.count() < 2 {
+            self.warn("fewer than two requests succeeded, which is too few to find state in a global variable".into());
+        }
+        let timers = reference.end.executor().machine_status().timers;
+        if timers > 0 && !reference.calls().any(|(_, call)| matches!(call.kind, CallKind::Timer(_))) {
+            self.warn("the machine set timers, but none fired; add a line such as @wait 1h".into());
+        }
+    }
+
+    pub(crate) fn warn(&mut self, warning: String) {
+        if !self.warnings.contains(&warning) {
+            self.warnings.push(warning);
+        }
+    }
+}
+
+/// Returns whether the machine answered a client with an error of its own, which is ordinary behaviour.
+fn is_rejection(call: &Call) -> bool {
+    matches!(call.kind, CallKind::Request | CallKind::Query)
+        && call.result.as_ref().is_err_and(|failure| failure.code == FailureCode::Rejected)
+}
+
+impl Mismatch {
+    pub(crate) fn new(subject: Subject, expected: Value, actual: Value) -> Self {
+        Mismatch { subject, expected, actual }
+    }
+
+    /// Returns a mismatch if the values differ.
+    pub(crate) fn between(subject: Subject, expected: Value, actual: Value) -> Option<Self> {
+        (expected != actual).then_some(Mismatch { subject, expected, actual })
+    }
+}
+
+impl Value {
+    pub(crate) fn of_key(value: Option<&Bytes>) -> Self {
+        value.cloned().map_or(Value::Absent, Value::Bytes)
+    }
+}
+
+impl From<&Result<Bytes, Failure>> for Value {
+    fn from(result: &Result<Bytes, Failure>) -> Self {
+        result.clone().map_or_else(Value::Failure, Value::Bytes)
+    }
+}

@@ -1,0 +1,197 @@
+//! The requests file (`docs/machine-testing.md#write-a-requests-file`).
+//!
+//! A line is a JSON request, a `#` comment or an `@` directive. No JSON value starts with either character, so a JSON
+//! Lines file is valid as it is. Any other line is an error, because it is more likely a mistake than a request.
+
+use bytes::Bytes;
+use lockstep_types::limits::REQUEST_BYTES_MAX;
+use serde::de::IgnoredAny;
+use thiserror::Error;
+
+use crate::text::Shown;
+
+/// The longest wait: ten years.
+const WAIT_MS_MAX: u64 = 3650 * DAY_MS;
+const DAY_MS: u64 = 86_400_000;
+
+/// The contents of a requests file. The default has no lines, and tests only the migration.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Requests {
+    lines: Vec<Line>,
+}
+
+/// A line that is neither blank nor a comment.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Line {
+    /// The position in the file, from 1.
+    pub number: usize,
+    /// The text, without surrounding white space.
+    pub text: Bytes,
+    /// The meaning.
+    pub action: Action,
+}
+
+/// The meaning of a line.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Action {
+    /// Executes a request.
+    Call(Bytes),
+    /// Sends a query.
+    Query(Bytes),
+    /// Lets this many milliseconds pass.
+    Wait(u64),
+    /// Marks the point at which the new code replaces the old code.
+    Upgrade,
+}
+
+/// The reason why a requests file is invalid.
+#[derive(Clone, Debug, PartialEq, Eq, Error)]
+#[error("{}{message}", line.map(|line| format!("line {line}: ")).unwrap_or_default())]
+#[non_exhaustive]
+pub struct ParseError {
+    /// The number of the invalid line, or `None` if the error concerns the whole file.
+    pub line: Option<usize>,
+    /// The problem and its remedy.
+    pub message: String,
+}
+
+impl Requests {
+    /// Parses a file in UTF-8 or UTF-16, with any line endings.
+    ///
+    /// # Errors
+    /// A line is invalid, or the file has neither a request nor a query.
+    pub fn parse(file: &[u8]) -> Result<Requests, ParseError> {
+        let mut lines: Vec<Line> = Vec::new();
+        let text = decode(file)?;
+        for (number, text) in (1..).zip(split_lines(&text)) {
+            // Files that were concatenated have a byte order mark on later lines too.
+            let text = text.trim_matches(|character: char| character.is_whitespace() || character == '\u{feff}');
+            if text.is_empty() || text.starts_with('#') {
+                continue;
+            }
+            let error = |message| ParseError { line: Some(number), message };
+            let action = parse_line(text).map_err(error)?;
+            if action == Action::Upgrade
+                && let Some(first) = lines.iter().find(|line| line.action == Action::Upgrade)
+            {
+                return Err(error(format!("a file can have only one @upgrade, and line {} has one", first.number)));
+            }
+            lines.push(Line { number, text: Bytes::copy_from_slice(text.as_bytes()), action });
+        }
+        match lines.iter().any(|line| matches!(line.action, Action::Call(_) | Action::Query(_))) {
+            true => Ok(Requests { lines }),
+            false => Err(ParseError { line: None, message: "the file has no requests; write one on each line".into() }),
+        }
+    }
+
+    /// Returns the lines in order.
+    pub fn lines(&self) -> &[Line] {
+        &self.lines
+    }
+}
+
+/// Decodes the file. Windows PowerShell writes UTF-16, which a byte order mark or the zero half of its first character
+/// gives away.
+fn decode(file: &[u8]) -> Result<String, ParseError> {
+    let unit = match file {
+        [0xff, 0xfe, 0, 0, ..] | [0, 0, ..] | [_, 0, 0, 0, ..] => {
+            return Err(ParseError { line: None, message: "the file is UTF-32 or binary; save it as UTF-8".into() });
+        }
+        [0, b'a', b's', b'm', ..] => {
+            return Err(ParseError { line: None, message: "the file is WebAssembly, not a list of requests".into() });
+        }
+        [0xff, 0xfe, ..] | [_, 0, ..] => u16::from_le_bytes,
+        [0xfe, 0xff, ..] | [0, _, ..] => u16::from_be_bytes,
+        _ => {
+            return String::from_utf8(file.to_vec()).map_err(|error| {
+                invalid_text(&String::from_utf8_lossy(&file[..error.utf8_error().valid_up_to()]), "UTF-8")
+            });
+        }
+    };
+    let (units, rest) = file.as_chunks();
+    let mut text = String::with_capacity(units.len());
+    for character in char::decode_utf16(units.iter().copied().map(unit)) {
+        text.push(character.map_err(|_| invalid_text(&text, "UTF-16"))?);
+    }
+    if rest.is_empty() { Ok(text) } else { Err(invalid_text(&text, "UTF-16")) }
+}
+
+fn invalid_text(before: &str, encoding: &str) -> ParseError {
+    let message =
+        format!("the text is not valid {encoding}; save the file as UTF-8, and use @call-hex for binary data");
+    ParseError { line: Some(split_lines(before).count()), message }
+}
+
+/// Splits at LF, CRLF and CR.
+fn split_lines(text: &str) -> impl Iterator<Item = &str> {
+    text.split('\n').flat_map(|line| line.trim_end_matches('\r').split('\r'))
+}
+
+fn parse_line(text: &str) -> Result<Action, String> {
+    if !text.starts_with('@') {
+        check_json(text)?;
+        return body(text.into()).map(Action::Call);
+    }
+    let (directive, argument) = text.split_once(char::is_whitespace).unwrap_or((text, ""));
+    let argument = argument.trim_start();
+    match directive {
+        "@call" => body(argument.into()).map(Action::Call),
+        "@query" => body(argument.into()).map(Action::Query),
+        "@call-hex" => body(parse_hex(argument)?).map(Action::Call),
+        "@query-hex" => body(parse_hex(argument)?).map(Action::Query),
+        "@wait" => parse_duration(argument).map(Action::Wait),
+        "@upgrade" if argument.is_empty() => Ok(Action::Upgrade),
+        "@upgrade" => Err("@upgrade takes no argument; name the old code with --against".into()),
+        _ => Err(format!(
+            "unknown directive {}; use @call, @query, @call-hex, @query-hex, @wait or @upgrade",
+            Shown::new(directive.as_bytes())
+        )),
+    }
+}
+
+fn check_json(text: &str) -> Result<(), String> {
+    serde_json::from_str::<IgnoredAny>(text).map(drop).map_err(|error| match error.is_eof() {
+        true => "the JSON value is incomplete; write each request on one line".into(),
+        false => format!(
+            "invalid JSON at column {}; start a query with @query, a comment with #, and a request that is not JSON \
+             with @call",
+            error.column()
+        ),
+    })
+}
+
+fn body(bytes: Vec<u8>) -> Result<Bytes, String> {
+    match bytes.len() {
+        0..=REQUEST_BYTES_MAX => Ok(bytes.into()),
+        length => Err(format!("the request has {length} bytes, but the limit is {REQUEST_BYTES_MAX}")),
+    }
+}
+
+fn parse_hex(text: &str) -> Result<Vec<u8>, String> {
+    let digits = text
+        .chars()
+        .filter(|character| !character.is_whitespace())
+        .map(|character| character.to_digit(16).ok_or_else(|| format!("{character:?} is not a hexadecimal digit")));
+    match digits.collect::<Result<Vec<u32>, String>>()?.as_chunks() {
+        (pairs, []) => Ok(pairs.iter().map(|[high, low]| (high << 4 | low) as u8).collect()),
+        _ => Err("the number of hexadecimal digits is odd; write two for each byte".into()),
+    }
+}
+
+fn parse_duration(text: &str) -> Result<u64, String> {
+    const USAGE: &str = "@wait needs a whole number and one of the units ms, s, m, h and d, as in @wait 30s";
+    let (number, unit) = text.split_at(text.find(|character: char| !character.is_ascii_digit()).ok_or(USAGE)?);
+    let unit_ms = match unit.trim_start() {
+        _ if number.is_empty() => return Err(USAGE.into()),
+        "ms" => 1,
+        "s" => 1_000,
+        "m" => 60_000,
+        "h" => 3_600_000,
+        "d" => DAY_MS,
+        _ => return Err(USAGE.into()),
+    };
+    let milliseconds = number.parse::<u64>().ok().and_then(|number| number.checked_mul(unit_ms));
+    milliseconds.filter(|wait| *wait <= WAIT_MS_MAX).ok_or_else(|| "@wait can let at most 3650d pass".into())
+}

@@ -1,0 +1,224 @@
+//! Renders a report for a terminal. Users' bytes are escaped and shortened.
+
+use std::fmt::{self, Display, Formatter};
+
+use crate::report::{CallKind, Cause, Change, Difference, Mismatch, Origin, Problem, Report, Subject, Upgrade, Value};
+
+/// The number of bytes of a value that are shown.
+const SHOWN_BYTES: usize = 160;
+/// The number of bytes that are shown before the first difference of two long values.
+const CONTEXT_BYTES: usize = 40;
+/// The number of items of a list that are shown.
+const SHOWN_ITEMS: usize = 20;
+
+/// Displays part of a user's bytes on one line.
+pub(crate) struct Shown<'a> {
+    bytes: &'a [u8],
+    start: usize,
+}
+
+impl<'a> Shown<'a> {
+    pub fn new(bytes: &'a [u8]) -> Self {
+        Shown { bytes, start: 0 }
+    }
+}
+
+impl Display for Shown<'_> {
+    fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
+        let Shown { bytes, start } = *self;
+        if bytes.is_empty() {
+            return f.write_str("(empty)");
+        }
+        let (start, end) = (boundary(bytes, start), boundary(bytes, start + SHOWN_BYTES));
+        f.write_str(if start > 0 { "…" } else { "" })?;
+        for chunk in bytes[start..end].utf8_chunks() {
+            for character in chunk.valid().chars() {
+                // `escape_debug` also covers invisible characters and those that reorder text.
+                match character {
+                    '"' | '\'' | '\\' => write!(f, "{character}")?,
+                    _ => write!(f, "{}", character.escape_debug())?,
+                }
+            }
+            write!(f, "{}", chunk.invalid().escape_ascii())?;
+        }
+        f.write_str(if end < bytes.len() { "…" } else { "" })?;
+        if end - start < bytes.len() { write!(f, " ({} bytes)", bytes.len()) } else { Ok(()) }
+    }
+}
+
+/// Moves a position back to the start of its UTF-8 character.
+fn boundary(bytes: &[u8], position: usize) -> usize {
+    let position = position.min(bytes.len());
+    let is_start = |index: &usize| bytes.get(*index).is_none_or(|byte| byte & 0xc0 != 0x80);
+    (position.saturating_sub(3)..=position).rev().find(is_start).unwrap_or(position)
+}
+
+/// Displays a number and a noun, in the singular or the plural.
+fn count<N: Display + PartialEq + From<u8>>(number: N, one: &str, many: &str) -> String {
+    format!("{number} {}", if number == N::from(1) { one } else { many })
+}
+
+/// Displays several lines, each with a final newline. The last line is the verdict.
+impl Display for Report {
+    fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
+        summary(f, self)?;
+        self.difference.iter().try_for_each(|found| difference(f, found))?;
+        if !self.problems.is_empty() {
+            writeln!(f, "\n{} failed:", count(self.problems.len(), "call", "calls"))?;
+            list(f, &self.problems, problem)?;
+        }
+        self.upgrade.iter().try_for_each(|compared| upgrade(f, compared))?;
+        writeln!(f)?;
+        list(f, &self.warnings, |f, warning| writeln!(f, "Warning: {warning}."))?;
+        match self.passed() {
+            true => writeln!(f, "PASSED: all replicas agree with the reference run."),
+            false => writeln!(f, "FAILED"),
+        }
+    }
+}
+
+fn summary(f: &mut Formatter<'_>, report: &Report) -> fmt::Result {
+    let Report { requests, queries, rejected, first_seed, seeds, totals, .. } = report;
+    let (requests, queries) = (count(*requests, "request", "requests"), count(*queries, "query", "queries"));
+    writeln!(f, "Input:     {requests} and {queries}, of which the machine rejected {rejected}")?;
+    match seeds {
+        0 | 1 => writeln!(f, "Seed:      {first_seed}")?,
+        _ => writeln!(f, "Seeds:     {first_seed} to {}", first_seed + (seeds - 1))?,
+    }
+    writeln!(
+        f,
+        "Simulated: {} replicas, {} blocks, {}, {} ({} with a snapshot)",
+        totals.replicas,
+        totals.blocks,
+        count(totals.retries, "retry", "retries"),
+        count(totals.crashes, "crash", "crashes"),
+        totals.restores
+    )?;
+    report.peak.iter().try_for_each(|peak| {
+        let (steps, limit) = (peak.steps, report.limits.steps);
+        let percent = 100.0 * steps as f64 / limit as f64;
+        writeln!(f, "Steps:     at most {steps} of {limit} ({percent:.1}%), in {}", name(&peak.origin))
+    })
+}
+
+fn difference(f: &mut Formatter<'_>, difference: &Difference) -> fmt::Result {
+    let Difference { seed, after_upgrade, origin, mismatches, cause } = difference;
+    writeln!(f, "\nA replica differs from the reference run in {}{}:", name(origin), phase(*after_upgrade))?;
+    if origin.line.is_some() {
+        writeln!(f, "  {}", Shown::new(&origin.text))?;
+    }
+    mismatches.iter().try_for_each(|found| mismatch(f, found, ["reference:", "replica:"]))?;
+    writeln!(f, "Likely cause: {}", explanation(cause))?;
+    if let Cause::InstanceState { earlier } = cause
+        && let Some(last) = earlier.last()
+    {
+        match earlier.len() {
+            1 => writeln!(f, "The replica's instance had already executed {}.", name(last))?,
+            calls => writeln!(f, "The replica's instance had already executed {calls} calls, last {}.", name(last))?,
+        }
+    }
+    writeln!(f, "Reproduce it with --seed {seed}.")
+}
+
+/// Returns the likely cause and its remedy.
+pub(crate) fn explanation(cause: &Cause) -> &'static str {
+    match cause {
+        Cause::InstanceState { .. } => "state in a global variable or a random number generator. Keep it in the store.",
+        Cause::StepLimit => "the call is close to the step limit, and its steps vary. Do less work or raise the limit.",
+        Cause::MemoryLimit => "memory grows from call to call. Fix the leak or raise the memory limit.",
+        Cause::Nondeterminism => "the call depends on something other than its request, its context and the store.",
+        Cause::Lockstep => "a bug in Lockstep, because the machine's calls agree. Please report it.",
+    }
+}
+
+fn problem(f: &mut Formatter<'_>, problem: &Problem) -> fmt::Result {
+    let Problem { seed, after_upgrade, origin, failure } = problem;
+    write!(f, "  {}{} (--seed {seed})", name(origin), phase(*after_upgrade))?;
+    if origin.line.is_some() {
+        write!(f, ": {}", Shown::new(&origin.text))?;
+    }
+    writeln!(f, "\n    {failure}")
+}
+
+fn upgrade(f: &mut Formatter<'_>, upgrade: &Upgrade) -> fmt::Result {
+    match upgrade.changes.len() {
+        0 if !upgrade.migrated => {}
+        0 => writeln!(f, "\nThe new code changes no reply and no event.")?,
+        lines => writeln!(f, "\nThe new code changes the replies or events of {}:", count(lines, "line", "lines"))?,
+    }
+    list(f, &upgrade.changes, |f, found| change(f, found, ["old code:", "new code:"]))?;
+
+    let point = upgrade.after_line.map_or("before the first line".into(), |line| format!("after line {line}"));
+    write!(f, "\nUpgrade {point}: ")?;
+    match upgrade.state_changes.len() {
+        _ if !upgrade.migrated => return writeln!(f, "the migration failed, so the old code would stay active."),
+        0 => return writeln!(f, "the migration succeeded, and no later line depends on which code wrote the state."),
+        lines => writeln!(f, "the migration succeeded, but the old state changes {}:", count(lines, "line", "lines"))?,
+    }
+    list(f, &upgrade.state_changes, |f, found| change(f, found, ["own state:", "old state:"]))?;
+    match upgrade.misreads_state() {
+        true => writeln!(f, "Likely cause: the new code misreads the old code's state. Convert it in the migration."),
+        false => writeln!(f, "The changes of the new code may explain this. Check that the results are intended."),
+    }
+}
+
+fn change(f: &mut Formatter<'_>, change: &Change, labels: [&str; 2]) -> fmt::Result {
+    writeln!(f, "  line {}: {}", change.line, Shown::new(&change.text))?;
+    change.mismatches.iter().try_for_each(|found| mismatch(f, found, labels))
+}
+
+fn mismatch(f: &mut Formatter<'_>, mismatch: &Mismatch, labels: [&str; 2]) -> fmt::Result {
+    match &mismatch.subject {
+        Subject::Reply => writeln!(f, "    reply")?,
+        Subject::Key(key) => writeln!(f, "    key {}", Shown::new(key))?,
+        Subject::Event(number) => writeln!(f, "    event {number}")?,
+        Subject::Timer(name) => writeln!(f, "    timer {}", Shown::new(name))?,
+    }
+    // Two long values must not look the same after they are shortened.
+    let common = content(&mismatch.expected).iter().zip(content(&mismatch.actual)).take_while(|(a, b)| a == b).count();
+    let start = if common + CONTEXT_BYTES > SHOWN_BYTES { common - CONTEXT_BYTES } else { 0 };
+    labels.iter().zip([&mismatch.expected, &mismatch.actual]).try_for_each(|(label, value)| {
+        let shown = Shown { bytes: content(value), start };
+        write!(f, "      {label:<10} ")?;
+        match value {
+            Value::Absent => writeln!(f, "(none)"),
+            Value::Bytes(_) => writeln!(f, "{shown}"),
+            Value::Failure(failure) if failure.detail.is_empty() => writeln!(f, "({})", failure.code.name()),
+            Value::Failure(failure) => writeln!(f, "({}) {shown}", failure.code.name()),
+            Value::Event { topic, .. } => writeln!(f, "{topic} {shown}"),
+            Value::Delay(milliseconds) => writeln!(f, "set to {milliseconds} ms"),
+            Value::Cancelled => writeln!(f, "cancelled"),
+        }
+    })
+}
+
+/// Returns the user's bytes in a value.
+fn content(value: &Value) -> &[u8] {
+    match value {
+        Value::Bytes(bytes) | Value::Event { payload: bytes, .. } => bytes,
+        Value::Failure(failure) => &failure.detail,
+        Value::Absent | Value::Delay(_) | Value::Cancelled => &[],
+    }
+}
+
+fn list<T>(f: &mut Formatter<'_>, items: &[T], show: impl Fn(&mut Formatter<'_>, &T) -> fmt::Result) -> fmt::Result {
+    items.iter().take(SHOWN_ITEMS).try_for_each(|item| show(f, item))?;
+    match items.len().saturating_sub(SHOWN_ITEMS) {
+        0 => Ok(()),
+        more => writeln!(f, "  and {more} more, which the JSON output lists"),
+    }
+}
+
+fn name(origin: &Origin) -> String {
+    let line = origin.line.map(|line| format!(" on line {line}")).unwrap_or_default();
+    match &origin.kind {
+        CallKind::Request => format!("the request{line}"),
+        CallKind::Query => format!("the query{line}"),
+        CallKind::Timer(name) => format!("the timer {}{line}", Shown::new(name)),
+        CallKind::Migration => "the migration".into(),
+    }
+}
+
+fn phase(after_upgrade: bool) -> &'static str {
+    if after_upgrade { " on the old code's state" } else { "" }
+}

@@ -1,0 +1,94 @@
+//! Compares new code with the code that it is to replace, and tests the upgrade itself.
+//!
+//! There are three runs: the old code alone, the new code alone, and the old code followed by the new code. All three
+//! give a line the same context. Stores are not compared, because a new version may change their format.
+
+use std::collections::BTreeMap;
+
+use lockstep_machine::Code;
+
+use crate::probe::{Call, Probe};
+use crate::reference::{Reference, upload};
+use crate::report::{CallKind, Change, Mismatch, Report, Subject, Upgrade, Value};
+use crate::requests::{Action, Line, Requests};
+use crate::{Error, compare, replica};
+
+/// Adds the result of the comparison to the report. It uses the first seed, or the one that showed a difference.
+pub(crate) fn check(
+    probe: &Probe,
+    old: &Code,
+    new: &Code,
+    requests: &Requests,
+    report: &mut Report,
+) -> Result<(), Error> {
+    let seed = report.difference.as_ref().map_or(report.first_seed, |difference| difference.seed);
+    let lines = requests.lines();
+    let (before, after) = lines.split_at(upgrade_point(lines));
+    let start = |code| Reference::run(probe, upload(probe.sandbox().with_seed(seed), code)?, code, before);
+
+    let mut old_run = start(old)?;
+    if let Some(failure) = old_run.migration_failure() {
+        return Err(Error::OldCode(failure.clone()));
+    }
+    let upgraded = Reference::run(probe, upload(old_run.end.clone(), new)?, new, after)?;
+    old_run.run_as_if_upgraded(probe, after)?;
+    let mut new_run = start(new)?;
+    new_run.run_as_if_upgraded(probe, after)?;
+
+    report.add_reference(&upgraded, seed, true);
+    if report.difference.is_none() {
+        report.difference = replica::simulate(probe, &upgraded, seed, &mut report.totals)?;
+        report.difference.iter_mut().for_each(|difference| difference.after_upgrade = true);
+    }
+    report.upgrade = Some(Upgrade {
+        old: old.id,
+        seed,
+        after_line: before.last().map(|line| line.number),
+        migrated: upgraded.is_activated(),
+        changes: changes(&old_run, &new_run, lines),
+        state_changes: changes(&new_run, &upgraded, after),
+    });
+    Ok(())
+}
+
+/// Returns the number of lines that run before the upgrade. Without a mark, those include half of the requests.
+fn upgrade_point(lines: &[Line]) -> usize {
+    lines.iter().position(|line| line.action == Action::Upgrade).unwrap_or_else(|| {
+        let is_call = |index: &usize| matches!(lines[*index].action, Action::Call(_));
+        let calls: Vec<usize> = (0..lines.len()).filter(is_call).collect();
+        calls.get(calls.len().saturating_sub(1) / 2).map_or(0, |last| last + 1)
+    })
+}
+
+/// Returns the lines at which clients see a difference between two runs. A run whose migration failed has no lines.
+fn changes(expected: &Reference<'_>, actual: &Reference<'_>, lines: &[Line]) -> Vec<Change> {
+    if !expected.is_activated() || !actual.is_activated() {
+        return Vec::new();
+    }
+    let (expected, actual) = (calls_by_line(expected), calls_by_line(actual));
+    let changes = lines.iter().map(|line| {
+        let [expected, actual] =
+            [&expected, &actual].map(|calls| calls.get(&line.number).map_or(&[][..], Vec::as_slice));
+        let reply = Mismatch::between(Subject::Reply, reply(expected), reply(actual));
+        let [expected, actual] = [expected, actual].map(|calls| calls.iter().flat_map(|call| &call.effects.events));
+        let mismatches = reply.into_iter().chain(compare::events(expected, actual)).collect();
+        Change { line: line.number, text: line.text.clone(), mismatches }
+    });
+    changes.filter(|change| !change.mismatches.is_empty()).collect()
+}
+
+fn calls_by_line<'a>(reference: &'a Reference<'_>) -> BTreeMap<usize, Vec<&'a Call>> {
+    let mut calls: BTreeMap<usize, Vec<&Call>> = BTreeMap::new();
+    for (entry, call) in reference.calls() {
+        if let Some(line) = entry.line {
+            calls.entry(line.number).or_default().push(call);
+        }
+    }
+    calls
+}
+
+/// Returns the reply to a line. A wait has none.
+fn reply(calls: &[&Call]) -> Value {
+    let answered = calls.first().filter(|call| matches!(call.kind, CallKind::Request | CallKind::Query));
+    answered.map_or(Value::Absent, |call| Value::from(&call.result))
+}
