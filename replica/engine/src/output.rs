@@ -1,5 +1,6 @@
 //! The result of a poll, and the outbox in which it accumulates.
 
+use bytes::Bytes;
 use lockstep_consensus::{Envelope, Moment, Reject};
 use lockstep_machine::{FailedTimer, MachineView};
 use lockstep_types::{BlockRef, Digest, Epoch, Height, SessionId, Slot, SnapshotRef};
@@ -30,15 +31,17 @@ pub struct Output {
     pub jobs: Vec<Job>,
     /// A task to run on a thread of its own. At most one task is in flight at a time.
     pub task: Option<Task>,
-    /// The machine's events and status, if they have changed. The view includes everything that `replies` imply.
+    /// The machine's events and status, if they have changed. The view includes every block that this replica has
+    /// applied. The reply to a forwarded command can arrive before its block is applied here.
     pub view: Option<Box<MachineView>>,
     /// Answers for clients.
     pub replies: Vec<(Token, Answer)>,
-    /// A peer's snapshot that replaced the state before the blocks in `applied` were executed.
+    /// A peer's snapshot that replaced the state.
     pub installed: Option<SnapshotRef>,
-    /// The height to which the state was reset for a rebuild before the blocks in `applied` were executed.
+    /// The height to which the state was reset for a rebuild.
     pub rebuilt: Option<Height>,
-    /// The blocks that were executed, in order. The simulator checks them.
+    /// The blocks that were executed, in order. The simulator checks them. An inline machine executed them after
+    /// `installed` or `rebuilt`. A background task executed them before, because the state is not replaced under a task.
     pub applied: Vec<AppliedBlock>,
     /// Files that were found damaged, during startup or since. The engine repairs them, and the host only reports them.
     pub damage: Vec<Damage>,
@@ -76,6 +79,8 @@ pub struct RejectedMessage {
 pub struct AppliedBlock {
     /// The block.
     pub block: BlockRef,
+    /// The encoded commands of the block.
+    pub body: Bytes,
     /// The rolling execution digest after the block.
     pub digest: Digest,
     /// The session requests that were executed, as session and sequence number. Duplicates are not included.

@@ -339,7 +339,7 @@ impl Checkers {
     /// Checks a block that a replica has applied.
     pub fn on_apply(&mut self, replica: usize, block: &AppliedBlock, counters: &mut Counters) -> Result<(), Violation> {
         let me = slot(replica);
-        let AppliedBlock { block, digest, executed, answered_from_table, failed_timers: _ } = block;
+        let AppliedBlock { block, digest, executed, answered_from_table, body: _, failed_timers: _ } = block;
         let history = &mut self.replicas[replica];
         require!(
             block.height == history.applied.next(),

@@ -58,8 +58,11 @@ impl<D: Disk, C: Consensus> Engine<D, C> {
     }
 
     fn has_reads_to_answer(&self) -> bool {
-        (!self.divergence.is_halted() || planted!("doubted-state-read"))
-            && self.requests.has_ready_reads(self.execution.applied())
+        self.may_answer_reads() && self.requests.has_ready_reads(self.execution.applied())
+    }
+
+    fn may_answer_reads(&self) -> bool {
+        !self.divergence.is_halted() || planted!("doubted-state-read")
     }
 
     /// The number of committed blocks that are not applied yet.
@@ -103,13 +106,23 @@ impl<D: Disk, C: Consensus> Engine<D, C> {
                 blocks.into_iter().for_each(|block| self.on_block_executed(block));
                 self.step_applied(now);
             }
-            Results::Reads { answers, unanswered } => {
+            Results::Reads { mut answers, mut unanswered } => {
+                // What the peers have sent during the task may refute the state that it has read.
+                self.check_deferred_snapshots(now);
+                self.check_digests(now);
+                if !self.may_answer_reads() {
+                    unanswered.splice(..0, answers.drain(..).map(|(token, _)| token));
+                }
                 self.requests.on_reads_done(self.execution.applied(), answers, unanswered, &mut self.outbox)
             }
         }
         for done in self.execution.take_held_jobs() {
             self.on_job_done(now, done);
         }
+        self.check_deferred_snapshots(now);
+    }
+
+    fn check_deferred_snapshots(&mut self, now: Moment) {
         if std::mem::take(&mut self.snapshots_unchecked) {
             self.check_snapshots(now);
         }
@@ -119,6 +132,7 @@ impl<D: Disk, C: Consensus> Engine<D, C> {
         let reference = block.reference();
         self.outbox.report_applied(AppliedBlock {
             block: reference,
+            body: block.body().clone(),
             digest,
             executed: applied.executed,
             answered_from_table: applied.answered_from_table,

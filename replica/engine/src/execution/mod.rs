@@ -159,6 +159,8 @@ impl Execution {
         assert!(!self.is_busy(), "the state was replaced while a task was running");
         (self.summary, self.is_dirty, self.stall) = (Summary::of(&executor), true, check_code(now, &executor));
         self.executor = Some(Box::new(executor));
+        // A state that has diverged can have the right status and the wrong events.
+        self.published = None;
     }
 
     /// Returns a new view for the host, if the machine's status has changed since the last one.

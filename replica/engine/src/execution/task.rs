@@ -45,7 +45,7 @@ pub(crate) enum Results {
     Blocks(Vec<ExecutedBlock>),
     Reads {
         answers: Vec<(Token, Answer)>,
-        unanswered: Vec<ReadyRead>,
+        unanswered: Vec<Token>,
     },
 }
 
@@ -74,7 +74,7 @@ impl Task {
             Work::Reads(reads) => {
                 let (mut answers, mut reads) = (Vec::with_capacity(reads.len()), reads.into_iter());
                 let unavailable = answer(&executor, &mut reads, &mut answers).err();
-                (Results::Reads { answers, unanswered: reads.collect() }, unavailable)
+                (Results::Reads { answers, unanswered: reads.map(|(token, _)| token).collect() }, unavailable)
             }
         };
         TaskDone { executor, results, unavailable }

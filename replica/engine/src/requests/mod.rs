@@ -281,7 +281,7 @@ impl Requests {
         &mut self,
         applied: Height,
         answers: Vec<(Token, Answer)>,
-        unanswered: Vec<ReadyRead>,
+        unanswered: Vec<Token>,
         out: &mut Outbox,
     ) {
         for (token, answer) in answers {

@@ -159,10 +159,10 @@ impl Reads {
         reads
     }
 
-    /// Puts reads back that a task did not get to. They wait for that task's height, in case the state is rebuilt.
-    pub fn put_back(&mut self, applied: Height, reads: Vec<ReadyRead>) {
+    /// Puts reads back that a task did not answer. They wait for that task's height, in case the state is rebuilt.
+    pub fn put_back(&mut self, applied: Height, reads: Vec<Token>) {
         if !reads.is_empty() {
-            self.by_height.entry(applied).or_default().splice(..0, reads.into_iter().map(|(token, _)| token));
+            self.by_height.entry(applied).or_default().splice(..0, reads);
         }
     }
 

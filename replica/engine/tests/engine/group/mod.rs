@@ -2,6 +2,7 @@
 //! [`Group::turn`] advances all engines by one millisecond.
 
 pub mod divergence;
+pub mod machine;
 pub mod volume;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -13,9 +14,9 @@ use lockstep_consensus::{Moment, Reject, RoleName};
 use lockstep_engine::snapshot_files::manifest::{Manifest, is_manifest};
 use lockstep_engine::{
     Answer, Damage, Engine, EngineOptions, Event, Identity, Job, JobDone, Operation, PeerMessage, Rollback,
-    SnapshotError, StartError, Status, Token,
+    SnapshotError, StartError, Status, Task, Token,
 };
-use lockstep_machine::KeyValueWithFaults;
+use lockstep_machine::{KeyValueWithFaults, MachineView, StateMachine};
 use lockstep_types::kv::{KvReply, KvRequest};
 use lockstep_types::{
     Change, Command, Epoch, FaultModel, Genesis, Height, LogTime, Outcome, ReplicaId, ServiceId, Slot,
@@ -31,7 +32,7 @@ const SNAPSHOT_BYTES: u64 = 4096;
 pub struct Host {
     pub folder: PathBuf,
     /// Kept across restarts, so that a one-time fault happens only once.
-    pub machine: Arc<KeyValueWithFaults>,
+    pub machine: Arc<dyn StateMachine>,
     /// `None` while the replica is down.
     pub up: Option<Running>,
     /// Makes snapshot writes fail as on a full disk.
@@ -40,6 +41,8 @@ pub struct Host {
     pub condition: Arc<Mutex<Condition>>,
     /// Holds back all background jobs.
     pub jobs_paused: bool,
+    /// Holds back the state machine's task, as a slow machine would.
+    pub task_paused: bool,
     /// The number of turns per background job.
     pub job_interval: u64,
     /// Holds back log writes, as a hung disk would.
@@ -55,6 +58,9 @@ pub struct Running {
     pub writer: Writer<Volume>,
     pub writes: VecDeque<Prepared>,
     pub jobs: VecDeque<Job>,
+    pub task: Option<Task>,
+    /// The last view that the engine has published.
+    pub view: MachineView,
     /// The damage reported since the replica started.
     pub damage: Vec<Damage>,
 }
@@ -131,6 +137,7 @@ impl Group {
                         full: false,
                         condition: Arc::default(),
                         jobs_paused: false,
+                        task_paused: false,
                         job_interval: 1,
                         stalled: false,
                         retired: None,
@@ -154,7 +161,7 @@ impl Group {
             Arc::new(Volume { inner: FileDisk::open(&host.folder).unwrap(), condition: Arc::clone(&host.condition) });
         let mut identity = Identity::start(&*disk, [number as u8; 16])?;
         identity.adopt(self.genesis.clone(), &*disk)?;
-        let options = EngineOptions { machine: Some(Arc::clone(&host.machine) as _), ..self.options.clone() };
+        let options = EngineOptions { machine: Some(Arc::clone(&host.machine)), ..self.options.clone() };
         let mut engine = Engine::start(Arc::clone(&disk), &identity, options, self.now)?;
         let writer = engine.take_writer();
         let (me, report) = (identity.replica, engine.boot_report());
@@ -164,7 +171,8 @@ impl Group {
             engine.admit_peer(self.now, id, other.engine.boot_report()).unwrap();
             other.engine.admit_peer(self.now, me, report).unwrap();
         }
-        let up = Running { disk, engine, writer, writes: VecDeque::new(), jobs: VecDeque::new(), damage: Vec::new() };
+        let (writes, jobs, view) = (VecDeque::new(), VecDeque::new(), MachineView::default());
+        let up = Running { disk, engine, writer, writes, jobs, task: None, view, damage: Vec::new() };
         self.hosts.get_mut(&slot(number)).unwrap().up = Some(up);
         Ok(())
     }
@@ -209,8 +217,8 @@ impl Group {
         (leader, (1..=3).find(|number| *number != leader && *number != follower).expect("there is a third replica"))
     }
 
-    /// Advances the clock by one millisecond. Polls every engine, runs one batch and one job on each, and delivers all
-    /// messages.
+    /// Advances the clock by one millisecond. Polls every engine, runs one batch, one job and one task on each, and
+    /// delivers all messages.
     pub fn turn(&mut self) {
         self.now = self.now.plus(1_000);
         let wall = LogTime::from_millis(1_700_000_000_000 + self.now.as_micros() / 1_000);
@@ -233,6 +241,13 @@ impl Group {
             }
             if let Some(compaction) = output.compaction {
                 up.writer.compact(&compaction).unwrap();
+            }
+            if let Some(view) = output.view {
+                up.view = *view;
+            }
+            up.task = up.task.take().or(output.task);
+            if let Some(task) = up.task.take_if(|_| !host.task_paused) {
+                up.engine.handle(self.now, Event::Executed(task.run()));
             }
             up.jobs.extend(output.jobs);
             if !host.jobs_paused

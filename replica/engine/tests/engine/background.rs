@@ -1,0 +1,197 @@
+//! Tests of a state machine that runs in background tasks: what the engine does while a task is in flight, and while
+//! the machine is unavailable.
+
+use bytes::Bytes;
+use lockstep_consensus::RoleName;
+use lockstep_engine::{Answer, Operation, Refusal, StateDoubt, Token};
+use lockstep_machine::KeyValueWithFaults;
+use lockstep_types::kv::{KvReply, KvRequest};
+use lockstep_types::{NotReadyCode, Outcome};
+
+use crate::group::divergence::{diverge, divergence_of, has_state, put};
+use crate::group::machine::{EMIT, plain, start};
+use crate::group::{Group, slot};
+
+fn get(key: impl Into<Bytes>) -> Operation {
+    Operation::Read(KvRequest::Get { key: key.into() }.encode())
+}
+
+fn has_succeeded(group: &Group, token: Token) -> bool {
+    matches!(group.answers.get(&token), Some(Answer::Outcome(Outcome::Replied { .. })))
+}
+
+/// Cuts a replica off from the other two.
+fn isolate(group: &mut Group, number: u32) {
+    group.partitions.extend((1..=3).map(|other| (slot(number), slot(other))));
+}
+
+#[test]
+fn slow_task_on_the_leader_causes_no_election() {
+    let (mut group, _) = start();
+    let leader = group.leader().unwrap();
+    let view = group.status(leader).view;
+    group.pause_task(leader, true);
+    let write = group.send(leader, put("key".into()));
+    group.run_for_ms(5 * group.options.consensus.election / 1_000);
+    assert!(!group.answers.contains_key(&write));
+
+    group.pause_task(leader, false);
+    group.until("the write succeeds", |group| has_succeeded(group, write));
+    assert_eq!((group.leader(), group.status(leader).view), (Some(leader), view));
+}
+
+#[test]
+fn backlog_makes_the_leader_collect_commands() {
+    let (mut group, _) = start();
+    let leader = group.leader().unwrap();
+    let applied = group.status(leader).applied;
+    group.pause_task(leader, true);
+    let mut writes = Vec::new();
+    for _ in 0..10 {
+        writes.push(group.send(leader, put("key".into())));
+        group.run_for_ms(10);
+    }
+    assert_eq!(group.status(leader).head.above(applied), 2, "the leader stops proposing");
+
+    group.pause_task(leader, false);
+    group.until("all writes succeed", |group| writes.iter().all(|write| has_succeeded(group, *write)));
+    assert_eq!(group.status(leader).head.above(applied), 3, "the other commands share one block");
+}
+
+#[test]
+fn reads_and_blocks_take_turns() {
+    let (mut group, _) = start();
+    let (leader, follower) = (group.leader().unwrap(), group.follower());
+    group.pause_task(follower, true);
+    group.put(leader, "first".into(), 1);
+    let read = group.send(follower, get("first"));
+    group.run_for_ms(200);
+    group.put(leader, "second".into(), 1);
+    group.run_for_ms(200);
+
+    // The first task applies the read's block. The read then goes before the second block.
+    group.finish_task(follower);
+    let applied = group.status(follower).applied;
+    assert!(applied < group.status(follower).committed);
+    group.finish_task(follower);
+    assert!(matches!(group.answers.get(&read), Some(Answer::Read(_))));
+    assert_eq!(group.status(follower).applied, applied);
+    group.finish_task(follower);
+    assert_eq!(group.status(follower).applied, applied.next());
+}
+
+#[test]
+fn snapshot_is_installed_after_the_task_in_flight() {
+    let (mut group, _) = start();
+    let follower = group.follower();
+    group.pause_task(follower, true);
+    group.write(1);
+    group.until("the follower has a task", |group| group.running(follower).task.is_some());
+    let applied = group.status(follower).applied;
+    isolate(&mut group, follower);
+    // Wait until the leader stops retaining its log for this follower.
+    group.run_for_ms(1_000);
+    group.write(50);
+    group.partitions.clear();
+    group.until("the snapshot is on the follower's disk", |group| !group.manifests(follower).is_empty());
+    group.run_for_ms(100);
+    assert_eq!(group.status(follower).applied, applied, "the state is not replaced under a task");
+
+    group.finish_task(follower);
+    assert_eq!(group.status(follower).applied, group.manifests(follower)[0].block.height);
+    group.pause_task(follower, false);
+    group.until_equal();
+    assert_eq!(divergence_of(&group, follower), None);
+}
+
+#[test]
+fn divergence_is_handled_after_the_task_in_flight() {
+    let (mut group, _) = start();
+    let follower = group.follower();
+    group.pause_task(follower, true);
+    diverge(&mut group, follower, false);
+    group.write(3);
+    group.run_for_ms(1_000);
+    assert_eq!(divergence_of(&group, follower), None);
+
+    group.finish_task(follower);
+    assert!(has_state(&group, follower, StateDoubt::Fenced));
+    group.pause_task(follower, false);
+    group.until("the state is rebuilt", |group| has_state(group, follower, StateDoubt::Over));
+    group.until_equal();
+}
+
+#[test]
+fn read_in_flight_is_withheld_if_its_state_is_refuted() {
+    let (mut group, _) = start();
+    let follower = group.follower();
+    let key = KeyValueWithFaults::key(&format!("r{follower}"), false);
+    // The others execute the block late, so their digests arrive while the follower executes the read.
+    (1..=3).for_each(|number| group.pause_task(number, true));
+    group.send(group.leader().unwrap(), put(key.clone()));
+    group.finish_task(follower);
+    let read = group.send(follower, get(key));
+    group.until("the follower executes the read", |group| group.running(follower).task.is_some());
+    (1..=3).for_each(|number| group.pause_task(number, number == follower));
+    group.run_for_ms(1_000);
+
+    group.finish_task(follower);
+    assert_eq!(group.answers.get(&read), Some(&Answer::Refused(Refusal::Fenced)));
+}
+
+#[test]
+fn view_of_a_wrong_state_is_replaced_after_the_rebuild() {
+    let (mut group, machines) = start();
+    let (leader, follower) = (group.leader().unwrap(), group.follower());
+    machines[follower as usize - 1].miswrite_event();
+    (1..=3).for_each(|number| group.pause_task(number, number != follower));
+    group.send(leader, plain(EMIT));
+    group.until("the follower shows its event", |group| group.topics(follower) == ["wrong"]);
+
+    (1..=3).for_each(|number| group.pause_task(number, false));
+    group.until("the state is rebuilt", |group| has_state(group, follower, StateDoubt::Over));
+    assert_eq!(group.topics(follower), ["right"]);
+}
+
+#[test]
+fn barrier_waits_for_the_view() {
+    let (mut group, _) = start();
+    let (leader, follower) = (group.leader().unwrap(), group.follower());
+    group.pause_task(follower, true);
+    group.ask(leader, plain(EMIT));
+    let barrier = group.send(follower, Operation::Barrier);
+    group.run_for_ms(200);
+    assert!(!group.answers.contains_key(&barrier));
+
+    group.pause_task(follower, false);
+    group.until("the barrier is answered", |group| group.answers.contains_key(&barrier));
+    assert_eq!(group.topics(follower), ["right"]);
+}
+
+#[test]
+fn stalled_leader_hands_over_and_recovers() {
+    let (mut group, machines) = start();
+    let stalled = group.leader().unwrap();
+    machines[stalled as usize - 1].set_unavailable(true);
+    let write = group.send(stalled, put("key".into()));
+    group.until("another replica leads", |group| group.leader().is_some_and(|leader| leader != stalled));
+    let status = group.status(stalled);
+    assert_eq!((status.role, status.not_ready_code), (RoleName::Follower, Some(NotReadyCode::ExecutionStalled)));
+    assert!(matches!(group.get(group.leader().unwrap(), "key"), KvReply::Found(_)));
+
+    machines[stalled as usize - 1].set_unavailable(false);
+    group.until("the write succeeds", |group| has_succeeded(group, write));
+    group.until("the replica is ready", |group| group.status(stalled).not_ready.is_none());
+}
+
+#[test]
+fn service_recovers_from_a_stall_of_all_replicas() {
+    let (mut group, machines) = start();
+    machines.iter().for_each(|machine| machine.set_unavailable(true));
+    let write = group.send(group.leader().unwrap(), put("key".into()));
+    group.run_for_ms(3_000);
+    machines.iter().for_each(|machine| machine.set_unavailable(false));
+    group.until("the write succeeds", |group| has_succeeded(group, write));
+    group.until("there is a leader", |group| group.leader().is_some());
+    group.write(1);
+}

@@ -1,0 +1,119 @@
+//! A state machine that runs in background tasks, and helpers for groups that use it.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use bytes::Bytes;
+use lockstep_engine::{EngineOptions, Operation};
+use lockstep_machine::{Code, Context, Instance, KeyValueWithFaults, StateMachine, Store, Transaction, Unavailable};
+use lockstep_types::{Command, Failure};
+
+use super::{Group, Running, slot};
+
+/// A request that emits the event `right`.
+pub const EMIT: &[u8] = b"emit";
+/// A request that sets a timer, which emits the event `fired` after [`TIMER_MS`].
+pub const SET_TIMER: &[u8] = b"set timer";
+pub const TIMER_MS: u64 = 1_200;
+
+/// The key-value machine with faults, and with the two requests above.
+#[derive(Clone, Debug)]
+pub struct Background {
+    key_value: KeyValueWithFaults,
+    is_unavailable: Arc<AtomicBool>,
+    miswrites_event: Arc<AtomicBool>,
+}
+
+impl Background {
+    pub fn set_unavailable(&self, is_unavailable: bool) {
+        self.is_unavailable.store(is_unavailable, Ordering::Relaxed);
+    }
+
+    /// Makes the next [`EMIT`] emit `wrong`.
+    pub fn miswrite_event(&self) {
+        self.miswrites_event.store(true, Ordering::Relaxed);
+    }
+}
+
+impl StateMachine for Background {
+    fn instantiate(&self, _: Option<&Code>) -> Result<Box<dyn Instance>, Unavailable> {
+        if self.is_unavailable.load(Ordering::Relaxed) {
+            return Err(Unavailable("compiling".to_owned()));
+        }
+        Ok(Box::new(BackgroundInstance { machine: self.clone(), key_value: self.key_value.instantiate(None)? }))
+    }
+}
+
+struct BackgroundInstance {
+    machine: Background,
+    key_value: Box<dyn Instance>,
+}
+
+impl Instance for BackgroundInstance {
+    fn apply(&mut self, context: &Context, request: &[u8], transaction: &mut Transaction) -> Result<Bytes, Failure> {
+        match request {
+            EMIT => {
+                let is_wrong = self.machine.miswrites_event.swap(false, Ordering::Relaxed);
+                transaction.emit(if is_wrong { "wrong" } else { "right" }.to_owned(), Vec::new())?;
+            }
+            SET_TIMER => transaction.set_timer(b"timer".to_vec(), TIMER_MS)?,
+            _ => return self.key_value.apply(context, request, transaction),
+        }
+        Ok(Bytes::new())
+    }
+
+    fn query(&mut self, context: &Context, request: &[u8], store: &Store) -> Result<Bytes, Failure> {
+        self.key_value.query(context, request, store)
+    }
+
+    fn on_timer(&mut self, _: &Context, _: &[u8], transaction: &mut Transaction) -> Result<(), Failure> {
+        transaction.emit("fired".to_owned(), Vec::new())
+    }
+}
+
+/// Starts a group of three that runs [`Background`]. The machine of replica `n` is at index `n - 1`.
+pub fn start() -> (Group, [Background; 3]) {
+    let mut group = Group::stopped_in(tempfile::tempdir().unwrap(), 3, EngineOptions::default());
+    let machines = [1, 2, 3].map(|number| {
+        let key_value = KeyValueWithFaults::named(format!("r{number}"));
+        let machine = Background { key_value, is_unavailable: Arc::default(), miswrites_event: Arc::default() };
+        group.hosts.get_mut(&slot(number)).unwrap().machine = Arc::new(machine.clone());
+        group.up(number);
+        machine
+    });
+    group.until("there is a leader", |group| group.leader().is_some());
+    group.until_equal();
+    (group, machines)
+}
+
+pub fn plain(request: &'static [u8]) -> Operation {
+    Operation::Command(Command::Plain { body: request.into() }.encode())
+}
+
+impl Group {
+    pub fn running(&self, number: u32) -> &Running {
+        self.hosts[&slot(number)].up.as_ref().expect("the replica is running")
+    }
+
+    pub fn pause_task(&mut self, number: u32, paused: bool) {
+        self.hosts.get_mut(&slot(number)).unwrap().task_paused = paused;
+    }
+
+    /// Lets a replica finish its next task, and no other.
+    pub fn finish_task(&mut self, number: u32) {
+        self.until("the replica has a task", |group| group.running(number).task.is_some());
+        self.pause_task(number, false);
+        self.turn();
+        self.pause_task(number, true);
+        self.turn();
+    }
+
+    /// Returns the topics of the events in a replica's view.
+    pub fn topics(&self, number: u32) -> Vec<String> {
+        self.running(number).view.events_after(0).expect("no event is compacted").map(|event| event.topic).collect()
+    }
+
+    pub fn run_for_ms(&mut self, milliseconds: u64) {
+        (0..milliseconds).for_each(|_| self.turn());
+    }
+}
