@@ -1,1 +1,48 @@
 //! The host that runs WebAssembly components as deterministic state machines.
+//!
+//! [`Module`] checks a user's file and packs it for the log. [`WasmMachine`] compiles the code that the log delivers,
+//! and runs it for the executor.
+//!
+//! | Module | Contents |
+//! |---|---|
+//! | `module` | [`Module`]: decompression, size limits and the hash |
+//! | `world` | The check of a component's imports and exports |
+//! | `meter` | Validation, and the injection of step and depth counters |
+//! | `rules` | The costs and limits, which all replicas must share |
+//! | `compiler` | Compilation to native code, in this process or in a child |
+//! | `machine` | [`WasmMachine`], which compiles in the background |
+//! | `cache` | The compiled code and the failed compilations that a machine remembers |
+//! | `instance` | One call: its budget, and the meaning of its traps |
+//! | `host` | The functions that a guest imports, and its memory limit |
+//! | `log` | The destination of a guest's log |
+//!
+//! # Determinism
+//!
+//! - A result depends on the code, the logged limits and the earlier calls of the same block. No instance outlives its
+//!   block, and an instance that trapped is replaced.
+//! - Injected counters bound steps and call depth. Wasmtime's fuel and stack limit vary with its version and the CPU.
+//! - NaNs are canonical. A fixed feature list excludes threads and SIMD, and a guest can import only the host interface.
+//! - A failure holds a fixed code and bytes from the guest. It never holds text from Wasmtime.
+//! - A fault of this replica, such as a failed allocation, is never a result. It causes a panic, except in a query.
+
+mod cache;
+mod compiler;
+mod error;
+mod host;
+mod instance;
+mod log;
+mod machine;
+mod meter;
+mod module;
+mod rules;
+mod world;
+
+pub use compiler::{Compiler, run_compiler_if_requested};
+pub use error::CodeError;
+pub use log::{LogKind, LogLine};
+pub use machine::{Options, Preparation, WasmMachine};
+pub use module::Module;
+pub use rules::STACK_BYTES;
+
+/// The text of the world that every state machine implements.
+pub const WIT: &str = include_str!("../../../sdk/wit/machine.wit");

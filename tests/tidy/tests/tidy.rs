@@ -5,11 +5,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use lockstep_tidy::{files, read, root};
 
 /// The workspace crates that each workspace crate may depend on. Dev-dependencies are not restricted.
-const LAYERS: [(&str, &[&str]); 24] = [
+const LAYERS: [(&str, &[&str]); 25] = [
     ("lockstep-types", &[]),
     ("lockstep-wal", &[]),
     ("lockstep-api", &[]),
     ("lockstep-telemetry", &[]),
+    ("lockstep-guests", &[]),
     ("lockstep-consensus", &["lockstep-types"]),
     ("lockstep-machine", &["lockstep-types"]),
     ("lockstep-wasm", &["lockstep-machine", "lockstep-types"]),

@@ -1,0 +1,119 @@
+//! Reads from Linux how much memory a process uses, and how much more it could use.
+
+use std::fs;
+use std::path::Path;
+
+/// The names that a version of cgroups uses.
+struct Hierarchy {
+    mount: &'static str,
+    /// The controller in `/proc/self/cgroup`, which is empty in version 2.
+    controller: &'static str,
+    limit: &'static str,
+    usage: &'static str,
+    /// The statistics of the page cache, which the kernel reclaims before it kills anything.
+    cache: [&'static str; 2],
+}
+
+const HIERARCHIES: [Hierarchy; 2] = [
+    Hierarchy {
+        mount: "sys/fs/cgroup",
+        controller: "",
+        limit: "memory.max",
+        usage: "memory.current",
+        cache: ["active_file", "inactive_file"],
+    },
+    Hierarchy {
+        mount: "sys/fs/cgroup/memory",
+        controller: "memory",
+        limit: "memory.limit_in_bytes",
+        usage: "memory.usage_in_bytes",
+        cache: ["total_active_file", "total_inactive_file"],
+    },
+];
+
+/// Returns a size from `/proc/PID/status` in bytes.
+pub(super) fn of_process(pid: u32, name: &str) -> Option<u64> {
+    field(&fs::read_to_string(format!("/proc/{pid}/status")).ok()?, name).map(|kibibytes| kibibytes << 10)
+}
+
+/// Returns the bytes that are left in the machine or in the fullest cgroup of this process, if they are known.
+pub(super) fn available() -> Option<u64> {
+    available_under(Path::new("/"))
+}
+
+fn available_under(root: &Path) -> Option<u64> {
+    let read = |path: &str| fs::read_to_string(root.join(path)).unwrap_or_default();
+    let mut least = field(&read("proc/meminfo"), "MemAvailable").map(|kibibytes| kibibytes << 10);
+    for line in read("proc/self/cgroup").lines() {
+        let [_, controllers, path] = line.splitn(3, ':').collect::<Vec<_>>()[..] else { continue };
+        for hierarchy in HIERARCHIES.iter().filter(|known| controllers.split(',').any(|name| name == known.controller))
+        {
+            // A container may see its own cgroup at the mount point, whatever its path is.
+            let groups = Path::new(path.trim_start_matches('/')).ancestors();
+            let left = groups.filter_map(|group| hierarchy.left_in(&root.join(hierarchy.mount).join(group)));
+            least = left.chain(least).min();
+        }
+    }
+    least
+}
+
+impl Hierarchy {
+    fn left_in(&self, group: &Path) -> Option<u64> {
+        let read = |name: &str| fs::read_to_string(group.join(name)).ok();
+        let limit: u64 = read(self.limit)?.trim().parse().ok()?;
+        let usage: u64 = read(self.usage)?.trim().parse().ok()?;
+        let statistics = read("memory.stat").unwrap_or_default();
+        let cache: u64 = self.cache.iter().filter_map(|name| field(&statistics, name)).sum();
+        Some(limit.saturating_sub(usage.saturating_sub(cache)))
+    }
+}
+
+/// Returns the number in the line that starts with `name`.
+fn field(text: &str, name: &str) -> Option<u64> {
+    text.lines().find_map(|line| {
+        let mut words = line.split_whitespace();
+        (words.next()?.trim_end_matches(':') == name).then(|| words.next()?.parse().ok())?
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn available_with(files: &[(&str, &str)]) -> Option<u64> {
+        let root = tempfile::tempdir().unwrap();
+        for (path, text) in files {
+            let path = root.path().join(path);
+            fs::create_dir_all(path.parent().unwrap()).unwrap();
+            fs::write(path, text).unwrap();
+        }
+        available_under(root.path())
+    }
+
+    #[test]
+    fn the_fullest_cgroup_counts_without_its_page_cache() {
+        let files = [
+            ("proc/meminfo", "MemTotal: 900 kB\nMemAvailable:   800 kB\n"),
+            ("proc/self/cgroup", "0::/pod/replica\n"),
+            ("sys/fs/cgroup/pod/replica/memory.max", "max\n"),
+            ("sys/fs/cgroup/pod/replica/memory.current", "100\n"),
+            ("sys/fs/cgroup/pod/memory.max", "1000\n"),
+            ("sys/fs/cgroup/pod/memory.current", "900\n"),
+            ("sys/fs/cgroup/pod/memory.stat", "anon 600\ninactive_file 200\nactive_file 100\n"),
+        ];
+        assert_eq!(available_with(&files), Some(400));
+        assert_eq!(available_with(&files[..4]), Some(800 << 10));
+        assert_eq!(available_with(&[]), None);
+    }
+
+    #[test]
+    fn a_container_finds_its_version_1_cgroup_at_the_mount_point() {
+        let files = [
+            ("proc/self/cgroup", "5:cpu,cpuacct:/pod/replica\n4:memory:/pod/replica\n"),
+            ("sys/fs/cgroup/memory/memory.limit_in_bytes", "1000\n"),
+            ("sys/fs/cgroup/memory/memory.usage_in_bytes", "700\n"),
+            ("sys/fs/cgroup/memory/memory.stat", "inactive_file 1\ntotal_inactive_file 50\n"),
+        ];
+        assert_eq!(available_with(&files), Some(350));
+    }
+}

@@ -1,0 +1,225 @@
+//! The functions that a guest imports, and the limit on its memory.
+//!
+//! A function that returns a [`Failure`] as its error ends the call with that failure. Arguments stay in the guest's
+//! memory until they have been paid for.
+
+use std::ops::Bound;
+
+use lockstep_machine::{FrozenStore, Transaction};
+use lockstep_types::{Failure, FailureCode};
+use wasmtime::component::{Linker, WasmList, WasmStr};
+use wasmtime::{Engine, ResourceLimiter, Result, StoreContextMut};
+
+use crate::instance::LocalFault;
+use crate::log::{LogKind, LogLine, Sink};
+use crate::rules::{self, CALL_STEPS, WRITE_STEPS};
+use crate::world;
+
+/// The size to which an argument is cut before it is copied. It is above the limits of a [`Transaction`], which
+/// therefore still refuses the argument.
+const COPIED_BYTES_MAX: usize = 2 << 20;
+
+/// The state that a guest can reach at the moment.
+pub(crate) enum Access {
+    /// No state. Start functions get this, because the calls before which they run depend on the batching.
+    None,
+    /// The state of a query.
+    Read(FrozenStore),
+    /// [`Host::transaction`].
+    Write,
+}
+
+/// The host's side of an instance.
+pub(crate) struct Host {
+    pub access: Access,
+    /// The executor's transaction during a call that may write, and otherwise an empty one.
+    pub transaction: Transaction,
+    /// The sequence number of the current call.
+    pub sequence: u64,
+    /// The steps that the host has charged in the current call. The guest's own are added when the call returns.
+    pub steps: u64,
+    pub steps_max: u64,
+    /// The bytes by which the memories and tables may still grow.
+    memory_left: u64,
+    log: Sink,
+}
+
+impl Host {
+    pub fn new(memory_bytes: u64, log: Sink) -> Self {
+        let transaction = Transaction::default();
+        Host { access: Access::None, transaction, sequence: 0, steps: 0, steps_max: 0, memory_left: memory_bytes, log }
+    }
+
+    /// Charges fixed steps, and more for the bytes that pass between the guest and the host.
+    pub fn charge(&mut self, steps: u64, bytes: usize) -> Result<()> {
+        self.steps += steps + bytes as u64 / rules::HOST_BYTES_PER_STEP;
+        if self.steps <= self.steps_max { Ok(()) } else { Err(failure(FailureCode::OutOfSteps)) }
+    }
+
+    pub fn log(&self, kind: LogKind, text: &[u8]) {
+        (self.log)(&LogLine { kind, sequence: self.sequence, text });
+    }
+
+    fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>> {
+        let value = match &self.access {
+            Access::None => return Err(no_access()),
+            Access::Read(store) => store.get(key),
+            Access::Write => self.transaction.store().get(key),
+        };
+        Ok(value.map(|value| value.to_vec()))
+    }
+
+    fn scan(&self, start: &[u8], end: Option<&[u8]>, limit: u32) -> Result<Vec<Entry>> {
+        let limit = if end.is_some_and(|end| end <= start) { 0 } else { limit };
+        let end = end.map_or(Bound::Unbounded, |end| Bound::Excluded(end.max(start)));
+        match &self.access {
+            Access::None => Err(no_access()),
+            Access::Read(store) => Ok(page(store.range(Bound::Included(start), end), limit)),
+            Access::Write => Ok(page(self.transaction.store().range(Bound::Included(start), end), limit)),
+        }
+    }
+
+    /// Pays for a change of this size, and returns the transaction in which to make it.
+    fn change(&mut self, bytes: usize) -> Result<&mut Transaction> {
+        match self.access {
+            Access::None => Err(no_access()),
+            Access::Read(_) => Err(failure(FailureCode::ReadOnly)),
+            Access::Write => self.charge(WRITE_STEPS, bytes).map(|()| &mut self.transaction),
+        }
+    }
+
+    /// Decides on the growth of a memory or table, whose sizes are in units of `unit_bytes`.
+    fn grow(&mut self, current: usize, desired: usize, maximum: Option<usize>, unit_bytes: u64) -> Result<bool> {
+        let bytes = (desired.saturating_sub(current) as u64).saturating_mul(unit_bytes);
+        let left = self.memory_left.checked_sub(bytes).ok_or_else(|| failure(FailureCode::OutOfMemory))?;
+        if maximum.is_some_and(|maximum| desired > maximum) {
+            return Ok(false);
+        }
+        self.memory_left = left;
+        self.charge(bytes / rules::GROWTH_BYTES_PER_STEP, 0).map(|()| true)
+    }
+}
+
+impl ResourceLimiter for Host {
+    fn memory_growing(&mut self, current: usize, desired: usize, maximum: Option<usize>) -> Result<bool> {
+        self.grow(current, desired, maximum, 1)
+    }
+
+    fn table_growing(&mut self, current: usize, desired: usize, maximum: Option<usize>) -> Result<bool> {
+        self.grow(current, desired, maximum, rules::TABLE_ELEMENT_BYTES)
+    }
+
+    // Growth that the limits allow succeeds on other replicas, so the guest must not see it fail here.
+    fn memory_grow_failed(&mut self, error: wasmtime::Error) -> Result<()> {
+        Err(LocalFault(format!("cannot grow a memory: {error:#}")).into())
+    }
+
+    fn table_grow_failed(&mut self, error: wasmtime::Error) -> Result<()> {
+        Err(LocalFault(format!("cannot grow a table: {error:#}")).into())
+    }
+}
+
+type Guest<'a> = StoreContextMut<'a, Host>;
+type List = WasmList<u8>;
+type Entry = (Vec<u8>, Vec<u8>);
+
+/// Returns a linker that provides the host interface.
+pub(crate) fn linker(engine: &Engine) -> Result<Linker<Host>> {
+    let mut linker = Linker::new(engine);
+    let mut host = linker.instance(world::HOST)?;
+    host.func_wrap("get", get)?;
+    host.func_wrap("put", put)?;
+    host.func_wrap("delete", delete)?;
+    host.func_wrap("scan", scan)?;
+    host.func_wrap("emit", emit)?;
+    host.func_wrap("set-timer", set_timer)?;
+    host.func_wrap("cancel-timer", cancel_timer)?;
+    host.func_wrap("log", log)?;
+    host.func_wrap("abort", abort)?;
+    Ok(linker)
+}
+
+fn get(mut guest: Guest<'_>, (key,): (List,)) -> Result<(Option<Vec<u8>>,)> {
+    guest.data_mut().charge(CALL_STEPS, key.len())?;
+    let value = guest.data().get(key.as_le_slice(&guest))?;
+    guest.data_mut().charge(0, value.as_ref().map_or(0, Vec::len))?;
+    Ok((value,))
+}
+
+fn put(mut guest: Guest<'_>, (key, value): (List, List)) -> Result<()> {
+    let (key, value) = (copy(&guest, &key), copy(&guest, &value));
+    Ok(guest.data_mut().change(key.len() + value.len())?.put(&key, value)?)
+}
+
+fn delete(mut guest: Guest<'_>, (key,): (List,)) -> Result<()> {
+    let key = copy(&guest, &key);
+    guest.data_mut().change(key.len())?.delete(&key)?;
+    Ok(())
+}
+
+fn scan(mut guest: Guest<'_>, (start, end, limit): (List, Option<List>, u32)) -> Result<(Vec<Entry>,)> {
+    guest.data_mut().charge(CALL_STEPS, start.len() + end.as_ref().map_or(0, List::len))?;
+    let end = end.as_ref().map(|end| end.as_le_slice(&guest));
+    let entries = guest.data().scan(start.as_le_slice(&guest), end, limit)?;
+    let bytes = entries.iter().map(|(key, value)| key.len() + value.len()).sum();
+    guest.data_mut().charge(CALL_STEPS * entries.len() as u64, bytes)?;
+    Ok((entries,))
+}
+
+fn emit(mut guest: Guest<'_>, (topic, payload): (WasmStr, List)) -> Result<()> {
+    // The transaction refuses the empty topic that stands in for an undecodable or oversized one.
+    let topic = topic.to_str(&guest).ok().filter(|topic| topic.len() <= Transaction::TOPIC_BYTES_MAX);
+    let (topic, payload) = (topic.unwrap_or_default().into_owned(), copy(&guest, &payload));
+    Ok(guest.data_mut().change(topic.len() + payload.len())?.emit(topic, payload)?)
+}
+
+fn set_timer(mut guest: Guest<'_>, (name, delay_ms): (List, u64)) -> Result<()> {
+    let name = copy(&guest, &name);
+    Ok(guest.data_mut().change(name.len())?.set_timer(name, delay_ms)?)
+}
+
+fn cancel_timer(mut guest: Guest<'_>, (name,): (List,)) -> Result<()> {
+    let name = copy(&guest, &name);
+    Ok(guest.data_mut().change(name.len())?.cancel_timer(name)?)
+}
+
+fn log(mut guest: Guest<'_>, (text,): (List,)) -> Result<()> {
+    guest.data_mut().charge(CALL_STEPS, text.len())?;
+    guest.data().log(LogKind::Message, text.as_le_slice(&guest));
+    Ok(())
+}
+
+fn abort(guest: Guest<'_>, (message,): (List,)) -> Result<()> {
+    let detail = bytes::Bytes::copy_from_slice(prefix(message.as_le_slice(&guest), rules::ABORT_BYTES_MAX));
+    Err(Failure { code: FailureCode::Trapped, detail }.into())
+}
+
+/// Copies the entries that one scan returns.
+fn page<'a>(range: impl Iterator<Item = (&'a [u8], &'a bytes::Bytes)>, limit: u32) -> Vec<Entry> {
+    let (mut entries, mut bytes) = (Vec::new(), 0);
+    for (key, value) in range.take(limit as usize) {
+        entries.push((key.to_vec(), value.to_vec()));
+        bytes += rules::SCAN_ENTRY_BYTES + key.len() + value.len();
+        if bytes > rules::SCAN_BYTES {
+            break;
+        }
+    }
+    entries
+}
+
+fn copy(guest: &Guest<'_>, list: &List) -> Vec<u8> {
+    prefix(list.as_le_slice(guest), COPIED_BYTES_MAX).to_vec()
+}
+
+fn prefix(bytes: &[u8], limit: usize) -> &[u8] {
+    &bytes[..bytes.len().min(limit)]
+}
+
+fn failure(code: FailureCode) -> wasmtime::Error {
+    Failure::from(code).into()
+}
+
+/// Returns an error that counts as a trap. Its text reaches only the log.
+fn no_access() -> wasmtime::Error {
+    wasmtime::Error::msg("a start function used the store")
+}

@@ -1,0 +1,282 @@
+//! Runs calls in a component instance, and turns their traps into failures that are the same on every replica.
+
+use std::fmt::Write;
+use std::mem;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use lockstep_machine::{Context, Instance, Transaction};
+use lockstep_types::{CodeLimits, Failure, FailureCode};
+use thiserror::Error;
+use wasmtime::component::{Component, ComponentExportIndex, ComponentType, InstancePre, Lower, TypedFunc};
+use wasmtime::{OutOfMemory, Store, Trap, WasmBacktrace};
+
+use crate::error::printable;
+use crate::host::{self, Access, Host};
+use crate::log::{LogKind, Sink};
+use crate::meter::counters;
+use crate::rules::{CALL_STEPS, START_STEPS};
+
+/// A problem of this replica, which other replicas may not have. It must never become the result of a request.
+#[derive(Clone, Debug, Error)]
+#[error("{0}")]
+pub(crate) struct LocalFault(pub String);
+
+/// Native code that is linked to the host.
+pub(crate) struct Program {
+    linked: InstancePre<Host>,
+    /// The functions of [`Exports`], in order.
+    exports: [ComponentExportIndex; 5],
+    instantiation_steps: u64,
+}
+
+impl Program {
+    pub fn link(component: &Component, instantiation_steps: u64) -> wasmtime::Result<Program> {
+        // This would otherwise happen in the first call, where a failure stops the replica.
+        component.initialize_copy_on_write_image()?;
+        let find =
+            |name| component.get_export_index(None, name).ok_or_else(|| wasmtime::format_err!("no export {name}"));
+        Ok(Program {
+            linked: host::linker(component.engine())?.instantiate_pre(component)?,
+            exports: [
+                find("apply")?,
+                find("query")?,
+                find("on-timer")?,
+                find("migrate")?,
+                find(counters::SWAP_EXPORT)?,
+            ],
+            instantiation_steps,
+        })
+    }
+}
+
+/// The world's `context`.
+#[derive(ComponentType, Lower)]
+#[component(record)]
+struct GuestContext {
+    sequence: u64,
+    #[component(name = "time-ms")]
+    time_ms: u64,
+    seed: u64,
+    version: u64,
+}
+
+/// The result of an export. Wasmtime copies the bytes, whose size the guest's memory limit bounds.
+type Returned<T> = (Result<T, Vec<u8>>,);
+
+struct Exports {
+    apply: TypedFunc<(GuestContext, Vec<u8>), Returned<Vec<u8>>>,
+    query: TypedFunc<(GuestContext, Vec<u8>), Returned<Vec<u8>>>,
+    on_timer: TypedFunc<(GuestContext, Vec<u8>), Returned<()>>,
+    migrate: TypedFunc<(GuestContext,), Returned<()>>,
+    swap_steps: TypedFunc<(i64,), (i64,)>,
+}
+
+#[derive(Clone, Copy)]
+enum Call<'a> {
+    Apply(&'a [u8]),
+    Query(&'a [u8]),
+    Timer(&'a [u8]),
+    Migrate,
+}
+
+/// The reason why a call did not return. The instance cannot be used again.
+enum Stop {
+    Failed(Failure),
+    Fault(LocalFault),
+}
+
+/// A component instance that has not trapped.
+struct Guest {
+    store: Store<Host>,
+    exports: Exports,
+    /// The value of the guest's step counter between calls.
+    budget: u64,
+}
+
+impl Guest {
+    /// Instantiates the program, and returns the steps that this took.
+    fn start(program: &Program, limits: CodeLimits, host: Host) -> Result<(Guest, u64), Stop> {
+        let mut store = Store::new(program.linked.engine(), host);
+        store.limiter(|host| host);
+        // Wasmtime's own accounting of copied bytes varies with its version.
+        store.set_hostcall_fuel(usize::MAX);
+        store.data_mut().steps_max = START_STEPS;
+        let instantiate = |store: &mut Store<Host>| {
+            let instance = program.linked.instantiate(&mut *store)?;
+            let [apply, query, on_timer, migrate, swap_steps] = &program.exports;
+            let exports = Exports {
+                apply: instance.get_typed_func(&mut *store, apply)?,
+                query: instance.get_typed_func(&mut *store, query)?,
+                on_timer: instance.get_typed_func(&mut *store, on_timer)?,
+                migrate: instance.get_typed_func(&mut *store, migrate)?,
+                swap_steps: instance.get_typed_func(&mut *store, swap_steps)?,
+            };
+            let (left,) = exports.swap_steps.call(store, (limits.steps as i64,))?;
+            wasmtime::Result::<_>::Ok((exports, START_STEPS.saturating_sub_signed(left)))
+        };
+        match instantiate(&mut store) {
+            Ok((exports, steps)) => {
+                let steps = steps + store.data().steps;
+                Ok((Guest { store, exports, budget: limits.steps }, steps))
+            }
+            Err(error) if error.is::<Failure>() || error.is::<Trap>() || error.is::<WasmBacktrace>() => {
+                Err(explain(store.data(), &error))
+            }
+            // The component was validated, so an error outside its code comes from the operating system.
+            Err(error) => Err(Stop::Fault(LocalFault(format!("cannot create an instance: {error:#}")))),
+        }
+    }
+
+    /// Makes a call that may take `budget` steps, and returns its result and its steps.
+    fn call(&mut self, context: &Context, call: Call<'_>, budget: u64) -> wasmtime::Result<(Returned<Vec<u8>>, u64)> {
+        let Guest { store, exports, .. } = self;
+        if mem::replace(&mut self.budget, budget) != budget {
+            exports.swap_steps.call(&mut *store, (budget as i64,))?;
+        }
+        let host = store.data_mut();
+        (host.sequence, host.steps, host.steps_max) = (context.sequence, 0, budget);
+        let (sequence, version) = (context.sequence, context.version);
+        let context = GuestContext { sequence, time_ms: context.log_time.as_millis(), seed: context.seed(), version };
+        let no_reply = |(result,): Returned<()>| result.map(|()| Vec::new());
+        let (result, input) = match call {
+            Call::Apply(request) => (exports.apply.call(&mut *store, (context, request.to_vec()))?.0, request),
+            Call::Query(request) => (exports.query.call(&mut *store, (context, request.to_vec()))?.0, request),
+            Call::Timer(name) => (no_reply(exports.on_timer.call(&mut *store, (context, name.to_vec()))?), name),
+            Call::Migrate => (no_reply(exports.migrate.call(&mut *store, (context,))?), &[][..]),
+        };
+        let (left,) = exports.swap_steps.call(&mut *store, (budget as i64,))?;
+        let (Ok(output) | Err(output)) = &result;
+        store.data_mut().charge(CALL_STEPS + budget.saturating_sub_signed(left), input.len() + output.len())?;
+        Ok(((result,), store.data().steps))
+    }
+}
+
+/// Decides what an error from guest code means, and logs it with a backtrace.
+fn explain(host: &Host, error: &wasmtime::Error) -> Stop {
+    let trap = error.downcast_ref::<Trap>();
+    if error.is::<LocalFault>() || error.is::<OutOfMemory>() || trap == Some(&Trap::StackOverflow) {
+        return Stop::Fault(LocalFault(error.root_cause().to_string()));
+    }
+    let frames = error.downcast_ref::<WasmBacktrace>().map_or(&[][..], WasmBacktrace::frames);
+    let exceeded = frames.first().and_then(counters::exceeded_limit).map(Failure::from);
+    let (failure, mut text) = match error.downcast_ref::<Failure>().cloned().or(exceeded) {
+        Some(failure) => (failure.clone(), failure.to_string()),
+        // The guest trapped, or broke a rule of the canonical ABI.
+        None => {
+            (FailureCode::Trapped.into(), format!("{}: {}", FailureCode::Trapped.description(), error.root_cause()))
+        }
+    };
+    for (index, frame) in frames.iter().filter(|frame| counters::exceeded_limit(frame).is_none()).enumerate() {
+        let name = frame.func_name().map_or_else(|| format!("#{}", counters::original_index(frame)), printable);
+        _ = write!(text, "{}{name}", if index == 0 { "; in " } else { " < " });
+    }
+    host.log(LogKind::Trap, text.as_bytes());
+    Stop::Failed(failure)
+}
+
+/// The state that a call works on.
+enum State<'a> {
+    Read(&'a lockstep_machine::Store),
+    Write(&'a mut Transaction),
+}
+
+/// The executor's view of a guest. It creates the guest at the first call, and again after each trap.
+pub(crate) struct WasmInstance {
+    program: Arc<Program>,
+    limits: CodeLimits,
+    log: Sink,
+    guest: Option<Guest>,
+    steps: u64,
+}
+
+impl WasmInstance {
+    pub fn new(program: Arc<Program>, limits: CodeLimits, log: Sink) -> Self {
+        WasmInstance { program, limits, log, guest: None, steps: 0 }
+    }
+
+    /// Creates the guest. Its cost counts for the block, but not for the call that happens to come first.
+    fn start(&mut self, context: &Context) -> Result<Guest, Stop> {
+        let mut host = Host::new(self.limits.memory_bytes, Arc::clone(&self.log));
+        host.sequence = context.sequence;
+        let started = Guest::start(&self.program, self.limits, host);
+        self.steps += self.program.instantiation_steps + started.as_ref().map_or(START_STEPS, |(_, steps)| *steps);
+        started.map(|(guest, _)| guest)
+    }
+
+    fn try_call(&mut self, context: &Context, call: Call<'_>, mut state: State<'_>) -> Result<Bytes, Stop> {
+        let budget = if matches!(call, Call::Migrate) { CodeLimits::MIGRATION_STEPS } else { self.limits.steps };
+        let guest = match &mut self.guest {
+            Some(guest) => guest,
+            None => {
+                let guest = self.start(context)?;
+                self.guest.insert(guest)
+            }
+        };
+        let host = guest.store.data_mut();
+        host.access = match &mut state {
+            State::Read(store) => Access::Read(store.freeze()),
+            State::Write(transaction) => {
+                mem::swap(*transaction, &mut host.transaction);
+                Access::Write
+            }
+        };
+        let returned = guest.call(context, call, budget);
+        let host = guest.store.data_mut();
+        host.access = Access::None;
+        if let State::Write(transaction) = state {
+            mem::swap(transaction, &mut host.transaction);
+        }
+        match returned {
+            Ok(((result,), steps)) => {
+                self.steps += steps;
+                result.map(Bytes::from).map_err(|detail| Stop::Failed(Failure::rejected(detail)))
+            }
+            Err(error) => {
+                let stop = explain(host, &error);
+                // A trapped instance cannot be asked for its count.
+                self.steps += budget;
+                self.guest = None;
+                Err(stop)
+            }
+        }
+    }
+
+    fn execute(&mut self, context: &Context, call: Call<'_>, transaction: &mut Transaction) -> Result<Bytes, Failure> {
+        self.try_call(context, call, State::Write(transaction)).map_err(|stop| match stop {
+            Stop::Failed(failure) => failure,
+            Stop::Fault(fault) => panic!(
+                "this replica cannot run the state machine, and stops because another replica might get a different \
+                 result: {fault}"
+            ),
+        })
+    }
+}
+
+impl Instance for WasmInstance {
+    fn apply(&mut self, context: &Context, request: &[u8], transaction: &mut Transaction) -> Result<Bytes, Failure> {
+        self.execute(context, Call::Apply(request), transaction)
+    }
+
+    fn query(&mut self, context: &Context, request: &[u8], store: &lockstep_machine::Store) -> Result<Bytes, Failure> {
+        self.try_call(context, Call::Query(request), State::Read(store)).map_err(|stop| match stop {
+            Stop::Failed(failure) => failure,
+            Stop::Fault(error) => {
+                tracing::error!(%error, "query failed for lack of local resources");
+                FailureCode::Busy.into()
+            }
+        })
+    }
+
+    fn on_timer(&mut self, context: &Context, name: &[u8], transaction: &mut Transaction) -> Result<(), Failure> {
+        self.execute(context, Call::Timer(name), transaction).map(drop)
+    }
+
+    fn migrate(&mut self, context: &Context, transaction: &mut Transaction) -> Result<(), Failure> {
+        self.execute(context, Call::Migrate, transaction).map(drop)
+    }
+
+    fn steps(&self) -> u64 {
+        self.steps
+    }
+}

@@ -1,0 +1,191 @@
+//! The state machine that runs code from the log, and compiles it in the background.
+
+use std::fmt;
+use std::panic::{self, AssertUnwindSafe};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::thread;
+use std::time::Instant;
+
+use lockstep_machine::{Code, Instance, StateMachine, Unavailable};
+use lockstep_types::CodeId;
+
+use crate::cache::{Cache, Entry};
+use crate::compiler::Compiler;
+use crate::instance::{Program, WasmInstance};
+use crate::log::{self, LogLine, Sink};
+
+/// The stack size of the thread that compiles. It is that of a main thread, on which a child process compiles.
+const COMPILER_STACK_BYTES: usize = 8 << 20;
+
+/// The settings of a [`WasmMachine`]. None of them affects a result.
+///
+/// By default, the machine compiles in this process, and the guest's log goes to `tracing` with the target `machine`,
+/// at up to 100 messages and 100 traps a second.
+#[derive(Clone)]
+pub struct Options {
+    compiler: Compiler,
+    log: Sink,
+}
+
+impl Options {
+    /// Selects where code is compiled.
+    #[must_use]
+    pub fn with_compiler(self, compiler: Compiler) -> Self {
+        Options { compiler, ..self }
+    }
+
+    /// Sends every line of the guest's log to `sink`, on the thread that makes the call.
+    #[must_use]
+    pub fn with_log(self, sink: impl Fn(&LogLine<'_>) + Send + Sync + 'static) -> Self {
+        Options { log: Arc::new(sink), ..self }
+    }
+}
+
+impl Default for Options {
+    fn default() -> Self {
+        Options { compiler: Compiler::InProcess, log: log::to_tracing() }
+    }
+}
+
+impl fmt::Debug for Options {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Options").field("compiler", &self.compiler).finish_non_exhaustive()
+    }
+}
+
+/// Whether this replica can run some code.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Preparation {
+    /// The code is compiled.
+    Ready,
+    /// The code is being compiled, or waits for another compilation.
+    Compiling,
+    /// The last attempt failed for this reason. A later request tries again, after 5 seconds at first and after
+    /// 10 minutes at most.
+    Failed(String),
+}
+
+/// The state machine that runs a user's WebAssembly component. A clone shares the compiled code.
+///
+/// Creating a machine is cheap: Wasmtime starts with the first compilation. Calls must run on a thread with a stack of
+/// [`STACK_BYTES`](crate::STACK_BYTES).
+#[derive(Clone)]
+pub struct WasmMachine(Arc<Shared>);
+
+struct Shared {
+    options: Options,
+    state: Mutex<State>,
+    /// Signals the end of a compilation.
+    finished: Condvar,
+}
+
+struct State {
+    cache: Cache<Arc<Program>>,
+    /// Whether a compilation is running. There is no queue, because every caller asks again.
+    compiling: bool,
+}
+
+impl WasmMachine {
+    /// The name of this machine in a service's genesis.
+    pub const NAME: &str = "Wasm";
+
+    /// Creates a machine that has no compiled code.
+    pub fn new(options: Options) -> Self {
+        let state = Mutex::new(State { cache: Cache::new(), compiling: false });
+        WasmMachine(Arc::new(Shared { options, state, finished: Condvar::new() }))
+    }
+
+    /// Starts to compile the code if necessary, and never blocks. Only one compilation runs at a time, so call this
+    /// again until the code is ready.
+    pub fn prepare(&self, code: &Code) -> Preparation {
+        match self.poll(&mut self.lock(), code) {
+            Ok(Some(_)) => Preparation::Ready,
+            Ok(None) => Preparation::Compiling,
+            Err(error) => Preparation::Failed(error),
+        }
+    }
+
+    /// Compiles the code if necessary, and waits for the result. An earlier failure does not delay the attempt.
+    ///
+    /// # Errors
+    /// The code cannot be compiled.
+    pub fn load(&self, code: &Code) -> Result<(), Unavailable> {
+        let mut state = self.lock();
+        while !matches!(state.cache.get(code.id), Some(Entry::Ready(_))) {
+            if !state.compiling {
+                state.compiling = true;
+                drop(state);
+                return self.compile(code).map_err(|error| failed(code.id, &error));
+            }
+            state = self.0.finished.wait(state).unwrap_or_else(PoisonError::into_inner);
+        }
+        Ok(())
+    }
+
+    fn lock(&self) -> MutexGuard<'_, State> {
+        self.0.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns the compiled code or the last error, and starts a compilation if one is due.
+    fn poll(&self, state: &mut State, code: &Code) -> Result<Option<Arc<Program>>, String> {
+        let (result, due) = match state.cache.get(code.id) {
+            Some(Entry::Ready(program)) => return Ok(Some(Arc::clone(program))),
+            Some(Entry::Failed { error, retry_at, .. }) => (Err(error.clone()), *retry_at <= Instant::now()),
+            None => (Ok(None), true),
+        };
+        if due && !state.compiling {
+            let (machine, code) = (self.clone(), code.clone());
+            let thread = thread::Builder::new().name("compiler".into()).stack_size(COMPILER_STACK_BYTES);
+            thread.spawn(move || machine.compile(&code)).map_err(|error| format!("cannot start a thread: {error}"))?;
+            state.compiling = true;
+        }
+        result
+    }
+
+    /// Compiles the code and records the result. The caller has set [`State::compiling`].
+    fn compile(&self, code: &Code) -> Result<(), String> {
+        let started = Instant::now();
+        let result = panic::catch_unwind(AssertUnwindSafe(|| self.0.options.compiler.compile(code)));
+        let result = result.unwrap_or_else(|_| Err("the compiler panicked".into())).map(Arc::new);
+        let outcome = result.as_ref().map(drop).map_err(String::clone);
+        match &outcome {
+            Ok(()) => tracing::info!(code = %code.id, elapsed = ?started.elapsed(), "compiled the state machine"),
+            Err(error) => tracing::warn!(code = %code.id, %error, "cannot compile the state machine"),
+        }
+        let mut state = self.lock();
+        state.compiling = false;
+        let evicted = state.cache.insert(code.id, result, Instant::now());
+        // Unmapping code takes time, and the consensus thread may be waiting for the lock.
+        drop(state);
+        drop(evicted);
+        self.0.finished.notify_all();
+        outcome
+    }
+}
+
+fn failed(id: CodeId, error: &str) -> Unavailable {
+    Unavailable(format!("cannot compile the code {id}: {error}"))
+}
+
+impl StateMachine for WasmMachine {
+    fn instantiate(&self, code: Option<&Code>) -> Result<Box<dyn Instance>, Unavailable> {
+        let code = code.ok_or_else(|| Unavailable("no code has been activated".into()))?;
+        let mut state = self.lock();
+        state.cache.mark_in_use(code.id);
+        match self.poll(&mut state, code) {
+            Ok(Some(program)) => Ok(Box::new(WasmInstance::new(program, code.limits, Arc::clone(&self.0.options.log)))),
+            Ok(None) => Err(Unavailable(format!("compiling the code {}", code.id))),
+            Err(error) => Err(failed(code.id, &error)),
+        }
+    }
+
+    fn runs_code(&self) -> bool {
+        true
+    }
+}
+
+impl fmt::Debug for WasmMachine {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("WasmMachine").field(&self.0.options).finish()
+    }
+}

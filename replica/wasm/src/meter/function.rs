@@ -1,0 +1,167 @@
+//! Injects the counters into one function.
+//!
+//! A step pays in advance for [`INSTRUCTIONS_PER_STEP`] instructions. The function's entry and each turn of a loop take
+//! a step and check the counters. Between them, another step is taken wherever the longest path has used up the last
+//! one. A turn of an interpreter's loop therefore costs only the branch that it runs.
+
+use wasm_encoder::{BlockType, InstructionSink};
+use wasmparser::{BinaryReaderError, FunctionBody, Operator};
+
+use super::counters::{self, CHARGE_BYTES, CHARGE_ELEMENTS, DEPTH, STEPS};
+use super::survey::Frame;
+use crate::rules::INSTRUCTIONS_PER_STEP;
+
+/// A function with more unchecked steps than this also checks when it returns. Otherwise a deep stack of long functions
+/// could run far beyond the limit while it unwinds.
+const UNCHECKED_STEPS_MAX: u32 = 32;
+
+/// Returns the encoded body with counters. `results` is the type of a block with the function's results.
+pub(super) fn rewrite(body: &FunctionBody<'_>, frame: Frame, results: BlockType) -> Result<Vec<u8>, BinaryReaderError> {
+    let (bytes, base) = (body.as_bytes(), body.range().start);
+    let mut operators = body.get_operators_reader()?;
+    let locals = bytes[..operators.original_position() - base].to_vec();
+    let mut rewriter = Rewriter { output: locals, used: 0, labels: Vec::new(), unchecked_steps: 0 };
+    rewriter.enter(frame, results);
+    while !operators.eof() {
+        let (operator, start) = operators.read_with_offset()?;
+        rewriter.pay(&operator);
+        rewriter.copy(&operator, &bytes[start - base..operators.original_position() - base]);
+        rewriter.follow(&operator)?;
+    }
+    rewriter.leave(frame);
+    Ok(rewriter.output)
+}
+
+struct Rewriter {
+    output: Vec<u8>,
+    /// The most instructions that any path to this point has run since its last step.
+    used: u32,
+    /// The open blocks, from the outermost.
+    labels: Vec<Label>,
+    unchecked_steps: u32,
+}
+
+#[derive(Default)]
+struct Label {
+    is_loop: bool,
+    /// The highest `used` of the branches to the end of the block.
+    branches: u32,
+    /// For an `if` before its `else`, the `used` of the path on which the condition is false.
+    otherwise: u32,
+}
+
+impl Rewriter {
+    fn code(&mut self) -> InstructionSink<'_> {
+        InstructionSink::new(&mut self.output)
+    }
+
+    fn subtract(&mut self, counter: u32, amount: i64) {
+        self.code().global_get(counter).i64_const(amount).i64_sub().global_set(counter);
+    }
+
+    fn check_steps(&mut self) {
+        counters::stop_if_negative(self.code().global_get(STEPS));
+    }
+
+    /// Charges for the call, and opens a block that takes the place of the function's own label. Every way out of the
+    /// function then passes through [`Self::leave`].
+    fn enter(&mut self, frame: Frame, results: BlockType) {
+        self.subtract(STEPS, i64::from(1 + frame.variables / INSTRUCTIONS_PER_STEP));
+        self.subtract(DEPTH, frame.weight as i64);
+        counters::stop_if_negative(self.code().global_get(STEPS).global_get(DEPTH).i64_or());
+        self.code().block(results);
+        self.labels.push(Label::default());
+    }
+
+    fn leave(&mut self, frame: Frame) {
+        self.subtract(DEPTH, -(frame.weight as i64));
+        if self.unchecked_steps > UNCHECKED_STEPS_MAX {
+            self.check_steps();
+        }
+        self.code().end();
+    }
+
+    /// Takes a step if the last one does not cover this instruction.
+    fn pay(&mut self, operator: &Operator<'_>) {
+        use Operator::*;
+        let weight = match operator {
+            Nop | Block { .. } | Loop { .. } | Else | End => 0,
+            // These call into the runtime.
+            MemoryGrow { .. } | TableGrow { .. } | RefFunc { .. } | DataDrop { .. } | ElemDrop { .. } => {
+                INSTRUCTIONS_PER_STEP
+            }
+            _ => 1,
+        };
+        if self.used + weight > INSTRUCTIONS_PER_STEP {
+            self.subtract(STEPS, 1);
+            self.unchecked_steps += 1;
+            self.used = 0;
+        }
+        self.used += weight;
+    }
+
+    /// Emits an instruction, whose original encoding is `bytes`.
+    fn copy(&mut self, operator: &Operator<'_>, bytes: &[u8]) {
+        use Operator::*;
+        let (functions, globals) = (counters::FUNCTIONS.len() as u32, counters::GLOBALS.len() as u32);
+        let outermost = self.labels.len() as u32 - 1;
+        match *operator {
+            Call { function_index } => _ = self.code().call(function_index + functions),
+            RefFunc { function_index } => _ = self.code().ref_func(function_index + functions),
+            GlobalGet { global_index } => _ = self.code().global_get(global_index + globals),
+            GlobalSet { global_index } => _ = self.code().global_set(global_index + globals),
+            Return => _ = self.code().br(outermost),
+            MemoryCopy { .. } | MemoryFill { .. } | MemoryInit { .. } => {
+                self.code().call(CHARGE_BYTES);
+                self.output.extend_from_slice(bytes);
+            }
+            TableCopy { .. } | TableFill { .. } | TableInit { .. } => {
+                self.code().call(CHARGE_ELEMENTS);
+                self.output.extend_from_slice(bytes);
+            }
+            _ => self.output.extend_from_slice(bytes),
+        }
+    }
+
+    /// Follows the control flow after an instruction.
+    fn follow(&mut self, operator: &Operator<'_>) -> Result<(), BinaryReaderError> {
+        match operator {
+            Operator::Block { .. } => self.labels.push(Label::default()),
+            Operator::If { .. } => self.labels.push(Label { otherwise: self.used, ..Label::default() }),
+            Operator::Loop { .. } => {
+                self.labels.push(Label { is_loop: true, ..Label::default() });
+                self.subtract(STEPS, 1);
+                self.check_steps();
+                self.used = 0;
+            }
+            Operator::Else => {
+                self.branch(0);
+                self.used = std::mem::take(&mut self.labels.last_mut().expect("validated").otherwise);
+            }
+            Operator::End => {
+                let label = self.labels.pop().expect("validated");
+                self.used = self.used.max(label.branches).max(label.otherwise);
+            }
+            Operator::BrIf { relative_depth } => self.branch(*relative_depth),
+            Operator::Br { relative_depth } => {
+                self.branch(*relative_depth);
+                self.used = 0;
+            }
+            Operator::BrTable { targets } => {
+                targets.targets().try_for_each(|target| target.map(|target| self.branch(target)))?;
+                self.branch(targets.default());
+                self.used = 0;
+            }
+            Operator::Return | Operator::Unreachable => self.used = 0,
+            _ => {}
+        }
+        Ok(())
+    }
+
+    fn branch(&mut self, relative_depth: u32) {
+        let label = self.labels.iter_mut().nth_back(relative_depth as usize).expect("validated");
+        if !label.is_loop {
+            label.branches = label.branches.max(self.used);
+        }
+    }
+}

@@ -1,0 +1,154 @@
+//! Checks a component's imports and exports against the world, without compiling it.
+
+use wasmparser::component_types::{
+    ComponentAnyTypeId, ComponentDefinedType, ComponentEntityType, ComponentFuncType, ComponentValType,
+};
+use wasmparser::types::TypesRef;
+
+use crate::error::{CodeError, printable};
+
+/// The version of the world.
+pub(crate) const VERSION: &str = "0.1.0";
+/// The name of the one interface that a component may import.
+pub(crate) const HOST: &str = "lockstep:machine/host@0.1.0";
+
+const HOST_FUNCTIONS: [(&str, &str); 9] = [
+    ("get", "func(list<u8>) -> option<list<u8>>"),
+    ("put", "func(list<u8>, list<u8>)"),
+    ("delete", "func(list<u8>)"),
+    ("scan", "func(list<u8>, option<list<u8>>, u32) -> list<tuple<list<u8>, list<u8>>>"),
+    ("emit", "func(string, list<u8>)"),
+    ("set-timer", "func(list<u8>, u64)"),
+    ("cancel-timer", "func(list<u8>)"),
+    ("log", "func(list<u8>)"),
+    ("abort", "func(list<u8>)"),
+];
+
+const EXPORTS: [(&str, &str); 4] = [
+    ("apply", "func(context, list<u8>) -> result<list<u8>, list<u8>>"),
+    ("query", "func(context, list<u8>) -> result<list<u8>, list<u8>>"),
+    ("on-timer", "func(context, list<u8>) -> result<_, list<u8>>"),
+    ("migrate", "func(context) -> result<_, list<u8>>"),
+];
+
+const CONTEXT: &str = "record { sequence: u64, time-ms: u64, seed: u64, version: u64 }";
+
+/// The length at which the description of a type stops. A small file can define a huge type.
+const DESCRIPTION_BYTES_MAX: usize = 400;
+
+/// Checks the outermost component, whose imports have these names. It may export more than the world requires.
+pub(crate) fn check(types: TypesRef<'_>, imports: &[&str]) -> Result<(), CodeError> {
+    // Another version of the world explains all other differences, so it is reported first.
+    imports.iter().try_for_each(|name| check_version(name))?;
+    imports.iter().try_for_each(|name| check_import(types, name))?;
+    EXPORTS.into_iter().try_for_each(|(name, expected)| {
+        let item = types.component_item_for_export(name).ok_or(CodeError::MissingExport(name))?;
+        check_function(types, name, &item.ty, expected)
+    })
+}
+
+fn check_version(import: &str) -> Result<(), CodeError> {
+    match import.strip_prefix("lockstep:machine/").map(|rest| rest.split_once('@')) {
+        None | Some(Some((_, VERSION))) => Ok(()),
+        Some(Some((_, version))) => Err(CodeError::WrongWorldVersion(printable(version))),
+        Some(None) => Err(CodeError::WrongWorldVersion("(none)".into())),
+    }
+}
+
+fn check_import(types: TypesRef<'_>, import: &str) -> Result<(), CodeError> {
+    match types.component_item_for_import(import).map(|item| &item.ty) {
+        // The types that a world defines, such as `context`, appear as imports.
+        Some(ComponentEntityType::Type { referenced: ComponentAnyTypeId::Defined(_), .. }) => Ok(()),
+        Some(ComponentEntityType::Instance(host)) if import == HOST => {
+            types[*host].exports.iter().try_for_each(|(name, item)| {
+                let known = HOST_FUNCTIONS.into_iter().find(|(known, _)| known == name);
+                let forbidden = || CodeError::ForbiddenImport(format!("the unknown host function {}", printable(name)));
+                let (name, expected) = known.ok_or_else(forbidden)?;
+                check_function(types, name, &item.ty, expected)
+            })
+        }
+        _ => Err(CodeError::ForbiddenImport(printable(import))),
+    }
+}
+
+fn check_function(
+    types: TypesRef<'_>,
+    name: &'static str,
+    item: &ComponentEntityType,
+    expected: &str,
+) -> Result<(), CodeError> {
+    let mut found = Description { types, text: String::new() };
+    match item {
+        ComponentEntityType::Func(function) => found.function(&types[*function]),
+        _ => found.push("not a function"),
+    }
+    let expected = expected.replace("context", CONTEXT);
+    if found.text == expected {
+        Ok(())
+    } else {
+        Err(CodeError::WrongType { name, found: printable(&found.text), expected })
+    }
+}
+
+/// Writes a type in the syntax of WIT. Parameter names are left out, because they do not affect a call.
+struct Description<'a> {
+    types: TypesRef<'a>,
+    text: String,
+}
+
+impl Description<'_> {
+    fn push(&mut self, text: &str) {
+        if self.text.len() <= DESCRIPTION_BYTES_MAX {
+            self.text.push_str(text);
+        }
+    }
+
+    fn function(&mut self, function: &ComponentFuncType) {
+        self.list("func(", function.params.iter().map(|(_, parameter)| Some(*parameter)), ")");
+        if let Some(result) = function.result {
+            self.push(" -> ");
+            self.value(result);
+        }
+    }
+
+    fn list(&mut self, open: &str, items: impl IntoIterator<Item = Option<ComponentValType>>, close: &str) {
+        self.push(open);
+        for (index, item) in items.into_iter().enumerate() {
+            self.push(if index > 0 { ", " } else { "" });
+            match item {
+                Some(item) => self.value(item),
+                None => self.push("_"),
+            }
+        }
+        self.push(close);
+    }
+
+    fn value(&mut self, value: ComponentValType) {
+        let types = self.types;
+        match value {
+            _ if self.text.len() > DESCRIPTION_BYTES_MAX => {}
+            ComponentValType::Primitive(primitive) => self.push(&primitive.to_string()),
+            ComponentValType::Type(id) => self.defined(&types[id]),
+        }
+    }
+
+    fn defined(&mut self, defined: &ComponentDefinedType) {
+        match defined {
+            ComponentDefinedType::Primitive(primitive) => self.push(&primitive.to_string()),
+            ComponentDefinedType::List { element, .. } => self.list("list<", [Some(*element)], ">"),
+            ComponentDefinedType::Option { ty, .. } => self.list("option<", [Some(*ty)], ">"),
+            ComponentDefinedType::Result { ok, err, .. } => self.list("result<", [*ok, *err], ">"),
+            ComponentDefinedType::Tuple(tuple) => self.list("tuple<", tuple.types.iter().copied().map(Some), ">"),
+            ComponentDefinedType::Record(record) => {
+                for (index, (name, field)) in record.fields.iter().enumerate() {
+                    self.push(if index > 0 { ", " } else { "record { " });
+                    self.push(name.as_str());
+                    self.push(": ");
+                    self.value(*field);
+                }
+                self.push(" }");
+            }
+            _ => self.push("(another type)"),
+        }
+    }
+}

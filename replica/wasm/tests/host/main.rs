@@ -1,0 +1,4 @@
+//! Tests of the WebAssembly host, through the executor.
+
+mod calls;
+mod support;

@@ -1,0 +1,122 @@
+//! Small WebAssembly state machines for tests. They are assembled from text, so they need no guest toolchain.
+//!
+//! Each function returns the bytes of a `.wasm` file, and the same bytes every time.
+//!
+//! # The probe
+//!
+//! A request or query is a verb and its arguments, separated by single spaces. The last argument may hold any bytes.
+//! Numbers are decimal text. A query that writes fails with `read_only`.
+//!
+//! | Request | Effect | Reply |
+//! |---|---|---|
+//! | `increment` | Adds 1 to the key `counter`, with one get and one put | The new count |
+//! | `count` | | The count, which starts at 0 |
+//! | `put KEY VALUE`, `delete KEY` | Changes a key | `ok` |
+//! | `fill KEY N` | Puts a value of N bytes | `ok` |
+//! | `get KEY` | | The value, or the error `not found` |
+//! | `scan START LIMIT [END]` | | `KEY=VALUE;` for each entry |
+//! | `emit TOPIC PAYLOAD` | Emits an event | `ok` |
+//! | `timer NAME MS` | Sets a timer, which emits its name under the topic `timer` | `ok` |
+//! | `cancel NAME` | Cancels a timer | `ok` |
+//! | `log TEXT` | Logs the text | `ok` |
+//! | `spin N` | Runs a loop N times, at one step each | `ok` |
+//! | `echo TEXT` | | The text |
+//! | `reply N` | | N bytes |
+//! | `variant` | | The argument of [`probe`] |
+//! | `version`, `sequence`, `time`, `seed` | | That field of the context |
+//! | `nan` | | The bits of the 32-bit quotient 0/0 |
+//!
+//! The following requests fail. Except in a query, they first increment the counter, so that a test can see the
+//! rollback. A timer named `fail` is rejected, and so is an unknown verb.
+//!
+//! | Request | Failure |
+//! |---|---|
+//! | `reject TEXT` | `rejected`, with the text |
+//! | `abort TEXT` | `trapped`, with the text |
+//! | `trap` | `trapped` |
+//! | `loop` | `out_of_steps` |
+//! | `recurse` | `stack_overflow`; the thread needs a stack of `lockstep_wasm::STACK_BYTES` |
+//! | `grow` | `out_of_memory` |
+//! | `flood` | `writes_too_large` |
+
+use wit_component::{ComponentEncoder, StringEncoding};
+use wit_parser::Resolve;
+
+const WIT: &str = include_str!("../../../sdk/wit/machine.wit");
+const PROBE: &str = include_str!("probe.wat");
+
+/// Returns the probe. Variants differ only in their hash and in their reply to `variant`. The migration does nothing.
+pub fn probe(variant: u32) -> Vec<u8> {
+    component(&probe_text(variant, "", false))
+}
+
+/// Returns a probe whose migration sets the key `migrated` to the variant.
+pub fn migrating_probe(variant: u32) -> Vec<u8> {
+    component(&probe_text(variant, "(call $mark)", false))
+}
+
+/// Returns a probe whose migration sets the key `migrated` and then fails with the error `migration refused`.
+pub fn failing_migration(variant: u32) -> Vec<u8> {
+    component(&probe_text(variant, "(call $mark) (return (call $error (i32.const 128) (i32.const 17)))", false))
+}
+
+/// Returns a probe with a bug: `increment` counts in a global, and only copies the result to the key `counter`.
+pub fn global_counter() -> Vec<u8> {
+    component(&probe_text(0, "", true))
+}
+
+/// Returns a core module, which is not a component.
+pub fn core_module() -> Vec<u8> {
+    assemble(&probe_text(0, "", false))
+}
+
+/// Returns a probe that also imports `wasi:random/random@0.2.0`.
+pub fn forbidden_import() -> Vec<u8> {
+    let wit = WIT.replace("import host;", "import host; import wasi:random/random@0.2.0;")
+        + "package wasi:random@0.2.0 { interface random { get-random-u64: func() -> u64; } }";
+    let import = r#"(module (import "wasi:random/random@0.2.0" "get-random-u64" (func (result i64)))"#;
+    component_of_world(&wit, &probe_text(0, "", false).replacen("(module", import, 1))
+}
+
+/// Returns a probe that was built for version 9.0.0 of the world.
+pub fn wrong_world_version() -> Vec<u8> {
+    component_of_world(&WIT.replace("@0.1.0", "@9.0.0"), &probe_text(0, "", false).replace("@0.1.0", "@9.0.0"))
+}
+
+/// Turns the text of a core module that implements the canonical ABI of the world into a component.
+///
+/// # Panics
+/// If the text is invalid or does not fit the world.
+pub fn component(module: &str) -> Vec<u8> {
+    component_of_world(WIT, module)
+}
+
+fn component_of_world(wit: &str, module: &str) -> Vec<u8> {
+    let mut resolve = Resolve::default();
+    let package = resolve.push_str("machine.wit", wit).expect("valid WIT");
+    let world = resolve.select_world(&[package], Some("machine")).expect("a world named machine");
+    let mut module = assemble(module);
+    wit_component::embed_component_metadata(&mut module, &resolve, world, StringEncoding::UTF8).expect("a valid world");
+    let encoder = ComponentEncoder::default().validate(true).module(&module);
+    encoder.and_then(|mut encoder| encoder.encode()).expect("a module that fits the world")
+}
+
+fn assemble(text: &str) -> Vec<u8> {
+    wat::parse_str(text).unwrap_or_else(|error| panic!("{error}"))
+}
+
+/// Fills in the placeholders of `probe.wat`.
+fn probe_text(variant: u32, migration: &str, counts_in_global: bool) -> String {
+    let text = PROBE
+        .replace("{variant}", &variant.to_string())
+        .replace("{migration}", migration)
+        .replace("{counts-in-global}", &u8::from(counts_in_global).to_string());
+    let pieces = text.split('`').enumerate();
+    pieces.map(|(index, piece)| if index % 2 == 0 { piece.to_owned() } else { verb_test(piece) }).collect()
+}
+
+/// Returns an expression that compares the request's verb with this one. Only the first eight bytes count.
+fn verb_test(verb: &str) -> String {
+    let word = verb.bytes().take(8).rev().fold(0, |word, byte| word << 8 | u64::from(byte));
+    format!("(i64.eq (local.get $verb) (i64.const {word}))")
+}
