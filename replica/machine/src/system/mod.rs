@@ -52,7 +52,7 @@ pub struct Retention {
 impl Default for Retention {
     fn default() -> Self {
         const MINUTE: u64 = 60_000_000;
-        Retention { event_bytes: 16 << 20, key_bytes: 32 << 20, key_age_min: 2 * MINUTE, key_age_max: 24 * 60 * MINUTE }
+        Retention { event_bytes: 16 << 20, key_bytes: 64 << 20, key_age_min: 2 * MINUTE, key_age_max: 24 * 60 * MINUTE }
     }
 }
 
