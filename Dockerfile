@@ -1,4 +1,4 @@
-# The image contains three static programs and no shell or packages. A pod names the one that it runs:
+# The image contains three static programs and CA certificates, and no shell. A pod names the program that it runs:
 # /bin/lockstep-operator, /bin/lockstep-replica or /bin/lockstep.
 #
 # tests/cluster/build-image creates target/image and builds this file, with Docker or with the builder in

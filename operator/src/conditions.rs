@@ -4,11 +4,12 @@
 //! lag or an elapsed time, and an idle service causes no writes.
 
 mod claims;
+mod code;
 mod divergence;
 mod operation;
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
-use lockstep_api::ReplicatedServiceStatus;
+use lockstep_api::resource::Status;
 use lockstep_api::status::{Member, OperationKind};
 use lockstep_types::Genesis;
 use std::borrow::Cow;
@@ -20,6 +21,7 @@ use crate::observed::Observed;
 use crate::validate::{Invalid, Service, write_genesis};
 pub use claims::CLAIMS_UNMARKED;
 use claims::unmarked;
+pub use code::{CODE_ACTIVE, add_code};
 use divergence::diverged;
 pub use divergence::{STATE_DIVERGED, STATE_REBUILT};
 
@@ -41,7 +43,7 @@ pub const FAILED: &str = "ActionFailed";
 const BOOTSTRAP_SECONDS: i64 = 60;
 
 /// Returns true if the Ready condition holds.
-pub fn is_ready(status: &ReplicatedServiceStatus) -> bool {
+pub fn is_ready(status: &Status) -> bool {
     status.condition(READY).is_some_and(|condition| condition.status == "True")
 }
 
@@ -64,7 +66,7 @@ pub fn status(
     decision: &Decision,
     failure: Option<&str>,
     now: &Time,
-) -> ReplicatedServiceStatus {
+) -> Status {
     let previous = &service.status;
     // Maintenance of claims runs alongside another decision, and must not hide that decision.
     let (main, maintenance) = match decision {
@@ -85,29 +87,24 @@ pub fn status(
         report_maintenance(&mut list, service, action, failure);
     }
     let under_way = if *main == Decision::Converged { decision } else { main };
-    ReplicatedServiceStatus {
-        observed_generation: service.generation,
-        replicas: count(observed.pods.len()),
-        ready_replicas: count(ready),
-        voters: count(genesis.map_or(0, |genesis| observed.members(genesis).configuration.voters().len())),
-        selector: Some(build::selector_text(&service.name)),
-        service_id: genesis.map(|genesis| genesis.service.to_string()),
-        genesis: genesis.map(write_genesis),
-        leader: genesis.and_then(|genesis| observed.leader(genesis)).map(|ordinal| service.pod_name(ordinal)),
-        members: genesis.map(|genesis| members(service, observed, genesis)).unwrap_or_default(),
-        operation: operation::operation(service, observed, under_way, genesis.is_some() && !bootstrapping, now),
-        volume_size: claims::granted(observed),
-        conditions: list.conditions,
-    }
+    let mut status = Status::default();
+    status.observed_generation = service.generation;
+    status.replicas = count(observed.pods.len());
+    status.ready_replicas = count(ready);
+    status.voters = count(genesis.map_or(0, |genesis| observed.members(genesis).configuration.voters().len()));
+    status.selector = Some(build::selector_text(&service.name));
+    status.service_id = genesis.map(|genesis| genesis.service.to_string());
+    status.genesis = genesis.map(write_genesis);
+    status.leader = genesis.and_then(|genesis| observed.leader(genesis)).map(|ordinal| service.pod_name(ordinal));
+    status.members = genesis.map(|genesis| members(service, observed, genesis)).unwrap_or_default();
+    status.operation = operation::operation(service, observed, under_way, genesis.is_some() && !bootstrapping, now);
+    status.volume_size = claims::granted(observed);
+    status.conditions = list.conditions;
+    status
 }
 
 /// Returns the status of an invalid resource. The conditions report the error, and the other fields are preserved.
-pub fn invalid(
-    previous: &ReplicatedServiceStatus,
-    generation: Option<i64>,
-    invalid: &Invalid,
-    now: &Time,
-) -> ReplicatedServiceStatus {
+pub fn invalid(previous: &Status, generation: Option<i64>, invalid: &Invalid, now: &Time) -> Status {
     let mut list = List { previous: &previous.conditions, generation, now, conditions: vec![] };
     let text = invalid.to_string();
     list.push(READY, false, invalid.reason(), &text);
@@ -117,7 +114,9 @@ pub fn invalid(
     }
     list.push(PROGRESSING, false, invalid.reason(), "waiting for the resource to be corrected");
     list.push(DEGRADED, true, invalid.reason(), &text);
-    ReplicatedServiceStatus { observed_generation: generation, conditions: list.conditions, ..previous.clone() }
+    let mut status = previous.clone();
+    (status.observed_generation, status.conditions) = (generation, list.conditions);
+    status
 }
 
 fn conditions(
@@ -296,4 +295,4 @@ fn count(number: usize) -> i32 {
 }
 
 #[cfg(test)]
-mod tests;
+pub mod tests;

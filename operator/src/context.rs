@@ -7,6 +7,7 @@ use std::time::Duration;
 use kube::Client;
 use kube::runtime::events::Recorder;
 
+use crate::code::FetchSlots;
 use crate::metrics::Metrics;
 use crate::rollout_limit::RolloutLimiter;
 use crate::state::ServiceState;
@@ -39,6 +40,8 @@ pub struct Context {
     pub metrics: Metrics,
     /// The limit on concurrent rollouts, which spans all services.
     pub rollouts: Mutex<RolloutLimiter>,
+    /// The limit on concurrent fetches of code, which spans all services.
+    pub fetch_slots: FetchSlots,
     /// The state of each resource that is not being reconciled right now.
     pub states: Mutex<HashMap<Target, ServiceState>>,
 }

@@ -15,7 +15,7 @@ use kube::runtime::controller::{Action as Next, Config, Controller};
 use kube::runtime::reflector::{ObjectRef, Store};
 use kube::runtime::watcher;
 use kube::{Client, Resource, ResourceExt};
-use lockstep_api::ReplicatedService;
+use lockstep_api::resource::ReplicatedService;
 
 use crate::context::{Context, Target};
 use crate::decide::{Action, Wait};
@@ -185,7 +185,7 @@ fn metric_label(outcome: &Outcome) -> Option<ReconcileResult> {
 /// Returns the delay until the next reconcile, or `None` if only a change of the resource can make a difference.
 ///
 /// The longer the service has been in the same wait, the longer the delay, up to the `poll` interval of an idle
-/// service.
+/// service. Code that is not active yet may need an earlier reconcile.
 fn delay(outcome: &Outcome, state: &mut ServiceState, poll: Duration, now: Instant, random: u8) -> Option<Duration> {
     let (wait, fixed) = match outcome {
         Outcome::Gone | Outcome::Unreadable | Outcome::Invalid => return None,
@@ -197,7 +197,8 @@ fn delay(outcome: &Outcome, state: &mut ServiceState, poll: Duration, now: Insta
         Outcome::Refused | Outcome::Converged => (None, Some(poll)),
     };
     let waited = state.record_wait(wait, now);
-    Some(fixed.unwrap_or_else(|| jitter((waited / 4).min(poll).max(SOON), random)))
+    let delay = fixed.unwrap_or_else(|| jitter((waited / 4).min(poll).max(SOON), random));
+    Some(state.code.recheck().map_or(delay, |recheck| recheck.min(delay)))
 }
 
 fn delay_after(action: &Action) -> Duration {

@@ -78,6 +78,7 @@ impl FakeApi {
             poll: Duration::from_secs(10),
             metrics: Metrics::default(),
             rollouts: RolloutLimiter::new(4).into(),
+            fetch_slots: Default::default(),
             states: Default::default(),
         }
     }

@@ -5,11 +5,12 @@
 //!
 //! [`controller`] watches the cluster and triggers [`reconcile`], which is the place to start reading. The logic is in
 //! pure functions: [`validate`], [`build`], [`decide`] and [`conditions`]. Within a reconcile, only [`observe`],
-//! [`report`] and [`apply`] talk to the API server or to replicas.
+//! [`report`] and [`apply`] talk to the API server or to replicas. [`code`] delivers WebAssembly code in the background.
 
 mod apply;
 mod args;
 mod build;
+mod code;
 mod conditions;
 mod context;
 mod controller;
@@ -56,6 +57,12 @@ use crate::validate::Defaults;
 // The operator mostly waits for I/O, and each additional thread would hold memory of its own.
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> ExitCode {
+    if std::env::args_os().nth(1).is_some_and(|argument| argument == code::puller::ARGUMENT) {
+        return code::puller::serve().await.unwrap_or_else(|error| {
+            eprintln!("lockstep-operator: pull failed: {error}");
+            ExitCode::FAILURE
+        });
+    }
     let args = Args::parse();
     let filter = match EnvFilter::try_new(&args.log_level) {
         Ok(filter) => filter,
@@ -107,6 +114,7 @@ async fn run(args: Args) -> Result<ExitCode, String> {
         metrics: metrics.clone(),
         no_retry: client_of(config)?,
         rollouts: RolloutLimiter::new(usize::from(args.concurrent_rolls)).into(),
+        fetch_slots: Default::default(),
         states: Default::default(),
         client: client.clone(),
     });

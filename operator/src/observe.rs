@@ -12,8 +12,8 @@ use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use k8s_openapi::jiff::Timestamp;
 use kube::api::{Api, ListParams};
 use kube::core::{DeserializeGuard, NamespaceResourceScope};
-use lockstep_api::ReplicatedService;
 use lockstep_api::quantity::Amount;
+use lockstep_api::resource::ReplicatedService;
 use lockstep_types::ServiceId;
 use serde::de::DeserializeOwned;
 

@@ -11,7 +11,7 @@ use k8s_openapi::api::core::v1 as core;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time};
 use k8s_openapi::jiff::Timestamp;
 use lockstep_api::quantity::Amount;
-use lockstep_types::{Configuration, Genesis, NotReadyCode, ReplicaId, ServiceId, View};
+use lockstep_types::{Configuration, Deployment, Genesis, NotReadyCode, ReplicaId, ServiceId, View};
 
 use crate::object::{Kind, Object, ObjectKey, controller};
 use crate::stranded::{Outage, Stranded};
@@ -135,9 +135,16 @@ pub struct Replica {
     /// True if the replica knows that it is a member, hears from a leader and has applied nearly all of the leader's
     /// blocks.
     pub caught_up: bool,
+    /// The code that the replica holds. `None` if it does not report any.
+    pub deployment: Option<Box<Deployment>>,
 }
 
 impl Replica {
+    /// Returns true if the replica cannot execute blocks yet, which normally means that it is compiling their code.
+    pub fn is_compiling(&self) -> bool {
+        self.not_ready == Some(NotReadyCode::ExecutionStalled)
+    }
+
     /// Returns true if the replica is still loading its log, and will report a membership afterwards. A retired replica
     /// never reports one.
     pub fn is_loading(&self) -> bool {

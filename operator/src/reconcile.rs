@@ -10,8 +10,9 @@
 //! 5. **Build** the desired objects, sized for the observed membership ([`build`](mod@crate::build)).
 //! 6. **Decide** on at most one action ([`decide`](mod@crate::decide)).
 //! 7. **Admit** the action under the limit on concurrent rollouts.
-//! 8. **Report** the observation and the decision in the status ([`conditions`], [`report`]).
-//! 9. **Apply** the action ([`apply`](crate::apply)).
+//! 8. **Deliver** WebAssembly code: start or check the background task that does so ([`code`](crate::code)).
+//! 9. **Report** the observation, the decision and the code in the status ([`conditions`], [`report`]).
+//! 10. **Apply** the action ([`apply`](crate::apply)).
 //!
 //! Phases 2, 5 and 6 are pure functions, and no phase modifies the result of an earlier one.
 //!
@@ -25,7 +26,7 @@
 use std::time::Instant;
 
 use kube::core::DeserializeGuard;
-use lockstep_api::ReplicatedService;
+use lockstep_api::resource::ReplicatedService;
 use lockstep_types::ServiceId;
 
 use crate::apply::{Applied, Executor};
@@ -106,13 +107,19 @@ pub async fn reconcile(context: &Context, target: &Target, state: &mut ServiceSt
         return Ok(Outcome::NotAdmitted);
     }
 
-    // 8. Report.
-    let subject = conditions::subject(&decision, &history);
-    let status = conditions::status(&service, &observed, &subject, history.last_error.as_deref(), &report::now());
+    // 8. Deliver.
+    let progress = state.code.step(context, &service, &observed, now);
+
+    // 9. Report.
+    let (subject, time) = (conditions::subject(&decision, &history), report::now());
+    let mut status = conditions::status(&service, &observed, &subject, history.last_error.as_deref(), &time);
+    if let Some(progress) = &progress {
+        conditions::add_code(&mut status, &service, &observed, progress, &time);
+    }
     context.metrics.set_ready(namespace, name, conditions::is_ready(&status));
     report::status(context, &resource, status).await?;
 
-    // 9. Apply.
+    // 10. Apply.
     match decision {
         Decision::Act(action) => {
             let executor = Executor { context, service: &service, observed: &observed };

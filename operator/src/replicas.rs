@@ -36,7 +36,8 @@ pub async fn statuses(addresses: &BTreeMap<usize, String>) -> BTreeMap<usize, Re
             Err(error) => Err(error),
         };
         let report = report.inspect_err(|error| tracing::debug!(%error, "status call failed")).ok()?;
-        Some((*ordinal, read(report.status, report.not_ready_code)))
+        let deployment = report.machine.map(|machine| Box::new(machine.deployment));
+        Some((*ordinal, Replica { deployment, ..read(report.status, report.not_ready_code) }))
     }));
     responses.await.into_iter().flatten().collect()
 }
@@ -73,8 +74,9 @@ fn read(status: ReplicaStatus, not_ready_code: Option<NotReadyCode>) -> Replica 
     let known = status.membership.as_ref().is_some_and(|known| known.configuration.slot_of(status.replica).is_some());
     let diverged =
         status.divergence.map(|found| Diverged { resolved: found.doubt == StateDoubt::Over, text: found.text });
-    // A fenced replica applies nothing. In an idle service it would still show no lag.
-    let healthy = diverged.as_ref().is_none_or(|found| found.resolved);
+    // A fenced or compiling replica applies nothing. In an idle service it would still show little or no lag.
+    let healthy =
+        diverged.as_ref().is_none_or(|found| found.resolved) && not_ready_code != Some(NotReadyCode::ExecutionStalled);
     let caught_up =
         known && healthy && lag <= CAUGHT_UP_LAG && status.leader_heard.is_some_and(|heard| heard <= CAUGHT_UP_CONTACT);
     let members = status.membership.map(|known| Members { configuration: known.configuration, settled: known.settled });
@@ -85,6 +87,7 @@ fn read(status: ReplicaStatus, not_ready_code: Option<NotReadyCode>) -> Replica 
     Replica {
         members,
         caught_up,
+        deployment: None,
         id: status.replica,
         service: status.service,
         genesis: status.genesis,

@@ -1,16 +1,17 @@
 //! Writes the resource's status and publishes events. An unchanged status is not written.
 
 use k8s_openapi::api::core::v1::ObjectReference;
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 use k8s_openapi::jiff::Timestamp;
 use kube::api::{Api, DynamicObject, Patch, PatchParams, PostParams};
 use kube::core::{ApiResource, ObjectMeta};
 use kube::runtime::events::{Event, EventType};
 use kube::{Resource, ResourceExt};
-use lockstep_api::{ReplicatedService, ReplicatedServiceStatus};
+use lockstep_api::resource::{ReplicatedService, Status};
 use serde_json::json;
 
-use crate::conditions::{AVAILABLE, DEGRADED, READY, STATE_REBUILT};
+use crate::code::Progress;
+use crate::conditions::{AVAILABLE, CODE_ACTIVE, DEGRADED, PROGRESSING, READY, STATE_REBUILT};
 use crate::context::Context;
 use crate::decide::Action;
 use crate::error::Error;
@@ -27,11 +28,7 @@ pub fn now() -> Time {
 ///
 /// The write carries the resource version that was read, so it fails with a conflict if the resource has changed since.
 /// Two operators can therefore never record two different genesis values (counterexample "unrecorded-genesis").
-pub async fn status(
-    context: &Context,
-    resource: &ReplicatedService,
-    status: ReplicatedServiceStatus,
-) -> Result<(), Error> {
+pub async fn status(context: &Context, resource: &ReplicatedService, status: Status) -> Result<(), Error> {
     let previous = resource.status.clone().unwrap_or_default();
     if previous == status {
         return Ok(());
@@ -108,21 +105,41 @@ pub async fn unreadable(context: &Context, meta: &ObjectMeta, error: &str) -> Re
 
 /// Publishes events for changed conditions. Because they are derived from a status change, neither a later reconcile
 /// nor another operator process repeats them.
-async fn transitions(
-    context: &Context,
-    reference: &ObjectReference,
-    before: &ReplicatedServiceStatus,
-    after: &ReplicatedServiceStatus,
-) {
+async fn transitions(context: &Context, reference: &ObjectReference, before: &Status, after: &Status) {
     for (type_, reason, note) in changes(before, after) {
         publish(context, reference, None, type_, &reason, &note).await;
     }
+    if let Some(event) = code_event(before, after) {
+        record(context, reference, &event).await;
+    }
 }
 
-fn changes(before: &ReplicatedServiceStatus, after: &ReplicatedServiceStatus) -> Vec<(EventType, String, String)> {
-    let holds = |status: &ReplicatedServiceStatus, type_: &str| {
-        status.condition(type_).is_some_and(|condition| condition.status == "True")
+/// Returns an event for a new version of the code, or for a new step towards one.
+fn code_event(before: &Status, after: &Status) -> Option<Event> {
+    let (reason, note, action) = match after.code.as_ref().filter(|_| before.code != after.code) {
+        Some(code) => {
+            let note = format!("code {} is active as version {}", code.sha256, code.version);
+            (Progress::Active.reason().to_owned(), note, format!("ActivateVersion{}", code.version))
+        }
+        None => {
+            let step = after.condition(CODE_ACTIVE).filter(|step| step.status != "True")?;
+            let is_step = |condition: &Condition| condition.reason == step.reason;
+            // A problem has its event from the Degraded condition.
+            let is_new = !before.condition(CODE_ACTIVE).is_some_and(is_step);
+            if !is_new || !after.condition(PROGRESSING).is_some_and(|it| is_step(it) && it.status == "True") {
+                return None;
+            }
+            let version = after.code.as_ref().map_or(0, |code| code.version);
+            (step.reason.clone(), step.message.clone(), format!("PrepareVersion{}", version.saturating_add(1)))
+        }
     };
+    // The recorder merges events with the same reason and action, and keeps the first note.
+    Some(Event { type_: EventType::Normal, reason, note: Some(note), action, secondary: None })
+}
+
+fn changes(before: &Status, after: &Status) -> Vec<(EventType, String, String)> {
+    let holds =
+        |status: &Status, type_: &str| status.condition(type_).is_some_and(|condition| condition.status == "True");
     let mut changes = vec![];
     if let Some(degraded) = after.condition(DEGRADED).filter(|condition| condition.status == "True") {
         let known = before.condition(DEGRADED);
@@ -130,7 +147,7 @@ fn changes(before: &ReplicatedServiceStatus, after: &ReplicatedServiceStatus) ->
             changes.push((EventType::Warning, degraded.reason.clone(), degraded.message.clone()));
         }
     }
-    let rebuilt = |status: &ReplicatedServiceStatus| {
+    let rebuilt = |status: &Status| {
         status.condition(DEGRADED).filter(|degraded| degraded.reason == STATE_REBUILT).map(|it| it.message.clone())
     };
     if let Some(message) = rebuilt(after).filter(|message| rebuilt(before).as_ref() != Some(message)) {
@@ -167,22 +184,24 @@ async fn publish(
     let event = Event {
         type_,
         reason: reason.to_owned(),
-        note: Some(note.chars().take(1000).collect()),
+        note: Some(note[..note.floor_char_boundary(1000)].to_owned()),
         action: reason.to_owned(),
         secondary,
     };
-    if let Err(error) = context.recorder.publish(&event, reference).await {
-        tracing::warn!(%error, reason, "failed to publish an event");
+    record(context, reference, &event).await;
+}
+
+async fn record(context: &Context, reference: &ObjectReference, event: &Event) {
+    if let Err(error) = context.recorder.publish(event, reference).await {
+        tracing::warn!(%error, reason = event.reason, "failed to publish an event");
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
-
     use super::*;
 
-    fn status(conditions: &[(&str, bool, &str)]) -> ReplicatedServiceStatus {
+    fn status(conditions: &[(&str, bool, &str)]) -> Status {
         let condition = |(type_, holds, reason): &(&str, bool, &str)| Condition {
             type_: (*type_).into(),
             status: if *holds { "True" } else { "False" }.into(),
@@ -191,7 +210,9 @@ mod tests {
             last_transition_time: now(),
             observed_generation: None,
         };
-        ReplicatedServiceStatus { conditions: conditions.iter().map(condition).collect(), ..Default::default() }
+        let mut status = Status::default();
+        status.conditions = conditions.iter().map(condition).collect();
+        status
     }
 
     fn reasons(before: &[(&str, bool, &str)], after: &[(&str, bool, &str)]) -> Vec<String> {
@@ -212,6 +233,20 @@ mod tests {
         let rebuilt = [("Degraded", false, "StateRebuilt")];
         assert_eq!(reasons(&[("Degraded", false, "AsExpected")], &rebuilt), ["StateRebuilt"]);
         assert!(reasons(&rebuilt, &rebuilt).is_empty());
+    }
+
+    #[test]
+    fn each_step_and_each_version_of_the_code_raises_one_event() {
+        let action = |before: &Status, after: &Status| code_event(before, after).map(|event| event.action);
+        let compiling = status(&[("CodeActive", false, "CompilingCode"), ("Progressing", true, "CompilingCode")]);
+        let failed = status(&[("CodeActive", false, "HashMismatch"), ("Progressing", false, "HashMismatch")]);
+        let mut active = status(&[("CodeActive", true, "CodeActivated")]);
+        active.code.get_or_insert_default().version = 1;
+        assert_eq!(action(&failed, &compiling).as_deref(), Some("PrepareVersion1"));
+        assert_eq!(action(&compiling, &active).as_deref(), Some("ActivateVersion1"));
+        for (before, after) in [(&compiling, &compiling), (&active, &active), (&compiling, &failed)] {
+            assert_eq!(action(before, after), None);
+        }
     }
 
     #[test]

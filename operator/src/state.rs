@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
+use crate::code::Driver;
 use crate::failure_detector::FailureDetector;
 use crate::history::History;
 use crate::object::{HASH, ObjectKey, annotation};
@@ -13,6 +14,8 @@ use crate::observed::Observed;
 /// The in-memory state of one resource. Safety never depends on it, so it is not persisted.
 #[derive(Debug, Default)]
 pub struct ServiceState {
+    /// The progress of the WebAssembly code.
+    pub code: Driver,
     detector: FailureDetector,
     /// The version of each object right after the operator last applied it.
     applied: BTreeMap<ObjectKey, Fingerprint>,

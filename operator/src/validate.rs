@@ -8,13 +8,15 @@ use std::time::Duration;
 use jiff::SignedDuration;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use kube::Resource;
+use lockstep_api::resource::{ReplicatedService, Status};
 use lockstep_api::rules;
 use lockstep_api::spec::{ImagePullPolicy, OnDelete, PodOptions};
-use lockstep_api::{ReplicatedService, ReplicatedServiceStatus};
 use lockstep_types::{FaultModel, Genesis, ServiceId};
 use thiserror::Error;
 
 use lockstep_api::quantity::Amount;
+
+use crate::code::Wanted;
 
 /// The values for fields that a resource leaves unset.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -38,8 +40,10 @@ pub struct Service {
     pub replicas: usize,
     /// The kind of failures that the service tolerates.
     pub fault_model: FaultModel,
-    /// The name of a built-in state machine.
+    /// The name of the state machine in the genesis.
     pub machine: String,
+    /// The WebAssembly code. `None` for a built-in state machine.
+    pub code: Option<Wanted>,
     /// The size of each volume, as written in the spec.
     pub size: String,
     /// The size of each volume in bytes.
@@ -69,7 +73,7 @@ pub struct Service {
     /// The genesis recorded in the status. `None` before bootstrap.
     pub recorded: Option<Genesis>,
     /// The status as last written.
-    pub status: ReplicatedServiceStatus,
+    pub status: Status,
 }
 
 impl Service {
@@ -140,7 +144,7 @@ impl Invalid {
 /// # Errors
 /// See [`Invalid`].
 pub fn validate(resource: &ReplicatedService, defaults: &Defaults) -> Result<Service, Invalid> {
-    lockstep_api::validate(resource).map_err(Invalid::Spec)?;
+    lockstep_api::resource::validate(resource).map_err(Invalid::Spec)?;
     let missing = |what: &str| Invalid::Spec(vec![format!("metadata.{what} is missing")]);
     let meta = &resource.metadata;
     let spec = &resource.spec;
@@ -154,6 +158,7 @@ pub fn validate(resource: &ReplicatedService, defaults: &Defaults) -> Result<Ser
     let bytes = |read: Result<u64, String>| read.map_err(|wrong| Invalid::Spec(vec![wrong]));
     let replicas = usize::try_from(spec.replicas)
         .map_err(|_| Invalid::Spec(vec![format!("spec.replicas: {}", rules::REPLICAS_ODD.1)]))?;
+    let code = spec.state_machine.wasm.as_ref().map(Wanted::read).transpose();
     Ok(Service {
         name: meta.name.clone().ok_or_else(|| missing("name"))?,
         namespace: meta.namespace.clone().ok_or_else(|| missing("namespace"))?,
@@ -164,6 +169,7 @@ pub fn validate(resource: &ReplicatedService, defaults: &Defaults) -> Result<Ser
             lockstep_api::FaultModel::Crash => FaultModel::Crash,
         },
         machine: spec.state_machine.builtin.clone(),
+        code: code.map_err(|wrong| Invalid::Spec(vec![wrong]))?,
         size: spec.storage.size.clone(),
         size_bytes,
         snapshot_bytes: bytes(spec.snapshots.every())?,
@@ -258,6 +264,11 @@ pub mod tests {
     }
 
     #[test]
+    fn wasm_service_names_the_wasm_machine() {
+        assert_eq!(service(include_str!("../../examples/bank.yaml")).machine, Genesis::WASM);
+    }
+
+    #[test]
     fn minimum_snapshot_bytes_make_a_valid_genesis() {
         let yaml = include_str!("../../examples/kv.yaml").replace("spec:", "spec:\n  snapshots: {everyBytes: 4Ki}");
         let snapshot_bytes = service(&yaml).snapshot_bytes;
@@ -316,7 +327,7 @@ pub mod tests {
     fn corrupt_genesis_is_refused() {
         let mut resource = resource(include_str!("../../examples/kv.yaml"));
         for text in ["0", "zz", "0001", &write_genesis(&genesis(4))] {
-            resource.status = Some(ReplicatedServiceStatus { genesis: Some(text.into()), ..Default::default() });
+            resource.status.get_or_insert_default().genesis = Some(text.into());
             let invalid = validate(&resource, &Defaults { image: "x".into() }).expect_err("a refusal");
             assert_eq!(invalid.reason(), "GenesisUnreadable", "{text}");
         }

@@ -59,7 +59,11 @@ helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version | replace "+" "_" }}
 - apiGroups: [policy]
   resources: [poddisruptionbudgets]
   verbs: [get, list, watch, create, patch]
-# Each service's admin token is read by name. Secrets are never listed or watched.
+# ConfigMaps that hold code or certificate authorities are read by name, and never listed or watched.
+- apiGroups: [""]
+  resources: [configmaps]
+  verbs: [get]
+# Each service's admin token and pull secret are read by name. Secrets are never listed or watched.
 - apiGroups: [""]
   resources: [secrets]
   verbs: [get, create]

@@ -69,7 +69,7 @@ pub fn template(service: &Service) -> PodTemplateSpec {
                 seccomp_profile: Some(seccomp()),
                 ..Default::default()
             }),
-            containers: vec![container(service, resources.map_or_else(default_resources, Into::into))],
+            containers: vec![container(service, resources.map_or_else(|| default_resources(service), Into::into))],
             volumes: Some(vec![Volume {
                 name: "admin".to_owned(),
                 secret: Some(SecretVolumeSource {
@@ -184,10 +184,12 @@ fn spread(service: &Service, chosen: Option<Vec<TopologySpreadConstraint>>) -> V
         .collect()
 }
 
-fn default_resources() -> ResourceRequirements {
+fn default_resources(service: &Service) -> ResourceRequirements {
+    // Compiling a Python state machine takes about 320 MB, in a child process of the replica.
+    let memory = if service.code.is_some() { "512Mi" } else { "128Mi" };
     let amount = |text: &str| Quantity(text.to_owned());
     ResourceRequirements {
-        requests: Some(BTreeMap::from([("cpu".to_owned(), amount("50m")), ("memory".to_owned(), amount("128Mi"))])),
+        requests: Some(BTreeMap::from([("cpu".to_owned(), amount("50m")), ("memory".to_owned(), amount(memory))])),
         ..Default::default()
     }
 }
@@ -273,6 +275,18 @@ mod tests {
         assert_eq!(flag(example), None);
         assert_eq!(flag(&with("256Mi")), None);
         assert_eq!(flag(&with("0")).as_deref(), Some("--retain-bytes=0"));
+    }
+
+    #[test]
+    fn wasm_pod_has_more_memory_and_does_not_depend_on_the_code() {
+        let memory = |service: &Service| {
+            spec(service).containers.remove(0).resources.and_then(|it| it.requests?.remove("memory")).expect("set").0
+        };
+        let bank = include_str!("../../../examples/bank.yaml");
+        assert_eq!([memory(&example()), memory(&service(bank))], ["128Mi", "512Mi"]);
+        let changed = service(&bank.replace("0000", "abcd").replace("# oci", "limits: {memory: 1Gi}\n      oci"));
+        assert_ne!(changed.code, service(bank).code);
+        assert_eq!(template(&changed), template(&service(bank)));
     }
 
     #[test]

@@ -12,12 +12,12 @@ use crate::object::{Kind, ObjectKey};
 use crate::observed::{Claim, Diverged, Members, Pod, Replica, Revision};
 use crate::validate::tests::{example, genesis};
 
-fn at(second: i64) -> Time {
+pub fn at(second: i64) -> Time {
     Time(Timestamp::from_second(second).expect("a time"))
 }
 
 /// Returns three pods, of which the first leads and the first `ready` are ready.
-fn observed(ready: usize) -> Observed {
+pub fn observed(ready: usize) -> Observed {
     let pod = |ordinal: usize| Pod {
         uid: format!("uid-{ordinal}"),
         revision: "new".into(),
@@ -40,6 +40,7 @@ fn observed(ready: usize) -> Observed {
             not_ready: (ordinal >= ready).then_some(NotReadyCode::NoLeader),
             members: Some(Members { configuration: genesis(3).configuration(), settled: true }),
             caught_up: ordinal < ready,
+            deployment: None,
         }),
     };
     Observed {
@@ -56,7 +57,7 @@ fn bootstrapped() -> Service {
 fn apply(kind: Kind, path: &str) -> Decision {
     Decision::Act(Action::Apply(vec![(ObjectKey { kind, name: "kv".into() }, path.into())]))
 }
-fn summary(status: &ReplicatedServiceStatus) -> String {
+fn summary(status: &Status) -> String {
     let one = |c: &Condition| format!("{}={}", c.type_, &c.status[..1]);
     status.conditions.iter().map(one).collect::<Vec<_>>().join(" ")
 }

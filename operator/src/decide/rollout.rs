@@ -90,7 +90,12 @@ pub fn next(service: &Service, genesis: &Genesis, observed: &Observed, history: 
     if !fresh.is_empty() {
         return Some(Decision::Wait(Wait::Stabilizing(fresh)));
     }
+    // A restart would only begin the compilation again. Once the pod is overdue, the new template may be the remedy.
+    let compiles = |ordinal: usize| {
+        observed.replica(ordinal).is_some_and(Replica::is_compiling) && !observed.pods[&ordinal].overdue
+    };
     if let [ordinal, ..] = unready[..]
+        && !compiles(ordinal)
         && observed.others_are_ready(genesis, ordinal)
     {
         return Some(Decision::delete_pod(observed, ordinal, "it is not ready, and its template is outdated"));

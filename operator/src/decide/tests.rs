@@ -172,6 +172,7 @@ fn cluster_of_pods(pods: &[(State, bool)]) -> Cluster {
                 settled: true,
             }),
             caught_up: true,
+            deployment: None,
         };
         let replica = match state {
             Absent | Missed | Down | LongDown | Stuck | Crashing => None,

@@ -1,16 +1,17 @@
 //! Descriptions of conditions, reasons and events. A test in `tests/tidy` checks the names against the operator.
 
 /// The condition types, and when each is true.
-pub const CONDITIONS: [(&str, &str); 5] = [
-    ("Ready", "every replica is up to date and ready"),
+pub const CONDITIONS: [(&str, &str); 6] = [
+    ("Ready", "every replica is up to date and ready, and the code of the spec is active"),
     ("Available", "requests commit: a quorum of the voters is ready"),
     ("FaultTolerant", "one more replica may fail and requests still commit"),
     ("Progressing", "the operator is making a change, or is waiting during one"),
     ("Degraded", "something is wrong; the message gives the cause and the options"),
+    ("CodeActive", "the code and the limits in `spec.stateMachine.wasm` are active; absent for a built-in machine"),
 ];
 
 /// The reasons that conditions can have.
-pub const REASONS: [(&str, &str); 46] = [
+pub const REASONS: [(&str, &str); 66] = [
     ("AllReplicasReady", "all voters are ready and their pods are up to date"),
     ("QuorumReady", "enough voters are ready for requests to commit"),
     ("NoQuorum", "too few voters are ready for requests to commit"),
@@ -57,6 +58,26 @@ pub const REASONS: [(&str, &str); 46] = [
     ("RemovedReplica", "a volume holds a removed replica, which can never rejoin"),
     ("RetiredReplica", "a replica's data was rolled back, so its volume must be replaced"),
     ("ReplicaLost", "replicas are lost, and no quorum remains to replace them"),
+    ("CodeActivated", "the code and the limits of the spec are active"),
+    ("NoCode", "the service has never activated code, so it refuses requests"),
+    ("WaitingForReplicas", "no ready replica reports which code is active"),
+    ("WaitingForUpload", "the service does not have the code, and the spec names no source"),
+    ("FetchingCode", "the operator is fetching the code from its source and uploading it"),
+    ("CompilingCode", "the replicas are compiling the code, and will then activate it"),
+    ("ConfigMapMissing", "a ConfigMap that the spec names does not exist"),
+    ("ConfigMapKeyMissing", "the ConfigMap does not have the key that the spec names"),
+    ("PullSecretInvalid", "the pull secret is missing, has the wrong type, or has no credentials for the registry"),
+    ("SourceUnreadable", "the operator failed to read a ConfigMap, a Secret or a certificate"),
+    ("RegistryUnreachable", "the registry does not respond, fails, or has a certificate that is not trusted"),
+    ("RegistryDenied", "the registry requires other credentials"),
+    ("ArtifactMissing", "the registry does not have the repository, tag or digest"),
+    ("ArtifactInvalid", "the reference is malformed, or the artifact does not hold exactly one code file"),
+    ("HashMismatch", "the source holds code with another SHA-256 than the spec"),
+    ("CodeTooLarge", "the code exceeds 64 MiB, or 16 MiB compressed"),
+    ("CodeInvalid", "the file is not a valid component for this release"),
+    ("CompilationFailed", "a replica could not compile the code, for example for lack of memory"),
+    ("MigrationFailed", "the migration of the new code failed and was rolled back; it is not retried"),
+    ("ActivationInterrupted", "three or more attempts to upload or activate the code did not finish"),
 ];
 
 /// The reasons of events, which report changes in the service's state and the operator's actions.

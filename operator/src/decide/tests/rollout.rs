@@ -280,3 +280,18 @@ fn rollout_limit_applies_only_to_healthy_pods() {
         assert_eq!(summary(&run(&service, &cluster)), expected, "{pods:?}");
     }
 }
+
+#[test]
+fn compiling_replica_is_replaced_only_if_it_is_outdated_and_overdue() {
+    let service = with_genesis(example());
+    let compiling = |pod: (State, bool)| {
+        let mut cluster = cluster(&service, &[(Ready, N), (Leader, N), pod]);
+        let replica = cluster.pods.get_mut(&2).and_then(|pod| pod.replica.as_mut()).expect("a replica");
+        replica.not_ready = Some(NotReadyCode::ExecutionStalled);
+        summary(&run(&service, &cluster))
+    };
+    assert_eq!(compiling((NotReady, N)), "wait ReplicasNotReady");
+    assert_eq!(compiling((LongNotReady, N)), "wait ReplicasNotReady");
+    assert_eq!(compiling((NotReady, O)), "wait Rolling");
+    assert_eq!(compiling((LongNotReady, O)), "delete 2");
+}

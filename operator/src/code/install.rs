@@ -1,0 +1,125 @@
+//! The background task that fetches, uploads and activates code.
+
+use std::time::Duration;
+
+use futures::FutureExt;
+use lockstep_client::{Activation, AdminClient, AdminError, Code};
+use tokio::sync::watch;
+use tokio::task::JoinHandle;
+
+use super::fetch::{FetchSlots, Fetcher};
+use super::problem::{Cause, Problem, quote};
+use super::{Progress, Source, Wanted};
+
+/// The time after which an attempt ends. The next one may use another replica, and keeps what was stored or compiled.
+const TIMEOUT: Duration = Duration::from_secs(600);
+/// The pause between two activation calls while the replicas compile.
+const PAUSE: Duration = Duration::from_millis(250);
+
+/// One attempt to make code active.
+pub struct Install {
+    /// The code.
+    pub wanted: Wanted,
+    /// Where to fetch it. `None` if the service already stores it.
+    pub source: Option<Source>,
+    /// Reads the source.
+    pub fetcher: Fetcher,
+    /// The limit on concurrent fetches.
+    pub slots: FetchSlots,
+    /// The address of the replica to call.
+    pub address: String,
+    /// The admin token.
+    pub token: String,
+}
+
+/// A running [`Install`]. Dropping it cancels the attempt.
+#[derive(Debug)]
+pub struct Task {
+    handle: JoinHandle<Result<(), Problem>>,
+    progress: watch::Receiver<Progress>,
+}
+
+impl Task {
+    /// Returns the current phase.
+    pub fn progress(&self) -> Progress {
+        self.progress.borrow().clone()
+    }
+
+    /// Returns the result if the attempt has ended. The task must then be dropped.
+    pub fn result(&mut self) -> Option<Result<(), Problem>> {
+        let joined = (&mut self.handle).now_or_never()?;
+        Some(joined.unwrap_or_else(|error| Err(interrupted(error))))
+    }
+}
+
+impl Drop for Task {
+    fn drop(&mut self) {
+        self.handle.abort();
+    }
+}
+
+impl Install {
+    /// Starts the attempt in the background.
+    pub fn spawn(self) -> Task {
+        let (sender, progress) = watch::channel(self.source.clone().map_or(Progress::Compiling, Progress::Fetching));
+        let handle = tokio::spawn(async move {
+            let result = tokio::time::timeout(TIMEOUT, self.run(&sender)).await;
+            result.unwrap_or_else(|_| Err(interrupted(format!("it took more than {} s", TIMEOUT.as_secs()))))
+        });
+        Task { handle, progress }
+    }
+
+    async fn run(&self, progress: &watch::Sender<Progress>) -> Result<(), Problem> {
+        let replica = AdminClient::connect(&self.address, Some(&self.token)).map_err(call_failed)?;
+        if let Some(source) = &self.source {
+            let _slot = self.slots.acquire(source).await;
+            let packed = self.fetcher.fetch(source, self.wanted.id).await?;
+            replica.upload_code(self.wanted.id, packed.into()).await.map_err(|error| match error {
+                AdminError::Refused { code: Code::InvalidArgument, message, .. } => {
+                    Cause::CodeInvalid.because(format!("the service refused the code in {source}: {}", quote(message)))
+                }
+                other => call_failed(other),
+            })?;
+            progress.send_replace(Progress::Compiling);
+        }
+        self.activate(&replica).await
+    }
+
+    async fn activate(&self, replica: &AdminClient) -> Result<(), Problem> {
+        let Wanted { id, limits, .. } = self.wanted;
+        loop {
+            match replica.activate_code(id, limits).await.map_err(call_failed)? {
+                Activation::Active => return Ok(()),
+                Activation::Compiling { .. } => tokio::time::sleep(PAUSE).await,
+                Activation::CompilationFailed { message } => {
+                    let message = format!("code {id} did not compile: {}", quote(message));
+                    return Err(Cause::CompilationFailed.because(message));
+                }
+                Activation::MigrationFailed { message } => return Err(migration_failed(&self.wanted, message)),
+                Activation::NotStored { .. } => return Err(interrupted("another upload replaced the code")),
+                other => return Err(interrupted(format!("unexpected response {other:?}"))),
+            }
+        }
+    }
+}
+
+/// Returns the problem of a migration that failed with `failure`.
+pub fn migration_failed(wanted: &Wanted, failure: impl ToString) -> Problem {
+    Cause::MigrationFailed.because(format!(
+        "the migration of code {} failed and was rolled back: {}; set another hash or other limits",
+        wanted.id,
+        quote(failure)
+    ))
+}
+
+fn call_failed(error: AdminError) -> Problem {
+    // The address is left out, because each attempt may call another replica.
+    match error {
+        AdminError::Unreachable { reason, .. } => interrupted(format!("the replica does not respond: {reason}")),
+        AdminError::Refused { message: why, .. } | AdminError::Other { reason: why, .. } => interrupted(why),
+    }
+}
+
+fn interrupted(why: impl ToString) -> Problem {
+    Cause::Interrupted.because(format!("the upload or activation did not finish and will be retried: {}", quote(why)))
+}
