@@ -72,6 +72,7 @@ const LAYERS: [(&str, &[&str]); 25] = [
             "lockstep-wire",
         ],
     ),
+    ("lockstep-machines", &["lockstep-machine", "lockstep-types", "lockstep-wasm"]),
     ("lockstep-tally", &[]),
     ("lockstep-tidy", &[]),
     (

@@ -1,0 +1,39 @@
+//! Writes a new project.
+
+use std::fs::{self, File};
+use std::io::Write;
+use std::path::Path;
+
+use crate::{Error, Language, template};
+
+/// The limit that the custom resource puts on a service's name.
+const NAME_BYTES_MAX: usize = 50;
+
+/// Writes a project for the service `name` into `directory`, which is created if necessary.
+///
+/// # Errors
+/// The name is invalid, or one of the project's files exists; nothing has been written then. Or a write failed.
+pub fn create(directory: &Path, name: &str, language: Language) -> Result<(), Error> {
+    check_name(name)?;
+    let files = template::files(language, name);
+    let top_level = files.iter().flat_map(|(path, _)| Path::new(path).iter().next());
+    if let Some(path) = top_level.map(|entry| directory.join(entry)).find(|path| path.symlink_metadata().is_ok()) {
+        return Err(Error::Exists(path));
+    }
+    for (path, content) in files {
+        let path = directory.join(path);
+        let parent = path.parent().unwrap_or(directory);
+        fs::create_dir_all(parent).map_err(Error::io("create", parent))?;
+        let written = File::create_new(&path).and_then(|mut file| file.write_all(content.as_bytes()));
+        written.map_err(Error::io("write", &path))?;
+    }
+    Ok(())
+}
+
+pub(crate) fn check_name(name: &str) -> Result<(), Error> {
+    let is_valid = name.len() <= NAME_BYTES_MAX
+        && name.starts_with(|first: char| first.is_ascii_lowercase())
+        && !name.ends_with('-')
+        && name.bytes().all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-'));
+    if is_valid { Ok(()) } else { Err(Error::InvalidName(name.to_owned())) }
+}

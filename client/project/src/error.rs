@@ -1,0 +1,83 @@
+//! The ways in which creating or building a project can fail.
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::process::ExitStatus;
+
+use thiserror::Error;
+
+/// The reason why a project could not be created or built. The message includes the cause.
+#[derive(Debug, Error)]
+#[non_exhaustive]
+pub enum Error {
+    /// The name is not a valid name of a service.
+    #[error(
+        "invalid name {0:?}: use at most 50 lower-case letters, digits and '-', start with a letter, and end with a \
+         letter or digit"
+    )]
+    InvalidName(String),
+    /// The text does not name a language.
+    #[error("unknown language {0:?}; the languages are rust, go, typescript and python")]
+    UnknownLanguage(String),
+    /// The new project would overwrite a file.
+    #[error("{0:?} already exists; choose another name or an empty directory")]
+    Exists(PathBuf),
+    /// The directory has none of the files that identify a language.
+    #[error(
+        "{0:?} is not a state machine project: it has no Cargo.toml, go.mod, machine.ts or machine.py; create one with \
+         `lockstep machine new`"
+    )]
+    NotAProject(PathBuf),
+    /// The directory has the files of two languages.
+    #[error("cannot detect the project's language: it has both {0} and {1}")]
+    AmbiguousLanguage(&'static str, &'static str),
+    /// A part of the toolchain is not installed.
+    #[error("{what} is not installed; {remedy}")]
+    MissingToolchain {
+        /// The missing part.
+        what: &'static str,
+        /// The way to install it.
+        remedy: &'static str,
+    },
+    /// A program of the toolchain failed, and has printed the reason.
+    #[error("{step} failed ({status})")]
+    Tool {
+        /// The purpose of the program.
+        step: &'static str,
+        /// Its exit status.
+        status: ExitStatus,
+    },
+    /// The toolchain's output is not a valid state machine.
+    #[error("the program is not a valid state machine: {0}")]
+    InvalidMachine(String),
+    /// The resource file cannot be used.
+    #[error("{path:?}: {problem}")]
+    Resource {
+        /// The file.
+        path: PathBuf,
+        /// What is wrong with it.
+        problem: String,
+    },
+    /// A file operation failed.
+    #[error("cannot {action} {path:?}: {error}")]
+    Io {
+        /// The operation.
+        action: &'static str,
+        /// The file.
+        path: PathBuf,
+        /// The cause.
+        error: io::Error,
+    },
+}
+
+impl Error {
+    /// Returns a function for `map_err`.
+    pub(crate) fn io(action: &'static str, path: impl AsRef<Path>) -> impl FnOnce(io::Error) -> Error {
+        move |error| Error::Io { action, path: path.as_ref().to_owned(), error }
+    }
+
+    /// Includes the chain of causes, which the WebAssembly libraries print in the alternate format.
+    pub(crate) fn invalid_machine(error: impl std::fmt::Display) -> Error {
+        Error::InvalidMachine(format!("{error:#}"))
+    }
+}

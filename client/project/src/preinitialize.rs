@@ -1,0 +1,127 @@
+//! Runs a WASI reactor's initialization at build time, and saves the resulting memory in the module.
+
+use std::pin::pin;
+use std::task::{Context, Poll, Waker};
+
+use wasmtime::{
+    Caller, Config, Engine, Instance, Linker, Memory, Module, OptLevel, RegallocAlgorithm, Result, Store, StoreLimits,
+    StoreLimitsBuilder, Trap, Val, bail, format_err,
+};
+use wasmtime_wizer::{InstanceState, SnapshotVal, ValType, Wizer};
+
+use crate::Error;
+use crate::pack::WASI;
+
+const HOST: &str = "lockstep:machine/host@0.1.0";
+const INITIALIZE: &str = "_initialize";
+
+/// The instructions that the initialization may execute, which take a few seconds.
+const FUEL: u64 = 2_000_000_000;
+/// The highest memory limit that a service can have.
+const MEMORY_BYTES_MAX: usize = 1 << 30;
+/// The amount of the program's output that an error includes.
+const OUTPUT_BYTES_MAX: usize = 2048;
+
+struct State {
+    limits: StoreLimits,
+    /// The program's memory and the WASI stub, which imports that memory.
+    linked: Option<(Memory, Instance)>,
+    output: Vec<u8>,
+}
+
+/// Returns the initialized module. `stub` implements its WASI imports.
+pub fn preinitialize(module: &[u8], stub: &[u8]) -> Result<Vec<u8>, Error> {
+    let mut config = Config::new();
+    // The code runs once, so compilation time matters more than its speed.
+    config.consume_fuel(true).cranelift_opt_level(OptLevel::None);
+    config.cranelift_regalloc_algorithm(RegallocAlgorithm::SinglePass);
+    let engine = Engine::new(&config).map_err(Error::invalid_machine)?;
+    let limits = StoreLimitsBuilder::new().memory_size(MEMORY_BYTES_MAX).trap_on_grow_failure(true).build();
+    let mut store = Store::new(&engine, State { limits, linked: None, output: Vec::new() });
+    store.limiter(|state| &mut state.limits);
+    snapshot(&mut store, module, stub).map_err(|error| {
+        let cause = match error.downcast_ref() {
+            Some(Trap::OutOfFuel) => format!("it does not end within {FUEL} instructions"),
+            _ => error.root_cause().to_string(),
+        };
+        let output = String::from_utf8_lossy(&store.data().output);
+        Error::InvalidMachine(format!("its initialization failed: {cause}\n{output}").trim_end().to_owned())
+    })
+}
+
+fn snapshot(store: &mut Store<State>, module: &[u8], stub: &[u8]) -> Result<Vec<u8>> {
+    let mut wizer = Wizer::new();
+    wizer.init_func(INITIALIZE);
+    let (context, instrumented) = wizer.instrument(module)?;
+    store.set_fuel(FUEL)?;
+    let instance = instantiate(store, &instrumented, stub)?;
+    instance.get_typed_func::<(), ()>(&mut *store, INITIALIZE)?.call(&mut *store, ())?;
+    let mut initialized = Initialized { store, instance };
+    match pin!(wizer.snapshot(&context, &mut initialized)).poll(&mut Context::from_waker(Waker::noop())) {
+        Poll::Ready(module) => module,
+        Poll::Pending => unreachable!("the methods of Initialized do not wait"),
+    }
+}
+
+/// The program and the stub import from each other, so the program's imports look up the stub when they are called.
+fn instantiate(store: &mut Store<State>, module: &[u8], stub: &[u8]) -> Result<Instance> {
+    let module = Module::new(store.engine(), module)?;
+    let mut linker = Linker::new(store.engine());
+    linker.allow_shadowing(true);
+    linker.func_wrap(HOST, "log", |mut caller: Caller<State>, address: u32, length: u32| -> Result<()> {
+        let text = read(&caller, address, length)?;
+        let output = &mut caller.data_mut().output;
+        output.extend(text.into_iter().chain(*b"\n").take(OUTPUT_BYTES_MAX - output.len()));
+        Ok(())
+    })?;
+    linker.func_wrap(HOST, "abort", |caller: Caller<State>, address: u32, length: u32| -> Result<()> {
+        bail!("{}", String::from_utf8_lossy(&read(&caller, address, length)?))
+    })?;
+    for import in module.imports().filter(|import| import.module() == WASI) {
+        let Some(signature) = import.ty().func().cloned() else { continue };
+        let name = import.name().to_owned();
+        linker.func_new(WASI, import.name(), signature, move |mut caller: Caller<State>, arguments, results| {
+            let function = caller.data().linked.and_then(|(_, stub)| stub.get_func(&mut caller, &name));
+            function.ok_or_else(|| format_err!("{name} is not available"))?.call(&mut caller, arguments, results)
+        })?;
+    }
+    linker.define_unknown_imports_as_traps(&module)?;
+    let instance = linker.instantiate(&mut *store, &module)?;
+    let memory = instance.get_memory(&mut *store, "memory").ok_or_else(|| format_err!("it exports no memory"))?;
+    linker.define(&*store, "env", "memory", memory)?;
+    let stub = Module::new(store.engine(), stub)?;
+    let stub = linker.instantiate(&mut *store, &stub)?;
+    store.data_mut().linked = Some((memory, stub));
+    Ok(instance)
+}
+
+fn read(caller: &Caller<State>, address: u32, length: u32) -> Result<Vec<u8>> {
+    let memory = caller.data().linked.map_or(&[][..], |(memory, _)| memory.data(caller));
+    let bytes = memory.get(address as usize..).and_then(|rest| rest.get(..length as usize));
+    Ok(bytes.ok_or(Trap::MemoryOutOfBounds)?.to_vec())
+}
+
+/// Gives Wizer access to the globals and memories that its instrumentation exports.
+struct Initialized<'a> {
+    store: &'a mut Store<State>,
+    instance: Instance,
+}
+
+impl InstanceState for Initialized<'_> {
+    async fn global_get(&mut self, name: &str, _: ValType) -> SnapshotVal {
+        let global = self.instance.get_global(&mut *self.store, name).expect("Wizer exported the global");
+        match global.get(&mut *self.store) {
+            Val::I32(value) => SnapshotVal::I32(value),
+            Val::I64(value) => SnapshotVal::I64(value),
+            Val::F32(bits) => SnapshotVal::F32(bits),
+            Val::F64(bits) => SnapshotVal::F64(bits),
+            Val::V128(value) => SnapshotVal::V128(value.as_u128()),
+            _ => unreachable!("Wizer refuses mutable globals that hold references"),
+        }
+    }
+
+    async fn memory_contents(&mut self, name: &str, contents: impl FnOnce(&[u8]) + Send) {
+        let memory = self.instance.get_memory(&mut *self.store, name).expect("Wizer exported the memory");
+        contents(memory.data(&*self.store));
+    }
+}

@@ -1,0 +1,40 @@
+//! Embeds a Python project in CPython with componentize-py.
+
+use std::path::Path;
+use std::process::Command;
+
+use super::{Requirement, cached, read, write};
+use crate::Error;
+
+const COMPONENTIZE_VERSION: &str = "0.25.1";
+const PYTHON: Requirement =
+    Requirement { what: "Python", remedy: "install version 3.10 or later from https://www.python.org/downloads" };
+const PIP: Requirement =
+    Requirement { what: "pip", remedy: "run `python3 -m ensurepip`, or `apt install python3-pip` on Debian or Ubuntu" };
+
+pub fn compile(project: &Path, scratch: &Path) -> Result<Vec<u8>, Error> {
+    let tools = cached(&format!("componentize-py-{COMPONENTIZE_VERSION}"), install)?;
+    let wit = write(scratch, "machine.wit", lockstep_wasm::WIT)?;
+    write(scratch, "lockstep_entry.py", "from lockstep._component import WitWorld\n")?;
+    let component = scratch.join("component.wasm");
+    let mut command = Command::new("python3");
+    command.current_dir(project).env("PYTHONPATH", &tools).arg(tools.join("bin/componentize-py"));
+    if project.join(".venv").is_dir() {
+        command.env("VIRTUAL_ENV", project.join(".venv"));
+    }
+    command.args(["--quiet", "--world", "machine", "--wit-path"]).arg(wit);
+    command.args(["componentize", "--stub-wasi", "--python-path", ".", "--python-path"]).arg(scratch);
+    PYTHON.run("componentize-py", command.arg("--output").arg(&component).arg("lockstep_entry"))?;
+    read(&component)
+}
+
+fn install(directory: &Path) -> Result<(), Error> {
+    match PYTHON.output("pip", Command::new("python3").args(["-m", "pip", "--version"])) {
+        Err(Error::Tool { .. }) => return Err(PIP.missing()),
+        result => result?,
+    };
+    let mut pip = Command::new("python3");
+    pip.env("PIP_ROOT_USER_ACTION", "ignore").args(["-m", "pip", "install", "--quiet", "--disable-pip-version-check"]);
+    pip.args(["--only-binary=:all:", &format!("componentize-py=={COMPONENTIZE_VERSION}"), "--target"]).arg(directory);
+    PYTHON.run("pip install", &mut pip)
+}

@@ -1,0 +1,154 @@
+package lockstep
+
+import (
+	"fmt"
+	"iter"
+	"math/rand/v2"
+	"time"
+)
+
+// An Entry is a key and its value.
+type Entry struct {
+	Key   string
+	Value []byte
+}
+
+// Host is the interface that Lockstep and package machinetest implement. Machines use [Context] instead.
+type Host interface {
+	Get(key string) ([]byte, bool)
+	Put(key string, value []byte)
+	Delete(key string)
+	Scan(start string, end *string, limit uint32) []Entry
+	Emit(topic string, payload []byte)
+	SetTimer(name string, delayMillis uint64)
+	CancelTimer(name string)
+	Log(text string)
+}
+
+// A Context describes one call and gives it access to the replicated state. It is the same on every replica.
+//
+// Keys and timer names may contain any bytes. A method that exceeds a limit, or changes the state in a query, fails the
+// call and does not return.
+type Context struct {
+	// Sequence increases with every request, timer and migration. A query gets the number of the last such call.
+	Sequence uint64
+	// Time is the leader's wall clock in UTC. It never goes back, but lags after an outage.
+	Time time.Time
+	// Version counts the activations of code, from 1.
+	Version uint64
+	// Rand yields numbers that differ for each Sequence. They are not secret.
+	Rand *rand.Rand
+
+	host Host
+}
+
+// NewContext returns the context of a call. Only implementations of [Host] need it.
+func NewContext(host Host, sequence, timeMillis, seed, version uint64) *Context {
+	source := splitMix(seed)
+	return &Context{sequence, time.UnixMilli(int64(timeMillis)).UTC(), version, rand.New(&source), host}
+}
+
+// Get returns the value of a key, and whether the key exists.
+func (c *Context) Get(key string) ([]byte, bool) { return c.host.Get(key) }
+
+// Put sets a key to a value.
+func (c *Context) Put(key string, value []byte) { c.host.Put(key, value) }
+
+// Delete removes a key, if it exists.
+func (c *Context) Delete(key string) { c.host.Delete(key) }
+
+// GetJSON decodes the value of a key into target, and returns whether the key exists. It panics if the value does not
+// fit the target.
+func (c *Context) GetJSON(key string, target any) bool {
+	value, ok := c.Get(key)
+	if ok {
+		decodeStored(key, value, target)
+	}
+	return ok
+}
+
+// PutJSON sets a key to the JSON form of a value.
+func (c *Context) PutJSON(key string, value any) { c.Put(key, encode(value)) }
+
+// Range iterates in byte order from start up to but excluding end. It reads ahead, so the loop may miss its own changes
+// to later keys.
+func (c *Context) Range(start, end string) iter.Seq2[string, []byte] { return c.scan(start, &end) }
+
+// Prefix iterates over the keys that start with the prefix, as [Context.Range] does.
+func (c *Context) Prefix(prefix string) iter.Seq2[string, []byte] {
+	for last := len(prefix) - 1; last >= 0; last-- {
+		if prefix[last] != 0xff {
+			return c.Range(prefix, prefix[:last]+string([]byte{prefix[last] + 1}))
+		}
+	}
+	return c.scan(prefix, nil)
+}
+
+// PrefixJSON is [Context.Prefix] with decoded values. It panics if a value does not fit the type.
+func PrefixJSON[T any](c *Context, prefix string) iter.Seq2[string, T] {
+	return func(yield func(string, T) bool) {
+		for key, data := range c.Prefix(prefix) {
+			var value T
+			decodeStored(key, data, &value)
+			if !yield(key, value) {
+				return
+			}
+		}
+	}
+}
+
+// Emit appends an event to the service's history. The topic consists of 1 to 128 visible ASCII characters.
+func (c *Context) Emit(topic string, payload []byte) { c.host.Emit(topic, payload) }
+
+// EmitJSON emits the JSON form of a value.
+func (c *Context) EmitJSON(topic string, payload any) { c.Emit(topic, encode(payload)) }
+
+// SetTimer makes Lockstep call [Machine.OnTimer] no sooner than after the delay. It replaces a timer of the same name.
+func (c *Context) SetTimer(name string, delay time.Duration) {
+	millis := max(delay, 0) / time.Millisecond
+	if delay%time.Millisecond > 0 {
+		millis++
+	}
+	c.host.SetTimer(name, uint64(millis))
+}
+
+// CancelTimer cancels a timer, if it is set.
+func (c *Context) CancelTimer(name string) { c.host.CancelTimer(name) }
+
+// Logf writes a line to the replica's log.
+func (c *Context) Logf(format string, args ...any) { c.host.Log(fmt.Sprintf(format, args...)) }
+
+// scan starts with small pages, because many loops need only the first entry.
+func (c *Context) scan(start string, end *string) iter.Seq2[string, []byte] {
+	return func(yield func(string, []byte) bool) {
+		for next, limit := start, uint32(4); ; limit = min(4*limit, 256) {
+			page := c.host.Scan(next, end, limit)
+			if len(page) == 0 {
+				return
+			}
+			for _, entry := range page {
+				if !yield(entry.Key, entry.Value) {
+					return
+				}
+			}
+			next = page[len(page)-1].Key + "\x00"
+		}
+	}
+}
+
+func decodeStored(key string, value []byte, target any) {
+	if err := decodeAll(newDecoder(value), target); err != nil {
+		panic(fmt.Errorf("cannot decode the value of key %q: %w", key, err))
+	}
+}
+
+// splitMix is the SplitMix64 generator, which all SDKs use.
+type splitMix uint64
+
+func (s *splitMix) Uint64() uint64 {
+	*s += 0x9e3779b97f4a7c15
+	z := uint64(*s)
+	z = (z ^ z>>30) * 0xbf58476d1ce4e5b9
+	z = (z ^ z>>27) * 0x94d049bb133111eb
+	return z ^ z>>31
+}

@@ -1,0 +1,107 @@
+package lockstep
+
+// This file implements the exports of machine.wit.
+
+import (
+	"errors"
+	"fmt"
+	"path"
+	"runtime"
+	"strings"
+	"unsafe"
+)
+
+// beginCall gives the time and the seed to the WASI stub that `lockstep machine build` links, so that time.Now and
+// crypto/rand follow the context.
+//
+//go:wasmimport wasi_snapshot_preview1 lockstep_begin_call
+func beginCall(timeMillis, seed uint64)
+
+// The host reads the result and the bytes that it refers to after the export has returned.
+var (
+	result      variant
+	resultBytes []byte
+)
+
+//go:wasmexport apply
+func exportApply(sequence, timeMillis, seed, version uint64, address, length uint32) unsafe.Pointer {
+	defer abortOnPanic()
+	ctx, request := begin(sequence, timeMillis, seed, version, list{address, length})
+	if registered.Apply == nil {
+		return finish(nil, errors.New("the machine has no request handler"))
+	}
+	return finish(registered.Apply(ctx, request))
+}
+
+//go:wasmexport query
+func exportQuery(sequence, timeMillis, seed, version uint64, address, length uint32) unsafe.Pointer {
+	defer abortOnPanic()
+	ctx, request := begin(sequence, timeMillis, seed, version, list{address, length})
+	if registered.Query == nil {
+		return finish(nil, errors.New("the machine has no query handler"))
+	}
+	return finish(registered.Query(ctx, request))
+}
+
+//go:wasmexport on-timer
+func exportOnTimer(sequence, timeMillis, seed, version uint64, address, length uint32) unsafe.Pointer {
+	defer abortOnPanic()
+	ctx, name := begin(sequence, timeMillis, seed, version, list{address, length})
+	if registered.OnTimer == nil {
+		return finish(nil, nil)
+	}
+	return finish(nil, registered.OnTimer(ctx, view(name)))
+}
+
+//go:wasmexport migrate
+func exportMigrate(sequence, timeMillis, seed, version uint64) unsafe.Pointer {
+	defer abortOnPanic()
+	ctx, _ := begin(sequence, timeMillis, seed, version, list{})
+	if registered.Migrate == nil {
+		return finish(nil, nil)
+	}
+	return finish(nil, registered.Migrate(ctx))
+}
+
+func begin(sequence, timeMillis, seed, version uint64, argument list) (*Context, []byte) {
+	if registered == nil {
+		hostAbort("no machine is registered; call lockstep.Register in an init function, because main never runs")
+	}
+	data := elements[byte](argument)
+	releaseAllocations()
+	beginCall(timeMillis, seed)
+	return NewContext(wasmHost{}, sequence, timeMillis, seed, version), data
+}
+
+func finish(reply []byte, err error) unsafe.Pointer {
+	var tag uint8
+	if err != nil {
+		tag, reply = 1, []byte(err.Error())
+	}
+	resultBytes = reply
+	result = variant{tag, list{uint32(uintptr(unsafe.Pointer(unsafe.SliceData(reply)))), uint32(len(reply))}}
+	return unsafe.Pointer(&result)
+}
+
+func abortOnPanic() {
+	if value := recover(); value != nil {
+		hostAbort(fmt.Sprintf("panic: %v%s", value, panicLocation()))
+	}
+}
+
+// panicLocation describes the innermost frame outside the runtime and this package.
+func panicLocation() string {
+	callers := make([]uintptr, 32)
+	frames := runtime.CallersFrames(callers[:runtime.Callers(1, callers)])
+	for {
+		frame, more := frames.Next()
+		name := frame.Function
+		isSDK := strings.HasPrefix(name, "lockstep.dev/lockstep.")
+		if !isSDK && !strings.HasPrefix(name, "runtime.") && !strings.HasPrefix(name, "internal/") {
+			return fmt.Sprintf(" (%s:%d)", path.Base(frame.File), frame.Line)
+		}
+		if !more {
+			return ""
+		}
+	}
+}

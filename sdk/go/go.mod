@@ -1,0 +1,3 @@
+module lockstep.dev/lockstep
+
+go 1.24

@@ -1,0 +1,101 @@
+package lockstep
+
+// This file lowers the host interface of machine.wit to the canonical ABI of the component model.
+
+import "unsafe"
+
+//go:wasmimport lockstep:machine/host@0.1.0 get
+func hostGet(key string, result unsafe.Pointer)
+
+//go:wasmimport lockstep:machine/host@0.1.0 put
+func hostPut(key, value string)
+
+//go:wasmimport lockstep:machine/host@0.1.0 delete
+func hostDelete(key string)
+
+//go:wasmimport lockstep:machine/host@0.1.0 scan
+func hostScan(start string, hasEnd bool, end string, limit uint32, result unsafe.Pointer)
+
+//go:wasmimport lockstep:machine/host@0.1.0 emit
+func hostEmit(topic, payload string)
+
+//go:wasmimport lockstep:machine/host@0.1.0 set-timer
+func hostSetTimer(name string, delayMillis uint64)
+
+//go:wasmimport lockstep:machine/host@0.1.0 cancel-timer
+func hostCancelTimer(name string)
+
+//go:wasmimport lockstep:machine/host@0.1.0 log
+func hostLog(text string)
+
+//go:wasmimport lockstep:machine/host@0.1.0 abort
+func hostAbort(message string)
+
+// A list is the address and length of a list in memory.
+type list struct{ address, length uint32 }
+
+// A variant is an option or a result that holds a list. Only the first byte of the tag is defined.
+type variant struct {
+	tag   uint8
+	value list
+}
+
+func elements[T any](l list) []T { return unsafe.Slice((*T)(unsafe.Add(nil, l.address)), l.length) }
+
+func view(data []byte) string { return unsafe.String(unsafe.SliceData(data), len(data)) }
+
+// The host writes results to globals, because a goroutine's stack can move while the host calls realloc.
+var (
+	getResult  variant
+	scanResult list
+)
+
+// allocations keeps the host's allocations from the garbage collector until slices refer to them.
+var allocations [][]uint64
+
+//go:wasmexport cabi_realloc
+func realloc(old unsafe.Pointer, oldSize, _, size uint32) unsafe.Pointer {
+	words := make([]uint64, (size+7)/8)
+	allocations = append(allocations, words)
+	address := unsafe.Pointer(unsafe.SliceData(words))
+	copy(unsafe.Slice((*byte)(address), size), unsafe.Slice((*byte)(old), oldSize))
+	return address
+}
+
+func releaseAllocations() {
+	clear(allocations)
+	allocations = allocations[:0]
+}
+
+type wasmHost struct{}
+
+func (wasmHost) Get(key string) ([]byte, bool) {
+	hostGet(key, unsafe.Pointer(&getResult))
+	if getResult.tag == 0 {
+		return nil, false
+	}
+	value := elements[byte](getResult.value)
+	releaseAllocations()
+	return value, true
+}
+
+func (wasmHost) Scan(start string, end *string, limit uint32) []Entry {
+	if end == nil {
+		hostScan(start, false, "", limit, unsafe.Pointer(&scanResult))
+	} else {
+		hostScan(start, true, *end, limit, unsafe.Pointer(&scanResult))
+	}
+	entries := make([]Entry, scanResult.length)
+	for index, pair := range elements[[2]list](scanResult) {
+		entries[index] = Entry{view(elements[byte](pair[0])), elements[byte](pair[1])}
+	}
+	releaseAllocations()
+	return entries
+}
+
+func (wasmHost) Put(key string, value []byte)             { hostPut(key, view(value)) }
+func (wasmHost) Delete(key string)                        { hostDelete(key) }
+func (wasmHost) Emit(topic string, payload []byte)        { hostEmit(topic, view(payload)) }
+func (wasmHost) SetTimer(name string, delayMillis uint64) { hostSetTimer(name, delayMillis) }
+func (wasmHost) CancelTimer(name string)                  { hostCancelTimer(name) }
+func (wasmHost) Log(text string)                          { hostLog(text) }

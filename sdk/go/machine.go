@@ -1,0 +1,106 @@
+// Package lockstep is the Go SDK for Lockstep state machines.
+//
+// A program describes its [Machine] and passes it to [Register] in an init function. Lockstep replaces the running
+// program at any time between two calls, so all state must be in the store, which [Context] gives access to.
+package lockstep
+
+import (
+	"bytes"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"maps"
+	"slices"
+	"strings"
+)
+
+// A Handler answers a request. An error rejects the request, and its text reaches the client.
+type Handler func(ctx *Context, request []byte) ([]byte, error)
+
+// A Machine is a set of handlers, each of which is optional. An error or a panic discards the writes, events and timers
+// of the call.
+type Machine struct {
+	// Apply executes a request that may change the state.
+	Apply Handler
+	// Query answers a read-only request.
+	Query Handler
+	// OnTimer handles a timer. After an error, the timer fires again five seconds later.
+	OnTimer func(ctx *Context, name string) error
+	// Migrate runs whenever this code is activated, including on an empty service. After an error, the previous code
+	// stays active.
+	Migrate func(ctx *Context) error
+}
+
+var registered *Machine
+
+// Register makes the machine the one that this program exports. Call it in an init function, because main never runs.
+func Register(machine Machine) { registered = &machine }
+
+// Routes maps the names of requests to their handlers.
+type Routes map[string]Handler
+
+// Dispatch returns a handler for requests of the form {"name": body}. It passes the body to the route of that name.
+func Dispatch(routes Routes) Handler {
+	names := strings.Join(slices.Sorted(maps.Keys(routes)), ", ")
+	return func(ctx *Context, request []byte) ([]byte, error) {
+		var envelope map[string]json.RawMessage
+		if json.Unmarshal(request, &envelope) != nil || len(envelope) != 1 {
+			return nil, fmt.Errorf("invalid request: expected a JSON object with one of these keys: %s", names)
+		}
+		var name string
+		for name = range envelope {
+		}
+		handler, ok := routes[name]
+		if !ok {
+			return nil, fmt.Errorf("invalid request: unknown name %q; expected one of: %s", name, names)
+		}
+		return handler(ctx, envelope[name])
+	}
+}
+
+// JSON returns a handler that decodes the request and encodes the reply. It rejects unknown fields. A missing field
+// keeps its zero value.
+func JSON[Request, Reply any](handler func(*Context, Request) (Reply, error)) Handler {
+	return func(ctx *Context, body []byte) ([]byte, error) {
+		var request Request
+		decoder := newDecoder(body)
+		decoder.DisallowUnknownFields()
+		if err := decodeAll(decoder, &request); err != nil {
+			return nil, fmt.Errorf("invalid request: %w", err)
+		}
+		reply, err := handler(ctx, request)
+		if err != nil {
+			return nil, err
+		}
+		return encode(reply), nil
+	}
+}
+
+// newDecoder returns a decoder that does not round the integers in an interface value.
+func newDecoder(data []byte) *json.Decoder {
+	decoder := json.NewDecoder(bytes.NewReader(data))
+	decoder.UseNumber()
+	return decoder
+}
+
+func decodeAll(decoder *json.Decoder, value any) error {
+	if err := decoder.Decode(value); err != nil {
+		return err
+	}
+	if _, err := decoder.Token(); err != io.EOF {
+		return errors.New("unexpected data after the JSON value")
+	}
+	return nil
+}
+
+// encode panics on a value without a JSON form, which is a bug in the machine.
+func encode(value any) []byte {
+	var out bytes.Buffer
+	encoder := json.NewEncoder(&out)
+	encoder.SetEscapeHTML(false)
+	if err := encoder.Encode(value); err != nil {
+		panic(err)
+	}
+	return bytes.TrimSuffix(out.Bytes(), []byte("\n"))
+}

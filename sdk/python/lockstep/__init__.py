@@ -1,0 +1,12 @@
+"""The Python SDK for Lockstep state machines.
+
+`machine.py` defines a `Machine` named `machine`. Lockstep replaces the running program at any time between two calls,
+so all state must be in the store, which `Context` gives access to.
+"""
+
+from ._context import Context
+from ._encoding import Data, from_json, to_json
+from ._machine import Handler, Machine, Rejection
+from ._routes import dispatch
+
+__all__ = ["Context", "Data", "Handler", "Machine", "Rejection", "dispatch", "from_json", "to_json"]

@@ -1,0 +1,118 @@
+"""The information about a call, and its access to the replicated state."""
+
+import math
+import random
+from collections.abc import Iterator
+from functools import cached_property
+from typing import Any, Protocol
+
+from ._encoding import Data, from_json, printable, to_bytes, to_json
+from ._random import SplitMix
+
+
+class Host(Protocol):
+    """The `host` interface of `machine.wit`, which Lockstep and `lockstep.testing` implement."""
+
+    def get(self, key: bytes) -> bytes | None: ...
+    def put(self, key: bytes, value: bytes) -> None: ...
+    def delete(self, key: bytes) -> None: ...
+    def scan(self, start: bytes, end: bytes | None, limit: int) -> list[tuple[bytes, bytes]]: ...
+    def emit(self, topic: str, payload: bytes) -> None: ...
+    def set_timer(self, name: bytes, delay_ms: int) -> None: ...
+    def cancel_timer(self, name: bytes) -> None: ...
+    def log(self, text: bytes) -> None: ...
+
+
+class Context:
+    """Describes one call and gives it access to the replicated state. It is the same on every replica.
+
+    A method that exceeds a limit, or changes the state in a query, fails the call. The machine cannot catch that.
+    """
+
+    sequence: int
+    """Increases with every request, timer and migration. A query gets the number of the last such call."""
+    time_ms: int
+    """The leader's wall clock, in milliseconds since 1970. It never goes back, but lags after an outage."""
+    version: int
+    """Counts the activations of code, from 1."""
+
+    def __init__(self, host: Host, sequence: int, time_ms: int, seed: int, version: int) -> None:
+        self.sequence = sequence
+        self.time_ms = time_ms
+        self.version = version
+        self._host = host
+        self._seed = seed
+
+    @cached_property
+    def random(self) -> random.Random:
+        """Yields numbers that differ for each `sequence`. They are not secret."""
+        return SplitMix(self._seed)
+
+    def get(self, key: Data) -> bytes | None:
+        """Returns the value of a key."""
+        return self._host.get(to_bytes(key))
+
+    def get_json(self, key: Data, default: Any = None) -> Any:
+        """Returns the decoded value of a key, or `default` if the key does not exist."""
+        value = self.get(key)
+        return default if value is None else _decode_stored(key, value)
+
+    def put(self, key: Data, value: Data) -> None:
+        """Sets a key to a value."""
+        self._host.put(to_bytes(key), to_bytes(value))
+
+    def put_json(self, key: Data, value: object) -> None:
+        """Sets a key to the JSON form of a value."""
+        self.put(key, to_json(value))
+
+    def delete(self, key: Data) -> None:
+        """Removes a key, if it exists."""
+        self._host.delete(to_bytes(key))
+
+    def range(self, start: Data, end: Data | None = None) -> Iterator[tuple[bytes, bytes]]:
+        """Iterates in byte order from `start` up to but excluding `end`.
+
+        It reads ahead, so a loop may miss its own changes to later keys.
+        """
+        low, high = to_bytes(start), None if end is None else to_bytes(end)
+        # The first page is small, because many loops need only one entry.
+        limit = 4
+        while page := self._host.scan(low, high, limit):
+            yield from page
+            low, limit = page[-1][0] + b"\0", min(4 * limit, 256)
+
+    def prefix(self, prefix: Data) -> Iterator[tuple[bytes, bytes]]:
+        """Iterates over the keys that start with `prefix`, as `range` does."""
+        stem = to_bytes(prefix).rstrip(b"\xff")
+        return self.range(prefix, stem[:-1] + bytes([stem[-1] + 1]) if stem else None)
+
+    def prefix_json(self, prefix: Data) -> Iterator[tuple[str, Any]]:
+        """Is `prefix` with the keys as text and the values decoded."""
+        return ((key.decode(errors="replace"), _decode_stored(key, value)) for key, value in self.prefix(prefix))
+
+    def emit(self, topic: str, payload: Data) -> None:
+        """Appends an event to the service's history. The topic consists of 1 to 128 visible ASCII characters."""
+        self._host.emit(to_bytes(topic).decode(), to_bytes(payload))
+
+    def emit_json(self, topic: str, payload: object) -> None:
+        """Emits the JSON form of a value."""
+        self.emit(topic, to_json(payload))
+
+    def set_timer(self, name: str, delay_ms: float) -> None:
+        """Makes Lockstep call `on_timer` no sooner than after the delay. This replaces a timer of the same name."""
+        self._host.set_timer(to_bytes(name), math.ceil(min(max(delay_ms, 0), 1 << 63)))
+
+    def cancel_timer(self, name: str) -> None:
+        """Cancels a timer, if it is set."""
+        self._host.cancel_timer(to_bytes(name))
+
+    def log(self, text: object) -> None:
+        """Writes a line to the replica's log."""
+        self._host.log(printable(str(text)))
+
+
+def _decode_stored(key: Data, value: bytes) -> Any:
+    try:
+        return from_json(value)
+    except ValueError as error:
+        raise ValueError(f"cannot decode the value of key {key!r}: {error}") from None

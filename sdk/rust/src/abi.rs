@@ -1,0 +1,149 @@
+//! The canonical ABI of `machine.wit`. It is written by hand, so that projects need not compile a generator.
+
+use std::alloc::{self, Layout};
+use std::cell::RefCell;
+use std::sync::Once;
+use std::{panic, ptr};
+
+use crate::context::Entry;
+use crate::{Context, Machine, Rejection, Result};
+
+mod imports {
+    #[link(wasm_import_module = "lockstep:machine/host@0.1.0")]
+    unsafe extern "C" {
+        pub fn get(key: *const u8, length: usize, result: *mut super::OptionalList);
+        pub fn put(key: *const u8, key_length: usize, value: *const u8, value_length: usize);
+        pub fn delete(key: *const u8, length: usize);
+        pub fn scan(
+            start: *const u8,
+            start_length: usize,
+            has_end: u32,
+            end: *const u8,
+            end_length: usize,
+            limit: u32,
+            result: *mut super::List<[super::List<u8>; 2]>,
+        );
+        pub fn emit(topic: *const u8, topic_length: usize, payload: *const u8, payload_length: usize);
+        #[link_name = "set-timer"]
+        pub fn set_timer(name: *const u8, length: usize, delay_ms: u64);
+        #[link_name = "cancel-timer"]
+        pub fn cancel_timer(name: *const u8, length: usize);
+        pub fn abort(message: *const u8, length: usize);
+        pub fn log(text: *const u8, length: usize);
+    }
+}
+
+#[repr(C)]
+struct List<T>(*mut T, usize);
+
+#[repr(C)]
+struct OptionalList(u8, List<u8>);
+
+/// Takes ownership of a list.
+///
+/// # Safety
+/// The host must have allocated the list with `cabi_realloc`, and nothing else may own it.
+pub unsafe fn take<T>(data: *mut T, length: usize) -> Vec<T> {
+    unsafe { Vec::from_raw_parts(data, length, length) }
+}
+
+#[unsafe(no_mangle)]
+unsafe extern "C" fn cabi_realloc(old: *mut u8, old_size: usize, align: usize, size: usize) -> *mut u8 {
+    // SAFETY: The host passes a valid alignment, and only pointers that this function returned.
+    unsafe {
+        let layout = |size| Layout::from_size_align_unchecked(size, align);
+        let new = match (old_size, size) {
+            (_, 0) => ptr::without_provenance_mut(align),
+            (0, _) => alloc::alloc(layout(size)),
+            _ => alloc::realloc(old, layout(old_size), size),
+        };
+        if new.is_null() { alloc::handle_alloc_error(layout(size)) } else { new }
+    }
+}
+
+/// The host only reads the slices that these methods pass, and hands over the lists that it returns.
+#[derive(Clone)]
+pub(crate) struct Host;
+
+impl Host {
+    pub fn get(&self, key: &[u8]) -> Option<Vec<u8>> {
+        let mut result = OptionalList(0, List(ptr::null_mut(), 0));
+        unsafe { imports::get(key.as_ptr(), key.len(), &mut result) };
+        let OptionalList(is_some, List(data, length)) = result;
+        (is_some == 1).then(|| unsafe { take(data, length) })
+    }
+
+    pub fn put(&self, key: &[u8], value: &[u8]) {
+        unsafe { imports::put(key.as_ptr(), key.len(), value.as_ptr(), value.len()) }
+    }
+
+    pub fn delete(&self, key: &[u8]) {
+        unsafe { imports::delete(key.as_ptr(), key.len()) }
+    }
+
+    pub fn scan(&self, start: &[u8], end: Option<&[u8]>, limit: u32) -> Vec<Entry> {
+        let (has_end, end) = (end.is_some().into(), end.unwrap_or_default());
+        let mut page = List(ptr::null_mut(), 0);
+        unsafe {
+            imports::scan(start.as_ptr(), start.len(), has_end, end.as_ptr(), end.len(), limit, &mut page);
+            take(page.0, page.1).into_iter().map(|[key, value]| (take(key.0, key.1), take(value.0, value.1))).collect()
+        }
+    }
+
+    pub fn emit(&self, topic: &str, payload: &[u8]) {
+        unsafe { imports::emit(topic.as_ptr(), topic.len(), payload.as_ptr(), payload.len()) }
+    }
+
+    pub fn set_timer(&self, name: &str, delay_ms: u64) {
+        unsafe { imports::set_timer(name.as_ptr(), name.len(), delay_ms) }
+    }
+
+    pub fn cancel_timer(&self, name: &str) {
+        unsafe { imports::cancel_timer(name.as_ptr(), name.len()) }
+    }
+
+    pub fn log(&self, text: &str) {
+        unsafe { imports::log(text.as_ptr(), text.len()) }
+    }
+}
+
+pub fn begin(sequence: u64, time_ms: u64, seed: u64, version: u64) -> Context {
+    static HOOK: Once = Once::new();
+    HOOK.call_once(|| panic::set_hook(Box::new(abort)));
+    Context::new(Host, sequence, time_ms, seed, version)
+}
+
+fn abort(panic: &panic::PanicHookInfo) {
+    let location = panic.location().map(|at| format!(" ({}:{})", at.file(), at.line())).unwrap_or_default();
+    let message = format!("panic: {}{location}", crate::panic_message(panic.payload()));
+    unsafe { imports::abort(message.as_ptr(), message.len()) }
+}
+
+pub fn apply<M: Machine>(mut context: Context, request: &[u8]) -> *const usize {
+    finish(M::apply(&mut context, request))
+}
+
+pub fn query<M: Machine>(context: Context, request: &[u8]) -> *const usize {
+    finish(M::query(&context, request))
+}
+
+pub fn on_timer<M: Machine>(mut context: Context, name: &[u8]) -> *const usize {
+    finish(M::on_timer(&mut context, &String::from_utf8_lossy(name)).map(|()| Vec::new()))
+}
+
+pub fn migrate<M: Machine>(mut context: Context) -> *const usize {
+    finish(M::migrate(&mut context).map(|()| Vec::new()))
+}
+
+/// Keeps the result until the next call, because the host reads it after the export has returned.
+fn finish(result: Result<Vec<u8>>) -> *const usize {
+    thread_local!(static LAST: RefCell<([usize; 3], Vec<u8>)> = const { RefCell::new(([0; 3], Vec::new())) });
+    let (tag, bytes) = match result {
+        Ok(reply) => (0, reply),
+        Err(Rejection(error)) => (1, error),
+    };
+    LAST.with_borrow_mut(|last| {
+        *last = ([tag, bytes.as_ptr() as usize, bytes.len()], bytes);
+        last.0.as_ptr()
+    })
+}

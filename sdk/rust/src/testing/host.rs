@@ -1,0 +1,94 @@
+//! The host of one call in a unit test. It works on a copy of the state.
+
+use std::cell::{RefCell, RefMut};
+use std::collections::BTreeMap;
+use std::rc::Rc;
+
+use super::{Event, Service, require};
+use crate::context::Entry;
+
+const KEY_BYTES_MAX: usize = 4 << 10;
+const VALUE_BYTES_MAX: usize = 1028 << 10;
+const CHANGE_OVERHEAD: usize = 64;
+const SCAN_BYTES_MAX: usize = 1 << 20;
+const TOPIC_BYTES_MAX: usize = 128;
+const PAYLOAD_BYTES_MAX: usize = 256 << 10;
+const TIMER_NAME_BYTES_MAX: usize = 1 << 10;
+
+#[derive(Default)]
+pub(super) struct Transaction {
+    pub store: BTreeMap<Vec<u8>, Vec<u8>>,
+    pub deadlines: BTreeMap<String, u64>,
+    pub events: Vec<Event>,
+    pub logs: Vec<String>,
+    clock: u64,
+    bytes_left: usize,
+}
+
+#[derive(Clone)]
+pub(crate) struct Host(Rc<RefCell<Transaction>>);
+
+impl Host {
+    pub(super) fn begin(service: &Service, bytes_left: usize) -> Self {
+        let (store, deadlines, clock) = (service.store.clone(), service.deadlines.clone(), service.clock);
+        Host(Rc::new(RefCell::new(Transaction { store, deadlines, clock, bytes_left, ..Transaction::default() })))
+    }
+
+    pub(super) fn end(self) -> Transaction {
+        self.0.take()
+    }
+
+    pub fn get(&self, key: &[u8]) -> Option<Vec<u8>> {
+        self.0.borrow().store.get(key).cloned()
+    }
+
+    pub fn put(&self, key: &[u8], value: &[u8]) {
+        require(key.len() <= KEY_BYTES_MAX, "key_too_large");
+        require(value.len() <= VALUE_BYTES_MAX, "value_too_large");
+        self.change(key.len() + value.len()).store.insert(key.to_vec(), value.to_vec());
+    }
+
+    pub fn delete(&self, key: &[u8]) {
+        self.change(key.len()).store.remove(key);
+    }
+
+    pub fn scan(&self, start: &[u8], end: Option<&[u8]>, limit: u32) -> Vec<Entry> {
+        let (mut page, mut size) = (Vec::new(), 0);
+        for (key, value) in self.0.borrow().store.range(start.to_vec()..).take(limit as usize) {
+            if size > SCAN_BYTES_MAX || end.is_some_and(|end| &key[..] >= end) {
+                break;
+            }
+            size += key.len() + value.len();
+            page.push((key.clone(), value.clone()));
+        }
+        page
+    }
+
+    pub fn emit(&self, topic: &str, payload: &[u8]) {
+        let is_topic = (1..=TOPIC_BYTES_MAX).contains(&topic.len()) && topic.bytes().all(|c| c.is_ascii_graphic());
+        require(is_topic && payload.len() <= PAYLOAD_BYTES_MAX, "invalid_event");
+        self.change(topic.len() + payload.len()).events.push(Event { topic: topic.into(), payload: payload.into() });
+    }
+
+    pub fn set_timer(&self, name: &str, delay_ms: u64) {
+        self.cancel_timer(name);
+        let transaction = &mut *self.0.borrow_mut();
+        transaction.deadlines.insert(name.to_owned(), transaction.clock.saturating_add(delay_ms.max(1)));
+    }
+
+    pub fn cancel_timer(&self, name: &str) {
+        require(name.len() <= TIMER_NAME_BYTES_MAX, "key_too_large");
+        self.change(name.len()).deadlines.remove(name);
+    }
+
+    pub fn log(&self, text: &str) {
+        self.0.borrow_mut().logs.push(text.to_owned());
+    }
+
+    fn change(&self, size: usize) -> RefMut<'_, Transaction> {
+        let mut transaction = self.0.borrow_mut();
+        require(CHANGE_OVERHEAD + size <= transaction.bytes_left, "writes_too_large");
+        transaction.bytes_left -= CHANGE_OVERHEAD + size;
+        transaction
+    }
+}

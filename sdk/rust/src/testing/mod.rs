@@ -1,0 +1,178 @@
+//! Runs a machine against an in-memory store, for unit tests.
+//!
+//! A [`Service`] rolls back failed calls and enforces the same size limits as Lockstep. It does not limit steps or memory.
+
+mod host;
+
+use std::collections::BTreeMap;
+use std::panic::{self, AssertUnwindSafe};
+use std::time::Duration;
+
+pub(crate) use host::Host;
+
+use crate::{Context, Machine, Rejection};
+
+/// The start of the year 2030.
+const START_MS: u64 = 1_893_456_000_000;
+const TIMER_RETRY_MS: u64 = 5_000;
+const TIMERS_MAX: usize = 1 << 18;
+const REPLY_BYTES_MAX: usize = 1056 << 10;
+const WRITE_BYTES_MAX: usize = 4 << 20;
+const MIGRATION_BYTES_MAX: usize = 64 << 20;
+
+/// The error of a call that changed nothing.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Failure {
+    /// The name that clients see, such as `rejected`, `trapped` or `key_too_large`.
+    pub code: &'static str,
+    /// The machine's error or panic message.
+    pub detail: String,
+}
+
+/// Something that a machine emitted.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Event {
+    /// The topic.
+    pub topic: String,
+    /// The payload.
+    pub payload: Vec<u8>,
+}
+
+/// A machine with its state and a simulated clock.
+pub struct Service {
+    /// The machine's keys and values.
+    pub store: BTreeMap<Vec<u8>, Vec<u8>>,
+    /// The events of all successful calls.
+    pub events: Vec<Event>,
+    /// The lines that [`Context::log`] wrote.
+    pub logs: Vec<String>,
+    handlers: Handlers,
+    deadlines: BTreeMap<String, u64>,
+    sequence: u64,
+    clock: u64,
+    version: u64,
+}
+
+#[derive(Clone, Copy)]
+struct Handlers {
+    apply: fn(&mut Context, &[u8]) -> crate::Result<Vec<u8>>,
+    query: fn(&Context, &[u8]) -> crate::Result<Vec<u8>>,
+    on_timer: fn(&mut Context, &str) -> crate::Result<()>,
+}
+
+impl Handlers {
+    fn of<M: Machine>() -> Self {
+        Handlers { apply: M::apply, query: M::query, on_timer: M::on_timer }
+    }
+}
+
+impl Service {
+    /// Starts an empty service and runs the machine's migration.
+    ///
+    /// # Panics
+    /// If the migration fails.
+    pub fn new<M: Machine>() -> Self {
+        let (store, events, logs, deadlines) = Default::default();
+        let handlers = Handlers::of::<M>();
+        let mut service = Service { store, events, logs, handlers, deadlines, sequence: 0, clock: 0, version: 0 };
+        service.upgrade::<M>().expect("the migration failed");
+        service
+    }
+
+    /// Executes a request whose reply is text.
+    pub fn call(&mut self, request: impl AsRef<[u8]>) -> Result<String, Failure> {
+        self.call_bytes(request).map(text)
+    }
+
+    /// Executes a request.
+    pub fn call_bytes(&mut self, request: impl AsRef<[u8]>) -> Result<Vec<u8>, Failure> {
+        self.sequence += 1;
+        let apply = self.handlers.apply;
+        self.run(WRITE_BYTES_MAX, self.version, |context| apply(context, request.as_ref()).inspect(|r| check_reply(r)))
+    }
+
+    /// Answers a read-only request whose reply is text.
+    pub fn query(&mut self, request: impl AsRef<[u8]>) -> Result<String, Failure> {
+        self.query_bytes(request).map(text)
+    }
+
+    /// Answers a read-only request.
+    pub fn query_bytes(&mut self, request: impl AsRef<[u8]>) -> Result<Vec<u8>, Failure> {
+        let query = self.handlers.query;
+        self.run(0, self.version, |context| query(context, request.as_ref()).inspect(|reply| check_reply(reply)))
+    }
+
+    /// Activates other code. If its migration fails, the previous code stays active.
+    pub fn upgrade<M: Machine>(&mut self) -> Result<(), Failure> {
+        self.sequence += 1;
+        self.run(MIGRATION_BYTES_MAX, self.version + 1, M::migrate)?;
+        self.handlers = Handlers::of::<M>();
+        self.version += 1;
+        Ok(())
+    }
+
+    /// Lets time pass and fires the timers that become due. Returns the first failure of their handlers.
+    pub fn advance(&mut self, duration: Duration) -> Result<(), Failure> {
+        let end = self.clock + duration.as_millis() as u64;
+        let on_timer = self.handlers.on_timer;
+        let mut result = Ok(());
+        while let Some((deadline, name)) = self.next_timer().filter(|(deadline, _)| *deadline <= end) {
+            self.clock = deadline;
+            self.sequence += 1;
+            self.deadlines.remove(&name);
+            if let Err(failure) = self.run(WRITE_BYTES_MAX, self.version, |context| on_timer(context, &name)) {
+                self.deadlines.insert(name, deadline + TIMER_RETRY_MS);
+                result = result.and(Err(failure));
+            }
+        }
+        self.clock = end;
+        result
+    }
+
+    fn next_timer(&self) -> Option<(u64, String)> {
+        self.deadlines.iter().map(|(name, deadline)| (*deadline, name.clone())).min()
+    }
+
+    /// Commits the effects of a call only if it succeeds.
+    fn run<T>(
+        &mut self,
+        bytes_max: usize,
+        version: u64,
+        call: impl FnOnce(&mut Context) -> crate::Result<T>,
+    ) -> Result<T, Failure> {
+        let host = Host::begin(self, bytes_max);
+        let mut context = Context::new(host.clone(), self.sequence, START_MS + self.clock, self.sequence, version);
+        let result = panic::catch_unwind(AssertUnwindSafe(|| call(&mut context)));
+        let transaction = host.end();
+        self.logs.extend(transaction.logs);
+        let value = match result.map_err(|payload| payload.downcast::<Failure>()) {
+            Ok(Ok(_)) if transaction.deadlines.len() > TIMERS_MAX => Err(failure("too_many_timers", "")),
+            Ok(Ok(value)) => Ok(value),
+            Ok(Err(Rejection(error))) => Err(failure("rejected", text(error))),
+            Err(Ok(failure)) => Err(*failure),
+            Err(Err(payload)) => Err(failure("trapped", format!("panic: {}", crate::panic_message(&*payload)))),
+        }?;
+        (self.store, self.deadlines) = (transaction.store, transaction.deadlines);
+        self.events.extend(transaction.events);
+        Ok(value)
+    }
+}
+
+fn failure(code: &'static str, detail: impl Into<String>) -> Failure {
+    Failure { code, detail: detail.into() }
+}
+
+fn text(bytes: Vec<u8>) -> String {
+    String::from_utf8_lossy(&bytes).into_owned()
+}
+
+fn check_reply(reply: &[u8]) {
+    require(reply.len() <= REPLY_BYTES_MAX, "reply_too_large");
+}
+
+/// Ends the call unless the condition holds.
+fn require(condition: bool, code: &'static str) {
+    if !condition {
+        panic::resume_unwind(Box::new(failure(code, "")));
+    }
+}

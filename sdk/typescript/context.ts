@@ -1,0 +1,157 @@
+/** The information about a call, and its access to the replicated state. */
+
+import { type Data, fromJson, toBytes, toJson, toText } from "./encoding.ts";
+
+/** A key and its value. */
+export type Entry = [key: Uint8Array, value: Uint8Array];
+
+/** The `host` interface of `machine.wit`, which Lockstep and `testing.ts` implement. */
+export interface Host {
+  get(key: Uint8Array): Uint8Array | null;
+  put(key: Uint8Array, value: Uint8Array): void;
+  delete(key: Uint8Array): void;
+  scan(start: Uint8Array, end: Uint8Array | null, limit: number): Entry[];
+  emit(topic: string, payload: Uint8Array): void;
+  setTimer(name: Uint8Array, delayMs: bigint): void;
+  cancelTimer(name: Uint8Array): void;
+  log(text: Uint8Array): void;
+}
+
+/** The `context` record of `machine.wit`. */
+export interface Call {
+  sequence: bigint;
+  timeMs: bigint;
+  seed: bigint;
+  version: bigint;
+}
+
+/**
+ * Describes one call and gives it access to the replicated state. It is the same on every replica.
+ *
+ * A method that exceeds a limit, or changes the state in a query, fails the call. The machine cannot catch that.
+ */
+export class Context {
+  /** Increases with every request, timer and migration. A query gets the number of the last such call. */
+  readonly sequence: number;
+  /** The leader's wall clock, in milliseconds since 1970. It never goes back, but lags after an outage. */
+  readonly timeMs: number;
+  /** Counts the activations of code, from 1. */
+  readonly version: number;
+  readonly #host: Host;
+  #random: bigint;
+
+  constructor(host: Host, call: Call) {
+    this.sequence = Number(call.sequence);
+    this.timeMs = Number(call.timeMs);
+    this.version = Number(call.version);
+    this.#host = host;
+    this.#random = call.seed;
+  }
+
+  /** Returns a random number from 0 up to but excluding 1. The series differs for each `sequence`, and is not secret. */
+  random(): number {
+    return Number(this.randomBits() >> 11n) / 2 ** 53;
+  }
+
+  /** Returns 64 random bits. */
+  randomBits(): bigint {
+    // SplitMix64, which all SDKs use.
+    const mask = 0xffffffffffffffffn;
+    this.#random = (this.#random + 0x9e3779b97f4a7c15n) & mask;
+    let z = this.#random;
+    z = ((z ^ (z >> 30n)) * 0xbf58476d1ce4e5b9n) & mask;
+    z = ((z ^ (z >> 27n)) * 0x94d049bb133111ebn) & mask;
+    return z ^ (z >> 31n);
+  }
+
+  /** Returns the value of a key. */
+  get(key: Data): Uint8Array | undefined {
+    return this.#host.get(toBytes(key)) ?? undefined;
+  }
+
+  /** Returns the decoded value of a key. The type is not checked. */
+  getJson<T>(key: Data): T | undefined {
+    const value = this.get(key);
+    return value && decodeStored<T>(key, value);
+  }
+
+  /** Sets a key to a value. */
+  put(key: Data, value: Data): void {
+    this.#host.put(toBytes(key), toBytes(value));
+  }
+
+  /** Sets a key to the JSON form of a value. */
+  putJson(key: Data, value: unknown): void {
+    this.put(key, toJson(value));
+  }
+
+  /** Removes a key, if it exists. */
+  delete(key: Data): void {
+    this.#host.delete(toBytes(key));
+  }
+
+  /**
+   * Iterates in byte order from `start` up to but excluding `end`. It reads ahead, so a loop may miss its own changes to
+   * later keys.
+   */
+  *range(start: Data, end?: Data): Generator<Entry, void> {
+    const bound = end === undefined ? null : toBytes(end);
+    // The first page is small, because many loops need only one entry.
+    for (let next = toBytes(start), limit = 4; ; limit = Math.min(4 * limit, 256)) {
+      const page = this.#host.scan(next, bound, limit);
+      const last = page.at(-1)?.[0];
+      if (!last) return;
+      next = new Uint8Array(last.length + 1);
+      next.set(last);
+      yield* page;
+    }
+  }
+
+  /** Iterates over the keys that start with `prefix`, as {@link range} does. */
+  prefix(prefix: Data): Generator<Entry, void> {
+    const start = toBytes(prefix);
+    const last = start.findLastIndex((byte) => byte !== 0xff);
+    if (last < 0) return this.range(start);
+    const end = new Uint8Array(start.subarray(0, last + 1));
+    end[last] = (end[last] ?? 0) + 1;
+    return this.range(start, end);
+  }
+
+  /** Is {@link prefix} with the keys as text and the values decoded. */
+  *prefixJson<T>(prefix: Data): Generator<[key: string, value: T], void> {
+    for (const [key, value] of this.prefix(prefix)) yield [toText(key), decodeStored<T>(key, value)];
+  }
+
+  /** Appends an event to the service's history. The topic consists of 1 to 128 visible ASCII characters. */
+  emit(topic: string, payload: Data): void {
+    this.#host.emit(String(topic).toWellFormed(), toBytes(payload));
+  }
+
+  /** Emits the JSON form of a value. */
+  emitJson(topic: string, payload: unknown): void {
+    this.emit(topic, toJson(payload));
+  }
+
+  /** Makes Lockstep call `onTimer` no sooner than after the delay. This replaces a timer of the same name. */
+  setTimer(name: string, delayMs: number): void {
+    this.#host.setTimer(toBytes(name), BigInt(Math.ceil(Math.min(Math.max(delayMs, 0), Number.MAX_SAFE_INTEGER))));
+  }
+
+  /** Cancels a timer, if it is set. */
+  cancelTimer(name: string): void {
+    this.#host.cancelTimer(toBytes(name));
+  }
+
+  /** Writes a line to the replica's log. */
+  log(text: string): void {
+    this.#host.log(toBytes(String(text)));
+  }
+}
+
+function decodeStored<T>(key: Data, value: Uint8Array): T {
+  try {
+    return fromJson(value) as T;
+  } catch (error) {
+    throw new Error(`cannot decode the value of key ${toJson(toText(toBytes(key)))}: ${error}`);
+  }
+}

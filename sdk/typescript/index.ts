@@ -1,0 +1,12 @@
+/**
+ * The TypeScript SDK for Lockstep state machines.
+ *
+ * `machine.ts` exports a {@link Machine} as its default. Lockstep replaces the running program at any time between two
+ * calls, so all state must be in the store, which {@link Context} gives access to.
+ */
+
+export { Context } from "./context.ts";
+export { type Data, fromJson, toBytes, toJson, toText } from "./encoding.ts";
+export { type Handler, type Machine, Rejection } from "./machine.ts";
+export { dispatch, type Route, route } from "./routes.ts";
+export * as t from "./types.ts";

@@ -1,0 +1,158 @@
+// The machine for scenarios/conformance.txt, which describes its operations.
+package main
+
+import (
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"iter"
+	"log"
+	"os"
+	"runtime"
+	"strconv"
+	"strings"
+	"time"
+
+	"lockstep.dev/lockstep"
+)
+
+var routes = lockstep.Dispatch(lockstep.Routes{
+	"run": lockstep.JSON(run),
+	"echo": lockstep.JSON(func(ctx *lockstep.Context, request struct{ Value any }) (value any, _ error) {
+		ctx.PutJSON("echo", request.Value)
+		ctx.GetJSON("echo", &value)
+		return value, nil
+	}),
+	"increment": lockstep.JSON(func(_ *lockstep.Context, request struct{ Number int64 }) (int64, error) {
+		return request.Number + 1, nil
+	}),
+})
+
+var machine = lockstep.Machine{
+	Apply: routes,
+	Query: routes,
+	OnTimer: func(ctx *lockstep.Context, name string) error {
+		ctx.Emit("fired", []byte(name))
+		if _, broken := ctx.Get("broken"); broken {
+			return errors.New("broken")
+		}
+		return nil
+	},
+	Migrate: func(ctx *lockstep.Context) error {
+		ctx.PutJSON("version", ctx.Version)
+		return nil
+	},
+}
+
+func init() { lockstep.Register(machine) }
+
+func run(ctx *lockstep.Context, request struct{ Ops []string }) ([]string, error) {
+	results := []string{}
+	for _, op := range request.Ops {
+		words := append(strings.Split(op, " "), "", "")
+		name, a, b := words[0], expand(words[1]), expand(words[2])
+		if name == "reject" {
+			return nil, errors.New(a)
+		} else if !write(ctx, name, a, b) {
+			results = append(results, read(ctx, name, a, b))
+		}
+	}
+	return results, nil
+}
+
+func write(ctx *lockstep.Context, name, a, b string) bool {
+	switch name {
+	case "put":
+		ctx.Put(a, []byte(b))
+	case "zeros":
+		ctx.Put(a, make([]byte, number(b)))
+	case "fill":
+		for n := range number(b) {
+			ctx.Put(a+strconv.Itoa(n), nil)
+		}
+	case "delete":
+		ctx.Delete(a)
+	case "clear":
+		for key := range ctx.Prefix(a) {
+			ctx.Delete(key)
+		}
+	case "emit":
+		ctx.Emit(a, []byte(b))
+	case "timer":
+		ctx.SetTimer(a, time.Duration(number(b))*time.Millisecond)
+	case "cancel":
+		ctx.CancelTimer(a)
+	case "log":
+		ctx.Logf("%s", a)
+	case "print":
+		fmt.Println(a, 1)
+	case "exit":
+		log.Fatal(a)
+	case "collect":
+		runtime.GC()
+	default:
+		return false
+	}
+	return true
+}
+
+func read(ctx *lockstep.Context, name, a, b string) string {
+	switch name {
+	case "get":
+		if value, ok := ctx.Get(a); ok {
+			return string(value)
+		}
+		return "none"
+	case "json":
+		return fmt.Sprint(ctx.GetJSON(a, new(uint64)))
+	case "prefix":
+		return strings.Join(keys(ctx.Prefix(a)), " ")
+	case "range":
+		return strings.Join(keys(ctx.Range(a, b)), " ")
+	case "count":
+		return fmt.Sprint(len(keys(ctx.Prefix(a))))
+	case "binary":
+		for _, key := range []string{"\xfe\xff", "\xfe\xff\x00", "\xff", "\xff\xff", "\xff\xff\xff"} {
+			ctx.Put(key, nil)
+		}
+		return fmt.Sprint(len(keys(ctx.Prefix("\xfe\xff"))), len(keys(ctx.Prefix("\xff"))))
+	case "context":
+		return fmt.Sprint(ctx.Sequence, ctx.Time.UnixMilli(), ctx.Version)
+	case "random":
+		return fmt.Sprint(ctx.Rand.Uint64())
+	case "now":
+		return time.Now().Format("2006-01-02T15:04:05")
+	case "entropy":
+		return rand.Text()
+	case "sleep":
+		start := time.Now()
+		time.Sleep(time.Hour)
+		return time.Since(start).Round(time.Minute).String()
+	case "file":
+		_, err := os.ReadFile("data")
+		return err.Error()
+	}
+	panic(a)
+}
+
+func keys(entries iter.Seq2[string, []byte]) (keys []string) {
+	for key := range entries {
+		keys = append(keys, key)
+	}
+	return keys
+}
+
+func expand(word string) string {
+	if text, count, ok := strings.Cut(word, "*"); ok {
+		return strings.Repeat(text, number(count))
+	}
+	return word
+}
+
+func number(text string) int {
+	value, err := strconv.Atoi(text)
+	if err != nil {
+		panic(err)
+	}
+	return value
+}

@@ -1,0 +1,124 @@
+"""The machine for `scenarios/conformance.txt`, which describes its operations."""
+
+import importlib
+import logging
+import secrets
+import time
+import traceback
+import uuid
+from collections.abc import Callable
+from datetime import date, datetime, timezone
+from pathlib import Path
+from random import Random, random
+from typing import Literal
+
+from lockstep import Context, Machine, Rejection, dispatch
+
+
+def fill(context: Context, prefix: str, count: str) -> None:
+    for n in range(int(count)):
+        context.put(f"{prefix}{n}", "")
+
+
+def clear(context: Context, prefix: str) -> None:
+    for key, _ in context.prefix(prefix):
+        context.delete(key)
+
+
+def binary(context: Context) -> str:
+    for key in [b"\xfe\xff", b"\xfe\xff\x00", b"\xff", b"\xff\xff", b"\xff\xff\xff"]:
+        context.put(key, "")
+    return " ".join(str(len(list(context.prefix(prefix)))) for prefix in [b"\xfe\xff", b"\xff"])
+
+
+def throw(error: Exception) -> None:
+    raise error
+
+
+def import_late(_: Context) -> object:
+    from fractions import Fraction
+
+    return Fraction(2, 4)
+
+
+def format_exception(_: Context) -> str:
+    try:
+        return str(1 // 0)
+    except ZeroDivisionError:
+        return traceback.format_exc().splitlines()[-1].partition(":")[0]
+
+
+def recurse(context: Context) -> int:
+    return recurse(context) + 1
+
+
+OPERATIONS: dict[str, Callable[..., object]] = {
+    "put": Context.put,
+    "zeros": lambda context, key, size: context.put(key, bytes(int(size))),
+    "fill": fill,
+    "delete": Context.delete,
+    "clear": clear,
+    "emit": Context.emit,
+    "timer": lambda context, name, delay: context.set_timer(name, int(delay)),
+    "cancel": Context.cancel_timer,
+    "log": Context.log,
+    "get": lambda context, key: "none" if (value := context.get(key)) is None else value.decode(),
+    "json": Context.get_json,
+    "prefix": lambda context, prefix: b" ".join(key for key, _ in context.prefix(prefix)).decode(),
+    "range": lambda context, start, end: b" ".join(key for key, _ in context.range(start, end)).decode(),
+    "count": lambda context, prefix: len(list(context.prefix(prefix))),
+    "binary": binary,
+    "context": lambda context: f"{context.sequence} {context.time_ms} {context.version}",
+    "random": lambda context: context.random.getrandbits(64),
+    "reject": lambda _, message: throw(Rejection(message)),
+    "panic": lambda _, message: throw(ValueError(message)),
+    "print": lambda _, text: print(text, 1),
+    "logging": lambda _, text: logging.getLogger("bank").warning(text),
+    "now": lambda _: datetime.now(timezone.utc).strftime("%Y-%m-%dT%H:%M:%S"),
+    "dates": lambda _: f"{date.today()} {datetime.now().year} {time.strftime('%Y')} {datetime.strptime('7', '%d').day}",
+    "entropy": lambda _: random(),
+    "uuid": lambda _: uuid.uuid4(),
+    "generator": lambda _: Random().random(),
+    "secret": lambda _: secrets.token_hex(),
+    "sleep": lambda _: time.sleep(1),
+    "file": lambda _: Path("data").read_text(),
+    "late": import_late,
+    "import": lambda _, name: importlib.import_module(name),
+    "traceback": format_exception,
+    "recurse": recurse,
+}
+
+
+def expand(word: str) -> str:
+    text, _, count = word.partition("*")
+    return text * int(count or 1)
+
+
+def run(context: Context, ops: list[str]) -> list[str]:
+    results = [OPERATIONS[name](context, *map(expand, words)) for name, *words in (op.split(" ") for op in ops)]
+    return [str(result) for result in results if result is not None]
+
+
+def echo(context: Context, value: object) -> object:
+    context.put_json("echo", value)
+    return context.get_json("echo")
+
+
+def increment(_: Context, number: int) -> int:
+    return number + 1
+
+
+def types(_: Context, i: int, n: float | None = None, o: dict[str, Literal[True]] | None = None) -> list[object]:
+    return [i, n, o]
+
+
+def on_timer(context: Context, name: str) -> None:
+    context.emit("fired", name)
+    if context.get("broken") is not None:
+        raise Rejection("broken")
+
+
+routes = dispatch(run=run, echo=echo, increment=increment, types=types)
+machine = Machine(
+    apply=routes, query=routes, on_timer=on_timer, migrate=lambda context: context.put_json("version", context.version)
+)

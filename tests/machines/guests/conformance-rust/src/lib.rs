@@ -1,0 +1,106 @@
+//! The machine for `scenarios/conformance.txt`, which describes its operations.
+
+use std::time::{Duration, SystemTime};
+
+use lockstep::{Context, Entries, Machine, Result, from_json, reject, to_json};
+use serde::Deserialize;
+
+#[derive(Deserialize)]
+#[serde(rename_all = "snake_case", deny_unknown_fields)]
+enum Request {
+    Run { ops: Vec<String> },
+    Echo { value: serde_json::Value },
+    Increment { number: i64 },
+}
+
+pub struct Conformance;
+lockstep::export!(Conformance);
+
+impl Machine for Conformance {
+    fn apply(context: &mut Context, request: &[u8]) -> Result<Vec<u8>> {
+        match from_json(request)? {
+            Request::Run { ops } => run(&ops, |op| write(context, op)),
+            Request::Echo { value } => {
+                context.put_json("echo", &value);
+                Ok(to_json(&context.get_json::<serde_json::Value>("echo")))
+            }
+            Request::Increment { number } => Ok(to_json(&(number + 1))),
+        }
+    }
+
+    fn query(context: &Context, request: &[u8]) -> Result<Vec<u8>> {
+        let Request::Run { ops } = from_json(request)? else { reject!("invalid request") };
+        run(&ops, |op| read(context, op))
+    }
+
+    fn on_timer(context: &mut Context, name: &str) -> Result<()> {
+        context.emit("fired", name);
+        if context.get("broken").is_some() { reject!("broken") } else { Ok(()) }
+    }
+
+    fn migrate(context: &mut Context) -> Result<()> {
+        context.put_json("version", &{ context.version });
+        Ok(())
+    }
+}
+
+fn run(ops: &[String], mut execute: impl FnMut([&str; 3]) -> Result<Option<String>>) -> Result<Vec<u8>> {
+    let mut results = Vec::new();
+    for op in ops {
+        let words: Vec<String> = op.split(' ').map(expand).collect();
+        results.extend(execute([0, 1, 2].map(|index| words.get(index).map_or("", String::as_str)))?);
+    }
+    Ok(to_json(&results))
+}
+
+fn expand(word: &str) -> String {
+    word.split_once('*').map_or(word.to_owned(), |(text, count)| text.repeat(count.parse().unwrap()))
+}
+
+fn write(context: &mut Context, op: [&str; 3]) -> Result<Option<String>> {
+    match op {
+        ["put", key, value] => context.put(key, value),
+        ["zeros", key, size] => context.put(key, vec![0; size.parse()?]),
+        ["fill", prefix, count] => (0..count.parse()?).for_each(|n: u32| context.put(format!("{prefix}{n}"), "")),
+        ["delete", key, _] => context.delete(key),
+        ["clear", prefix, _] => context.prefix(prefix).for_each(|(key, _)| context.delete(key)),
+        ["emit", topic, payload] => context.emit(topic, payload),
+        ["timer", name, delay] => context.set_timer(name, Duration::from_millis(delay.parse()?)),
+        ["cancel", name, _] => context.cancel_timer(name),
+        ["binary", ..] => {
+            [&b"\xfe\xff"[..], b"\xfe\xff\x00", b"\xff", b"\xff\xff", b"\xff\xff\xff"]
+                .iter()
+                .for_each(|key| context.put(key, ""));
+            return Ok(Some(format!("{} {}", context.prefix(b"\xfe\xff").count(), context.prefix(b"\xff").count())));
+        }
+        _ => return read(context, op),
+    }
+    Ok(None)
+}
+
+fn read(context: &Context, op: [&str; 3]) -> Result<Option<String>> {
+    Ok(Some(match op {
+        ["get", key, _] => context.get(key).map_or("none".into(), text),
+        ["json", key, _] => format!("{:?}", context.get_json::<u64>(key)),
+        ["prefix", prefix, _] => keys(context.prefix(prefix)),
+        ["range", start, end] => keys(context.range(start, end)),
+        ["count", prefix, _] => context.prefix(prefix).count().to_string(),
+        ["context", ..] => format!("{} {} {}", context.sequence, context.time_ms, context.version),
+        ["random", ..] => context.random().to_string(),
+        ["now", ..] => format!("{:?}", SystemTime::now()),
+        ["log", line, _] => {
+            context.log(line);
+            return Ok(None);
+        }
+        ["reject", message, _] => reject!("{message}"),
+        [_, message, _] => panic!("{message}"),
+    }))
+}
+
+fn keys(entries: Entries) -> String {
+    entries.map(|(key, _)| text(key)).collect::<Vec<_>>().join(" ")
+}
+
+fn text(bytes: Vec<u8>) -> String {
+    String::from_utf8(bytes).unwrap()
+}

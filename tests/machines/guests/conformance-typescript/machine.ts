@@ -1,0 +1,86 @@
+/** The machine for `scenarios/conformance.txt`, which describes its operations. */
+
+import { type Context, dispatch, type Machine, Rejection, route, t, toText } from "./lockstep/index.ts";
+
+console.log("top-level code may log", new TextEncoder().encode("and encode"));
+
+const keys = (entries: Iterable<[Uint8Array, Uint8Array]>): string[] => [...entries].map(([key]) => toText(key));
+
+const OPERATIONS: Record<string, (context: Context, a: string, b: string) => unknown> = {
+  put: (context, key, value) => context.put(key, value),
+  zeros: (context, key, size) => context.put(key, new Uint8Array(Number(size))),
+  fill(context, prefix, count) {
+    for (let n = 0; n < Number(count); n++) context.put(`${prefix}${n}`, "");
+  },
+  delete: (context, key) => context.delete(key),
+  clear(context, prefix) {
+    for (const [key] of context.prefix(prefix)) context.delete(key);
+  },
+  emit: (context, topic, payload) => context.emit(topic, payload),
+  timer: (context, name, delay) => context.setTimer(name, Number(delay)),
+  cancel: (context, name) => context.cancelTimer(name),
+  log: (context, line) => context.log(line),
+  get(context, key) {
+    const value = context.get(key);
+    return value ? toText(value) : "none";
+  },
+  json: (context, key) => context.getJson(key),
+  prefix: (context, prefix) => keys(context.prefix(prefix)).join(" "),
+  range: (context, start, end) => keys(context.range(start, end)).join(" "),
+  count: (context, prefix) => [...context.prefix(prefix)].length,
+  binary(context) {
+    for (const key of [[254, 255], [254, 255, 0], [255], [255, 255], [255, 255, 255]]) {
+      context.put(Uint8Array.from(key), "");
+    }
+    return [Uint8Array.of(254, 255), Uint8Array.of(255)].map((prefix) => [...context.prefix(prefix)].length).join(" ");
+  },
+  context: (context) => `${context.sequence} ${context.timeMs} ${context.version}`,
+  random: (context) => context.randomBits(),
+  reject(_, message) {
+    throw new Rejection(message);
+  },
+  panic(_, message) {
+    throw new Error(message);
+  },
+  print: (_, text) => console.log(text, 1),
+  now: () => new Date().toISOString().slice(0, 19),
+  dates: () => [Date.now() === performance.now(), new Date(0).getHours(), new Date() instanceof Date, Date()].join(" "),
+  entropy: () => Math.random(),
+  sleep: () => setTimeout(() => {}),
+  decode: (_, hex) => toText(Uint8Array.from(hex.split("-"), (byte) => Number.parseInt(byte, 16))),
+  recurse: function recurse(): number {
+    return recurse() + 1;
+  },
+};
+
+function expand(word: string): string {
+  const [text = "", count = "1"] = word.split("*");
+  return text.repeat(Number(count));
+}
+
+const routes = dispatch({
+  run: route({ ops: t.array(t.string) }, (context, { ops }) =>
+    ops.flatMap((op) => {
+      const [name = "", a = "", b = ""] = op.split(" ").map(expand);
+      const result = OPERATIONS[name]?.(context, a, b);
+      return result === undefined ? [] : [String(result)];
+    }),
+  ),
+  echo: route({ value: t.json }, (context, { value }) => {
+    context.putJson("echo", value);
+    return context.getJson("echo");
+  }),
+  increment: route({ number: t.bigint }, (_, { number }) => number + 1n),
+  async: route({}, async () => {}),
+  types: route({ i: t.integer, n: t.optional(t.number), o: t.optional(t.object({ b: t.boolean })) }, (_, all) => all),
+});
+
+export default {
+  apply: routes,
+  query: routes,
+  onTimer(context, name) {
+    context.emit("fired", name);
+    if (context.get("broken")) throw new Rejection("broken");
+  },
+  migrate: (context) => context.putJson("version", context.version),
+} satisfies Machine;

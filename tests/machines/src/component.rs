@@ -1,0 +1,80 @@
+//! Runs the commands of a scenario on the real WebAssembly host.
+
+use std::sync::Arc;
+use std::sync::mpsc::{self, Receiver};
+
+use lockstep_machine::Sandbox;
+use lockstep_types::{CodeLimits, Command, Failure};
+use lockstep_wasm::{LogKind, Module, Options, WasmMachine};
+
+use crate::Result;
+use crate::scenario::Step;
+
+/// The number of requests in the block that shows the steps of a request in a used instance.
+const BLOCK_REQUESTS: usize = 10;
+
+/// A new service that runs a component with the default limits.
+pub struct Component {
+    service: Sandbox,
+    logs: Receiver<String>,
+}
+
+impl Component {
+    pub fn load(file: &[u8]) -> Result<Component> {
+        let (sender, logs) = mpsc::channel();
+        let machine = WasmMachine::new(Options::default().with_log(move |line| {
+            if line.kind == LogKind::Message {
+                sender.send(format!("log {line}")).expect("the component outlives its calls");
+            }
+        }));
+        let (module, limits) = (Module::from_file(file)?, CodeLimits::default());
+        machine.load(&module.code(limits))?;
+        let mut service = Sandbox::new(Arc::new(machine)).with_seed(1);
+        service.deploy(module.id(), &module.packed(), limits)?;
+        Ok(Component { service, logs })
+    }
+
+    /// Returns the transcript, and prints the steps of the first request.
+    pub fn run(&self, scenario: &[Step]) -> Result<Vec<Step>> {
+        if let Some(request) = scenario.first().and_then(|step| step.command.strip_prefix("call ")) {
+            let command = Command::Plain { body: request.to_owned().into() };
+            let steps = |count| self.service.clone().block(&vec![command.clone(); count]).steps;
+            let (first, all) = (steps(1), steps(BLOCK_REQUESTS));
+            let further = (all - first) / (BLOCK_REQUESTS as u64 - 1);
+            println!("steps: {first} for the first request of a block, {further} for each further one");
+            self.logs.try_iter().for_each(drop);
+        }
+        let mut service = self.service.clone();
+        scenario.iter().map(|step| self.execute(&mut service, &step.command)).collect()
+    }
+
+    fn execute(&self, service: &mut Sandbox, command: &str) -> Result<Step> {
+        let last_event = service.executor().machine_status().last_event;
+        let result = match command.split_once(' ') {
+            Some(("call", request)) => Some(service.call(request.to_owned())),
+            Some(("query", request)) => Some(service.query(request)),
+            Some(("advance", delay)) => {
+                let mut failed = service.advance(delay.parse()?).into_iter().flat_map(|block| block.failed_timers);
+                failed.next().map(|timer| Err(timer.failure))
+            }
+            _ => return Err(format!("unknown command: {command}").into()),
+        };
+        let mut output = Vec::from_iter(result.map(|result| match result {
+            Ok(reply) => format!("reply {}", text(&reply)),
+            Err(Failure { code, detail }) => format!("{} {}", code.name(), text(&detail)),
+        }));
+        let view = service.executor().view();
+        let events = view.events_after(last_event).ok_or("the events were compacted")?;
+        output.extend(events.map(|event| format!("event {} {}", event.topic, text(&event.payload))));
+        output.extend(self.logs.try_iter());
+        Ok(Step { command: command.to_owned(), output })
+    }
+}
+
+/// Shows binary replies with escapes.
+fn text(bytes: &[u8]) -> String {
+    match str::from_utf8(bytes) {
+        Ok(text) if !text.contains(char::is_control) => text.to_owned(),
+        _ => bytes.escape_ascii().to_string(),
+    }
+}
