@@ -1,7 +1,10 @@
-//! The admin service: status, bootstrap, leadership transfer, snapshots and membership changes ([`members`]). Every
-//! call except `Status` requires the admin token.
+//! The admin service: status, bootstrap, leadership transfer, snapshots, membership changes ([`members`]) and code
+//! ([`upload`], [`activate`]). Every call except `Status` requires the admin token.
 
+mod activate;
 mod members;
+mod token;
+mod upload;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,7 +19,11 @@ use lockstep_wire::{
     StatusReport, limits, v1,
 };
 use tokio::time::timeout;
-use tonic::{Request, Response, Status};
+use tonic::metadata::MetadataMap;
+use tonic::{Request, Response, Status, Streaming};
+
+pub(crate) use token::AdminToken;
+pub(crate) use upload::UPLOAD_MESSAGE_BYTES_MAX;
 
 use crate::clients;
 use crate::process::{POLL_INTERVAL, Process, Running, Stage, hand_over};
@@ -33,10 +40,13 @@ pub(crate) struct AdminService {
 }
 
 impl AdminService {
-    async fn authorize<T>(&self, request: &Request<T>) -> Result<(), Status> {
-        let metadata = request.metadata().get("authorization").and_then(|value| value.to_str().ok());
+    /// The path of the only call whose messages are large.
+    pub const UPLOAD_CODE: &str = "/lockstep.v1.Admin/UploadCode";
+
+    async fn authorize(&self, metadata: &MetadataMap) -> Result<(), Status> {
+        let metadata = metadata.get("authorization").and_then(|value| value.to_str().ok());
         let token = metadata.and_then(|value| value.strip_prefix("Bearer ")).unwrap_or_default();
-        match self.process.is_admin(token).await {
+        match self.process.token.matches(token).await {
             Ok(true) => Ok(()),
             Ok(false) if token.is_empty() => Err(Status::unauthenticated(
                 "this call needs the service's admin token in the metadata key authorization, as `Bearer TOKEN`",
@@ -44,6 +54,19 @@ impl AdminService {
             Ok(false) => Err(Status::unauthenticated("invalid admin token")),
             Err(reason) => Err(Status::unauthenticated(reason)),
         }
+    }
+
+    /// Returns the running replica, if its service runs uploaded code.
+    fn running_code(&self) -> Result<&Running, Status> {
+        let running = clients::accepting(&self.process)?;
+        if running.wasm.is_none() {
+            return Err(Status::failed_precondition(format!(
+                "this service runs the built-in {} state machine, whose code cannot be replaced; \
+                 create a service with `stateMachine.wasm`",
+                running.genesis.machine
+            )));
+        }
+        Ok(running)
     }
 
     /// Returns the status of this replica, whether or not its engine is running.
@@ -122,7 +145,9 @@ impl AdminService {
             divergence: status.divergence.map(divergence),
             ..base
         };
-        StatusReport::new(status, code)
+        let mut report = StatusReport::new(status, code);
+        report.machine = running.core.view().map(|view| view.status().clone());
+        report
     }
 
     async fn transfer_leadership(&self, running: &Running, target: &[u8]) -> Result<v1::HandOverResponse, Status> {
@@ -187,26 +212,12 @@ impl AdminService {
 
 #[tonic::async_trait]
 impl v1::admin_server::Admin for AdminService {
-    async fn upload_code(
-        &self,
-        _: tonic::Request<tonic::Streaming<v1::UploadCodeRequest>>,
-    ) -> Result<tonic::Response<v1::UploadCodeResponse>, tonic::Status> {
-        Err(tonic::Status::unimplemented("this replica cannot store code"))
-    }
-
-    async fn activate_code(
-        &self,
-        _: tonic::Request<v1::ActivateCodeRequest>,
-    ) -> Result<tonic::Response<v1::ActivateCodeResponse>, tonic::Status> {
-        Err(tonic::Status::unimplemented("this replica cannot run code"))
-    }
-
     async fn status(&self, _request: Request<v1::StatusRequest>) -> Result<Response<v1::StatusResponse>, Status> {
         Ok(Response::new(self.current_status().await.into()))
     }
 
     async fn genesis(&self, request: Request<v1::GenesisRequest>) -> Result<Response<v1::GenesisResponse>, Status> {
-        self.authorize(&request).await?;
+        self.authorize(request.metadata()).await?;
         let genesis = decode_genesis(request.into_inner().genesis)?;
         match self.process.adopt(genesis).await {
             Ok(created) => Ok(Response::new(v1::GenesisResponse { created })),
@@ -215,7 +226,7 @@ impl v1::admin_server::Admin for AdminService {
     }
 
     async fn hand_over(&self, request: Request<v1::HandOverRequest>) -> Result<Response<v1::HandOverResponse>, Status> {
-        self.authorize(&request).await?;
+        self.authorize(request.metadata()).await?;
         let Some(running) = self.process.running() else {
             return Err(Status::unavailable(format!("{}; ask the leader", self.process.not_running_reason())));
         };
@@ -223,7 +234,7 @@ impl v1::admin_server::Admin for AdminService {
     }
 
     async fn join(&self, request: Request<v1::JoinRequest>) -> Result<Response<v1::JoinResponse>, Status> {
-        self.authorize(&request).await?;
+        self.authorize(request.metadata()).await?;
         let v1::JoinRequest { genesis, slot } = request.into_inner();
         let genesis = decode_genesis(genesis)?;
         match self.process.join(genesis, Slot::new(slot)).await {
@@ -236,7 +247,7 @@ impl v1::admin_server::Admin for AdminService {
         &self,
         request: Request<v1::ChangeMembersRequest>,
     ) -> Result<Response<v1::ChangeMembersResponse>, Status> {
-        self.authorize(&request).await?;
+        self.authorize(request.metadata()).await?;
         let Some(running) = self.process.running() else {
             return Err(Status::unavailable(format!("{}; ask the leader", self.process.not_running_reason())));
         };
@@ -247,9 +258,28 @@ impl v1::admin_server::Admin for AdminService {
         &self,
         request: Request<v1::TakeSnapshotRequest>,
     ) -> Result<Response<v1::TakeSnapshotResponse>, Status> {
-        self.authorize(&request).await?;
+        self.authorize(request.metadata()).await?;
         let height = clients::snapshot_point(&self.process, SNAPSHOT_POINT_TIMEOUT).await?;
         Ok(Response::new(v1::TakeSnapshotResponse { height: height.get() }))
+    }
+
+    async fn upload_code(
+        &self,
+        request: Request<Streaming<v1::UploadCodeRequest>>,
+    ) -> Result<Response<v1::UploadCodeResponse>, Status> {
+        let (metadata, _, parts) = request.into_parts();
+        self.authorize(&metadata).await?;
+        self.running_code()?;
+        upload::upload(&self.process, parts).await?;
+        Ok(Response::new(v1::UploadCodeResponse {}))
+    }
+
+    async fn activate_code(
+        &self,
+        request: Request<v1::ActivateCodeRequest>,
+    ) -> Result<Response<v1::ActivateCodeResponse>, Status> {
+        self.authorize(request.metadata()).await?;
+        activate::activate(&self.process, self.running_code()?, request.into_inner()).await.map(Response::new)
     }
 }
 

@@ -24,7 +24,7 @@ pub struct Args {
     #[arg(long, env = "LOCKSTEP_DATA_DIR", value_name = "DIR")]
     pub data_dir: PathBuf,
 
-    /// Address on which to serve clients, admin calls, health checks and gRPC reflection
+    /// Address on which to serve clients (gRPC and HTTP), admin calls, health checks and gRPC reflection
     #[arg(long, env = "LOCKSTEP_CLIENT_LISTEN", value_name = "ADDRESS", default_value_t = any(limits::CLIENT_PORT))]
     pub client_listen: SocketAddr,
 
@@ -93,6 +93,10 @@ pub struct Args {
     )]
     pub max_stream_requests: usize,
 
+    /// Maximum number of event streams; further ones are refused
+    #[arg(long, env = "LOCKSTEP_MAX_WATCHERS", value_name = "COUNT", default_value_t = 512)]
+    pub max_watchers: u16,
+
     /// Maximum bytes of requests queued for processing; at the limit, the replica stops reading requests
     #[arg(long, env = "LOCKSTEP_MAX_QUEUED_BYTES", value_name = "BYTES", default_value_t = 64 << 20)]
     pub max_queued_bytes: usize,
@@ -147,6 +151,7 @@ impl Default for Args {
             election_ms: 500,
             max_connections: 1024,
             max_streams: 256,
+            max_watchers: 512,
             max_stream_requests: limits::STREAM_REQUESTS_MAX,
             max_queued_bytes: 64 << 20,
             segment_bytes: 64 << 20,

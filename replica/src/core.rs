@@ -5,13 +5,16 @@
 //! for clients. The loop then sleeps until the next event or the engine's next deadline. Handling many events per poll
 //! is what batches requests into blocks and blocks into syncs.
 //!
-//! The loop also publishes the engine's [`Status`], which health checks, metrics and admin calls read.
+//! The loop also publishes the engine's [`Status`], which health checks, metrics and admin calls read, and the state
+//! machine's events and code ([`machine`]).
 
+mod callers;
+mod machine;
 mod queues;
+mod rate_limit;
 mod rejections;
 mod response_budget;
 
-use std::collections::HashMap;
 use std::io;
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -21,25 +24,25 @@ use std::time::Duration;
 
 use lockstep_consensus::Moment;
 use lockstep_engine::log::ReadError;
-use lockstep_engine::{
-    Answer, DivergenceStatus, Engine, Event, Job, Operation, Output, PeerMessage, StateDoubt, Status, Token,
-};
+use lockstep_engine::{DivergenceStatus, Engine, Event, Job, Operation, Output, PeerMessage, StateDoubt, Status, Task};
 use lockstep_types::Epoch;
 use lockstep_wal::Disk;
 use tokio::runtime::Handle;
-use tokio::sync::{mpsc, oneshot, watch};
+use tokio::sync::{mpsc, watch};
 
-pub(crate) use queues::{ClientRequest, Control, CoreHandle, ReplyTo, Sink};
+use callers::{Caller, Callers};
+use machine::MachineMonitor;
+pub(crate) use queues::{ClientRequest, Control, CoreHandle, PeerProcess, ReplyTo, Sink};
 use queues::{EventBatch, FromPeer, PeerBatch, Queues};
 use rejections::RejectionLog;
 pub(crate) use response_budget::ResponseBudget;
 
 use crate::clock::Clock;
-use crate::job_runner;
 use crate::log_writer::{self, Work};
 use crate::metrics::{Metrics, RequestKind};
 use crate::peers::Peers;
 use crate::trace::{self, Trace};
+use crate::{job_runner, task_runner};
 
 /// The longest interval between status updates, and therefore between iterations of the loop.
 const PUBLISH_INTERVAL: Duration = Duration::from_millis(100);
@@ -60,6 +63,8 @@ impl Drop for ExitOnPanic {
 /// The inputs for starting the core loop.
 pub(crate) struct CoreParts<D: Disk> {
     pub engine: Engine<D>,
+    /// Whether the state machine runs on the core thread, and so needs no execution thread.
+    pub runs_inline: bool,
     pub disk: Arc<D>,
     pub clock: Clock,
     pub peers: Arc<Peers>,
@@ -96,36 +101,22 @@ pub(crate) fn runtime() -> io::Result<Handle> {
     Ok(handle)
 }
 
-/// The responses to unary calls from one iteration.
-type CallResponses = Vec<(oneshot::Sender<Answer>, Answer)>;
-
-/// Delivers responses to unary calls from the thread that serves those calls.
-///
-/// Waking each call from the core thread would cost more than the response itself. Calls that are woken together also
-/// share a socket write.
-async fn deliver(mut responses: mpsc::UnboundedReceiver<CallResponses>) {
-    while let Some(calls) = responses.recv().await {
-        for (reply, answer) in calls {
-            // The caller may have gone away.
-            let _ = reply.send(answer);
-        }
-    }
-}
-
 /// Starts the core loop on `runtime`, and starts the worker threads. Responses to unary calls are delivered on the
 /// caller's runtime.
 pub(crate) fn start<D: Disk>(parts: CoreParts<D>, runtime: &Handle) -> io::Result<(CoreHandle, Threads)> {
-    let CoreParts { mut engine, disk, clock, peers, metrics, max_queued_bytes, response_budget, retire } = parts;
+    let CoreParts { mut engine, runs_inline, disk, clock, peers, metrics, max_queued_bytes, response_budget, retire } =
+        parts;
     let (publish, status) = watch::channel(engine.status(clock.now()));
     let last_iteration = Arc::new(AtomicU64::new(clock.now().as_micros()));
-    let (handle, queues) = queues::queues(max_queued_bytes, status, Arc::clone(&last_iteration));
+    let (machine, views) = MachineMonitor::new(Arc::clone(&metrics));
+    let (handle, queues) = queues::queues(max_queued_bytes, status, views, Arc::clone(&last_iteration));
 
     let (batches, wal) =
         log_writer::start(engine.take_writer(), Arc::clone(&disk), handle.control.clone(), Arc::clone(&metrics))?;
     let (jobs, snapshots) = job_runner::start(disk, handle.control.clone())?;
-    let (calls, responses) = mpsc::unbounded_channel();
-    tokio::spawn(deliver(responses));
+    let tasks = (!runs_inline).then(|| task_runner::start(handle.control.clone(), Arc::clone(&metrics))).transpose()?;
     let core = Core {
+        callers: Callers::new(response_budget, Arc::clone(&metrics)),
         recovering: engine.is_recovering(),
         engine,
         clock,
@@ -136,10 +127,8 @@ pub(crate) fn start<D: Disk>(parts: CoreParts<D>, runtime: &Handle) -> io::Resul
         publish,
         published: clock.now(),
         last_iteration,
-        callers: HashMap::new(),
-        calls,
-        next_token: 0,
-        response_budget,
+        tasks,
+        machine,
         epochs: (Epoch::default(), Epoch::default(), false),
         retire,
         wake_at: clock.now(),
@@ -168,11 +157,10 @@ struct Core<D: Disk> {
     publish: watch::Sender<Status>,
     published: Moment,
     last_iteration: Arc<AtomicU64>,
-    /// The clients that are waiting for a response.
-    callers: HashMap<Token, Caller>,
-    calls: mpsc::UnboundedSender<CallResponses>,
-    next_token: u64,
-    response_budget: ResponseBudget,
+    /// The execution thread's queue, if the state machine needs that thread.
+    tasks: Option<std::sync::mpsc::Sender<Task>>,
+    machine: MachineMonitor,
+    callers: Callers,
     /// The engine's membership epochs when `peers` was last updated.
     epochs: (Epoch, Epoch, bool),
     retire: mpsc::UnboundedSender<String>,
@@ -182,18 +170,6 @@ struct Core<D: Disk> {
     recovering: bool,
     trace: Trace,
     rejections: RejectionLog,
-}
-
-struct Caller {
-    reply: ReplyTo,
-    kind: RequestKind,
-    since: Moment,
-}
-
-/// The responses for one client stream from one iteration.
-struct StreamResponses {
-    sink: Arc<Sink>,
-    list: Vec<(u64, Answer)>,
 }
 
 impl<D: Disk> Core<D> {
@@ -240,11 +216,16 @@ impl<D: Disk> Core<D> {
             match control {
                 Control::Written(batch) => self.engine.handle(now, Event::Written(batch)),
                 Control::Job(done) => self.engine.handle(now, Event::Job(done)),
+                Control::Executed(done) => self.engine.handle(now, Event::Executed(done)),
                 Control::HandOver(target) => self.engine.handle(now, Event::HandOver(target)),
                 // The caller may have gone away, so send errors are ignored.
                 Control::Change(change, expected, reply) => drop(reply.send(self.engine.change(now, change, expected))),
-                Control::CheckPeer(replica, report, reply) => {
-                    let _ = reply.send(self.engine.admit_peer(now, replica, report));
+                Control::CheckPeer(peer, reply) => {
+                    let admitted = self.engine.admit_peer(now, peer.replica, peer.report);
+                    if admitted.is_ok() {
+                        self.engine.handle(now, Event::PeerConnected(peer.slot, peer.supported));
+                    }
+                    let _ = reply.send(admitted);
                 }
                 Control::Status(reply) => drop(reply.send(self.engine.status(now))),
                 Control::Stop => return ControlFlow::Break(()),
@@ -266,8 +247,8 @@ impl<D: Disk> Core<D> {
         }
         let (mut commands, mut reads) = (0, 0);
         for batch in events.clients.drain(..) {
-            for request in batch.requests {
-                let kind = match request.operation {
+            for ClientRequest { operation, deadline, reply } in batch.requests {
+                let kind = match operation {
                     Operation::Command(_) => RequestKind::Command,
                     Operation::Read(_) | Operation::Barrier => RequestKind::Read,
                 };
@@ -275,13 +256,11 @@ impl<D: Disk> Core<D> {
                     RequestKind::Command => commands += 1,
                     RequestKind::Read => reads += 1,
                 }
-                let token = Token(self.next_token);
-                self.next_token += 1;
+                let token = self.callers.next_token();
                 if traced {
-                    self.trace.arrived(token, &request.operation, &request.reply);
+                    self.trace.arrived(token, &operation, &reply);
                 }
-                self.callers.insert(token, Caller { reply: request.reply, kind, since: now });
-                let ClientRequest { operation, deadline, .. } = request;
+                self.callers.insert(token, Caller { reply, kind, since: now });
                 self.engine.handle(now, Event::Request { token, operation, deadline });
             }
             drop(batch.share);
@@ -298,12 +277,12 @@ impl<D: Disk> Core<D> {
             compaction,
             write_commands,
             jobs,
-            task: _,
-            view: _,
+            task,
+            view,
             replies,
             installed,
             rebuilt,
-            applied: _,
+            applied,
             damage,
             rejected,
             retired,
@@ -364,41 +343,17 @@ impl<D: Disk> Core<D> {
                 job => self.jobs.send(job).expect("the snapshots thread outlives the core loop"),
             }
         }
-        self.answer(now, replies);
-    }
-
-    /// Delivers responses, in one batch per client stream and one batch for all unary calls.
-    fn answer(&mut self, now: Moment, replies: Vec<(Token, Answer)>) {
-        let traced = trace::is_on();
-        let mut streams: HashMap<u64, StreamResponses> = HashMap::new();
-        let mut calls = CallResponses::new();
-        for (token, answer) in replies {
-            let caller = self.callers.remove(&token).expect("the engine answers each request once");
-            let answer = match &caller.reply {
-                ReplyTo::Stream { sink, .. } => self.response_budget.admit(sink.response_budget.admit(answer)),
-                ReplyTo::Call { .. } => self.response_budget.admit(answer),
-            };
-            if traced {
-                self.trace.answered(token, &answer, now.since(caller.since));
-            }
-            self.metrics.observe_answer(caller.kind, &answer, Duration::from_micros(now.since(caller.since)));
-            match caller.reply {
-                ReplyTo::Call { reply, .. } => calls.push((reply, answer)),
-                ReplyTo::Stream { sink, id } => {
-                    let answers =
-                        streams.entry(sink.number).or_insert_with(|| StreamResponses { sink, list: Vec::new() });
-                    answers.list.push((id, answer));
-                }
-            }
+        if let Some(task) = task {
+            let tasks = self.tasks.as_ref().expect("a machine that runs inline has no tasks");
+            tasks.send(task).expect("the execution thread outlives the core loop");
         }
-        if !calls.is_empty() {
-            // The receiver is gone only if the process is exiting.
-            let _ = self.calls.send(calls);
+        self.machine.observe_blocks(now, &applied);
+        // A caller may read the view as soon as it has its reply.
+        if let Some(view) = view {
+            self.peers.raise_level(view.status().feature_level);
+            self.machine.publish(*view);
         }
-        for StreamResponses { sink, list } in streams.into_values() {
-            // The client may have disconnected.
-            let _ = sink.answers.send(list);
-        }
+        self.callers.answer(now, replies, &mut self.trace);
     }
 
     /// Publishes the engine's status, updates the metrics and logs what changed since the last update.
@@ -428,6 +383,7 @@ impl<D: Disk> Core<D> {
             self.recovering = false;
             tracing::info!("log recovery finished");
         }
+        self.machine.observe_stall(status.stall.as_deref());
         self.metrics.observe_status(&status);
         self.published = now;
         self.publish.send_replace(status);

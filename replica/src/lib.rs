@@ -18,6 +18,7 @@
 //! - The *core* thread owns the engine and also runs the streams to and from the other replicas.
 //! - The *wal* thread writes and syncs the log. A helper, *wal-ahead*, preallocates the next segment.
 //! - The *snapshots* thread runs the engine's slow disk jobs.
+//! - The *execution* thread runs a WebAssembly state machine. A child process compiles its code.
 //!
 //! Other threads reach the engine only through channels. If the core thread or a worker thread panics, the process
 //! exits.
@@ -34,9 +35,10 @@
 //! | `core` | The event loop that drives the engine |
 //! | `log_writer` | The thread that makes log batches durable |
 //! | `job_runner` | The thread that runs snapshot and other disk jobs |
+//! | `machine`, `task_runner` | The service's state machine, and the thread that runs it |
 //! | `peers` | Streams to and from the other replicas |
-//! | `clients` | Client streams, unary calls and the key-value service |
-//! | `admin` | Status, bootstrap, leadership transfer, membership changes and snapshots |
+//! | `clients` | Client streams, unary calls, event streams and the HTTP API |
+//! | `admin` | Status, bootstrap, leadership transfer, membership changes, snapshots and code |
 //! | `health`, `metrics` | Kubernetes probes and Prometheus metrics |
 //! | `trace` | Debug logging of individual requests |
 //! | `listen` | TCP listeners with connection limits |
@@ -60,12 +62,14 @@ mod health;
 mod job_runner;
 mod listen;
 mod log_writer;
+mod machine;
 mod metrics;
 mod partial_messages;
 mod peers;
 mod process;
 mod servers;
 mod signals;
+mod task_runner;
 mod trace;
 
 use std::process::ExitCode;
@@ -106,6 +110,9 @@ pub fn main(args: Args) -> ExitCode {
 }
 
 /// Runs a replica until SIGTERM or SIGINT, and installs handlers for these signals.
+///
+/// The replica compiles WebAssembly by starting the current program again. The program's `main` must therefore begin
+/// with [`lockstep_wasm::run_compiler_if_requested`].
 ///
 /// A failed log write or a panic in one of the replica's threads exits the whole process with a non-zero code, because
 /// the state in memory cannot be trusted afterwards.

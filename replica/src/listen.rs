@@ -1,5 +1,5 @@
 //! TCP listeners with limits. A connection over the limit is closed immediately, and one that does not start speaking
-//! HTTP is closed after a timeout. A busy connection yields regularly to the others on its thread.
+//! HTTP or stops reading is closed after a timeout. A busy connection yields regularly to the others on its thread.
 
 use std::io;
 use std::net::SocketAddr;
@@ -24,6 +24,8 @@ use crate::error::RunError;
 const PREFACE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The length of the HTTP/2 client preface. After the preface, keepalive pings detect dead connections.
 const PREFACE_BYTES: usize = 24;
+/// The longest time for which a write may block. HTTP/1 has no pings that would detect a client that stopped reading.
+const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
 /// The bytes read from one connection before it yields. Tokio's own budget would allow megabytes, which delays other
 /// connections by milliseconds.
 const YIELD_BYTES: usize = 64 << 10;
@@ -70,7 +72,14 @@ pub(crate) fn connections(listener: TcpListener, limit: Limit) -> impl Stream<It
             }
             limit.open.inc();
             let preface = Some((Box::pin(sleep(PREFACE_TIMEOUT)), PREFACE_BYTES));
-            let connection = Connection { stream, preface, since_yield: 0, open: limit.open.clone(), _permit: permit };
+            let connection = Connection {
+                stream,
+                preface,
+                blocked: None,
+                since_yield: 0,
+                open: limit.open.clone(),
+                _permit: permit,
+            };
             return Some((Ok(connection), (listener, permits, limit)));
         }
     })
@@ -81,10 +90,24 @@ pub(crate) struct Connection {
     stream: TcpStream,
     /// The timeout for the preface and the number of its bytes still missing. `None` once it has arrived.
     preface: Option<(Pin<Box<Sleep>>, usize)>,
+    /// The timeout of the write that is blocked, if one is.
+    blocked: Option<Pin<Box<Sleep>>>,
     /// The bytes read since the connection last yielded or blocked.
     since_yield: usize,
     open: Gauge,
     _permit: OwnedSemaphorePermit,
+}
+
+impl Connection {
+    /// Passes on the result of a write, or fails if writing has been blocked for too long.
+    fn limit_write(&mut self, cx: &mut Context<'_>, written: Poll<io::Result<usize>>) -> Poll<io::Result<usize>> {
+        if written.is_ready() {
+            self.blocked = None;
+            return written;
+        }
+        ready!(self.blocked.get_or_insert_with(|| Box::pin(sleep(WRITE_TIMEOUT))).as_mut().poll(cx));
+        Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, "the client stopped reading")))
+    }
 }
 
 impl Drop for Connection {
@@ -128,7 +151,8 @@ impl AsyncRead for Connection {
 
 impl AsyncWrite for Connection {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.stream).poll_write(cx, buf)
+        let written = Pin::new(&mut self.stream).poll_write(cx, buf);
+        self.limit_write(cx, written)
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
@@ -144,7 +168,8 @@ impl AsyncWrite for Connection {
         cx: &mut Context<'_>,
         slices: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.stream).poll_write_vectored(cx, slices)
+        let written = Pin::new(&mut self.stream).poll_write_vectored(cx, slices);
+        self.limit_write(cx, written)
     }
 
     fn is_write_vectored(&self) -> bool {
@@ -159,6 +184,17 @@ mod tests {
     use tokio::net::TcpSocket;
 
     use super::*;
+
+    #[tokio::test]
+    async fn connection_that_is_not_read_times_out() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let _client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+        let limit = Limit { connections: 1, open: Gauge::default(), refused: Counter::default() };
+        let mut connection = pin!(connections(listener, limit)).next().await.unwrap().unwrap();
+        tokio::time::pause();
+        let error = tokio::io::copy(&mut tokio::io::repeat(0), &mut connection).await.unwrap_err();
+        assert_eq!(error.kind(), io::ErrorKind::TimedOut);
+    }
 
     #[tokio::test]
     async fn busy_connection_yields_and_resumes() {

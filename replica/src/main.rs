@@ -13,6 +13,7 @@ struct Cli {
 }
 
 fn main() -> ExitCode {
+    lockstep_wasm::run_compiler_if_requested();
     // Enables a planted bug, to verify that `make torture PLANTED=no-fsync` detects it.
     #[cfg(planted)]
     if let Ok(bug) = std::env::var("LOCKSTEP_PLANTED") {

@@ -1,6 +1,7 @@
 //! The replica's Prometheus metrics. [`names`] registers their names and help texts, and [`serve`] serves them in the
 //! OpenMetrics text format.
 
+mod machine;
 mod names;
 mod serve;
 
@@ -10,7 +11,7 @@ use std::time::Duration;
 
 use lockstep_consensus::{Reject, RoleName};
 use lockstep_engine::{Answer, Refusal, StateDoubt, Status};
-use lockstep_types::{Height, ReplicaId, ServiceId, Slot, View};
+use lockstep_types::{Height, Outcome, ReplicaId, ServiceId, Slot, View};
 use prometheus_client::encoding::{EncodeLabelSet, EncodeLabelValue, text};
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
@@ -20,6 +21,7 @@ use prometheus_client::registry::Registry;
 
 pub(crate) use serve::{QueuedBytes, routes};
 
+use machine::MachineMetrics;
 use serve::Volume;
 
 /// All metrics of one replica.
@@ -88,6 +90,7 @@ pub(crate) struct Metrics {
     pub client_connections: Gauge,
     pub client_connections_refused: Counter,
     pub client_streams: Gauge,
+    pub machine: MachineMetrics,
 }
 
 #[derive(Debug, Default)]
@@ -227,6 +230,7 @@ impl Metrics {
             client_connections: Gauge::default(),
             client_connections_refused: Counter::default(),
             client_streams: Gauge::default(),
+            machine: MachineMetrics::new(seconds()),
         };
         metrics.register();
         // Export these series at zero from the start, so that Prometheus sees the first event as an increase.
@@ -351,6 +355,9 @@ impl Metrics {
 
     /// Records the latency of an answered request, or counts its refusal.
     pub fn observe_answer(&self, kind: RequestKind, answer: &Answer, took: Duration) {
+        if let Answer::Outcome(Outcome::Failed { failure }) = answer {
+            self.machine.observe_failure(failure.code);
+        }
         match (answer, kind) {
             (Answer::Refused(refusal), _) => {
                 let reason = match refusal {

@@ -25,7 +25,7 @@ use tonic::body::Body;
 /// The budget for all partially received large client messages.
 const PARTIAL_BYTES_MAX: usize = 128 << 20;
 /// The time within which a large message must arrive completely.
-const RECEIVE_TIMEOUT: Duration = Duration::from_secs(30);
+pub(crate) const RECEIVE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Client messages up to this size are not counted.
 const SMALL_MESSAGE_BYTES: usize = 64 << 10;
 /// The size limit of a peer's first message.
@@ -50,7 +50,7 @@ impl MessageBudget {
 
     /// Wraps a request body so that it fails when it exceeds this budget.
     pub fn limit_body(&self, body: Body, kind: CallKind) -> LimitedBody {
-        LimitedBody { body, kind, budget: self.clone(), position: Position::default(), share: None }
+        LimitedBody { body, kind, budget: self.clone(), position: Position::default(), share: None, timeout: None }
     }
 }
 
@@ -70,8 +70,33 @@ pub(crate) struct LimitedBody {
     kind: CallKind,
     budget: MessageBudget,
     position: Position,
-    /// The current message's share of the client budget, and its timeout.
-    share: Option<(OwnedSemaphorePermit, Pin<Box<Sleep>>)>,
+    /// The current message's share of the client budget.
+    share: Option<OwnedSemaphorePermit>,
+    /// The timeout of a message that has a share.
+    timeout: Option<Pin<Box<Sleep>>>,
+}
+
+/// Grows a share of the client budget `all` to cover `bytes`. A small message needs no share.
+pub(crate) fn reserve(
+    all: &Arc<Semaphore>,
+    share: &mut Option<OwnedSemaphorePermit>,
+    bytes: usize,
+) -> Result<(), Status> {
+    let held = share.as_ref().map_or(0, OwnedSemaphorePermit::num_permits);
+    if bytes <= SMALL_MESSAGE_BYTES.max(held) {
+        return Ok(());
+    }
+    let more = u32::try_from(bytes - held).unwrap_or(u32::MAX);
+    let more = Arc::clone(all).try_acquire_many_owned(more).map_err(|_| {
+        Status::resource_exhausted(
+            "this replica is receiving too many large requests; retry with backoff; the request was not executed",
+        )
+    })?;
+    match share {
+        Some(share) => share.merge(more),
+        None => *share = Some(more),
+    }
+    Ok(())
 }
 
 impl LimitedBody {
@@ -83,20 +108,9 @@ impl LimitedBody {
             }
             MessageBudget::Peers => Ok(()),
             MessageBudget::Clients(all) => {
-                let held = self.share.as_ref().map_or(0, |(share, _)| share.num_permits());
-                if bytes <= SMALL_MESSAGE_BYTES.max(held) {
-                    return Ok(());
-                }
-                let more = u32::try_from(bytes - held).unwrap_or(u32::MAX);
-                let more = Arc::clone(all).try_acquire_many_owned(more).map_err(|_| {
-                    Status::resource_exhausted(
-                        "this replica is receiving too many large requests; retry with backoff; \
-                         the request was not executed",
-                    )
-                })?;
-                match &mut self.share {
-                    Some((share, _)) => share.merge(more),
-                    None => self.share = Some((more, Box::pin(sleep(RECEIVE_TIMEOUT)))),
+                reserve(all, &mut self.share, bytes)?;
+                if self.share.is_some() {
+                    self.timeout.get_or_insert_with(|| Box::pin(sleep(RECEIVE_TIMEOUT)));
                 }
                 Ok(())
             }
@@ -109,7 +123,7 @@ impl http_body::Body for LimitedBody {
     type Error = Status;
 
     fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
-        if let Some((_, timeout)) = &mut self.share
+        if let Some(timeout) = &mut self.timeout
             && timeout.as_mut().poll(cx).is_ready()
         {
             let status = "a large request was not received completely within 30 s; it was not executed";
@@ -126,7 +140,7 @@ impl http_body::Body for LimitedBody {
             }
             // A complete message may have to wait for the core thread. That must not count against the sender.
             if self.kind == CallKind::Streaming && self.position.complete > complete {
-                self.share = None;
+                (self.share, self.timeout) = (None, None);
             }
         }
         Poll::Ready(frame)

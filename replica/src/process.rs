@@ -8,31 +8,32 @@
 //! and stops.
 
 use std::future::Future;
-use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use lockstep_consensus::RoleName;
 use lockstep_engine::{Engine, EngineOptions, Identity, IdentityError, Status};
 use lockstep_machine::KeyValueWithFaults;
-use lockstep_types::{Digest, Genesis, Slot};
+use lockstep_types::{Genesis, Slot};
 use lockstep_wal::FileDisk;
+use lockstep_wasm::WasmMachine;
 use lockstep_wire::v1::refusal::Reason;
 use lockstep_wire::{Leader, Refusal};
 use tokio::runtime::Handle;
 use tokio::sync::{Mutex, Semaphore, mpsc, watch};
 use tokio::time::{sleep, timeout};
 
+use crate::admin::AdminToken;
 use crate::args::Args;
 use crate::clock::Clock;
 use crate::core::{self, Control, CoreHandle, CoreParts, ExitOnPanic, ResponseBudget, Threads};
 use crate::data_dir;
 use crate::error::RunError;
-use crate::listen;
 use crate::metrics::Metrics;
 use crate::peers::{Addresses, Peers};
 use crate::servers::Servers;
 use crate::signals::{Signals, exit_with_parent};
+use crate::{listen, machine};
 
 /// The time that a leader waits for a successor during shutdown.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
@@ -45,7 +46,7 @@ pub(crate) struct Process {
     pub clock: Clock,
     pub metrics: Arc<Metrics>,
     pub client_address: String,
-    token: AdminToken,
+    pub token: AdminToken,
     disk: Arc<FileDisk>,
     /// The current identity. It is locked while the replica adopts a genesis or starts its engine.
     identity: Mutex<Identity>,
@@ -64,6 +65,10 @@ pub(crate) struct Process {
     pub blocked_frames: Semaphore,
     /// The global budget for unread responses.
     pub response_budget: ResponseBudget,
+    /// The permit to receive an upload of code. There is only one, because an upload is held in memory.
+    pub uploads: Arc<Semaphore>,
+    /// The permits for event streams.
+    pub watchers: Arc<Semaphore>,
 }
 
 /// The parts of a replica that exist once it has a genesis and has opened its log.
@@ -71,6 +76,8 @@ pub(crate) struct Running {
     pub core: CoreHandle,
     pub peers: Arc<Peers>,
     pub genesis: Genesis,
+    /// The host of uploaded code, unless the service runs a built-in machine.
+    pub wasm: Option<WasmMachine>,
     threads: std::sync::Mutex<Option<Threads>>,
 }
 
@@ -85,13 +92,6 @@ pub(crate) enum Stage {
     Draining,
     /// The peer streams are closed too.
     Stopped,
-}
-
-/// The source of the admin token.
-enum AdminToken {
-    None,
-    Value(String),
-    File(PathBuf),
 }
 
 /// Starts the replica and runs it until a signal or a fatal error.
@@ -141,6 +141,8 @@ pub(crate) async fn run(args: Args) -> Result<(), RunError> {
         retiring,
         blocked_frames: Semaphore::new(crate::clients::BLOCKED_BYTES_MAX),
         response_budget: ResponseBudget::global(),
+        uploads: Arc::new(Semaphore::new(1)),
+        watchers: Arc::new(Semaphore::new(args.max_watchers.into())),
         args,
     });
     let servers = Servers::start(&process, clients, peers, metrics_listener);
@@ -228,24 +230,6 @@ impl Process {
         Refusal { reason, message, never_proposed: true, leader: self.leader() }
     }
 
-    /// Compares `given` with the admin token in constant time. Fails if the token is not configured or unreadable.
-    pub async fn is_admin(&self, given: &str) -> Result<bool, String> {
-        let expected = match &self.token {
-            AdminToken::None => {
-                return Err("this replica has no admin token; start it with --admin-token-file".to_owned());
-            }
-            AdminToken::Value(token) => token.clone(),
-            AdminToken::File(path) => tokio::fs::read_to_string(path).await.map_err(|error| {
-                format!("this replica cannot read its admin token from {}: {error}", path.display())
-            })?,
-        };
-        let expected = expected.trim();
-        // Compare digests, so that the time does not depend on the token's length.
-        let (given, ours) = (Digest::of(given.trim().as_bytes()), Digest::of(expected.as_bytes()));
-        let differ = given.as_bytes().iter().zip(ours.as_bytes()).fold(0, |differ, (a, b)| differ | (a ^ b));
-        Ok(!expected.is_empty() && differ == 0)
-    }
-
     /// Adopts a genesis that lists this replica as a voter, and starts the engine. Returns false if the replica already
     /// had this genesis.
     pub async fn adopt(self: &Arc<Self>, genesis: Genesis) -> Result<bool, IdentityError> {
@@ -306,7 +290,10 @@ impl Process {
         let addresses = Addresses { client: self.client_address.clone(), peer };
         let wal = lockstep_wal::Options { segment_bytes: self.args.segment_bytes };
         let snapshots = self.args.snapshots();
-        let options = EngineOptions { consensus: self.args.consensus(), wal, snapshots, ..EngineOptions::default() };
+        let (machine, wasm) = machine::create(&genesis)?;
+        let (runs_inline, machine) = (machine.runs_inline(), Some(machine));
+        let options =
+            EngineOptions { consensus: self.args.consensus(), wal, snapshots, machine, ..EngineOptions::default() };
         let (disk, copy, clock) = (Arc::clone(&self.disk), identity.clone(), self.clock);
         let (metrics, max_queued_bytes) = (Arc::clone(&self.metrics), self.args.max_queued_bytes);
         let (retire, own_genesis, runtime) = (self.retiring.clone(), genesis.clone(), self.core_runtime.clone());
@@ -334,9 +321,19 @@ impl Process {
             let me = (copy.replica, slot, engine.boot_report());
             let first = own_genesis.configuration();
             let peers = Arc::new(Peers::new(own_genesis.service, me, first, addresses, Arc::clone(&metrics)));
+            peers.raise_level(status.feature_level);
             let others = Arc::clone(&peers);
-            let parts =
-                CoreParts { engine, disk, clock, peers: others, metrics, max_queued_bytes, response_budget, retire };
+            let parts = CoreParts {
+                engine,
+                runs_inline,
+                disk,
+                clock,
+                peers: others,
+                metrics,
+                max_queued_bytes,
+                response_budget,
+                retire,
+            };
             let (core, threads) = core::start(parts, &runtime).map_err(system("start a thread"))?;
             Ok::<_, RunError>((peers, core, threads))
         })
@@ -344,7 +341,7 @@ impl Process {
         let threads = std::sync::Mutex::new(Some(threads));
         self.metrics.set_identity(genesis.service, slot, identity.replica);
         // The identity lock prevents a concurrent start, so this cannot fail.
-        let _ = self.running.set(Running { core, peers, genesis, threads });
+        let _ = self.running.set(Running { core, peers, genesis, wasm, threads });
         self.started.send_replace(true);
         Ok(())
     }
@@ -403,7 +400,7 @@ impl Process {
 }
 
 /// Returns the metric label for a refusal reason.
-fn reason_label(reason: Reason) -> &'static str {
+pub(crate) fn reason_label(reason: Reason) -> &'static str {
     match reason {
         Reason::Unspecified => "unspecified",
         Reason::NoLeader => "no_leader",
@@ -456,19 +453,6 @@ pub(crate) async fn hand_over(running: &Running, target: Option<Slot>) -> Slot {
             && let Some(leader) = status.leader
         {
             return leader;
-        }
-    }
-}
-
-impl AdminToken {
-    fn of(args: &Args) -> Result<AdminToken, RunError> {
-        match (&args.admin_token_file, &args.admin_token) {
-            (Some(path), _) => match std::fs::read_to_string(path) {
-                Ok(_) => Ok(AdminToken::File(path.clone())),
-                Err(source) => Err(RunError::AdminToken { path: path.clone(), source }),
-            },
-            (None, Some(token)) => Ok(AdminToken::Value(token.clone())),
-            (None, None) => Ok(AdminToken::None),
         }
     }
 }

@@ -6,7 +6,9 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use futures::future::Either;
+use lockstep_wire::v1::admin_server::AdminServer;
 use lockstep_wire::v1::key_value_server::KeyValueServer;
+use lockstep_wire::v1::machine_server::MachineServer;
 use lockstep_wire::v1::peer_server::PeerServer;
 use lockstep_wire::{limits, v1};
 use tokio::net::TcpListener;
@@ -17,8 +19,8 @@ use tonic::server::NamedService;
 use tonic::service::Routes;
 use tonic::transport::Server;
 
-use crate::admin::AdminService;
-use crate::clients::{CallTimeout, ClientService, KeyValueService, Metered};
+use crate::admin::{AdminService, UPLOAD_MESSAGE_BYTES_MAX};
+use crate::clients::{CallTimeout, ClientService, HttpApi, KeyValueService, MachineService, Metered};
 use crate::core::ResponseBudget;
 use crate::health;
 use crate::listen::{self, Limit};
@@ -110,13 +112,20 @@ async fn serve_clients<H>(
     let key_value = KeyValueServer::new(KeyValueService { process: Arc::clone(&process) })
         .max_decoding_message_size(limits::FRAME_BYTES_MAX)
         .max_encoding_message_size(limits::FRAME_BYTES_MAX);
-    let admin = v1::admin_server::AdminServer::new(AdminService { process: Arc::clone(&process) })
-        .max_decoding_message_size(2 * limits::GENESIS_BYTES_MAX);
+    let machine = MachineServer::new(MachineService { process: Arc::clone(&process) })
+        .max_decoding_message_size(limits::FRAME_BYTES_MAX)
+        .max_encoding_message_size(limits::FRAME_BYTES_MAX);
+    let admin = AdminServer::new(AdminService { process: Arc::clone(&process) });
+    let uploads = admin.clone().max_decoding_message_size(UPLOAD_MESSAGE_BYTES_MAX);
+    let admin = admin.max_decoding_message_size(2 * limits::GENESIS_BYTES_MAX);
+    let message_budget = MessageBudget::for_clients();
+    let http = Arc::new(HttpApi { process: Arc::clone(&process), message_budget: message_budget.clone() });
     let reflection = tonic_reflection::server::Builder::configure()
         .register_encoded_file_descriptor_set(lockstep_wire::FILE_DESCRIPTOR_SET)
         .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
         .with_service_name("lockstep.v1.Client")
         .with_service_name("lockstep.v1.KeyValue")
+        .with_service_name("lockstep.v1.Machine")
         .with_service_name("lockstep.v1.Admin")
         .with_service_name("grpc.health.v1.Health")
         .with_service_name("grpc.reflection.v1.ServerReflection")
@@ -126,6 +135,7 @@ async fn serve_clients<H>(
     let health = health.max_decoding_message_size(PROBE_BYTES_MAX);
     let others = Routes::new(client).add_service(admin).add_service(health).add_service(reflection).prepare();
     let served = Server::builder()
+        .accept_http1(true)
         .max_concurrent_streams(process.args.max_streams)
         .initial_stream_window_size(limits::STREAM_WINDOW_BYTES)
         .initial_connection_window_size(limits::CONNECTION_WINDOW_BYTES)
@@ -135,8 +145,11 @@ async fn serve_clients<H>(
             ClientPort {
                 streams: service,
                 key_value,
+                machine,
+                uploads,
                 others,
-                message_budget: MessageBudget::for_clients(),
+                http,
+                message_budget,
                 response_budget: process.response_budget.clone(),
             },
             listen::connections(listener, limit),
@@ -150,15 +163,40 @@ async fn serve_clients<H>(
 
 /// The request router of the client port.
 ///
-/// Key-value calls are frequent and short, so they bypass tonic's router, which allocates several times per call.
-/// Client streams bypass it too, because they use their own framing.
+/// Calls to the state machine are frequent and short, so they bypass tonic's router, which allocates several times per
+/// call. Client streams bypass it because they use their own framing, and uploads because they have their own limit.
 #[derive(Clone)]
 struct ClientPort {
     streams: Arc<ClientService>,
     key_value: KeyValueServer<KeyValueService>,
+    machine: MachineServer<MachineService>,
+    uploads: AdminServer<AdminService>,
     others: Routes,
+    http: Arc<HttpApi>,
     message_budget: MessageBudget,
     response_budget: ResponseBudget,
+}
+
+/// The server of a gRPC call.
+#[derive(Clone, Copy)]
+enum Target {
+    KeyValue,
+    Machine,
+    Stream,
+    Upload,
+    Other,
+}
+
+impl Target {
+    fn of(path: &str) -> Self {
+        match (path, path.split('/').nth(1)) {
+            (_, Some(KeyValueServer::<KeyValueService>::NAME)) => Target::KeyValue,
+            (_, Some(MachineServer::<MachineService>::NAME)) => Target::Machine,
+            (ClientService::EXCHANGE, _) => Target::Stream,
+            (AdminService::UPLOAD_CODE, _) => Target::Upload,
+            _ => Target::Other,
+        }
+    }
 }
 
 /// The response future of a call that bypassed tonic's router (left) or went through it (right).
@@ -175,18 +213,23 @@ impl Service<http::Request<Body>> for ClientPort {
     }
 
     fn call(&mut self, request: http::Request<Body>) -> Self::Future {
+        if HttpApi::serves(&request) {
+            return Metered::new(Either::Right(self.http.serve(request)), &self.response_budget);
+        }
         let call_timeout = CallTimeout::of(request.headers());
-        let service = request.uri().path().split('/').nth(1);
-        let is_key_value = service == Some(KeyValueServer::<KeyValueService>::NAME);
-        let kind = if request.uri().path() == ClientService::EXCHANGE { CallKind::Streaming } else { CallKind::Unary };
+        let target = Target::of(request.uri().path());
+        let kind =
+            if matches!(target, Target::Stream | Target::Upload) { CallKind::Streaming } else { CallKind::Unary };
         let request = request.map(|body| self.message_budget.limit_body(body, kind));
-        let answer: ResponseFuture = if is_key_value {
-            Either::Left(self.key_value.call(request))
-        } else if kind == CallKind::Streaming {
-            let response = self.streams.stream(Body::new(request.into_body()));
-            Either::Left(Box::pin(std::future::ready(Ok(response))))
-        } else {
-            Either::Right(self.others.call(request))
+        let answer: ResponseFuture = match target {
+            Target::KeyValue => Either::Left(self.key_value.call(request)),
+            Target::Machine => Either::Left(self.machine.call(request)),
+            Target::Upload => Either::Left(self.uploads.call(request)),
+            Target::Stream => {
+                let response = self.streams.stream(Body::new(request.into_body()));
+                Either::Left(Box::pin(std::future::ready(Ok(response))))
+            }
+            Target::Other => Either::Right(self.others.call(request)),
         };
         match call_timeout {
             Some(call_timeout) => {

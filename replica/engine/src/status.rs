@@ -52,6 +52,8 @@ pub struct Status {
     pub machine: lockstep_machine::Stats,
     /// The feature level at `applied`.
     pub feature_level: FeatureLevel,
+    /// The reason why this replica cannot execute blocks, if it cannot. Unlike `not_ready`, a standby reports it too.
+    pub stall: Option<String>,
     /// The snapshots and the log base.
     pub snapshots: SnapshotStatus,
     /// The current or the most recent divergence. `None` if there has been none since startup.

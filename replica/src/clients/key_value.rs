@@ -1,18 +1,16 @@
 //! The key-value state machine as plain unary gRPC calls. These writes use no session, so a retried write may be
-//! executed more than once.
+//! executed more than once unless it has an idempotency key.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
-use lockstep_engine::{Answer, Operation};
 use lockstep_types::kv::{KvReply, KvRequest};
-use lockstep_types::{Command, Outcome};
-use lockstep_wire::{limits, v1};
+use lockstep_wire::v1;
 use tonic::metadata::MetadataMap;
 use tonic::{Request, Response, Status};
 
-use crate::clients::{self, unary};
+use crate::clients::call::Call;
+use crate::clients::{self, idempotency, unary};
 use crate::process::Process;
 
 /// The implementation of `lockstep.v1.KeyValue`.
@@ -27,21 +25,24 @@ impl KeyValueService {
     }
 
     async fn answer(&self, metadata: &MetadataMap, request: KvRequest, id: Option<&str>) -> Result<KvReply, Status> {
-        let longest = Duration::from_millis(u64::from(limits::TIMEOUT_MS_MAX));
-        let timeout = match unary::grpc_timeout(metadata.as_ref()) {
-            Some(timeout) => timeout.min(longest),
-            None => clients::timeout_of(0),
-        };
-        clients::check_accepting(&self.process, None).map_err(unary::status)?;
+        if clients::accepting(&self.process)?.wasm.is_some() {
+            return Err(Status::failed_precondition(
+                "this service runs a WebAssembly state machine, not the key-value store; call lockstep.v1.Machine",
+            ));
+        }
         let reads = request.is_read();
-        let operation = operation(&request)?;
-        let reply = match unary::submit(&self.process, operation, timeout, id).await? {
-            Answer::Outcome(Outcome::Replied { reply }) | Answer::Read(reply) => reply,
-            Answer::Outcome(outcome) => return Err(Status::internal(format!("unexpected outcome: {outcome}"))),
-            Answer::Refused(refusal) => return Err(unary::refused(&self.process, refusal)),
-        };
+        let body = request.checked().map_err(|error| Status::invalid_argument(error.to_string()))?;
+        let key = if reads { None } else { idempotency::key(metadata.as_ref())? };
+        let has_key = key.is_some();
+        let call = Call { process: &self.process, timeout: unary::timeout(metadata.as_ref()), request_id: id };
+        let reply = if reads { call.read(body).await? } else { call.write(key, body).await? };
         match KvReply::decode(reply) {
             Ok(KvReply::Invalid) => Err(Status::invalid_argument("the state machine rejected the request as invalid")),
+            // The key now stands for this result, so an automatic retry could never succeed.
+            Ok(KvReply::Omitted) if has_key => Err(Status::aborted(
+                "the request changed nothing, and its reply was dropped because of too many large replies; \
+                 retry with a new idempotency key",
+            )),
             Ok(KvReply::Omitted) => Err(Status::unavailable(
                 "the request changed nothing, and its reply was dropped because of too many large replies; retry",
             )),
@@ -55,11 +56,6 @@ impl KeyValueService {
             ))),
         }
     }
-}
-
-fn operation(request: &KvRequest) -> Result<Operation, Status> {
-    let body = request.checked().map_err(|error| Status::invalid_argument(error.to_string()))?;
-    Ok(if request.is_read() { Operation::Read(body) } else { Operation::Command(Command::Plain { body }.encode()) })
 }
 
 fn unexpected(reply: &KvReply) -> Status {

@@ -1,14 +1,19 @@
-//! The client API, over streams and as unary calls.
+//! The client API: gRPC streams, unary calls, event streams and HTTP.
 //!
 //! Each request is validated, given a deadline and queued for the core thread. The response or refusal is returned
 //! under the id that the client chose.
 
+mod call;
 mod call_timeout;
 mod framing;
+mod http_api;
+mod idempotency;
 mod key_value;
+mod machine;
 mod metered;
 mod stream;
 mod unary;
+mod watch;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -17,6 +22,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use lockstep_consensus::Moment;
 use lockstep_engine::{Answer, Operation};
+use lockstep_machine::MachineView;
 use lockstep_types::{Command, Height, Outcome, ServiceId, Slot};
 use lockstep_wire::convert::{self, service_id};
 use lockstep_wire::v1::refusal::Reason;
@@ -27,11 +33,15 @@ use tonic::metadata::MetadataMap;
 use tonic::{Request, Response, Status, Streaming};
 
 pub(crate) use call_timeout::CallTimeout;
+pub(crate) use http_api::HttpApi;
 pub(crate) use key_value::KeyValueService;
+pub(crate) use machine::MachineService;
 pub(crate) use metered::Metered;
 pub(crate) use stream::BLOCKED_BYTES_MAX;
+pub(crate) use unary::status;
 
-use crate::process::{Process, Stage};
+use crate::process::{Process, Running, Stage};
+use call::{Call, CallError};
 
 /// The bytes that a request is charged in addition to its body.
 const REQUEST_OVERHEAD: usize = 128;
@@ -64,15 +74,27 @@ impl ClientService {
     ) -> Result<v1::Response, Status> {
         let limit = unary::grpc_timeout(metadata.as_ref());
         let id = request.id;
-        let answer = match prepare(&self.process, request) {
-            Prepared::Submit { operation, timeout } => {
-                let timeout = limit.map_or(timeout, |limit| limit.min(timeout));
-                unary::submit(&self.process, operation, timeout, request_id).await?
-            }
-            Prepared::Refused(refusal) => return Err(unary::status(refusal)),
+        let plain = match &request.operation {
+            Some(v1::request::Operation::Plain(plain)) => Some(plain.body.clone()),
+            _ => None,
+        };
+        let (operation, timeout) = match prepare(&self.process, request) {
+            Prepared::Submit { operation, timeout } => (operation, limit.map_or(timeout, |limit| limit.min(timeout))),
+            Prepared::Refused(refusal) => return Err(status(refusal)),
             Prepared::Invalid(reason) => return Err(Status::invalid_argument(reason)),
         };
-        unary::response(&self.process, id, answer)
+        let outcome = match plain {
+            Some(body) => {
+                let call = Call { process: &self.process, timeout, request_id };
+                match call.write(idempotency::key(metadata.as_ref())?, body).await {
+                    Ok(reply) => Outcome::Replied { reply },
+                    Err(CallError::Failed(failure)) => Outcome::Failed { failure },
+                    Err(error) => return Err(error.into()),
+                }
+            }
+            None => unary::submit(&self.process, operation, timeout, request_id).await.map_err(status)?,
+        };
+        Ok(convert::response(id, lockstep_wire::Answer::Outcome(outcome)))
     }
 }
 
@@ -132,7 +154,7 @@ fn prepare(process: &Process, request: v1::Request) -> Prepared {
 }
 
 /// Checks that this replica is accepting requests and, if `requested` is given, that it belongs to that service.
-fn check_accepting(process: &Process, requested: Option<ServiceId>) -> Result<(), Refusal> {
+fn check_accepting(process: &Process, requested: Option<ServiceId>) -> Result<&Running, Refusal> {
     let Some(running) = process.running() else {
         let message = format!("{}; retry, or try another replica", process.not_running_reason());
         return Err(process.refuse(Reason::NotStarted, message));
@@ -143,9 +165,33 @@ fn check_accepting(process: &Process, requested: Option<ServiceId>) -> Result<()
         return Err(process.refuse(Reason::WrongService, message));
     }
     if process.stage() >= Stage::Draining {
-        return Err(process.refuse(Reason::Stopping, "this replica is shutting down; try another replica".to_owned()));
+        return Err(stopping(process));
     }
-    Ok(())
+    Ok(running)
+}
+
+/// Returns the running replica on behalf of an admin call, if it is accepting requests.
+pub(crate) fn accepting(process: &Process) -> Result<&Running, Status> {
+    check_accepting(process, None).map_err(status)
+}
+
+fn stopping(process: &Process) -> Refusal {
+    process.refuse(Reason::Stopping, "this replica is shutting down; try another replica".to_owned())
+}
+
+/// Returns a view of the machine that includes everything that was committed before this call.
+pub(crate) async fn current_view(process: &Process, timeout: Duration) -> Result<MachineView, Refusal> {
+    let running = check_accepting(process, None)?;
+    unary::submit(process, Operation::Barrier, timeout, None).await?;
+    // The engine publishes a view before it answers a barrier, unless its state is suspect.
+    running.core.view().ok_or_else(|| explain(process, lockstep_engine::Refusal::Fenced))
+}
+
+/// Commits a command on behalf of an authorized admin call. The command is resent if the leader changes, so it must be
+/// safe to repeat.
+pub(crate) async fn commit(process: &Process, command: &Command, timeout: Duration) -> Result<Outcome, Status> {
+    accepting(process)?;
+    unary::submit(process, Operation::Command(command.encode()), timeout, None).await.map_err(status)
 }
 
 /// Commits a snapshot point on behalf of an authorized admin call, and returns its height. Client requests cannot
@@ -154,12 +200,9 @@ fn check_accepting(process: &Process, requested: Option<ServiceId>) -> Result<()
 /// The command is proposed or forwarded like any other. It is resent if the leader changes, so one call may create two
 /// snapshot points.
 pub(crate) async fn snapshot_point(process: &Process, timeout: Duration) -> Result<Height, Status> {
-    check_accepting(process, None).map_err(unary::status)?;
-    match unary::submit(process, Operation::Command(Command::Snapshot.encode()), timeout, None).await? {
-        Answer::Outcome(Outcome::SnapshotPoint { height }) => Ok(height),
-        Answer::Outcome(outcome) => Err(Status::internal(format!("unexpected outcome: {outcome}"))),
-        Answer::Read(_) => Err(Status::internal("unexpected read response to a command")),
-        Answer::Refused(refusal) => Err(unary::refused(process, refusal)),
+    match commit(process, &Command::Snapshot, timeout).await? {
+        Outcome::SnapshotPoint { height } => Ok(height),
+        outcome => Err(Status::internal(format!("unexpected outcome: {outcome}"))),
     }
 }
 

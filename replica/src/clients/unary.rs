@@ -3,8 +3,9 @@
 use std::time::Duration;
 
 use lockstep_engine::{Answer, Operation};
+use lockstep_types::Outcome;
 use lockstep_wire::v1::refusal::Reason;
-use lockstep_wire::{Refusal, convert, v1};
+use lockstep_wire::{Refusal, limits};
 use tokio::sync::oneshot;
 use tonic::codegen::http::HeaderMap;
 use tonic::metadata::{MetadataMap, MetadataValue};
@@ -17,21 +18,21 @@ use crate::process::Process;
 /// The error metadata key for the leader's client address (`host:port`).
 const LEADER: &str = "lockstep-leader";
 /// The metadata key for the caller's request id. Errors echo it.
-const REQUEST_ID: &str = "x-request-id";
+pub(super) const REQUEST_ID: &str = "x-request-id";
 /// The length limit of a request id. Longer ids are ignored.
 const REQUEST_ID_MAX: usize = 128;
 /// The error metadata key that is `true` if the request was definitely not executed.
 const NEVER_PROPOSED: &str = "lockstep-never-proposed";
 
-/// Submits an operation to the engine and waits for the answer. `id` is the caller's request id.
+/// Submits an operation to the engine and waits for the answer. `id` is the caller's request id. The outcome of a
+/// successful read is [`Outcome::Replied`].
 pub(super) async fn submit(
     process: &Process,
     operation: Operation,
     timeout: Duration,
     id: Option<&str>,
-) -> Result<Answer, Status> {
-    let stopping =
-        || status(process.refuse(Reason::Stopping, "this replica is shutting down; try another replica".to_owned()));
+) -> Result<Outcome, Refusal> {
+    let stopping = || clients::stopping(process);
     let running = process.running().ok_or_else(stopping)?;
     let (reply, answer) = oneshot::channel();
     let bytes = clients::bytes_of(&operation);
@@ -39,21 +40,21 @@ pub(super) async fn submit(
     let id = id.map(|id| Box::new(id.into()));
     let request = ClientRequest { operation, deadline, reply: ReplyTo::Call { reply, id } };
     running.core.requests(vec![request], bytes).await.map_err(|_| stopping())?;
-    answer.await.map_err(|_| {
-        Status::unknown("this replica stopped before the request completed; the request may have been executed")
-    })
-}
-
-/// Converts an answer to the response of `Call`.
-pub(super) fn response(process: &Process, id: u64, answer: Answer) -> Result<v1::Response, Status> {
-    match clients::answer(process, answer) {
-        lockstep_wire::Answer::Refused(refusal) => Err(status(refusal)),
-        answer => Ok(convert::response(id, answer)),
+    match answer.await {
+        Ok(Answer::Outcome(outcome)) => Ok(outcome),
+        Ok(Answer::Read(reply)) => Ok(Outcome::Replied { reply }),
+        Ok(Answer::Refused(refusal)) => Err(explain(process, refusal)),
+        Err(_) => Err(Refusal {
+            reason: Reason::LeaderLost,
+            message: "this replica stopped before the request completed; the request may have been executed".to_owned(),
+            never_proposed: false,
+            leader: None,
+        }),
     }
 }
 
 /// Converts a refusal to a gRPC status.
-pub(super) fn status(refusal: Refusal) -> Status {
+pub(crate) fn status(refusal: Refusal) -> Status {
     let code = match refusal.reason {
         Reason::Overloaded => Code::ResourceExhausted,
         Reason::Deadline => Code::DeadlineExceeded,
@@ -74,11 +75,6 @@ pub(super) fn status(refusal: Refusal) -> Status {
         metadata.insert(NEVER_PROPOSED, MetadataValue::from_static("true"));
     }
     Status::with_metadata(code, refusal.message, metadata)
-}
-
-/// Converts an engine refusal to a gRPC status.
-pub(super) fn refused(process: &Process, refusal: lockstep_engine::Refusal) -> Status {
-    status(explain(process, refusal))
 }
 
 /// Returns the caller's request id: the trace id of a W3C `traceparent`, or else a printable `x-request-id`.
@@ -104,6 +100,12 @@ pub(super) fn with_request_id(id: Option<&str>, mut status: Status) -> Status {
         status.metadata_mut().insert(REQUEST_ID, id);
     }
     status
+}
+
+/// Returns the timeout of a call whose request has no field for one.
+pub(super) fn timeout(headers: &HeaderMap) -> Duration {
+    let longest = Duration::from_millis(u64::from(limits::TIMEOUT_MS_MAX));
+    grpc_timeout(headers).map_or_else(|| clients::timeout_of(0), |timeout| timeout.min(longest))
 }
 
 /// Parses the `grpc-timeout` header. Returns `None` if it is missing or malformed.

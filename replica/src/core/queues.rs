@@ -10,8 +10,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use lockstep_consensus::{Moment, Reject};
-use lockstep_engine::{Answer, BootReport, JobDone, Operation, PeerMessage, Rollback, Status};
-use lockstep_types::{Change, Epoch, Height, NotReadyCode, ReplicaId, Slot};
+use lockstep_engine::{Answer, BootReport, JobDone, Operation, PeerMessage, Rollback, Status, TaskDone};
+use lockstep_machine::MachineView;
+use lockstep_types::{Change, Epoch, FeatureLevel, Height, NotReadyCode, ReplicaId, Slot};
 use lockstep_wal::BatchSeq;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot, watch};
 use tokio::time::Sleep;
@@ -32,16 +33,28 @@ pub(crate) enum Control {
     Written(BatchSeq),
     /// A disk job finished.
     Job(JobDone),
+    /// The execution thread finished its task.
+    Executed(TaskDone),
     /// Transfer leadership to this voter. `None` lets consensus choose.
     HandOver(Option<Slot>),
     /// Propose a membership change, provided that the current epoch is the given one.
     Change(Change, Epoch, oneshot::Sender<Result<Height, Reject>>),
-    /// Check the boot report from a peer's Hello for a rollback.
-    CheckPeer(ReplicaId, BootReport, oneshot::Sender<Result<(), Rollback>>),
+    /// Check a peer's boot report for a rollback. If there is none, record the feature level that the peer supports.
+    CheckPeer(PeerProcess, oneshot::Sender<Result<(), Rollback>>),
     /// Return the engine's current status.
     Status(oneshot::Sender<Status>),
     /// Stop the core loop.
     Stop,
+}
+
+/// The process of another member, as its Hello describes it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct PeerProcess {
+    pub slot: Slot,
+    pub replica: ReplicaId,
+    pub report: BootReport,
+    /// The highest feature level that the process supports.
+    pub supported: FeatureLevel,
 }
 
 /// An event from a peer. Messages and disconnects share a queue so that they stay in order.
@@ -115,6 +128,9 @@ pub(crate) struct CoreHandle {
     max_queued_bytes: usize,
     /// The last published status. It is at most [`super::PUBLISH_INTERVAL`] old while the core loop runs.
     pub status: watch::Receiver<Status>,
+    /// The machine's last published view, which is `None` until the replica has a state that it trusts. Only new events
+    /// count as a change.
+    pub views: watch::Receiver<Option<MachineView>>,
     /// The time of the last loop iteration, in microseconds on the process clock.
     last_iteration: Arc<AtomicU64>,
 }
@@ -170,14 +186,15 @@ impl CoreHandle {
     }
 
     /// Checks a peer's boot report. The inner error means that the peer was rolled back and must be refused.
-    pub async fn check_peer(
-        &self,
-        replica: ReplicaId,
-        report: BootReport,
-    ) -> Result<Result<(), Rollback>, CoreStopped> {
+    pub async fn check_peer(&self, peer: PeerProcess) -> Result<Result<(), Rollback>, CoreStopped> {
         let (reply, answer) = oneshot::channel();
-        self.control.send(Control::CheckPeer(replica, report, reply)).map_err(|_| CoreStopped)?;
+        self.control.send(Control::CheckPeer(peer, reply)).map_err(|_| CoreStopped)?;
         answer.await.map_err(|_| CoreStopped)
+    }
+
+    /// Returns the machine's last published view.
+    pub fn view(&self) -> Option<MachineView> {
+        self.views.borrow().clone()
     }
 
     /// Returns the time of the last loop iteration.
@@ -191,10 +208,11 @@ async fn share(bytes: &Arc<Semaphore>, count: usize) -> Result<OwnedSemaphorePer
     Arc::clone(bytes).acquire_many_owned(count).await.map_err(|_| CoreStopped)
 }
 
-/// Creates the queues and returns both ends. The core loop updates `status` and `last_iteration`.
+/// Creates the queues and returns both ends. The core loop updates `status`, `views` and `last_iteration`.
 pub(super) fn queues(
     max_queued_bytes: usize,
     status: watch::Receiver<Status>,
+    views: watch::Receiver<Option<MachineView>>,
     last_iteration: Arc<AtomicU64>,
 ) -> (CoreHandle, Queues) {
     let (control, control_queue) = mpsc::unbounded_channel();
@@ -209,6 +227,7 @@ pub(super) fn queues(
         client_bytes: bytes(),
         max_queued_bytes,
         status,
+        views,
         last_iteration,
     };
     (handle, Queues { control: control_queue, peers: peers_queue, clients: clients_queue })

@@ -2,29 +2,20 @@
 //!
 //! Most rejections are routine. After a view change or a membership change, messages that were already in flight arrive
 //! too late. The log level therefore depends on the reason. A faulty peer can cause thousands of rejections per second,
-//! so each reason is logged at most once per [`LOG_INTERVAL_MICROS`]. The next line for that reason says how many were
-//! suppressed in between. The metric `lockstep_peer_messages_rejected_total` counts all of them.
+//! so each reason has a [`RateLimit`]. The next line for that reason says how many were suppressed in between. The
+//! metric `lockstep_peer_messages_rejected_total` counts all of them.
 
 use std::collections::BTreeMap;
 
 use lockstep_consensus::{Moment, Reject};
 use lockstep_engine::RejectedMessage;
 
-/// The minimum time between two log lines for the same reason.
-const LOG_INTERVAL_MICROS: u64 = 10_000_000;
+use super::rate_limit::RateLimit;
 
 /// The rate limiter's state for each reason that has occurred.
 #[derive(Debug, Default)]
 pub(super) struct RejectionLog {
-    reasons: BTreeMap<&'static str, Window>,
-}
-
-#[derive(Debug, Default)]
-struct Window {
-    /// The time from which the next line may be logged.
-    ends: Moment,
-    /// The rejections since the last line.
-    suppressed: u64,
+    reasons: BTreeMap<&'static str, RateLimit>,
 }
 
 impl RejectionLog {
@@ -57,19 +48,14 @@ impl RejectionLog {
 
     /// Decides whether to log a rejection. If so, returns the number that were suppressed since the previous line.
     fn admit(&mut self, now: Moment, reason: &'static str) -> Option<u64> {
-        let window = self.reasons.entry(reason).or_default();
-        if now < window.ends {
-            window.suppressed += 1;
-            return None;
-        }
-        window.ends = now.plus(LOG_INTERVAL_MICROS);
-        Some(std::mem::take(&mut window.suppressed))
+        self.reasons.entry(reason).or_default().admit(now)
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::core::rate_limit::LOG_INTERVAL_MICROS;
 
     const START: Moment = Moment::from_micros(0);
 

@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::Bytes;
 use lockstep_engine::{Answer, Refusal};
-use lockstep_types::Outcome;
+use lockstep_types::{Failure, Outcome};
 
 /// The budget for all clients together.
 const RESPONSE_BYTES_MAX: usize = 128 << 20;
@@ -47,15 +47,24 @@ impl ResponseBudget {
 
     /// Charges the answer to the budget. Returns a refusal instead if the answer does not fit.
     pub fn admit(&self, answer: Answer) -> Answer {
+        // The command was executed, so report an unknown outcome. A retry with a session or a key gets the result.
+        const UNKNOWN: Answer = Answer::Refused(Refusal::Deadline { never_proposed: false });
         match answer {
             Answer::Read(reply) => self.try_charge(reply).map_or(Answer::Refused(Refusal::Overloaded), Answer::Read),
-            // The command was executed, so report an unknown outcome. A retry within a session gets the reply.
             Answer::Outcome(Outcome::Replied { reply }) => {
-                let unknown = Answer::Refused(Refusal::Deadline { never_proposed: false });
-                self.try_charge(reply).map_or(unknown, |reply| Answer::Outcome(Outcome::Replied { reply }))
+                self.try_charge(reply).map_or(UNKNOWN, |reply| Answer::Outcome(Outcome::Replied { reply }))
+            }
+            Answer::Outcome(Outcome::Failed { failure: Failure { code, detail } }) => {
+                let failed = |detail| Answer::Outcome(Outcome::Failed { failure: Failure { code, detail } });
+                self.try_charge(detail).map_or(UNKNOWN, failed)
             }
             Answer::Outcome(_) | Answer::Refused(_) => answer,
         }
+    }
+
+    /// Returns whether at least half of the budget is in use.
+    pub fn is_half_used(&self) -> bool {
+        self.used.load(Ordering::Relaxed) >= self.limit / 2
     }
 
     fn try_charge(&self, reply: Bytes) -> Option<Bytes> {
@@ -106,6 +115,8 @@ mod tests {
         assert_eq!(budget.admit(Answer::Read(large.clone())), Answer::Refused(Refusal::Overloaded));
         let unknown = Answer::Refused(Refusal::Deadline { never_proposed: false });
         assert_eq!(budget.admit(replied(&large)), unknown, "the command was executed");
+        let rejected = Answer::Outcome(Outcome::Failed { failure: Failure::rejected(large.clone()) });
+        assert_eq!(budget.admit(rejected), unknown, "an error counts like a reply");
         assert_eq!(budget.admit(replied(&large.slice(..500))), replied(&large.slice(..500)));
 
         let Answer::Read(reply) = first else { unreachable!("asserted above") };

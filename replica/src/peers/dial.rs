@@ -13,9 +13,10 @@ use lockstep_wire::{limits, v1};
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::transport::Endpoint;
+use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Status};
 
+use crate::core::PeerProcess;
 use crate::peers::dns::{self, Listed};
 use crate::peers::outbox::Drain;
 use crate::peers::{HelloError, Peers, Remote, convert};
@@ -184,11 +185,12 @@ async fn maintain(process: &Process, peers: &Peers, address: &str, source: &Sour
 async fn stream(process: &Process, peers: &Peers, address: &str) -> StreamEnd {
     match open(process, peers, address).await {
         Ok(Opened { remote: Remote::Myself, .. }) => StreamEnd::Myself,
-        Ok(Opened { remote: Remote::Member { slot, report, .. }, frames, hellos }) => {
+        Ok(Opened { remote: Remote::Member(peer @ PeerProcess { slot, report, .. }), frames, hellos }) => {
             let outbox = peers.outbox(slot);
             let Some(drain) = outbox.connect(report.boot) else { return StreamEnd::Duplicate(slot) };
             tracing::info!(peer = %slot, %address, "peer stream established");
-            StreamEnd::Lost(pump(&drain, frames, hellos).await)
+            peers.record_reached(slot, address);
+            StreamEnd::Lost(pump(&drain, frames, hellos, || peers.check_level(&peer)).await)
         }
         Err(status) => StreamEnd::Failed(status),
     }
@@ -204,7 +206,8 @@ struct Opened {
     hellos: Hellos,
 }
 
-async fn open(process: &Process, peers: &Peers, address: &str) -> Result<Opened, Status> {
+/// Opens a connection to a peer port.
+pub(super) async fn connect(address: &str) -> Result<v1::peer_client::PeerClient<Channel>, Status> {
     let endpoint = Endpoint::from_shared(format!("http://{address}"))
         .map_err(|error| Status::invalid_argument(format!("invalid address {address}: {error}")))?
         .connect_timeout(CONNECT_TIMEOUT)
@@ -216,9 +219,13 @@ async fn open(process: &Process, peers: &Peers, address: &str) -> Result<Opened,
         .initial_connection_window_size(limits::CONNECTION_WINDOW_BYTES);
     // Each attempt resolves the name again, because a rescheduled pod has a new address.
     let channel = endpoint.connect().await.map_err(|error| Status::from_error(Box::new(error)))?;
-    let mut client = v1::peer_client::PeerClient::new(channel)
+    Ok(v1::peer_client::PeerClient::new(channel)
         .max_decoding_message_size(limits::FRAME_BYTES_MAX)
-        .max_encoding_message_size(limits::FRAME_BYTES_MAX);
+        .max_encoding_message_size(limits::FRAME_BYTES_MAX))
+}
+
+async fn open(process: &Process, peers: &Peers, address: &str) -> Result<Opened, Status> {
+    let mut client = connect(address).await?;
     let (frames, stream) = mpsc::channel(1);
     frames
         .try_send(v1::PeerFrame { hello: Some(peers.hello()), messages: Vec::new() })
@@ -243,8 +250,13 @@ async fn open(process: &Process, peers: &Peers, address: &str) -> Result<Opened,
     Ok(Opened { remote, frames, hellos })
 }
 
-/// Moves messages from the outbox to the stream until the stream ends. Returns the reason.
-async fn pump(drain: &Drain<'_>, frames: Frames, mut hellos: Hellos) -> Status {
+/// Moves messages from the outbox to the stream until the stream ends or `check` fails. Returns the reason.
+async fn pump(
+    drain: &Drain<'_>,
+    frames: Frames,
+    mut hellos: Hellos,
+    check: impl Fn() -> Result<(), HelloError>,
+) -> Status {
     loop {
         let messages = tokio::select! {
             messages = drain.next() => messages,
@@ -254,6 +266,9 @@ async fn pump(drain: &Drain<'_>, frames: Frames, mut hellos: Hellos) -> Status {
             },
         };
         let Some(messages) = messages else { return Status::aborted("replaced by a newer stream to the same replica") };
+        if let Err(error) = check() {
+            return error.into();
+        }
         let messages = messages.into_iter().map(convert::encode).collect();
         let sent = tokio::select! {
             sent = frames.send(v1::PeerFrame { hello: None, messages }) => sent.is_ok(),

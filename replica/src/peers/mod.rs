@@ -7,28 +7,34 @@
 //! A stream starts with a Hello that identifies the caller and carries its boot report. The callee checks the protocol
 //! version, the service, membership and rollback, then replies with its own Hello or refuses. Only the Hello ties an
 //! address to a replica, so addresses can be listed in any order and can move between replicas.
+//!
+//! The protocol version in a Hello is the service's feature level. A release that does not support the level therefore
+//! refuses the stream, even if it predates feature levels.
 
 pub(crate) mod convert;
 mod dial;
 mod dns;
 mod members;
 mod outbox;
+mod prepare;
 mod serve;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicU16, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use lockstep_engine::{BootReport, MembershipStatus, Outgoing, Rollback};
-use lockstep_types::{Configuration, Epoch, ReplicaId, ServiceId, Slot};
-use lockstep_wire::{Leader, convert as wire, limits, v1};
+use lockstep_types::{Configuration, Epoch, FeatureLevel, ReplicaId, ServiceId, Slot};
+use lockstep_wire::{Leader, convert as wire, v1};
 use thiserror::Error;
 
 pub(crate) use dial::{dial_all, dial_back};
 pub(crate) use outbox::Outbox;
+pub(crate) use prepare::{Readiness, ask_to_prepare, prepare_here};
 pub(crate) use serve::PeerService;
 
-use crate::core::CoreHandle;
+use crate::core::{CoreHandle, PeerProcess};
 use crate::metrics::Metrics;
 use members::Members;
 
@@ -43,6 +49,8 @@ pub(crate) struct Peers {
     report: BootReport,
     addresses: Addresses,
     metrics: Arc<Metrics>,
+    /// The highest feature level that this replica has applied.
+    level: AtomicU16,
     members: Mutex<Members>,
     outboxes: Mutex<BTreeMap<Slot, Arc<Outbox>>>,
     info: Mutex<BTreeMap<Slot, PeerInfo>>,
@@ -52,6 +60,8 @@ pub(crate) struct Peers {
     dialled: Mutex<BTreeSet<String>>,
     /// The member that last advertised each address.
     advertised: Mutex<BTreeMap<String, Slot>>,
+    /// The address at which an outgoing stream last reached each member.
+    reached: Mutex<BTreeMap<Slot, String>>,
 }
 
 /// The addresses that this replica advertises. An empty string means none.
@@ -76,6 +86,11 @@ pub(crate) enum HelloError {
          upgrade this replica, or downgrade the other one"
     )]
     Newer { replica: ReplicaId, theirs: u32, ours: u32 },
+    #[error(
+        "replica {replica} supports only feature level {supported}, but the service uses level {level}; \
+         upgrade that replica to the release that the others run"
+    )]
+    Older { replica: ReplicaId, supported: FeatureLevel, level: FeatureLevel },
     #[error(
         "replica {replica} belongs to service {theirs}, but this replica belongs to {ours}; \
          list only members of the same service in --peers"
@@ -107,6 +122,7 @@ impl From<HelloError> for tonic::Status {
             HelloError::RolledBack { .. } => tonic::Status::data_loss(error.to_string()),
             HelloError::Stopping => tonic::Status::unavailable(error.to_string()),
             HelloError::Newer { .. }
+            | HelloError::Older { .. }
             | HelloError::OtherService { .. }
             | HelloError::NotMember { .. }
             | HelloError::Removed { .. } => tonic::Status::failed_precondition(error.to_string()),
@@ -120,14 +136,7 @@ pub(crate) enum Remote {
     /// This replica itself.
     Myself,
     /// Another member.
-    Member {
-        /// The member's slot.
-        slot: Slot,
-        /// The member's identity.
-        replica: ReplicaId,
-        /// The boot report of the member's current process.
-        report: BootReport,
-    },
+    Member(PeerProcess),
 }
 
 impl Peers {
@@ -147,12 +156,14 @@ impl Peers {
             report,
             addresses,
             metrics,
+            level: AtomicU16::new(FeatureLevel::BASE.get()),
             members: Mutex::new(Members::of(first)),
             outboxes: Mutex::default(),
             info: Mutex::new(info),
             incoming: Mutex::default(),
             dialled: Mutex::default(),
             advertised: Mutex::default(),
+            reached: Mutex::default(),
         }
     }
 
@@ -253,10 +264,36 @@ impl Peers {
         lock(&self.advertised).get(address).copied()
     }
 
+    /// Records the address of an outgoing stream to this member.
+    pub fn record_reached(&self, slot: Slot, address: &str) {
+        lock(&self.reached).insert(slot, address.to_owned());
+    }
+
+    /// Returns the peer address of a member, if an outgoing stream to it is open.
+    pub fn address_of(&self, slot: Slot) -> Option<String> {
+        let address = lock(&self.reached).get(&slot).cloned();
+        address.filter(|_| self.is_connected(slot))
+    }
+
+    /// Records the service's feature level. A lower level, as during a rebuild of the state, is ignored.
+    pub fn raise_level(&self, level: FeatureLevel) {
+        self.level.fetch_max(level.get(), Ordering::Relaxed);
+    }
+
+    fn level(&self) -> FeatureLevel {
+        FeatureLevel::new(self.level.load(Ordering::Relaxed))
+    }
+
+    /// Checks that a peer supports the service's feature level. Open streams repeat this check for each frame.
+    pub fn check_level(&self, peer: &PeerProcess) -> Result<(), HelloError> {
+        let (level, PeerProcess { replica, supported, .. }) = (self.level(), *peer);
+        if supported < level { Err(HelloError::Older { replica, supported, level }) } else { Ok(()) }
+    }
+
     /// Returns this replica's Hello.
     pub fn hello(&self) -> v1::PeerHello {
         v1::PeerHello {
-            protocol_version: limits::PROTOCOL_VERSION,
+            protocol_version: self.level().get().into(),
             service_id: wire::id_bytes(self.service.as_bytes()),
             replica_id: wire::id_bytes(self.me.as_bytes()),
             boot: self.report.boot,
@@ -266,13 +303,14 @@ impl Peers {
             peer_address: self.addresses.peer.clone(),
             start: self.report.nonce,
             holds: Some(convert::encode_mark(self.report.at_boot)),
+            supported_level: FeatureLevel::LATEST.get().into(),
         }
     }
 
     /// Validates a Hello and identifies its sender.
     pub fn identify(&self, hello: &v1::PeerHello) -> Result<Remote, HelloError> {
         let replica = wire::replica_id("replica_id", &hello.replica_id)?;
-        let ours = limits::PROTOCOL_VERSION;
+        let ours = u32::from(FeatureLevel::LATEST.get());
         if hello.protocol_version > ours {
             return Err(HelloError::Newer { replica, theirs: hello.protocol_version, ours });
         }
@@ -287,18 +325,18 @@ impl Peers {
         let (theirs, epoch) = (Slot::new(hello.slot), Epoch::new(hello.epoch));
         let slot = lock(&self.members).slot_of(self.service, replica, theirs, epoch)?;
         let holds = convert::decode_mark("holds", hello.holds)?;
-        Ok(Remote::Member {
-            slot,
-            replica,
-            report: BootReport { boot: hello.boot, nonce: hello.start, at_boot: holds },
-        })
+        let report = BootReport { boot: hello.boot, nonce: hello.start, at_boot: holds };
+        let supported = FeatureLevel::new(u16::try_from(hello.supported_level).unwrap_or(u16::MAX));
+        let peer = PeerProcess { slot, replica, report, supported: supported.max(FeatureLevel::BASE) };
+        self.check_level(&peer)?;
+        Ok(Remote::Member(peer))
     }
 
     /// Validates a Hello, has the engine check its boot report for a rollback, and records the sender's details.
     pub async fn admit(&self, hello: &v1::PeerHello, core: &CoreHandle) -> Result<Remote, HelloError> {
         let remote = self.identify(hello)?;
-        if let Remote::Member { slot, replica, report } = remote {
-            let result = core.check_peer(replica, report).await.map_err(|_| HelloError::Stopping)?;
+        if let Remote::Member(peer @ PeerProcess { slot, replica, report, .. }) = remote {
+            let result = core.check_peer(peer).await.map_err(|_| HelloError::Stopping)?;
             result.map_err(|rollback| HelloError::RolledBack { replica, rollback })?;
             let info = PeerInfo { boot: report.boot, client_address: hello.client_address.clone() };
             lock(&self.info).insert(slot, info);
@@ -325,161 +363,4 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 #[cfg(test)]
-mod tests {
-    use lockstep_types::{Change, FaultModel, Genesis};
-
-    use super::*;
-
-    fn peers() -> Peers {
-        let replica = |number| ReplicaId::from_bytes([number; 16]);
-        let genesis = Genesis {
-            service: ServiceId::from_bytes([9; 16]),
-            fault_model: FaultModel::Crash,
-            voters: vec![replica(1), replica(2), replica(3)],
-            machine: "KeyValue".to_owned(),
-            sessions_max: Genesis::SESSIONS_MAX,
-            reply_bytes_max: Genesis::REPLY_BYTES_MAX,
-            snapshot_bytes: Genesis::SNAPSHOT_BYTES,
-        };
-        let addresses = Addresses { client: "one:7400".to_owned(), peer: "one:7401".to_owned() };
-        let me = (replica(1), Slot::new(1), BootReport { boot: 1, ..BootReport::default() });
-        Peers::new(genesis.service, me, genesis.configuration(), addresses, Arc::new(Metrics::new()))
-    }
-
-    fn hello_of(number: u8) -> v1::PeerHello {
-        v1::PeerHello {
-            replica_id: vec![number; 16].into(),
-            boot: 4,
-            client_address: "two:7400".to_owned(),
-            slot: u32::from(number),
-            ..peers().hello()
-        }
-    }
-
-    fn slot_of(result: Result<Remote, HelloError>) -> Option<Slot> {
-        match result {
-            Ok(Remote::Member { slot, .. }) => Some(slot),
-            Ok(Remote::Myself) | Err(_) => None,
-        }
-    }
-
-    #[test]
-    fn hello_identifies_member_or_self() {
-        let peers = peers();
-        let Ok(Remote::Member { slot, report, .. }) = peers.identify(&hello_of(2)) else { panic!("expected a member") };
-        assert_eq!((slot, report.boot), (Slot::new(2), 4));
-        assert_eq!(peers.identify(&hello_of(1)), Ok(Remote::Myself));
-    }
-
-    #[test]
-    fn hello_with_newer_protocol_is_refused() {
-        let hello = v1::PeerHello { protocol_version: limits::PROTOCOL_VERSION + 1, ..hello_of(2) };
-        assert!(matches!(peers().identify(&hello), Err(HelloError::Newer { theirs: 2, ours: 1, .. })));
-    }
-
-    #[test]
-    fn hello_from_another_service_is_refused() {
-        let hello = v1::PeerHello { service_id: vec![8; 16].into(), ..hello_of(2) };
-        assert!(matches!(peers().identify(&hello), Err(HelloError::OtherService { .. })));
-    }
-
-    #[test]
-    fn hello_from_non_member_is_refused() {
-        assert!(matches!(peers().identify(&hello_of(7)), Err(HelloError::NotMember { .. })));
-    }
-
-    #[test]
-    fn hello_without_an_identity_is_refused() {
-        let hello = v1::PeerHello { replica_id: vec![1, 2].into(), ..hello_of(2) };
-        assert!(matches!(peers().identify(&hello), Err(HelloError::Malformed(_))));
-    }
-
-    fn changed(peers: &Peers, changes: &[Change]) -> Configuration {
-        let next = |config: Configuration, change: &Change| config.apply(change).expect("a valid change");
-        let newest = changes.iter().fold(peers.config(), next);
-        let height = lockstep_types::Height::new(9);
-        peers.update(&MembershipStatus { committed: newest.clone(), height, settled: true, newest: newest.clone() });
-        newest
-    }
-
-    #[test]
-    fn hello_from_removed_replica_is_refused() {
-        let peers = peers();
-        changed(&peers, &[Change::Remove { slot: Slot::new(2) }]);
-        let refused = peers.identify(&hello_of(2)).expect_err("the replica was removed");
-        assert!(refused.to_string().contains("cannot rejoin; give it an empty data directory"), "{refused}");
-        assert!(peers.identify(&hello_of(3)).is_ok());
-    }
-
-    #[test]
-    fn hello_is_accepted_once_member_is_added() {
-        let peers = peers();
-        assert!(peers.identify(&hello_of(7)).is_err());
-        changed(&peers, &[Change::AddStandby { replica: ReplicaId::from_bytes([7; 16]) }]);
-        assert_eq!(slot_of(peers.identify(&hello_of(7))), Some(Slot::new(4)));
-    }
-
-    #[test]
-    fn removed_member_is_not_dialled() {
-        let peers = peers();
-        assert!(
-            peers.may_be_member(Slot::new(2)) && peers.may_be_member(Slot::new(4)),
-            "r4 may have been added elsewhere"
-        );
-        changed(&peers, &[Change::Remove { slot: Slot::new(2) }]);
-        assert!(!peers.may_be_member(Slot::new(2)) && peers.may_be_member(Slot::new(3)));
-    }
-
-    #[test]
-    fn advertised_address_moves_to_new_member() {
-        let peers = peers();
-        let is_dialled = || peers.advertiser_of("host:1").is_some_and(|slot| peers.may_be_member(slot));
-        peers.record_advertised(Slot::new(2), "host:1");
-        assert!(is_dialled());
-        changed(&peers, &[Change::Remove { slot: Slot::new(2) }]);
-        assert!(!is_dialled());
-        peers.record_advertised(Slot::new(3), "host:1");
-        assert!(is_dialled());
-    }
-
-    #[test]
-    fn all_connected_requires_every_other_member() {
-        let peers = peers();
-        let (second, third) = (peers.outbox(Slot::new(2)), peers.outbox(Slot::new(3)));
-        let _second = second.connect(1);
-        assert!(!peers.all_connected());
-        let _third = third.connect(1);
-        assert!(peers.all_connected());
-    }
-
-    #[test]
-    fn member_disconnects_when_last_stream_ends() {
-        let (peers, slot) = (peers(), Slot::new(2));
-        peers.stream_opened(slot);
-        // The member reconnects before the end of its first stream is noticed.
-        peers.stream_opened(slot);
-        assert!(!peers.stream_closed(slot));
-        assert!(peers.stream_closed(slot));
-    }
-
-    #[test]
-    fn hello_from_newer_epoch_is_accepted() {
-        // This replica was down while r4 joined. If it refused all unknown replicas, it might never catch up.
-        let ahead = v1::PeerHello { slot: 4, epoch: 3, ..hello_of(7) };
-        assert_eq!(slot_of(peers().identify(&ahead)), Some(Slot::new(4)));
-        let lying = v1::PeerHello { slot: 2, epoch: 3, ..hello_of(7) };
-        assert!(matches!(peers().identify(&lying), Err(HelloError::NotMember { .. })));
-    }
-
-    #[test]
-    fn uncommitted_slot_assignment_does_not_block_hello() {
-        let peers = peers();
-        let committed = peers.config();
-        let add = Change::AddStandby { replica: ReplicaId::from_bytes([8; 16]) };
-        let newest = committed.clone().apply(&add).expect("a valid change");
-        let height = lockstep_types::Height::new(9);
-        peers.update(&MembershipStatus { committed, height, settled: true, newest });
-        let ahead = v1::PeerHello { slot: 4, epoch: 4, ..hello_of(7) };
-        assert_eq!(slot_of(peers.identify(&ahead)), Some(Slot::new(4)));
-    }
-}
+mod tests;

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::Stream;
-use lockstep_types::Slot;
 use lockstep_wire::v1;
 use prost::Message as _;
 use tokio::sync::mpsc;
@@ -13,8 +12,8 @@ use tokio::time::timeout;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
-use crate::core::CoreHandle;
-use crate::peers::{Peers, Remote, convert, dial_back};
+use crate::core::{CoreHandle, PeerProcess};
+use crate::peers::{Peers, Remote, convert, dial_back, prepare};
 use crate::process::Process;
 
 /// The timeout for the caller's Hello.
@@ -42,8 +41,8 @@ impl v1::peer_server::Peer for PeerService {
         let Ok(Ok(Some(v1::PeerFrame { hello: Some(hello), messages }))) = first else {
             return Err(Status::invalid_argument("the first frame must be a Hello and arrive within five seconds"));
         };
-        let from = match running.peers.admit(&hello, &running.core).await {
-            Ok(Remote::Member { slot, report, .. }) => Some((slot, report.boot)),
+        let peer = match running.peers.admit(&hello, &running.core).await {
+            Ok(Remote::Member(peer)) => Some(peer),
             // This replica dialled itself. The dialling side learns that from the reply.
             Ok(Remote::Myself) => None,
             Err(error) => {
@@ -54,10 +53,10 @@ impl v1::peer_server::Peer for PeerService {
         };
         let (answers, stream) = mpsc::channel(1);
         answers.try_send(Ok(running.peers.hello())).expect("a new channel has capacity");
-        if let Some((from, boot)) = from {
+        if let Some(peer @ PeerProcess { slot: from, .. }) = peer {
             tracing::debug!(peer = %from, address = %caller, "accepted an incoming peer stream");
             dial_back(&self.process, &running.peers, from, &hello.peer_address);
-            let receiver = Receiver { from, boot, core: running.core.clone(), peers: Arc::clone(&running.peers) };
+            let receiver = Receiver { peer, core: running.core.clone(), peers: Arc::clone(&running.peers) };
             let process = Arc::clone(&self.process);
             running.peers.stream_opened(from);
             tokio::spawn(async move {
@@ -77,12 +76,18 @@ impl v1::peer_server::Peer for PeerService {
         }
         Ok(Response::new(Box::pin(ReceiverStream::new(stream))))
     }
+
+    async fn prepare_code(
+        &self,
+        request: Request<v1::PrepareCodeRequest>,
+    ) -> Result<Response<v1::PrepareCodeResponse>, Status> {
+        prepare::serve(&self.process, request.into_inner()).map(Response::new)
+    }
 }
 
 /// The receiving side of one accepted stream.
 struct Receiver {
-    from: Slot,
-    boot: u64,
+    peer: PeerProcess,
     core: CoreHandle,
     peers: Arc<Peers>,
 }
@@ -108,7 +113,7 @@ impl Receiver {
                 Ok(Some(frame)) => frame.messages,
                 Ok(None) => return Status::ok("the stream ended"),
                 Err(status) => {
-                    tracing::debug!(peer = %self.from, %status, "incoming peer stream ended");
+                    tracing::debug!(peer = %self.peer.slot, %status, "incoming peer stream ended");
                     return status;
                 }
             };
@@ -119,16 +124,17 @@ impl Receiver {
         if messages.is_empty() {
             return Ok(());
         }
-        if self.peers.is_superseded(self.from, self.boot) {
+        if self.peers.is_superseded(self.peer.slot, self.peer.report.boot) {
             return Err(Status::aborted("a newer process of the same replica has connected"));
         }
+        self.peers.check_level(&self.peer)?;
         let bytes = messages.iter().map(v1::PeerMessage::encoded_len).sum();
         let decoded = messages.into_iter().map(convert::decode).collect::<Result<Vec<_>, _>>().map_err(|error| {
-            let replica = self.peers.locate(self.from).map(|voter| voter.replica.to_string()).unwrap_or_default();
-            tracing::warn!(peer = %self.from, %replica, %error, "closing a peer stream after a malformed message");
+            let replica = self.peer.replica;
+            tracing::warn!(peer = %self.peer.slot, %replica, %error, "closing a peer stream after a malformed message");
             Status::invalid_argument(format!("malformed message: {error}; closing the stream"))
         })?;
         let stopped = |_| Status::unavailable("the replica is shutting down");
-        self.core.peers(self.from, decoded, bytes).await.map_err(stopped)
+        self.core.peers(self.peer.slot, decoded, bytes).await.map_err(stopped)
     }
 }

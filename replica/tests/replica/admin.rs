@@ -289,7 +289,8 @@ async fn reflection_lists_all_services() {
             "grpc.reflection.v1.ServerReflection",
             "lockstep.v1.Admin",
             "lockstep.v1.Client",
-            "lockstep.v1.KeyValue"
+            "lockstep.v1.KeyValue",
+            "lockstep.v1.Machine",
         ]
     );
 }

@@ -9,6 +9,10 @@
 //! | [`attacks`] | Clients and peers that try to exhaust memory, connections or CPU time |
 //! | [`limits`] | Oversized, excessive and malformed input |
 //! | [`observability`] | Request ids in logs, and the metrics port |
+//! | [`code`] | Uploading, activating and running WebAssembly code |
+//! | [`idempotency`] | Idempotency keys, and the feature level that they need |
+//! | [`events`] | Event streams over gRPC and HTTP |
+//! | [`http`] | Calls, queries and errors of the HTTP API |
 //! | [`snapshots`] | Taking, serving and installing snapshots |
 //! | [`divergence`] | A replica whose state differs from the others' |
 //! | [`startup`] | Startup failures and their messages |
@@ -17,18 +21,23 @@
 //! | [`data_loss`] | A damaged log and a removed data directory |
 //! | [`corrupt_snapshots`] | Corrupt snapshots after log compaction |
 //!
-//! [`service`] and [`bystander`] are helpers.
+//! [`service`], [`probe`] and [`bystander`] are helpers.
 
 mod admin;
 mod attacks;
 mod bystander;
+mod code;
 mod corrupt_snapshots;
 mod data_loss;
 mod divergence;
+mod events;
+mod http;
+mod idempotency;
 mod limits;
 mod members;
 mod observability;
 mod peers;
+mod probe;
 mod service;
 mod serving;
 mod shutdown;

@@ -38,7 +38,7 @@ async fn leader(service: &Service) -> usize {
 }
 
 /// Makes a membership change, retrying with the current leader until it succeeds.
-async fn change(service: &Service, change: Change) -> (Membership, Slot) {
+pub async fn change(service: &Service, change: Change) -> (Membership, Slot) {
     eventually(&format!("{change}"), || async {
         let leader = leader(service).await;
         let epoch = service.replicas[leader].status().await?.membership?.configuration.epoch();
@@ -58,7 +58,7 @@ async fn refused_by_leader(service: &Service, change: Change, epoch: Epoch) -> (
 }
 
 /// Adds a running replica without a genesis as a standby, and waits until it has caught up. Returns its slot.
-async fn add(service: &Service, index: usize) -> Slot {
+pub async fn add(service: &Service, index: usize) -> Slot {
     let genesis = service.genesis.as_ref().expect("the service is bootstrapped");
     let newcomer = &service.replicas[index];
     let replica = newcomer.up().await.replica;

@@ -20,7 +20,7 @@ use crate::admin::metrics;
 use crate::service::{Replica, Service, TOKEN, eventually, genesis, offer};
 
 /// Opens a stream to the replica's peer port and sends `hello`.
-async fn call(
+pub async fn call(
     replica: &Replica,
     hello: v1::PeerHello,
 ) -> Result<(mpsc::Sender<v1::PeerFrame>, Streaming<v1::PeerHello>), Status> {
@@ -45,11 +45,12 @@ fn hello(genesis: &Genesis, voter: usize) -> v1::PeerHello {
         peer_address: String::new(),
         start: 0,
         holds: Some(v1::Mark { view: Some(v1::View::default()), height: 0, promised: Some(v1::View::default()) }),
+        supported_level: 0,
     }
 }
 
 /// Obtains a voter's real Hello. A replica answers a caller that uses the replica's own identity.
-async fn own_hello(service: &Service, voter: usize) -> v1::PeerHello {
+pub async fn own_hello(service: &Service, voter: usize) -> v1::PeerHello {
     let caller = hello(service.genesis.as_ref().expect("the service is bootstrapped"), voter);
     let (_frames, mut answers) =
         call(&service.replicas[voter], caller).await.expect("a replica accepts its own identity");
@@ -90,10 +91,10 @@ async fn peer_of_another_service_is_refused() {
 async fn peer_with_newer_protocol_is_refused() {
     let service = Service::bootstrapped(3).await;
     let mut hello = hello(service.genesis.as_ref().expect("the service is bootstrapped"), 1);
-    hello.protocol_version += 1;
+    hello.protocol_version = 3;
     let refused = call(&service.replicas[0], hello).await.expect_err("a newer protocol");
     assert_eq!(refused.code(), Code::FailedPrecondition);
-    assert!(refused.message().contains("speaks peer protocol 2, newer than 1"), "{refused}");
+    assert!(refused.message().contains("speaks peer protocol 3, newer than 2"), "{refused}");
     assert!(refused.message().ends_with("upgrade this replica, or downgrade the other one"));
     assert_serves(&service).await;
 }
@@ -202,6 +203,13 @@ impl Peer for FalseAccuser {
         *calls += 1;
         let lies = *calls % 2 == 1 || self.always.load(Ordering::Relaxed);
         Err(if lies { Status::data_loss("you were rolled back") } else { Status::unavailable("not yet") })
+    }
+
+    async fn prepare_code(
+        &self,
+        _: Request<v1::PrepareCodeRequest>,
+    ) -> Result<Response<v1::PrepareCodeResponse>, Status> {
+        Err(Status::unimplemented("this peer only accuses"))
     }
 }
 

@@ -13,6 +13,7 @@ use lockstep_types::{FaultModel, Genesis, NotReadyCode, ReplicaId, ServiceId};
 use lockstep_wire::v1::admin_client::AdminClient;
 use lockstep_wire::v1::client_client::ClientClient;
 use lockstep_wire::v1::key_value_client::KeyValueClient;
+use lockstep_wire::v1::machine_client::MachineClient;
 use lockstep_wire::v1::{self, GenesisRequest, StatusRequest};
 use lockstep_wire::{ReplicaStatus, Role, StatusReport, limits};
 use rustix::process::Signal;
@@ -53,6 +54,8 @@ pub fn address() -> Ipv4Addr {
 pub struct Replica {
     pub ip: Ipv4Addr,
     pub data: PathBuf,
+    /// The executable for the next start.
+    pub program: PathBuf,
     log: PathBuf,
     options: Vec<String>,
     /// The size of a private in-memory file system for the data directory, if any.
@@ -76,7 +79,8 @@ impl Replica {
             format!("--parent-pid={}", std::process::id()),
             "--log-level=debug,h2=info,hyper=info,tower=info".to_owned(),
         ];
-        Replica { ip, data, log, options, disk: None, child: None }
+        let program = env!("CARGO_BIN_EXE_lockstep-replica").into();
+        Replica { ip, data, program, log, options, disk: None, child: None }
     }
 
     /// Sets an option, given as `--name=value`, for the next start.
@@ -96,7 +100,7 @@ impl Replica {
     }
 
     fn command(&self) -> Command {
-        let program = env!("CARGO_BIN_EXE_lockstep-replica");
+        let program = &self.program;
         let Some(bytes) = self.disk else { return Command::new(program) };
         let mut command = Command::new("unshare");
         let script = "mount -t tmpfs -o size=$1 tmpfs \"$2\" && shift 2 && exec \"$@\"";
@@ -211,11 +215,15 @@ impl Replica {
         ClientClient::new(self.channel()).max_decoding_message_size(limits::FRAME_BYTES_MAX)
     }
 
+    pub fn machine(&self) -> MachineClient<Channel> {
+        MachineClient::new(self.channel())
+    }
+
     pub fn admin(&self) -> AdminClient<Channel> {
         AdminClient::new(self.channel())
     }
 
-    async fn status_report(&self) -> Option<StatusReport> {
+    pub async fn status_report(&self) -> Option<StatusReport> {
         let answer = timeout(Duration::from_secs(2), self.admin().status(StatusRequest {})).await.ok()?.ok()?;
         Some(StatusReport::try_from(answer.into_inner()).expect("a valid status"))
     }
@@ -303,6 +311,22 @@ impl Service {
         service
     }
 
+    /// Waits until all running replicas report the same height and the same execution digest.
+    pub async fn digests_agree(&mut self) {
+        let running: Vec<&Replica> =
+            self.replicas.iter_mut().filter_map(|replica| replica.is_running().then_some(&*replica)).collect();
+        eventually("all replicas have the same digest", || async {
+            let mut states = Vec::new();
+            for replica in &running {
+                let status = replica.status().await?;
+                assert_eq!(status.divergence, None);
+                states.push((status.applied, status.digest?));
+            }
+            states.iter().all(|state| *state == states[0]).then_some(())
+        })
+        .await;
+    }
+
     /// Adds a stopped replica at an address that is not in the others' `--peers`. Returns its index.
     pub fn newcomer(&mut self) -> usize {
         let peers: Vec<String> = self.replicas.iter().map(Replica::peer_address).collect();
@@ -375,5 +399,11 @@ pub async fn offer(replica: &Replica, genesis: &Genesis, token: &str) -> Result<
 pub fn with_token<T>(message: T, token: &str) -> Request<T> {
     let mut request = Request::new(message);
     request.metadata_mut().insert("authorization", format!("Bearer {token}").parse().expect("a valid header value"));
+    request
+}
+
+pub fn with_key<T>(message: T, key: &str) -> Request<T> {
+    let mut request = Request::new(message);
+    request.metadata_mut().insert("idempotency-key", key.parse().expect("a valid header value"));
     request
 }

@@ -2,7 +2,7 @@
 
 use lockstep_types::limits::{BLOCK_BYTES_MAX, REQUEST_BYTES_MAX, SESSION_WINDOW};
 
-/// The version of the peer and client protocol. A newer version is rejected with FAILED_PRECONDITION.
+/// The first version of the peer and client protocol. Later versions of the peer protocol are the feature levels.
 pub const PROTOCOL_VERSION: u32 = 1;
 
 /// The maximum size of a gRPC message, in either direction and on every service. Set it on clients *and* servers,

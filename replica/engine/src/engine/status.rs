@@ -40,6 +40,7 @@ impl<D: Disk, C: Consensus> Engine<D, C> {
             log_bytes: self.log.bytes(),
             machine: self.execution.summary().stats,
             feature_level: self.execution.summary().level,
+            stall: self.execution.stall().map(ToString::to_string),
             snapshots: self.snapshot_status(),
             divergence: self.divergence.status(),
             divergences,

@@ -1,0 +1,46 @@
+//! The admin token, which all mutating admin calls require.
+
+use std::path::PathBuf;
+
+use lockstep_types::Digest;
+
+use crate::args::Args;
+use crate::error::RunError;
+
+/// The source of the admin token.
+pub(crate) enum AdminToken {
+    None,
+    Value(String),
+    File(PathBuf),
+}
+
+impl AdminToken {
+    pub fn of(args: &Args) -> Result<AdminToken, RunError> {
+        match (&args.admin_token_file, &args.admin_token) {
+            (Some(path), _) => match std::fs::read_to_string(path) {
+                Ok(_) => Ok(AdminToken::File(path.clone())),
+                Err(source) => Err(RunError::AdminToken { path: path.clone(), source }),
+            },
+            (None, Some(token)) => Ok(AdminToken::Value(token.clone())),
+            (None, None) => Ok(AdminToken::None),
+        }
+    }
+
+    /// Compares `given` with the admin token in constant time. Fails if the token is not configured or unreadable.
+    pub async fn matches(&self, given: &str) -> Result<bool, String> {
+        let expected = match self {
+            AdminToken::None => {
+                return Err("this replica has no admin token; start it with --admin-token-file".to_owned());
+            }
+            AdminToken::Value(token) => token.clone(),
+            AdminToken::File(path) => tokio::fs::read_to_string(path).await.map_err(|error| {
+                format!("this replica cannot read its admin token from {}: {error}", path.display())
+            })?,
+        };
+        let expected = expected.trim();
+        // Compare digests, so that the time does not depend on the token's length.
+        let (given, ours) = (Digest::of(given.trim().as_bytes()), Digest::of(expected.as_bytes()));
+        let differ = given.as_bytes().iter().zip(ours.as_bytes()).fold(0, |differ, (a, b)| differ | (a ^ b));
+        Ok(!expected.is_empty() && differ == 0)
+    }
+}

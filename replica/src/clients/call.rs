@@ -1,0 +1,133 @@
+//! A read or a write without a session. All unary gRPC calls to a state machine and the HTTP API share this path.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use lockstep_engine::Operation;
+use lockstep_types::limits::REQUEST_BYTES_MAX;
+use lockstep_types::{Command, Failure, FailureCode, Invalid, Outcome};
+use lockstep_wire::Refusal;
+use thiserror::Error;
+use tokio::time::{Instant, sleep};
+use tonic::Status;
+use tonic::metadata::MetadataValue;
+
+use crate::clients::{self, unary};
+use crate::process::Process;
+
+/// The longest time for which a call retries after [`FailureCode::Busy`].
+const BUSY_RETRY_TIME: Duration = Duration::from_secs(2);
+/// The pause before the first retry. It doubles each time, because every attempt is written to the log.
+const BUSY_PAUSE: Duration = Duration::from_millis(10);
+/// The error metadata key for the name of a [`FailureCode`].
+const FAILURE: &str = "lockstep-failure";
+
+/// The context of one call.
+pub(super) struct Call<'a> {
+    pub process: &'a Process,
+    pub timeout: Duration,
+    pub request_id: Option<&'a str>,
+}
+
+/// The reason why a call has no reply.
+#[derive(Debug, Error)]
+pub(super) enum CallError {
+    #[error(transparent)]
+    Failed(Failure),
+    #[error("{}", .0.message)]
+    Refused(Refusal),
+    #[error("the request is larger than the limit of {REQUEST_BYTES_MAX} bytes")]
+    TooLarge,
+    #[error(
+        "this service cannot use idempotency keys yet, because a member runs an older release or has not connected \
+         since the leader started; upgrade and start every member, then retry"
+    )]
+    KeysUnavailable,
+    #[error("unexpected outcome: {0}")]
+    Unexpected(Outcome),
+}
+
+impl Call<'_> {
+    /// Answers a linearizable query.
+    pub async fn read(&self, body: Bytes) -> Result<Bytes, CallError> {
+        self.check(&body)?;
+        self.submit(Operation::Read(body), self.timeout).await
+    }
+
+    /// Executes a request, at most once for the idempotency key if there is one.
+    pub async fn write(&self, key: Option<Bytes>, body: Bytes) -> Result<Bytes, CallError> {
+        self.check(&body)?;
+        let (has_key, started) = (key.is_some(), Instant::now());
+        let command = match key {
+            Some(key) => Command::Idempotent { key, body }.encode(),
+            None => Command::Plain { body }.encode(),
+        };
+        match self.submit(Operation::Command(command.clone()), self.timeout).await {
+            // The box keeps the state of this rare case out of every call's future.
+            Err(error) if error.is_busy() => Box::pin(self.retry_busy(command, started)).await,
+            Err(CallError::Unexpected(Outcome::Invalid { reason: Invalid::Malformed })) if has_key => {
+                Err(CallError::KeysUnavailable)
+            }
+            result => result,
+        }
+    }
+
+    /// Resends a command for which its block had no capacity. This is safe: the engine never duplicates a command
+    /// without a key, so it has not been executed, and a key makes any repetition safe.
+    async fn retry_busy(&self, command: Bytes, started: Instant) -> Result<Bytes, CallError> {
+        // The last attempt needs time too. If it timed out, a definite failure would become an unknown outcome.
+        let (until, mut pause) = (started + BUSY_RETRY_TIME.min(self.timeout / 2), BUSY_PAUSE);
+        while Instant::now() + pause < until && clients::check_accepting(self.process, None).is_ok() {
+            sleep(pause).await;
+            pause *= 2;
+            let timeout = self.timeout.saturating_sub(started.elapsed());
+            match self.submit(Operation::Command(command.clone()), timeout).await {
+                Err(error) if error.is_busy() => {}
+                // This refusal would claim that no attempt reached the log.
+                Err(CallError::Refused(refusal)) if refusal.never_proposed => break,
+                result => return result,
+            }
+        }
+        Err(CallError::Failed(FailureCode::Busy.into()))
+    }
+
+    fn check(&self, body: &[u8]) -> Result<(), CallError> {
+        clients::check_accepting(self.process, None).map_err(CallError::Refused)?;
+        if body.len() > REQUEST_BYTES_MAX { Err(CallError::TooLarge) } else { Ok(()) }
+    }
+
+    async fn submit(&self, operation: Operation, timeout: Duration) -> Result<Bytes, CallError> {
+        match unary::submit(self.process, operation, timeout, self.request_id).await.map_err(CallError::Refused)? {
+            Outcome::Replied { reply } => Ok(reply),
+            Outcome::Failed { failure } => Err(CallError::Failed(failure)),
+            outcome => Err(CallError::Unexpected(outcome)),
+        }
+    }
+}
+
+impl CallError {
+    fn is_busy(&self) -> bool {
+        matches!(self, CallError::Failed(failure) if failure.code == FailureCode::Busy)
+    }
+}
+
+impl From<CallError> for Status {
+    fn from(error: CallError) -> Self {
+        match error {
+            // Only `KeyValue` reports a failure as a status. The other services have a field for it.
+            CallError::Failed(failure) => {
+                let mut status = match failure.code {
+                    FailureCode::Busy => Status::resource_exhausted(failure.to_string()),
+                    FailureCode::KeyReused => Status::already_exists(failure.to_string()),
+                    _ => Status::internal(failure.to_string()),
+                };
+                status.metadata_mut().insert(FAILURE, MetadataValue::from_static(failure.code.name()));
+                status
+            }
+            CallError::Refused(refusal) => unary::status(refusal),
+            CallError::TooLarge => Status::invalid_argument(error.to_string()),
+            CallError::KeysUnavailable => Status::failed_precondition(error.to_string()),
+            CallError::Unexpected(_) => Status::internal(error.to_string()),
+        }
+    }
+}

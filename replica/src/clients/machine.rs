@@ -1,0 +1,83 @@
+//! The `Machine` gRPC service: unary calls and event streams for any state machine.
+
+use std::pin::Pin;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures::{Stream, StreamExt};
+use lockstep_wire::convert::service_id;
+use lockstep_wire::v1::refusal::Reason;
+use lockstep_wire::v1::{self, machine_response};
+use tonic::metadata::MetadataMap;
+use tonic::{Request, Response, Status};
+
+use crate::clients::call::{Call, CallError};
+use crate::clients::watch::{Batch, Watch, WatchError};
+use crate::clients::{self, idempotency, unary};
+use crate::process::Process;
+
+/// The implementation of `lockstep.v1.Machine`.
+pub(crate) struct MachineService {
+    pub process: Arc<Process>,
+}
+
+impl MachineService {
+    fn context<'a>(&'a self, metadata: &'a MetadataMap) -> Call<'a> {
+        let headers = metadata.as_ref();
+        Call { process: &self.process, timeout: unary::timeout(headers), request_id: unary::request_id(headers) }
+    }
+}
+
+fn respond(call: &Call<'_>, result: Result<Bytes, CallError>) -> Result<Response<v1::MachineResponse>, Status> {
+    let result = match result {
+        Ok(reply) => machine_response::Result::Reply(reply),
+        Err(CallError::Failed(failure)) => machine_response::Result::Failure(failure.into()),
+        Err(error) => return Err(unary::with_request_id(call.request_id, error.into())),
+    };
+    Ok(Response::new(v1::MachineResponse { result: Some(result) }))
+}
+
+#[tonic::async_trait]
+impl v1::machine_server::Machine for MachineService {
+    type WatchStream = Pin<Box<dyn Stream<Item = Result<v1::WatchResponse, Status>> + Send>>;
+
+    async fn call(&self, request: Request<v1::MachineRequest>) -> Result<Response<v1::MachineResponse>, Status> {
+        let (metadata, _, request) = request.into_parts();
+        let call = self.context(&metadata);
+        let key = idempotency::key(metadata.as_ref());
+        let key = key.map_err(|error| unary::with_request_id(call.request_id, error.into()))?;
+        respond(&call, call.write(key, request.body).await)
+    }
+
+    async fn query(&self, request: Request<v1::MachineRequest>) -> Result<Response<v1::MachineResponse>, Status> {
+        let (metadata, _, request) = request.into_parts();
+        let call = self.context(&metadata);
+        // Copy the body, because a slice would keep the whole message alive while the read waits.
+        let body = Bytes::copy_from_slice(&request.body);
+        drop(request);
+        respond(&call, call.read(body).await)
+    }
+
+    async fn watch(&self, request: Request<v1::WatchRequest>) -> Result<Response<Self::WatchStream>, Status> {
+        let v1::WatchRequest { after, topic_prefix, service_id: service } = request.into_inner();
+        clients::check_accepting(&self.process, service_id("service_id", &service)?).map_err(unary::status)?;
+        drop(service);
+        let batches = Watch::start(&self.process, after, topic_prefix).await?.into_stream();
+        Ok(Response::new(Box::pin(batches.map(|batch| {
+            let Batch { events, position } = batch?;
+            Ok(v1::WatchResponse { events: events.into_iter().map(Into::into).collect(), position })
+        }))))
+    }
+}
+
+impl From<WatchError> for Status {
+    fn from(error: WatchError) -> Self {
+        match error {
+            WatchError::Compacted { .. } | WatchError::BeyondNewest { .. } => Status::out_of_range(error.to_string()),
+            WatchError::InvalidPrefix => Status::invalid_argument(error.to_string()),
+            WatchError::TooManyWatchers => Status::resource_exhausted(error.to_string()),
+            WatchError::Refused(refusal) if refusal.reason == Reason::Overloaded => unary::status(refusal),
+            WatchError::Refused(_) | WatchError::Unavailable(_) => Status::unavailable(error.to_string()),
+        }
+    }
+}

@@ -1,0 +1,84 @@
+//! Publishes the state machine's view to the other threads, and logs what happens to the machine.
+
+use std::sync::Arc;
+
+use lockstep_consensus::Moment;
+use lockstep_engine::AppliedBlock;
+use lockstep_machine::{FailedTimer, MachineView};
+use lockstep_types::MachineStatus;
+use tokio::sync::watch;
+
+use super::rate_limit::RateLimit;
+use crate::metrics::Metrics;
+
+/// The publisher of the machine's view, logs and metrics.
+pub(super) struct MachineMonitor {
+    views: watch::Sender<Option<MachineView>>,
+    /// The reason for the current stall, as last logged.
+    stall: Option<String>,
+    failed_timers: RateLimit,
+    metrics: Arc<Metrics>,
+}
+
+impl MachineMonitor {
+    /// Returns the monitor and the receiver of its views.
+    pub fn new(metrics: Arc<Metrics>) -> (Self, watch::Receiver<Option<MachineView>>) {
+        let (views, receiver) = watch::channel(None);
+        (MachineMonitor { views, stall: None, failed_timers: RateLimit::default(), metrics }, receiver)
+    }
+
+    /// Replaces the published view. Receivers are woken only for new events, because the other fields can change with
+    /// every block.
+    pub fn publish(&self, view: MachineView) {
+        let status = view.status().clone();
+        let mut replaced = None;
+        self.views.send_if_modified(|published| {
+            replaced = published.replace(view);
+            replaced.as_ref().is_none_or(|replaced| replaced.status().last_event != status.last_event)
+        });
+        log_changes(replaced.as_ref().map(MachineView::status), &status);
+        self.metrics.machine.observe_status(&status);
+    }
+
+    /// Counts and logs the timers that failed in these blocks.
+    pub fn observe_blocks(&mut self, now: Moment, blocks: &[AppliedBlock]) {
+        for FailedTimer { name, failure } in blocks.iter().flat_map(|block| &block.failed_timers) {
+            self.metrics.machine.failed_timers.inc();
+            if let Some(suppressed) = self.failed_timers.admit(now) {
+                let timer = name.escape_ascii();
+                tracing::warn!(%timer, error = %failure, suppressed, "timer failed and will fire again");
+            }
+        }
+    }
+
+    /// Logs the start and the end of a stall, and each change of its reason.
+    pub fn observe_stall(&mut self, stall: Option<&str>) {
+        if self.stall.as_deref() == stall {
+            return;
+        }
+        match stall {
+            Some(reason) => tracing::warn!(%reason, "execution stalled"),
+            None => tracing::info!("execution resumed"),
+        }
+        self.metrics.machine.stalled.set(i64::from(stall.is_some()));
+        self.stall = stall.map(str::to_owned);
+    }
+}
+
+fn log_changes(before: Option<&MachineStatus>, status: &MachineStatus) {
+    if before.is_some_and(|before| status.feature_level > before.feature_level) {
+        tracing::info!(level = %status.feature_level, "raised the feature level");
+    }
+    let (before, deployment) = (before.map(|before| &before.deployment), &status.deployment);
+    if let Some(active) = deployment.active
+        && before.is_none_or(|before| before.version != deployment.version)
+    {
+        let (steps, memory_bytes) = (deployment.limits.steps, deployment.limits.memory_bytes);
+        tracing::info!(sha256 = %active.id, version = deployment.version, steps, memory_bytes, "activated code");
+    }
+    if let Some(failed) = &deployment.failed
+        && before.is_none_or(|before| before.failed != deployment.failed)
+    {
+        tracing::warn!(sha256 = %failed.id, error = %failed.failure, "migration failed; the code was not activated");
+    }
+}

@@ -1,0 +1,170 @@
+//! Tests of the HTTP API's calls, queries and errors. The client writes raw bytes, so that it can send anything.
+
+use bytes::Bytes;
+use lockstep_types::limits::REQUEST_BYTES_MAX;
+use serde_json::{Value, json};
+use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
+use tokio::net::TcpStream;
+use tokio::time::timeout;
+use tonic::codegen::http;
+
+use crate::probe::{deploy, query, with_probe, without_code};
+use crate::service::{Replica, Service, TIMEOUT};
+
+/// An HTTP/1.1 response whose head has been read.
+pub struct Response {
+    pub status: u16,
+    head: String,
+    pub body: BufReader<TcpStream>,
+}
+
+impl Response {
+    pub fn header(&self, name: &str) -> Option<&str> {
+        self.head.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(": "))
+    }
+
+    async fn bytes(mut self) -> Vec<u8> {
+        let mut body = vec![0; self.header("content-length").expect("a length").parse().expect("a number")];
+        timeout(TIMEOUT, self.body.read_exact(&mut body)).await.expect("in time").expect("the body is complete");
+        body
+    }
+
+    pub async fn json(self) -> Value {
+        assert_eq!(self.header("content-type"), Some("application/json"));
+        serde_json::from_slice(&self.bytes().await).expect("the body is JSON")
+    }
+
+    /// Returns the status and the error code, such as `404 not_found`.
+    pub async fn error(self) -> String {
+        let status = self.status;
+        format!("{status} {}", self.json().await["code"].as_str().expect("the error has a code"))
+    }
+}
+
+/// Sends a request such as `GET /v1/status`, with exactly these headers apart from `Host`.
+pub async fn send(replica: &Replica, request: &str, headers: &[&str], body: &[u8]) -> Response {
+    let address = replica.client_address();
+    let headers: String = headers.iter().map(|header| format!("{header}\r\n")).collect();
+    let head = format!("{request} HTTP/1.1\r\nHost: {address}\r\n{headers}\r\n");
+    let mut stream = BufReader::new(TcpStream::connect(address).await.expect("the replica is up"));
+    stream.write_all(&[head.as_bytes(), body].concat()).await.expect("the replica reads the request");
+    let mut head = String::new();
+    while !head.ends_with("\r\n\r\n") {
+        let read = timeout(TIMEOUT, stream.read_line(&mut head)).await.expect("in time").expect("a response");
+        assert!(read > 0, "the response ends early: {head}");
+    }
+    Response { status: head[9..12].parse().expect("a status code"), head, body: stream }
+}
+
+pub async fn post(replica: &Replica, path: &str, headers: &[&str], body: &[u8]) -> Response {
+    let length = format!("Content-Length: {}", body.len());
+    send(replica, &format!("POST {path}"), &[headers, &[&length]].concat(), body).await
+}
+
+#[tokio::test]
+async fn call_and_query_pass_bytes_through() {
+    let service = without_code(1).await;
+    let replica = &service.replicas[0];
+    let early = post(replica, "/v1/call", &[], b"increment").await;
+    assert_eq!(early.header("retry-after"), Some("1"));
+    assert_eq!(early.error().await, "503 no_code");
+    let id = deploy(replica, &lockstep_guests::probe(1)).await;
+
+    for (reply, kind) in [
+        (&br#"{"a": 1}"#[..], "application/json"),
+        ("<b>café</b>".as_bytes(), "text/plain; charset=utf-8"),
+        (b"\0\xff\r\n", "application/octet-stream"),
+    ] {
+        for path in ["/v1/call", "/v1/query"] {
+            let form = ["Content-Type: application/x-www-form-urlencoded"];
+            let response = post(replica, path, &form, &[b"echo ", reply].concat()).await;
+            assert_eq!((response.status, response.header("content-type")), (200, Some(kind)));
+            assert_eq!(response.header("x-content-type-options"), Some("nosniff"));
+            assert_eq!(response.bytes().await, reply);
+        }
+    }
+    let chunks = b"4\r\nincr\r\n5\r\nement\r\n0\r\n\r\n";
+    assert_eq!(send(replica, "POST /v1/call", &["Transfer-Encoding: chunked"], chunks).await.bytes().await, b"1");
+    for key in ["Idempotency-Key: k", "Idempotency-Key: \"k\""] {
+        assert_eq!(post(replica, "/v1/call", &[key], b"increment").await.bytes().await, b"2");
+    }
+    let status = send(replica, "GET /v1/status", &[], b"").await.json().await;
+    assert_eq!([&status["ready"], &status["machine"]["sha256"]], [&json!(true), &json!(id.to_string())]);
+}
+
+#[tokio::test]
+async fn http2_serves_the_same_routes() {
+    let service = with_probe(1).await;
+    let address = service.replicas[0].client_address();
+    let stream = TcpStream::connect(&address).await.expect("the replica is up");
+    let (client, connection) = h2::client::handshake(stream).await.expect("the port speaks HTTP/2");
+    tokio::spawn(connection);
+    let request = http::Request::post(format!("http://{address}/v1/call")).body(()).expect("a valid request");
+    let mut client = client.ready().await.expect("the connection is open");
+    let (response, mut body) = client.send_request(request, false).expect("the connection is open");
+    body.send_data(Bytes::from_static(b"increment"), true).expect("the stream is open");
+    let response = response.await.expect("a response");
+    assert_eq!(response.status(), 200);
+    assert_eq!(response.into_body().data().await.expect("a body").expect("no error"), "1");
+}
+
+#[tokio::test]
+async fn bad_request_gets_a_json_error_and_changes_nothing() {
+    let service = with_probe(1).await;
+    let replica = &service.replicas[0];
+    let rejected = post(replica, "/v1/call", &["Idempotency-Key: k"], b"reject no \"funds\"").await;
+    assert_eq!(rejected.status, 422);
+    let message = "the state machine rejected the request";
+    let expected =
+        json!({"code": "rejected", "message": message, "detail": "no \"funds\"", "may_have_executed": false});
+    assert_eq!(rejected.json().await, expected);
+    assert_eq!(post(replica, "/v1/call", &[], b"reject \xff").await.json().await["detail_base64"], "/w==");
+
+    let own_origin = format!("Origin: http://{}", replica.client_address());
+    for (path, headers, body, expected) in [
+        ("/v1/call", &[&*own_origin][..], "trap", "500 trapped"),
+        ("/v1/query", &[], "increment", "500 read_only"),
+        ("/v1/call", &["Idempotency-Key: k"], "increment", "409 key_reused"),
+        ("/v1/call", &["Idempotency-Key:"], "increment", "400 invalid_request"),
+        ("/v1/call", &["Idempotency-Key: a", "Idempotency-Key: b"], "increment", "400 invalid_request"),
+        ("/v1/call", &["Content-Encoding: gzip"], "increment", "415 invalid_request"),
+        ("/v1/call", &["Origin: https://site.example"], "increment", "403 forbidden_origin"),
+        ("/v1/call", &["Origin: null"], "increment", "403 forbidden_origin"),
+        ("/v1/calls", &[], "increment", "404 not_found"),
+        (
+            "/lockstep.v1.Machine/Call",
+            &["Content-Type: application/grpc"],
+            "\0\0\0\0\x0b\n\tincrement",
+            "404 not_found",
+        ),
+        ("/v1/events", &[], "", "405 method_not_allowed"),
+        ("/v1/call", &[], &"x".repeat(REQUEST_BYTES_MAX + 1), "413 request_too_large"),
+        ("/v1/call", &[], &"x".repeat(4 * REQUEST_BYTES_MAX), "413 request_too_large"),
+    ] {
+        assert_eq!(post(replica, path, headers, body.as_bytes()).await.error().await, expected, "{path} {headers:?}");
+    }
+    // The replica refuses these without waiting for their bodies.
+    for headers in [&["Content-Length: 99999999999"][..], &["Content-Length: 2000000", "Expect: 100-continue"]] {
+        assert_eq!(send(replica, "POST /v1/call", headers, b"").await.error().await, "413 request_too_large");
+    }
+    let broken = send(replica, "POST /v1/call", &["Transfer-Encoding: chunked"], b"9\r\nincrement\r\nzz\r\n").await;
+    assert_eq!(broken.error().await, "400 invalid_request");
+    let wrong = send(replica, "GET /v1/call", &[], b"").await;
+    assert_eq!((wrong.status, wrong.header("allow")), (405, Some("POST")));
+    assert!(wrong.json().await["message"].as_str().is_some_and(|message| message.contains("GET /v1/events")));
+    assert_eq!(query(replica, "count").await, "0");
+}
+
+#[tokio::test]
+async fn unavailable_replica_says_that_nothing_was_executed() {
+    let mut service = Service::without_genesis(1).await;
+    let error = post(&service.replicas[0], "/v1/call", &[], b"{}").await;
+    assert_eq!((error.status, error.header("retry-after")), (503, Some("1")));
+    let error = error.json().await;
+    assert_eq!([&error["code"], &error["may_have_executed"]], [&json!("not_started"), &json!(false)]);
+
+    service.bootstrap().await;
+    service.leader().await;
+    let error = post(&service.replicas[0], "/v1/call", &[], b"{}").await.json().await;
+    assert!(error["message"].as_str().is_some_and(|message| message.contains("built-in key-value store")), "{error}");
+}
