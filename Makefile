@@ -5,7 +5,7 @@ SECONDS ?= 60
 PROFILE = release
 PLANTED_DIR = $(or $(CARGO_TARGET_DIR),target)/planted
 
-.PHONY: help test test-fast test-long image crds scripts mutants simulate campaign torture instructions cluster cluster-down e2e bench bench-failover fmt exhaustive bench-operator fuzz planted
+.PHONY: help test test-fast test-long image crds scripts mutants simulate campaign torture instructions cluster cluster-down e2e bench bench-machines bench-failover fmt exhaustive bench-operator fuzz planted
 
 help: ## lists the targets
 	@awk -F ':.*## ' '/^[a-z0-9-]+:.*## / { printf "make %-14s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -70,8 +70,12 @@ cluster-down: ## removes that cluster
 e2e: ## runs all end-to-end scenarios
 	@tests/e2e/run
 
-bench: ## compares Lockstep with etcd and updates docs/performance.md; QUICK=1 is a smoke test
+bench: ## compares Lockstep with etcd, runs bench-machines, and updates docs/performance.md; QUICK=1 is a smoke test
 	@QUICK=$(QUICK) tests/bench/run
+	@QUICK=$(QUICK) tests/bench/machines
+
+bench-machines: ## compares WebAssembly machines with the built-in one, and that with the released version
+	@QUICK=$(QUICK) tests/bench/machines
 
 bench-failover: ## measures 500 leader kills and updates docs/performance.md; QUICK=1 measures 10
 	@QUICK=$(QUICK) tests/bench/run failover

@@ -40,6 +40,7 @@ mod schedule;
 mod text;
 mod upgrade;
 
+use std::panic::resume_unwind;
 use std::sync::Arc;
 
 use lockstep_machine::{Code, StateMachine, Unavailable};
@@ -58,6 +59,9 @@ pub use crate::requests::{Action, Line, ParseError, Requests};
 const AUTO_CALLS: u64 = 1_000;
 /// The maximum number of seeds for [`Seeds::Auto`].
 const AUTO_SEEDS: u64 = 20;
+
+/// The stack of the thread that runs the machine. WebAssembly must reach its own depth limit before this stack ends.
+const STACK_BYTES: usize = 128 << 20;
 
 /// The seeds to run. A seed determines the batching, the faults and the machine's random numbers.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -98,11 +102,15 @@ pub enum Error {
     /// The machine rejected a snapshot of its own state.
     #[error("cannot restore a snapshot: {0}")]
     Snapshot(String),
+    /// The operating system refused the thread that runs the machine.
+    #[error("cannot start a thread: {0}")]
+    Thread(String),
 }
 
 /// Tests `code`. The machine must run code from the log, and must already have loaded `code` and the old code.
 ///
-/// The test stops at the first seed that shows a difference. The same arguments give the same report.
+/// The test stops at the first seed that shows a difference. The same arguments give the same report. The machine runs
+/// on a new thread with a large stack, and this function blocks until it ends.
 ///
 /// # Errors
 /// The test could not run.
@@ -112,6 +120,14 @@ pub fn test(
     requests: &Requests,
     options: &Options,
 ) -> Result<Report, Error> {
+    std::thread::scope(|scope| {
+        let builder = std::thread::Builder::new().name("tester".into()).stack_size(STACK_BYTES);
+        let thread = builder.spawn_scoped(scope, || run(machine, code, requests, options));
+        thread.map_err(|error| Error::Thread(error.to_string()))?.join().unwrap_or_else(|panic| resume_unwind(panic))
+    })
+}
+
+fn run(machine: Arc<dyn StateMachine>, code: &Code, requests: &Requests, options: &Options) -> Result<Report, Error> {
     let probe = Probe::new(machine);
     let empty = reference::upload(probe.sandbox(), code)?;
     let seeds = match options.seeds {
@@ -133,9 +149,14 @@ pub fn test(
         }
     }
     match &options.against {
+        // Code that cannot start on an empty service has no replies to compare.
+        _ if report.problems.iter().any(|problem| problem.origin.kind == CallKind::Migration) => {}
         Some(old) if old.id == code.id => report.warn("the old code is the same as the new code".into()),
         Some(old) => upgrade::check(&probe, old, code, requests, &mut report)?,
         None => {}
     }
     Ok(report)
 }
+
+#[cfg(test)]
+const _: () = assert!(STACK_BYTES >= lockstep_wasm::STACK_BYTES);

@@ -14,7 +14,7 @@ use crate::reference::{Entry, Input, TICK};
 /// The number of calls that a block may have. Each may have one retry in its own block and one in the next.
 const BLOCK_CALLS_MAX: usize = BLOCK_COMMANDS_MAX / 4;
 /// The size of the requests after which a block ends.
-const BLOCK_REQUEST_BYTES: usize = BLOCK_BYTES_MAX / 8;
+const BLOCK_REQUEST_BYTES: usize = BLOCK_BYTES_MAX / 16;
 /// The same for its writes, events and replies. It leaves room for retries, so that no command fails as busy.
 const BLOCK_OUTPUT_BYTES: usize = BLOCK_OUTPUT_BYTES_MAX / 8;
 

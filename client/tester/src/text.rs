@@ -6,6 +6,8 @@ use crate::report::{CallKind, Cause, Change, Difference, Mismatch, Origin, Probl
 
 /// The number of bytes of a value that are shown.
 const SHOWN_BYTES: usize = 160;
+/// The number of bytes of a failed call's message that are shown.
+const DETAIL_BYTES: usize = 1024;
 /// The number of bytes that are shown before the first difference of two long values.
 const CONTEXT_BYTES: usize = 40;
 /// The number of items of a list that are shown.
@@ -15,21 +17,22 @@ const SHOWN_ITEMS: usize = 20;
 pub(crate) struct Shown<'a> {
     bytes: &'a [u8],
     start: usize,
+    length: usize,
 }
 
 impl<'a> Shown<'a> {
     pub fn new(bytes: &'a [u8]) -> Self {
-        Shown { bytes, start: 0 }
+        Shown { bytes, start: 0, length: SHOWN_BYTES }
     }
 }
 
 impl Display for Shown<'_> {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
-        let Shown { bytes, start } = *self;
+        let Shown { bytes, start, length } = *self;
         if bytes.is_empty() {
             return f.write_str("(empty)");
         }
-        let (start, end) = (boundary(bytes, start), boundary(bytes, start + SHOWN_BYTES));
+        let (start, end) = (boundary(bytes, start), boundary(bytes, start + length));
         f.write_str(if start > 0 { "…" } else { "" })?;
         for chunk in bytes[start..end].utf8_chunks() {
             for character in chunk.valid().chars() {
@@ -137,12 +140,14 @@ fn problem(f: &mut Formatter<'_>, problem: &Problem) -> fmt::Result {
     if origin.line.is_some() {
         write!(f, ": {}", Shown::new(&origin.text))?;
     }
-    writeln!(f, "\n    {failure}")
+    write!(f, "\n    {}", failure.code.description())?;
+    // A panic message names its source location, so more of it is shown than of a value.
+    let detail = Shown { bytes: &failure.detail, start: 0, length: DETAIL_BYTES };
+    if failure.detail.is_empty() { writeln!(f) } else { writeln!(f, ": {detail}") }
 }
 
 fn upgrade(f: &mut Formatter<'_>, upgrade: &Upgrade) -> fmt::Result {
     match upgrade.changes.len() {
-        0 if !upgrade.migrated => {}
         0 => writeln!(f, "\nThe new code changes no reply and no event.")?,
         lines => writeln!(f, "\nThe new code changes the replies or events of {}:", count(lines, "line", "lines"))?,
     }
@@ -178,7 +183,7 @@ fn mismatch(f: &mut Formatter<'_>, mismatch: &Mismatch, labels: [&str; 2]) -> fm
     let common = content(&mismatch.expected).iter().zip(content(&mismatch.actual)).take_while(|(a, b)| a == b).count();
     let start = if common + CONTEXT_BYTES > SHOWN_BYTES { common - CONTEXT_BYTES } else { 0 };
     labels.iter().zip([&mismatch.expected, &mismatch.actual]).try_for_each(|(label, value)| {
-        let shown = Shown { bytes: content(value), start };
+        let shown = Shown { bytes: content(value), start, length: SHOWN_BYTES };
         write!(f, "      {label:<10} ")?;
         match value {
             Value::Absent => writeln!(f, "(none)"),

@@ -21,6 +21,8 @@ pub(crate) enum Api {
     StreamPut,
     /// Lockstep's streaming linearizable read.
     StreamRead,
+    /// A streaming request to the benchmark's WebAssembly guest, exactly once within a session.
+    StreamCall,
 }
 
 impl Api {
@@ -31,7 +33,7 @@ impl Api {
             Api::EtcdRange => "/etcdserverpb.KV/Range",
             Api::UnaryPut => "/lockstep.v1.KeyValue/Put",
             Api::UnaryGet => "/lockstep.v1.KeyValue/Get",
-            Api::StreamPut | Api::StreamRead => Api::stream_path(),
+            Api::StreamPut | Api::StreamRead | Api::StreamCall => Api::stream_path(),
         }
     }
 
@@ -46,14 +48,14 @@ impl Api {
             Api::EtcdRange => "KV.Range, unary",
             Api::UnaryPut => "KeyValue.Put, unary",
             Api::UnaryGet => "KeyValue.Get, unary",
-            Api::StreamPut => "Client.Exchange, streaming, exactly once",
+            Api::StreamPut | Api::StreamCall => "Client.Exchange, streaming, exactly once",
             Api::StreamRead => "Client.Exchange, streaming",
         }
     }
 
     pub(crate) fn kind(self) -> Kind {
         match self {
-            Api::EtcdPut | Api::UnaryPut | Api::StreamPut => Kind::Put,
+            Api::EtcdPut | Api::UnaryPut | Api::StreamPut | Api::StreamCall => Kind::Put,
             Api::EtcdRange | Api::UnaryGet | Api::StreamRead => Kind::Read,
         }
     }
@@ -61,7 +63,7 @@ impl Api {
     pub(crate) fn is_etcd(self) -> bool {
         match self {
             Api::EtcdPut | Api::EtcdRange => true,
-            Api::UnaryPut | Api::UnaryGet | Api::StreamPut | Api::StreamRead => false,
+            Api::UnaryPut | Api::UnaryGet | Api::StreamPut | Api::StreamRead | Api::StreamCall => false,
         }
     }
 
@@ -76,7 +78,7 @@ impl Api {
                 let KvReply::Found(found) = KvReply::decode(answer.to_vec().into()).ok()? else { return None };
                 Some(found.value.to_vec())
             }
-            Api::EtcdPut | Api::UnaryPut | Api::StreamPut => None,
+            Api::EtcdPut | Api::UnaryPut | Api::StreamPut | Api::StreamCall => None,
         }
     }
 }

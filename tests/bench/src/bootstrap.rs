@@ -22,6 +22,7 @@ pub async fn send_genesis(
     clients: &[SocketAddr],
     token: &str,
     service: ServiceId,
+    machine: &str,
     snapshot_bytes: u64,
     mut check: impl FnMut() -> Result<(), BenchError>,
 ) -> Result<(), BenchError> {
@@ -47,7 +48,7 @@ pub async fn send_genesis(
         service,
         fault_model: FaultModel::Crash,
         voters,
-        machine: Genesis::MACHINES[0].to_owned(),
+        machine: machine.to_owned(),
         sessions_max: Genesis::SESSIONS_MAX,
         reply_bytes_max: Genesis::REPLY_BYTES_MAX,
         snapshot_bytes,

@@ -221,8 +221,8 @@ fn channel(load: &Load) -> io::Result<Box<dyn Channel>> {
         Api::EtcdPut | Api::EtcdRange | Api::UnaryPut | Api::UnaryGet => {
             Box::new(UnaryChannel::open(load.api, load.address, load.in_flight_each)?)
         }
-        Api::StreamPut | Api::StreamRead => {
-            Box::new(StreamChannel::open(load.api.kind(), load.service, load.address, load.in_flight_each)?)
+        Api::StreamPut | Api::StreamRead | Api::StreamCall => {
+            Box::new(StreamChannel::open(load.api, load.service, load.address, load.in_flight_each)?)
         }
     })
 }

@@ -92,7 +92,7 @@ async fn generated_writes_are_readable_by_real_clients() {
 
     let all = tokio::task::block_in_place(|| bench.run(Api::StreamPut, 4, 64, Span::All, Source::each(KEYS)));
     assert_eq!(all.completed, KEYS);
-    readback::check(false, address, &bench.values, KEYS, true).await.expect("each key has its value");
+    readback::check(Api::StreamRead, address, &bench.values, KEYS, true).await.expect("each key has its value");
     let client = Client::connect(ClientOptions::new([address.to_string()])).expect("an address");
     let found = client.kv().get(key(77).to_vec()).await.expect("the read succeeds").expect("the key exists");
     assert_eq!((found.version, bench.values.number(&found.value)), (1, Some(77)), "written once");
@@ -105,7 +105,9 @@ async fn generated_writes_are_readable_by_real_clients() {
             }
         }
     });
-    readback::check(false, address, &bench.values, KEYS, false).await.expect("each key has a value that was written");
+    readback::check(Api::StreamRead, address, &bench.values, KEYS, false)
+        .await
+        .expect("each key has a value that was written");
 
     // Both read APIs detect a value that the generator did not write.
     let load = Load { api: Api::StreamRead, address, service, connections: 1, in_flight_each: 64 };

@@ -11,6 +11,7 @@
 //! | [`systems`] | Starting and observing the two systems |
 //! | [`floor`], [`grpc_floor`] | Lower bounds on latency on this machine |
 //! | [`failover`] | The write outage after the leader is killed |
+//! | [`machines`] | WebAssembly machines against the built-in one, and that against the released version |
 //! | [`readback`] | Verifying written data through real clients |
 //! | [`samples`], [`report`] | Medians, goals and tables |
 
@@ -22,6 +23,7 @@ mod generator;
 mod generator_tests;
 mod grpc_floor;
 mod http2;
+mod machines;
 mod messages;
 mod readback;
 mod report;
@@ -46,6 +48,7 @@ use crate::floor::Floor;
 use crate::grpc_floor::GrpcFloor;
 use crate::report::Part;
 use crate::rounds::{Bench, Plan};
+use crate::workload::KEYS;
 
 /// Compare Lockstep with etcd on this machine. `make bench` builds both and runs this program.
 #[derive(Parser)]
@@ -56,12 +59,24 @@ struct Cli {
     replica: PathBuf,
 
     /// The etcd binary
-    #[arg(long, value_name = "FILE", required_unless_present = "kills")]
+    #[arg(long, value_name = "FILE", required_unless_present_any = ["kills", "machines"])]
     etcd: Option<PathBuf>,
 
     /// Measure failover instead: kill the leader this many times and time each outage
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u32).range(1..))]
     kills: Option<u32>,
+
+    /// Measure state machines instead; the directory holds the guests bench-LANGUAGE.wasm
+    #[arg(long, value_name = "DIR", requires = "released", conflicts_with_all = ["etcd", "kills", "only", "summary"])]
+    machines: Option<PathBuf>,
+
+    /// With --machines: the release build of the released lockstep-replica
+    #[arg(long, value_name = "FILE", requires = "machines")]
+    released: Option<PathBuf>,
+
+    /// With --machines: the number of keys [default: 100000]
+    #[arg(long, value_name = "COUNT", requires = "machines", value_parser = clap::value_parser!(u64).range(1..=KEYS))]
+    keys: Option<u64>,
 
     /// Directory on the disk to test; the data written there is removed at the end
     #[arg(long, value_name = "DIR", default_value = "target/bench")]
@@ -126,13 +141,16 @@ fn run(cli: &Cli) -> Result<(), BenchError> {
     let folder =
         tempfile::Builder::new().prefix("run-").tempdir_in(&cli.dir).map_err(failed("create a directory in"))?;
     let interrupted = process::watch_signals()?;
-    let (part, text) = match (cli.kills, &cli.etcd) {
-        (Some(kills), _) => {
+    let (part, text) = match (cli.kills, &cli.etcd, cli.machines.as_ref().zip(cli.released.as_ref())) {
+        (Some(kills), ..) => {
             let found = failover::measure(&cli.replica, folder.path(), kills, &interrupted)?;
             (Part::FailOver, found.text(&[machine_of(folder.path()), versions(&[&cli.replica])]))
         }
-        (None, Some(etcd)) => (Part::Speed, compare_with_etcd(cli, etcd, folder.path(), &interrupted)?),
-        (None, None) => unreachable!("clap requires --kills or --etcd"),
+        (None, Some(etcd), _) => (Part::Speed, compare_with_etcd(cli, etcd, folder.path(), &interrupted)?),
+        (None, None, Some((guests, released))) => {
+            (Part::Machines, compare_machines(cli, guests, released, folder.path(), &interrupted)?)
+        }
+        (None, None, None) => unreachable!("clap requires --kills, --etcd or --machines"),
     };
     print!("{text}");
     if let Some(file) = &cli.report {
@@ -160,6 +178,27 @@ fn compare_with_etcd(cli: &Cli, etcd: &Path, folder: &Path, interrupted: &Atomic
         write_part(file, Part::Summary, &report::summary(&samples))?;
     }
     Ok(if cli.only.is_some() { floors.join("\n") + "\n" } else { report::tables(&conditions, &samples) })
+}
+
+/// Runs the comparisons of state machines and returns their report.
+fn compare_machines(
+    cli: &Cli,
+    guests: &Path,
+    released: &Path,
+    folder: &Path,
+    interrupted: &AtomicBool,
+) -> Result<String, BenchError> {
+    let plan = machines::Plan {
+        replica: &cli.replica,
+        released,
+        guests,
+        keys: cli.keys.unwrap_or(KEYS),
+        rounds: cli.rounds,
+        warm_up: Duration::from_secs_f64(cli.warm_up),
+        measured: Duration::from_secs_f64(cli.seconds),
+    };
+    let conditions = [machine_of(folder), versions(&[&cli.replica]), plan.text()];
+    Ok(machines::measure(&plan, folder, interrupted)?.text(&conditions))
 }
 
 /// Describes the conditions of the measurement.

@@ -114,6 +114,23 @@ const GET_BODY_BYTES: usize = 1 + 4 + KEY_BYTES;
 
 /// Appends a put with a session to the frame.
 pub(crate) fn stream_put(out: &mut Vec<u8>, caller: &Caller, position: Position, values: &Values, request: Request) {
+    execute(out, caller, position, PUT_BODY_BYTES);
+    body_key(out, 1, request);
+    out.extend_from_slice(&(VALUE_BYTES as u32).to_le_bytes());
+    put_value(out, values, request);
+}
+
+/// Appends a request to the benchmark's guest (`tests/machines/guests/bench-rust`) to the frame. The guest's keys have
+/// only 8 bytes. The usual key is therefore part of the value, so that the log and the store are as large as for a put.
+pub(crate) fn stream_call(out: &mut Vec<u8>, caller: &Caller, position: Position, values: &Values, request: Request) {
+    execute(out, caller, position, size_of::<u64>() + KEY_BYTES + VALUE_BYTES);
+    out.extend_from_slice(&request.key.to_be_bytes());
+    out.extend_from_slice(&key(request.key));
+    put_value(out, values, request);
+}
+
+/// Appends a request with a session up to its body.
+fn execute(out: &mut Vec<u8>, caller: &Caller, position: Position, body_bytes: usize) {
     let session = number_bytes(caller.session.height.get()) + number_bytes(u64::from(caller.session.index));
     let operation = 1
         + varint_bytes(session as u64)
@@ -121,18 +138,15 @@ pub(crate) fn stream_put(out: &mut Vec<u8>, caller: &Caller, position: Position,
         + number_bytes(position.sequence)
         + number_bytes(position.acknowledged)
         + 1
-        + varint_bytes(PUT_BODY_BYTES as u64)
-        + PUT_BODY_BYTES;
+        + varint_bytes(body_bytes as u64)
+        + body_bytes;
     head(out, caller, position.id, 6, operation);
     field(out, 1, session);
     number(out, 1, caller.session.height.get());
     number(out, 2, u64::from(caller.session.index));
     number(out, 2, position.sequence);
     number(out, 3, position.acknowledged);
-    field(out, 4, PUT_BODY_BYTES);
-    body_key(out, 1, request);
-    out.extend_from_slice(&(VALUE_BYTES as u32).to_le_bytes());
-    put_value(out, values, request);
+    field(out, 4, body_bytes);
 }
 
 /// Appends a linearizable read to the frame.
@@ -324,6 +338,16 @@ mod tests {
             (id, convert::Operation::Command(Command::Execute { session, sequence, acknowledged, body: body.clone() }))
         }));
         assert_eq!(out, library);
+    }
+
+    #[test]
+    fn stream_calls_match_the_client_library() {
+        let (values, mut out) = (Values::new(), Vec::new());
+        stream_call(&mut out, &caller(), Position { id: 65, sequence: 2, acknowledged: 1 }, &values, REQUEST);
+        assert!(out.len() <= STREAM_REQUEST_BYTES_MAX);
+        let body = [&REQUEST.key.to_be_bytes()[..], &key(REQUEST.key), &values.value(REQUEST.number)].concat().into();
+        let command = Command::Execute { session: caller().session, sequence: 2, acknowledged: 1, body };
+        assert_eq!(out, library_frame([(65, convert::Operation::Command(command))]));
     }
 
     #[test]

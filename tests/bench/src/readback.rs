@@ -16,32 +16,35 @@ use crate::workload::{Random, Values, key};
 /// The number of keys to read.
 const SAMPLE: usize = 1000;
 
-/// A client of either system.
+/// A client of one of the systems.
 enum Reader {
     Lockstep(Client),
+    Guest(Client),
     Etcd(Grpc<Channel>),
 }
 
-/// Reads a sample of the first `keys` keys and checks that the generator wrote their values. If `first` is set, each
-/// key must still have the value from the initial fill.
+/// Reads a sample of the first `keys` keys from the system that has `api`, and checks that the generator wrote their
+/// values. If `first` is set, each key must still have the value from the initial fill.
 pub(crate) async fn check(
-    is_etcd: bool,
+    api: Api,
     address: SocketAddr,
     values: &Values,
     keys: u64,
     first: bool,
 ) -> Result<(), BenchError> {
-    let mut reader = match is_etcd {
-        false => Reader::Lockstep(Client::connect(ClientOptions::new([address.to_string()])).map_err(failed)?),
-        true => {
+    let client = || Client::connect(ClientOptions::new([address.to_string()])).map_err(failed);
+    let mut reader = match api {
+        Api::EtcdPut | Api::EtcdRange => {
             let endpoint = Channel::from_shared(format!("http://{address}")).map_err(failed)?;
             Reader::Etcd(Grpc::new(endpoint.connect().await.map_err(failed)?))
         }
+        Api::UnaryPut | Api::UnaryGet | Api::StreamPut | Api::StreamRead => Reader::Lockstep(client()?),
+        Api::StreamCall => Reader::Guest(client()?),
     };
     let mut random = Random::new(rand::random());
     for _ in 0..SAMPLE {
         let index = random.next() % keys;
-        let value = reader.read(key(index).to_vec()).await?;
+        let value = reader.read(index).await?;
         let name = String::from_utf8_lossy(&key(index)).into_owned();
         let value = value.ok_or_else(|| BenchError::Failed(format!("{name} was written but is missing")))?;
         match values.number(&value) {
@@ -53,8 +56,14 @@ pub(crate) async fn check(
 }
 
 impl Reader {
-    async fn read(&mut self, key: Vec<u8>) -> Result<Option<Vec<u8>>, BenchError> {
+    async fn read(&mut self, index: u64) -> Result<Option<Vec<u8>>, BenchError> {
+        let key = key(index).to_vec();
         match self {
+            Reader::Guest(client) => {
+                // The guest stores a count of the key's writes, and then the rest of the request.
+                let stored = client.machine().query(index.to_be_bytes().to_vec()).await.map_err(failed)?;
+                Ok(stored.get(size_of::<u64>()..).and_then(|rest| rest.strip_prefix(&key[..])).map(<[u8]>::to_vec))
+            }
             Reader::Lockstep(client) => {
                 let found = client.kv().get(key).await.map_err(failed)?;
                 Ok(found.map(|found| found.value.to_vec()))

@@ -16,6 +16,8 @@ pub(crate) enum Part {
     Summary,
     /// The failover measurement.
     FailOver,
+    /// The WebAssembly machines, and the comparison with the released version.
+    Machines,
 }
 
 impl Part {
@@ -25,12 +27,13 @@ impl Part {
             Part::Speed => ("<!-- make bench: begin -->", "<!-- make bench: end -->"),
             Part::Summary => ("<!-- make bench, in short: begin -->", "<!-- make bench, in short: end -->"),
             Part::FailOver => ("<!-- make bench-failover: begin -->", "<!-- make bench-failover: end -->"),
+            Part::Machines => ("<!-- make bench-machines: begin -->", "<!-- make bench-machines: end -->"),
         }
     }
 }
 
 /// The share of CPU time that other processes may use before the results are flagged as unreliable.
-const NOISE_MAX: f64 = 0.05;
+pub(crate) const NOISE_MAX: f64 = 0.05;
 
 /// Returns all tables as aligned Markdown, preceded by a list of the `conditions`.
 pub(crate) fn tables(conditions: &[String], samples: &Samples) -> String {
@@ -214,7 +217,7 @@ fn memory_rows(samples: &Samples) -> Vec<Vec<String>> {
     rows
 }
 
-fn percent(spread: Spread) -> String {
+pub(crate) fn percent(spread: Spread) -> String {
     format!("{:.1} % (at most {:.1} %)", spread.median * 100.0, spread.max * 100.0)
 }
 
@@ -225,15 +228,15 @@ fn spread_with(spread: Spread, number: impl Fn(f64) -> String) -> String {
     format!("{} ({}..{})", number(spread.median), number(spread.min), number(spread.max))
 }
 
-fn whole(spread: Spread) -> String {
+pub(crate) fn whole(spread: Spread) -> String {
     spread_with(spread, grouped)
 }
 
-fn one_digit(spread: Spread) -> String {
+pub(crate) fn one_digit(spread: Spread) -> String {
     spread_with(spread, |number| format!("{number:.1}"))
 }
 
-fn two_digits(spread: Spread) -> String {
+pub(crate) fn two_digits(spread: Spread) -> String {
     spread_with(spread, |number| format!("{number:.2}"))
 }
 
@@ -250,12 +253,12 @@ fn grouped(number: f64) -> String {
     out
 }
 
-fn line(out: &mut String, text: &str) {
+pub(crate) fn line(out: &mut String, text: &str) {
     writeln!(out, "{text}").expect("writing to a String cannot fail");
 }
 
 /// Appends a Markdown table with aligned columns.
-fn table(out: &mut String, head: &[&str], rows: Vec<Vec<String>>) {
+pub(crate) fn table(out: &mut String, head: &[&str], rows: Vec<Vec<String>>) {
     let head: Vec<String> = head.iter().map(|cell| (*cell).to_owned()).collect();
     let mut widths = vec![3; head.len()];
     for row in std::iter::once(&head).chain(&rows) {
@@ -329,7 +332,7 @@ mod tests {
 
     #[test]
     fn text_outside_the_markers_is_kept() {
-        for part in [Part::Speed, Part::FailOver] {
+        for part in [Part::Speed, Part::FailOver, Part::Machines] {
             let (begin, end) = part.markers();
             let document = format!("above\n{begin}\nold\n{end}\nbelow\n");
             let once = placed(&document, part, "new\n").expect("the markers exist");

@@ -18,7 +18,7 @@ use crate::workload::{KEYS, Source, Values};
 use crate::{BenchError, readback};
 
 /// The number of times that a failed measurement is retried.
-const RETRIES: u32 = 2;
+pub(crate) const RETRIES: u32 = 2;
 
 /// The programs to run and the durations of the measurements.
 #[derive(Clone, Debug)]
@@ -153,7 +153,7 @@ impl<'a> Bench<'a> {
 
     fn read_back(&self, pair: &mut Pair, api: Api, first: bool) -> Result<(), BenchError> {
         let leader = pair.of(api).0.leader(self.interrupted)?;
-        self.runtime.block_on(readback::check(api.is_etcd(), leader, &self.values, KEYS, first))
+        self.runtime.block_on(readback::check(api, leader, &self.values, KEYS, first))
     }
 
     fn load(&self, system: &mut System, api: Api, level: Concurrency) -> Result<Load, BenchError> {
@@ -241,6 +241,6 @@ impl<'a> Bench<'a> {
     }
 }
 
-fn io(error: io::Error) -> BenchError {
+pub(crate) fn io(error: io::Error) -> BenchError {
     BenchError::Failed(error.to_string())
 }

@@ -182,7 +182,7 @@ pub(crate) fn goals(samples: &Samples) -> Vec<Goal> {
 
 fn title(api: Api) -> &'static str {
     match api {
-        Api::StreamPut => "put, streaming",
+        Api::StreamPut | Api::StreamCall => "put, streaming",
         Api::UnaryPut | Api::EtcdPut => "put, unary",
         Api::StreamRead => "linearizable read, streaming",
         Api::UnaryGet | Api::EtcdRange => "linearizable read, unary",

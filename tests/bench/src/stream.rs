@@ -36,7 +36,7 @@ pub(crate) struct StreamChannel {
 
 /// The session and the requests in flight.
 struct Session {
-    kind: Kind,
+    api: Api,
     limit: usize,
     phase: Phase,
     caller: Caller,
@@ -60,12 +60,12 @@ enum Phase {
 }
 
 impl StreamChannel {
-    /// Connects, and opens a session if `kind` writes. At most `limit` requests, up to [`SLOTS`], will be in flight.
-    pub(crate) fn open(kind: Kind, service: ServiceId, address: SocketAddr, limit: usize) -> io::Result<Self> {
+    /// Connects, and opens a session if `api` writes. At most `limit` requests, up to [`SLOTS`], will be in flight.
+    pub(crate) fn open(api: Api, service: ServiceId, address: SocketAddr, limit: usize) -> io::Result<Self> {
         assert!(limit <= SLOTS, "a session allows {SLOTS} requests in flight");
         let mut connection = Connection::open(address, Api::stream_path())?;
         connection.open_stream();
-        let phase = match kind {
+        let phase = match api.kind() {
             Kind::Put => {
                 let nonce = Bytes::copy_from_slice(&rand::random::<[u8; 16]>());
                 let open = Operation::OpenSession(v1::OpenSession { nonce });
@@ -75,7 +75,7 @@ impl StreamChannel {
             Kind::Read => Phase::Open,
         };
         let session = Session {
-            kind,
+            api,
             limit,
             phase,
             caller: Caller { service, session: SessionId { height: Height::new(0), index: 0 } },
@@ -109,10 +109,12 @@ impl Channel for StreamChannel {
             {
                 session.count += 1;
                 let id = session.count * SLOTS as u64 + slot as u64;
-                match session.kind {
+                match session.api.kind() {
                     Kind::Put => {
                         let position = Position { id, sequence: session.count, acknowledged: session.acknowledged };
-                        messages::stream_put(frame, &session.caller, position, run.values, request);
+                        let encode =
+                            if session.api == Api::StreamCall { messages::stream_call } else { messages::stream_put };
+                        encode(frame, &session.caller, position, run.values, request);
                     }
                     Kind::Read => messages::stream_read(frame, &session.caller, id, request),
                 }
@@ -122,7 +124,7 @@ impl Channel for StreamChannel {
             if !frame.is_empty() {
                 connection.send(frame);
             } else if session.in_flight == 0 && run.is_over() {
-                session.phase = match session.kind {
+                session.phase = match session.api.kind() {
                     Kind::Put => {
                         let id = Some(session.caller.session.into());
                         let close = Operation::CloseSession(v1::CloseSession { session: id });
@@ -147,7 +149,7 @@ impl Session {
         if self.in_flight == self.limit {
             return None;
         }
-        match self.kind {
+        match self.api.kind() {
             Kind::Put if self.count == self.acknowledged + SESSION_WINDOW => None,
             Kind::Put => Some((self.count + 1) as usize % SLOTS),
             Kind::Read => self.sent_at.iter().position(Option::is_none),
@@ -195,7 +197,7 @@ impl Session {
         let Some(sent_at) = self.sent_at[slot].take() else {
             return Err(failed(format!("a response to request {id}, which is not in flight")));
         };
-        if self.kind == Kind::Read && run.is_checked() {
+        if self.api.kind() == Kind::Read && run.is_checked() {
             run.check(Api::StreamRead, reply)?;
         }
         self.in_flight -= 1;

@@ -29,6 +29,8 @@ pub(crate) struct System {
     names: MetricNames,
     /// The service's identity. All zeros for etcd.
     pub(crate) service: ServiceId,
+    /// Lockstep's admin token.
+    pub(crate) token: Option<String>,
 }
 
 struct Member {
@@ -90,7 +92,7 @@ impl System {
             let address = |port| SocketAddr::from((loopback(100 + number), port));
             members.push(Member { process: start.process()?, start, client: address(2379), metrics: address(2381) });
         }
-        let mut system = System { members, names: ETCD, service: ServiceId::from_bytes([0; 16]) };
+        let mut system = System { members, names: ETCD, service: ServiceId::from_bytes([0; 16]), token: None };
         system.wait(interrupted)?;
         Ok(system)
     }
@@ -102,11 +104,23 @@ impl System {
         runtime: &Runtime,
         interrupted: &AtomicBool,
     ) -> Result<Self, BenchError> {
+        System::with_machine(program, Genesis::MACHINES[0], 0, folder, runtime, interrupted)
+    }
+
+    /// Starts Lockstep with the named state machine. Services that run at the same time need different `index`es.
+    pub(crate) fn with_machine(
+        program: &Path,
+        machine: &str,
+        index: u8,
+        folder: &Path,
+        runtime: &Runtime,
+        interrupted: &AtomicBool,
+    ) -> Result<Self, BenchError> {
         let token = format!("{:032x}", rand::random::<u128>());
         let token_file = folder.join("admin-token");
         fs::write(&token_file, &token)
             .map_err(|error| BenchError::Failed(format!("failed to write the admin token: {error}")))?;
-        let address = |number: u8, port: u16| SocketAddr::from((loopback(number), port));
+        let address = |number: u8, port: u16| SocketAddr::from((loopback(index * MEMBERS + number), port));
         let peers: Vec<String> = (1..=MEMBERS).map(|number| address(number, limits::PEER_PORT).to_string()).collect();
         let mut members = Vec::new();
         for number in 1..=MEMBERS {
@@ -124,10 +138,15 @@ impl System {
             let start = Launch::new(format!("replica {name}"), program, &options, folder.join(format!("{name}.log")));
             members.push(Member { process: start.process()?, start, client, metrics });
         }
-        let mut system = System { members, names: LOCKSTEP, service: ServiceId::from_bytes(rand::random()) };
+        let mut system = System {
+            members,
+            names: LOCKSTEP,
+            service: ServiceId::from_bytes(rand::random()),
+            token: Some(token.clone()),
+        };
         let clients: Vec<SocketAddr> = system.clients().collect();
         let (service, snapshot_bytes) = (system.service, Genesis::SNAPSHOT_BYTES);
-        runtime.block_on(bootstrap::send_genesis(&clients, &token, service, snapshot_bytes, || {
+        runtime.block_on(bootstrap::send_genesis(&clients, &token, service, machine, snapshot_bytes, || {
             system.check(interrupted)
         }))?;
         system.wait(interrupted)?;
@@ -153,7 +172,8 @@ impl System {
         }
     }
 
-    fn check(&mut self, interrupted: &AtomicBool) -> Result<(), BenchError> {
+    /// Fails if the run was interrupted or a member has exited.
+    pub(crate) fn check(&mut self, interrupted: &AtomicBool) -> Result<(), BenchError> {
         if interrupted.load(Ordering::Relaxed) {
             return Err(BenchError::Interrupted);
         }

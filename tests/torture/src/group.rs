@@ -123,7 +123,7 @@ impl Group {
         let mut group = Group { replicas, network };
         let clients: Vec<SocketAddr> = group.replicas.iter().map(|replica| replica.client).collect();
         let service = ServiceId::from_bytes(rand::random());
-        bootstrap::send_genesis(&clients, &token, service, SNAPSHOT_BYTES, || group.check()).await?;
+        bootstrap::send_genesis(&clients, &token, service, "KeyValue", SNAPSHOT_BYTES, || group.check()).await?;
         Ok(group)
     }
 

@@ -1,0 +1,8 @@
+//! Tests of the tester, with native machines that have known faults and with real components.
+
+mod components;
+mod determinism;
+mod machine;
+mod rendering;
+mod requests;
+mod upgrades;
