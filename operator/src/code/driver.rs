@@ -170,7 +170,8 @@ fn known_migration_failure(
     let seen = failure.map(|failure| &failure.problem).filter(|problem| problem.cause == Cause::MigrationFailed);
     let logged = deployment.failed.as_ref().filter(|failed| (failed.id, failed.limits) == (wanted.id, wanted.limits));
     let logged = logged.filter(|_| seen.is_some() || reported == Some(Cause::MigrationFailed.reason()));
-    logged.map(|failed| migration_failed(wanted, &failed.failure)).or_else(|| seen.cloned())
+    let why = logged.map(|failed| format!("the migration failed and was rolled back: {}", failed.failure));
+    why.map(|why| migration_failed(wanted, why)).or_else(|| seen.cloned())
 }
 
 /// Keeps reporting a problem while a retry repeats the step that failed, so that the condition does not flap.

@@ -103,12 +103,12 @@ impl Install {
     }
 }
 
-/// Returns the problem of a migration that failed with `failure`.
-pub fn migration_failed(wanted: &Wanted, failure: impl ToString) -> Problem {
+/// Returns the problem of a failed migration, which `why` describes.
+pub fn migration_failed(wanted: &Wanted, why: String) -> Problem {
     Cause::MigrationFailed.because(format!(
-        "the migration of code {} failed and was rolled back: {}; set another hash or other limits",
+        "code {} was not activated: {}; set another hash or other limits",
         wanted.id,
-        quote(failure)
+        quote(why)
     ))
 }
 

@@ -11,11 +11,14 @@ mod failure;
 mod forward;
 mod process;
 mod recovery;
+mod registry;
 mod scope;
 mod service;
+mod teller;
 mod tests;
 mod unary;
 mod wait;
+mod wasm;
 
 use std::env;
 use std::process::ExitCode;
@@ -43,6 +46,11 @@ async fn main() -> ExitCode {
         && flag == unary::FLAG
     {
         return unary::puts(address, puts).await;
+    }
+    if let [flag, endpoints] = arguments.as_slice()
+        && flag == teller::FLAG
+    {
+        return teller::main(endpoints).await;
     }
     if arguments.iter().any(|argument| argument == "--list") {
         TESTS.iter().for_each(|test| println!("{:<16} {:?}  {}", test.name, test.suite, test.description));

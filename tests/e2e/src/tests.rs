@@ -2,6 +2,7 @@
 
 mod all_at_once;
 mod bad_image;
+mod bank;
 mod catch_up;
 mod deleted_claim;
 mod divergence;
@@ -18,6 +19,7 @@ mod retained_volumes;
 mod rollout;
 mod scale;
 mod snapshot;
+mod sources;
 mod standby;
 mod tutorial;
 mod unary;
@@ -91,6 +93,13 @@ pub const TESTS: &[Test] = &[
         suite: Suite::Main,
         concurrent: true,
         run: |scope, _| Box::pin(tutorial::run(scope)),
+    },
+    Test {
+        name: "sources",
+        description: "code arrives from a ConfigMap and a registry, and each bad input gets a condition",
+        suite: Suite::Long,
+        concurrent: true,
+        run: |scope, _| Box::pin(sources::run(scope)),
     },
     Test {
         name: "claim",
@@ -203,6 +212,13 @@ pub const TESTS: &[Test] = &[
         suite: Suite::Main,
         concurrent: false,
         run: |scope, recoveries| Box::pin(faults::run(scope, Fault::VolumeDestroyed, recoveries)),
+    },
+    Test {
+        name: "bank",
+        description: "a Go bank applies each transfer once through a killed leader, a lost disk and two upgrades",
+        suite: Suite::Main,
+        concurrent: false,
+        run: |scope, _| Box::pin(bank::run(scope)),
     },
     Test {
         name: "all-at-once",

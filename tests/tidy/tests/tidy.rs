@@ -58,7 +58,10 @@ const LAYERS: [(&str, &[&str]); 25] = [
             "lockstep-wasm",
         ],
     ),
-    ("lockstep-e2e", &["lockstep-api", "lockstep-client", "lockstep-tidy", "lockstep-types", "lockstep-wire"]),
+    (
+        "lockstep-e2e",
+        &["lockstep-api", "lockstep-client", "lockstep-guests", "lockstep-tidy", "lockstep-types", "lockstep-wire"],
+    ),
     ("lockstep-bench", &["lockstep-client", "lockstep-tally", "lockstep-types", "lockstep-wire"]),
     ("lockstep-fixtures", &[]),
     (

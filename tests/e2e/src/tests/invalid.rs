@@ -13,10 +13,18 @@ pub async fn run(scope: &Scope) -> Result {
         assert!(manifest.contains(from), "the manifest has no {from:?}");
         manifest.replace(from, to)
     };
+    let wasm = |more: &str| with("builtin: KeyValue", &format!("wasm: {{sha256: {}, {more}}}", "a".repeat(64)));
     let long = "n".repeat(rules::NAME_MAX + 1);
     for (what, manifest, rule) in [
         ("an even number of replicas", with("replicas: 3", "replicas: 4"), rules::REPLICAS_ODD.1),
         ("an unknown machine", with("KeyValue", "Blockchain"), rules::MACHINE_KNOWN.1),
+        ("no machine", with("builtin: KeyValue", ""), rules::MACHINE_CHOSEN.1),
+        ("two machines", wasm("").replace("wasm:", "builtin: KeyValue, wasm:"), rules::MACHINE_SINGLE.1),
+        ("a short hash", with("builtin: KeyValue", "wasm: {sha256: abc}"), rules::WASM_SHA256.1),
+        ("two sources", wasm("configMap: {name: a, key: b}, oci: {reference: localhost/a}"), rules::WASM_ONE_SOURCE.1),
+        ("no registry", wasm("oci: {reference: team/bank}"), rules::OCI_REFERENCE.1),
+        ("too few steps", wasm("limits: {steps: 1}"), rules::WASM_STEPS.1),
+        ("too much memory", wasm("limits: {memory: 2Gi}"), rules::WASM_MEMORY.1),
         ("a name that is too long", manifest(&long, 3, ""), rules::NAME_LENGTH.1),
         ("a name that is not a DNS label", manifest("a.b", 3, ""), rules::NAME_DNS.1),
         ("an invalid size", with("100Mi", "lots"), rules::SIZE_QUANTITY.1),
@@ -47,6 +55,7 @@ pub async fn run(scope: &Scope) -> Result {
         ("an even number later", with("replicas: 3", "replicas: 2"), rules::REPLICAS_ODD.1),
         ("another fault model", with("Crash", "Byzantine"), "supported values: \"Crash\""),
         ("other snapshots", manifest("kv", 3, "  snapshots: {everyBytes: 1Mi}"), rules::EVERY_BYTES_FIXED.1),
+        ("code in place of a built-in machine", wasm(""), rules::MACHINE_FIXED.1),
         ("another machine", with("KeyValue", "Other"), rules::MACHINE_FIXED.1),
     ] {
         refused(scope, what, &manifest, rule).await?;

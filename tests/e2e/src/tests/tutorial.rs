@@ -30,20 +30,23 @@ async fn follow(scope: &Scope, folder: &Path) -> Result {
     let blocks = blocks(&fs::read_to_string(repository.join(DOCUMENT))?, HEADING);
     ensure!(blocks.len() > 8, "{DOCUMENT} has only {} blocks below {HEADING}", blocks.len());
     let path = prepare(scope, folder).await?;
+    let mut directory = folder.to_owned();
     for block in blocks {
-        one(scope, folder, &path, block).await?;
+        directory = one(scope, folder, &directory, &path, block).await?;
     }
     Ok(())
 }
 
-/// Sets up what a reader has: a directory like a checkout, a kubeconfig for this test's namespace, and the tools.
-/// Returns the PATH that contains the tools.
+/// Sets up what a reader has: a directory like a checkout with the project from the tutorial's first part, a kubeconfig
+/// for this test's namespace, and the tools. Returns the PATH that contains the tools.
 async fn prepare(scope: &Scope, folder: &Path) -> Result<String> {
     let programs = folder.join("programs");
     fs::create_dir_all(&programs)?;
     for name in ["charts", "examples"] {
         symlink(scope.cluster.repository.canonicalize()?.join(name), folder.join(name))?;
     }
+    let here = format!("--chdir={}", folder.display());
+    process::succeed("env", &[&here, "lockstep", "machine", "new", "bank", "--language", "go"], None).await?;
     let original = env::var("KUBECONFIG")?;
     fs::copy(&original, kubeconfig(folder))?;
     stand_in(&programs, "kubectl", &format!("exec '{}' \"$@\"", scope.cluster.kubectl_path()))?;
@@ -53,7 +56,7 @@ async fn prepare(scope: &Scope, folder: &Path) -> Result<String> {
     let namespace = format!("--namespace={}", scope.namespace);
     let file = format!("--kubeconfig={}", kubeconfig(folder).display());
     scope.cluster.kubectl(&["config", "set-context", "--current", &namespace, &file]).await?;
-    // tests/e2e/run has already put kubectl-lockstep on the PATH.
+    // tests/e2e/run has already put lockstep and kubectl-lockstep on the PATH.
     Ok(format!("{}:{}", programs.display(), env::var("PATH").unwrap_or_default()))
 }
 
@@ -61,17 +64,19 @@ fn kubeconfig(folder: &Path) -> PathBuf {
     folder.join("kubeconfig")
 }
 
-async fn one(scope: &Scope, folder: &Path, path: &str, mut block: Block) -> Result {
+/// Runs a block in `directory`, and returns the directory in which it leaves the reader's shell.
+async fn one(scope: &Scope, folder: &Path, directory: &Path, path: &str, mut block: Block) -> Result<PathBuf> {
     for line in &mut block.expected {
         *line = line.replace(NAMESPACE, &scope.namespace);
     }
     let environment = [
-        format!("--chdir={}", folder.display()),
+        format!("--chdir={}", directory.display()),
         format!("PATH={path}"),
         format!("KUBECONFIG={}", kubeconfig(folder).display()),
     ];
     let environment = environment.iter().map(String::as_str);
-    let script = block.script();
+    let record = folder.join("directory");
+    let script = format!("{}pwd >'{}'", block.script(), record.display());
     let arguments: Vec<&str> = environment.chain(["bash", "-c", &script]).collect();
     let output = process::run("env", &arguments, None).await?;
     let commands = &block.commands;
@@ -83,5 +88,5 @@ async fn one(scope: &Scope, folder: &Path, path: &str, mut block: Block) -> Resu
         missing.join("\n"),
         output.out
     );
-    Ok(())
+    Ok(fs::read_to_string(record)?.trim_end().into())
 }

@@ -12,7 +12,7 @@ use crate::{Result, ensure, wait};
 
 const PUTS: u64 = 100;
 /// The image of this binary, built by `tests/e2e/run`.
-const CLIENT_IMAGE: &str = "localhost/lockstep-e2e:dev";
+pub const CLIENT_IMAGE: &str = "localhost/lockstep-e2e:dev";
 const WITHIN: Duration = Duration::from_secs(30);
 
 pub async fn run(scope: &Scope) -> Result {
