@@ -21,7 +21,7 @@
 //! - A result depends on the code, the logged limits and the earlier calls of the same block. No instance outlives its
 //!   block, and an instance that trapped is replaced.
 //! - Injected counters bound steps and call depth. Wasmtime's fuel and stack limit vary with its version and the CPU.
-//! - NaNs are canonical. A fixed feature list excludes threads and SIMD, and a guest can import only the host interface.
+//! - NaNs are canonical. A fixed feature list excludes threads and SIMD. A guest imports only the host interface.
 //! - A failure holds a fixed code and bytes from the guest. It never holds text from Wasmtime.
 //! - A fault of this replica, such as a failed allocation, is never a result. It causes a panic, except in a query.
 

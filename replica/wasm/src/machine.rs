@@ -86,9 +86,6 @@ struct State {
 }
 
 impl WasmMachine {
-    /// The name of this machine in a service's genesis.
-    pub const NAME: &str = "Wasm";
-
     /// Creates a machine that has no compiled code.
     pub fn new(options: Options) -> Self {
         let state = Mutex::new(State { cache: Cache::new(), compiling: false });

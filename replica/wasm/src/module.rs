@@ -41,6 +41,11 @@ impl Module {
         Ok(Module { id: hash(&component), packed })
     }
 
+    /// Wraps code that the compiler process has checked.
+    pub(crate) fn checked(id: CodeId, packed: Bytes) -> Module {
+        Module { id, packed }
+    }
+
     /// Returns the SHA-256 of the uncompressed file.
     pub fn id(&self) -> CodeId {
         self.id

@@ -18,6 +18,11 @@ pub(crate) const FEATURES: WasmFeatures = WasmFeatures::FLOATS
 
 /// The instructions that one step pays for. Each function call and each turn of a loop starts a new step.
 pub(crate) const INSTRUCTIONS_PER_STEP: u32 = 32;
+/// The instructions that a call counts for in the caller.
+pub(crate) const CALL_INSTRUCTIONS: u32 = 4;
+/// A function with more unchecked steps than this also checks when it returns. Otherwise a deep stack of long functions
+/// could run far beyond the limit while it unwinds.
+pub(crate) const UNCHECKED_STEPS_MAX: u32 = 32;
 /// The bytes that a bulk instruction copies or fills for one step. A table element costs a whole step.
 pub(crate) const BULK_BYTES_PER_STEP: u64 = 64;
 /// The bytes that pass between the guest and the host for one step.
@@ -65,6 +70,8 @@ pub(crate) const GUEST_STACK_BYTES: usize = 120 << 20;
 /// typically touches 1 to 20 MiB of it.
 pub const STACK_BYTES: usize = GUEST_STACK_BYTES + (8 << 20);
 
+/// The limit for the functions and loops in a file. Each gets a check, so this bounds the growth of the code.
+pub(crate) const CHECKS_MAX: u64 = 1_000_000;
 /// The limit for the nesting of components, including the outermost.
 pub(crate) const NESTING_MAX: u64 = 8;
 /// The limit for the core and component instances that one instance of the machine consists of.

@@ -1,8 +1,14 @@
 //! The compiler process.
 //!
-//! Its arguments are [`ARGUMENT`], the code's id and its memory budget. It reads the packed code from standard input,
-//! and writes the native code to standard output, followed by the instantiation steps in 8 bytes. If the code is at
-//! fault, it writes the reason to standard error and exits with [`REFUSED`].
+//! Its arguments are [`ARGUMENT`], its memory budget and its job. It reads a file from standard input, and writes to
+//! standard output:
+//!
+//! | Job | Output |
+//! |---|---|
+//! | [`CHECK`] | The packed code, and its id in 32 bytes |
+//! | The id of the code | The native code, and the instantiation steps in 8 bytes |
+//!
+//! If the code is at fault, the process writes the reason to standard error and exits with [`REFUSED`].
 
 use std::io::{self, Read, Write};
 use std::{env, fs, process};
@@ -10,11 +16,13 @@ use std::{env, fs, process};
 use rustix::process::{Resource, Rlimit};
 
 use super::{describe, engine, instrument, memory};
+use crate::module::Module;
 
 pub(super) const ARGUMENT: &str = "--internal-compile-state-machine";
+pub(super) const CHECK: &str = "check";
 pub(super) const REFUSED: i32 = 65;
 
-/// Compiles and exits if this process was started by [`Compiler::ChildProcess`](super::Compiler::ChildProcess).
+/// Does its job and exits if this process was started by [`Compiler::ChildProcess`](super::Compiler::ChildProcess).
 /// Otherwise returns at once. Call this first in `main`.
 pub fn run_compiler_if_requested() {
     let mut arguments = env::args_os().skip(1).map(|argument| argument.into_string().unwrap_or_default());
@@ -30,19 +38,26 @@ pub fn run_compiler_if_requested() {
     }
 }
 
-fn run(id: &str, budget: &str) -> Result<(), String> {
-    let (Ok(id), Ok(budget)) = (id.parse(), budget.parse()) else { return Err("invalid arguments".into()) };
-    restrict(budget);
-    let mut packed = Vec::new();
-    io::stdin().read_to_end(&mut packed).map_err(|error| format!("cannot read the code: {error}"))?;
-    let metered = instrument(id, &packed)?;
-    drop(packed);
+fn run(budget: &str, job: &str) -> Result<(), String> {
+    restrict(budget.parse().map_err(|_| "invalid memory budget")?);
+    let mut file = Vec::new();
+    io::stdin().read_to_end(&mut file).map_err(|error| format!("cannot read the code: {error}"))?;
+    if job == CHECK {
+        let module = Module::from_file(&file).map_err(|error| error.to_string())?;
+        return respond(&module.packed(), &module.id().0);
+    }
+    let metered = instrument(job.parse().map_err(|_| "invalid job")?, &file)?;
+    drop(file);
     let native = engine()?.precompile_component(&metered.component).map_err(describe)?;
+    respond(&native, &metered.instantiation_steps.to_le_bytes())
+}
+
+fn respond(content: &[u8], trailer: &[u8]) -> Result<(), String> {
     let mut output = io::stdout().lock();
-    (output.write_all(&native))
-        .and_then(|()| output.write_all(&metered.instantiation_steps.to_le_bytes()))
+    (output.write_all(content))
+        .and_then(|()| output.write_all(trailer))
         .and_then(|()| output.flush())
-        .map_err(|error| format!("cannot write the native code: {error}"))
+        .map_err(|error| format!("cannot write the result: {error}"))
 }
 
 /// Makes this process yield to the replica. A sandbox may refuse any of this, and the parent's watch still applies.

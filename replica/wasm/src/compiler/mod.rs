@@ -17,7 +17,8 @@ pub use self::child::run_compiler_if_requested;
 use crate::error::printable;
 use crate::instance::Program;
 use crate::meter::{self, Metered};
-use crate::{module, rules};
+use crate::module::{self, Module};
+use crate::rules;
 
 /// The place where code is compiled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -33,6 +34,19 @@ pub enum Compiler {
 }
 
 impl Compiler {
+    /// Does what [`Module::from_file`] does, in this place. A replica checks uploads this way, because the check takes
+    /// several times the memory of the uncompressed file.
+    ///
+    /// # Errors
+    /// The message of a [`CodeError`](crate::CodeError), or the reason why the child process failed.
+    pub fn check(self, file: &[u8]) -> Result<Module, String> {
+        match self {
+            Compiler::InProcess => Module::from_file(file).map_err(|error| error.to_string()),
+            Compiler::ChildProcess => parent::check(file, u64::MAX),
+            Compiler::ChildProcessWithin(memory_bytes) => parent::check(file, memory_bytes),
+        }
+    }
+
     pub(crate) fn compile(self, code: &Code) -> Result<Program, String> {
         let (component, instantiation_steps) = match self {
             Compiler::InProcess => {

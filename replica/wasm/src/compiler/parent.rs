@@ -7,10 +7,12 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use lockstep_machine::Code;
+use lockstep_types::CodeId;
 use wasmtime::component::Component;
 
 use super::{child, describe, engine, memory};
 use crate::error::printable;
+use crate::module::Module;
 
 const TIME_MAX: Duration = Duration::from_secs(600);
 /// The most memory that the compiler gets on any machine.
@@ -20,11 +22,19 @@ const RESERVE_BYTES: u64 = 32 << 20;
 /// The time between checks of the compiler's memory. It cannot fill the reserve in this time.
 const WATCH_INTERVAL: Duration = Duration::from_millis(5);
 
+/// Runs [`Module::from_file`] in a child process.
+pub(super) fn check(file: &[u8], memory_bytes_max: u64) -> Result<Module, String> {
+    let mut packed = run(child::CHECK, &[file], memory_bytes_max)?;
+    let id = CodeId(*packed.last_chunk().ok_or(NO_OUTPUT)?);
+    packed.truncate(packed.len() - id.0.len());
+    Ok(Module::checked(id, packed.into()))
+}
+
 /// Compiles in a child process, and returns the component and its instantiation steps.
 pub(super) fn compile(code: &Code, memory_bytes_max: u64) -> Result<(Component, u64), String> {
-    let budget = spare_bytes().min(memory_bytes_max).min(MEMORY_BYTES_MAX);
-    let output = run(code, budget).map_err(|error| format!("cannot run the compiler process: {error}"))??;
-    let (native, steps) = output.split_last_chunk().ok_or("the compiler process wrote nothing")?;
+    let chunks: Vec<&[u8]> = code.chunks.iter().map(AsRef::as_ref).collect();
+    let output = run(&code.id.to_string(), &chunks, memory_bytes_max)?;
+    let (native, steps) = output.split_last_chunk().ok_or(NO_OUTPUT)?;
     // Loading copies the native code, and then the initial memory within it.
     if spare_bytes() < 2 * native.len() as u64 {
         return Err(OUT_OF_MEMORY.into());
@@ -36,6 +46,7 @@ pub(super) fn compile(code: &Code, memory_bytes_max: u64) -> Result<(Component, 
     Ok((component.map_err(describe)?, u64::from_le_bytes(*steps)))
 }
 
+const NO_OUTPUT: &str = "the compiler process wrote nothing";
 /// The text has no measurements, because it ends up in a condition that must not change with every attempt.
 const OUT_OF_MEMORY: &str = "the compiler ran out of memory; raise the replica's memory limit \
     (spec.resources.limits.memory in Kubernetes) or make the module smaller";
@@ -45,9 +56,14 @@ fn spare_bytes() -> u64 {
 }
 
 /// Returns the compiler's output, or the reason why it has none.
-fn run(code: &Code, budget: u64) -> io::Result<Result<Vec<u8>, String>> {
+fn run(job: &str, chunks: &[&[u8]], memory_bytes_max: u64) -> Result<Vec<u8>, String> {
+    let budget = spare_bytes().min(memory_bytes_max).min(MEMORY_BYTES_MAX);
+    supervise(job, chunks, budget).map_err(|error| format!("cannot run the compiler process: {error}"))?
+}
+
+fn supervise(job: &str, chunks: &[&[u8]], budget: u64) -> io::Result<Result<Vec<u8>, String>> {
     let mut command = Command::new(executable()?);
-    command.args([child::ARGUMENT, &code.id.to_string(), &budget.to_string()]).env_remove("RUST_BACKTRACE");
+    command.args([child::ARGUMENT, &budget.to_string(), job]).env_remove("RUST_BACKTRACE");
     let mut process = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?;
     let (mut input, output, errors) = (process.stdin.take(), process.stdout.take(), process.stderr.take());
     thread::scope(|scope| {
@@ -55,7 +71,7 @@ fn run(code: &Code, budget: u64) -> io::Result<Result<Vec<u8>, String>> {
         let mut process = KillOnDrop(process);
         let output = thread::Builder::new().spawn_scoped(scope, move || {
             // If the compiler stops reading, its exit status has the reason.
-            _ = input.take().map(|mut input| code.chunks.iter().try_for_each(|chunk| input.write_all(chunk)));
+            _ = input.take().map(|mut input| chunks.iter().try_for_each(|chunk| input.write_all(chunk)));
             read_all(output)
         })?;
         let errors = thread::Builder::new().spawn_scoped(scope, || read_all(errors))?;

@@ -9,11 +9,7 @@ use wasmparser::{BinaryReaderError, FunctionBody, Operator};
 
 use super::counters::{self, CHARGE_BYTES, CHARGE_ELEMENTS, DEPTH, STEPS};
 use super::survey::Frame;
-use crate::rules::INSTRUCTIONS_PER_STEP;
-
-/// A function with more unchecked steps than this also checks when it returns. Otherwise a deep stack of long functions
-/// could run far beyond the limit while it unwinds.
-const UNCHECKED_STEPS_MAX: u32 = 32;
+use crate::rules::{CALL_INSTRUCTIONS, INSTRUCTIONS_PER_STEP, UNCHECKED_STEPS_MAX};
 
 /// Returns the encoded body with counters. `results` is the type of a block with the function's results.
 pub(super) fn rewrite(body: &FunctionBody<'_>, frame: Frame, results: BlockType) -> Result<Vec<u8>, BinaryReaderError> {
@@ -90,6 +86,7 @@ impl Rewriter {
             MemoryGrow { .. } | TableGrow { .. } | RefFunc { .. } | DataDrop { .. } | ElemDrop { .. } => {
                 INSTRUCTIONS_PER_STEP
             }
+            Call { .. } | CallIndirect { .. } => CALL_INSTRUCTIONS,
             _ => 1,
         };
         if self.used + weight > INSTRUCTIONS_PER_STEP {

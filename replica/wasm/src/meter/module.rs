@@ -15,9 +15,7 @@ use super::{counters, function};
 
 /// Returns the rewritten module. Unless it is `metered`, it is a stub, and each function either is empty or traps.
 pub(super) fn rewrite(original: &[u8], frames: &[Frame], metered: bool) -> Result<Vec<u8>, Error> {
-    if frames.is_empty() {
-        return Ok(original.to_vec());
-    }
+    let metered = metered && !frames.is_empty();
     let mut rewriter = Rewriter { frames, metered, results: Vec::new(), functions: Vec::new(), has_imports: false };
     let mut module = Module::new();
     rewriter.parse_core_module(&mut module, parser(), original)?;

@@ -108,6 +108,8 @@ struct Surveyor<'a> {
     module: Option<Cost>,
     /// The imports of the outermost component.
     imports: Vec<&'a str>,
+    /// The number of functions and loops so far.
+    checks: u64,
 }
 
 /// Validates and measures a component.
@@ -119,6 +121,7 @@ pub(super) fn survey(file: &[u8]) -> Result<Survey, CodeError> {
         parents: Vec::new(),
         module: None,
         imports: Vec::new(),
+        checks: 0,
     };
     for payload in parser().parse_all(file) {
         surveyor.payload(payload?)?;
@@ -154,7 +157,9 @@ impl<'a> Surveyor<'a> {
         validator: FuncValidator<ValidatorResources>,
         body: &FunctionBody<'_>,
     ) -> Result<(), CodeError> {
-        let frame = measure(validator, body)?;
+        let (frame, loops) = measure(validator, body)?;
+        self.checks += 1 + loops;
+        at_most(self.checks, rules::CHECKS_MAX, "functions and loops")?;
         at_most(frame.weight, rules::FRAME_MAX, "bytes for the stack frame of one function")?;
         self.survey.modules.last_mut().expect("a function is in a module").push(frame);
         if is_stub(body)? { Ok(()) } else { self.component.assume(Role::Metered) }
@@ -308,26 +313,30 @@ fn module_section(cost: &mut Cost, payload: Payload<'_>) -> Result<(), CodeError
     Ok(())
 }
 
-/// Validates a function and returns its size.
-fn measure(mut validator: FuncValidator<ValidatorResources>, body: &FunctionBody<'_>) -> Result<Frame, CodeError> {
+/// Validates a function and returns its size and its number of loops.
+fn measure(
+    mut validator: FuncValidator<ValidatorResources>,
+    body: &FunctionBody<'_>,
+) -> Result<(Frame, u64), CodeError> {
     let resources = validator.resources();
     let ty = resources.type_id_of_function(validator.index()).expect("the function section was validated");
     let results = resources.sub_type_at_id(ty).unwrap_func().results().len() as u32;
     validator.read_locals(&mut body.get_binary_reader())?;
     let variables = validator.len_locals() + results;
 
-    let (mut operands, mut computations) = (0, 0);
+    let (mut operands, mut computations, mut loops) = (0, 0, 0);
     let mut operators = body.get_operators_reader()?;
     while !operators.eof() {
         let (operator, offset) = operators.read_with_offset()?;
         validator.op(offset, &operator)?;
         operands = operands.max(validator.operand_stack_height());
         computations += u64::from(computes(&operator));
+        loops += u64::from(matches!(operator, Operator::Loop { .. }));
         // A call can push a thousand results, so the validator's own stack must be bounded as well.
         at_most(operands.into(), rules::FRAME_MAX / 16, "operands on the stack of one function")?;
     }
     operators.finish()?;
-    Ok(Frame { weight: rules::frame_weight(u64::from(variables + operands), computations), variables })
+    Ok((Frame { weight: rules::frame_weight(u64::from(variables + operands), computations), variables }, loops))
 }
 
 /// Returns whether an instruction may compute a value, as opposed to naming, storing or dropping one.

@@ -1,4 +1,7 @@
 //! Tests of the WebAssembly host, through the executor.
 
 mod calls;
+mod compilation;
+mod files;
+mod metering;
 mod support;
