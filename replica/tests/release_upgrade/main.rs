@@ -123,7 +123,7 @@ async fn service_rolls_forward_under_load() {
     replica.start();
     assert_eq!(replica.exited().await.code(), Some(1));
     let log = replica.log().split_off(logged);
-    assert!(log.lines().last().is_some_and(|line| line.contains("snapshot") && line.contains("newer")), "{log}");
+    assert!(log.lines().last().is_some_and(|line| line.contains("has format version 2")), "{log}");
     replica.program = new;
     replica.start();
     service.leader().await;
