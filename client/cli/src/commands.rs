@@ -6,7 +6,9 @@ use std::process::ExitCode;
 use clap::{CommandFactory, Parser, Subcommand};
 
 use crate::options::{ServiceOptions, TokenOptions};
-use crate::{CliError, bench, bundle, completion, dev, kv, load, members, snapshot, status, transfer, why};
+use crate::{
+    CliError, bench, bundle, call, completion, dev, kv, load, machine, members, snapshot, status, transfer, watch, why,
+};
 
 /// Read, write and inspect a Lockstep service, or run one locally.
 #[derive(Debug, Parser)]
@@ -20,7 +22,7 @@ Exit codes:
   0    success
   1    failure
   2    usage error
-  3    key not found, or condition not met
+  3    key not found, condition not met, or request rejected by the state machine
   130  interrupted (128 plus the signal number)
   141  broken pipe
 
@@ -37,6 +39,35 @@ pub struct Cli {
 /// The commands of `lockstep`.
 #[derive(Debug, Subcommand)]
 pub enum Command {
+    /// Create, build, test and deploy your own state machine.
+    #[command(after_help = "\
+Examples:
+  lockstep machine new bank --language go
+  lockstep machine build
+  lockstep machine status")]
+    Machine(machine::MachineArgs),
+    /// Send a request to your state machine, and print the reply.
+    ///
+    /// The request is executed exactly once. Exits with 3 if the state machine rejects it.
+    #[command(after_help = r#"Examples:
+  lockstep call '{"transfer":{"from":"a","to":"b","amount":5}}'
+  lockstep call --file request.json --idempotency-key order-17"#)]
+    Call(call::CallArgs),
+    /// Send a read-only request to your state machine, and print the reply.
+    ///
+    /// The read is linearizable. Exits with 3 if the state machine rejects the request.
+    #[command(after_help = r#"Example:
+  lockstep query '{"balance":{"account":"a"}}'"#)]
+    Query(call::RequestArgs),
+    /// Print the events of your state machine.
+    ///
+    /// Each line has an event's sequence number, topic and payload, separated by tabs. If a replica fails, the watch
+    /// resumes on another one without a gap or a duplicate.
+    #[command(after_help = "\
+Examples:
+  lockstep watch
+  lockstep watch --after 0 --topic transfer --count 10 --output json")]
+    Watch(watch::WatchArgs),
     /// Read and write keys of a key-value service.
     #[command(after_help = "\
 Examples:
@@ -128,9 +159,12 @@ Examples:
     ///
     /// Without FILE, runs a key-value service named kv with three replicas. Data is stored in .lockstep/NAME under the
     /// current directory, or in --data-dir, and is reused on the next run.
+    ///
+    /// If FILE names a WebAssembly module, the service runs that code. A new hash in FILE upgrades the running service.
     #[command(after_help = "\
 Examples:
   lockstep dev
+  lockstep dev service.yaml
   lockstep dev --demo --kills 2
   lockstep dev examples/kv.yaml --port-base 9000 --data-dir .lockstep/other")]
     Dev(dev::DevArgs),
@@ -152,6 +186,10 @@ impl Command {
     /// Returns the options that locate the service, if the command connects to one.
     pub fn service_mut(&mut self) -> Option<&mut ServiceOptions> {
         match self {
+            Command::Machine(args) => args.service_mut(),
+            Command::Call(args) => Some(&mut args.request.service),
+            Command::Query(args) => Some(&mut args.service),
+            Command::Watch(args) => Some(&mut args.service),
             Command::Kv(args) => Some(&mut args.service),
             Command::Status(args) => Some(&mut args.service),
             Command::Snapshot(args) => Some(&mut args.service),
@@ -171,7 +209,11 @@ impl Command {
             Command::Snapshot(args) => Some(&mut args.token),
             Command::Transfer(args) => Some(&mut args.token),
             Command::Members(args) => args.token_mut(),
-            Command::Kv(_)
+            Command::Machine(args) => args.token_mut(),
+            Command::Call(_)
+            | Command::Query(_)
+            | Command::Watch(_)
+            | Command::Kv(_)
             | Command::Status(_)
             | Command::Load(_)
             | Command::Why(_)
@@ -229,6 +271,10 @@ pub fn block_on(program: &str, work: impl Future<Output = Result<(), CliError>>)
 /// Returns the command's error.
 pub async fn execute(command: Command) -> Result<(), CliError> {
     match command {
+        Command::Machine(args) => machine::run(args).await,
+        Command::Call(args) => call::call(args).await,
+        Command::Query(args) => call::query(args).await,
+        Command::Watch(args) => watch::run(args).await,
         Command::Kv(args) => kv::run(args).await,
         Command::Status(args) => status::run(args).await,
         Command::Snapshot(args) => snapshot::run(args).await,

@@ -1,23 +1,26 @@
-//! The Lockstep command line: the `lockstep` binary and the `kubectl lockstep` plugin.
+//! The Lockstep command line: the commands of `lockstep`, which the `kubectl lockstep` plugin shares.
 //!
 //! [`Cli`] defines the commands and [`run`] executes one. Each command has its own module. Retries and failover are the
 //! job of `lockstep-client`. [`CliError`] defines the exit codes.
 
 mod bench;
 mod bundle;
+mod call;
 mod commands;
 mod completion;
 mod dev;
 mod error;
-mod k8s;
-pub mod kubectl;
+#[cfg(any(test, feature = "fixtures"))]
+pub mod fixtures;
 mod kv;
 mod latency;
 mod load;
+mod machine;
 mod members;
 mod names;
 mod options;
 mod output;
+pub mod plugin;
 mod replacement;
 mod replica_messages;
 mod shell;
@@ -25,7 +28,9 @@ mod snapshot;
 mod status;
 mod survey;
 mod table;
+mod text;
 mod transfer;
+mod watch;
 mod why;
 
 pub use crate::commands::{Cli, Command, block_on, execute, run};

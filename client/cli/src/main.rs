@@ -6,5 +6,6 @@ use clap::Parser;
 use lockstep_cli::Cli;
 
 fn main() -> ExitCode {
+    lockstep_wasm::run_compiler_if_requested();
     lockstep_cli::run("lockstep", Cli::parse().command)
 }

@@ -3,12 +3,46 @@
 //! The command line may run against replicas of an older release, so a phrase stays here for as long as any supported
 //! release uses it.
 
+use serde_json::Value;
+
 /// The prefix of the line that a replica prints when it exits with an error.
 const FATAL_PREFIX: &str = "lockstep replica: ";
 /// The number of trailing lines that are searched for that line. Other threads may log after it.
 const TAIL_LINES: usize = 4;
 /// Lowercase phrases that indicate a full or nearly full disk.
 const DISK_FULL: [&str; 3] = ["no space left", "disk quota exceeded", "are free on the disk"];
+
+/// A line of a replica's log that concerns a user's state machine.
+#[derive(Debug, PartialEq, Eq)]
+pub enum LogEntry {
+    /// The process started, so it executes the recent calls again.
+    Start,
+    /// The call with this sequence number logged a message, or trapped.
+    Machine { sequence: u64, text: String },
+    /// The handler of a timer failed.
+    FailedTimer { text: String },
+}
+
+impl LogEntry {
+    /// Parses a line. Returns `None` for lines on other subjects.
+    pub fn parse(line: &[u8]) -> Option<Self> {
+        let entry: Value = serde_json::from_slice(line).ok()?;
+        match (entry["target"].as_str()?, entry["message"].as_str()?) {
+            ("machine", text) if entry["sequence"].is_u64() => {
+                Some(LogEntry::Machine { sequence: entry["sequence"].as_u64()?, text: text.to_owned() })
+            }
+            (_, "starting replica") => Some(LogEntry::Start),
+            (_, message) if message.starts_with("timer failed") => Some(LogEntry::FailedTimer {
+                text: format!(
+                    "timer {} failed and will fire again: {}",
+                    entry["timer"].as_str()?,
+                    entry["error"].as_str()?
+                ),
+            }),
+            _ => None,
+        }
+    }
+}
 
 /// Returns the fatal error at the end of a log, or else its last line. Returns `None` for an empty log.
 pub fn last_log_error(log: &str) -> Option<&str> {

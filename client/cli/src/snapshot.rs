@@ -139,15 +139,14 @@ mod tests {
     use lockstep_client::SnapshotsStatus;
 
     use super::*;
-    use crate::survey::tests::row;
+    use crate::fixtures::row;
 
     #[test]
     fn snapshot_progress_is_described() {
         let height = Height::new(20);
         let at = |newest: u64| SnapshotsStatus { newest: Some(Height::new(newest)), ..SnapshotsStatus::default() };
         let trouble = Some("failed to write a chunk".to_owned());
-        let unreachable =
-            Row { address: "host-5:7400".to_owned(), replica: None, response: Err("timed out".to_owned()) };
+        let unreachable = Row::new("host-5:7400".to_owned(), None, Err("timed out".to_owned()));
         for (row, expected) in [
             (row(1, at(20)), "r1 has it"),
             (row(2, at(21)), "r2 has it"),

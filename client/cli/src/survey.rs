@@ -7,8 +7,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use lockstep_client::{AdminClient, AdminError, Membership, ReplicaStatus, Role, Routes, Way};
-use lockstep_types::{ReplicaId, ServiceId, Slot};
+use lockstep_client::{
+    AdminClient, AdminError, MachineStatus, Membership, NotReadyCode, ReplicaStatus, Role, Routes, Way,
+};
+use lockstep_types::{Genesis, ReplicaId, ServiceId, Slot};
 use tokio::task::JoinSet;
 
 use crate::CliError;
@@ -25,9 +27,18 @@ pub struct Row {
     pub replica: Option<ReplicaId>,
     /// The replica's status, or the reason why it is unreachable.
     pub response: Result<ReplicaStatus, String>,
+    /// The machine-readable reason why the replica is not ready.
+    pub not_ready_code: Option<NotReadyCode>,
+    /// The state machine's code, events and timers, if the replica reported them.
+    pub machine: Option<MachineStatus>,
 }
 
 impl Row {
+    /// Creates a row without the details that only a full status report has.
+    pub fn new(address: String, replica: Option<ReplicaId>, response: Result<ReplicaStatus, String>) -> Self {
+        Row { address, replica, response, not_ready_code: None, machine: None }
+    }
+
     /// Returns the status if the replica responded.
     pub fn status(&self) -> Option<&ReplicaStatus> {
         self.response.as_ref().ok()
@@ -80,7 +91,7 @@ fn displaced(rows: &[Row], advertised: &BTreeMap<ReplicaId, String>) -> Vec<Row>
     let missing = members.filter(|(_, replica)| rows.iter().all(|row| row.replica != Some(*replica)));
     let displaced = missing.filter_map(|(_, replica)| {
         let address = advertised.get(&replica)?.clone();
-        Some(Row { address, replica: Some(replica), response: Err("another replica now has its address".to_owned()) })
+        Some(Row::new(address, Some(replica), Err("another replica now has its address".to_owned())))
     });
     displaced.collect()
 }
@@ -179,6 +190,17 @@ pub fn membership(rows: &[Row]) -> Option<&Membership> {
     known.max_by_key(|membership| (membership.configuration.epoch(), membership.settled))
 }
 
+/// Returns the state machine's status according to the replica that has applied the most blocks.
+pub fn machine(rows: &[Row]) -> Option<&MachineStatus> {
+    let known = rows.iter().filter_map(|row| Some((row.status()?.applied, row.machine.as_ref()?)));
+    known.max_by_key(|(applied, _)| *applied).map(|(_, machine)| machine)
+}
+
+/// Returns `true` if the service runs a user's WebAssembly code.
+pub fn is_wasm(rows: &[Row]) -> bool {
+    rows.iter().filter_map(Row::status).any(|status| status.state_machine == Genesis::WASM)
+}
+
 /// Returns `true` if `slot` is a voter in `membership`.
 pub fn is_voter(membership: &Membership, slot: Slot) -> bool {
     membership.configuration.voter(slot).is_some()
@@ -200,7 +222,7 @@ pub fn role(status: &ReplicaStatus, newest: Option<&Membership>) -> String {
 
 /// Resolves the endpoints to addresses, and returns a failed row for each name that does not resolve. A name with a
 /// single address is kept as it is.
-async fn resolve(service: &ServiceOptions) -> Result<(Vec<String>, Vec<Row>), CliError> {
+pub async fn resolve(service: &ServiceOptions) -> Result<(Vec<String>, Vec<Row>), CliError> {
     let (mut addresses, mut rows) = (Vec::new(), Vec::new());
     for endpoint in service.endpoints() {
         service.admin(&endpoint, None).map_err(|error| CliError::Usage(error.to_string()))?;
@@ -218,7 +240,7 @@ async fn resolve(service: &ServiceOptions) -> Result<(Vec<String>, Vec<Row>), Cl
             }
             Err(error) => {
                 let response = Err(format!("failed to resolve the name: {error}"));
-                rows.push(Row { address: endpoint.clone(), replica: None, response });
+                rows.push(Row::new(endpoint.clone(), None, response));
             }
         }
     }
@@ -226,19 +248,25 @@ async fn resolve(service: &ServiceOptions) -> Result<(Vec<String>, Vec<Row>), Cl
 }
 
 /// Fetches one replica's status and the member addresses that it knows.
-async fn query(routes: Routes, address: String, timeout: Duration) -> (Row, Vec<(ReplicaId, String)>) {
+pub async fn query(routes: Routes, address: String, timeout: Duration) -> (Row, Vec<(ReplicaId, String)>) {
     let (response, located) = match AdminClient::connect_by(&routes, &address, None) {
         Ok(client) => {
             let client = client.with_timeout(timeout);
-            tokio::join!(client.status(), client.locate())
+            tokio::join!(client.status_report(), client.locate())
         }
         Err(error) => (Err(error.clone()), Err(error)),
     };
     let members = located.map(|located| [located.voters, located.standbys].concat()).unwrap_or_default();
     let members = members.into_iter().filter(|member| !member.address.is_empty());
-    let response = response.map_err(error_message);
-    let replica = response.as_ref().ok().map(|status| status.replica);
-    (Row { address, replica, response }, members.map(|member| (member.replica, member.address)).collect())
+    let row = match response {
+        Ok(report) => Row {
+            not_ready_code: report.not_ready_code,
+            machine: report.machine,
+            ..Row::new(address, Some(report.status.replica), Ok(report.status))
+        },
+        Err(error) => Row::new(address, None, Err(error_message(error))),
+    };
+    (row, members.map(|member| (member.replica, member.address)).collect())
 }
 
 /// Returns an admin error's message without the address, for contexts that already show it.
@@ -260,24 +288,12 @@ fn dedup(rows: &mut Vec<Row>) {
 }
 
 #[cfg(test)]
-pub mod tests {
+mod tests {
     use lockstep_client::SnapshotsStatus;
-    use lockstep_types::{FaultModel, Genesis, Height, View};
+    use lockstep_types::Height;
 
     use super::*;
-
-    /// Returns a genesis with three voters, whose IDs repeat the bytes 1, 2 and 3.
-    pub fn genesis() -> Genesis {
-        Genesis {
-            service: ServiceId::from_bytes([9; 16]),
-            fault_model: FaultModel::Crash,
-            voters: (1..=3).map(|number| ReplicaId::from_bytes([number; 16])).collect(),
-            machine: "KeyValue".to_owned(),
-            sessions_max: Genesis::SESSIONS_MAX,
-            reply_bytes_max: Genesis::REPLY_BYTES_MAX,
-            snapshot_bytes: Genesis::SNAPSHOT_BYTES,
-        }
-    }
+    use crate::fixtures::{genesis, row};
 
     #[test]
     fn displaced_member_is_shown_at_its_address() {
@@ -293,22 +309,5 @@ pub mod tests {
         let found: Vec<_> =
             displaced.iter().map(|row| (row.address.as_str(), row.replica, row.status().is_some())).collect();
         assert_eq!(found, [("host-7:7400", Some(ReplicaId::from_bytes([3; 16])), false)]);
-    }
-
-    /// Returns the row of a ready follower.
-    pub fn row(slot: u32, snapshots: SnapshotsStatus) -> Row {
-        let status = ReplicaStatus {
-            version: "1.2.3".to_owned(),
-            role: Role::Follower,
-            view: View::new(2, Slot::new(1)),
-            slot: Some(Slot::new(slot)),
-            head: Height::new(30),
-            committed: Height::new(20),
-            applied: Height::new(10),
-            not_ready: None,
-            snapshots,
-            ..ReplicaStatus::unborn(ReplicaId::from_bytes([slot as u8; 16]), 1)
-        };
-        Row { address: format!("host-{slot}:7400"), replica: Some(status.replica), response: Ok(status) }
     }
 }

@@ -6,7 +6,7 @@ use lockstep_session::{
     Ticket, UnknownReason,
 };
 use lockstep_types::limits::SESSION_WINDOW;
-use lockstep_types::{Command, Height, Outcome as LogOutcome, SessionId};
+use lockstep_types::{Command, Failure, Height, Outcome as LogOutcome, SessionId};
 
 const ID: SessionId = SessionId { height: Height::new(7), index: 1 };
 const DEADLINE: u64 = 10_000_000;
@@ -291,6 +291,34 @@ fn possibly_proposed_request_is_unknown_then_resolved() {
     harness.step(Input::Forget { ticket: Ticket(1) });
     harness.step(Input::Resolve { ticket: Ticket(1), deadline: harness.now + 1_000 });
     assert_eq!(harness.outcomes(), [unknown(1, UnknownReason::Forgotten)]);
+}
+
+#[test]
+fn failure_settles_a_write_or_a_read() {
+    let (mut harness, failure) = (Harness::open(1), Failure::rejected("no"));
+    harness.submit(1);
+    harness.step(Input::SubmitRead { ticket: Ticket(2), body: Bytes::new(), deadline: DEADLINE });
+    for sent in harness.take() {
+        harness.answer(&sent, LogOutcome::Failed { failure: failure.clone() });
+    }
+    assert_eq!(harness.outcomes(), [1, 2].map(|it| rejected(it, Rejection::Failed { failure: failure.clone() })));
+    harness.submit(3);
+    let sent = harness.take();
+    assert_eq!(sequences(&sent), "3", "the failure consumed its sequence number, and nothing is sent again");
+    assert!(matches!(sent[0].operation, Operation::Command(Command::Execute { acknowledged: 2, .. })));
+}
+
+#[test]
+fn resolve_reports_a_failure() {
+    let (mut harness, failure) = (Harness::open(1), Failure::rejected("no"));
+    harness.submit(1);
+    harness.take();
+    harness.wait(DEADLINE);
+    assert_eq!(harness.outcomes(), [unknown(1, UnknownReason::Unconfirmed)]);
+    let resolve = harness.take();
+    harness.answer(&resolve[0], LogOutcome::Failed { failure: failure.clone() });
+    harness.step(Input::Resolve { ticket: Ticket(1), deadline: harness.now + 1_000 });
+    assert_eq!(harness.outcomes(), [rejected(1, Rejection::Failed { failure })]);
 }
 
 #[test]

@@ -4,6 +4,8 @@
 
 #![allow(dead_code)]
 
+mod machine;
+
 use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -51,6 +53,7 @@ pub fn replica_id(index: u8) -> ReplicaId {
 pub struct Service {
     executor: Mutex<Executor>,
     genesis: Genesis,
+    pub machine: machine::Machine,
     /// The address reported as the leader's. Empty for none.
     pub leader: Mutex<String>,
     /// The addresses reported as the voters'.
@@ -66,6 +69,7 @@ impl Service {
         Arc::new(Service {
             executor: Mutex::new(Executor::new(&genesis).unwrap()),
             genesis,
+            machine: machine::Machine::default(),
             leader: Mutex::default(),
             voters: Mutex::default(),
             has_leader: AtomicBool::new(true),
@@ -154,9 +158,10 @@ impl Replica {
             reporter.set_service_status("", tonic_health::ServingStatus::Serving).await;
             let server = Arc::new(server);
             let client = v1::client_server::ClientServer::from_arc(server.clone());
+            let machine = v1::machine_server::MachineServer::from_arc(server.clone());
             let admin = v1::admin_server::AdminServer::from_arc(server);
             let server = tonic::transport::Server::builder().add_service(client).add_service(admin).add_service(health);
-            tokio::spawn(server.serve_with_incoming(TcpListenerStream::new(inner)));
+            tokio::spawn(server.add_service(machine).serve_with_incoming(TcpListenerStream::new(inner)));
             let socket = tokio::net::TcpSocket::new_v4().unwrap();
             socket.set_reuseaddr(true).unwrap();
             socket.bind(address).unwrap();
@@ -254,6 +259,12 @@ impl Server {
             Ok(Operation::Read { body }) => Answer::Outcome(Outcome::Replied { reply: self.service.query(&body) }),
             Err(error) => Answer::Invalid { reason: error.to_string() },
         };
+        let answer = match answer {
+            Answer::Outcome(replied @ Outcome::Replied { .. }) => Answer::Outcome(
+                self.service.machine.next_failure().map_or(replied, |failure| Outcome::Failed { failure }),
+            ),
+            answer => answer,
+        };
         Some(convert::response(request.id, answer))
     }
 
@@ -317,16 +328,19 @@ impl v1::client_server::Client for Server {
 impl v1::admin_server::Admin for Server {
     async fn upload_code(
         &self,
-        _: tonic::Request<tonic::Streaming<v1::UploadCodeRequest>>,
-    ) -> Result<tonic::Response<v1::UploadCodeResponse>, tonic::Status> {
-        Err(tonic::Status::unimplemented("this replica cannot store code"))
+        request: Request<Streaming<v1::UploadCodeRequest>>,
+    ) -> Result<Response<v1::UploadCodeResponse>, Status> {
+        self.authorize(&request)?;
+        self.service.machine.upload(request.into_inner()).await?;
+        Ok(Response::new(v1::UploadCodeResponse {}))
     }
 
     async fn activate_code(
         &self,
-        _: tonic::Request<v1::ActivateCodeRequest>,
-    ) -> Result<tonic::Response<v1::ActivateCodeResponse>, tonic::Status> {
-        Err(tonic::Status::unimplemented("this replica cannot run code"))
+        request: Request<v1::ActivateCodeRequest>,
+    ) -> Result<Response<v1::ActivateCodeResponse>, Status> {
+        self.authorize(&request)?;
+        Ok(Response::new(self.service.machine.activate(request.get_ref())))
     }
 
     async fn status(&self, request: Request<v1::StatusRequest>) -> Result<Response<v1::StatusResponse>, Status> {
@@ -334,6 +348,7 @@ impl v1::admin_server::Admin for Server {
             return Err(Status::invalid_argument("the token must not be sent with a status call"));
         }
         let mut report = StatusReport::new(self.status(), None);
+        report.machine = Some(self.service.machine.status());
         if !self.service.has_leader.load(Ordering::Relaxed) {
             report.status.not_ready = Some("no leader is known".to_owned());
             report.not_ready_code = Some(NotReadyCode::NoLeader);

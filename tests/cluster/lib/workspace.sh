@@ -5,7 +5,7 @@
 # because another selection would change the features of shared dependencies and build them again. The caller sets
 # $repository and $target.
 build_workspace() { # [PROFILE [PACKAGE…]]
-  local profile=${1:-release} packages=(lockstep lockstep-operator lockstep-replica "${@:2}") triple folder
+  local profile=${1:-release} packages=(lockstep lockstep-kubectl lockstep-operator lockstep-replica "${@:2}") triple folder
   command -v cargo >/dev/null || { echo "cargo is missing: install Rust" >&2 && return 1; }
   # A target that is named keeps the flags from build scripts and macros, which cannot be static.
   triple=$(rustc -vV | sed -n 's/^host: //p') || return

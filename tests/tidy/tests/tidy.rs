@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use lockstep_tidy::{files, read, root};
 
 /// The workspace crates that each workspace crate may depend on. Dev-dependencies are not restricted.
-const LAYERS: [(&str, &[&str]); 25] = [
+const LAYERS: [(&str, &[&str]); 27] = [
     ("lockstep-types", &[]),
     ("lockstep-wal", &[]),
     ("lockstep-api", &[]),
@@ -58,6 +58,7 @@ const LAYERS: [(&str, &[&str]); 25] = [
             "lockstep-wasm",
         ],
     ),
+    ("lockstep-kubectl", &["lockstep", "lockstep-api", "lockstep-client", "lockstep-types", "lockstep-wasm"]),
     (
         "lockstep-e2e",
         &["lockstep-api", "lockstep-client", "lockstep-guests", "lockstep-tidy", "lockstep-types", "lockstep-wire"],

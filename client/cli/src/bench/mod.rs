@@ -17,10 +17,11 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
+use crate::CliError;
 use crate::load::Progress;
+use crate::machine::{Access, require_key_value};
 use crate::options::{ServiceOptions, duration};
 use crate::output::{OutputOptions, has_colours};
-use crate::{CliError, survey};
 use keys::Keys;
 use stats::Stats;
 
@@ -78,7 +79,7 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 /// # Errors
 /// Fails if the service is unreachable or no request succeeded. An interrupted run prints its result and then fails.
 pub async fn run(args: BenchArgs) -> Result<(), CliError> {
-    survey::check_service(&args.service).await?;
+    require_key_value(&args.service, "bench", Access::Write).await?;
     let clients = (0..args.workload.clients).map(|_| args.service.client()).collect::<Result<Vec<_>, _>>()?;
     let keys = Keys::new(args.workload.keys);
     let stopped = watch_signals()?;

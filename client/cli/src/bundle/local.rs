@@ -140,7 +140,7 @@ mod tests {
 
     use super::*;
     use crate::bundle::archive::tests::unpack;
-    use crate::survey::tests::row;
+    use crate::fixtures::row;
 
     const TOKEN: &str = "planted-token-0123456789abcdef";
     const VALUE: &str = "what-a-user-stored";
@@ -176,8 +176,7 @@ mod tests {
             status.service = Some(ServiceId::from_bytes([service; 16]));
             row
         };
-        let unreachable =
-            || Row { address: "127.0.0.1:7410".to_owned(), replica: None, response: Err("refused".to_owned()) };
+        let unreachable = || Row::new("127.0.0.1:7410".to_owned(), None, Err("refused".to_owned()));
         let rows = || vec![of(1, 9), of(4, 8), unreachable()];
         let file = temp.path().join("lockstep-bundle-kv.tar.gz");
         let contents = gather(&directory, rows(), Some(file.clone())).expect("a bundle");

@@ -3,7 +3,6 @@
 //! | Module | Purpose |
 //! |---|---|
 //! | [`local`] | collects the data of a service that `lockstep dev` runs |
-//! | [`cluster`] | collects the data of a service on Kubernetes |
 //! | [`archive`] | writes the .tar.gz file and records what is missing |
 //! | [`log`] | reads the tail of a log |
 //! | [`redact`] | removes secrets from text and objects |
@@ -12,7 +11,6 @@
 //! A bundle never includes the contents of Secrets, stored values, environment variable values or replica data files.
 
 mod archive;
-mod cluster;
 mod local;
 mod log;
 mod redact;
@@ -23,17 +21,16 @@ use std::path::PathBuf;
 use clap::Args;
 use jiff::Timestamp;
 
-pub use archive::Contents;
-pub use cluster::of_cluster;
+pub use archive::{Archive, Contents};
 pub use local::run;
+pub use log::{LOG_BYTES_MAX, Log, READ_BYTES_MAX};
+pub use redact::Redactor;
 
 use crate::CliError;
 use crate::options::ServiceOptions;
 use crate::output::{Output, OutputOptions};
 use crate::survey::{self, Row};
 use crate::why::Diagnosis;
-use archive::Archive;
-use redact::Redactor;
 
 /// Arguments of `bundle`.
 #[derive(Debug, Args)]
@@ -43,15 +40,20 @@ pub struct BundleArgs {
     pub(crate) data_dir: Option<PathBuf>,
     /// Path of the archive. Defaults to lockstep-bundle-SERVICE-TIME.tar.gz in the current directory.
     #[arg(long, value_name = "FILE")]
-    pub(crate) file: Option<PathBuf>,
+    pub file: Option<PathBuf>,
+    /// The options that locate the service.
     #[command(flatten)]
-    pub(crate) service: ServiceOptions,
+    pub service: ServiceOptions,
+    /// The output format.
     #[command(flatten)]
-    pub(crate) output: OutputOptions,
+    pub output: OutputOptions,
 }
 
 /// Creates the archive and adds `versions.txt`.
-fn begin(file: Option<PathBuf>, service: &str, redactor: Redactor) -> Result<Archive, CliError> {
+///
+/// # Errors
+/// Fails if the archive cannot be written.
+pub fn begin(file: Option<PathBuf>, service: &str, redactor: Redactor) -> Result<Archive, CliError> {
     let now = Timestamp::now();
     let name = || PathBuf::from(format!("lockstep-bundle-{service}-{}.tar.gz", now.strftime("%Y%m%dT%H%M%SZ")));
     let mut archive =
@@ -62,7 +64,10 @@ fn begin(file: Option<PathBuf>, service: &str, redactor: Redactor) -> Result<Arc
 }
 
 /// Adds the diagnosis, the status table and each replica's status.
-fn add_replicas(archive: &mut Archive, rows: &[Row], diagnosis: &Diagnosis) -> Result<(), CliError> {
+///
+/// # Errors
+/// Fails if the archive cannot be written.
+pub fn add_replicas(archive: &mut Archive, rows: &[Row], diagnosis: &Diagnosis) -> Result<(), CliError> {
     archive.add("why.txt", &diagnosis.text())?;
     archive.add("status.txt", &crate::status::table::table(rows, false))?;
     let newest = survey::membership(rows);

@@ -3,7 +3,7 @@
 //! Redaction has three layers: known values (the service's admin token), patterns that indicate a secret in text, and
 //! the fields of Kubernetes objects in which users store secrets. [`super::value`] finds where a value ends.
 
-use k8s_openapi::ByteString;
+use base64::prelude::{BASE64_STANDARD, Engine};
 use regex::Regex;
 use serde_json::Value;
 
@@ -172,8 +172,8 @@ fn encodings(value: &str) -> Vec<String> {
         let bytes = [&vec![0; before], value.as_bytes()].concat();
         // Drop the characters that also encode bits of the neighbouring bytes.
         let length = bytes.len() * 8 / 6;
-        let encoded = serde_json::to_value(ByteString(bytes)).expect("a string");
-        let encoded = &encoded.as_str().unwrap_or_default()[skipped..length];
+        let encoded = BASE64_STANDARD.encode(bytes);
+        let encoded = &encoded[skipped..length];
         encodings.extend([encoded.to_owned(), encoded.replace('+', "-").replace('/', "_")]);
     }
     encodings
@@ -317,9 +317,8 @@ mod tests {
     fn known_value_is_redacted_in_base64() {
         let redactor = Redactor::new([TOKEN.to_owned()]);
         for (before, after) in [("", ""), ("a", "\n"), ("ab", "z"), ("user:", ""), ("", "\n")] {
-            let encoded =
-                serde_json::to_value(ByteString(format!("{before}{TOKEN}{after}").into_bytes())).expect("text");
-            let clean = redactor.text(encoded.as_str().expect("text"));
+            let encoded = BASE64_STANDARD.encode(format!("{before}{TOKEN}{after}"));
+            let clean = redactor.text(&encoded);
             assert!(clean.contains(REDACTED) && clean.len() < REDACTED.len() + 14, "{clean}");
         }
     }

@@ -8,7 +8,7 @@ use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
-use lockstep_api::ReplicatedService;
+use lockstep_api::resource::ReplicatedService;
 use lockstep_types::Genesis;
 
 use super::{hex, unhex};
@@ -77,7 +77,7 @@ impl ServiceDir {
                 old.spec.replicas
             ));
         }
-        lockstep_api::validate_update(service, &old).map_err(|errors| {
+        lockstep_api::resource::validate_update(service, &old).map_err(|errors| {
             format!(
                 "the service in {} cannot be updated to this resource: {}; revert the change, choose another directory \
                  with --data-dir, or {remove}",

@@ -117,7 +117,7 @@ mod tests {
     use lockstep_types::Change;
 
     use super::*;
-    use crate::survey::tests::{genesis, row};
+    use crate::fixtures::{genesis, row};
 
     fn id(byte: u8) -> ReplicaId {
         ReplicaId::from_bytes([byte; 16])

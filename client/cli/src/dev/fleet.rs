@@ -12,7 +12,7 @@ use std::task::Poll;
 use std::time::{Duration, Instant};
 use std::{fs, io};
 
-use lockstep_api::ReplicatedService;
+use lockstep_api::resource::ReplicatedService;
 use lockstep_client::AdminClient;
 use lockstep_types::Slot;
 use rustix::process::{Pid, Signal, kill_process};

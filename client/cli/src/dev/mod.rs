@@ -10,17 +10,21 @@
 //! | [`running`] | lets other commands find a running service |
 //! | [`fleet`] | starts, restarts and stops the replica processes |
 //! | [`monitor`] | polls the replicas and prints what changes |
+//! | [`code`] | uploads and upgrades a user's state machine |
+//! | [`guest_log`] | prints that state machine's log |
 //! | [`faults`] | decides which replicas must be replaced |
 //! | [`process`] | spawns a replica and handles signals |
 //! | [`ports`] | assigns the ports |
 //! | [`console`] | prints to standard output |
 //! | [`demo`] | the `--demo` failover check |
 
+mod code;
 mod console;
 mod demo;
 mod directory;
 mod faults;
 mod fleet;
+mod guest_log;
 mod monitor;
 mod ports;
 mod process;
@@ -31,17 +35,22 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use clap::Args;
-use lockstep_api::ReplicatedService;
-use lockstep_client::ReplicaStatus;
+use lockstep_api::resource::ReplicatedService;
+use lockstep_client::{ReplicaStatus, UPLOAD_CODE_TIMEOUT};
 use lockstep_types::{FaultModel, Genesis, ServiceId};
 
 use crate::CliError;
+use crate::machine::deploy::{COMPILE_TIMEOUT, Deployer};
+use crate::machine::file::Target;
 use crate::shell::{absolute, quoted};
+use code::CodeSource;
 use console::print_line;
 use directory::ServiceDir;
 use fleet::{Fleet, StopReason};
+use guest_log::GuestLog;
 use ports::Ports;
 
+pub use process::Signals;
 pub use running::{LocalReplica, RunningService, SERVICES_DIR, service_of};
 
 /// The timeout for the replicas to start, and again for them to elect a leader.
@@ -57,6 +66,9 @@ pub struct DevArgs {
     /// replicas.
     #[arg(value_name = "FILE")]
     file: Option<PathBuf>,
+    /// The WebAssembly module that FILE names. Defaults to the .wasm file beside FILE that has its hash.
+    #[arg(long, value_name = "MODULE", requires = "file")]
+    module: Option<PathBuf>,
     /// Directory for the service's data. Defaults to .lockstep/NAME.
     #[arg(long, value_name = "DIR")]
     data_dir: Option<PathBuf>,
@@ -78,12 +90,16 @@ pub struct DevArgs {
 /// Fails if the service cannot start or the demo fails.
 pub async fn run(args: DevArgs) -> Result<(), CliError> {
     let service = read_service(args.file.as_deref())?;
+    let mut code = code_source(&args, &service)?;
     let name = service.metadata.name.clone().unwrap_or_default();
     let replicas = usize::try_from(service.spec.replicas).unwrap_or_default();
     let ports = Ports::new(args.port_base, replicas).map_err(CliError::Usage)?;
     let dir = args.data_dir.clone().unwrap_or_else(|| Path::new(SERVICES_DIR).join(&name));
     let directory = ServiceDir::open(dir, &service).map_err(CliError::Failed)?;
     let saved = directory.genesis().map_err(CliError::Failed)?;
+    if let (Some(code), None) = (&mut code, &saved) {
+        code.prepare()?;
+    }
     ports.check_free().map_err(CliError::Failed)?;
     directory.save_port(args.port_base).map_err(CliError::Failed)?;
 
@@ -91,8 +107,21 @@ pub async fn run(args: DevArgs) -> Result<(), CliError> {
     let noun = if replicas == 1 { "replica" } else { "replicas" };
     print_line!("service {name}: {replicas} {noun}, data in {}{origin}", directory.path().display());
     let started = Instant::now();
+    let machine = code.map(|code| (code, GuestLog::open((0..replicas).map(|index| directory.log(index)))));
     let mut fleet = Fleet::start(&directory, &service, ports)?;
-    let result = serve(&args, &service, &directory, saved, &mut fleet, started).await;
+    let result = match (bootstrap(&service, &directory, saved, &mut fleet).await, machine) {
+        (Ok(genesis), Some((code, mut log))) => {
+            let result = tokio::select! {
+                result = serve_code(&args, &genesis, code, &mut fleet, started) => result,
+                never = log.follow() => match never {},
+            };
+            // The last lines may explain why the first migration failed.
+            log.print_new_lines();
+            result
+        }
+        (Ok(genesis), None) => serve(&args, &genesis, &mut fleet, started).await,
+        (Err(reason), _) => Err(reason),
+    };
     fleet.stop().await;
     match result {
         Ok(()) => Ok(()),
@@ -109,15 +138,24 @@ pub async fn run(args: DevArgs) -> Result<(), CliError> {
     }
 }
 
-/// Bootstraps the replicas if necessary, waits for a leader, then runs the demo or monitors the service.
-async fn serve(
-    args: &DevArgs,
+/// Returns the source of the service's code, or `None` for a built-in state machine.
+fn code_source(args: &DevArgs, service: &ReplicatedService) -> Result<Option<CodeSource>, CliError> {
+    let usage = |message: &str| Err(CliError::Usage(message.to_owned()));
+    match Target::of(service).map_err(CliError::Usage)?.zip(args.file.as_deref()) {
+        Some(_) if args.demo => usage("--demo needs a key-value service, but the resource names a WebAssembly module"),
+        Some((target, file)) => Ok(Some(CodeSource::new(file, args.module.clone(), target))),
+        None if args.module.is_some() => usage("--module needs a resource with spec.stateMachine.wasm"),
+        None => Ok(None),
+    }
+}
+
+/// Sends the genesis to the replicas that need it, and returns it.
+async fn bootstrap(
     service: &ReplicatedService,
     directory: &ServiceDir,
     saved: Option<Genesis>,
     fleet: &mut Fleet,
-    started: Instant,
-) -> Result<(), StopReason> {
+) -> Result<Genesis, StopReason> {
     let statuses = fleet.wait_for_startup().await?;
     let genesis = match saved {
         Some(genesis) => genesis,
@@ -141,24 +179,53 @@ async fn serve(
     if refused.len() > genesis.fault_model.tolerated(genesis.voters.len()) {
         return Err(CliError::Failed(refused.join("; ")).into());
     }
-    let leader = fleet.leader(&genesis, STARTUP_TIMEOUT).await?;
-    print_ready(args, fleet, leader, started.elapsed());
+    Ok(genesis)
+}
+
+/// Waits for a leader, then runs the demo or monitors the service.
+async fn serve(args: &DevArgs, genesis: &Genesis, fleet: &mut Fleet, started: Instant) -> Result<(), StopReason> {
+    let leader = fleet.leader(genesis, STARTUP_TIMEOUT).await?;
+    print_ready(args, fleet, leader, started.elapsed(), &["kv put colour blue", "kv get colour", "status"]);
     if args.demo {
         return demo::run(fleet, args.kills).await;
     }
     fleet.watch().await
 }
 
-/// Parses the resource in `file`, or [`DEFAULT_SERVICE`] if there is no file.
-fn read_service(file: Option<&Path>) -> Result<ReplicatedService, CliError> {
+/// Activates a user's code, then monitors the service and upgrades the code.
+async fn serve_code(
+    args: &DevArgs,
+    genesis: &Genesis,
+    mut code: CodeSource,
+    fleet: &mut Fleet,
+    started: Instant,
+) -> Result<(), StopReason> {
+    // After a restart, a replica is ready only once it has compiled the active code.
+    fleet.leader(genesis, COMPILE_TIMEOUT).await?;
+    let admins = fleet.replicas.iter().map(|replica| replica.admin.clone().with_timeout(UPLOAD_CODE_TIMEOUT));
+    let deployer = Deployer { admins: admins.collect(), timeout: STARTUP_TIMEOUT };
+    fleet.supervise_until(code.start(&deployer)).await??;
+    let leader = fleet.leader(genesis, COMPILE_TIMEOUT).await?;
+    print_ready(args, fleet, leader, started.elapsed(), &["call REQUEST", "query REQUEST", "watch", "machine status"]);
+    tokio::select! {
+        result = fleet.watch() => result,
+        never = code.follow(&deployer) => match never {},
+    }
+}
+
+/// Parses the resource in `file`, or the default service if there is no file.
+///
+/// # Errors
+/// Fails if the file is unreadable or invalid.
+pub fn read_service(file: Option<&Path>) -> Result<ReplicatedService, CliError> {
     let Some(path) = file else {
-        return Ok(lockstep_api::parse(DEFAULT_SERVICE).expect("the default service is valid"));
+        return Ok(lockstep_api::resource::parse(DEFAULT_SERVICE).expect("the default service is valid"));
     };
     let file = path.display();
     let yaml = std::fs::read_to_string(path).map_err(|error| {
         CliError::Usage(format!("failed to read {file}: {error}; omit the file to run the default service"))
     })?;
-    lockstep_api::parse(&yaml).map_err(|errors| CliError::Usage(format!("{file}: {}", errors.join("; "))))
+    lockstep_api::resource::parse(&yaml).map_err(|errors| CliError::Usage(format!("{file}: {}", errors.join("; "))))
 }
 
 fn new_genesis(service: &ReplicatedService, statuses: &[ReplicaStatus]) -> Result<Genesis, CliError> {
@@ -176,7 +243,7 @@ fn new_genesis(service: &ReplicatedService, statuses: &[ReplicaStatus]) -> Resul
     })
 }
 
-fn print_ready(args: &DevArgs, fleet: &Fleet, leader: usize, took: Duration) {
+fn print_ready(args: &DevArgs, fleet: &Fleet, leader: usize, took: Duration, examples: &[&str]) {
     let names: Vec<String> = (0..fleet.len()).map(|index| fleet.name(index)).collect();
     let width = names.iter().map(String::len).max().unwrap_or_default();
     for (index, name) in names.iter().enumerate() {
@@ -199,9 +266,9 @@ fn print_ready(args: &DevArgs, fleet: &Fleet, leader: usize, took: Duration) {
         // Other commands find the token automatically only in the default directory.
         print_line!("  export LOCKSTEP_ADMIN_TOKEN_FILE={}", quoted(absolute(&fleet.token).display()));
     }
-    print_line!("  lockstep kv put colour blue");
-    print_line!("  lockstep kv get colour");
-    print_line!("  lockstep status");
+    for example in examples {
+        print_line!("  lockstep {example}");
+    }
     print_line!("Replicas restart if you kill them. Ctrl-C stops the service and keeps its data.\n");
 }
 

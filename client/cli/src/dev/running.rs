@@ -80,7 +80,7 @@ fn genesis_in(directory: &Path) -> Result<Genesis, String> {
 mod tests {
     use super::*;
     use crate::dev::hex;
-    use crate::survey::tests::genesis;
+    use crate::fixtures::genesis;
 
     #[test]
     fn service_is_found_only_if_one_copy_runs() {

@@ -11,11 +11,13 @@ use clap::{Args, Subcommand};
 use lockstep_client::{CasOutcome, Client, ClientError, Expected, Versioned};
 use serde_json::{Map, json};
 
+use crate::CliError;
 use crate::error::describe_client_error;
+use crate::machine::{Access, require_key_value};
 use crate::options::ServiceOptions;
 use crate::output::{Output, OutputOptions};
 use crate::shell::quoted;
-use crate::{CliError, survey};
+use crate::text::text_or_hex;
 
 /// The read limit for a value file. It exceeds the request size limit, so an oversized value is rejected, not
 /// truncated.
@@ -144,7 +146,8 @@ impl Expect {
 /// Fails if the request fails, the key does not exist, or a condition is not met.
 pub async fn run(args: KvArgs) -> Result<(), CliError> {
     let client = args.service.client()?;
-    survey::check_service(&args.service).await?;
+    let is_read = matches!(args.command, KvCommand::Get { .. } | KvCommand::Scan(_));
+    require_key_value(&args.service, "kv", if is_read { Access::Read } else { Access::Write }).await?;
     let result = operate(&client, args.command, args.output.output).await;
     // Closing only frees the session early, so it gets a short timeout.
     client.with_timeout(std::time::Duration::from_secs(1)).close().await;
@@ -212,18 +215,6 @@ fn describe(key: &str, found: &Versioned) -> serde_json::Value {
     let fields =
         [("key".into(), json!(key)), text_or_hex("value", &found.value), ("version".into(), json!(found.version))];
     serde_json::Value::from(Map::from_iter(fields))
-}
-
-/// Returns a JSON field with the bytes as a string. If they are not UTF-8, the field is `{name}Hex` and holds
-/// hexadecimal.
-fn text_or_hex(name: &str, bytes: &[u8]) -> (String, serde_json::Value) {
-    match std::str::from_utf8(bytes) {
-        Ok(text) => (name.to_owned(), json!(text)),
-        Err(_) => {
-            let hex: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
-            (format!("{name}Hex"), json!(hex))
-        }
-    }
 }
 
 #[cfg(test)]

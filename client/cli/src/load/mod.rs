@@ -19,6 +19,7 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 use crate::CliError;
+use crate::machine::{Access, require_key_value};
 use crate::options::{ServiceOptions, duration};
 use crate::output::OutputOptions;
 
@@ -148,6 +149,7 @@ impl Report {
 /// Fails if the versions do not match or cannot be read.
 pub async fn run(args: LoadArgs) -> Result<(), CliError> {
     let client = args.service.client()?;
+    require_key_value(&args.service, "load", Access::Read).await?;
     let (stop, stopped) = watch::channel(false);
     let mut terminate = signal(SignalKind::terminate())?;
     let mut interrupt = signal(SignalKind::interrupt())?;

@@ -374,7 +374,7 @@ mod tests {
     use lockstep_types::{ReplicaId, ServiceId};
 
     use super::*;
-    use crate::survey::tests::{genesis, row};
+    use crate::fixtures::{genesis, row};
 
     #[test]
     fn removal_does_not_advise_deleting_the_replacement() {

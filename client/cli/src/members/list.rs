@@ -106,7 +106,7 @@ mod tests {
     use lockstep_types::{Height, ReplicaId, Slot};
 
     use super::*;
-    use crate::survey::tests::row;
+    use crate::fixtures::row;
 
     fn leader() -> ReplicaStatus {
         let member = |slot: u8, acknowledged, connected, votes| MemberStatus {

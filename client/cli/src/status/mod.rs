@@ -95,11 +95,7 @@ pub(crate) fn missing_members(rows: &[Row]) -> Vec<Row> {
     let newest = survey::membership(rows);
     let members = newest.into_iter().flat_map(|newest| newest.configuration.members());
     let missing = members.filter(|(_, replica)| rows.iter().all(|row| row.replica != Some(*replica)));
-    let row = |(_, replica)| Row {
-        address: "-".to_owned(),
-        replica: Some(replica),
-        response: Err("its address is unknown".to_owned()),
-    };
+    let row = |(_, replica)| Row::new("-".to_owned(), Some(replica), Err("its address is unknown".to_owned()));
     missing.map(row).collect()
 }
 
@@ -114,7 +110,7 @@ mod tests {
     use super::table::table;
     use super::value::value;
     use super::*;
-    use crate::survey::tests::{genesis, row};
+    use crate::fixtures::{genesis, row};
 
     pub(in crate::status) fn rows() -> Vec<Row> {
         let newest = Some(Height::new(7));
@@ -124,7 +120,7 @@ mod tests {
             row(1, SnapshotsStatus { newest, trouble, ..SnapshotsStatus::default() }),
             row(2, SnapshotsStatus { newest, fetching, ..SnapshotsStatus::default() }),
             row(3, SnapshotsStatus::default()),
-            Row { address: "host-4:7400".to_owned(), replica: None, response: Err("timed out".to_owned()) },
+            Row::new("host-4:7400".to_owned(), None, Err("timed out".to_owned())),
         ]
     }
 
@@ -197,7 +193,7 @@ mod tests {
                 membership: Some(Membership { configuration, height: Height::new(0), settled: true }),
                 ..status
             };
-            Row { address: "host-1:7400".to_owned(), replica: Some(status.replica), response: Ok(status) }
+            Row::new("host-1:7400".to_owned(), Some(status.replica), Ok(status))
         };
         check_available(&[leader(&[2]), follower()]).expect("two of three");
         check_available(&[follower()]).expect("a ready follower implies a leader");

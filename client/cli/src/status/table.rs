@@ -3,6 +3,7 @@
 use lockstep_client::{Membership, SnapshotsStatus};
 use lockstep_types::ReplicaId;
 
+use crate::machine::file::short;
 use crate::replica_messages::{describe_storage_error, with_subject};
 use crate::survey::{self, Row};
 use crate::table::{Cell, Tone, lag_tone, render};
@@ -20,6 +21,12 @@ pub(crate) fn table(rows: &[Row], colours: bool) -> String {
     {
         let service = status.service.map(|service| service.to_string()).unwrap_or_default();
         text += &format!("service {service}  {}", status.state_machine);
+        if let Some(machine) = survey::machine(rows).filter(|_| survey::is_wasm(rows)) {
+            text += &match machine.deployment.active {
+                Some(code) => format!("  code {} (version {})", short(code.id), machine.deployment.version),
+                None => "  no code".to_owned(),
+            };
+        }
         if let Some(newest) = newest {
             let settled = if newest.settled { "" } else { ", not settled" };
             text += &format!("  epoch {}{settled}", newest.configuration.epoch().get());

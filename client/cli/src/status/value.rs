@@ -3,6 +3,7 @@
 use lockstep_client::{Divergence, Membership, SnapshotsStatus, StateDoubt};
 use serde_json::{Value, json};
 
+use crate::machine::status_value;
 use crate::survey::{self, Row};
 
 /// Returns one replica's status, or the reason why it is unreachable.
@@ -32,6 +33,7 @@ pub(crate) fn value(row: &Row, newest: Option<&Membership>) -> Value {
         "ready": status.is_ready(),
         "notReady": status.not_ready,
         "stateMachine": status.state_machine,
+        "machine": row.machine.as_ref().map(status_value),
         "snapshots": snapshots_value(&status.snapshots),
         "divergence": status.divergence.as_ref().map(divergence_value),
         "uptimeMs": u64::try_from(status.uptime.as_millis()).unwrap_or(u64::MAX),

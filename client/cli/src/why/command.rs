@@ -16,10 +16,12 @@ use crate::survey::{self, Row, STATUS_TIMEOUT, survey};
 /// Arguments of `why`.
 #[derive(Debug, Args)]
 pub struct WhyArgs {
+    /// The options that locate the service.
     #[command(flatten)]
-    pub(crate) service: ServiceOptions,
+    pub service: ServiceOptions,
+    /// The output format.
     #[command(flatten)]
-    pub(crate) output: OutputOptions,
+    pub output: OutputOptions,
 }
 
 /// Diagnoses the service from its replicas' statuses.

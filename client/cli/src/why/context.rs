@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use lockstep_types::{ReplicaId, Slot};
 
 use super::local::LocalService;
-use crate::k8s::tools::Tools;
+use super::tools::Tools;
 use crate::survey::Row;
 
 /// The environment in which the service runs, which determines the names and commands in the advice.
@@ -58,7 +58,8 @@ impl Context {
         }
     }
 
-    pub(super) fn command(&self, rest: &str) -> String {
+    /// Returns the Lockstep command with these arguments.
+    pub fn command(&self, rest: &str) -> String {
         format!("{} {rest}", self.program)
     }
 

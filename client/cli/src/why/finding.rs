@@ -31,6 +31,12 @@ pub enum Reason {
     NoLeader,
     /// The replicas' states differ, and no quorum agrees on one.
     StateInDoubt,
+    /// The service has no active code.
+    NoCode,
+    /// The migration of new code failed.
+    MigrationFailed,
+    /// A replica cannot execute blocks, because it has not compiled the code or needs a newer release.
+    ExecutionStalled,
     /// The operator needs a decision from the user.
     Refused,
     /// The operator is not running.

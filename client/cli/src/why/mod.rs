@@ -1,7 +1,7 @@
 //! `lockstep why`: lists a service's problems by severity, each with a next step.
 //!
-//! The diagnosis is a pure function of the replicas' statuses and, on Kubernetes, of the service's objects. It never
-//! changes anything.
+//! The diagnosis is a pure function of the replicas' statuses, and never changes anything. The kubectl plugin adds
+//! findings from the service's Kubernetes objects.
 //!
 //! | Module | Purpose |
 //! |---|---|
@@ -11,41 +11,33 @@
 //! | [`local`] | the files of a service that `lockstep dev` runs |
 //! | [`replicas`] | findings from the replicas' statuses |
 //! | [`replacing`] | findings about unreachable members and their replacements |
-//! | [`cluster`], [`pods`] | findings from Kubernetes objects |
+//! | [`machine`] | findings about a user's state machine |
+//! | [`tools`] | the prefixes of the commands in the advice |
 //! | [`redundancy`] | the safety check before any advice to delete data |
 
-mod cluster;
 mod command;
 mod context;
 mod finding;
 mod local;
-mod pods;
+mod machine;
 mod redundancy;
 mod replacing;
 mod replicas;
+mod tools;
 
 pub use command::{WhyArgs, fetch_statuses, print, run};
 pub use context::Context;
-pub use finding::Diagnosis;
+pub use finding::{Diagnosis, Finding, Reason, Severity};
+pub use redundancy::Redundancy;
+pub use replicas::findings as replica_findings;
+pub use tools::Tools;
 
-use crate::k8s::gather::ClusterState;
 use crate::survey::Row;
-use redundancy::Redundancy;
 
 /// Diagnoses a service from its replicas' statuses alone.
 pub fn of_replicas(rows: &[Row], context: &Context) -> Diagnosis {
-    Diagnosis::new(&context.service, replicas::findings(rows, context, &Redundancy::of(Some(rows), Some(&[]), context)))
-}
-
-/// Diagnoses a service on Kubernetes. `rows` holds the replicas' statuses, or the reason why they could not be queried.
-pub fn of_cluster(state: &ClusterState, rows: Result<&[Row], &str>, context: &Context) -> Diagnosis {
-    let redundancy = Redundancy::of(rows.ok(), state.claims.as_deref(), context);
-    let from_cluster = cluster::findings(state, context, &redundancy);
-    let findings = match rows {
-        Ok(rows) => cluster::join(state, from_cluster, replicas::findings(rows, context, &redundancy), &redundancy),
-        Err(why) => cluster::without_replicas(from_cluster, state, why),
-    };
-    Diagnosis::new(&context.service, findings)
+    let redundancy = Redundancy::of(Some(rows), Some(&[]), context);
+    Diagnosis::new(&context.service, replicas::findings(rows, context, &redundancy))
 }
 
 #[cfg(test)]

@@ -5,8 +5,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use k8s_openapi::api::core::v1::PersistentVolumeClaim;
-use kube::ResourceExt;
 use lockstep_client::ReplicaStatus;
 
 use super::context::Context;
@@ -22,9 +20,9 @@ pub struct Redundancy {
 }
 
 impl Redundancy {
-    /// Determines the intact voters. `rows` or `claims` is `None` if it could not be read; then no voter counts as
-    /// intact.
-    pub fn of(rows: Option<&[Row]>, claims: Option<&[PersistentVolumeClaim]>, context: &Context) -> Self {
+    /// Determines the intact voters. `lost` names the replicas that are losing their volumes. If `rows` or `lost` is
+    /// unknown, no voter counts as intact.
+    pub fn of(rows: Option<&[Row]>, lost: Option<&[String]>, context: &Context) -> Self {
         let rows = rows.unwrap_or_default();
         let newest = survey::membership(rows).map(|membership| &membership.configuration);
         let votes = |status: &ReplicaStatus| {
@@ -32,9 +30,7 @@ impl Redundancy {
                 members.slot_of(status.replica).is_some_and(|slot| members.voter(slot).is_some())
             })
         };
-        let lost: Option<BTreeSet<String>> =
-            claims.map(|claims| claims.iter().filter(|claim| is_losing_data(claim)).map(pod_of).collect());
-        let keeps_volume = |name: &String| lost.as_ref().is_some_and(|lost| !lost.contains(name));
+        let keeps_volume = |name: &String| lost.is_some_and(|lost| !lost.contains(name));
         // Count each replica once, even if it responds at several addresses.
         let intact: BTreeMap<_, String> = rows
             .iter()
@@ -62,16 +58,4 @@ impl Redundancy {
             ),
         }
     }
-}
-
-/// Returns `true` if a claim's data is lost, or will be deleted with its pod.
-fn is_losing_data(claim: &PersistentVolumeClaim) -> bool {
-    let phase = claim.status.as_ref().and_then(|status| status.phase.as_deref());
-    claim.metadata.deletion_timestamp.is_some() || phase == Some("Lost")
-}
-
-/// Returns the name of the pod that uses a claim. Claims are named `data-POD`.
-pub fn pod_of(claim: &PersistentVolumeClaim) -> String {
-    let name = claim.name_any();
-    name.strip_prefix("data-").unwrap_or(&name).to_owned()
 }

@@ -10,7 +10,7 @@ use lockstep_types::Configuration;
 use super::context::Context;
 use super::finding::{Finding, Reason, Severity};
 use super::redundancy::Redundancy;
-use super::replacing;
+use super::{machine, replacing};
 use crate::replica_messages::{describe_storage_error, is_disk_full, is_log_recovery};
 use crate::survey::{self, Row, is_voter};
 
@@ -29,6 +29,7 @@ pub fn findings(rows: &[Row], context: &Context, redundancy: &Redundancy) -> Vec
     for (row, status) in &reachable {
         found.extend(check_replica(row, status, rows, newest, context, redundancy));
     }
+    found.extend(machine::findings(rows, context));
     found.extend(check_consistency(&reachable, context));
     found
 }
@@ -245,6 +246,8 @@ fn check_replica(
             format!("fetching the snapshot at height {}: {} of {} chunks", fetch.height, fetch.chunks, fetch.of);
         let next = "it becomes ready once it has caught up";
         found.push(Finding::new(Severity::Note, Reason::CatchingUp, name, message, next));
+    } else if let Some(stalled) = machine::stalled(row, rows, context) {
+        found.push(stalled);
     } else if standby {
         let message = format!("standby (non-voting), {} blocks behind the leader", status.lag());
         let next = match slot.filter(|_| !context.has_operator) {

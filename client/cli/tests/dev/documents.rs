@@ -40,7 +40,7 @@ impl Reader {
         stand_in(&programs, "lockstep", &dev).unwrap();
         let run = program_that_cargo_runs("lockstep").expect("the package has a default-run binary");
         let cargo = format!(
-            "case \"$*\" in\n'install --locked --path client/cli') ;;\n\
+            "case \"$*\" in\n'install --locked --path client/cli' | 'install --locked --path client/kubectl') ;;\n\
              'run --release -p lockstep -- '*) shift 5 && exec {run} \"$@\" ;;\n\
              *) echo \"cargo $*: not expected\" && exit 2 ;;\nesac"
         );

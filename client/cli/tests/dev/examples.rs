@@ -18,10 +18,18 @@ fn examples(command: &clap::Command) -> Vec<String> {
     lines.chain(shown.flat_map(examples)).collect()
 }
 
-/// Returns `false` for examples that start their own service or need a fourth replica. `help.rs` checks that those
-/// parse.
+/// Returns `false` for examples that start their own service, or need a fourth replica or a WebAssembly service.
+/// `help.rs` checks that those parse.
 fn is_runnable(example: &str) -> bool {
-    let excluded = ["lockstep dev", "lockstep members add ", "lockstep members promote "];
+    let excluded = [
+        "lockstep dev",
+        "lockstep members add ",
+        "lockstep members promote ",
+        "lockstep machine ",
+        "lockstep call ",
+        "lockstep query ",
+        "lockstep watch",
+    ];
     !excluded.iter().any(|excluded| example.starts_with(excluded))
 }
 

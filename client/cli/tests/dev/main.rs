@@ -8,18 +8,22 @@
 //! | `interruption` | signals, hung replicas and closed pipes |
 //! | `output` | structured output and benchmarks |
 //! | `examples`, `documents` | the examples in the help texts, the tutorial and the README |
-//! | `kubectl`, `api` | the kubectl plugin and its fake API server |
+//! | `machine` | services that run WebAssembly code |
 //! | `validation` | rejected ports, directories and resources |
 //! | `support` | shared helpers |
 
-mod api;
 mod damage;
 mod documents;
 mod examples;
 mod interruption;
-mod kubectl;
+mod machine;
 mod members;
 mod output;
 mod serving;
 mod support;
 mod validation;
+
+/// Returns a command that runs `lockstep`.
+fn program() -> std::process::Command {
+    std::process::Command::new(env!("CARGO_BIN_EXE_lockstep"))
+}

@@ -43,14 +43,14 @@ pub fn command_of(file: &Path, dir: &TempDir, base: u16, options: &[&str]) -> Co
 }
 
 pub fn command_without_file(dir: &TempDir, base: u16, options: &[&str]) -> Command {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_lockstep"));
+    let mut command = crate::program();
     command.arg("dev").arg("--port-base").arg(base.to_string()).args(options);
     command.current_dir(dir.path()).env_remove("LOCKSTEP_ENDPOINTS");
     command
 }
 
 pub fn lockstep(args: &[&str]) -> Output {
-    Command::new(env!("CARGO_BIN_EXE_lockstep")).args(args).output().unwrap()
+    crate::program().args(args).output().unwrap()
 }
 
 /// A running `lockstep dev` process, which is killed on drop.
@@ -174,7 +174,7 @@ pub fn statuses(dir: &TempDir, base: u16) -> Option<Vec<Value>> {
 
 fn try_json(dir: &TempDir, base: u16, args: &[&str]) -> Result<Value, String> {
     let token = dir.path().join(".lockstep/kv/admin-token");
-    let mut command = Command::new(env!("CARGO_BIN_EXE_lockstep"));
+    let mut command = crate::program();
     command.args(args).args(["--output", "json", "--endpoints", &format!("127.0.0.1:{base}")]);
     let result = command.env("LOCKSTEP_ADMIN_TOKEN_FILE", token).output().unwrap();
     if !result.status.success() {

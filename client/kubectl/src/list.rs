@@ -2,11 +2,10 @@
 
 use clap::Args;
 use kube::ResourceExt;
-use lockstep_api::ReplicatedService;
+use lockstep_api::resource::ReplicatedService;
+use lockstep_cli::OutputOptions;
+use lockstep_cli::plugin::{Cell, Tone, render};
 use serde::Serialize;
-
-use crate::output::OutputOptions;
-use crate::table::{Cell, Tone, render};
 
 /// Arguments of `list`.
 #[derive(Debug, Args)]

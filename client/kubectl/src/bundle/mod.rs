@@ -1,5 +1,7 @@
 //! Collects the bundle of a service on Kubernetes: objects, events, replica and operator logs, statuses and metrics.
 
+mod log;
+
 use std::fmt::Debug;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -9,22 +11,19 @@ use k8s_openapi::api::core::v1::{Event, PersistentVolumeClaim, Pod, Service};
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use kube::api::ListParams;
 use kube::{Api, ResourceExt};
+use lockstep_cli::CliError;
+use lockstep_cli::plugin::Row;
+use lockstep_cli::plugin::bundle::{Archive, Contents, Redactor, add_replicas, begin};
+use lockstep_cli::plugin::why::Diagnosis;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::time::timeout;
 
-use super::archive::{Archive, Contents};
-use super::log::Log;
-use super::redact::Redactor;
-use super::{add_replicas, begin};
-use crate::CliError;
 use crate::k8s::access::Access;
 use crate::k8s::forward::{METRICS_PORT, page};
 use crate::k8s::gather::{
     self, ClusterState, OPERATOR, OPERATOR_LABELS, REPLICA, api_message, event_summary, event_time,
 };
-use crate::survey::Row;
-use crate::why::Diagnosis;
 
 /// The timeout for fetching one replica's metrics.
 const METRICS_TIMEOUT: Duration = Duration::from_secs(5);
@@ -137,7 +136,7 @@ async fn add_logs(
         if previous && !restarted {
             continue;
         }
-        let log = Log::of_pod(&api, &name, container, previous).await;
+        let log = log::of_pod(&api, &name, container, previous).await;
         archive.add_log(&format!("{directory}/{name}.{suffix}"), log)?;
     }
     Ok(())

@@ -3,15 +3,14 @@
 use std::path::Path;
 
 use k8s_openapi::api::apps::v1::Deployment;
+use lockstep_cli::fixtures::{context, first, id, replica, unreachable, with};
+use lockstep_cli::plugin::Row;
+use lockstep_cli::plugin::why::{Context, Diagnosis, Reason, Severity, Tools};
 use lockstep_client::Role;
 use serde_json::{Value, json};
 
-use super::super::finding::{Reason, Severity};
-use super::super::{Context, Diagnosis, of_cluster};
-use super::{context, first, id, replica, unreachable, with};
+use super::of_cluster;
 use crate::k8s::gather::ClusterState;
-use crate::k8s::tools::Tools;
-use crate::survey::Row;
 
 fn pod(name: &str, status: Value) -> Value {
     json!({"metadata": {"name": name, "namespace": "apps"}, "status": status,
@@ -37,8 +36,8 @@ fn condition(type_: &str, status: &str, reason: &str, message: &str) -> Value {
 
 /// Returns a healthy service of three replicas, with the given pods and conditions substituted.
 fn state(pods: &[Value], conditions: &[Value]) -> ClusterState {
-    let yaml = include_str!("../../../../../examples/kv.yaml");
-    let mut resource: lockstep_api::ReplicatedService = serde_saphyr::from_str(yaml).expect("an example");
+    let yaml = include_str!("../../../../examples/kv.yaml");
+    let mut resource: lockstep_api::resource::ReplicatedService = serde_saphyr::from_str(yaml).expect("an example");
     resource.metadata.name = Some("kv".to_owned());
     resource.metadata.namespace = Some("apps".to_owned());
     resource.metadata.generation = Some(2);

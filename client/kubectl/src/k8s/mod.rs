@@ -5,9 +5,7 @@
 //! | [`access`] | connects to the cluster and selects the service |
 //! | [`forward`] | reaches the replicas through port forwarding |
 //! | [`gather`] | reads the service's objects for `why` and `bundle` |
-//! | [`tools`] | builds the prefixes of the commands that are printed as advice |
 
 pub mod access;
 pub mod forward;
 pub mod gather;
-pub mod tools;

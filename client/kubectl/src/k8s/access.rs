@@ -6,10 +6,9 @@ use clap::Args;
 use k8s_openapi::api::core::v1::Secret;
 use kube::config::{KubeConfigOptions, Kubeconfig};
 use kube::{Api, Client, Config, ResourceExt};
-use lockstep_api::ReplicatedService;
-
-use super::tools::Tools;
-use crate::CliError;
+use lockstep_api::resource::ReplicatedService;
+use lockstep_cli::CliError;
+use lockstep_cli::plugin::why::Tools;
 
 /// The key of the token in the Secret `NAME-admin`.
 const TOKEN_KEY: &str = "token";

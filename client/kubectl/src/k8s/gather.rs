@@ -11,13 +11,13 @@ use k8s_openapi::api::apps::v1::Deployment;
 use k8s_openapi::api::core::v1::{ContainerStatus, Event, PersistentVolumeClaim, Pod};
 use kube::api::{ListParams, LogParams};
 use kube::{Api, Resource, ResourceExt};
-use lockstep_api::ReplicatedService;
+use lockstep_api::resource::ReplicatedService;
+use lockstep_cli::CliError;
+use lockstep_cli::plugin::last_log_error;
 use serde::de::DeserializeOwned;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::access::{Access, causes};
-use crate::CliError;
-use crate::replica_messages::last_log_error;
 
 /// The time that the operator gets to observe a new generation before it counts as behind.
 const OPERATOR_TIMEOUT: Duration = Duration::from_secs(5);
@@ -226,11 +226,11 @@ mod tests {
     use std::sync::{Arc, Mutex};
 
     use kube::{Client, Config};
+    use lockstep_cli::plugin::why::Tools;
     use serde_json::{Value, json};
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     use tokio::net::TcpListener;
 
-    use super::super::tools::Tools;
     use super::*;
 
     /// The paths and queries of the requests that a fake API server received.

@@ -15,6 +15,8 @@ use hyper_util::rt::TokioIo;
 use k8s_openapi::api::core::v1::Pod;
 use kube::Api;
 use kube::client::UpgradeConnectionError;
+use lockstep_cli::CliError;
+use lockstep_cli::plugin::Row;
 use lockstep_client::Routes;
 use tokio::io::{AsyncRead, AsyncWrite, copy_bidirectional};
 use tokio::net::{TcpListener, TcpStream};
@@ -22,8 +24,6 @@ use tokio::task::JoinSet;
 use tracing::debug;
 
 use super::access::{Access, causes};
-use crate::CliError;
-use crate::survey::Row;
 
 /// A replica's port for client and admin calls.
 pub const CLIENT_PORT: u16 = 7400;
@@ -231,10 +231,10 @@ where
 #[cfg(test)]
 mod tests {
     use kube::{Client, Config};
+    use lockstep_cli::plugin::why::Tools;
     use lockstep_client::Way;
     use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 
-    use super::super::tools::Tools;
     use super::*;
 
     /// Runs [`get_over`] against a server that sends `response` and then keeps the connection open.

@@ -57,8 +57,8 @@ fn adapt_examples(help: &str) -> String {
 mod tests {
     use clap::CommandFactory;
 
-    use super::super::Kubectl;
     use super::*;
+    use crate::Kubectl;
 
     fn parse(line: &str) -> Result<clap::ArgMatches, clap::Error> {
         adapt(Kubectl::command()).try_get_matches_from(line.split(' '))

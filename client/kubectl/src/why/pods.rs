@@ -2,11 +2,10 @@
 
 use k8s_openapi::api::core::v1::{ContainerStatus, Pod};
 use kube::ResourceExt;
+use lockstep_cli::plugin::is_disk_full;
+use lockstep_cli::plugin::why::{Context, Finding, Reason, Severity};
 
-use super::context::Context;
-use super::finding::{Finding, Reason, Severity};
 use crate::k8s::gather::{ClusterState, REPLICA, event_summary};
-use crate::replica_messages::is_disk_full;
 
 /// The time past a pod's deletion timestamp after which its node counts as unresponsive. The grace period is 30 s.
 const STUCK_AFTER_SECONDS: i64 = 60;

@@ -1,16 +1,31 @@
 //! Tests of `kubectl lockstep` against a fake API server that forwards to real replicas.
 
+mod api;
+#[allow(dead_code, reason = "the tests of `lockstep dev` use the rest")]
+#[path = "../../../cli/tests/dev/support.rs"]
+mod support;
+
 use std::fs::{self, File};
 use std::io::Read;
+use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::{Command, Output};
 
 use flate2::read::GzDecoder;
+use lockstep_guests::probe;
+use lockstep_wasm::Module;
 use serde_json::Value;
 use tempfile::TempDir;
 
 use crate::api::{Cluster, serve};
 use crate::support::*;
+
+/// Returns a command that runs the plugin's binary as `lockstep`.
+fn program() -> Command {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_kubectl-lockstep"));
+    command.arg0("lockstep");
+    command
+}
 
 fn kubectl(kubeconfig: &Path, args: &[&str]) -> Output {
     let mut command = Command::new(env!("CARGO_BIN_EXE_kubectl-lockstep"));
@@ -29,7 +44,7 @@ fn stdout_of(kubeconfig: &Path, args: &[&str]) -> String {
 fn cluster(dir: &TempDir, base: u16, waiting_reason: Option<&'static str>) -> Cluster {
     let token = fs::read_to_string(dir.path().join(".lockstep/kv/admin-token")).unwrap().trim().to_owned();
     let log = format!("{{\"level\":\"INFO\"}}\na caller came with {token}\n");
-    Cluster { base, token, log, waiting_reason }
+    Cluster { base, token, code: None, log, waiting_reason }
 }
 
 #[test]
@@ -95,4 +110,32 @@ fn cluster_bundle_never_contains_the_token() {
     ] {
         assert!(all.contains(wanted), "no {wanted}: {all}");
     }
+}
+
+#[test]
+fn upload_leaves_the_activation_to_the_operator() {
+    let (dir, base) = (TempDir::new().unwrap(), ports());
+    let [first, second] = [1, 2].map(|variant| {
+        fs::write(dir.path().join(format!("{variant}.wasm")), probe(variant)).unwrap();
+        Module::from_file(&probe(variant)).unwrap().id().to_string()
+    });
+    let resource = dir.path().join("service.yaml");
+    let machine = format!("wasm: {{sha256: \"{first}\"}}");
+    fs::write(&resource, fs::read_to_string(example()).unwrap().replace("builtin: KeyValue", &machine)).unwrap();
+    let mut dev = Dev::start_of(&resource, &dir, base);
+    dev.wait_for("ready after");
+    let naming = |code: &str| serve(dir.path(), Cluster { code: Some(code.to_owned()), ..cluster(&dir, base, None) });
+    let (kubeconfig, module) = (naming(&first), dir.path().join("2.wasm").display().to_string());
+
+    let text = stdout_of(&kubeconfig, &["machine", "upload", &module]);
+    assert!(text.contains(&format!("resource kv names code {first}, so the operator does not activate")), "{text}");
+    assert!(text.contains("kubectl patch replicatedservice kv -n apps --type merge -p "), "{text}");
+    let text = stdout_of(&naming(&second), &["machine", "upload", &module]);
+    assert!(text.contains("resource kv names this code, so the operator activates it"), "{text}");
+    assert_eq!(kubectl(&kubeconfig, &["machine", "activate", &second]).status.code(), Some(2));
+    assert_eq!(stdout_of(&kubeconfig, &["query", "variant"]), "1\n");
+
+    assert_eq!(stdout_of(&kubeconfig, &["call", "emit topic payload", "--idempotency-key", "k"]), "ok\n");
+    assert_eq!(stdout_of(&kubeconfig, &["watch", "--after", "0", "--count", "1"]), "1\ttopic\tpayload\n");
+    assert!(stdout_of(&kubeconfig, &["machine", "status"]).contains(&format!("resource names    {first}")));
 }

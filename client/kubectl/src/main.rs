@@ -1,30 +1,32 @@
 //! The `kubectl lockstep` plugin: runs the `lockstep` commands against a service on Kubernetes.
 //!
 //! The plugin finds the service through the user's kubeconfig, reads the admin token from its Secret, and reaches the
-//! replicas through port forwarding (see `crate::k8s`). `help` adapts the command tree, and `list` implements the
-//! one command that only the plugin has.
+//! replicas through port forwarding (see `k8s`). `help` adapts the command tree, and `list` implements the one command
+//! that only the plugin has. `why` and `bundle` extend those commands with the service's Kubernetes objects.
 
+mod bundle;
 mod help;
+mod k8s;
 mod list;
+mod why;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
 use std::process::ExitCode;
 
 use clap::{FromArgMatches, Parser, Subcommand};
 use k8s_openapi::api::core::v1::Pod;
 use kube::api::ListParams;
 use kube::{Api, ResourceExt};
-use lockstep_api::ReplicatedService;
+use lockstep_api::resource::ReplicatedService;
+use lockstep_cli::plugin::why::{Context, Diagnosis, fetch_statuses};
+use lockstep_cli::plugin::{self, Operator, Row, has_colours};
+use lockstep_cli::{Cli, CliError, Command, ServiceOptions};
 use lockstep_types::{ReplicaId, ServiceId};
 
 use crate::k8s::access::{self, Access, ClusterOptions};
 use crate::k8s::forward::Forwards;
 use crate::k8s::gather::{self, ClusterState};
-use crate::options::ServiceOptions;
-use crate::output::has_colours;
-use crate::survey::Row;
-use crate::why::{self, Context};
-use crate::{CliError, Command, bundle, commands};
 use list::{ListArgs, Listed};
 
 /// Read, write, inspect and diagnose the Lockstep services in a cluster.
@@ -53,11 +55,15 @@ enum KubectlCommand {
     Service(Box<Command>),
 }
 
-/// Parses the command line and runs the command.
-pub fn main() -> ExitCode {
+fn main() -> ExitCode {
+    lockstep_wasm::run_compiler_if_requested();
+    // This binary contains all commands, so a link to it that is named `lockstep` works as that program.
+    if std::env::args_os().next().is_some_and(|program| Path::new(&program).ends_with("lockstep")) {
+        return lockstep_cli::run("lockstep", Cli::parse().command);
+    }
     let matches = help::adapt(<Kubectl as clap::CommandFactory>::command()).get_matches();
     let kubectl = Kubectl::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
-    commands::block_on("kubectl lockstep", run(kubectl))
+    lockstep_cli::block_on("kubectl lockstep", run(kubectl))
 }
 
 async fn run(Kubectl { cluster, command }: Kubectl) -> Result<(), CliError> {
@@ -71,7 +77,7 @@ async fn run(Kubectl { cluster, command }: Kubectl) -> Result<(), CliError> {
         }
         Command::Why(args) => {
             let inspection = inspect(&cluster, args.service).await?;
-            why::print(args.output.output, &inspection.diagnosis())
+            plugin::why::print(args.output.output, &inspection.diagnosis())
         }
         Command::Bundle(args) => {
             let inspection = inspect(&cluster, args.service).await?;
@@ -79,9 +85,14 @@ async fn run(Kubectl { cluster, command }: Kubectl) -> Result<(), CliError> {
             let contents =
                 bundle::of_cluster(&inspection.access, &inspection.state, rows, &inspection.diagnosis(), args.file)
                     .await?;
-            bundle::print(args.output.output, &contents)
+            plugin::bundle::print(args.output.output, &contents)
         }
-        command @ (Command::Kv(_)
+        Command::Machine(args) if args.is_local() => lockstep_cli::execute(Command::Machine(args)).await,
+        command @ (Command::Call(_)
+        | Command::Query(_)
+        | Command::Watch(_)
+        | Command::Machine(_)
+        | Command::Kv(_)
         | Command::Status(_)
         | Command::Snapshot(_)
         | Command::Transfer(_)
@@ -104,6 +115,9 @@ async fn forwarded(cluster: &ClusterOptions, mut command: Command) -> Result<(),
     let access = cluster.access().await?;
     let service = access.service(cluster.service.as_deref()).await?;
     let name = service.name_any();
+    if let Command::Machine(args) = &mut command {
+        args.set_operator(Operator::of(&service, &access.tools));
+    }
     if let Some(token) = command.token_mut() {
         token.admin_token_file = None;
         token.admin_token = Some(access.token(&name).await?);
@@ -119,7 +133,7 @@ async fn forwarded(cluster: &ClusterOptions, mut command: Command) -> Result<(),
     if let Some(options) = command.service_mut() {
         forwards.apply_to(options, &service);
     }
-    let result = commands::execute(command).await;
+    let result = lockstep_cli::execute(command).await;
     if result.is_err() {
         for (pod, reason) in forwards.broken() {
             eprintln!("kubectl lockstep: port forwarding to pod {pod} failed: {reason}");
@@ -165,7 +179,7 @@ async fn inspect(cluster: &ClusterOptions, mut options: ServiceOptions) -> Resul
         forwards.apply_to(&mut options, &state.resource);
         // Accept replicas of any service, so that the diagnosis can report a mismatch.
         options.service_id = None;
-        let rows = why::fetch_statuses(&options).await?;
+        let rows = fetch_statuses(&options).await?;
         match forwards.refusal().filter(|_| rows.iter().all(|row| row.response.is_err())) {
             Some(reason) => Err(reason),
             None => Ok(forwards.explained(rows)),
@@ -175,7 +189,7 @@ async fn inspect(cluster: &ClusterOptions, mut options: ServiceOptions) -> Resul
 }
 
 impl Inspection {
-    fn diagnosis(&self) -> why::Diagnosis {
+    fn diagnosis(&self) -> Diagnosis {
         let (namespace, name) = (&self.access.namespace, self.state.resource.name_any());
         let members = self.state.resource.status.iter().flat_map(|status| &status.members);
         let pods: BTreeMap<ReplicaId, String> =

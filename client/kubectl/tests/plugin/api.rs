@@ -21,6 +21,8 @@ pub struct Cluster {
     pub base: u16,
     /// The admin token in the service's Secret.
     pub token: String,
+    /// The hash of the code that the resource names. `None` for a key-value service.
+    pub code: Option<String>,
     /// The log of every pod.
     pub log: String,
     /// The waiting reason of the last pod's container, if any.
@@ -152,6 +154,9 @@ impl Cluster {
         let yaml = fs::read_to_string(super::support::example()).unwrap();
         let mut service: Value = serde_saphyr::from_str(&yaml).unwrap();
         service["metadata"] = json!({"name": "kv", "namespace": "apps", "generation": 1});
+        if let Some(code) = &self.code {
+            service["spec"]["stateMachine"] = json!({"builtin": "Wasm", "wasm": {"sha256": code}});
+        }
         let ready = json!({"type": "Ready", "status": "True", "reason": "AllReplicasReady",
                            "message": "all 3 are ready", "lastTransitionTime": "2027-01-15T08:00:00Z"});
         service["status"] =

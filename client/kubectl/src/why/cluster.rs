@@ -6,11 +6,9 @@ use std::collections::BTreeSet;
 use k8s_openapi::api::apps::v1::Deployment;
 use k8s_openapi::api::core::v1::{Container, Pod};
 use kube::ResourceExt;
+use lockstep_cli::plugin::why::{Context, Finding, Reason, Redundancy, Severity};
 
-use super::context::Context;
-use super::finding::{Finding, Reason, Severity};
-use super::pods;
-use super::redundancy::{Redundancy, pod_of};
+use super::{pod_of, pods};
 use crate::k8s::gather::{ClusterState, OPERATOR, OPERATOR_LABELS, event_summary};
 
 /// The reasons of a Degraded condition that mean the resource is invalid.

@@ -1,0 +1,107 @@
+//! Uploads and activates code through any replica. `lockstep machine` and `lockstep dev` share this module.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use lockstep_client::{Activation, AdminClient, AdminError, Code};
+use lockstep_wasm::Module;
+use tokio::time::{Instant, sleep};
+
+use super::file::{Target, short};
+use crate::text::one_line;
+use crate::{CliError, survey};
+
+/// The delay before a call is repeated.
+const RETRY_DELAY: Duration = Duration::from_millis(50);
+/// The time after which a compilation is reported.
+const NOTICE_DELAY: Duration = Duration::from_secs(2);
+/// The time for which the voters may compile.
+pub const COMPILE_TIMEOUT: Duration = Duration::from_secs(600);
+
+/// The replicas of a service, in the order in which they are tried.
+pub struct Deployer {
+    /// Clients that have the admin token.
+    pub admins: Vec<AdminClient>,
+    /// The time after which a call that keeps failing is not repeated.
+    pub timeout: Duration,
+}
+
+impl Deployer {
+    /// Stores the module in the service.
+    ///
+    /// # Errors
+    /// Fails if a replica rejects the module or the token, or none accepts the call in time.
+    pub async fn upload(&self, module: &Module) -> Result<(), CliError> {
+        self.on_any(|admin| admin.upload_code(module.id(), module.packed())).await
+    }
+
+    /// Waits for the voters to compile the code, and activates it. Returns false if the service does not have the code.
+    /// If the compilation takes long, `notice` receives one message.
+    ///
+    /// # Errors
+    /// Fails if the compilation or the migration fails, or no replica accepts the call in time.
+    pub async fn activate(&self, Target { id, limits }: Target, notice: impl FnOnce(String)) -> Result<bool, CliError> {
+        let (started, mut notice, name) = (Instant::now(), Some(notice), short(id));
+        let message = loop {
+            match self.on_any(|admin| admin.activate_code(id, limits)).await? {
+                Activation::Active => return Ok(true),
+                Activation::NotStored { .. } => return Ok(false),
+                Activation::Compiling { message } if started.elapsed() >= COMPILE_TIMEOUT => {
+                    break format!("timed out after {COMPILE_TIMEOUT:?}: {message}");
+                }
+                Activation::Compiling { .. } => {}
+                Activation::CompilationFailed { message } | Activation::MigrationFailed { message } => break message,
+                other => break format!("{other:?}"),
+            }
+            if let Some(notice) = notice.take_if(|_| started.elapsed() >= NOTICE_DELAY) {
+                notice(format!("waiting for the replicas to compile code {name}"));
+            }
+            sleep(RETRY_DELAY).await;
+        };
+        Err(CliError::Failed(format!("code {name} was not activated: {}", one_line(message))))
+    }
+
+    /// Uploads and activates the module.
+    ///
+    /// # Errors
+    /// As for [`Self::upload`] and [`Self::activate`].
+    pub async fn deploy(&self, module: &Module, target: Target, notice: impl FnOnce(String)) -> Result<(), CliError> {
+        self.upload(module).await?;
+        match self.activate(target, notice).await? {
+            true => Ok(()),
+            false => Err(CliError::Failed(format!(
+                "another upload replaced code {} before it was activated; try again",
+                short(target.id)
+            ))),
+        }
+    }
+
+    /// Makes an idempotent call on each replica in turn, until one succeeds or refuses it for good.
+    async fn on_any<'a, T, F>(&'a self, call: impl Fn(&'a AdminClient) -> F) -> Result<T, CliError>
+    where
+        F: Future<Output = Result<T, AdminError>>,
+    {
+        let (started, mut errors) = (Instant::now(), BTreeMap::new());
+        loop {
+            for admin in &self.admins {
+                match call(admin).await {
+                    Ok(result) => return Ok(result),
+                    Err(error) if is_final(&error) => return Err(CliError::Failed(one_line(error.to_string()))),
+                    Err(error) => errors.insert(admin.address(), survey::error_message(error)),
+                };
+            }
+            if started.elapsed() >= self.timeout {
+                let tried: Vec<String> = errors.iter().map(|(address, why)| format!("{address} ({why})")).collect();
+                return Err(CliError::Failed(format!("no replica accepted the request; tried {}", tried.join(", "))));
+            }
+            sleep(RETRY_DELAY).await;
+        }
+    }
+}
+
+fn is_final(error: &AdminError) -> bool {
+    matches!(
+        error,
+        AdminError::Refused { code: Code::InvalidArgument | Code::Unauthenticated | Code::PermissionDenied, .. }
+    )
+}

@@ -1,0 +1,23 @@
+//! The parts of the command line on which `kubectl lockstep` builds.
+//!
+//! The plugin is a separate package, so that installing `lockstep` does not compile a Kubernetes client.
+
+pub use crate::machine::Operator;
+pub use crate::output::has_colours;
+pub use crate::replica_messages::{is_disk_full, last_log_error};
+pub use crate::survey::Row;
+pub use crate::table::{Cell, Tone, render};
+
+/// The building blocks of a support bundle.
+pub mod bundle {
+    pub use crate::bundle::{
+        Archive, Contents, LOG_BYTES_MAX, Log, READ_BYTES_MAX, Redactor, add_replicas, begin, print,
+    };
+}
+
+/// The building blocks of a diagnosis.
+pub mod why {
+    pub use crate::why::{
+        Context, Diagnosis, Finding, Reason, Redundancy, Severity, Tools, fetch_statuses, print, replica_findings,
+    };
+}

@@ -1,0 +1,53 @@
+//! Presents users' bytes as JSON fields, and as text that cannot control a terminal.
+
+use std::fmt::Write;
+
+use serde_json::{Value, json};
+
+/// Returns a JSON field with the bytes as a string. If they are not UTF-8, the field is `{name}Hex` and holds
+/// hexadecimal.
+pub fn text_or_hex(name: &str, bytes: &[u8]) -> (String, Value) {
+    match std::str::from_utf8(bytes) {
+        Ok(text) => (name.to_owned(), json!(text)),
+        Err(_) => {
+            let hex: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
+            (format!("{name}Hex"), json!(hex))
+        }
+    }
+}
+
+/// Escapes all control characters and the bytes that are not UTF-8.
+pub fn one_line(bytes: impl AsRef<[u8]>) -> String {
+    escape(bytes.as_ref(), &[])
+}
+
+/// Like [`one_line`], but keeps newlines and tabs.
+pub fn lines(bytes: &[u8]) -> String {
+    escape(bytes, &['\n', '\t'])
+}
+
+fn escape(bytes: &[u8], kept: &[char]) -> String {
+    let mut text = String::with_capacity(bytes.len());
+    for chunk in bytes.utf8_chunks() {
+        for character in chunk.valid().chars() {
+            match character.is_control() && !kept.contains(&character) {
+                true => text.extend(character.escape_default()),
+                false => text.push(character),
+            }
+        }
+        let _ = write!(text, "{}", chunk.invalid().escape_ascii());
+    }
+    text
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn control_characters_and_invalid_bytes_are_escaped() {
+        let bytes = b"{\"caf\xc3\xa9\"}\n\t\x1b[2J\xc2\x9b\r\xff";
+        assert_eq!(one_line(bytes), r#"{"café"}\n\t\u{1b}[2J\u{9b}\r\xff"#);
+        assert_eq!(lines(bytes), "{\"café\"}\n\t\\u{1b}[2J\\u{9b}\\r\\xff");
+    }
+}

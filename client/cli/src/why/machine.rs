@@ -1,0 +1,96 @@
+//! Derives findings about a user's state machine from the replicas' statuses.
+
+use lockstep_client::NotReadyCode;
+
+use super::context::Context;
+use super::finding::{Finding, Reason, Severity};
+use crate::machine::file::short;
+use crate::survey::{self, Row};
+
+/// Returns the findings about the service's code.
+pub fn findings(rows: &[Row], context: &Context) -> Vec<Finding> {
+    let Some(machine) = survey::machine(rows).filter(|_| survey::is_wasm(rows)) else { return Vec::new() };
+    let (deployment, service) = (&machine.deployment, &context.service);
+    let mut found = Vec::new();
+    if let Some(failed) = &deployment.failed {
+        let message = format!("the migration of code {} failed: {}", short(failed.id), failed.failure);
+        let (severity, next) = match deployment.active {
+            Some(_) => (Severity::Note, "the old code is still active; correct the migration and upload the new code"),
+            None => (Severity::Down, "the service has no code yet; correct the migration and upload the new code"),
+        };
+        found.push(Finding::new(severity, Reason::MigrationFailed, service, message, next));
+    } else if deployment.active.is_none() {
+        let message = "no code is active, so every request fails";
+        let next = match context.has_operator {
+            true => "wait while the operator activates the code; if the resource has no source for it, upload it",
+            false => "upload and activate the state machine's module",
+        };
+        let finding = Finding::new(Severity::Down, Reason::NoCode, service, message, next);
+        found.push(finding.with_command(context.command("machine upload")));
+    }
+    found
+}
+
+/// Returns a finding if the replica cannot execute blocks.
+pub fn stalled(row: &Row, rows: &[Row], context: &Context) -> Option<Finding> {
+    let why =
+        row.status()?.not_ready.as_ref().filter(|_| row.not_ready_code == Some(NotReadyCode::ExecutionStalled))?;
+    let others_serve = rows.iter().filter_map(Row::status).any(|status| status.is_ready());
+    let severity = if others_serve { Severity::Wrong } else { Severity::Down };
+    let next = "a replica compiles the code after each start, so wait; if the compilation fails, give the replica more \
+                memory; if it needs a newer release, upgrade it";
+    Some(Finding::new(severity, Reason::ExecutionStalled, &context.name(row), format!("not ready: {why}"), next))
+}
+
+#[cfg(test)]
+mod tests {
+    use lockstep_client::{CodeId, CodeUpload, FailedMigration, Failure, MachineStatus};
+    use lockstep_types::{Digest, Genesis};
+
+    use super::*;
+    use crate::fixtures::{context, first, with};
+    use crate::why::of_replicas;
+
+    fn rows(change: impl Fn(&mut MachineStatus)) -> [Row; 3] {
+        [1, 2, 3].map(|slot| {
+            let mut machine = MachineStatus::default();
+            change(&mut machine);
+            Row { machine: Some(machine), ..with(slot, |status| status.state_machine = Genesis::WASM.to_owned()) }
+        })
+    }
+
+    fn activate(machine: &mut MachineStatus) {
+        machine.deployment.active = Some(CodeUpload { id: CodeId([1; 32]), digest: Digest::ZERO, size: 1 });
+    }
+
+    #[test]
+    fn service_without_code_is_down() {
+        let finding = first(&of_replicas(&rows(|_| {}), &context(false)), Severity::Down, Reason::NoCode);
+        assert_eq!(finding.command.as_deref(), Some("lockstep machine upload"));
+        assert_eq!(of_replicas(&rows(activate), &context(false)).findings, []);
+    }
+
+    #[test]
+    fn failed_migration_is_a_note_while_old_code_serves() {
+        let rows = rows(|machine| {
+            activate(machine);
+            let failure = Failure::rejected("no");
+            machine.deployment.failed =
+                Some(FailedMigration { id: CodeId([2; 32]), limits: Default::default(), failure });
+        });
+        let finding = first(&of_replicas(&rows, &context(false)), Severity::Note, Reason::MigrationFailed);
+        assert!(finding.message.starts_with("the migration of code 020202020202 failed: "), "{finding:?}");
+    }
+
+    #[test]
+    fn stalled_replicas_are_explained() {
+        let mut rows = rows(activate);
+        for (index, severity) in [(2, Severity::Wrong), (1, Severity::Wrong), (0, Severity::Down)] {
+            rows[index].not_ready_code = Some(NotReadyCode::ExecutionStalled);
+            rows[index].response.as_mut().expect("a status").not_ready = Some("is compiling".to_owned());
+            let diagnosis = of_replicas(&rows, &context(false));
+            assert_eq!(first(&diagnosis, severity, Reason::ExecutionStalled).message, "not ready: is compiling");
+            assert_eq!(diagnosis.findings.len(), 1, "{}", diagnosis.text());
+        }
+    }
+}
