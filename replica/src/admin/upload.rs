@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use lockstep_types::limits::{CODE_BYTES_MAX, CODE_CHUNK_BYTES};
 use lockstep_types::{CodeId, Command, FailureCode, Outcome};
-use lockstep_wasm::Module;
+use lockstep_wasm::Compiler;
 use lockstep_wire::machine::code_id;
 use lockstep_wire::v1;
 use tokio::time::timeout;
@@ -35,8 +35,8 @@ pub(super) async fn upload(process: &Process, parts: Streaming<v1::UploadCodeReq
     let too_slow = |_| Status::deadline_exceeded(format!("the file did not arrive within {RECEIVE_TIMEOUT:?}"));
     let (id, file) = timeout(RECEIVE_TIMEOUT, receive(parts)).await.map_err(too_slow)??;
     // The check continues if the caller cancels, so it takes the permit along.
-    let (module, _permit) = blocking(move || (Module::from_file(&file), permit)).await;
-    let module = module.map_err(|error| Status::invalid_argument(error.to_string()))?;
+    let (module, _permit) = blocking(move || (Compiler::ChildProcess.check(&file), permit)).await;
+    let module = module.map_err(Status::invalid_argument)?;
     if module.id() != id {
         let actual = module.id();
         return Err(Status::invalid_argument(format!("the file has the SHA-256 {actual}, but {id} was expected")));
