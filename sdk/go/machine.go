@@ -37,6 +37,9 @@ var registered *Machine
 // Register makes the machine the one that this program exports. Call it in an init function, because main never runs.
 func Register(machine Machine) { registered = &machine }
 
+// byteOrderMark starts the JSON files of some editors.
+var byteOrderMark = []byte("\ufeff")
+
 // Routes maps the names of requests to their handlers.
 type Routes map[string]Handler
 
@@ -45,6 +48,7 @@ func Dispatch(routes Routes) Handler {
 	names := strings.Join(slices.Sorted(maps.Keys(routes)), ", ")
 	return func(ctx *Context, request []byte) ([]byte, error) {
 		var envelope map[string]json.RawMessage
+		request = bytes.TrimPrefix(request, byteOrderMark)
 		if json.Unmarshal(request, &envelope) != nil || len(envelope) != 1 {
 			return nil, fmt.Errorf("invalid request: expected a JSON object with one of these keys: %s", names)
 		}
@@ -64,7 +68,7 @@ func Dispatch(routes Routes) Handler {
 func JSON[Request, Reply any](handler func(*Context, Request) (Reply, error)) Handler {
 	return func(ctx *Context, body []byte) ([]byte, error) {
 		var request Request
-		decoder := newDecoder(body)
+		decoder := newDecoder(bytes.TrimPrefix(body, byteOrderMark))
 		decoder.DisallowUnknownFields()
 		if err := decodeAll(decoder, &request); err != nil {
 			return nil, fmt.Errorf("invalid request: %w", err)

@@ -5,6 +5,8 @@
 
 const Bytes = Uint8Array as unknown as { fromBase64(text: string): Uint8Array };
 
+const ASCII = /^[^\x80-\uffff]*$/;
+
 /** Matches a run of ASCII bytes or a valid UTF-8 sequence, and captures the longest invalid start of one otherwise. */
 const SEQUENCE = (() => {
   const tail = "[\\x80-\\xbf]";
@@ -18,7 +20,7 @@ class Encoder {
   readonly encoding = "utf-8";
 
   encode(text = ""): Uint8Array {
-    return Bytes.fromBase64(btoa(unescape(encodeURIComponent(text.toWellFormed()))));
+    return Bytes.fromBase64(btoa(ASCII.test(text) ? text : unescape(encodeURIComponent(text.toWellFormed()))));
   }
 }
 
@@ -42,7 +44,7 @@ class Decoder {
 
   #decodeBinary(binary: string): string {
     try {
-      return decodeURIComponent(escape(binary));
+      return ASCII.test(binary) ? binary : decodeURIComponent(escape(binary));
     } catch {
       if (this.fatal) throw new TypeError("the data is not valid UTF-8");
       const replaced = binary.replace(SEQUENCE, (sequence, invalid) => (invalid ? "\xef\xbf\xbd" : sequence));

@@ -11,16 +11,6 @@ mkdir -p "$cache/machines" "$target/machines"
 # Prints the directory of each example and test guest.
 projects() { printf '%s\n' "$repository"/{examples/machines,tests/machines/guests}/*-*; }
 
-# Builds programs of the workspace as `cargo test --workspace` does, so that both share their dependencies.
-build_programs() { # NAME…
-  (cd "$repository" && CARGO_TARGET_DIR=$target cargo build --quiet --locked --workspace --exclude lockstep-e2e "${@/#/--bin=}")
-}
-
-need_lockstep() {
-  [ -z "${LOCKSTEP:-}" ] || return 0
-  build_programs lockstep && LOCKSTEP=$target/debug/lockstep
-}
-
 need_package() { # PROGRAM DEBIAN-PACKAGE
   command -v "$1" >/dev/null && return
   { apt-get update && apt-get install -y --no-install-recommends "$2"; } >&2 ||

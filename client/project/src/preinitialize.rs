@@ -15,8 +15,8 @@ use crate::pack::WASI;
 const HOST: &str = "lockstep:machine/host@0.1.0";
 const INITIALIZE: &str = "_initialize";
 
-/// The instructions that the initialization may execute, which take a few seconds.
-const FUEL: u64 = 2_000_000_000;
+/// The instructions that the initialization may execute, which take a few seconds. Unit tests wait less.
+const FUEL: u64 = if cfg!(test) { 1_000_000 } else { 2_000_000_000 };
 /// The highest memory limit that a service can have.
 const MEMORY_BYTES_MAX: usize = 1 << 30;
 /// The amount of the program's output that an error includes.

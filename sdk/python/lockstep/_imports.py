@@ -38,7 +38,7 @@ def preload(machine: ModuleType) -> None:
         visited.update(pending)
         for name in [name for module in pending for name in _imported_names(module)]:
             # The statement may be for another platform, or name an attribute instead of a module.
-            with contextlib.suppress(ImportError):
+            with contextlib.suppress(Exception):
                 importlib.import_module(name)
     sys.meta_path.insert(sys.meta_path.index(importlib.machinery.PathFinder), _NoFiles())
 

@@ -1,5 +1,6 @@
 """Dispatches JSON requests of the form `{"name": {...}}`."""
 
+import codecs
 import inspect
 import types
 import typing
@@ -24,7 +25,7 @@ def dispatch(**functions: Callable[..., object]) -> Handler:
 
     def handle(context: Context, request: bytes) -> bytes:
         try:
-            envelope = from_json(request)
+            envelope = from_json(request.removeprefix(codecs.BOM_UTF8))
         except (ValueError, RecursionError) as error:
             raise _invalid(str(error)) from None
         if not isinstance(envelope, dict) or len(envelope) != 1:

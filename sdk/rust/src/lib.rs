@@ -84,6 +84,8 @@ macro_rules! reject {
 
 /// Decodes a request. An enum with `#[serde(rename_all = "snake_case")]` accepts the form `{"variant": {…}}`.
 pub fn from_json<T: DeserializeOwned>(request: &[u8]) -> Result<T> {
+    // Some editors start a JSON file with a byte order mark.
+    let request = request.strip_prefix("\u{feff}".as_bytes()).unwrap_or(request);
     serde_json::from_slice(request).map_err(|error| format!("invalid request: {error}").into())
 }
 

@@ -4,14 +4,12 @@ use std::sync::Arc;
 use std::sync::mpsc::{self, Receiver};
 
 use lockstep_machine::Sandbox;
-use lockstep_types::{CodeLimits, Command, Failure};
+use lockstep_types::limits::BLOCK_COMMANDS_MAX;
+use lockstep_types::{CodeLimits, Command, Failure, FailureCode, Outcome};
 use lockstep_wasm::{LogKind, Module, Options, WasmMachine};
 
 use crate::Result;
 use crate::scenario::Step;
-
-/// The number of requests in the block that shows the steps of a request in a used instance.
-const BLOCK_REQUESTS: usize = 10;
 
 /// A new service that runs a component with the default limits.
 pub struct Component {
@@ -34,16 +32,25 @@ impl Component {
         Ok(Component { service, logs })
     }
 
-    /// Returns the transcript, and prints the steps of the first request.
-    pub fn run(&self, scenario: &[Step]) -> Result<Vec<Step>> {
-        if let Some(request) = scenario.first().and_then(|step| step.command.strip_prefix("call ")) {
-            let command = Command::Plain { body: request.to_owned().into() };
-            let steps = |count| self.service.clone().block(&vec![command.clone(); count]).steps;
-            let (first, all) = (steps(1), steps(BLOCK_REQUESTS));
-            let further = (all - first) / (BLOCK_REQUESTS as u64 - 1);
-            println!("steps: {first} for the first request of a block, {further} for each further one");
-            self.logs.try_iter().for_each(drop);
+    /// Repeats a request in one instance, so that the guest collects garbage, and prints the steps that it takes.
+    pub fn repeat(&self, request: &str) -> Result<()> {
+        let command = Command::Plain { body: request.to_owned().into() };
+        let block = |count| self.service.clone().block(&vec![command.clone(); count]);
+        for outcome in block(BLOCK_COMMANDS_MAX).outcomes {
+            if let Outcome::Failed { failure } = outcome
+                && failure.code != FailureCode::Rejected
+            {
+                return Err(format!("in a full block of {request}: {failure}").into());
+            }
         }
+        let (first, further) = (block(1).steps, (block(11).steps - block(1).steps) / 10);
+        println!("steps: {first} for the first request of a block, {further} for each of the next ten");
+        self.logs.try_iter().for_each(drop);
+        Ok(())
+    }
+
+    /// Returns the transcript of a scenario.
+    pub fn run(&self, scenario: &[Step]) -> Result<Vec<Step>> {
         let mut service = self.service.clone();
         scenario.iter().map(|step| self.execute(&mut service, &step.command)).collect()
     }

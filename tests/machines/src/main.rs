@@ -37,7 +37,12 @@ fn check() -> Result<()> {
     for path in scenarios {
         let expected = scenario::parse(&String::from_utf8(read(path)?)?);
         let actual = match &component {
-            Some(component) => component.run(&expected)?,
+            Some(component) => {
+                if let Some(request) = expected.first().and_then(|step| step.command.strip_prefix("call ")) {
+                    component.repeat(request)?;
+                }
+                component.run(&expected)?
+            }
             None => scenario::parse(&String::from_utf8(read(subject)?)?),
         };
         differences.extend(scenario::compare(&expected, &actual).iter().map(|text| format!("{path}: {text}")));

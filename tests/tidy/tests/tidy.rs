@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use lockstep_tidy::{files, read, root};
 
 /// The workspace crates that each workspace crate may depend on. Dev-dependencies are not restricted.
-const LAYERS: [(&str, &[&str]); 27] = [
+const LAYERS: &[(&str, &[&str])] = &[
     ("lockstep-types", &[]),
     ("lockstep-wal", &[]),
     ("lockstep-api", &[]),
@@ -96,7 +96,7 @@ const PURE: [(&str, &[&str]); 3] = [
 fn dependencies_between_crates_point_down() {
     let packages = packages();
     let ours: BTreeSet<&String> = packages.keys().collect();
-    let allowed: BTreeMap<&str, &[&str]> = LAYERS.into_iter().collect();
+    let allowed: BTreeMap<&str, &[&str]> = LAYERS.iter().copied().collect();
     for (name, dependencies) in &packages {
         let allowed = allowed.get(name.as_str()).unwrap_or_else(|| panic!("{name} is new: give it a place in LAYERS"));
         for dependency in dependencies.iter().filter(|dependency| ours.contains(dependency)) {

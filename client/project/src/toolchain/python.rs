@@ -24,6 +24,11 @@ pub fn compile(project: &Path, scratch: &Path) -> Result<Vec<u8>, Error> {
     }
     command.args(["--quiet", "--world", "machine", "--wit-path"]).arg(wit);
     command.args(["componentize", "--stub-wasi", "--python-path", ".", "--python-path"]).arg(scratch);
+    // componentize-py does not follow a symbolic link that leaves its directory, as the SDK does in the examples.
+    let sdk = project.join("lockstep");
+    if sdk.is_symlink() {
+        command.arg("--python-path").arg(sdk.canonicalize().map_err(Error::io("open", &sdk))?.join(".."));
+    }
     PYTHON.run("componentize-py", command.arg("--output").arg(&component).arg("lockstep_entry"))?;
     read(&component)
 }

@@ -41,9 +41,18 @@ function origins(code, map) {
   });
 }
 
+// Replaces the bundle's lines in a stack trace with the project's.
+function explain(message, lines) {
+  return message.replace(/^: /, "").replace(/\n +at .*\.js:(\d+):\d+\)?/g, (_, line) => {
+    return lines[line - 1] ? `\n    at ${lines[line - 1]}` : "";
+  });
+}
+
+let lines = [];
 try {
   const { code, map } = await bundle();
-  const jsSource = `${code}\nglobalThis.lockstepOrigins = ${JSON.stringify(origins(code, map))};\n`;
+  lines = origins(code, map);
+  const jsSource = `${code}\nglobalThis.lockstepOrigins = ${JSON.stringify(lines)};\n`;
   const { component } = await require("componentize-qjs").componentize({
     witPath,
     jsSource,
@@ -54,6 +63,6 @@ try {
   writeFileSync(output, component);
 } catch (error) {
   // esbuild has already printed its own errors.
-  if (!error.errors) console.error(error.message);
+  if (!error.errors) console.error(explain(error.message, lines).trim());
   process.exitCode = 1;
 }
