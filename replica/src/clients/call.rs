@@ -13,10 +13,10 @@ use tonic::Status;
 use tonic::metadata::MetadataValue;
 
 use crate::clients::{self, unary};
-use crate::process::Process;
+use crate::process::{Process, Stage};
 
-/// The longest time for which a call retries after [`FailureCode::Busy`].
-const BUSY_RETRY_TIME: Duration = Duration::from_secs(2);
+/// The number of times that a call retries after [`FailureCode::Busy`].
+const BUSY_RETRIES: u32 = 6;
 /// The pause before the first retry. It doubles each time, because every attempt is written to the log.
 const BUSY_PAUSE: Duration = Duration::from_millis(10);
 /// The error metadata key for the name of a [`FailureCode`].
@@ -75,11 +75,13 @@ impl Call<'_> {
     /// Resends a command for which its block had no capacity. This is safe: the engine never duplicates a command
     /// without a key, so it has not been executed, and a key makes any repetition safe.
     async fn retry_busy(&self, command: Bytes, started: Instant) -> Result<Bytes, CallError> {
-        // The last attempt needs time too. If it timed out, a definite failure would become an unknown outcome.
-        let (until, mut pause) = (started + BUSY_RETRY_TIME.min(self.timeout / 2), BUSY_PAUSE);
-        while Instant::now() + pause < until && clients::check_accepting(self.process, None).is_ok() {
+        for retry in 0..BUSY_RETRIES {
+            // The attempt needs time too. If it timed out, a definite failure would become an unknown outcome.
+            let pause = BUSY_PAUSE * (1 << retry);
+            if started.elapsed() + pause >= self.timeout / 2 || self.process.stage() >= Stage::Draining {
+                break;
+            }
             sleep(pause).await;
-            pause *= 2;
             let timeout = self.timeout.saturating_sub(started.elapsed());
             match self.submit(Operation::Command(command.clone()), timeout).await {
                 Err(error) if error.is_busy() => {}

@@ -85,6 +85,8 @@ impl ClientService {
         };
         let outcome = match plain {
             Some(body) => {
+                // `write` encodes the command itself, because the encoding depends on the key.
+                drop(operation);
                 let call = Call { process: &self.process, timeout, request_id };
                 match call.write(idempotency::key(metadata.as_ref())?, body).await {
                     Ok(reply) => Outcome::Replied { reply },

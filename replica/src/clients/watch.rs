@@ -88,7 +88,7 @@ impl Watch {
         let mut watch = Watch { process, core, views, prefix, position: 0, outage_since: None, _permit };
         watch.check_health()?;
 
-        // The client may come from a replica that is ahead of this one, so only a barrier can show that a token is wrong.
+        // The token may come from a replica that is ahead of this one, so only a barrier can show that it is wrong.
         let has_token = |view: &MachineView| after.is_some_and(|after| after <= view.status().last_event);
         let view = match watch.core.view().filter(has_token) {
             Some(view) => view,

@@ -12,14 +12,15 @@ use rand::{Rng, SeedableRng};
 use rustix::process::Signal;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::Code;
+use tonic::{Code, Request};
 
+use crate::admin::metrics;
 use crate::members::{add, change};
 use crate::probe::{
-    activate, call, deploy, exports, id_of, logs, machine_status, parts, query, request, upload, with_probe,
-    without_code,
+    activate, call, call_with_key, deploy, exports, id_of, logs, machine_status, parts, query, request, text, upload,
+    with_probe, without_code,
 };
-use crate::service::{Service, TOKEN, eventually, with_token};
+use crate::service::{Service, TIMEOUT, TOKEN, eventually, with_token};
 use crate::snapshots::take_snapshot;
 
 /// Appends a custom section of 1.25 MiB of noise, so that the file needs several messages and several chunks.
@@ -117,6 +118,7 @@ async fn upgrade_does_not_wait_for_a_stopped_voter_which_compiles_when_it_return
 
     service.replicas[stopped].start();
     service.replicas[stopped].up().await;
+    exports(&service.replicas[stopped], "lockstep_machine_version 2").await;
     service.replicas[stopped].reports(None).await;
     assert_eq!(query(&service.replicas[stopped], "variant").await, "2");
     service.digests_agree().await;
@@ -130,10 +132,12 @@ async fn slow_machine_delays_neither_consensus_nor_shutdown() {
     let steps = *CodeLimits::STEPS.end();
     assert_eq!(activate(replica, id_of(&probe(1)), steps).await.expect("a quorum is up").0, State::Active);
     let view = replica.up().await.view;
-    for result in join_all((0..3).map(|_| call(replica, "loop"))).await {
-        assert!(["failed: out_of_steps", "failed: busy"].contains(&result.as_str()), "{result}");
-    }
-    assert_eq!(query(replica, "loop").await, "failed: out_of_steps");
+    // The key lets the test wait for the result even if a loaded computer needs longer than one call may take.
+    let endless = |key| async move {
+        let attempt = || async { call_with_key(replica, key, "loop").await.ok() };
+        eventually("the loop has used up its steps", attempt).await
+    };
+    assert_eq!(join_all(["a", "b"].map(endless)).await, ["failed: out_of_steps"; 2]);
     assert_eq!(call(replica, "recurse").await, "failed: stack_overflow");
     for replica in &service.replicas {
         assert_eq!(query(replica, "count").await, "0");
@@ -146,6 +150,24 @@ async fn slow_machine_delays_neither_consensus_nor_shutdown() {
     replica.signal(Signal::TERM);
     assert!(service.replicas[leader].exited().await.success());
     assert!(!service.replicas[leader].log().contains("timed out waiting for the disk threads"));
+}
+
+#[tokio::test]
+async fn request_that_does_not_fit_its_block_is_retried_inside_the_call() {
+    let service = with_probe(1).await;
+    let replica = &service.replicas[0];
+    let machine = &replica.machine();
+    // A block has capacity for 34 of these requests.
+    let fill = |_| async {
+        let mut request = Request::new(request("fill key 1000000"));
+        request.set_timeout(TIMEOUT);
+        text(machine.clone().call(request).await.expect("the replica is up"))
+    };
+    eventually("a block was full", || async {
+        assert_eq!(join_all((0..60).map(fill)).await, ["ok"; 60]);
+        (!metrics(replica).await.contains("lockstep_request_failures_total{code=\"busy\"} 0\n")).then_some(())
+    })
+    .await;
 }
 
 #[tokio::test]
@@ -230,8 +252,8 @@ async fn failures_reach_the_log_and_the_metrics() {
     assert_eq!(call(replica, "abort out of coffee").await, "failed: trapped");
     assert_eq!(call(replica, "log hello from the guest").await, "ok");
     assert_eq!(call(replica, "timer fail 1").await, "ok");
-    for text in ["activated code", "out of coffee", "hello from the guest", "timer failed and will fire again"] {
-        logs(replica, text).await;
+    for line in ["activated code", "out of coffee", "hello from the guest", "timer failed and will fire again"] {
+        logs(replica, line).await;
     }
     exports(replica, "lockstep_request_failures_total{code=\"trapped\"} 1").await;
     exports(replica, "lockstep_timers 1").await;

@@ -11,6 +11,7 @@ use std::{fs, thread};
 use clap::Parser;
 use lockstep_replica::Args;
 use lockstep_types::NotReadyCode;
+use lockstep_wire::v1::activate_code_response::State;
 use tonic_health::pb::health_check_response::ServingStatus;
 use tracing::field::Field;
 use tracing::{Event, Subscriber};
@@ -19,6 +20,7 @@ use tracing_subscriber::layer::{Context, Layer, SubscriberExt};
 use tracing_subscriber::util::SubscriberInitExt;
 
 use crate::admin::{health, metrics};
+use crate::probe::{activate, call, exports, id_of, logs, query, upload, with_probe};
 use crate::service::{HOSTED_OPTIONS, Replica, Service, eventually};
 
 /// The extension of a file next to the data directory. A thread stalls while that file exists.
@@ -130,4 +132,30 @@ async fn stalled_core_thread_is_not_ready() {
     fs::remove_file(&stall_file).expect("modify the file");
     readiness_becomes(replica, ServingStatus::Serving).await;
     service.leader().await;
+}
+
+/// A hosted replica cannot compile, because the test binary does not act as the compiler's child process.
+#[tokio::test]
+async fn replica_whose_compiler_fails_stays_alive_but_is_not_ready() {
+    host_replica_if_asked(|_, _| {}).await;
+    let mut service = with_probe(3).await;
+    let leader = service.leader().await;
+    let index = (leader + 1) % 3;
+    assert_eq!(call(&service.replicas[leader], "increment").await, "1");
+    service.replicas[index].kill();
+    service.replicas[index].start_hosted_by("threads::replica_whose_compiler_fails_stays_alive_but_is_not_ready");
+    let (healthy, broken) = (&service.replicas[leader], &service.replicas[index]);
+    broken.reports(Some(NotReadyCode::ExecutionStalled)).await;
+    readiness_becomes(broken, ServingStatus::NotServing).await;
+    logs(broken, "cannot compile the code").await;
+    exports(broken, "lockstep_execution_stalled 1").await;
+    assert_eq!(health(broken, "lockstep.live").await, ServingStatus::Serving);
+
+    // It holds the active code, so it vetoes a change of limits. It cannot apply an upload, so it does not delay that.
+    let (state, message) = activate(healthy, id_of(&lockstep_guests::probe(1)), 5_000).await.expect("a quorum is up");
+    assert_eq!(state, State::CompilationFailed, "{message}");
+    let file = lockstep_guests::probe(2);
+    upload(healthy, id_of(&file), &file).await.expect("a quorum is up");
+    assert_eq!(activate(healthy, id_of(&file), 0).await.expect("a quorum is up").0, State::Active);
+    assert_eq!([query(healthy, "variant").await, query(healthy, "count").await], ["2", "1"]);
 }
