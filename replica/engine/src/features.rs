@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use lockstep_types::{FeatureLevel, Slot};
+use lockstep_types::{FeatureLevel, Slot, planted};
 
 use crate::consensus::ConsensusView;
 
@@ -24,7 +24,8 @@ impl Features {
 
     /// Returns the highest level that every member supports, including standbys and members that are being removed.
     pub fn common_level(&self, consensus: &impl ConsensusView) -> FeatureLevel {
-        let supported = |peer: &Slot| self.peers.get(peer).copied().unwrap_or(FeatureLevel::BASE);
+        let unknown = if planted!("silent-member-ignored") { FeatureLevel::LATEST } else { FeatureLevel::BASE };
+        let supported = |peer: &Slot| self.peers.get(peer).copied().unwrap_or(unknown);
         consensus.peers().iter().map(supported).fold(FeatureLevel::LATEST, FeatureLevel::min)
     }
 }

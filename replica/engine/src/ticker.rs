@@ -6,7 +6,7 @@
 
 use lockstep_consensus::Moment;
 use lockstep_machine::TICK_MAX;
-use lockstep_types::View;
+use lockstep_types::{View, planted};
 
 /// The longest pause between two blocks while timers are set, in microseconds. A change of leader delays a timer by at
 /// most this much, in addition to the election.
@@ -25,7 +25,7 @@ impl Ticker {
     /// Notes the view that this replica leads, if any.
     pub fn observe(&mut self, now: Moment, leads: Option<View>) {
         if self.leading.map(|(view, _)| view) != leads {
-            self.leading = leads.map(|view| (view, now));
+            self.leading = leads.map(|view| (view, if planted!("tick-before-view") { Moment::default() } else { now }));
         }
     }
 

@@ -9,12 +9,15 @@
 //! | `disks` | the contents of logs and snapshots |
 //! | `clients`, `model` | request outcomes and linearizability |
 //! | `divergence` | execution digests, and replicas with a corrupted state |
+//! | `machine`, `machine_model` | code, timers, events and idempotency keys, in runs with the machine workload |
 //! | `membership` | the committed configuration |
 //! | `quorums` | the quorum behind each new view, commit and read |
 
 mod clients;
 mod disks;
 mod divergence;
+mod machine;
+mod machine_model;
 mod membership;
 mod model;
 mod quorums;
@@ -29,11 +32,13 @@ use lockstep_engine::{PeerMessage, Progress};
 use lockstep_types::{Block, BlockRef, Change, Digest, Height, LogTime, SessionId, Slot, View};
 use lockstep_wal::WalId;
 
+use crate::Micros;
 use crate::counters::{Counters, Kind};
 use crate::disk::{Contents, SimDisk};
 use clients::{Execution, Sequence};
 use disks::Decoded;
 pub use disks::{DurableLog, Obligation};
+pub(crate) use machine::MachineChecker;
 use model::Model;
 use quorums::QuorumEvidence;
 
@@ -97,6 +102,8 @@ pub struct Checkers {
     model: Model,
     /// The highest model position that any client has observed.
     floor: u64,
+    /// The checks of the machine workload, if the run has it.
+    pub(crate) machine: Option<MachineChecker>,
 }
 
 /// A block that at least one replica has applied.
@@ -143,7 +150,7 @@ struct ReplicaHistory {
 
 impl Checkers {
     /// Creates checkers for replicas with the given log identities.
-    pub fn new(ids: Vec<WalId>) -> Self {
+    pub(crate) fn new(ids: Vec<WalId>, machine: Option<MachineChecker>) -> Self {
         let count = ids.len();
         Checkers {
             ids,
@@ -165,6 +172,7 @@ impl Checkers {
             opened: BTreeMap::new(),
             model: Model::default(),
             floor: 0,
+            machine,
         }
     }
 
@@ -337,9 +345,15 @@ impl Checkers {
     }
 
     /// Checks a block that a replica has applied.
-    pub fn on_apply(&mut self, replica: usize, block: &AppliedBlock, counters: &mut Counters) -> Result<(), Violation> {
+    pub fn on_apply(
+        &mut self,
+        now: Micros,
+        replica: usize,
+        applied: &AppliedBlock,
+        counters: &mut Counters,
+    ) -> Result<(), Violation> {
         let me = slot(replica);
-        let AppliedBlock { block, digest, executed, answered_from_table, body: _, failed_timers: _ } = block;
+        let AppliedBlock { block, digest, executed, answered_from_table, body: _, failed_timers: _ } = applied;
         let history = &mut self.replicas[replica];
         require!(
             block.height == history.applied.next(),
@@ -373,6 +387,9 @@ impl Checkers {
         counters.add_many(Kind::AnsweredFromTable, u64::from(*answered_from_table));
         if self.log.len() == 1 || self.log[self.log.len() - 2].block.view < block.view {
             counters.add(Kind::NoOp);
+        }
+        if let Some(machine) = &mut self.machine {
+            machine.on_commit(now, applied, counters)?;
         }
         for (session, number) in executed {
             self.on_execute(Sequence { session: *session, number: *number }, *block)?;

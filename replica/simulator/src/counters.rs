@@ -167,6 +167,40 @@ kinds! {
         QuorumDamageRecovered "services that recovered from a damaged quorum",
         QuorumDamageHalted "services that halted with a damaged quorum",
     }
+    /// Events of the machine workload.
+    MACHINES {
+        Task "background tasks",
+        SlowTaskOnLeader "leader tasks longer than an election timeout",
+        CrashInTask "crashes during a task",
+        InstalledAfterTask "snapshot installs that waited for a task",
+        RebuiltWithCode "states rebuilt with uploaded code",
+        HandOverStalled "leadership transfers because of a stall",
+        Queried "machine queries answered",
+        RolledBack "calls rolled back",
+        BlockFull "calls refused by a full block",
+        NoCode "calls refused without code",
+        Uploaded "uploads completed",
+        ChunkRepeated "chunks of code repeated",
+        UploadReplaced "incomplete uploads replaced",
+        UploadConflict "chunks of code refused",
+        Activated "activations of new code",
+        WentBack "activations of the previous code",
+        ActivationStale "stale activations refused",
+        MigrationFailed "migrations failed",
+        IdleTick "blocks with only a tick",
+        TimerFired "timers fired",
+        TimerFailed "timer handlers failed",
+        KeyExecuted "requests executed with an idempotency key",
+        KeyRecalled "retries answered by an idempotency key",
+        KeyReused "reused idempotency keys refused",
+        KeyTableFull "new idempotency keys refused by a full table",
+        KeyForgotten "idempotency keys used again after their expiry",
+        EventWatched "events received by watchers",
+        WatchResumed "watches resumed from a token",
+        WatchCompacted "watches that missed compacted events",
+        LevelRaised "feature levels raised",
+        LevelTooLow "commands refused for their feature level",
+    }
 }
 
 /// One count for each [`Kind`].
@@ -213,7 +247,8 @@ impl Counters {
 
 impl fmt::Display for Counters {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for (title, kinds) in [("ordinary", Kind::ORDINARY), ("faults", Kind::FAULTS), ("rare states", Kind::RARE)] {
+        let titles = ["ordinary", "faults", "rare states", "machines"];
+        for (title, kinds) in titles.into_iter().zip([Kind::ORDINARY, Kind::FAULTS, Kind::RARE, Kind::MACHINES]) {
             writeln!(f, "{title}: {} kinds", kinds.len())?;
             kinds.iter().try_for_each(|kind| writeln!(f, "{kind:>52} {:>10}", self.get(*kind)))?;
         }

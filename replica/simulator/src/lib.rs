@@ -28,6 +28,9 @@
 //!    faulty during this phase.
 //! 4. All replicas must converge on the same log and state before a deadline.
 //!
+//! Two in five seeds add the [`machine`] workload: uploads and activations of code, timers, events, idempotency keys,
+//! background tasks of any duration, and members that are upgraded from an old release.
+//!
 //! # What is checked
 //!
 //! The [`checkers`] observe the messages that replicas send, the contents of their disks and the replies that clients
@@ -54,8 +57,11 @@
 //! - **Divergence.** A replica whose state was corrupted reports the block and the key and rebuilds its state. It
 //!   answers no reads from a suspect state. A fenced replica leads only as a last resort, and at most a minority is
 //!   fenced.
+//! - **Machines.** Outcomes, queries, events and each replica's code and status equal those of an independent model. In
+//!   simulated time, no timer fires early and no idempotency key is forgotten early. The feature level rises only if
+//!   every member supports it, and slow execution alone causes no election.
 //! - **Bounded queues.** The output that a replica holds back for a hung disk does not grow over time.
-//! - **Liveness.** Phases 3 and 4 finish before their deadlines.
+//! - **Liveness.** Phases 3 and 4 finish before their deadlines, and every timer fires.
 //!
 //! # Testing the simulator
 //!
@@ -70,6 +76,7 @@ pub mod checkers;
 mod client;
 pub mod counters;
 pub mod disk;
+pub mod machine;
 pub mod plan;
 pub mod random;
 pub mod shrink;

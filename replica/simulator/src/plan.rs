@@ -10,6 +10,7 @@ use lockstep_engine::{BatchLimits, SnapshotOptions};
 use lockstep_machine::ChunkSizes;
 
 use crate::Micros;
+use crate::machine::MachinePlan;
 use crate::random::Random;
 use crate::shrink::SIMPLIFICATIONS;
 
@@ -107,6 +108,8 @@ pub struct Plan {
     pub faulty_minority: bool,
     /// The client workload.
     pub clients: Clients,
+    /// The machine workload, if the run has it.
+    pub machine: Option<MachinePlan>,
 }
 
 /// The behaviour of a network link.
@@ -410,6 +413,7 @@ impl Plan {
             crash_while_sending: random.pick(&[0, 0, 2]),
             faulty_minority: random.percent(25),
             clients,
+            machine: None,
         }
     }
 }
@@ -477,6 +481,6 @@ impl fmt::Display for Plan {
         if self.quorum_damage {
             f.write_str("; a quorum of disks may be damaged")?;
         }
-        Ok(())
+        self.machine.map_or(Ok(()), |machine| write!(f, "; {machine}"))
     }
 }

@@ -16,7 +16,10 @@ type Simplification = (&'static str, fn(&mut Plan));
 
 /// The features that can be removed from a plan, in the order in which shrinking tries them. The names are the values
 /// of `--without`.
-pub const SIMPLIFICATIONS: [Simplification; 36] = [
+pub const SIMPLIFICATIONS: [Simplification; 39] = [
+    ("machines", |plan| plan.machine = None),
+    ("slow-tasks", |plan| plan.machine.iter_mut().for_each(|machine| machine.slow_tasks = 0)),
+    ("compiling", |plan| plan.machine.iter_mut().for_each(|machine| machine.compile = 0)),
     ("partitions", |plan| plan.faults.partition = None),
     ("crashes", |plan| plan.faults.crash = None),
     ("blackouts", |plan| plan.faults.blackout = None),

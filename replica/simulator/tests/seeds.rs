@@ -46,6 +46,19 @@ const EXPECTED: &[Kind] = &[
     Kind::ReadFollower,
     Kind::ClientCrash,
     Kind::LogChecked,
+    Kind::Task,
+    Kind::CrashInTask,
+    Kind::Queried,
+    Kind::RolledBack,
+    Kind::Activated,
+    Kind::WentBack,
+    Kind::ActivationStale,
+    Kind::IdleTick,
+    Kind::TimerFired,
+    Kind::KeyRecalled,
+    Kind::KeyReused,
+    Kind::WatchResumed,
+    Kind::LevelRaised,
 ];
 
 fn run_all(seeds: impl IntoIterator<Item = u64>, scenario: Scenario, without: &[String]) -> Counters {
@@ -78,10 +91,10 @@ fn short_seeds_pass() {
 /// as the source gives them the same events.
 #[test]
 fn regression_seeds_pass() {
-    // The first group of seeds reaches its situations only without these faults.
-    let disabled = ["misreads", "broken-transfers", "damaged-quorums"].map(str::to_owned);
+    // The seeds reach their situations only without the machine workload. The first group also needs fewer faults.
+    let disabled = ["machines", "misreads", "broken-transfers", "damaged-quorums"].map(str::to_owned);
     run_all([72_098, 97_968, 114_076, 129_251, 246_549, 499_310, 955_117], Scenario::Short, &disabled);
-    run_all([73_558, 335_167, 404_012, 833_207], Scenario::Short, &[]);
+    run_all([73_558, 335_167, 404_012, 833_207], Scenario::Short, &disabled[..1]);
 }
 
 #[test]

@@ -12,7 +12,7 @@ pub struct Bug {
     pub name: &'static str,
     /// A description of the faulty behaviour.
     pub wrong: &'static str,
-    /// A real occurrence of the bug, or the paper or counterexample that describes it.
+    /// A real occurrence of the bug, the paper or counterexample that describes it, or the rule that it breaks.
     pub origin: &'static str,
     /// The test that detects the bug, if the simulator does not. `make planted` runs it with the bug enabled.
     pub directed: Option<&'static str>,
@@ -93,6 +93,17 @@ pub const BUGS: &[Bug] = &[
     bug("lost-attempt-forgotten", "a client ignores that an earlier attempt may have arrived", "etcd#14890"),
     bug("single-repeated", "a write without a session is retried after it may have run", "an earlier Lockstep bug"),
     bug("eviction-reissued", "an evicted session's requests are resent in a new session", "jetcd#1444"),
+    // State machines.
+    bug("failed-call-kept", "the writes of a failed call are not rolled back", "protocol rule: atomic calls"),
+    bug("failed-code-runs", "code whose migration failed serves the rest of its block", "protocol rule: code"),
+    bug("stale-activation", "a delayed activation undoes a later one", "protocol rule: code"),
+    bug("tick-before-view", "a new leader's first tick covers time before its view", "protocol rule: timers"),
+    bug("no-idle-ticks", "timers do not fire on an idle service", "protocol rule: timers"),
+    bug("young-key-forgotten", "an idempotency key is forgotten too early", "protocol rule: idempotency keys"),
+    bug("key-reuse-ignored", "a reused key returns the reply to another request", "protocol rule: idempotency keys"),
+    bug("event-repeated", "a resumed watch repeats its last event", "protocol rule: events"),
+    bug("silent-member-ignored", "the feature level ignores a member that is down", "protocol rule: feature levels"),
+    bug("busy-leader-fenced", "a slow task makes the leader step down", "protocol rule: execution"),
 ];
 
 /// The index of the enabled bug. A value beyond the list enables none.

@@ -170,13 +170,14 @@ impl<D: Disk, C: Consensus> Engine<D, C> {
     /// Tells consensus whether this replica should avoid leadership, because it could not answer clients.
     pub(super) fn update_fence(&mut self, now: Moment) {
         let is_fenced = self.divergence.is_fenced() || self.execution.stall().is_some();
+        let is_fenced = is_fenced || (planted!("busy-leader-fenced") && self.execution.is_busy());
         if std::mem::replace(&mut self.is_fenced, is_fenced) != is_fenced {
             self.step(now, Input::Fence(is_fenced));
         }
     }
 
-    /// Drops applied blocks from memory. A halt, a stall or a backlog can last indefinitely, so the blocks that wait for
-    /// its end are dropped too, and read from the disk later.
+    /// Drops applied blocks from memory. A halt, a stall or a backlog can last indefinitely, so the blocks that wait
+    /// for its end are dropped too, and read from the disk later.
     fn evict_blocks(&mut self) {
         let is_behind = !self.execution.runs_inline() && self.backlog() > BACKLOG_IN_MEMORY;
         let must_wait = is_behind || self.divergence.is_halted() || self.execution.stall().is_some();

@@ -1,7 +1,7 @@
 //! Turns queued commands into blocks on the leader, and adds the leader's own commands to them.
 
 use lockstep_consensus::{Input, Moment};
-use lockstep_types::{Command, FeatureLevel, LogTime};
+use lockstep_types::{Command, FeatureLevel, LogTime, planted};
 use lockstep_wal::Disk;
 
 use super::Engine;
@@ -46,12 +46,12 @@ impl<D: Disk, C: Consensus> Engine<D, C> {
             .then_some(Command::SetFeatureLevel { level })
     }
 
-    /// Returns the time at which the leader proposes a block for the sake of a timer. It waits for the blocks in flight,
-    /// because they advance the clock too and may change the timers.
+    /// Returns the time at which the leader proposes a block for the sake of a timer. It waits for the blocks in
+    /// flight, because they advance the clock too and may change the timers.
     pub(super) fn idle_tick_at(&self) -> Option<Moment> {
         let summary = self.execution.summary();
         let next_timer = summary.next_timer?;
         let is_idle = summary.applied == self.consensus.chain().head().height && self.may_propose();
-        self.ticker.idle_tick_at(next_timer).filter(|_| is_idle)
+        self.ticker.idle_tick_at(next_timer).filter(|_| is_idle && !planted!("no-idle-ticks"))
     }
 }

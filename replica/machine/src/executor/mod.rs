@@ -15,7 +15,7 @@ use lockstep_types::command::{changes_execution, required_level};
 use lockstep_types::limits::REQUEST_BYTES_MAX;
 use lockstep_types::{
     BlockHeader, Command, Digest, Failure, FailureCode, FeatureLevel, Genesis, Height, Invalid, MachineStatus, Outcome,
-    SessionId,
+    SessionId, planted,
 };
 
 pub use reader::StateReader;
@@ -239,7 +239,7 @@ impl Executor {
                 }
                 Ok(Command::ActivateCode { id, limits, expected_version }) => {
                     // An outdated activation never runs, so it must not wait for its code.
-                    if expected_version >= self.system.registers.deployment.version
+                    if (expected_version >= self.system.registers.deployment.version || planted!("stale-activation"))
                         && let Some(code) = self.system.code(id, limits)
                     {
                         let activation = Activation { id, limits, expected_version };

@@ -1,7 +1,7 @@
 //! Runs the work of one block: requests, timers and changes of code, each as an atomic call.
 
 use bytes::Bytes;
-use lockstep_types::{CodeId, CodeLimits, CodeUpload, Digest, Failure, FailureCode, Outcome};
+use lockstep_types::{CodeId, CodeLimits, CodeUpload, Digest, Failure, FailureCode, Outcome, planted};
 use smallvec::SmallVec;
 
 use super::{BLOCK_OUTPUT_BYTES_MAX, BLOCK_STEPS_MAX, FailedTimer, TIMERS_PER_BLOCK, bounded};
@@ -150,7 +150,7 @@ impl Run<'_> {
         if is_active && deployment.limits == limits {
             return Ok(());
         }
-        if deployment.version != expected_version {
+        if deployment.version != expected_version && !planted!("stale-activation") {
             return Err(FailureCode::Conflict.into());
         }
         // An upload earlier in this block may have replaced the code.
@@ -170,6 +170,7 @@ impl Run<'_> {
                 instance.migrate(context, transaction).map(|()| Bytes::new())
             });
             if let Err(failure) = migrated {
+                let outgoing = if planted!("failed-code-runs") { self.instances.active.take() } else { outgoing };
                 self.instances.active = outgoing;
                 self.context.version -= 1;
                 self.system.record_failed_migration(id, limits, &failure);
@@ -207,6 +208,7 @@ impl Run<'_> {
         }
         match result {
             Ok(_) => self.transaction.commit(),
+            Err(_) if planted!("failed-call-kept") => self.transaction.commit(),
             Err(_) => self.transaction.roll_back(),
         }
         result

@@ -3,7 +3,7 @@
 use std::ops::Bound;
 
 use bytes::Bytes;
-use lockstep_types::MachineEvent;
+use lockstep_types::{MachineEvent, planted};
 
 use super::{System, key, split_number};
 use crate::store::FrozenStore;
@@ -55,6 +55,7 @@ fn event_bytes(value: &[u8]) -> u64 {
 
 /// Iterates over the stored events with sequence numbers above `after`.
 pub(super) fn after(store: &FrozenStore, after: u64) -> impl Iterator<Item = MachineEvent> {
+    let after = if planted!("event-repeated") { after.saturating_sub(1) } else { after };
     let start = key(EVENTS, &[&after.to_be_bytes()]);
     let entries = store.range(Bound::Excluded(&start), Bound::Excluded(&[EVENTS + 1]));
     entries.filter_map(|(key, value)| decode(&key[1..], value))

@@ -7,7 +7,7 @@
 use bytes::Bytes;
 use lockstep_types::codec::{Reader, Writer};
 use lockstep_types::limits::IDEMPOTENCY_KEY_BYTES_MAX;
-use lockstep_types::{DecodeError, Digest, Failure, FailureCode, Outcome};
+use lockstep_types::{DecodeError, Digest, Failure, FailureCode, Outcome, planted};
 
 use super::{System, key, split_number};
 
@@ -34,7 +34,7 @@ impl System {
     /// Looks up a key. If it is new, this makes space for it.
     pub fn recall(&mut self, name: &[u8], request: Digest) -> Recall {
         if let Some(Ok((first, outcome))) = self.store.get(&key(BY_KEY, &[name])).map(decode) {
-            return if first == request {
+            return if first == request || planted!("key-reuse-ignored") {
                 Recall::Executed(outcome)
             } else {
                 Recall::Refused(FailureCode::KeyReused.into())
@@ -74,7 +74,7 @@ impl System {
     fn forget_oldest_key(&mut self, age: u64) -> bool {
         let Some((number, value)) = self.first(BY_AGE) else { return false };
         let Some((since, name)) = split_number(value) else { return false };
-        if self.registers.clock.saturating_sub(since) < age {
+        if self.registers.clock.saturating_sub(since) < if planted!("young-key-forgotten") { age / 2 } else { age } {
             return false;
         }
         let (by_age, by_key) = (key(BY_AGE, &[number]), key(BY_KEY, &[name]));

@@ -47,6 +47,10 @@ impl Checkers {
             "outcomes are truthful",
             "{sequence} in {block} is executed after it was answered as cancelled"
         );
+        if self.machine.as_ref().is_some_and(|machine| machine.has_failed(sequence.session, sequence.number)) {
+            // The model skips the request, so later replies and reads reveal any effect that it has left.
+            return Ok(());
+        }
         require!(
             !self.rejected.contains(&body),
             "outcomes are truthful",

@@ -56,7 +56,7 @@ impl World {
         if divergence_state != Some(found.state) {
             self.trace.line(self.now, format_args!("{me} {found}"));
         }
-        let reads = replies.iter().any(|(_, answer)| matches!(answer, Answer::Read(_)));
+        let reads = replies.iter().any(|(_, answer)| matches!(answer, Answer::Read(_))) && !self.trusts_task(replica);
         match found.state {
             StateDoubt::Over => {
                 if divergence_state != Some(StateDoubt::Over) {
@@ -78,8 +78,10 @@ impl World {
         // A replica can become leader and be fenced in the same step, so use its state before the step.
         let was_fenced = matches!(divergence_state, Some(StateDoubt::Fenced | StateDoubt::FencedAgain));
         let leads = before != RoleName::Leader && progress.role == RoleName::Leader;
+        // Voters that are compiling code are no better candidates.
+        let others_stall = self.plan.machine.is_some_and(|machine| machine.runs_code && machine.compile > 0);
         require!(
-            !was_fenced || !leads || self.is_far_ahead(replica, progress.head),
+            !was_fenced || !leads || others_stall || self.is_far_ahead(replica, progress.head),
             "a fenced replica leads only as a last resort",
             "{me} becomes leader of view {} in this state: {found}",
             progress.view

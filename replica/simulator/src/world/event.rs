@@ -97,6 +97,7 @@ pub(super) enum Event {
     },
     /// The monitor sends its next request.
     Monitor,
+    Workload(WorkloadEvent),
     Fault(Fault),
     /// The current partition ends.
     RestoreLinks,
@@ -136,6 +137,7 @@ impl Event {
             | Event::JobDone { replica, .. }
             | Event::LogJobDone { replica, .. }
             | Event::Started { replica, .. } => Some((*replica, 2)),
+            Event::Workload(event) => event.wakes(),
             Event::Restart { .. }
             | Event::Answered { .. }
             | Event::Disconnected { .. }

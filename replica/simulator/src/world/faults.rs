@@ -180,7 +180,7 @@ impl World {
     }
 
     /// Schedules the end of a partition that begins now, no sooner than `earliest`.
-    fn restore_links_later(&mut self, earliest: Micros) {
+    pub(super) fn restore_links_later(&mut self, earliest: Micros) {
         self.cut_until = earliest.max(self.now + self.random.around(self.plan.cut_time));
         self.at(self.cut_until, Event::RestoreLinks);
     }

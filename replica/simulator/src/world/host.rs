@@ -35,6 +35,7 @@ pub(super) struct Host {
     pub(super) disk_faulted: bool,
     /// The state machine. It outlives restarts, so that a bit flip occurs only once per disk.
     pub(super) machine: Arc<KeyValueWithFaults>,
+    pub(super) runtime: Runtime,
     /// The divergence counters that the current process reported last.
     pub(super) divergences: DivergenceCounters,
     /// Its divergence state after the last step.
@@ -95,6 +96,7 @@ impl Host {
             scrubbing: ScrubbingCounters::default(),
             disk_faulted: false,
             machine: Arc::new(KeyValueWithFaults::named(slot(replica).to_string())),
+            runtime: Runtime::default(),
             divergences: DivergenceCounters::default(),
             divergence_state: None,
             hangs_until: 0,
@@ -129,6 +131,11 @@ impl Host {
         matches!(self.divergence_state, Some(StateDoubt::Fenced | StateDoubt::FencedAgain))
     }
 
+    /// Returns whether the replica is fenced or suspects its state.
+    pub(super) fn is_halted(&self) -> bool {
+        self.divergence_state.is_some_and(|state| state != StateDoubt::Over)
+    }
+
     /// Returns the earliest simulated time at which the monotonic clock shows `at`.
     pub(super) fn global(&self, at: Moment) -> Micros {
         let since = u128::from(at.as_micros().saturating_sub(self.offset));
@@ -150,6 +157,8 @@ pub(super) struct Waiting {
     pub(super) since: Micros,
     /// The replica's view at that time.
     pub(super) view: View,
+    /// The highest height that any replica had applied at that time.
+    pub(super) height: Height,
 }
 
 /// The sender of a request. For the monitor, `generation` holds the linearizability floor and `attempt` holds the key

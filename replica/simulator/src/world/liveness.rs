@@ -198,7 +198,7 @@ impl World {
         });
         let waiting = self.clients.iter().any(|client| !client.open.is_empty() || client.session.resolving() > 0);
         let intact = members.iter().all(|replica| self.is_intact(*replica));
-        if !equal || !intact || waiting || self.operation.is_some() {
+        if !equal || !intact || waiting || self.operation.is_some() || self.has_timers() {
             self.after(self.plan.second / 10, Event::CheckConvergence);
             return Ok(());
         }

@@ -6,8 +6,10 @@
 //! |---|---|
 //! | `event`, `event_queue` | events and their ordering |
 //! | `host`, `replicas` | machines and the replica processes on them |
+//! | `execution` | applied blocks and loaded states |
 //! | `network` | messages between replicas |
 //! | `clients`, `requests` | the client workload, and its requests and replies in transit |
+//! | `machine` | the workload of code, timers, events and idempotency keys |
 //! | `faults` | fault scheduling, partitions and pauses |
 //! | `rollback` | volumes restored from an old copy |
 //! | `corruption` | corrupted logs and snapshot chunks |
@@ -28,9 +30,11 @@ mod disk_errors;
 mod divergence;
 mod event;
 mod event_queue;
+mod execution;
 mod faults;
 mod host;
 mod liveness;
+mod machine;
 mod membership;
 mod minority;
 mod misreads;
@@ -65,7 +69,7 @@ use lockstep_types::{
 };
 use lockstep_wal::{BatchSeq, CommitError, Disk as _, WalId, Writer, is_segment};
 
-use crate::checkers::{Checkers, DurableLog, Obligation, Violation, require, slot};
+use crate::checkers::{Checkers, DurableLog, MachineChecker, Obligation, Violation, require, slot};
 use crate::client::{Client, Request, RequestKind};
 use crate::counters::{Counters, Kind};
 use crate::disk::{SimDisk, Thread};
@@ -77,6 +81,7 @@ use disk_errors::CALLS;
 use event::{Event, Fault};
 use event_queue::EventQueue;
 use host::{Host, Requester, State, Waiting};
+use machine::{Runtime, Workload, WorkloadEvent};
 use membership::{CommittedConfig, MembershipOperation, Stage};
 use minority::MinorityFault;
 use network::travel;
@@ -121,6 +126,7 @@ pub(crate) struct World {
     queue: EventQueue<Event>,
     hosts: Vec<Host>,
     clients: Vec<Client>,
+    workload: Workload,
     pub checkers: Checkers,
     /// `cut[from][to]` is true if that direction of a peer link is down.
     cut: Vec<Vec<bool>>,
@@ -184,7 +190,7 @@ enum Phase {
 impl World {
     pub fn new(seed: u64, scenario: Scenario, without: &[String], lines: Lines) -> Self {
         let mut random = Random::new(seed);
-        let plan = Plan::draw(scenario, &mut random).without(without);
+        let plan = Plan::draw(scenario, &mut random).with_machine(seed).without(without).calmed();
         let count = plan.replicas;
         let service = ServiceId::from_bytes(random.bytes());
         let ids: Vec<ReplicaId> = (0..count).map(|_| ReplicaId::from_bytes(random.bytes())).collect();
@@ -218,7 +224,8 @@ impl World {
             trace: Trace::new(lines),
             queue: EventQueue::new(),
             hosts,
-            checkers: Checkers::new(log_ids),
+            checkers: Checkers::new(log_ids, plan.machine.map(|machine| MachineChecker::new(machine, plan.drift))),
+            workload: Workload::default(),
             cut: vec![vec![false; count]; count],
             cut_until: 0,
             client_cut_until: vec![vec![0; count]; clients.len()],
@@ -281,12 +288,14 @@ impl World {
             }
         }
         self.after(1, Event::Monitor);
+        self.start_workload();
         self.after(self.plan.chaos, Event::Heal);
         let (mut moment, mut at_once) = (0, 0);
         while self.phase != Phase::Done {
             let (at, event) = self.queue.pop().expect("the event queue is never empty");
             assert!(at >= self.now, "simulated time went backwards");
             self.now = at;
+            self.workload.set_time(at);
             at_once = if moment == at { at_once + 1 } else { 0 };
             moment = at;
             require!(at_once < EVENTS_AT_ONCE_MAX, "progress", "{EVENTS_AT_ONCE_MAX} events at one moment");
@@ -427,6 +436,7 @@ impl World {
                 self.monitor();
                 Ok(())
             }
+            Event::Workload(event) => self.take_workload_event(event),
             Event::Fault(fault) => self.fault(fault),
             // A later partition has replaced the one that scheduled this event.
             Event::RestoreLinks if self.now < self.cut_until => Ok(()),

@@ -22,11 +22,16 @@ impl World {
         self.hosts[replica].local(self.now)
     }
 
-    /// Passes an event to a running replica's engine, and polls the engine now or after a short delay.
+    /// Passes an event to a running replica's engine, and has it polled.
     pub(super) fn handle(&mut self, replica: usize, event: EngineEvent) -> Result<(), Violation> {
         let now = self.local(replica);
         let State::Up { engine, .. } = &mut self.hosts[replica].state else { return Ok(()) };
         engine.handle(now, event);
+        self.poll_soon(replica)
+    }
+
+    /// Polls an engine that has handled an event, now or after a short delay.
+    pub(super) fn poll_soon(&mut self, replica: usize) -> Result<(), Violation> {
         self.hosts[replica].events += 1;
         if self.plan.poll_delay == 0 {
             return self.poll(replica);
@@ -47,7 +52,7 @@ impl World {
         let host = &mut self.hosts[replica];
         let wall = LogTime::from_millis(host.wall_ms + self.now / 1_000);
         let State::Up { engine, .. } = &mut host.state else { return Ok(()) };
-        let output = match engine.poll(now, wall) {
+        let mut output = match engine.poll(now, wall) {
             Ok(output) => output,
             Err(error) => return self.stop(replica, &error),
         };
@@ -58,27 +63,7 @@ impl World {
         let events = std::mem::take(&mut host.events);
         self.check_queues(replica, events, &output)?;
         let installs = output.installed.is_some();
-        if let Some(snapshot) = output.installed {
-            self.trace.line(self.now, format_args!("{} installs {snapshot}", slot(replica)));
-            self.checkers.on_state_loaded(replica, snapshot.block.height);
-            self.count_install(replica);
-        }
-        if let Some(height) = output.rebuilt {
-            self.count_if(self.operation.is_some(), Kind::RebuiltInChange);
-            self.trace.line(self.now, format_args!("{} rebuilds its state from height {height}", slot(replica)));
-            self.checkers.on_state_loaded(replica, height);
-        }
-        let decided = match output.applied.last() {
-            Some(last) => {
-                let config = self.config_at(last.block.height).clone();
-                self.checkers.check_commit_quorum(last.block, &config)?
-            }
-            None => false,
-        };
-        for block in &output.applied {
-            self.trace.line(self.now, format_args!("{} applies {} {}", slot(replica), block.block, block.digest));
-            self.checkers.on_apply(replica, block, &mut self.counters)?;
-        }
+        let decided = self.record_execution(replica, &progress, &output)?;
         // A replica that crashed before its rebuild was durable starts fenced, with its old state.
         let fenced = divergence.as_ref().is_some_and(|found| {
             matches!(found.state, StateDoubt::Fenced | StateDoubt::FencedAgain) && self.checkers.was_tainted(replica)
@@ -102,6 +87,7 @@ impl World {
             self.check_committed()?;
         }
         self.check_divergence(replica, before, &progress, divergence, &output.replies)?;
+        self.run_machine(replica, &progress, &mut output)?;
         let Output { send, write, compaction, jobs, replies, retired, wake_at, .. } = output;
         if let Some(rollback) = retired {
             return self.retire(replica, rollback);
@@ -335,7 +321,7 @@ impl World {
             chunks: self.plan.chunks,
             digest_interval: self.plan.compare,
             scrub_pause: 6 * self.plan.second,
-            machine: Some(Arc::clone(&self.hosts[replica].machine) as _),
+            machine: Some(self.new_machine(replica)),
         };
         Engine::start(disk, &identity, options, self.local(replica))
     }
@@ -396,6 +382,7 @@ impl World {
         host.writes = false;
         host.jobs.clear();
         host.job_runs = false;
+        host.runtime = Runtime::default();
         host.snapshots = SnapshotCounters::default();
         host.scrubbing = ScrubbingCounters::default();
         host.divergences = DivergenceCounters::default();

@@ -40,7 +40,8 @@ impl World {
                 Operation::Read(body.clone())
             }
         };
-        let waiting = Waiting { requester, since: self.now, view: self.hosts[target].view };
+        let waiting =
+            Waiting { requester, since: self.now, view: self.hosts[target].view, height: self.checkers.height() };
         self.hosts[target].tokens.insert(token, waiting);
         let deadline = now.plus(timeout);
         self.handle(target, EngineEvent::Request { token, operation, deadline })
@@ -48,12 +49,19 @@ impl World {
 
     /// Checks an engine's answer and sends it to the client.
     pub(super) fn reply(&mut self, replica: usize, token: Token, answer: Answer) -> Result<(), Violation> {
-        let Some(Waiting { requester, since, view }) = self.hosts[replica].tokens.remove(&token) else {
+        if self.answer_call(replica, token, &answer)? {
+            return Ok(());
+        }
+        let Some(waiting) = self.hosts[replica].tokens.remove(&token) else {
             return Err(Violation {
                 property: "one answer per request",
                 detail: format!("{} answers {token:?} twice", slot(replica)),
             });
         };
+        if let Answer::Outcome(outcome) = &answer {
+            self.check_failure(&waiting, outcome)?;
+        }
+        let Waiting { requester, since, view, height: _ } = waiting;
         if let Answer::Read(_) = answer {
             self.checkers.check_read_quorum(since, view, self.configs_for(view))?;
         }
@@ -78,6 +86,9 @@ impl World {
                 self.trace
                     .line(self.now, format_args!("{}→c{} read {}B", slot(replica), requester.client, reply.len()));
                 ClientAnswer::Outcome(LogOutcome::Replied { reply })
+            }
+            (Answer::Outcome(failed @ LogOutcome::Failed { .. }), ClientOperation::Read { .. }) => {
+                ClientAnswer::Outcome(failed)
             }
             (Answer::Refused(refusal), _) => {
                 self.trace.line(self.now, format_args!("{}→c{} {refusal:?}", slot(replica), requester.client));
@@ -125,6 +136,7 @@ impl World {
                 let read = KvRequest::Get { key: key(requester.attempt.0) };
                 self.checkers.read_answered(&read, &reply, requester.generation)
             }
+            Answer::Outcome(LogOutcome::Failed { .. }) => Ok(()),
             Answer::Outcome(outcome) => {
                 self.counters.add(Kind::SessionlessWrite);
                 self.trace.line(self.now, format_args!("{}→monitor {outcome}", slot(replica)));

@@ -88,10 +88,12 @@ impl World {
         if self.hosts[to].handshakes.get(&from) == Some(&report.nonce) {
             return Ok(true);
         }
-        let now = self.local(to);
+        // An old release knows no level above its own.
+        let (now, level) = (self.local(to), self.supported_level(from).min(self.supported_level(to)));
         let State::Up { engine, .. } = &mut self.hosts[to].state else { return Ok(false) };
         match engine.admit_peer(now, id, report) {
             Ok(()) => {
+                engine.handle(now, EngineEvent::PeerConnected(slot(from), level));
                 // Messages from the process before the rollback may still be in flight. They are valid as long as the
                 // restored replica is not up, because it cannot have sent them.
                 let runs = matches!(self.hosts[from].state, State::Up { .. });

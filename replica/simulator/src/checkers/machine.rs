@@ -1,0 +1,158 @@
+//! Checks of the machine workload: outcomes, queries, events and status against the model, and the service clock
+//! against simulated time.
+//!
+//! The *floor* of a request is the highest height that any replica had applied when the request arrived. A command must
+//! take effect above its floor, and a read must see at least its floor.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use lockstep_engine::AppliedBlock;
+use lockstep_types::{
+    Command, Failure, FailureCode, Height, MachineEvent, MachineStatus, Outcome, SessionId, View, block,
+};
+
+use super::machine_model::{BlockResult, MachineModel, State, Wait};
+use super::{Violation, require};
+use crate::Micros;
+use crate::counters::{Counters, Kind};
+use crate::machine::{MachinePlan, Reading};
+
+const OUTCOMES: &str = "outcomes match the machine model";
+
+/// The history of the machine workload.
+#[derive(Debug)]
+pub(crate) struct MachineChecker {
+    model: MachineModel,
+    /// The outcomes of each encoded command without a session, with their heights.
+    outcomes: BTreeMap<Bytes, Vec<(Height, Outcome)>>,
+    /// The session requests that failed.
+    failures: BTreeMap<(SessionId, u64), Failure>,
+    /// The time at which the leader of a view first had a height as its head.
+    heads: BTreeMap<(View, Height), Micros>,
+    /// The time at which each applied block was proposed, if that is known.
+    proposed_at: BTreeMap<Height, Micros>,
+    /// The highest head that a leader had while its clock reading was stale.
+    stale_head: Height,
+    /// The maximum rate of a replica's clock, per mille.
+    clock_rate: u64,
+}
+
+impl MachineChecker {
+    pub fn new(plan: MachinePlan, drift: u64) -> Self {
+        MachineChecker {
+            model: MachineModel::new(plan),
+            outcomes: BTreeMap::new(),
+            failures: BTreeMap::new(),
+            heads: BTreeMap::new(),
+            proposed_at: BTreeMap::new(),
+            stale_head: Height::ZERO,
+            clock_rate: 1_000 + drift,
+        }
+    }
+
+    /// Records a leader's head after a poll.
+    ///
+    /// A simulated process that resumes from a pause handles new events with its old clock reading, so its next tick
+    /// includes the pause. The replica process reads its clock after it has received the events. Waits that span a
+    /// stale reading are therefore not checked.
+    pub fn on_leader_polled(&mut self, now: Micros, view: View, head: Height, is_stale: bool) {
+        self.heads.entry((view, head)).or_insert(now);
+        if is_stale {
+            self.stale_head = self.stale_head.max(head);
+        }
+    }
+
+    /// Executes a block on the model when the first replica has applied it.
+    pub fn on_commit(&mut self, now: Micros, applied: &AppliedBlock, counters: &mut Counters) -> Result<(), Violation> {
+        let (view, height) = (applied.block.view, applied.block.height);
+        let first_head = self.heads.range((view, height)..).next().filter(|((led, _), _)| *led == view);
+        self.proposed_at.extend(first_head.map(|(_, at)| (height, *at)));
+
+        let commands = block::decode_body(applied.body.clone()).expect("an applied block is valid");
+        let is_tick_only = matches!(&*commands, [only] if matches!(Command::decode(&**only), Ok(Command::Tick { .. })));
+        counters.add_many(Kind::IdleTick, is_tick_only.into());
+        let BlockResult { outcomes, failures, failed_timers, waits, counters: counted } =
+            self.model.apply(commands, &applied.executed);
+        counters.merge(&counted);
+        for (command, outcome) in outcomes {
+            self.outcomes.entry(command).or_default().push((height, outcome));
+        }
+        for (session, sequence, failure) in failures {
+            let is_first = self.failures.insert((session, sequence), failure).is_none();
+            require!(is_first, "executed at most once", "{session}/{sequence} fails again at {height}");
+        }
+        let reported = applied.failed_timers.len();
+        require!(reported == failed_timers, OUTCOMES, "{reported} timers fail at {height}, not {failed_timers}");
+        let at = self.proposed_at.get(&height).copied().unwrap_or(now);
+        waits.into_iter().try_for_each(|wait| self.check_wait(wait, height, at))
+    }
+
+    /// Checks that enough time has passed for what happens in the block at `height`, which was proposed by time `at`.
+    fn check_wait(&self, Wait { property, since, micros }: Wait, height: Height, at: Micros) -> Result<(), Violation> {
+        let Some(began) = self.proposed_at.get(&since).filter(|_| since > self.stale_head) else { return Ok(()) };
+        // Each tick can gain a microsecond from the rounding of clock readings.
+        let longest = (at - began) * self.clock_rate / 1_000 + height.above(since);
+        require!(longest >= micros, property, "{micros} µs must pass from {since} to {height}, but only {longest} did");
+        Ok(())
+    }
+
+    /// Returns the newest status.
+    pub fn status(&self) -> &MachineStatus {
+        &self.model.history.last().expect("the history starts at the genesis").status
+    }
+
+    /// Returns the status after the block at `height`, which a replica has applied.
+    pub fn status_at(&self, height: Height) -> &MachineStatus {
+        &self.model.history[height.get() as usize].status
+    }
+
+    /// Returns whether a request that has passed the session table failed.
+    pub fn has_failed(&self, session: SessionId, sequence: u64) -> bool {
+        self.failures.contains_key(&(session, sequence))
+    }
+
+    /// Checks the outcome of a command. Commands of a session are checked here only if they fail.
+    pub fn check_outcome(&self, command: &Command, outcome: &Outcome, floor: Height) -> Result<(), Violation> {
+        if let Command::Execute { session, sequence, .. } | Command::Resolve { session, sequence } = command {
+            let expected =
+                self.failures.get(&(*session, *sequence)).cloned().map(|failure| Outcome::Failed { failure });
+            require!(expected.as_ref() == Some(outcome), OUTCOMES, "{command} gets {outcome:?}, not {expected:?}");
+            return Ok(());
+        }
+        let known = self.outcomes.get(&command.encode()).into_iter().flatten();
+        let possible: Vec<&Outcome> = known.filter(|(height, _)| *height > floor).map(|(_, outcome)| outcome).collect();
+        require!(possible.contains(&outcome), OUTCOMES, "{command} gets {outcome:?}, which is not among {possible:?}");
+        Ok(())
+    }
+
+    /// Checks a read that failed. That happens only before the first activation.
+    pub fn check_failed_read(&self, failure: &Failure, floor: Height) -> Result<(), Violation> {
+        let had_code = self.model.history[floor.get() as usize].program.is_some();
+        require!(
+            failure.code == FailureCode::NoCode && !had_code,
+            "linearizable",
+            "a read that began at {floor} fails: {failure}"
+        );
+        Ok(())
+    }
+
+    /// Checks the reply to a query.
+    pub fn check_reading(&self, reply: &[u8], floor: Height) -> Result<(), Violation> {
+        let reading = Reading::decode(reply).expect("the machine answers a query with a reading");
+        let height = reading.height;
+        require!(height >= floor, "linearizable", "a query that began at {floor} sees {height}");
+        let State { status, ledger, program } = &self.model.history[height.get() as usize];
+        let version = status.deployment.version;
+        let expected = program.map(|program| Reading { height, ledger: *ledger, tag: program.tag, version });
+        require!(Some(reading) == expected, "queries match the machine model", "{reading:?} is not {expected:?}");
+        Ok(())
+    }
+
+    /// Checks the event that a watcher receives after the one with sequence number `after`.
+    pub fn check_event(&self, after: u64, event: &MachineEvent) -> Result<(), Violation> {
+        let expected = self.model.events.get(after as usize);
+        require!(Some(event) == expected, "events have no gap or duplicate", "{event:?} is not {expected:?}");
+        Ok(())
+    }
+}

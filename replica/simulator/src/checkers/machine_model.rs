@@ -1,0 +1,329 @@
+//! A reference model of everything that surrounds a state machine: the feature level, uploads and activations, the
+//! service clock, timers, events, idempotency keys and the budget of a block (`docs/protocol.md`).
+//!
+//! The model executes each committed block once and keeps the result at every height. A call that fails is never
+//! applied to it, so it needs no rollback.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use bytes::Bytes;
+use lockstep_machine::{BLOCK_STEPS_MAX, TICK_MAX, TIMER_RETRY_MS};
+use lockstep_types::command::required_level;
+use lockstep_types::{
+    CodeId, CodeLimits, CodeUpload, Command, FailedMigration, Failure, FailureCode, Height, Invalid, MachineEvent,
+    MachineStatus, Outcome, SessionId, StagedCode,
+};
+
+use crate::Micros;
+use crate::counters::{Counters, Kind};
+use crate::machine::{Effects, MachinePlan, Program, Script, TimerName, extend_ledger, topic};
+
+/// What clients and hosts can observe at one height.
+#[derive(Clone, Debug)]
+pub(super) struct State {
+    pub status: MachineStatus,
+    pub ledger: u64,
+    /// The program that executes requests.
+    pub program: Option<Program>,
+}
+
+/// The model.
+#[derive(Debug)]
+pub(super) struct MachineModel {
+    plan: MachinePlan,
+    state: State,
+    /// The state after each block. The index is the height.
+    pub history: Vec<State>,
+    /// All events, including those that replicas have dropped.
+    pub events: Vec<MachineEvent>,
+    clock: Micros,
+    /// The number of calls so far.
+    sequence: u64,
+    timers: BTreeMap<TimerName, Timer>,
+    /// The remembered idempotency keys, oldest first.
+    keys: VecDeque<Key>,
+    /// The height at which each idempotency key was last executed.
+    key_heights: BTreeMap<Bytes, Height>,
+    /// The last sequence number of each session that was executed or cancelled.
+    sessions: BTreeMap<SessionId, u64>,
+    /// The steps of the current block.
+    steps: u64,
+    result: BlockResult,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Timer {
+    deadline: Micros,
+    delay: Micros,
+    set_in: Height,
+}
+
+#[derive(Debug)]
+struct Key {
+    name: Bytes,
+    request: Bytes,
+    outcome: Outcome,
+    since: Micros,
+}
+
+/// The result of one block.
+#[derive(Debug, Default)]
+pub(super) struct BlockResult {
+    /// The encoded commands without a session, each with its outcome. A key-value request is listed only if it fails.
+    pub outcomes: Vec<(Bytes, Outcome)>,
+    /// The session requests that failed.
+    pub failures: Vec<(SessionId, u64, Failure)>,
+    pub failed_timers: usize,
+    pub waits: Vec<Wait>,
+    pub counters: Counters,
+}
+
+/// A span of real time that must have passed since an earlier block was proposed.
+#[derive(Debug)]
+pub(super) struct Wait {
+    pub property: &'static str,
+    pub since: Height,
+    pub micros: Micros,
+}
+
+impl MachineModel {
+    pub fn new(plan: MachinePlan) -> Self {
+        let status = MachineStatus { feature_level: plan.initial_level(), ..MachineStatus::default() };
+        let state = State { status, ledger: 0, program: (!plan.runs_code).then_some(Program::BUILT_IN) };
+        MachineModel {
+            plan,
+            history: vec![state.clone()],
+            state,
+            events: Vec::new(),
+            clock: 0,
+            sequence: 0,
+            timers: BTreeMap::new(),
+            keys: VecDeque::new(),
+            key_heights: BTreeMap::new(),
+            sessions: BTreeMap::new(),
+            steps: 0,
+            result: BlockResult::default(),
+        }
+    }
+
+    /// Executes the next block. `executed` lists the requests that passed the session table, which has its own checks.
+    pub fn apply(&mut self, commands: Vec<Bytes>, mut executed: &[(SessionId, u64)]) -> BlockResult {
+        self.steps = 0;
+        for encoded in commands {
+            let outcome = match Command::decode(encoded.clone()).expect("the simulator sends only valid commands") {
+                _ if required_level(&encoded) > self.state.status.feature_level => {
+                    self.count(Kind::LevelTooLow);
+                    Some(Outcome::Invalid { reason: Invalid::Malformed })
+                }
+                command => self.command(command, &mut executed),
+            };
+            self.result.outcomes.extend(outcome.map(|outcome| (encoded, outcome)));
+        }
+        let status = &mut self.state.status;
+        status.last_event = self.events.len() as u64;
+        status.compacted_event = status.last_event.saturating_sub(self.plan.events);
+        (status.timers, status.idempotency_keys) = (self.timers.len() as u64, self.keys.len() as u64);
+        self.history.push(self.state.clone());
+        std::mem::take(&mut self.result)
+    }
+
+    /// Executes a command, and returns its outcome if [`BlockResult::outcomes`] lists it.
+    fn command(&mut self, command: Command, executed: &mut &[(SessionId, u64)]) -> Option<Outcome> {
+        let done = |result: Result<(), Failure>| Some(result.map(|()| Bytes::new()).into());
+        match command {
+            Command::Execute { session, sequence, body, .. } => {
+                if executed.first() == Some(&(session, sequence)) && self.advance_session(session, sequence) {
+                    *executed = &executed[1..];
+                    let failure = self.request(&body).err();
+                    self.result.failures.extend(failure.map(|failure| (session, sequence, failure)));
+                }
+            }
+            Command::Resolve { session, sequence } => _ = self.advance_session(session, sequence),
+            Command::Plain { body } => return self.request(&body).err().map(|failure| Outcome::Failed { failure }),
+            Command::Idempotent { key, body } => return Some(self.idempotent_request(key, body)),
+            Command::SetFeatureLevel { level } => {
+                self.state.status.feature_level = level.max(self.state.status.feature_level);
+            }
+            Command::Tick { elapsed } => self.tick(elapsed),
+            Command::UploadCode { .. } | Command::ActivateCode { .. } if !self.plan.runs_code => {
+                return done(Err(FailureCode::Unsupported.into()));
+            }
+            Command::UploadCode { upload, offset, bytes } => return done(self.upload(upload, offset, &bytes)),
+            Command::ActivateCode { id, limits, expected_version } => {
+                return done(self.activate(id, limits, expected_version));
+            }
+            Command::OpenSession { .. } | Command::CloseSession { .. } | Command::Snapshot => {}
+        }
+        None
+    }
+
+    /// Consumes a sequence number and returns true, if it is the session's next one. A block can contain a copy of a
+    /// request that comes too early, before the copy that is executed.
+    fn advance_session(&mut self, session: SessionId, sequence: u64) -> bool {
+        let last = self.sessions.entry(session).or_default();
+        let is_next = sequence == *last + 1;
+        *last += u64::from(is_next);
+        is_next
+    }
+
+    fn height(&self) -> Height {
+        Height::new(self.history.len() as u64)
+    }
+
+    fn count(&mut self, kind: Kind) {
+        self.result.counters.add(kind);
+    }
+
+    /// Counts an event and returns the failure that it causes.
+    fn refuse<T>(&mut self, kind: Kind, code: FailureCode) -> Result<T, Failure> {
+        self.count(kind);
+        Err(code.into())
+    }
+
+    fn check_budget(&mut self) -> Result<(), Failure> {
+        if self.steps < BLOCK_STEPS_MAX { Ok(()) } else { self.refuse(Kind::BlockFull, FailureCode::Busy) }
+    }
+
+    /// Executes a request. The reply to a key-value request is left to the key-value model.
+    fn request(&mut self, request: &[u8]) -> Result<Bytes, Failure> {
+        self.check_budget()?;
+        let Some(program) = self.state.program else { return self.refuse(Kind::NoCode, FailureCode::NoCode) };
+        if let Some(Script(effects)) = Script::decode(request) {
+            return self.call(program, self.state.status.deployment.version, effects);
+        }
+        self.sequence += 1;
+        program.judge(request).map(|()| Bytes::new()).inspect_err(|_| self.count(Kind::RolledBack))
+    }
+
+    fn call(&mut self, program: Program, version: u64, effects: Effects) -> Result<Bytes, Failure> {
+        self.sequence += 1;
+        self.steps += effects.steps;
+        let entry = [effects.label, program.tag.into(), self.sequence, self.clock, version];
+        let ledger = extend_ledger(self.state.ledger, entry);
+        let output = Bytes::copy_from_slice(&ledger.to_le_bytes());
+        if effects.fails {
+            self.count(Kind::RolledBack);
+            return Err(Failure::rejected(output));
+        }
+        self.state.ledger = ledger;
+        for index in 0..effects.events {
+            let sequence = self.events.len() as u64 + 1;
+            self.events.push(MachineEvent { sequence, topic: topic(index), payload: output.clone() });
+        }
+        match effects.timer {
+            Some((name, Some(delay_ms))) => self.set_timer(name, delay_ms),
+            Some((name, None)) => _ = self.timers.remove(&name),
+            None => {}
+        }
+        Ok(output)
+    }
+
+    // Timers.
+
+    fn set_timer(&mut self, name: TimerName, delay_ms: u64) {
+        let delay = delay_ms * 1_000;
+        self.timers.insert(name, Timer { deadline: self.clock + delay.max(1), delay, set_in: self.height() });
+    }
+
+    fn tick(&mut self, elapsed: Micros) {
+        self.clock += if self.timers.is_empty() { elapsed } else { elapsed.min(TICK_MAX) };
+        while self.forget_key(self.plan.key_age.1) {}
+        while let Some((&name, &timer)) = self.timers.iter().min_by_key(|(_, timer)| timer.deadline)
+            && timer.deadline <= self.clock
+        {
+            self.timers.remove(&name);
+            self.count(Kind::TimerFired);
+            self.result.waits.push(Wait { property: "no timer fires early", since: timer.set_in, micros: timer.delay });
+            let program = self.state.program.expect("only code sets timers");
+            if self.call(program, self.state.status.deployment.version, name.effects(self.sequence + 1)).is_err() {
+                self.count(Kind::TimerFailed);
+                self.result.failed_timers += 1;
+                self.set_timer(name, TIMER_RETRY_MS);
+            }
+        }
+    }
+
+    // Idempotency keys.
+
+    fn idempotent_request(&mut self, name: Bytes, request: Bytes) -> Outcome {
+        if let Some(key) = self.keys.iter().find(|key| key.name == name) {
+            if key.request != request {
+                return self.refuse(Kind::KeyReused, FailureCode::KeyReused).into();
+            }
+            let outcome = key.outcome.clone();
+            self.count(Kind::KeyRecalled);
+            return self.check_budget().map_or_else(|failure| Outcome::Failed { failure }, |()| outcome);
+        }
+        if self.keys.len() as u64 == self.plan.keys && !self.forget_key(self.plan.key_age.0) {
+            return self.refuse(Kind::KeyTableFull, FailureCode::Busy).into();
+        }
+        let calls = self.sequence;
+        let outcome: Outcome = self.request(&request).into();
+        if self.sequence > calls {
+            self.count(Kind::KeyExecuted);
+            if let Some(since) = self.key_heights.insert(name.clone(), self.height()) {
+                self.count(Kind::KeyForgotten);
+                let property = "a key is remembered for its minimum age";
+                self.result.waits.push(Wait { property, since, micros: self.plan.key_age.0 });
+            }
+            self.keys.push_back(Key { name, request, outcome: outcome.clone(), since: self.clock });
+        }
+        outcome
+    }
+
+    /// Forgets the oldest key and returns true, if it has reached this age.
+    fn forget_key(&mut self, age: Micros) -> bool {
+        self.keys.pop_front_if(|key| self.clock - key.since >= age).is_some()
+    }
+
+    // Code.
+
+    fn upload(&mut self, upload: CodeUpload, offset: u32, bytes: &[u8]) -> Result<(), Failure> {
+        let deployment = &mut self.state.status.deployment;
+        let received = deployment.staged.filter(|staged| staged.upload == upload).map_or(0, |staged| staged.received);
+        if deployment.stored(upload.id).is_some() || offset < received {
+            self.count(Kind::ChunkRepeated);
+            return Ok(());
+        }
+        if offset > received {
+            return self.refuse(Kind::UploadConflict, FailureCode::Conflict);
+        }
+        let staged = StagedCode { upload, received: offset + bytes.len() as u32 };
+        if deployment.staged.replace(staged).is_some_and(|before| before.upload != upload && !before.is_complete()) {
+            self.count(Kind::UploadReplaced);
+        }
+        self.result.counters.add_many(Kind::Uploaded, staged.is_complete().into());
+        Ok(())
+    }
+
+    fn activate(&mut self, id: CodeId, limits: CodeLimits, expected_version: u64) -> Result<(), Failure> {
+        let mut deployment = self.state.status.deployment.clone();
+        let is_active = deployment.active.is_some_and(|active| active.id == id);
+        if is_active && deployment.limits == limits {
+            return Ok(());
+        }
+        if deployment.version != expected_version {
+            return self.refuse(Kind::ActivationStale, FailureCode::Conflict);
+        }
+        let before_block = &self.history.last().expect("the history starts at the genesis").status.deployment;
+        let Some(code) = before_block.stored(id).and(deployment.stored(id)) else {
+            return self.refuse(Kind::NoCode, FailureCode::NoCode);
+        };
+        self.check_budget()?;
+        if !is_active {
+            let program = Program::ALL.into_iter().find(|program| program.id() == id).expect("the code was uploaded");
+            if let Err(failure) = self.call(program, deployment.version + 1, program.migration()) {
+                self.count(Kind::MigrationFailed);
+                self.state.status.deployment.failed = Some(FailedMigration { id, limits, failure: failure.clone() });
+                return Err(failure);
+            }
+            self.count(if deployment.previous == Some(code) { Kind::WentBack } else { Kind::Activated });
+            self.state.program = Some(program);
+            deployment.staged.take_if(|staged| staged.upload == code);
+            deployment.previous = deployment.active.replace(code);
+        }
+        (deployment.version, deployment.limits, deployment.failed) = (deployment.version + 1, limits, None);
+        self.state.status.deployment = deployment;
+        Ok(())
+    }
+}

@@ -1,0 +1,138 @@
+//! The state machine of the machine workload. It stands in for a user's machine without running WebAssembly.
+//!
+//! It passes key-value requests to the built-in machine, so the session clients and their checks work unchanged. It
+//! executes a [`Script`] itself. Each script, timer and migration extends a *ledger*, a hash of all such calls that
+//! succeeded. A call that fails has done all of its writes first, so any effect that survives it shows in the ledger.
+
+mod plan;
+mod script;
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
+
+use bytes::Bytes;
+use lockstep_machine::{
+    Code, Context, Instance, KeyValueWithFaults, Retention, StateMachine, Store, Transaction, Unavailable,
+};
+use lockstep_types::{CodeId, Failure, FeatureLevel};
+
+pub use plan::MachinePlan;
+pub(crate) use script::{Effects, Program, Query, Reading, Script, TimerName, extend_ledger, topic};
+
+use crate::Micros;
+
+/// The key of the ledger. The clients' scans do not cover it.
+const LEDGER: &[u8] = b"~ledger";
+
+/// The machine of one replica process.
+#[derive(Debug)]
+pub(crate) struct TestMachine {
+    plan: MachinePlan,
+    key_value: Arc<KeyValueWithFaults>,
+    /// The simulated time.
+    now: Arc<AtomicU64>,
+    /// The time that this process needs to compile any code.
+    compile_time: Micros,
+    /// The time at which each code is compiled. Compiling starts when the code is first needed.
+    compiled_at: Mutex<BTreeMap<CodeId, Micros>>,
+}
+
+impl TestMachine {
+    pub fn new(plan: MachinePlan, key_value: Arc<KeyValueWithFaults>, now: Arc<AtomicU64>, compile: Micros) -> Self {
+        TestMachine { plan, key_value, now, compile_time: compile, compiled_at: Mutex::default() }
+    }
+
+    fn compile(&self, code: &Code) -> Result<Program, Unavailable> {
+        let now = self.now.load(Ordering::Relaxed);
+        let mut compiled_at = self.compiled_at.lock().expect("a panic ends the run");
+        if now < *compiled_at.entry(code.id).or_insert(now + self.compile_time) {
+            return Err(Unavailable("the code is being compiled".to_owned()));
+        }
+        Ok(Program::decode(code))
+    }
+}
+
+impl StateMachine for TestMachine {
+    fn instantiate(&self, code: Option<&Code>) -> Result<Box<dyn Instance>, Unavailable> {
+        let program = code.map_or(Ok(Program::BUILT_IN), |code| self.compile(code))?;
+        Ok(Box::new(TestInstance { program, key_value: self.key_value.instantiate(None)?, steps: 0 }))
+    }
+
+    fn runs_code(&self) -> bool {
+        self.plan.runs_code
+    }
+
+    fn runs_inline(&self) -> bool {
+        !self.plan.runs_code
+    }
+
+    fn initial_level(&self) -> FeatureLevel {
+        self.plan.initial_level()
+    }
+
+    fn retention(&self) -> Retention {
+        self.plan.retention()
+    }
+}
+
+struct TestInstance {
+    program: Program,
+    key_value: Box<dyn Instance>,
+    steps: u64,
+}
+
+impl TestInstance {
+    /// Carries out the effects of a call, and returns the new ledger.
+    fn run(&mut self, effects: Effects, context: &Context, transaction: &mut Transaction) -> Result<Bytes, Failure> {
+        let Context { sequence, clock, version, .. } = *context;
+        let entry = [effects.label, self.program.tag.into(), sequence, clock, version];
+        let ledger = extend_ledger(read_ledger(transaction.store()), entry).to_le_bytes().to_vec();
+        self.steps += effects.steps;
+        transaction.put(LEDGER, ledger.clone())?;
+        for index in 0..effects.events {
+            transaction.emit(topic(index), ledger.clone())?;
+        }
+        match effects.timer {
+            Some((name, Some(delay_ms))) => transaction.set_timer(vec![name.0], delay_ms)?,
+            Some((name, None)) => transaction.cancel_timer(vec![name.0])?,
+            None => {}
+        }
+        if effects.fails { Err(Failure::rejected(ledger)) } else { Ok(ledger.into()) }
+    }
+}
+
+impl Instance for TestInstance {
+    fn apply(&mut self, context: &Context, request: &[u8], transaction: &mut Transaction) -> Result<Bytes, Failure> {
+        if let Some(Script(effects)) = Script::decode(request) {
+            return self.run(effects, context, transaction);
+        }
+        let reply = self.key_value.apply(context, request, transaction)?;
+        self.program.judge(request).map(|()| reply)
+    }
+
+    fn query(&mut self, context: &Context, request: &[u8], store: &Store) -> Result<Bytes, Failure> {
+        let Some(Query { steps }) = Query::decode(request) else {
+            return self.key_value.query(context, request, store);
+        };
+        self.steps += steps;
+        let (height, version) = (context.height, context.version);
+        Ok(Reading { height, ledger: read_ledger(store), tag: self.program.tag, version }.encode())
+    }
+
+    fn on_timer(&mut self, context: &Context, name: &[u8], transaction: &mut Transaction) -> Result<(), Failure> {
+        self.run(TimerName(name[0]).effects(context.sequence), context, transaction).map(drop)
+    }
+
+    fn migrate(&mut self, context: &Context, transaction: &mut Transaction) -> Result<(), Failure> {
+        self.run(self.program.migration(), context, transaction).map(drop)
+    }
+
+    fn steps(&self) -> u64 {
+        self.steps
+    }
+}
+
+fn read_ledger(store: &Store) -> u64 {
+    store.get(LEDGER).map_or(0, |value| u64::from_le_bytes(*value.first_chunk().expect("the ledger is a number")))
+}

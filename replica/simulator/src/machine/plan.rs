@@ -1,0 +1,112 @@
+//! The plan of the machine workload, and the choice of the seeds that run it.
+
+use std::fmt;
+
+use lockstep_machine::Retention;
+use lockstep_types::FeatureLevel;
+
+use crate::Micros;
+use crate::plan::{Faults, Link, Plan, Scenario};
+use crate::random::Random;
+
+const MILLISECOND: Micros = 1_000;
+
+/// Separates the workload's generator from the main one. With this value, the first 300 seeds reach the rarest states
+/// of consensus in runs without the workload, so a change to the workload does not cost that coverage.
+const SALT: u64 = 5 << 32;
+
+/// The sizes that the executor charges for one event and one idempotency key of this workload, rounded so that the
+/// byte limits amount to exact counts. The model then needs no copy of that accounting.
+const EVENT_BYTES: u64 = 205;
+const KEY_BYTES: u64 = 300;
+
+/// The parameters of the machine workload.
+#[derive(Clone, Copy, Debug)]
+pub struct MachinePlan {
+    /// Whether the machine runs uploaded code in background tasks. Otherwise it behaves like the built-in machine: it
+    /// runs inline, and its service starts at the base feature level.
+    pub runs_code: bool,
+    /// Whether slow tasks are the only fault. Leadership must then never change.
+    pub is_calm: bool,
+    /// The minimum and maximum duration of an ordinary task.
+    pub task: (Micros, Micros),
+    /// The percentage of tasks that take up to three election timeouts. Some of them also outlast a partition.
+    pub slow_tasks: u64,
+    /// The maximum time for which a process cannot run code that is new to it.
+    pub compile: Micros,
+    /// The mean interval between two calls.
+    pub call: Micros,
+    /// The mean interval between two uploads or activations.
+    pub deploy: Micros,
+    /// The percentage of replicas that start with a release that supports only the base feature level.
+    pub old_releases: u64,
+    /// The number of events in the history.
+    pub events: u64,
+    /// The number of idempotency keys that fill the table.
+    pub keys: u64,
+    /// The minimum and maximum age of an idempotency key.
+    pub key_age: (Micros, Micros),
+}
+
+impl MachinePlan {
+    /// Returns the feature level of a new service.
+    pub fn initial_level(&self) -> FeatureLevel {
+        if self.runs_code { FeatureLevel::MACHINES } else { FeatureLevel::BASE }
+    }
+
+    /// Returns the limits on events and idempotency keys.
+    pub fn retention(&self) -> Retention {
+        let (key_age_min, key_age_max) = self.key_age;
+        Retention { event_bytes: self.events * EVENT_BYTES, key_bytes: self.keys * KEY_BYTES, key_age_min, key_age_max }
+    }
+}
+
+impl Plan {
+    /// Adds the machine workload to two in five seeds. The choices come from a generator of their own, so a seed
+    /// without this workload has the same events as if the workload did not exist.
+    pub fn with_machine(mut self, seed: u64) -> Self {
+        let mut random = Random::new(seed ^ SALT);
+        if !random.percent(40) {
+            return self;
+        }
+        let runs_code = random.percent(75);
+        let is_calm = runs_code && self.scenario != Scenario::Life && random.percent(10);
+        self.machine = Some(MachinePlan {
+            runs_code,
+            is_calm,
+            task: random.pick(&[(10, 100), (100, 2_000), (1_000, 10_000)]),
+            slow_tasks: if is_calm { 20 } else { random.pick(&[0, 2, 10]) },
+            compile: if is_calm { 0 } else { random.pick(&[0, self.second / 5, self.second]) },
+            call: random.pick(&[self.second / 10, self.second / 3]),
+            deploy: random.pick(&[self.second / 4, self.second]),
+            old_releases: if runs_code { 0 } else { random.pick(&[0, 50, 100]) },
+            events: random.pick(&[3, 20]),
+            keys: random.pick(&[3, 10, 30]),
+            key_age: random.pick(&[(100 * MILLISECOND, 500 * MILLISECOND), (500 * MILLISECOND, 60_000 * MILLISECOND)]),
+        });
+        self
+    }
+
+    /// If the machine workload is calm, removes every other reason for an election.
+    pub fn calmed(mut self) -> Self {
+        if self.machine.is_some_and(|machine| machine.is_calm) {
+            self.faults = Faults::default();
+            self.peer_links = Link { latency: (100, 500), loss: 0, duplicate: 0, reorder: 0, late: 0 };
+            (self.micros_per_kib, self.very_old, self.disk, self.drift) = (0, 0, (100, 300), 0);
+            (self.crash_new_leader, self.crash_after_install, self.crash_while_sending) = (0, 0, 0);
+            (self.break_transfer, self.faulty_minority) = (0, false);
+        }
+        self
+    }
+}
+
+impl fmt::Display for MachinePlan {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let MachinePlan { slow_tasks, compile, old_releases, events, keys, .. } = self;
+        match self.runs_code {
+            true => write!(f, "uploaded code, {slow_tasks} % slow tasks, compiling up to {compile} µs")?,
+            false => write!(f, "built-in machine, {old_releases} % old releases")?,
+        }
+        write!(f, ", {events} events, {keys} idempotency keys{}", if self.is_calm { ", calm" } else { "" })
+    }
+}

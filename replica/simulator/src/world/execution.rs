@@ -1,0 +1,51 @@
+//! Passes the blocks that a replica has applied, and the states that it has loaded, to the checkers.
+
+use super::*;
+
+impl World {
+    /// Records the execution in a poll's output. Returns whether it includes the highest committed block so far.
+    pub(super) fn record_execution(
+        &mut self,
+        replica: usize,
+        progress: &Progress,
+        output: &Output,
+    ) -> Result<bool, Violation> {
+        if let (Some(machine), RoleName::Leader) = (&mut self.checkers.machine, progress.role) {
+            let is_stale = self.now <= self.hosts[replica].stale_clock.0;
+            machine.on_leader_polled(self.now, progress.view, progress.head, is_stale);
+        }
+        // See `Output::applied` for the order.
+        if self.runs_tasks() {
+            let decided = self.record_blocks(replica, output)?;
+            self.record_loads(replica, output);
+            Ok(decided)
+        } else {
+            self.record_loads(replica, output);
+            self.record_blocks(replica, output)
+        }
+    }
+
+    fn record_loads(&mut self, replica: usize, output: &Output) {
+        if let Some(snapshot) = output.installed {
+            self.trace.line(self.now, format_args!("{} installs {snapshot}", slot(replica)));
+            self.checkers.on_state_loaded(replica, snapshot.block.height);
+            self.count_install(replica);
+        }
+        if let Some(height) = output.rebuilt {
+            self.count_if(self.operation.is_some(), Kind::RebuiltInChange);
+            self.trace.line(self.now, format_args!("{} rebuilds its state from height {height}", slot(replica)));
+            self.checkers.on_state_loaded(replica, height);
+        }
+    }
+
+    fn record_blocks(&mut self, replica: usize, output: &Output) -> Result<bool, Violation> {
+        let Some(last) = output.applied.last() else { return Ok(false) };
+        let config = self.config_at(last.block.height).clone();
+        let decided = self.checkers.check_commit_quorum(last.block, &config)?;
+        for block in &output.applied {
+            self.trace.line(self.now, format_args!("{} applies {} {}", slot(replica), block.block, block.digest));
+            self.checkers.on_apply(self.now, replica, block, &mut self.counters)?;
+        }
+        Ok(decided)
+    }
+}

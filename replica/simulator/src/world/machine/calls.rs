@@ -1,0 +1,194 @@
+//! The calls of the machine workload: requests with idempotency keys, queries, uploads and activations.
+//!
+//! No caller waits for an answer. Each one sends its calls on a schedule, and repeats some of them later and on other
+//! replicas. That yields the retries, reorderings and abandoned attempts of real clients. The model knows what each
+//! copy must be answered with.
+
+use std::fmt;
+
+use lockstep_machine::BLOCK_STEPS_MAX;
+use lockstep_types::{CodeId, CodeLimits};
+
+use super::*;
+use crate::machine::{Effects, Program, Query, Script, TimerName};
+
+/// The steps of a script or a query. A few of them end a task early, or use up the budget of a block.
+const STEPS: [u64; 8] = [0, 0, 0, 0, 0, 0, BLOCK_STEPS_MAX / 10, BLOCK_STEPS_MAX];
+/// The delays of timers in milliseconds, or `None` to cancel one.
+const DELAYS_MS: [Option<u64>; 6] = [None, Some(0), Some(30), Some(200), Some(200), Some(1_200)];
+/// The number of recent idempotency keys among which one is chosen for reuse.
+const RECENT_KEYS: usize = 8;
+
+/// A request of the workload.
+#[derive(Clone, Debug)]
+pub(in crate::world) enum Call {
+    Command(Command),
+    Query(Query),
+    /// The barrier with which this watcher starts on a replica.
+    Barrier(usize),
+}
+
+impl World {
+    /// Starts a query, a request with a new idempotency key, or a request that reuses a key.
+    pub(super) fn start_call(&mut self) {
+        let next = self.random.around(self.machine_plan().call);
+        self.schedule(next, WorkloadEvent::Call);
+        let (target, count) = (self.victim(), self.workload.keys);
+        let key = match self.random.below(10) {
+            0..3 => {
+                let call = Call::Query(Query { steps: self.random.pick(&STEPS) });
+                return self.schedule(0, WorkloadEvent::Arrive { target, call });
+            }
+            3 if count > 0 => count - 1 - self.random.below(count.min(RECENT_KEYS) as u64) as usize,
+            _ => {
+                self.workload.keys += 1;
+                count
+            }
+        };
+        let body = self.script().encode();
+        self.send_command(0, target, Command::Idempotent { key: (key as u32).to_be_bytes().to_vec().into(), body });
+    }
+
+    fn script(&mut self) -> Script {
+        // A machine that starts at the base feature level may not use events or timers.
+        let runs_code = self.machine_plan().runs_code;
+        let name = TimerName(self.random.below(TimerName::COUNT.into()) as u8);
+        Script(Effects {
+            label: self.random.number(),
+            steps: self.random.pick(&STEPS),
+            events: if runs_code { self.random.below(4) as u8 } else { 0 },
+            timer: (runs_code && self.random.percent(50)).then(|| (name, self.random.pick(&DELAYS_MS))),
+            fails: self.random.percent(20),
+        })
+    }
+
+    /// Takes the next step toward the first activation. Every attempt uses the same chunks, so they do not conflict.
+    pub(super) fn deploy_first_code(&mut self) {
+        self.schedule(self.plan.second / 4, WorkloadEvent::Deploy);
+        let (program, target) = (Program::ALL[0], self.victim());
+        let mut delay = 0;
+        if self.machine_checker().status().deployment.stored(program.id()).is_none() {
+            for command in Command::upload(program.id(), &program.code(), 32) {
+                self.schedule(0, WorkloadEvent::Arrive { target, call: Call::Command(command) });
+            }
+            delay = self.plan.second / 8;
+        }
+        let command = Command::ActivateCode { id: program.id(), limits: CodeLimits::default(), expected_version: 0 };
+        self.schedule(delay, WorkloadEvent::Arrive { target, call: Call::Command(command) });
+    }
+
+    /// Uploads a program and activates it, or activates code that the service holds.
+    pub(super) fn deploy(&mut self) {
+        let plan = self.machine_plan();
+        let next = self.random.around(if plan.runs_code { plan.deploy } else { 10 * plan.deploy });
+        self.schedule(next, WorkloadEvent::Deploy);
+        let deployment = &self.machine_checker().status().deployment;
+        let held = [deployment.active, deployment.previous, deployment.staged.map(|staged| staged.upload)];
+        let (expected_version, target) = (deployment.version, self.victim());
+        let (id, delay) = match self.random.pick(&held).filter(|_| self.random.percent(60)) {
+            Some(code) => (code.id, 0),
+            None => self.upload(target),
+        };
+        let limits = CodeLimits { steps: self.random.pick(&[1_000, 2_000]), ..CodeLimits::default() };
+        self.send_command(delay, target, Command::ActivateCode { id, limits, expected_version });
+    }
+
+    /// Sends the chunks of a program, but sometimes not the last one. Returns its id and the duration of the upload.
+    fn upload(&mut self, target: usize) -> (CodeId, Micros) {
+        let (program, chunk_bytes) = (self.random.pick(&Program::ALL), self.random.pick(&[64, 100]));
+        let mut chunks: Vec<Command> = Command::upload(program.id(), &program.code(), chunk_bytes).collect();
+        if self.random.percent(20) {
+            chunks.pop();
+        }
+        let mut delay = 0;
+        for chunk in chunks {
+            self.send_command(delay, target, chunk);
+            delay += self.random.below(self.plan.second / 5);
+        }
+        (program.id(), delay)
+    }
+
+    /// Sends a command after `delay`. Some commands are sent again, soon or much later, to any replica.
+    fn send_command(&mut self, mut delay: Micros, mut target: usize, command: Command) {
+        loop {
+            self.schedule(delay, WorkloadEvent::Arrive { target, call: Call::Command(command.clone()) });
+            if !self.random.percent(30) {
+                return;
+            }
+            let pause = self.random.pick(&[1_000, self.plan.second / 2, 4 * self.plan.second]);
+            (delay, target) = (delay + self.random.below(pause), self.victim());
+        }
+    }
+
+    /// Passes a call to a replica's engine. An old release does not have these calls.
+    pub(super) fn deliver_call(&mut self, target: usize, call: Call) -> Result<(), Violation> {
+        let is_late = self.phase != Phase::Chaos && !self.lacks_code();
+        let is_up = matches!(self.hosts[target].state, State::Up { .. });
+        if is_late || !is_up || self.workload.old_releases.contains(&target) {
+            return Ok(());
+        }
+        self.trace.line(self.now, format_args!("caller→{} {call}", slot(target)));
+        let operation = match &call {
+            Call::Command(command) => Operation::Command(command.encode()),
+            Call::Query(query) => Operation::Read(query.encode()),
+            Call::Barrier(_) => Operation::Barrier,
+        };
+        let (deadline, host) = (self.local(target).plus(4 * self.plan.second), &mut self.hosts[target]);
+        host.next_token += 1;
+        let token = Token(host.next_token);
+        host.runtime.calls.insert(token, (call, self.checkers.height()));
+        self.handle(target, EngineEvent::Request { token, operation, deadline })
+    }
+
+    /// Checks an engine's answer and returns true, if it belongs to a call of the workload.
+    pub(in crate::world) fn answer_call(
+        &mut self,
+        replica: usize,
+        token: Token,
+        answer: &Answer,
+    ) -> Result<bool, Violation> {
+        let Some((call, floor)) = self.hosts[replica].runtime.calls.remove(&token) else { return Ok(false) };
+        self.trace.line(self.now, format_args!("{}→caller {call}: {answer:?}", slot(replica)));
+        match (&call, answer) {
+            (Call::Command(command), Answer::Outcome(outcome)) => {
+                self.machine_checker().check_outcome(command, outcome, floor)?;
+            }
+            (Call::Query(_), Answer::Read(reply)) => {
+                self.counters.add(Kind::Queried);
+                self.machine_checker().check_reading(reply, floor)?;
+            }
+            (Call::Query(_), Answer::Outcome(LogOutcome::Failed { failure })) => {
+                self.machine_checker().check_failed_read(failure, floor)?;
+            }
+            (Call::Barrier(watcher), Answer::Read(_)) => self.attach_watcher(*watcher, replica, floor)?,
+            // Every call is safe to retry, so the engine never has a reason to abandon one.
+            (_, Answer::Refused(refusal)) if *refusal != Refusal::LeaderLost => {}
+            _ => {
+                let detail = format!("{} answers {call} with {answer:?}", slot(replica));
+                return Err(Violation { property: "one answer per request", detail });
+            }
+        }
+        Ok(true)
+    }
+
+    /// Checks the failure of a request from a session client or from the monitor.
+    pub(in crate::world) fn check_failure(&self, waiting: &Waiting, outcome: &LogOutcome) -> Result<(), Violation> {
+        let LogOutcome::Failed { failure } = outcome else { return Ok(()) };
+        require!(self.plan.machine.is_some(), "replies match the model", "the built-in machine fails: {failure}");
+        match &waiting.requester.operation {
+            ClientOperation::Command(command) => self.machine_checker().check_outcome(command, outcome, waiting.height),
+            ClientOperation::Read { .. } => self.machine_checker().check_failed_read(failure, waiting.height),
+        }
+    }
+}
+
+impl fmt::Display for Call {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Call::Command(Command::Idempotent { key, .. }) => write!(f, "request with key {key:x}"),
+            Call::Command(command) => command.fmt(f),
+            Call::Query(_) => f.write_str("query"),
+            Call::Barrier(watcher) => write!(f, "barrier of w{watcher}"),
+        }
+    }
+}

@@ -1,0 +1,125 @@
+//! The machine workload, which some seeds run in addition to the session clients and under the same faults.
+//!
+//! | Module | Subject |
+//! |---|---|
+//! | this one | the workload's state and events |
+//! | `runtime` | the host's duties: running tasks, keeping the view, announcing feature levels |
+//! | `calls` | keyed requests, queries, uploads and activations |
+//! | `watchers` | clients that follow the events |
+
+mod calls;
+mod runtime;
+mod watchers;
+
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use lockstep_engine::{Outgoing, Task};
+
+use super::*;
+use crate::machine::MachinePlan;
+use calls::Call;
+pub(super) use runtime::Runtime;
+use watchers::{WATCHERS, Watcher};
+
+/// The state of the workload.
+#[derive(Default)]
+pub(super) struct Workload {
+    /// The simulated time, for the replicas' machines.
+    clock: Arc<AtomicU64>,
+    /// The number of idempotency keys that have been used.
+    keys: usize,
+    watchers: [Watcher; WATCHERS],
+    /// The replicas whose next process still runs the old release.
+    old_releases: Vec<usize>,
+    /// In a calm run, the view in which the first code was activated.
+    calm_view: Option<View>,
+}
+
+impl Workload {
+    pub(super) fn set_time(&self, now: Micros) {
+        self.clock.store(now, Ordering::Relaxed);
+    }
+}
+
+/// An event of the workload.
+pub(super) enum WorkloadEvent {
+    /// A task finishes.
+    Executed { replica: usize, process: u64, task: Box<Task> },
+    /// A call arrives at a replica.
+    Arrive { target: usize, call: Call },
+    /// A client starts a keyed request or a query.
+    Call,
+    /// A user starts an upload or an activation.
+    Deploy,
+    /// A watcher moves to another replica.
+    Watch { watcher: usize },
+    /// A replica is restarted with the new release.
+    Upgrade { replica: usize },
+}
+
+impl WorkloadEvent {
+    /// See [`Event::wakes`].
+    pub(super) fn wakes(&self) -> Option<(usize, usize)> {
+        match self {
+            WorkloadEvent::Arrive { target, .. } => Some((*target, 0)),
+            WorkloadEvent::Executed { replica, .. } => Some((*replica, 2)),
+            WorkloadEvent::Call
+            | WorkloadEvent::Deploy
+            | WorkloadEvent::Watch { .. }
+            | WorkloadEvent::Upgrade { .. } => None,
+        }
+    }
+}
+
+impl World {
+    /// Schedules the first events of the workload, if the plan includes it.
+    pub(super) fn start_workload(&mut self) {
+        let Some(plan) = self.plan.machine else { return };
+        self.schedule(1, WorkloadEvent::Call);
+        self.schedule(1, WorkloadEvent::Deploy);
+        (0..WATCHERS).for_each(|watcher| self.schedule(1, WorkloadEvent::Watch { watcher }));
+        for replica in 0..self.hosts.len() {
+            if self.random.percent(plan.old_releases) {
+                self.workload.old_releases.push(replica);
+                let delay = self.random.below(self.plan.chaos * 2 / 3);
+                self.schedule(delay, WorkloadEvent::Upgrade { replica });
+            }
+        }
+    }
+
+    pub(super) fn take_workload_event(&mut self, event: WorkloadEvent) -> Result<(), Violation> {
+        match event {
+            WorkloadEvent::Executed { replica, process, task } => return self.finish_task(replica, process, *task),
+            WorkloadEvent::Arrive { target, call } => return self.deliver_call(target, call),
+            WorkloadEvent::Upgrade { replica } => return self.upgrade(replica),
+            // The liveness checks need code, and a service that is otherwise idle.
+            WorkloadEvent::Deploy if self.lacks_code() => self.deploy_first_code(),
+            _ if self.phase != Phase::Chaos => {}
+            WorkloadEvent::Call => self.start_call(),
+            WorkloadEvent::Deploy => self.deploy(),
+            WorkloadEvent::Watch { watcher } => self.move_watcher(watcher),
+        }
+        Ok(())
+    }
+
+    /// Returns whether a timer has yet to fire. The run does not end before it has.
+    pub(super) fn has_timers(&self) -> bool {
+        self.checkers.machine.as_ref().is_some_and(|machine| machine.status().timers > 0)
+    }
+
+    fn lacks_code(&self) -> bool {
+        self.machine_plan().runs_code && self.machine_checker().status().deployment.active.is_none()
+    }
+
+    fn schedule(&mut self, delay: Micros, event: WorkloadEvent) {
+        self.after(delay, Event::Workload(event));
+    }
+
+    fn machine_plan(&self) -> MachinePlan {
+        self.plan.machine.expect("the run has the machine workload")
+    }
+
+    fn machine_checker(&self) -> &MachineChecker {
+        self.checkers.machine.as_ref().expect("the run has the machine workload")
+    }
+}
