@@ -189,7 +189,8 @@ impl AdminClient {
     }
 
     /// Stores a state machine's code in the log, without activating it. `file` is a WebAssembly component, which may be
-    /// compressed with gzip, and `id` is the SHA-256 of its uncompressed form. Any replica accepts the call. Idempotent.
+    /// compressed with gzip, and `id` is the SHA-256 of its uncompressed form. Any replica accepts the call.
+    /// Idempotent.
     ///
     /// # Errors
     /// See [`AdminError`]. The code is `InvalidArgument` if the file is not a valid component with this hash.

@@ -132,7 +132,7 @@ impl Fleet {
         let retain = service.spec.snapshots.retain_log().map_err(CliError::Usage)?;
         let mut replicas = Vec::new();
         for index in 0..ports.replicas {
-            let options = vec![
+            let mut options = vec![
                 format!("--data-dir={}", directory.data(index).display()),
                 format!("--client-listen={}", ports.client(index)),
                 format!("--peer-listen={}", ports.peer(index)),
@@ -144,6 +144,10 @@ impl Fleet {
                 format!("--retain-bytes={retain}"),
                 format!("--parent-pid={}", std::process::id()),
             ];
+            if service.spec.state_machine.wasm.is_some() {
+                // `guest_log` reads the state machine's lines from the log.
+                options.push("--log-format=json".to_owned());
+            }
             let admin =
                 AdminClient::connect(&ports.client(index).to_string(), Some(&token)).map_err(CliError::failed)?;
             replicas.push(Replica {

@@ -97,8 +97,8 @@ struct NewValue {
 }
 
 impl NewValue {
-    fn read(self) -> Result<Vec<u8>, CliError> {
-        let Some(file) = self.value_file else { return Ok(self.value.unwrap_or_default().into_bytes()) };
+    fn read(&self) -> Result<Vec<u8>, CliError> {
+        let Some(file) = &self.value_file else { return Ok(self.value.clone().unwrap_or_default().into_bytes()) };
         let failed = |error: std::io::Error| {
             CliError::Usage(format!("failed to read the value from {}: {error}; check --value-file", file.display()))
         };
@@ -106,7 +106,7 @@ impl NewValue {
         if file.as_os_str() == "-" {
             std::io::stdin().lock().take(VALUE_BYTES_READ).read_to_end(&mut bytes).map_err(failed)?;
         } else {
-            File::open(&file).and_then(|file| file.take(VALUE_BYTES_READ).read_to_end(&mut bytes)).map_err(failed)?;
+            File::open(file).and_then(|file| file.take(VALUE_BYTES_READ).read_to_end(&mut bytes)).map_err(failed)?;
         }
         Ok(bytes)
     }
@@ -146,19 +146,29 @@ impl Expect {
 /// Fails if the request fails, the key does not exist, or a condition is not met.
 pub async fn run(args: KvArgs) -> Result<(), CliError> {
     let client = args.service.client()?;
-    let is_read = matches!(args.command, KvCommand::Get { .. } | KvCommand::Scan(_));
-    require_key_value(&args.service, "kv", if is_read { Access::Read } else { Access::Write }).await?;
-    let result = operate(&client, args.command, args.output.output).await;
+    let result = operate(&client, &args.service, args.command, args.output.output).await;
     // Closing only frees the session early, so it gets a short timeout.
     client.with_timeout(std::time::Duration::from_secs(1)).close().await;
     result
 }
 
-async fn operate(client: &Client, command: KvCommand, output: Output) -> Result<(), CliError> {
+async fn operate(
+    client: &Client,
+    service: &ServiceOptions,
+    command: KvCommand,
+    output: Output,
+) -> Result<(), CliError> {
+    // Read the value first, so that a mistake in it is reported without waiting for the service.
+    let (value, access) = match &command {
+        KvCommand::Put { value, .. } | KvCommand::Cas { value, .. } => (value.read()?, Access::Write),
+        KvCommand::Delete { .. } | KvCommand::Txn(_) => (Vec::new(), Access::Write),
+        KvCommand::Get { .. } | KvCommand::Scan(_) => (Vec::new(), Access::Read),
+    };
+    require_key_value(service, "kv", access).await?;
     let kv = client.kv();
     match command {
-        KvCommand::Put { key, value } => {
-            let version = kv.put(key.clone(), value.read()?).await.map_err(write_error(&key))?;
+        KvCommand::Put { key, .. } => {
+            let version = kv.put(key.clone(), value).await.map_err(write_error(&key))?;
             output.print(version.to_string().as_bytes(), &json!({"key": key, "version": version}))
         }
         KvCommand::Get { key } => match kv.get(key.clone()).await? {
@@ -169,8 +179,8 @@ async fn operate(client: &Client, command: KvCommand, output: Output) -> Result<
             true => output.print(b"deleted", &json!({"key": key, "deleted": true})),
             false => Err(missing(&key)),
         },
-        KvCommand::Cas { key, expect, value } => {
-            let outcome = kv.cas(key.clone(), expect.expected(), value.read()?).await.map_err(write_error(&key))?;
+        KvCommand::Cas { key, expect, .. } => {
+            let outcome = kv.cas(key.clone(), expect.expected(), value).await.map_err(write_error(&key))?;
             match outcome {
                 CasOutcome::Written { version } => {
                     output.print(version.to_string().as_bytes(), &json!({"key": key, "version": version}))

@@ -1,6 +1,6 @@
 //! Checks which state machine a service runs before a command sends it a request.
 //!
-//! A request is only bytes to the service, so a user's machine would execute one that was meant for the key-value store.
+//! A request is only bytes to the service, so a user's machine would also execute a key-value request.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
