@@ -166,7 +166,7 @@ fn dev_upgrades_the_code_and_shows_its_log_once() {
     let mut dev = project.start();
     project.ok(&["call", "log new line"]);
     dev.wait_for("machine: new line");
-    assert_eq!(dev.output.iter().filter(|line| line.contains("machine: ")).count(), 1, "{:?}", dev.output);
+    assert_eq!(dev.output.iter().filter(|line| line.ends_with(" line")).count(), 1, "{:?}", dev.output);
 }
 
 #[test]
