@@ -82,14 +82,19 @@ async fn watch_resumes_on_another_replica_without_gap_or_duplicate() {
 
     // The token is ahead of this replica, which must wait and not refuse it.
     service.replicas[lagging].start();
+    // A watch ends if the replica compiles for long, so the client resumes until an event arrives.
     let resume = || async {
         let started = watch(&service.replicas[lagging], Some(5), "").await;
-        started.inspect_err(|status| assert_ne!(status.code(), Code::OutOfRange, "{status}")).ok()
+        let retryable = |status: &Status| assert_eq!(status.code(), Code::Unavailable, "{status}");
+        let (mut events, position) = started.inspect_err(retryable).ok()?;
+        let first = next(&mut events).await.inspect_err(retryable).ok()?.events.pop()?;
+        Some((events, position, first))
     };
-    let (mut events, position) = eventually("the watch resumes", resume).await;
+    let (mut events, position, first) = eventually("the watch resumes", resume).await;
+    assert_eq!((position, first.sequence, &*first.payload), (5, 6, &b"unseen"[..]));
     eventually("a write succeeds", || async { call_with_key(&service.replicas[other], "k", "timer t 1").await.ok() })
         .await;
-    assert_eq!((position, sequences(&mut events, 7).await), (5, vec![6, 7]));
+    assert_eq!(sequences(&mut events, 7).await, [7]);
 
     let refused = watch(&service.replicas[lagging], Some(8), "").await.expect_err("there is no such event");
     assert!(refused.code() == Code::OutOfRange && refused.message().contains("newest event is 7"), "{refused}");
