@@ -60,9 +60,6 @@ const AUTO_CALLS: u64 = 1_000;
 /// The maximum number of seeds for [`Seeds::Auto`].
 const AUTO_SEEDS: u64 = 20;
 
-/// The stack of the thread that runs the machine. WebAssembly must reach its own depth limit before this stack ends.
-const STACK_BYTES: usize = 128 << 20;
-
 /// The seeds to run. A seed determines the batching, the faults and the machine's random numbers.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
@@ -121,7 +118,7 @@ pub fn test(
     options: &Options,
 ) -> Result<Report, Error> {
     std::thread::scope(|scope| {
-        let builder = std::thread::Builder::new().name("tester".into()).stack_size(STACK_BYTES);
+        let builder = std::thread::Builder::new().name("tester".into()).stack_size(lockstep_machine::STACK_BYTES);
         let thread = builder.spawn_scoped(scope, || run(machine, code, requests, options));
         thread.map_err(|error| Error::Thread(error.to_string()))?.join().unwrap_or_else(|panic| resume_unwind(panic))
     })

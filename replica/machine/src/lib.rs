@@ -65,7 +65,7 @@ pub use executor::{
 };
 pub use faults::KeyValueWithFaults;
 pub use key_value::KeyValue;
-pub use machine::{Code, Context, Instance, MachineError, StateMachine, Unavailable, by_name};
+pub use machine::{Code, Context, Instance, MachineError, STACK_BYTES, StateMachine, Unavailable, by_name};
 pub use sandbox::Sandbox;
 pub use snapshot::{CHUNK_BYTES_MAX, ChunkSizes, Chunks, Frozen, RestoreError, Restoring};
 pub use store::{Change, FrozenStore, Store, first_difference};

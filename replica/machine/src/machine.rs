@@ -13,6 +13,10 @@ use crate::store::Store;
 use crate::system::Retention;
 use crate::transaction::Transaction;
 
+/// The stack size of every thread that calls a user's state machine. The memory is only reserved: an endless recursion
+/// typically touches 1 to 20 MiB of it.
+pub const STACK_BYTES: usize = 200 << 20;
+
 /// A kind of replicated state machine. It creates the [`Instance`]s that do the work.
 ///
 /// # Determinism

@@ -39,10 +39,10 @@ mod world;
 
 pub use compiler::{Compiler, run_compiler_if_requested};
 pub use error::CodeError;
+pub use lockstep_machine::STACK_BYTES;
 pub use log::{LogKind, LogLine};
 pub use machine::{Options, Preparation, WasmMachine};
 pub use module::Module;
-pub use rules::STACK_BYTES;
 
 /// The text of the world that every state machine implements.
 pub const WIT: &str = include_str!("../../../sdk/wit/machine.wit");

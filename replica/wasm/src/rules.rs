@@ -3,6 +3,7 @@
 //! These numbers decide which requests fail, so they are part of the replicated protocol. A change needs a new version
 //! of the metering rules in `CodeLimits`, and the old rules must remain for replay.
 
+use lockstep_machine::STACK_BYTES;
 use wasmparser::WasmFeatures;
 
 /// WebAssembly 2.0 without SIMD and `externref`, plus extended constants and synchronous components.
@@ -55,20 +56,19 @@ pub(crate) const DEPTH_MAX: u64 = 64 << 20;
 /// The limit for the weight of one frame. Native code allocates a frame before the depth check runs.
 pub(crate) const FRAME_MAX: u64 = 16 << 20;
 
-/// Returns the weight of a function's frame, which is an upper estimate of its native size in bytes.
+/// Returns the weight of a function's frame, which estimates its native size in bytes.
 ///
 /// `values` counts the parameters, results and locals, and the deepest operand stack. `computations` counts the
-/// instructions that compute a value, because the optimiser can keep any such value on the stack to use it again.
+/// instructions that compute a value, because the optimiser can keep any such value on the stack to use it again. It
+/// can also delay the instruction and keep its operand instead. A spilled float takes 16 bytes, so the native frame can
+/// be twice as large as its weight.
 pub(crate) fn frame_weight(values: u64, computations: u64) -> u64 {
     1024 + 16 * values + 8 * computations
 }
 
-/// The native stack that guest code may use. The depth limit ends a recursion long before this is used up.
-pub(crate) const GUEST_STACK_BYTES: usize = 120 << 20;
-
-/// The stack size of every thread that calls a state machine. The memory is only reserved: an endless recursion
-/// typically touches 1 to 20 MiB of it.
-pub const STACK_BYTES: usize = GUEST_STACK_BYTES + (8 << 20);
+/// The native stack that guest code may use. The depth limit must end a recursion before this is used up.
+pub(crate) const GUEST_STACK_BYTES: usize = STACK_BYTES - (8 << 20);
+const _: () = assert!(GUEST_STACK_BYTES as u64 >= 3 * DEPTH_MAX);
 
 /// The limit for the functions and loops in a file. Each gets a check, so this bounds the growth of the code.
 pub(crate) const CHECKS_MAX: u64 = 1_000_000;

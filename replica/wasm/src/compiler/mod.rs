@@ -79,7 +79,7 @@ fn engine() -> Result<&'static Engine, String> {
             .cranelift_nan_canonicalization(true)
             .max_wasm_stack(rules::GUEST_STACK_BYTES)
             // No call is asynchronous, but Wasmtime requires this size to be the larger one.
-            .async_stack_size(rules::STACK_BYTES)
+            .async_stack_size(crate::STACK_BYTES)
             // The innermost frame identifies the limit that a guest exceeded.
             .wasm_backtrace_max_frames(NonZeroUsize::new(16))
             .wasm_backtrace_details(WasmBacktraceDetails::Disable)

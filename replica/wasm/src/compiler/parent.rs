@@ -49,7 +49,7 @@ pub(super) fn compile(code: &Code, memory_bytes_max: u64) -> Result<(Component, 
 const NO_OUTPUT: &str = "the compiler process wrote nothing";
 /// The text has no measurements, because it ends up in a condition that must not change with every attempt.
 const OUT_OF_MEMORY: &str = "the compiler ran out of memory; raise the replica's memory limit \
-    (spec.resources.limits.memory in Kubernetes) or make the module smaller";
+    (spec.pod.resources.limits.memory in Kubernetes) or make the module smaller";
 
 fn spare_bytes() -> u64 {
     memory::available().map_or(u64::MAX, |bytes| bytes.saturating_sub(RESERVE_BYTES))

@@ -330,7 +330,9 @@ fn measure(
         let (operator, offset) = operators.read_with_offset()?;
         validator.op(offset, &operator)?;
         operands = operands.max(validator.operand_stack_height());
-        computations += u64::from(computes(&operator));
+        // A select can keep two operands alive, where other instructions keep at most one.
+        let is_select = matches!(operator, Operator::Select | Operator::TypedSelect { .. });
+        computations += u64::from(computes(&operator)) + u64::from(is_select);
         loops += u64::from(matches!(operator, Operator::Loop { .. }));
         // A call can push a thousand results, so the validator's own stack must be bounded as well.
         at_most(operands.into(), rules::FRAME_MAX / 16, "operands on the stack of one function")?;

@@ -124,6 +124,22 @@ fn large_frames_reach_the_depth_limit_before_the_native_stack_ends() {
 }
 
 #[test]
+fn operands_of_deferred_instructions_count_for_the_depth() {
+    with_stack(|| {
+        // The optimiser delays the chain of selects until the store, so all of its operands stay alive until then.
+        let (types, values) = ("f64 i32 ".repeat(200), "(f64.const 1) (i32.const 1) ".repeat(200));
+        let fold =
+            format!("(call $many) {}", "(local.set 1) (local.get 0) (local.get 1) select (local.set 0) ".repeat(200));
+        let functions = format!(
+            "(func $many (result {types}) {values})
+             (func $f (param f64) (local i32) (call $f (local.get 0)) {} (f64.store (i32.const 0) (local.get 0)))",
+            fold.repeat(10)
+        );
+        assert_eq!(outcome(&guest(&functions, "(call $f (f64.const 2))")), failed(FailureCode::StackOverflow));
+    });
+}
+
+#[test]
 fn start_realloc_and_post_return_functions_are_metered() {
     with_stack(|| {
         for (body, code) in [
