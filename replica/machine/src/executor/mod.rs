@@ -34,6 +34,9 @@ pub const REPLY_BYTES_MAX: usize = REQUEST_BYTES_MAX + (32 << 10);
 pub const BLOCK_STEPS_MAX: u64 = 500_000_000;
 /// The same limit for the total size of a block's writes, events and replies.
 pub const BLOCK_OUTPUT_BYTES_MAX: usize = 32 << 20;
+/// The steps that count as one byte of log in the snapshot interval. With the default interval, a restart therefore
+/// repeats at most about a minute of work for each snapshot that it goes back.
+const STEPS_PER_LOG_BYTE: u64 = 128;
 /// The maximum number of timers that fire in one block.
 pub const TIMERS_PER_BLOCK: usize = 1024;
 
@@ -221,7 +224,7 @@ impl Executor {
         self.counters.evictions += evicted.len() as u64;
         self.digest = digest::next(self.digest, hash, self.store.writes(), &outcomes, &evicted, &self.system);
         self.applied = header.height;
-        let snapshot_point = self.count_toward_snapshot(commands, &outcomes);
+        let snapshot_point = self.count_toward_snapshot(commands, &outcomes, tally.steps);
         let Tally { steps, failed_timers, .. } = tally;
         Ok(Applied { outcomes, answered_from_table, executed, evicted, snapshot_point, steps, failed_timers })
     }
@@ -305,10 +308,10 @@ impl Executor {
         (results, tally)
     }
 
-    /// Adds the size of a block to the snapshot interval, and returns true if the block is a snapshot point.
-    fn count_toward_snapshot(&mut self, commands: &[impl AsRef<[u8]>], outcomes: &[Outcome]) -> bool {
+    /// Adds the size and the work of a block to the snapshot interval, and returns true if the block is a snapshot point.
+    fn count_toward_snapshot(&mut self, commands: &[impl AsRef<[u8]>], outcomes: &[Outcome], steps: u64) -> bool {
         let body = 4 + commands.iter().map(|command| 4 + command.as_ref().len()).sum::<usize>();
-        let sum = self.since_point.saturating_add((HEADER_BYTES_MAX + body) as u64);
+        let sum = self.since_point.saturating_add((HEADER_BYTES_MAX + body) as u64 + steps / STEPS_PER_LOG_BYTE);
         let requested = outcomes.iter().any(|outcome| matches!(outcome, Outcome::SnapshotPoint { .. }));
         let is_point = requested || sum >= self.origin.snapshot_bytes;
         self.since_point = if is_point { 0 } else { sum };

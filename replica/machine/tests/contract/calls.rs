@@ -87,6 +87,14 @@ fn block_starts_no_call_after_its_output_is_spent() {
 }
 
 #[test]
+fn steps_count_toward_the_snapshot_interval() {
+    // Otherwise a restart would have to repeat hours of work that small requests caused.
+    let mut service = service();
+    let heavy = [plain(&format!("work {BLOCK_STEPS_MAX}"))];
+    assert_eq!((1..100).find(|_| service.block(&heavy).snapshot_point), Some(18));
+}
+
+#[test]
 fn session_repeats_a_failure_without_executing_again() {
     let mut service = service();
     let Outcome::SessionOpened { session } = service.block(&[Command::OpenSession { nonce: [1; 16] }]).outcomes[0]
