@@ -94,6 +94,11 @@ impl<D: Disk, C: Consensus> Engine<D, C> {
     }
 
     fn start_task(&mut self, now: Moment, work: Work) {
+        if !self.execution.runs_inline() {
+            // A repair needs the state, which the snapshot phase of a busy service would never find idle.
+            let (state, health) = (self.execution.executor(), self.divergence.health());
+            self.snapshots.start_repair(now, state, health, self.consensus.log_base(), &mut self.outbox);
+        }
         let task = self.execution.start(work);
         if self.execution.runs_inline() { self.on_executed(now, task.run()) } else { self.outbox.execute(task) }
     }

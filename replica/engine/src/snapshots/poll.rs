@@ -144,7 +144,7 @@ impl Snapshots {
     ///
     /// Normally the next snapshot repairs them. This is for the case that no snapshot is left to offer: on an idle
     /// service, a lagging peer would wait for the next one indefinitely.
-    fn start_repair(
+    pub fn start_repair(
         &mut self,
         now: Moment,
         state: Option<&Executor>,
