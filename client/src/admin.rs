@@ -34,7 +34,7 @@ pub const TAKE_SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(10);
 pub const UPLOAD_CODE_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The default timeout of [`AdminClient::activate_code`]. It allows for a migration.
-pub const ACTIVATE_CODE_TIMEOUT: Duration = Duration::from_secs(30);
+pub const ACTIVATE_CODE_TIMEOUT: Duration = Duration::from_secs(75);
 
 /// A client for the admin API of one replica. It connects on the first call and reconnects after a failure. Cloning is
 /// cheap.

@@ -57,6 +57,18 @@ async fn busy_request_is_sent_again_until_the_timeout() {
 }
 
 #[tokio::test]
+async fn keyed_call_whose_key_was_not_recorded_is_uncertain() {
+    // A replica may have proposed a second copy, which can still execute because the key is free.
+    let (service, _replicas, client) = start(1);
+    let machine = client.with_timeout(Duration::from_secs(1)).machine();
+    for code in [FailureCode::NoCode, FailureCode::Busy] {
+        service.machine.fail_next(vec![code.into(); if code == FailureCode::Busy { 1000 } else { 1 }]);
+        let error = machine.call_with_key("k", "body").await.unwrap_err();
+        assert!(!error.is_certain() && error.to_string().contains(code.description()), "{error}");
+    }
+}
+
+#[tokio::test]
 async fn keyed_call_is_repeated_on_another_replica() {
     let (service, replicas, client) = start(2);
     let drop_responses = |index: usize, drop| replicas[index].faults.drop_streams.store(drop, Ordering::Relaxed);

@@ -17,7 +17,7 @@ pub enum MachineError {
     /// A request with an idempotency key may or may not have been executed. It is safe to call again with the same key
     /// and body.
     #[error(
-        "no replica confirmed the request within {waited:?}; it may or may not have been executed; tried {tried}; \
+        "no replica confirmed the request within {waited:.1?}; it may or may not have been executed; tried {tried}; \
          send it again with the same idempotency key"
     )]
     #[non_exhaustive]

@@ -25,9 +25,9 @@ pub(super) async fn call(client: &Client, key: &str, body: Bytes) -> Result<Byte
     let key = metadata_value(key)?;
     let (mut retry, mut rotation) = (Retry::within(client.timeout()), Rotation::default());
     let mut timeout = ATTEMPT_TIMEOUT;
-    // Once an attempt may have reached a log, only a result from the log settles the call.
+    // Once an attempt may have reached a log, only a result that the service recorded under the key settles the call. A
+    // replica can propose an attempt twice, so any other result leaves the second copy free to execute.
     let mut uncertain = false;
-    let mut busy = None;
     loop {
         let replica = match client.replicas().await {
             Some(replicas) => rotation.next(replicas),
@@ -37,9 +37,12 @@ pub(super) async fn call(client: &Client, key: &str, body: Bytes) -> Result<Byte
         if let Some(replica) = replica {
             match attempt(&replica, &key, &body, timeout.min(retry.remaining())).await {
                 Ok(Ok(reply)) => return Ok(reply),
-                Ok(Err(failure)) if failure.code == FailureCode::Busy => {
+                Ok(Err(failure)) if matches!(failure.code, FailureCode::Busy | FailureCode::NoCode) => {
+                    uncertain = true;
                     rotation.failed(&replica, failure.to_string());
-                    busy = Some(failure);
+                    if failure.code == FailureCode::NoCode {
+                        break;
+                    }
                 }
                 Ok(Err(failure)) => return Err(MachineError::Failed(failure)),
                 Err(status) => match refusal(&status) {
@@ -50,6 +53,10 @@ pub(super) async fn call(client: &Client, key: &str, body: Bytes) -> Result<Byte
                             timeout = timeout.saturating_mul(2);
                         }
                         rotation.failed(&replica, describe_status(&status));
+                        // The service's feature level has no idempotency keys, so retries would fail too.
+                        if status.code() == Code::FailedPrecondition {
+                            break;
+                        }
                     }
                 },
             }
@@ -58,11 +65,11 @@ pub(super) async fn call(client: &Client, key: &str, body: Bytes) -> Result<Byte
             break;
         }
     }
-    let (waited, tried) = (client.timeout(), rotation.tried());
-    Err(match busy {
-        _ if uncertain => MachineError::Unconfirmed { waited, tried },
-        Some(failure) => MachineError::Failed(failure),
-        None => ClientError::NeverSent { waited, tried }.into(),
+    let (waited, tried) = (client.timeout().saturating_sub(retry.remaining()), rotation.tried());
+    Err(if uncertain {
+        MachineError::Unconfirmed { waited, tried }
+    } else {
+        ClientError::NeverSent { waited, tried }.into()
     })
 }
 
@@ -95,7 +102,7 @@ async fn attempt(
 fn refusal(status: &Status) -> Option<String> {
     match status.code() {
         _ if status.source().is_some() => None,
-        Code::InvalidArgument | Code::FailedPrecondition => Some(status.message().to_owned()),
+        Code::InvalidArgument => Some(status.message().to_owned()),
         Code::Unimplemented => Some("the replica's release does not support idempotency keys".to_owned()),
         _ => None,
     }
