@@ -10,13 +10,13 @@ PLANTED_DIR = $(or $(CARGO_TARGET_DIR),target)/planted
 help: ## lists the targets
 	@awk -F ':.*## ' '/^[a-z0-9-]+:.*## / { printf "make %-14s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
 
-test: ## format, lints, unit tests, simulator, charts, and the main scenarios on a real Kubernetes
+test: ## format, lints, unit tests, simulator, charts, SDKs, and the main scenarios on a real Kubernetes
 	@tests/run all
 
 test-fast: ## make test without the cluster
 	@tests/run fast
 
-test-long: ## mutants, planted bugs, fuzzing, instruction counts, torture, and the other cluster scenarios
+test-long: ## mutants, planted bugs, fuzzing, instruction counts, torture, a rolling upgrade, and the other cluster scenarios
 	@tests/run long
 
 image: ## builds the container image as target/image.tar (and in Docker, if it is running)

@@ -2,6 +2,9 @@
 //!
 //! Three programs are replaced by scripts: `cargo` runs the binary under test, `lockstep dev` uses free ports, and
 //! `pkill` only matches this test's replicas.
+//!
+//! A debug build compiles a Go machine slowly. `tests/run` therefore runs the `go_machine_*` tests in a step of their own,
+//! with the release build in `LOCKSTEP`.
 
 use std::fs;
 use std::os::unix::fs::symlink;
@@ -16,11 +19,11 @@ use tempfile::TempDir;
 
 use crate::support::*;
 
-const HEADING: &str = "## On your machine";
-
 /// A simulated reader, with a directory that resembles a clone of the repository.
 struct Reader {
     dir: TempDir,
+    /// The working directory of the reader's shells.
+    current: PathBuf,
     programs: PathBuf,
     base: u16,
     /// The running `lockstep dev` process.
@@ -35,7 +38,7 @@ impl Reader {
         fs::write(dir.path().join("photo.jpg"), [0xff, 0xd8, 0xff]).unwrap();
         let programs = dir.path().join("programs");
         fs::create_dir(&programs).unwrap();
-        let lockstep = env!("CARGO_BIN_EXE_lockstep");
+        let lockstep = std::env::var("LOCKSTEP").unwrap_or_else(|_| env!("CARGO_BIN_EXE_lockstep").to_owned());
         let dev = format!("if [[ $1 == dev ]]; then set -- \"$@\" --port-base {base}; fi\nexec {lockstep} \"$@\"");
         stand_in(&programs, "lockstep", &dev).unwrap();
         let run = program_that_cargo_runs("lockstep").expect("the package has a default-run binary");
@@ -46,7 +49,7 @@ impl Reader {
         );
         stand_in(&programs, "cargo", &cargo).unwrap();
         stand_in(&programs, "pkill", "exec /usr/bin/pkill \"$@\" --parent \"$DEV\"").unwrap();
-        Reader { dir, programs, base, dev: None }
+        Reader { current: dir.path().to_owned(), dir, programs, base, dev: None }
     }
 
     /// Returns a Bash command for `script`, with the default ports replaced by this test's.
@@ -55,7 +58,7 @@ impl Reader {
         let here = |found: &Captures<'_>| format!("127.0.0.1:{}", self.base + found[1].parse::<u16>().unwrap());
         let path = format!("{}:{}", self.programs.display(), std::env::var("PATH").unwrap());
         let mut command = Command::new("bash");
-        command.arg("-c").arg(&*address.replace_all(script, here)).env("PATH", path).current_dir(self.dir.path());
+        command.arg("-c").arg(&*address.replace_all(script, here)).env("PATH", path).current_dir(&self.current);
         // This stands in for the default endpoint, which is the first port of `lockstep dev`.
         command.env("LOCKSTEP_ENDPOINTS", format!("127.0.0.1:{}", self.base));
         command.env_remove("LOCKSTEP_ADMIN_TOKEN_FILE");
@@ -67,21 +70,22 @@ impl Reader {
         if starts_service(&block.commands) {
             return self.start(block);
         }
-        let result = self.bash(&block.script()).output().unwrap();
+        let record = self.dir.path().join("current");
+        let result = self.bash(&format!("{}pwd >'{}'", block.script(), record.display())).output().unwrap();
         let stdout = String::from_utf8(result.stdout).unwrap();
         let commands = &block.commands;
         assert!(result.status.success(), "{commands}failed with {}:\n{stdout}", result.status);
         let missing = block.missing(&stdout);
         assert!(missing.is_empty(), "{commands}did not print\n{}\nbut\n{stdout}", missing.join("\n"));
+        self.current = fs::read_to_string(record).unwrap().trim_end().into();
     }
 
     /// Starts a long-running command, as if in its own terminal.
     fn start(&mut self, block: &Block) {
         // `exec` makes signals reach `lockstep` itself.
         let mut dev = Dev::run(&mut self.bash(&format!("exec {}", block.commands)));
-        while !block.missing(&dev.output.join("\n")).is_empty() || dev.output.is_empty() {
-            dev.next_line();
-        }
+        dev.wait_for("ready after");
+        assert_eq!(block.missing(&dev.output.join("\n")), [""; 0], "{:#?}", dev.output);
         self.dev = Some(dev);
     }
 
@@ -104,30 +108,38 @@ fn program_that_cargo_runs(package: &str) -> Option<String> {
     Some(package["default_run"].as_str()?.to_owned())
 }
 
-fn document(name: &str) -> Vec<Block> {
-    blocks(&read(&root().join(Path::new(name))), HEADING)
+fn document(name: &str, heading: &str) -> Vec<Block> {
+    blocks(&read(&root().join(Path::new(name))), heading)
 }
 
-#[test]
-fn tutorial_commands_work_as_shown() {
-    let blocks = document("docs/tutorial.md");
-    assert!(blocks.len() > 10 && blocks.iter().filter(|block| !block.expected.is_empty()).count() > 10, "{blocks:?}");
+/// Follows the blocks, of which at least `shown` must have an expected output, and then stops the service.
+fn follow_all(blocks: &[Block], shown: usize) {
+    assert!(blocks.iter().filter(|block| !block.expected.is_empty()).count() >= shown, "{blocks:?}");
     let mut reader = Reader::new();
     blocks.iter().for_each(|block| reader.follow(block));
     reader.stop();
 }
 
 #[test]
-fn readme_commands_work_as_shown() {
-    let blocks = document("README.md");
-    let [install, demo, rest @ ..] = &blocks[..] else { panic!("expected the installation and the demo: {blocks:?}") };
-    assert!(demo.commands.contains("--demo") && demo.expected.len() > 5 && !rest.is_empty(), "{blocks:?}");
-    let mut reader = Reader::new();
-    reader.follow(install);
-    reader.follow(demo);
+fn tutorial_breaks_and_repairs_a_service_as_shown() {
+    follow_all(&document("docs/tutorial.md", "## Break a service"), 11);
+}
+
+#[test]
+fn go_machine_is_built_and_upgraded_as_the_tutorial_shows() {
+    follow_all(&document("docs/tutorial.md", "## Write a state machine"), 6);
+}
+
+#[test]
+fn go_machine_runs_as_the_readme_shows() {
+    follow_all(&document("README.md", "## Your own state machine"), 1);
+}
+
+#[test]
+fn readme_runs_the_key_value_store_as_shown() {
+    let blocks = document("README.md", "## The built-in key-value store");
+    let [demo, rest @ ..] = &blocks[..] else { panic!("expected the demo: {blocks:?}") };
+    assert!(demo.commands.contains("--demo") && !rest.is_empty(), "{blocks:?}");
     let long_running = Block { commands: demo.commands.replace(" --demo", ""), expected: vec![], ..demo.clone() };
-    reader.start(&long_running);
-    reader.dev.as_mut().unwrap().wait_for("ready after");
-    rest.iter().for_each(|block| reader.follow(block));
-    reader.stop();
+    follow_all(&[&[demo.clone(), long_running], rest].concat(), 1);
 }
