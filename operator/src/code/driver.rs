@@ -169,7 +169,9 @@ fn known_migration_failure(
 ) -> Option<Problem> {
     let seen = failure.map(|failure| &failure.problem).filter(|problem| problem.cause == Cause::MigrationFailed);
     let logged = deployment.failed.as_ref().filter(|failed| (failed.id, failed.limits) == (wanted.id, wanted.limits));
-    let logged = logged.filter(|_| seen.is_some() || reported == Some(Cause::MigrationFailed.reason()));
+    // An interrupted call may have run the migration without returning its result.
+    let attempted = failure.is_some_and(|it| matches!(it.problem.cause, Cause::MigrationFailed | Cause::Interrupted));
+    let logged = logged.filter(|_| attempted || reported == Some(Cause::MigrationFailed.reason()));
     let why = logged.map(|failed| format!("the migration failed and was rolled back: {}", failed.failure));
     why.map(|why| migration_failed(wanted, why)).or_else(|| seen.cloned())
 }

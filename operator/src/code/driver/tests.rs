@@ -64,6 +64,8 @@ fn failed_migration_runs_again_only_after_the_spec_changed() {
     let Plan::Report(Progress::Failed(problem)) = &held else { panic!("{held:?}") };
     assert!(problem.cause == Cause::MigrationFailed && problem.message.contains(r"a\nb"), "{problem:?}");
     assert_eq!(plan(&wanted, &deployment, None, Some("MigrationFailed"), now), held, "after a restart");
+    let lost = failure(Cause::Interrupted, 1, now);
+    assert_eq!(plan(&wanted, &deployment, Some(&lost), None, now), held, "after a lost response");
 
     assert_eq!(plan(&wanted, &deployment, None, Some("CodeActivated"), now), Plan::Start(None), "after going back");
     let raised = Wanted { limits: CodeLimits { memory_bytes: 1 << 30, ..wanted.limits }, ..wanted };
