@@ -154,6 +154,3 @@ fn run(machine: Arc<dyn StateMachine>, code: &Code, requests: &Requests, options
     }
     Ok(report)
 }
-
-#[cfg(test)]
-const _: () = assert!(STACK_BYTES >= lockstep_wasm::STACK_BYTES);
