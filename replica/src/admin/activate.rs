@@ -47,6 +47,9 @@ pub(super) async fn activate(
 
     let command = Command::ActivateCode { id, limits, expected_version: deployment.version };
     let outcome = clients::commit(process, &command, COMMIT_TIMEOUT).await?;
+    // Without a snapshot, every restart would compile the replaced code again to replay the log. A failure only costs
+    // that time.
+    let _ = clients::commit(process, &Command::Snapshot, READ_TIMEOUT).await;
     // A follower learns the outcome before it applies the block, and the caller may ask for its status next.
     let _ = clients::current_view(process, READ_TIMEOUT).await;
     match outcome {

@@ -109,6 +109,17 @@ async fn replica_with_an_empty_disk_gets_the_code_from_a_snapshot() {
 }
 
 #[tokio::test]
+async fn activation_is_followed_by_a_snapshot() {
+    let service = with_probe(1).await;
+    let replica = &service.replicas[0];
+    let activated = replica.up().await.head;
+    eventually("a snapshot includes the activation", || async {
+        (replica.up().await.snapshots.newest >= Some(activated)).then_some(())
+    })
+    .await;
+}
+
+#[tokio::test]
 async fn upgrade_does_not_wait_for_a_stopped_voter_which_compiles_when_it_returns() {
     let mut service = with_probe(3).await;
     let leader = service.leader().await;
