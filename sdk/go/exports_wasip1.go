@@ -47,10 +47,7 @@ func exportQuery(sequence, timeMillis, seed, version uint64, address, length uin
 func exportOnTimer(sequence, timeMillis, seed, version uint64, address, length uint32) unsafe.Pointer {
 	defer abortOnPanic()
 	ctx, name := begin(sequence, timeMillis, seed, version, list{address, length})
-	if registered.OnTimer == nil {
-		return finish(nil, nil)
-	}
-	return finish(nil, registered.OnTimer(ctx, view(name)))
+	return finish(nil, registered.Fire(ctx, view(name)))
 }
 
 //go:wasmexport migrate

@@ -32,6 +32,14 @@ type Machine struct {
 	Migrate func(ctx *Context) error
 }
 
+// Fire calls the handler for a timer. Only hosts need this method.
+func (m Machine) Fire(ctx *Context, name string) error {
+	if m.OnTimer == nil {
+		return errors.New("the machine has no OnTimer handler")
+	}
+	return m.OnTimer(ctx, name)
+}
+
 var registered *Machine
 
 // Register makes the machine the one that this program exports. Call it in an init function, because main never runs.

@@ -6,7 +6,7 @@ import host from "lockstep:machine/host@0.1.0";
 import { type Call, Context } from "./context.ts";
 import { toBytes, toText } from "./encoding.ts";
 import { installGlobals, show } from "./globals.ts";
-import { answer, type Machine, Rejection, synchronous } from "./machine.ts";
+import { answer, fire, type Machine, Rejection, synchronous } from "./machine.ts";
 
 /** The file and line that each line of the bundle came from. It is empty for the SDK and for packages. */
 declare const lockstepOrigins: string[];
@@ -28,7 +28,7 @@ export function query(call: Call, request: Uint8Array): Uint8Array {
 }
 
 export function onTimer(call: Call, name: Uint8Array): void {
-  run(call, (context) => synchronous(machine.onTimer?.(context, toText(name))));
+  run(call, (context) => fire(machine, context, toText(name)));
 }
 
 export function migrate(call: Call): void {

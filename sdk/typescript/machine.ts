@@ -32,6 +32,12 @@ export class Rejection extends Error {
   }
 }
 
+/** Calls the handler for a timer. Only hosts need this function. */
+export function fire(machine: Machine, context: Context, name: string): void {
+  if (!machine.onTimer) throw new Rejection("the machine has no onTimer handler");
+  synchronous(machine.onTimer(context, name));
+}
+
 /** Calls the handler for a request or a query. Only hosts need this function. */
 export function answer(machine: Machine, kind: "apply" | "query", context: Context, request: Uint8Array): Uint8Array {
   if (!machine[kind]) throw new Rejection(`the machine has no ${kind === "apply" ? "request" : kind} handler`);

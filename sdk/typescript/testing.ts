@@ -7,7 +7,7 @@
 
 import { Context, type Entry, type Host } from "./context.ts";
 import { type Data, fromJson, toBytes, toJson, toText } from "./encoding.ts";
-import { answer, type Machine, Rejection, synchronous } from "./machine.ts";
+import { answer, fire, type Machine, Rejection, synchronous } from "./machine.ts";
 
 const START_MS = Date.UTC(2030, 0);
 const TIMER_RETRY_MS = 5_000;
@@ -113,7 +113,7 @@ export class Service {
       this.#sequence++;
       this.#state.deadlines.delete(name);
       try {
-        this.#run(WRITE_BYTES_MAX, this.#version, (context) => this.#machine.onTimer?.(context, toText(fromHex(name))));
+        this.#run(WRITE_BYTES_MAX, this.#version, (context) => fire(this.#machine, context, toText(fromHex(name))));
       } catch (error) {
         this.#state.deadlines.set(name, deadline + TIMER_RETRY_MS);
         failure ??= error;

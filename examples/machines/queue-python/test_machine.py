@@ -1,5 +1,6 @@
 import unittest
 
+from lockstep import Machine
 from lockstep.testing import Failure, Service
 from machine import machine
 
@@ -27,3 +28,13 @@ class QueueTest(unittest.TestCase):
             queue.advance(1000)
         self.assertEqual(queue.query({"stats": {}}), {"ready": 0, "taken": 0, "dead": 1})
         self.assertEqual(queue.events[-1].topic, "dead")
+
+    def test_timer_fails_and_stays_set_while_the_machine_has_no_handler(self) -> None:
+        queue = Service(Machine(apply=machine.apply))
+        queue.call({"enqueue": {"payload": "mail"}})
+        queue.call(TAKE)
+        with self.assertRaisesRegex(Failure, "the machine has no on_timer handler"):
+            queue.advance(1000)
+        queue.upgrade(machine)
+        queue.advance(5000)
+        self.assertEqual(queue.query({"stats": {}}), {"ready": 1, "taken": 0, "dead": 0})

@@ -27,3 +27,13 @@ test("a job is dead after three attempts", () => {
   assert.deepEqual(queue.query({ stats: {} }), { ready: 0, taken: 0, dead: 1 });
   assert.equal(queue.events.at(-1)?.topic, "dead");
 });
+
+test("a timer fails and stays set while the machine has no handler for it", () => {
+  const queue = new Service({ apply: machine.apply });
+  queue.call({ enqueue: { payload: "mail" } });
+  queue.call(TAKE);
+  assert.throws(() => queue.advance(1000), { detail: "the machine has no onTimer handler" });
+  queue.upgrade(machine);
+  queue.advance(5000);
+  assert.deepEqual(queue.query({ stats: {} }), { ready: 1, taken: 0, dead: 0 });
+});

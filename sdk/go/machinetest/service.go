@@ -86,10 +86,7 @@ func (s *Service) Advance(duration time.Duration) error {
 		s.clock = s.deadlines[name]
 		s.sequence++
 		delete(s.deadlines, name)
-		if s.machine.OnTimer == nil {
-			continue
-		}
-		handler := func(ctx *lockstep.Context) error { return s.machine.OnTimer(ctx, name) }
+		handler := func(ctx *lockstep.Context) error { return s.machine.Fire(ctx, name) }
 		if err := s.run(writeBytesMax, s.version, handler); err != nil {
 			s.deadlines[name] = s.clock + timerRetryMillis
 			failures = append(failures, err)

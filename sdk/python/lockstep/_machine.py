@@ -27,6 +27,10 @@ def _no_query_handler(_context: Context, _request: bytes) -> Data:
     raise Rejection("the machine has no query handler")
 
 
+def _no_timer_handler(_context: Context, _name: str) -> None:
+    raise Rejection("the machine has no on_timer handler")
+
+
 def _do_nothing(*_arguments: object) -> None:
     pass
 
@@ -45,7 +49,7 @@ class Machine:
     """Executes a request that may change the state."""
     query: Handler = _no_query_handler
     """Answers a read-only request."""
-    on_timer: Callable[[Context, str], None] = _do_nothing
+    on_timer: Callable[[Context, str], None] = _no_timer_handler
     """Handles a timer. After an exception, the timer fires again five seconds later."""
     migrate: Callable[[Context], None] = _do_nothing
     """Runs whenever this code is activated, including on an empty service. After an exception, the previous code stays

@@ -51,7 +51,7 @@ pub trait Machine {
 
     /// Handles a timer. After an error, the timer fires again five seconds later.
     fn on_timer(_context: &mut Context, _name: &str) -> Result<()> {
-        Ok(())
+        reject!("the machine has no on_timer handler")
     }
 
     /// Runs whenever this code is activated, including on an empty service. After an error, the previous code stays

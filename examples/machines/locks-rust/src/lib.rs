@@ -118,6 +118,19 @@ mod tests {
 
     use super::*;
 
+    #[test]
+    fn timer_fails_without_a_handler() {
+        struct Forgetful;
+        impl Machine for Forgetful {
+            fn apply(context: &mut Context, request: &[u8]) -> Result<Vec<u8>> {
+                Locks::apply(context, request)
+            }
+        }
+        let mut locks = Service::new::<Forgetful>();
+        acquire(&mut locks, "a").unwrap();
+        assert!(locks.advance(Duration::from_secs(1)).is_err());
+    }
+
     fn acquire(locks: &mut Service, owner: &str) -> std::result::Result<String, Failure> {
         locks.call(json!({ "acquire": { "lock": "db", "owner": owner, "lease_ms": 1000 } }).to_string())
     }
