@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use lockstep_types::command::changes_execution;
 use lockstep_types::limits::SESSION_WINDOW;
 use lockstep_types::{Command, Height, Invalid, Outcome, SessionId};
 use proptest::prelude::*;
@@ -45,7 +46,7 @@ fn draft() -> impl Strategy<Value = Draft> {
         4 => (session(), offset()).prop_map(|(session, offset)| Draft::Resolve { session, offset }),
         2 => body().prop_map(|body| Draft::Plain { body }),
         1 => Just(Draft::Snapshot),
-        1 => body().prop_map(Draft::Junk),
+        1 => body().prop_filter("junk changes no feature level", |junk| !changes_execution(junk)).prop_map(Draft::Junk),
     ]
 }
 
@@ -204,7 +205,8 @@ impl Model {
             }
             Command::Plain { body } => execute(&mut self.executed, &body),
             Command::Snapshot => Outcome::SnapshotPoint { height: at.height },
-            command => unreachable!("the model does not generate {command}"),
+            // Junk can decode as a command of a higher feature level.
+            _ => Outcome::Invalid { reason: Invalid::Malformed },
         }
     }
 

@@ -6,7 +6,7 @@ use std::future::Future;
 use std::net::Ipv4Addr;
 use std::path::PathBuf;
 use std::process::{Child, Command, ExitStatus, Stdio};
-use std::sync::atomic::{AtomicU8, Ordering};
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
 use lockstep_types::{FaultModel, Genesis, NotReadyCode, ReplicaId, ServiceId};
@@ -43,11 +43,12 @@ pub async fn eventually<T, F: Future<Output = Option<T>>>(what: &str, mut probe:
 
 /// Returns a loopback address that no other test uses.
 pub fn address() -> Ipv4Addr {
-    static NEXT: AtomicU8 = AtomicU8::new(1);
-    let [.., high, low] = std::process::id().to_be_bytes();
-    let last = NEXT.fetch_add(1, Ordering::Relaxed);
-    assert!(last < 255, "more replicas than addresses");
-    Ipv4Addr::new(127, (high % 254) + 1, low, last)
+    /// The addresses of one test process.
+    const BLOCK: u32 = 2048;
+    static NEXT: AtomicU32 = AtomicU32::new(0);
+    let number = NEXT.fetch_add(1, Ordering::Relaxed);
+    assert!(number < BLOCK, "more replicas than addresses");
+    Ipv4Addr::from_bits(Ipv4Addr::new(127, 1, 0, 0).to_bits() + std::process::id() % 8000 * BLOCK + number)
 }
 
 /// One replica: its data directory, its address and, while it runs, its process.

@@ -15,7 +15,7 @@ fn receive(response: v1::StatusResponse) -> StatusReport {
 #[test]
 fn every_code_round_trips() {
     let codes: Vec<_> = (0..).map_while(|number| v1::NotReadyCode::try_from(number).ok()).collect();
-    assert_eq!(codes.last(), Some(&v1::NotReadyCode::Lagging));
+    assert_eq!(codes.last(), Some(&v1::NotReadyCode::ExecutionStalled));
     for code in codes {
         let report = StatusReport::new(not_ready(), Some(code.into()));
         let response = v1::StatusResponse::from(report.clone());

@@ -1,4 +1,4 @@
-package machinetest
+package main
 
 import (
 	"strings"
@@ -6,10 +6,11 @@ import (
 	"time"
 
 	"lockstep.dev/lockstep"
+	"lockstep.dev/lockstep/machinetest"
 )
 
 func TestTimerFailsWithoutHandler(t *testing.T) {
-	service := New(lockstep.Machine{Migrate: func(ctx *lockstep.Context) error {
+	service := machinetest.New(lockstep.Machine{Migrate: func(ctx *lockstep.Context) error {
 		ctx.SetTimer("forgotten", time.Second)
 		return nil
 	}})
