@@ -5,7 +5,8 @@
 //!
 //! [`controller`] watches the cluster and triggers [`reconcile`], which is the place to start reading. The logic is in
 //! pure functions: [`validate`], [`build`], [`decide`] and [`conditions`]. Within a reconcile, only [`observe`],
-//! [`report`] and [`apply`] talk to the API server or to replicas. [`code`] delivers WebAssembly code in the background.
+//! [`report`] and [`apply`] talk to the API server or to replicas. [`code`] delivers WebAssembly code in the
+//! background.
 
 mod apply;
 mod args;

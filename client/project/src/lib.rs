@@ -1,6 +1,7 @@
 //! Creates and builds state machine projects, for `lockstep machine new` and `lockstep machine build`.
 //!
-//! A project is a directory with the machine's source, a copy of its language's SDK in `lockstep/`, and a resource file.
+//! A project is a directory with the machine's source, a copy of its language's SDK in `lockstep/`, and a resource
+//! file.
 
 mod build;
 mod create;

@@ -41,7 +41,8 @@ pub struct Output {
     /// The height to which the state was reset for a rebuild.
     pub rebuilt: Option<Height>,
     /// The blocks that were executed, in order. The simulator checks them. An inline machine executed them after
-    /// `installed` or `rebuilt`. A background task executed them before, because the state is not replaced under a task.
+    /// `installed` or `rebuilt`. A background task executed them before, because the state is not replaced under a
+    /// task.
     pub applied: Vec<AppliedBlock>,
     /// Files that were found damaged, during startup or since. The engine repairs them, and the host only reports them.
     pub damage: Vec<Damage>,

@@ -125,8 +125,8 @@ impl Sandbox {
         self.command(Command::ActivateCode { id, limits, expected_version }).map(drop)
     }
 
-    /// Lets time pass, and returns the blocks that a leader would have proposed on an idle service. Timers fire at their
-    /// deadlines.
+    /// Lets time pass, and returns the blocks that a leader would have proposed on an idle service. Timers fire at
+    /// their deadlines.
     pub fn advance(&mut self, mut milliseconds: u64) -> Vec<Applied> {
         let mut blocks = Vec::new();
         while milliseconds > 0 || self.executor.next_timer() == Some(0) {

@@ -17,7 +17,8 @@ pub struct StatusReport {
     /// The code for [`ReplicaStatus::not_ready`], or `None` if the replica is ready. It is [`NotReadyCode::Unknown`] if
     /// the replica sent no code or one that this release does not know.
     pub not_ready_code: Option<NotReadyCode>,
-    /// The state machine's code, events and timers. `None` before bootstrap, and for a release that does not report them.
+    /// The state machine's code, events and timers. `None` before bootstrap, and for a release that does not report
+    /// them.
     pub machine: Option<MachineStatus>,
 }
 

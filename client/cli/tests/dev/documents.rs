@@ -3,8 +3,8 @@
 //! Three programs are replaced by scripts: `cargo` runs the binary under test, `lockstep dev` uses free ports, and
 //! `pkill` only matches this test's replicas.
 //!
-//! A debug build compiles a Go machine slowly. `tests/run` therefore runs the `go_machine_*` tests in a step of their own,
-//! with the release build in `LOCKSTEP`.
+//! A debug build compiles a Go machine slowly. `tests/run` therefore runs the `go_machine_*` tests in a step of their
+//! own, with the release build in `LOCKSTEP`.
 
 use std::fs;
 use std::os::unix::fs::symlink;

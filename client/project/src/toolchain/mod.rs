@@ -51,8 +51,8 @@ impl Requirement {
     }
 }
 
-/// Returns the cache's directory of this name. If it is missing, `install` fills a new one. An interrupted or concurrent
-/// installation does no harm, because the directory gets its name last.
+/// Returns the cache's directory of this name. If it is missing, `install` fills a new one. An interrupted or
+/// concurrent installation does no harm, because the directory gets its name last.
 fn cached(name: &str, install: impl FnOnce(&Path) -> Result<(), Error>) -> Result<PathBuf, Error> {
     let configured = env::var_os("XDG_CACHE_HOME").map(PathBuf::from).filter(|path| path.is_absolute());
     let Some(cache) = configured.or_else(|| Some(env::home_dir()?.join(".cache"))) else {

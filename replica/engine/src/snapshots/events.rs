@@ -17,8 +17,8 @@ use crate::snapshot_files::manifest::{Manifest, Snapshot, chunk_digest};
 
 // Taking snapshots.
 impl Snapshots {
-    /// Prepares a snapshot of `state`, which follows `block`, unless the point is skipped. `requested` says that a command in the block asked
-    /// for the snapshot.
+    /// Prepares a snapshot of `state`, which follows `block`, unless the point is skipped. `requested` says that a
+    /// command in the block asked for the snapshot.
     pub fn on_snapshot_point(
         &mut self,
         header: &BlockHeader,

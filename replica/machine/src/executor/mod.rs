@@ -308,7 +308,8 @@ impl Executor {
         (results, tally)
     }
 
-    /// Adds the size and the work of a block to the snapshot interval, and returns true if the block is a snapshot point.
+    /// Adds the size and the work of a block to the snapshot interval, and returns true if the block is a snapshot
+    /// point.
     fn count_toward_snapshot(&mut self, commands: &[impl AsRef<[u8]>], outcomes: &[Outcome], steps: u64) -> bool {
         let body = 4 + commands.iter().map(|command| 4 + command.as_ref().len()).sum::<usize>();
         let sum = self.since_point.saturating_add((HEADER_BYTES_MAX + body) as u64 + steps / STEPS_PER_LOG_BYTE);

@@ -1,7 +1,7 @@
 //! A state machine whose requests are small scripts, and helpers that drive it.
 //!
-//! A script is a list of operations separated by `;`. The machine's code is the script of its migration, and the name of
-//! a timer is the script of its handler, with `+` for `;`.
+//! A script is a list of operations separated by `;`. The machine's code is the script of its migration, and the name
+//! of a timer is the script of its handler, with `+` for `;`.
 
 use std::sync::Arc;
 

@@ -1,6 +1,7 @@
 //! Runs a machine against an in-memory store, for unit tests.
 //!
-//! A [`Service`] rolls back failed calls and enforces the same size limits as Lockstep. It does not limit steps or memory.
+//! A [`Service`] rolls back failed calls and enforces the same size limits as Lockstep. It does not limit steps or
+//! memory.
 
 mod host;
 

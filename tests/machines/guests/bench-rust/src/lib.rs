@@ -1,7 +1,7 @@
 //! The benchmark's guest: one get and one put for each request.
 //!
-//! A request is an 8-byte key and a value. The machine stores a little-endian 8-byte count of the key's writes before the
-//! value, and replies with the count. A query returns what is stored under a key. The other languages do the same.
+//! A request is an 8-byte key and a value. The machine stores a little-endian 8-byte count of the key's writes before
+//! the value, and replies with the count. A query returns what is stored under a key. The other languages do the same.
 
 use lockstep::{Context, Machine, Result};
 
