@@ -209,7 +209,7 @@ pub const TESTS: &[Test] = &[
     Test {
         name: "volume-destroyed",
         description: "a replica's volume and then the leader's is destroyed, and new replicas replace them",
-        suite: Suite::Main,
+        suite: Suite::Long,
         concurrent: false,
         run: |scope, recoveries| Box::pin(faults::run(scope, Fault::VolumeDestroyed, recoveries)),
     },
