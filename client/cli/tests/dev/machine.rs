@@ -121,7 +121,8 @@ fn watch_survives_the_loss_of_its_replica() {
     let project = Project::new(&probe(1));
     let dev = project.start();
     project.ok(&["call", "emit a one\n\x1b"]);
-    let mut watch = Dev::run(&mut project.command(&["watch", "--after", "0", "--topic", "a", "--count", "3", "--timeout", "60s"]));
+    let mut watch =
+        Dev::run(&mut project.command(&["watch", "--after", "0", "--topic", "a", "--count", "3", "--timeout", "60s"]));
     assert_eq!(watch.next_line(), "1\ta\tone\\n\\u{1b}");
     for replica in dev.children() {
         kill_process(replica, Signal::KILL).unwrap();
