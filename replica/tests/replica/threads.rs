@@ -151,9 +151,15 @@ async fn replica_whose_compiler_fails_stays_alive_but_is_not_ready() {
     exports(broken, "lockstep_execution_stalled 1").await;
     assert_eq!(health(broken, "lockstep.live").await, ServingStatus::Serving);
 
-    // It holds the active code, so it vetoes a change of limits. It cannot apply an upload, so it does not delay that.
-    let (state, message) = activate(healthy, id_of(&lockstep_guests::probe(1)), 5_000).await.expect("a quorum is up");
-    assert_eq!(state, State::CompilationFailed, "{message}");
+    // It holds the active code, so it vetoes a change of limits once the leader has connected to it again.
+    let steps = std::cell::Cell::new(5_000);
+    eventually("the broken replica vetoes an activation", || async {
+        steps.set(steps.get() + 1);
+        let activated = activate(healthy, id_of(&lockstep_guests::probe(1)), steps.get()).await;
+        (activated.expect("a quorum is up").0 == State::CompilationFailed).then_some(())
+    })
+    .await;
+    // It cannot apply an upload, so it does not delay the activation of other code.
     let file = lockstep_guests::probe(2);
     upload(healthy, id_of(&file), &file).await.expect("a quorum is up");
     assert_eq!(activate(healthy, id_of(&file), 0).await.expect("a quorum is up").0, State::Active);
