@@ -37,7 +37,7 @@ const KEEP: &str = "KEEP";
 /// The number of concurrent tests. It exceeds the core count because the tests mostly wait.
 const CONCURRENCY: usize = 3;
 /// The timeout of one test.
-const TEST_LIMIT: Duration = Duration::from_secs(420);
+const TEST_LIMIT: Duration = Duration::from_secs(720);
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> ExitCode {

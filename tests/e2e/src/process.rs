@@ -10,8 +10,8 @@ use tokio::time::timeout;
 use crate::failure::Failure;
 use crate::{Result, fail};
 
-/// The timeout for one program. Tests poll for slow conditions, so no single call needs this long.
-const LIMIT: Duration = Duration::from_secs(90);
+/// The timeout for one program. The slowest calls wait for replicas to compile code.
+const LIMIT: Duration = Duration::from_secs(240);
 
 /// The output of a finished program.
 #[derive(Debug)]

@@ -15,7 +15,8 @@ use crate::service::{READY_WITHIN, Service, manifest};
 use crate::{Result, ensure, wait};
 
 /// Timeout for the operator to act on a change of the code. It covers a retry after the longest backoff.
-const WITHIN: Duration = Duration::from_secs(60);
+/// The compilers have a low priority, and share the cores with the other replicas and the load.
+const WITHIN: Duration = Duration::from_secs(200);
 
 /// A file that is meant to be a state machine's code.
 #[derive(Clone, Debug)]

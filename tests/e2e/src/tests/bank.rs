@@ -17,7 +17,7 @@ use crate::{Result, ensure, teller, wait};
 /// The variable in which `tests/e2e/run` passes the path of the bank's code.
 const BANK: &str = "LOCKSTEP_BANK";
 const CLIENT: &str = "teller";
-const WITHIN: Duration = Duration::from_secs(90);
+const WITHIN: Duration = Duration::from_secs(200);
 /// The number of transfers that must succeed between two steps.
 const TRANSFERS: u64 = 100;
 
