@@ -98,7 +98,7 @@ async fn attempt(
     }
 }
 
-/// Returns the reason if the replica refused the request for good, without executing it.
+/// Returns the reason if the replica refused the request permanently, without executing it.
 fn refusal(status: &Status) -> Option<String> {
     match status.code() {
         _ if status.source().is_some() => None,

@@ -76,7 +76,7 @@ impl Deployer {
         }
     }
 
-    /// Makes an idempotent call on each replica in turn, until one succeeds or refuses it for good.
+    /// Makes an idempotent call on each replica in turn, until one succeeds or refuses it permanently.
     async fn on_any<'a, T, F>(&'a self, call: impl Fn(&'a AdminClient) -> F) -> Result<T, CliError>
     where
         F: Future<Output = Result<T, AdminError>>,
