@@ -237,8 +237,10 @@ async fn metric(replica: &Replica, name: &str) -> f64 {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn replica_serves_in_bounded_memory_under_attack() {
-    // The long election timeout keeps a busy machine from causing a leader change.
-    let mut service = with_large_value(3, &[&format!("--max-connections={CONNECTIONS}"), "--election-ms=5000"]).await;
+    // The long election timeout keeps a busy machine from causing a leader change. So does the log level, because
+    // tracing tens of thousands of requests in a debug build blocks the core thread for seconds.
+    let options = [&format!("--max-connections={CONNECTIONS}"), "--election-ms=5000", "--log-level=info"];
+    let mut service = with_large_value(3, &options).await;
     let leader = service.leader().await;
     let replica = &service.replicas[leader];
     let (clients, peers) = (replica.client_address(), replica.peer_address());
@@ -312,9 +314,10 @@ async fn replica_serves_in_bounded_memory_under_attack() {
         (alone && idle && metric(replica, "process_open_fds").await <= files + 5.0).then_some(())
     })
     .await;
-    let value = replica.get("large").await.expect("a quorum is up").expect("the key exists");
-    assert_eq!(value.len(), LARGE, "large responses work again");
-    replica.put("large", &value).await.expect("a quorum is up");
+    // The replica may still be working off the requests of the closed streams.
+    let value = eventually("large responses work again", || async { replica.get("large").await.ok()? }).await;
+    assert_eq!(value.len(), LARGE);
+    eventually("large requests work again", || async { replica.put("large", &value).await.ok() }).await;
     assert_eq!(replica.up().await.boot, 1, "the replica never restarted");
     eprintln!("baseline {baseline}; {results:#?}");
 }
