@@ -49,8 +49,8 @@ pub use lockstep_types::{
     NotReadyCode, StagedCode,
 };
 pub use lockstep_wire::{
-    Divergence, Leader, MemberStatus, Membership, ReplicaStatus, Role, SnapshotFetch, SnapshotsStatus, StateDoubt,
-    StatusReport,
+    ConnectionLimitSource, ConnectionsStatus, Corruption, Divergence, Leader, MemberStatus, Membership, ReplicaStatus,
+    Role, SnapshotFetch, SnapshotsStatus, StateDoubt, StatusReport,
 };
 pub use machine::{Machine, MachineError, Watch, WatchError, WatchOptions};
 pub use routes::{Routes, Way};

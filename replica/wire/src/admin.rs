@@ -348,12 +348,14 @@ impl From<ReplicaStatus> for v1::StatusResponse {
             retired: status.retired.unwrap_or_default(),
             not_ready_code: v1::NotReadyCode::Unspecified.into(),
             machine: None,
+            connections: None,
+            corruption: None,
             divergence: status.divergence.map(v1::Divergence::from),
         }
     }
 }
 
-fn millis(duration: Duration) -> u64 {
+pub(crate) fn millis(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 

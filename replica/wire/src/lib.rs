@@ -8,7 +8,7 @@
 //! | [`v1`] | Generated messages and, with the `grpc` feature, clients and servers |
 //! | [`limits`] | Size limits of frames and queues, and default ports |
 //! | [`convert`] | Conversions of commands, outcomes and identities |
-//! | [`admin`], `status_report` | The typed form of [`v1::StatusResponse`] |
+//! | [`admin`], `status_report`, `host_status` | The typed form of [`v1::StatusResponse`] |
 //! | `key_value` | Conversions of key-value requests and replies |
 //! | [`machine`] | Conversions of failures, events and code |
 //! | `codec` | The gRPC codec of the client and admin services |
@@ -18,6 +18,7 @@ pub mod admin;
 #[cfg(feature = "grpc")]
 mod codec;
 pub mod convert;
+mod host_status;
 mod key_value;
 pub mod limits;
 pub mod machine;
@@ -31,6 +32,7 @@ pub use admin::{
 #[cfg(feature = "grpc")]
 pub use codec::decode;
 pub use convert::{Answer, Leader, Operation, Refusal, WireError};
+pub use host_status::{ConnectionLimitSource, ConnectionsStatus, Corruption};
 pub use status_report::StatusReport;
 
 /// The generated code. Its documentation comes from the comments in `proto/lockstep/v1/`.

@@ -4,6 +4,7 @@ use lockstep_types::{MachineStatus, NotReadyCode};
 
 use crate::admin::ReplicaStatus;
 use crate::convert::WireError;
+use crate::host_status::{ConnectionsStatus, Corruption};
 use crate::v1;
 
 /// The full response to a status call.
@@ -20,12 +21,16 @@ pub struct StatusReport {
     /// The state machine's code, events and timers. `None` before bootstrap, and for a release that does not report
     /// them.
     pub machine: Option<MachineStatus>,
+    /// The connections to the client port. `None` for a release that does not report them.
+    pub connections: Option<ConnectionsStatus>,
+    /// The corruption that the replica has found in its files since it started, if any.
+    pub corruption: Option<Corruption>,
 }
 
 impl StatusReport {
     /// Creates a report. The code is sent only if `status` is not ready.
     pub fn new(status: ReplicaStatus, not_ready_code: Option<NotReadyCode>) -> Self {
-        StatusReport { status, not_ready_code, machine: None }
+        StatusReport { status, not_ready_code, machine: None, connections: None, corruption: None }
     }
 }
 
@@ -36,6 +41,8 @@ impl From<StatusReport> for v1::StatusResponse {
         v1::StatusResponse {
             not_ready_code: code.into(),
             machine: report.machine.map(Into::into),
+            connections: report.connections.map(Into::into),
+            corruption: report.corruption.map(Into::into),
             ..report.status.into()
         }
     }
@@ -47,8 +54,10 @@ impl TryFrom<v1::StatusResponse> for StatusReport {
     fn try_from(mut response: v1::StatusResponse) -> Result<Self, WireError> {
         // The generated getter maps an unrecognised number to `Unspecified`.
         let not_ready_code = (!response.ready).then(|| response.not_ready_code().into());
+        let connections = response.connections.take().map(Into::into);
+        let corruption = response.corruption.take().map(Into::into);
         let machine = response.machine.take().map(MachineStatus::try_from).transpose()?;
-        Ok(StatusReport { status: response.try_into()?, not_ready_code, machine })
+        Ok(StatusReport { status: response.try_into()?, not_ready_code, machine, connections, corruption })
     }
 }
 

@@ -168,6 +168,8 @@ fn v1_admin_calls_decode() {
         not_ready_reason: "no leader was heard".to_owned(),
         not_ready_code: v1::NotReadyCode::Unspecified.into(),
         machine: None,
+        connections: None,
+        corruption: None,
         genesis: text("genesis"),
         members: vec![v1::Member { replica_id: id(1), slot: 2, acknowledged: 17, connected: true, standby: true }],
         digest: digest(5),
