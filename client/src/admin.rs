@@ -2,6 +2,7 @@
 
 use std::error::Error as _;
 use std::future::Future;
+use std::num::NonZeroU64;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -29,6 +30,9 @@ pub const HAND_OVER_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The default timeout of [`AdminClient::take_snapshot`], which must commit a block.
 pub const TAKE_SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The default timeout of [`AdminClient::set_quota`], which must commit a block.
+pub const SET_QUOTA_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The default timeout of [`AdminClient::upload_code`], which transfers, checks and commits the whole file.
 pub const UPLOAD_CODE_TIMEOUT: Duration = Duration::from_secs(120);
@@ -225,6 +229,18 @@ impl AdminClient {
             State::MigrationFailed => Ok(Activation::MigrationFailed { message }),
             State::Unspecified => Err(self.other(format!("unknown activation state {}: {message}", answer.state))),
         }
+    }
+
+    /// Sets the state quota in bytes, or selects the automatic quota if `bytes` is `None`. Any replica accepts the
+    /// call. Idempotent.
+    ///
+    /// # Errors
+    /// See [`AdminError`]. The code is `FailedPrecondition` while a member runs a release without quotas, and
+    /// `Unimplemented` if this replica does.
+    pub async fn set_quota(&self, bytes: Option<NonZeroU64>) -> Result<(), AdminError> {
+        let mut client = self.client();
+        let request = self.authorized(v1::SetQuotaRequest { quota_bytes: bytes.map_or(0, NonZeroU64::get) });
+        self.call(SET_QUOTA_TIMEOUT, client.set_quota(request)).await.map(drop)
     }
 
     /// Returns the leader and the members known to this replica, with their client addresses.

@@ -34,7 +34,7 @@ mod routes;
 
 pub use admin::{
     ACTIVATE_CODE_TIMEOUT, ADMIN_TIMEOUT, Activation, AdminClient, HAND_OVER_TIMEOUT, Health, Located,
-    TAKE_SNAPSHOT_TIMEOUT, UPLOAD_CODE_TIMEOUT, health,
+    SET_QUOTA_TIMEOUT, TAKE_SNAPSHOT_TIMEOUT, UPLOAD_CODE_TIMEOUT, health,
 };
 pub use client::{Client, ClientOptions, Resolution, TIMEOUT};
 pub use error::{AdminError, ClientError};

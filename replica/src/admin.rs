@@ -263,6 +263,11 @@ impl v1::admin_server::Admin for AdminService {
         Ok(Response::new(v1::TakeSnapshotResponse { height: height.get() }))
     }
 
+    async fn set_quota(&self, request: Request<v1::SetQuotaRequest>) -> Result<Response<v1::SetQuotaResponse>, Status> {
+        self.authorize(request.metadata()).await?;
+        Err(Status::unimplemented("this release has no state quota"))
+    }
+
     async fn upload_code(
         &self,
         request: Request<Streaming<v1::UploadCodeRequest>>,

@@ -379,6 +379,11 @@ impl v1::admin_server::Admin for Server {
         Ok(Response::new(v1::TakeSnapshotResponse { height }))
     }
 
+    async fn set_quota(&self, request: Request<v1::SetQuotaRequest>) -> Result<Response<v1::SetQuotaResponse>, Status> {
+        self.authorize(&request)?;
+        Ok(Response::new(v1::SetQuotaResponse {}))
+    }
+
     async fn join(&self, request: Request<v1::JoinRequest>) -> Result<Response<v1::JoinResponse>, Status> {
         self.authorize(&request)?;
         let slot = request.into_inner().slot;

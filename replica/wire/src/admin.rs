@@ -348,6 +348,7 @@ impl From<ReplicaStatus> for v1::StatusResponse {
             retired: status.retired.unwrap_or_default(),
             not_ready_code: v1::NotReadyCode::Unspecified.into(),
             machine: None,
+            usage: None,
             connections: None,
             corruption: None,
             divergence: status.divergence.map(v1::Divergence::from),

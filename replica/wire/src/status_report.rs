@@ -5,6 +5,7 @@ use lockstep_types::{MachineStatus, NotReadyCode};
 use crate::admin::ReplicaStatus;
 use crate::convert::WireError;
 use crate::host_status::{ConnectionsStatus, Corruption};
+use crate::usage::Usage;
 use crate::v1;
 
 /// The full response to a status call.
@@ -21,6 +22,9 @@ pub struct StatusReport {
     /// The state machine's code, events and timers. `None` before bootstrap, and for a release that does not report
     /// them.
     pub machine: Option<MachineStatus>,
+    /// The size of the state against its quota, and the space on the volume. `None` before bootstrap, and for a release
+    /// that does not report them.
+    pub usage: Option<Usage>,
     /// The connections to the client port. `None` for a release that does not report them.
     pub connections: Option<ConnectionsStatus>,
     /// The corruption that the replica has found in its files since it started, if any.
@@ -30,7 +34,7 @@ pub struct StatusReport {
 impl StatusReport {
     /// Creates a report. The code is sent only if `status` is not ready.
     pub fn new(status: ReplicaStatus, not_ready_code: Option<NotReadyCode>) -> Self {
-        StatusReport { status, not_ready_code, machine: None, connections: None, corruption: None }
+        StatusReport { status, not_ready_code, machine: None, usage: None, connections: None, corruption: None }
     }
 }
 
@@ -41,6 +45,7 @@ impl From<StatusReport> for v1::StatusResponse {
         v1::StatusResponse {
             not_ready_code: code.into(),
             machine: report.machine.map(Into::into),
+            usage: report.usage.map(Into::into),
             connections: report.connections.map(Into::into),
             corruption: report.corruption.map(Into::into),
             ..report.status.into()
@@ -57,7 +62,8 @@ impl TryFrom<v1::StatusResponse> for StatusReport {
         let connections = response.connections.take().map(Into::into);
         let corruption = response.corruption.take().map(Into::into);
         let machine = response.machine.take().map(MachineStatus::try_from).transpose()?;
-        Ok(StatusReport { status: response.try_into()?, not_ready_code, machine, connections, corruption })
+        let usage = response.usage.take().map(Usage::from);
+        Ok(StatusReport { status: response.try_into()?, not_ready_code, machine, usage, connections, corruption })
     }
 }
 

@@ -168,6 +168,7 @@ fn v1_admin_calls_decode() {
         not_ready_reason: "no leader was heard".to_owned(),
         not_ready_code: v1::NotReadyCode::Unspecified.into(),
         machine: None,
+        usage: None,
         connections: None,
         corruption: None,
         genesis: text("genesis"),

@@ -1,0 +1,66 @@
+//! The size of a service's state against its quota, and the space on a replica's volume.
+
+use crate::v1;
+
+/// The size of the state against its quota, and the space on one replica's volume.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Usage {
+    /// The size of the state, as the quota counts it.
+    pub state_bytes: u64,
+    /// The size above which the state cannot grow. `None` while a member runs a release without quotas.
+    pub quota_bytes: Option<u64>,
+    /// True if the quota is derived from the members' memory limits and volumes, and false if it was set explicitly.
+    pub quota_automatic: bool,
+    /// The largest state that this replica's memory limit and volume can hold safely, if it is known.
+    pub capacity_bytes: Option<u64>,
+    /// The free space of the volume.
+    pub disk_free_bytes: u64,
+    /// The size of the volume, or 0 if it is not known.
+    pub disk_total_bytes: u64,
+    /// True if the volume has so little free space that the service refuses writes that do not shrink the state.
+    pub disk_low: bool,
+}
+
+impl Usage {
+    /// The share of the quota, in percent, from which the state counts as nearly full.
+    pub const NEARLY_FULL_PERCENT: u64 = 90;
+
+    /// Returns the size of the state in percent of the quota, rounded down. It exceeds 100 if the quota was lowered.
+    pub fn quota_percent(&self) -> Option<u64> {
+        self.quota_bytes.map(|quota| self.state_bytes.saturating_mul(100) / quota.max(1))
+    }
+
+    /// Returns true if the state has reached [`Self::NEARLY_FULL_PERCENT`] of its quota.
+    pub fn is_nearly_full(&self) -> bool {
+        self.quota_percent().is_some_and(|percent| percent >= Self::NEARLY_FULL_PERCENT)
+    }
+}
+
+impl From<Usage> for v1::Usage {
+    fn from(usage: Usage) -> Self {
+        v1::Usage {
+            state_bytes: usage.state_bytes,
+            quota_bytes: usage.quota_bytes,
+            quota_automatic: usage.quota_automatic,
+            capacity_bytes: usage.capacity_bytes,
+            disk_free_bytes: usage.disk_free_bytes,
+            disk_total_bytes: usage.disk_total_bytes,
+            disk_low: usage.disk_low,
+        }
+    }
+}
+
+impl From<v1::Usage> for Usage {
+    fn from(usage: v1::Usage) -> Self {
+        Usage {
+            state_bytes: usage.state_bytes,
+            quota_bytes: usage.quota_bytes,
+            quota_automatic: usage.quota_automatic,
+            capacity_bytes: usage.capacity_bytes,
+            disk_free_bytes: usage.disk_free_bytes,
+            disk_total_bytes: usage.disk_total_bytes,
+            disk_low: usage.disk_low,
+        }
+    }
+}
