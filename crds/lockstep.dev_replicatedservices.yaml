@@ -69,7 +69,6 @@ spec:
                   The replicas' container image, release 0.1.0 or newer. Defaults to the image
                   configured in the operator.
                 maxLength: 512
-                minLength: 1
                 nullable: true
                 type: string
               imagePullPolicy:
@@ -82,8 +81,8 @@ spec:
                 type: string
               logLevel:
                 description: |-
-                  The replicas' log filter: error, warn, info, debug, trace or off, or a list with per-module levels such as
-                  info,lockstep_replica=debug.
+                  The replicas' log filter: error, warn, info, debug, trace or "off" (YAML needs the quotes), or a list with
+                  per-module levels such as info,lockstep_replica=debug.
                 maxLength: 256
                 minLength: 1
                 nullable: true
@@ -974,7 +973,6 @@ spec:
                   priorityClassName:
                     description: The priority class of the pods.
                     maxLength: 253
-                    minLength: 1
                     nullable: true
                     type: string
                   resources:
@@ -985,45 +983,16 @@ spec:
                     properties:
                       limits:
                         additionalProperties:
-                          description: |-
-                            Quantity is a fixed-point representation of a number. It provides convenient marshaling/unmarshaling in JSON and YAML, in addition to String() and AsInt64() accessors.
-
-                            The serialization format is:
-
-                            ``` <quantity>        ::= <signedNumber><suffix>
-
-                            	(Note that <suffix> may be empty, from the "" case in <decimalSI>.)
-
-                            <digit>           ::= 0 | 1 | ... | 9 <digits>          ::= <digit> | <digit><digits> <number>          ::= <digits> | <digits>.<digits> | <digits>. | .<digits> <sign>            ::= "+" | "-" <signedNumber>    ::= <number> | <sign><number> <suffix>          ::= <binarySI> | <decimalExponent> | <decimalSI> <binarySI>        ::= Ki | Mi | Gi | Ti | Pi | Ei
-
-                            	(International System of units; See: http://physics.nist.gov/cuu/Units/binary.html)
-
-                            <decimalSI>       ::= m | "" | k | M | G | T | P | E
-
-                            	(Note that 1024 = 1Ki but 1000 = 1k; I didn't choose the capitalization.)
-
-                            <decimalExponent> ::= "e" <signedNumber> | "E" <signedNumber> ```
-
-                            No matter which of the three exponent forms is used, no quantity may represent a number greater than 2^63-1 in magnitude, nor may it have more than 3 decimal places. Numbers larger or more precise will be capped or rounded up. (E.g.: 0.1m will rounded up to 1m.) This may be extended in the future if we require larger or smaller quantities.
-
-                            When a Quantity is parsed from a string, it will remember the type of suffix it had, and will use the same type again when it is serialized.
-
-                            Before serializing, Quantity will be put in "canonical form". This means that Exponent/suffix will be adjusted up or down (with a corresponding increase or decrease in Mantissa) such that:
-
-                            - No precision is lost - No fractional digits will be emitted - The exponent (or suffix) is as large as possible.
-
-                            The sign will be omitted unless the number is negative.
-
-                            Examples:
-
-                            - 1.5 will be serialized as "1500m" - 1.5Gi will be serialized as "1536Mi"
-
-                            Note that the quantity will NEVER be internally represented by a floating point number. That is the whole point of this exercise.
-
-                            Non-canonical values will still parse as long as they are well formed, but will be re-emitted in their canonical form. (So always use canonical form, or don't diff.)
-
-                            This format is intended to make it difficult to use these numbers without writing some sort of special handling code in the hopes that that will cause implementors to also use a fixed point implementation.
-                          x-kubernetes-int-or-string: true
+                          description: A quantity, such as 500m, 0.5 or 1Gi.
+                          maxItems: 0
+                          maxProperties: 0
+                          not:
+                            enum:
+                            - true
+                            - false
+                            - []
+                            - {}
+                          x-kubernetes-preserve-unknown-fields: true
                         description: >-
                           The resource limits of each replica. A replica that exceeds its memory limit is
                           killed and restarted.
@@ -1031,45 +1000,16 @@ spec:
                         type: object
                       requests:
                         additionalProperties:
-                          description: |-
-                            Quantity is a fixed-point representation of a number. It provides convenient marshaling/unmarshaling in JSON and YAML, in addition to String() and AsInt64() accessors.
-
-                            The serialization format is:
-
-                            ``` <quantity>        ::= <signedNumber><suffix>
-
-                            	(Note that <suffix> may be empty, from the "" case in <decimalSI>.)
-
-                            <digit>           ::= 0 | 1 | ... | 9 <digits>          ::= <digit> | <digit><digits> <number>          ::= <digits> | <digits>.<digits> | <digits>. | .<digits> <sign>            ::= "+" | "-" <signedNumber>    ::= <number> | <sign><number> <suffix>          ::= <binarySI> | <decimalExponent> | <decimalSI> <binarySI>        ::= Ki | Mi | Gi | Ti | Pi | Ei
-
-                            	(International System of units; See: http://physics.nist.gov/cuu/Units/binary.html)
-
-                            <decimalSI>       ::= m | "" | k | M | G | T | P | E
-
-                            	(Note that 1024 = 1Ki but 1000 = 1k; I didn't choose the capitalization.)
-
-                            <decimalExponent> ::= "e" <signedNumber> | "E" <signedNumber> ```
-
-                            No matter which of the three exponent forms is used, no quantity may represent a number greater than 2^63-1 in magnitude, nor may it have more than 3 decimal places. Numbers larger or more precise will be capped or rounded up. (E.g.: 0.1m will rounded up to 1m.) This may be extended in the future if we require larger or smaller quantities.
-
-                            When a Quantity is parsed from a string, it will remember the type of suffix it had, and will use the same type again when it is serialized.
-
-                            Before serializing, Quantity will be put in "canonical form". This means that Exponent/suffix will be adjusted up or down (with a corresponding increase or decrease in Mantissa) such that:
-
-                            - No precision is lost - No fractional digits will be emitted - The exponent (or suffix) is as large as possible.
-
-                            The sign will be omitted unless the number is negative.
-
-                            Examples:
-
-                            - 1.5 will be serialized as "1500m" - 1.5Gi will be serialized as "1536Mi"
-
-                            Note that the quantity will NEVER be internally represented by a floating point number. That is the whole point of this exercise.
-
-                            Non-canonical values will still parse as long as they are well formed, but will be re-emitted in their canonical form. (So always use canonical form, or don't diff.)
-
-                            This format is intended to make it difficult to use these numbers without writing some sort of special handling code in the hopes that that will cause implementors to also use a fixed point implementation.
-                          x-kubernetes-int-or-string: true
+                          description: A quantity, such as 500m, 0.5 or 1Gi.
+                          maxItems: 0
+                          maxProperties: 0
+                          not:
+                            enum:
+                            - true
+                            - false
+                            - []
+                            - {}
+                          x-kubernetes-preserve-unknown-fields: true
                         description: The resources that the scheduler reserves for each replica.
                         nullable: true
                         type: object
@@ -1265,14 +1205,13 @@ spec:
                       The amount of log between two snapshots, from 4Ki to 1Ti. Smaller values cause more disk writes, and larger
                       values keep more log on each volume. Immutable.
                     maxLength: 32
-                    type: string
+                    nullable: true
+                    x-kubernetes-int-or-string: true
                     x-kubernetes-validations:
                     - message: everyBytes must be a quantity from 4Ki to 1Ti; the default is 64Mi
-                      rule: >-
-                        isQuantity(self) && !quantity(self).isLessThan(quantity('4Ki')) &&
-                        !quantity(self).isGreaterThan(quantity('1Ti'))
+                      rule: "(self != string(self) || isQuantity(self)) && !(self == string(self) ? quantity(self) : quantity('0').add(self)).isLessThan(quantity('4Ki')) && !(self == string(self) ? quantity(self) : quantity('0').add(self)).isGreaterThan(quantity('1Ti'))"
                     - message: "everyBytes cannot change: it is part of the genesis, so that all replicas take snapshots at the same blocks; revert it or create a new service"
-                      rule: "!isQuantity(self) || !isQuantity(oldSelf) || quantity(self).compareTo(quantity(oldSelf)) == 0"
+                      rule: "!(self != string(self) || isQuantity(self)) || !(oldSelf != string(oldSelf) || isQuantity(oldSelf)) || (self == string(self) ? quantity(self) : quantity('0').add(self)).compareTo((oldSelf == string(oldSelf) ? quantity(oldSelf) : quantity('0').add(oldSelf))) == 0"
                   retainLogBytes:
                     default: 256Mi
                     description: |-
@@ -1280,12 +1219,11 @@ spec:
                       replica that lags further must install a snapshot. With a very small value, it may never catch up under heavy
                       writes. Changing this causes a rolling restart.
                     maxLength: 32
-                    type: string
+                    nullable: true
+                    x-kubernetes-int-or-string: true
                     x-kubernetes-validations:
                     - message: retainLogBytes must be a quantity from 0 to 1Pi; the default is 256Mi
-                      rule: >-
-                        isQuantity(self) && !quantity(self).isLessThan(quantity('0')) &&
-                        !quantity(self).isGreaterThan(quantity('1Pi'))
+                      rule: "(self != string(self) || isQuantity(self)) && !(self == string(self) ? quantity(self) : quantity('0').add(self)).isLessThan(quantity('0')) && !(self == string(self) ? quantity(self) : quantity('0').add(self)).isGreaterThan(quantity('1Pi'))"
                 type: object
               stateMachine:
                 description: |-
@@ -1347,12 +1285,11 @@ spec:
                               The memory of one instance of the code, from 1Mi to 1Gi. The service's stored
                               data does not count.
                             maxLength: 32
-                            type: string
+                            nullable: true
+                            x-kubernetes-int-or-string: true
                             x-kubernetes-validations:
                             - message: memory must be a quantity from 1Mi to 1Gi; the default is 64Mi
-                              rule: >-
-                                isQuantity(self) && !quantity(self).isLessThan(quantity('1Mi')) &&
-                                !quantity(self).isGreaterThan(quantity('1Gi'))
+                              rule: "(self != string(self) || isQuantity(self)) && !(self == string(self) ? quantity(self) : quantity('0').add(self)).isLessThan(quantity('1Mi')) && !(self == string(self) ? quantity(self) : quantity('0').add(self)).isGreaterThan(quantity('1Gi'))"
                           steps:
                             default: 10000000
                             description: |-
@@ -1480,16 +1417,15 @@ spec:
                       The size of each replica's volume, such as 1Gi. It can grow if the storage class allows expansion. It cannot
                       shrink, but an increase that no volume has received can be reverted.
                     maxLength: 32
-                    type: string
+                    x-kubernetes-int-or-string: true
                     x-kubernetes-validations:
                     - message: size must be a positive quantity, such as 1Gi or 500Mi
-                      rule: isQuantity(self) && quantity(self).isGreaterThan(quantity('0'))
+                      rule: "(self != string(self) || isQuantity(self)) && (self == string(self) ? quantity(self) : quantity('0').add(self)).isGreaterThan(quantity('0'))"
                   storageClassName:
-                    description: >-
-                      The storage class of the volumes. Defaults to the cluster's default class.
-                      Immutable.
+                    description: |-
+                      The storage class of the volumes. Defaults to the cluster's default class. As in a claim, the empty string
+                      selects volumes without a class. Immutable.
                     maxLength: 253
-                    minLength: 1
                     nullable: true
                     type: string
                 required:
@@ -1728,7 +1664,7 @@ spec:
         - message: "status.genesis is immutable once recorded: delete the resource to start a new service"
           rule: "!has(oldSelf.status) || !has(oldSelf.status.genesis) || (has(self.status) && has(self.status.genesis) && self.status.genesis == oldSelf.status.genesis)"
         - message: "spec.storage.size cannot shrink: set it to at least its previous value, or to status.volumeSize"
-          rule: "!isQuantity(self.spec.storage.size) || !isQuantity(oldSelf.spec.storage.size) || !quantity(self.spec.storage.size).isLessThan(quantity(oldSelf.spec.storage.size)) || (has(self.status) && has(self.status.volumeSize) && isQuantity(self.status.volumeSize) && !quantity(self.spec.storage.size).isLessThan(quantity(self.status.volumeSize)))"
+          rule: "!(self.spec.storage.size != string(self.spec.storage.size) || isQuantity(self.spec.storage.size)) || !(oldSelf.spec.storage.size != string(oldSelf.spec.storage.size) || isQuantity(oldSelf.spec.storage.size)) || !(self.spec.storage.size == string(self.spec.storage.size) ? quantity(self.spec.storage.size) : quantity('0').add(self.spec.storage.size)).isLessThan((oldSelf.spec.storage.size == string(oldSelf.spec.storage.size) ? quantity(oldSelf.spec.storage.size) : quantity('0').add(oldSelf.spec.storage.size))) || (has(self.status) && has(self.status.volumeSize) && isQuantity(self.status.volumeSize) && !(self.spec.storage.size == string(self.spec.storage.size) ? quantity(self.spec.storage.size) : quantity('0').add(self.spec.storage.size)).isLessThan(quantity(self.status.volumeSize)))"
     served: true
     storage: true
     subresources:

@@ -11,6 +11,7 @@ pub mod quantity;
 pub mod reference;
 pub mod resource;
 pub mod rules;
+mod schema;
 pub mod spec;
 pub mod status;
 pub mod validate;

@@ -9,6 +9,7 @@ pub struct Amount(u128);
 impl Amount {
     /// Parses a non-negative quantity such as `1Gi`, `500M`, `1e3` or `250m`.
     pub fn parse(text: &str) -> Option<Self> {
+        let text = text.strip_prefix('+').unwrap_or(text);
         let split = text.find(|c: char| !(c.is_ascii_digit() || c == '.')).unwrap_or(text.len());
         let (number, suffix) = text.split_at(split);
         let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
@@ -73,7 +74,7 @@ mod tests {
     #[test]
     fn quantities_in_bytes_are_rounded_up() {
         for (text, bytes) in
-            [("64Mi", Some(64 << 20)), ("4096", Some(4096)), ("1m", Some(1)), ("0", Some(0)), ("16Ei", None)]
+            [("+64Mi", Some(64 << 20)), ("4096", Some(4096)), ("1m", Some(1)), ("0", Some(0)), ("16Ei", None)]
         {
             assert_eq!(Amount::parse(text).expect(text).bytes(), bytes, "{text}");
         }

@@ -111,6 +111,7 @@ fn describe_type(field: &Value) -> String {
         (_, Some("boolean")) => "Boolean".to_owned(),
         (_, Some("string")) if field["format"] == "date-time" => "Time".to_owned(),
         (_, Some("string")) => "String".to_owned(),
+        (_, None) if field["x-kubernetes-int-or-string"] == true => "Quantity or number of bytes".to_owned(),
         (_, other) => panic!("`describe_type` does not handle the schema type {other:?}"),
     };
     let bounds = [

@@ -7,7 +7,7 @@ mod spec;
 mod status;
 mod wasm;
 
-pub use crate::parse::parse_resource as parse;
+pub use crate::parse::{Parsed, parse_file, parse_resource as parse};
 pub use crate::validate::{validate_resource as validate, validate_resource_update as validate_update};
 pub use spec::{ReplicatedService, Spec, StateMachine};
 pub use status::{CodeStatus, Status};

@@ -7,6 +7,34 @@
 /// A CEL expression that must hold, and the message shown when it does not.
 pub type Rule = (&'static str, &'static str);
 
+// A size is a string or an integer. `x == string(x)` tells them apart, because the evaluator in `validate` lacks
+// `type`. The shorter `quantity(string(x))` would exceed the API server's cost limit.
+
+/// Expands to the condition that a field is a size.
+macro_rules! is_size {
+    ($field:literal) => {
+        concat!("(", $field, " != string(", $field, ") || isQuantity(", $field, "))")
+    };
+}
+
+/// Expands to the quantity of a field that is a size.
+macro_rules! size {
+    ($field:literal) => {
+        concat!("(", $field, " == string(", $field, ") ? quantity(", $field, ") : quantity('0').add(", $field, "))")
+    };
+}
+
+/// Expands to the rule that `self` is a size in an inclusive range.
+macro_rules! size_between {
+    ($min:literal, $max:literal) => {
+        concat!(
+            is_size!("self"),
+            concat!(" && !", size!("self"), ".isLessThan(quantity('", $min, "'))"),
+            concat!(" && !", size!("self"), ".isGreaterThan(quantity('", $max, "'))"),
+        )
+    };
+}
+
 /// The maximum length of a name. The StatefulSet's `controller-revision-hash` label adds eleven characters to the name
 /// and is limited to 63.
 pub const NAME_MAX: usize = 50;
@@ -66,10 +94,8 @@ pub const WASM_ONE_SOURCE: Rule =
 pub const WASM_STEPS: Rule =
     ("self >= 1000 && self <= 250000000", "steps must be from 1000 to 250000000; the default is 10000000");
 /// Limits the range of `spec.stateMachine.wasm.limits.memory`.
-pub const WASM_MEMORY: Rule = (
-    "isQuantity(self) && !quantity(self).isLessThan(quantity('1Mi')) && !quantity(self).isGreaterThan(quantity('1Gi'))",
-    "memory must be a quantity from 1Mi to 1Gi; the default is 64Mi",
-);
+pub const WASM_MEMORY: Rule =
+    (size_between!("1Mi", "1Gi"), "memory must be a quantity from 1Mi to 1Gi; the default is 64Mi");
 /// Checks the name of a ConfigMap or a Secret.
 pub const OBJECT_NAME: Rule = (
     "self.matches('^[a-z0-9]([-.a-z0-9]*[a-z0-9])?$')",
@@ -90,16 +116,18 @@ pub const OCI_REFERENCE: Rule = (
 );
 /// Requires `spec.storage.size` to be a positive quantity.
 pub const SIZE_QUANTITY: Rule = (
-    "isQuantity(self) && quantity(self).isGreaterThan(quantity('0'))",
+    concat!(is_size!("self"), " && ", size!("self"), ".isGreaterThan(quantity('0'))"),
     "size must be a positive quantity, such as 1Gi or 500Mi",
 );
 /// Keeps `spec.storage.size` from shrinking below what a volume already has. The rule applies to the whole object
 /// because it reads `status.volumeSize`.
 pub const SIZE_GROWS: Rule = (
-    "!isQuantity(self.spec.storage.size) || !isQuantity(oldSelf.spec.storage.size) || \
-     !quantity(self.spec.storage.size).isLessThan(quantity(oldSelf.spec.storage.size)) || \
-     (has(self.status) && has(self.status.volumeSize) && isQuantity(self.status.volumeSize) && \
-     !quantity(self.spec.storage.size).isLessThan(quantity(self.status.volumeSize)))",
+    concat!(
+        concat!("!", is_size!("self.spec.storage.size"), " || !", is_size!("oldSelf.spec.storage.size"), " || "),
+        concat!("!", size!("self.spec.storage.size"), ".isLessThan(", size!("oldSelf.spec.storage.size"), ") || "),
+        "(has(self.status) && has(self.status.volumeSize) && isQuantity(self.status.volumeSize) && ",
+        concat!("!", size!("self.spec.storage.size"), ".isLessThan(quantity(self.status.volumeSize)))"),
+    ),
     "spec.storage.size cannot shrink: set it to at least its previous value, or to status.volumeSize",
 );
 /// Makes `spec.storage.storageClassName` immutable.
@@ -109,21 +137,20 @@ pub const STORAGE_CLASS_FIXED: Rule = (
     "storageClassName cannot change: existing volumes cannot be moved; create a new service",
 );
 /// Limits the range of `spec.snapshots.everyBytes`.
-pub const EVERY_BYTES_QUANTITY: Rule = (
-    "isQuantity(self) && !quantity(self).isLessThan(quantity('4Ki')) && !quantity(self).isGreaterThan(quantity('1Ti'))",
-    "everyBytes must be a quantity from 4Ki to 1Ti; the default is 64Mi",
-);
+pub const EVERY_BYTES_QUANTITY: Rule =
+    (size_between!("4Ki", "1Ti"), "everyBytes must be a quantity from 4Ki to 1Ti; the default is 64Mi");
 /// Makes the value of `spec.snapshots.everyBytes` immutable.
 pub const EVERY_BYTES_FIXED: Rule = (
-    "!isQuantity(self) || !isQuantity(oldSelf) || quantity(self).compareTo(quantity(oldSelf)) == 0",
+    concat!(
+        concat!("!", is_size!("self"), " || !", is_size!("oldSelf"), " || "),
+        concat!(size!("self"), ".compareTo(", size!("oldSelf"), ") == 0"),
+    ),
     "everyBytes cannot change: it is part of the genesis, so that all replicas take snapshots at the same blocks; \
      revert it or create a new service",
 );
 /// Limits the range of `spec.snapshots.retainLogBytes`.
-pub const RETAIN_LOG_BYTES_QUANTITY: Rule = (
-    "isQuantity(self) && !quantity(self).isLessThan(quantity('0')) && !quantity(self).isGreaterThan(quantity('1Pi'))",
-    "retainLogBytes must be a quantity from 0 to 1Pi; the default is 256Mi",
-);
+pub const RETAIN_LOG_BYTES_QUANTITY: Rule =
+    (size_between!("0", "1Pi"), "retainLogBytes must be a quantity from 0 to 1Pi; the default is 256Mi");
 /// Requires `spec.storage.replaceAfter` to be a duration with one unit.
 pub const REPLACE_AFTER: Rule = (
     "self.matches('^[1-9][0-9]{0,5}[smh]$')",

@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::quantity::Amount;
 use crate::status::ReplicatedServiceStatus;
-use crate::{resource, rules};
+use crate::{resource, rules, schema};
 
 /// The fields of [`resource::Spec`] that release 0.1.0 had. They are documented there.
 #[allow(missing_docs)]
@@ -90,7 +90,7 @@ pub struct ReplicatedServiceSpec {
     pub snapshots: Snapshots,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub service_id: Option<String>,
-    #[serde(skip_serializing_if = "Option::is_none")]
+    #[serde(default, deserialize_with = "schema::empty_as_none", skip_serializing_if = "Option::is_none")]
     pub image: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub image_pull_policy: Option<ImagePullPolicy>,
@@ -132,13 +132,15 @@ pub struct StateMachine {
 pub struct Storage {
     /// The size of each replica's volume, such as 1Gi. It can grow if the storage class allows expansion. It cannot
     /// shrink, but an increase that no volume has received can be reverted.
-    #[schemars(length(max = 32))]
+    #[serde(deserialize_with = "schema::size")]
+    #[schemars(with = "schema::Size")]
     #[x_kube(validation = rules::SIZE_QUANTITY)]
     pub size: String,
 
-    /// The storage class of the volumes. Defaults to the cluster's default class. Immutable.
+    /// The storage class of the volumes. Defaults to the cluster's default class. As in a claim, the empty string
+    /// selects volumes without a class. Immutable.
     #[serde(skip_serializing_if = "Option::is_none")]
-    #[schemars(length(min = 1, max = 253))]
+    #[schemars(length(max = 253))]
     pub storage_class_name: Option<String>,
 
     /// How long to wait, such as 10m, before replacing a replica whose volume is on an unreachable node. If unset, such
@@ -166,16 +168,16 @@ pub struct Storage {
 pub struct Snapshots {
     /// The amount of log between two snapshots, from 4Ki to 1Ti. Smaller values cause more disk writes, and larger
     /// values keep more log on each volume. Immutable.
-    #[serde(default = "Snapshots::every_bytes_default")]
-    #[schemars(length(max = 32))]
+    #[serde(default = "Snapshots::every_bytes_default", deserialize_with = "schema::size")]
+    #[schemars(with = "schema::Size")]
     #[x_kube(validation = rules::EVERY_BYTES_QUANTITY, validation = rules::EVERY_BYTES_FIXED)]
     pub every_bytes: String,
 
     /// How much log the leader retains below its snapshots for a lagging but responsive replica, from 0 to 1Pi. A
     /// replica that lags further must install a snapshot. With a very small value, it may never catch up under heavy
     /// writes. Changing this causes a rolling restart.
-    #[serde(default = "Snapshots::retain_log_bytes_default")]
-    #[schemars(length(max = 32))]
+    #[serde(default = "Snapshots::retain_log_bytes_default", deserialize_with = "schema::size")]
+    #[schemars(with = "schema::Size")]
     #[x_kube(validation = rules::RETAIN_LOG_BYTES_QUANTITY)]
     pub retain_log_bytes: String,
 }
@@ -270,7 +272,7 @@ pub struct PodOptions {
 
     /// The priority class of the pods.
     #[serde(skip_serializing_if = "Option::is_none")]
-    #[schemars(length(min = 1, max = 253))]
+    #[schemars(length(max = 253))]
     pub priority_class_name: Option<String>,
 
     /// Image pull secrets in this namespace.
@@ -294,10 +296,12 @@ pub struct PodOptions {
 pub struct Resources {
     /// The resources that the scheduler reserves for each replica.
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "Option<BTreeMap<String, schema::ResourceAmount>>")]
     pub requests: Option<BTreeMap<String, Quantity>>,
 
     /// The resource limits of each replica. A replica that exceeds its memory limit is killed and restarted.
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "Option<BTreeMap<String, schema::ResourceAmount>>")]
     pub limits: Option<BTreeMap<String, Quantity>>,
 }
 

@@ -233,7 +233,7 @@ mod tests {
         let errors = errors_after(&[("spec:", toleration)]);
         assert!(
             errors[0].starts_with(
-                "unknown field spec.pod.tolerations[1].keys; did you mean key? valid fields: effect, key,"
+                "line 7: unknown field spec.pod.tolerations[1].keys; did you mean key? valid fields: effect, key,"
             ),
             "{errors:?}"
         );

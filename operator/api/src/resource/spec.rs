@@ -4,8 +4,8 @@ use kube::{CustomResource, KubeSchema};
 use serde::{Deserialize, Serialize};
 
 use super::{Status, Wasm};
-use crate::rules;
 use crate::spec::{FaultModel, ImagePullPolicy, PodOptions, Snapshots, Storage};
+use crate::{rules, schema};
 
 /// The desired state of the service.
 #[derive(CustomResource, KubeSchema, Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -103,16 +103,16 @@ pub struct Spec {
     pub service_id: Option<String>,
 
     /// The replicas' container image, release 0.1.0 or newer. Defaults to the image configured in the operator.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    #[schemars(length(min = 1, max = 512))]
+    #[serde(default, deserialize_with = "schema::empty_as_none", skip_serializing_if = "Option::is_none")]
+    #[schemars(length(max = 512))]
     pub image: Option<String>,
 
     /// The image pull policy. Defaults to the Kubernetes default for the image's tag.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub image_pull_policy: Option<ImagePullPolicy>,
 
-    /// The replicas' log filter: error, warn, info, debug, trace or off, or a list with per-module levels such as
-    /// info,lockstep_replica=debug.
+    /// The replicas' log filter: error, warn, info, debug, trace or "off" (YAML needs the quotes), or a list with
+    /// per-module levels such as info,lockstep_replica=debug.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[x_kube(validation = rules::LOG_LEVEL)]
     #[schemars(length(min = 1, max = 256))]

@@ -4,7 +4,7 @@ use kube::KubeSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::quantity::Amount;
-use crate::rules;
+use crate::{rules, schema};
 
 /// A state machine that is a WebAssembly component.
 #[derive(KubeSchema, Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -86,8 +86,8 @@ pub struct Limits {
     pub steps: i64,
 
     /// The memory of one instance of the code, from 1Mi to 1Gi. The service's stored data does not count.
-    #[serde(default = "Limits::memory_default")]
-    #[schemars(length(max = 32))]
+    #[serde(default = "Limits::memory_default", deserialize_with = "schema::size")]
+    #[schemars(with = "schema::Size")]
     #[x_kube(validation = rules::WASM_MEMORY)]
     pub memory: String,
 }

@@ -40,6 +40,8 @@ pub async fn run(scope: &Scope) -> Result {
             manifest("kv", 3, "  snapshots: {retainLogBytes: all}"),
             rules::RETAIN_LOG_BYTES_QUANTITY.1,
         ),
+        ("a negative size", with("100Mi", "-1"), rules::SIZE_QUANTITY.1),
+        ("a limit that is a list", manifest("kv", 3, "  pod: {resources: {limits: {cpu: [1]}}}"), "limits.cpu"),
         ("an unknown fault model", with("Crash", "Lazy"), "supported values: \"Crash\""),
         ("an unknown field", manifest("kv", 3, "  replica: 3"), "unknown field \"spec.replica\""),
     ] {
@@ -51,6 +53,7 @@ pub async fn run(scope: &Scope) -> Result {
     for (what, manifest, rule) in [
         ("an even number of replicas", with("replicas: 3", "replicas: 4"), rules::REPLICAS_ODD.1),
         ("smaller storage", with("100Mi", "50Mi"), rules::SIZE_GROWS.1),
+        ("smaller storage in bytes", with("100Mi", "104857599"), rules::SIZE_GROWS.1),
         ("another storage class", with("100Mi", "100Mi, storageClassName: other"), rules::STORAGE_CLASS_FIXED.1),
         ("an even number later", with("replicas: 3", "replicas: 2"), rules::REPLICAS_ODD.1),
         ("another fault model", with("Crash", "Byzantine"), "supported values: \"Crash\""),
@@ -60,6 +63,9 @@ pub async fn run(scope: &Scope) -> Result {
     ] {
         refused(scope, what, &manifest, rule).await?;
     }
+    let numbers = "  snapshots: {everyBytes: 67108864, retainLogBytes: 0}\n  pod: {resources: {limits: {cpu: 0.5}}}";
+    let output = scope.try_apply(&manifest("kv", 3, numbers).replace("100Mi", "104857600")).await?;
+    ensure!(output.ok, "quantities that are numbers are refused: {}", output.err.trim());
     let scaled = ["--namespace", &scope.namespace, "scale", "replicatedservice/kv", "--replicas", "4"];
     let output = scope.cluster.try_kubectl(&scaled, None).await?;
     ensure!(
