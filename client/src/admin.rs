@@ -40,6 +40,9 @@ pub const UPLOAD_CODE_TIMEOUT: Duration = Duration::from_secs(120);
 /// The default timeout of [`AdminClient::activate_code`]. It allows for a migration.
 pub const ACTIVATE_CODE_TIMEOUT: Duration = Duration::from_secs(75);
 
+/// The pause between the calls of [`AdminClient::activate_code_and_wait`].
+const COMPILATION_POLL_INTERVAL: Duration = Duration::from_millis(100);
+
 /// A client for the admin API of one replica. It connects on the first call and reconnects after a failure. Cloning is
 /// cheap.
 #[derive(Clone, Debug)]
@@ -241,6 +244,25 @@ impl AdminClient {
         let mut client = self.client();
         let request = self.authorized(v1::SetQuotaRequest { quota_bytes: bytes.map_or(0, NonZeroU64::get) });
         self.call(SET_QUOTA_TIMEOUT, client.set_quota(request)).await.map(drop)
+    }
+
+    /// Repeats [`Self::activate_code`] while the voters compile the code. After each such response, `keep_waiting`
+    /// decides whether to go on. The result is [`Activation::Compiling`] only if it returns false.
+    ///
+    /// # Errors
+    /// See [`AdminError`]. A failed call is not repeated.
+    pub async fn activate_code_and_wait(
+        &self,
+        id: CodeId,
+        limits: CodeLimits,
+        mut keep_waiting: impl FnMut() -> bool,
+    ) -> Result<Activation, AdminError> {
+        loop {
+            match self.activate_code(id, limits).await? {
+                Activation::Compiling { .. } if keep_waiting() => tokio::time::sleep(COMPILATION_POLL_INTERVAL).await,
+                activation => return Ok(activation),
+            }
+        }
     }
 
     /// Returns the leader and the members known to this replica, with their client addresses.

@@ -147,3 +147,14 @@ async fn code_is_uploaded_in_parts_and_activated() {
     let refused = AdminClient::connect(&address, None).unwrap().upload_code(id, Bytes::new()).await;
     assert!(matches!(refused, Err(AdminError::Refused { code: Code::Unauthenticated, .. })), "{refused:?}");
 }
+
+#[tokio::test]
+async fn activation_waits_for_the_compilation_while_the_caller_does() {
+    let (service, replicas, _client) = start(1);
+    let admin = AdminClient::connect(&replicas[0].address.to_string(), Some(TOKEN)).unwrap();
+    let (id, limits) = (CodeId([7; 32]), CodeLimits::default());
+    admin.upload_code(id, Bytes::new()).await.unwrap();
+    service.machine.compiling.store(3, Ordering::Relaxed);
+    assert!(matches!(admin.activate_code_and_wait(id, limits, || false).await, Ok(Activation::Compiling { .. })));
+    assert_eq!(admin.activate_code_and_wait(id, limits, || true).await, Ok(Activation::Active));
+}

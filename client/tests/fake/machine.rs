@@ -24,6 +24,8 @@ pub struct Machine {
     pub keys: Mutex<BTreeMap<String, Bytes>>,
     /// The number of events that were dropped from the history.
     pub compacted: AtomicU64,
+    /// The number of activations that still report a compilation.
+    pub compiling: AtomicU64,
     /// The uploaded files, by hash.
     pub code: Mutex<BTreeMap<Bytes, Vec<u8>>>,
     events: watch::Sender<Vec<MachineEvent>>,
@@ -62,7 +64,10 @@ impl Machine {
     }
 
     pub(super) fn activate(&self, request: &v1::ActivateCodeRequest) -> v1::ActivateCodeResponse {
+        let count_down = |calls: u64| calls.checked_sub(1);
+        let is_compiling = self.compiling.fetch_update(Ordering::Relaxed, Ordering::Relaxed, count_down).is_ok();
         let (state, message) = match self.next_failure() {
+            None if is_compiling => (State::Compiling, String::new()),
             Some(failure) => (State::MigrationFailed, failure.to_string()),
             None if self.code.lock().unwrap().contains_key(&request.sha256) => (State::Active, String::new()),
             None => (State::NotStored, "upload it".to_owned()),

@@ -13,8 +13,6 @@ use super::{Progress, Source, Wanted};
 
 /// The time after which an attempt ends. The next one may use another replica, and keeps what was stored or compiled.
 const TIMEOUT: Duration = Duration::from_secs(600);
-/// The pause between two activation calls while the replicas compile.
-const PAUSE: Duration = Duration::from_millis(250);
 
 /// One attempt to make code active.
 pub struct Install {
@@ -87,18 +85,15 @@ impl Install {
 
     async fn activate(&self, replica: &AdminClient) -> Result<(), Problem> {
         let Wanted { id, limits, .. } = self.wanted;
-        loop {
-            match replica.activate_code(id, limits).await.map_err(call_failed)? {
-                Activation::Active => return Ok(()),
-                Activation::Compiling { .. } => tokio::time::sleep(PAUSE).await,
-                Activation::CompilationFailed { message } => {
-                    let message = format!("code {id} did not compile: {}", quote(message));
-                    return Err(Cause::CompilationFailed.because(message));
-                }
-                Activation::MigrationFailed { message } => return Err(migration_failed(&self.wanted, message)),
-                Activation::NotStored { .. } => return Err(interrupted("another upload replaced the code")),
-                other => return Err(interrupted(format!("unexpected response {other:?}"))),
+        // `spawn` limits the time.
+        match replica.activate_code_and_wait(id, limits, || true).await.map_err(call_failed)? {
+            Activation::Active => Ok(()),
+            Activation::CompilationFailed { message } => {
+                Err(Cause::CompilationFailed.because(format!("code {id} did not compile: {}", quote(message))))
             }
+            Activation::MigrationFailed { message } => Err(migration_failed(&self.wanted, message)),
+            Activation::NotStored { .. } => Err(interrupted("another upload replaced the code")),
+            other => Err(interrupted(format!("unexpected response {other:?}"))),
         }
     }
 }

@@ -1,5 +1,6 @@
 //! Uploads and activates code through any replica. `lockstep machine` and `lockstep dev` share this module.
 
+use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -32,7 +33,7 @@ impl Deployer {
     /// # Errors
     /// Fails if a replica rejects the module or the token, or none accepts the call in time.
     pub async fn upload(&self, module: &Module) -> Result<(), CliError> {
-        self.on_any(|admin| admin.upload_code(module.id(), module.packed())).await
+        self.on_any(&Cell::new(Instant::now()), |admin| admin.upload_code(module.id(), module.packed())).await
     }
 
     /// Waits for the voters to compile the code, and activates it. Returns false if the service does not have the code.
@@ -41,23 +42,25 @@ impl Deployer {
     /// # Errors
     /// Fails if the compilation or the migration fails, or no replica accepts the call in time.
     pub async fn activate(&self, Target { id, limits }: Target, notice: impl FnOnce(String)) -> Result<bool, CliError> {
-        let (started, mut notice, name) = (Instant::now(), Some(notice), short(id));
-        let message = loop {
-            match self.on_any(|admin| admin.activate_code(id, limits)).await? {
-                Activation::Active => return Ok(true),
-                Activation::NotStored { .. } => return Ok(false),
-                Activation::Compiling { message } if started.elapsed() >= COMPILE_TIMEOUT => {
-                    break format!("timed out after {COMPILE_TIMEOUT:?}: {message}");
-                }
-                Activation::Compiling { .. } => {}
-                Activation::CompilationFailed { message } | Activation::MigrationFailed { message } => break message,
-                other => break format!("{other:?}"),
-            }
-            if let Some(notice) = notice.take_if(|_| started.elapsed() >= NOTICE_DELAY) {
+        let (started, notice, name) = (Instant::now(), Cell::new(Some(notice)), short(id));
+        let answered = Cell::new(started);
+        let keep_waiting = || {
+            answered.set(Instant::now());
+            if started.elapsed() >= NOTICE_DELAY
+                && let Some(notice) = notice.take()
+            {
                 notice(format!("waiting for the replicas to compile code {name}"));
             }
-            sleep(RETRY_DELAY).await;
+            started.elapsed() < COMPILE_TIMEOUT
         };
+        let message =
+            match self.on_any(&answered, |admin| admin.activate_code_and_wait(id, limits, keep_waiting)).await? {
+                Activation::Active => return Ok(true),
+                Activation::NotStored { .. } => return Ok(false),
+                Activation::Compiling { message } => format!("timed out after {COMPILE_TIMEOUT:?}: {message}"),
+                Activation::CompilationFailed { message } | Activation::MigrationFailed { message } => message,
+                other => format!("{other:?}"),
+            };
         Err(CliError::Failed(format!("code {name} was not activated: {}", one_line(message))))
     }
 
@@ -76,12 +79,17 @@ impl Deployer {
         }
     }
 
-    /// Makes an idempotent call on each replica in turn, until one succeeds or refuses it permanently.
-    async fn on_any<'a, T, F>(&'a self, call: impl Fn(&'a AdminClient) -> F) -> Result<T, CliError>
+    /// Makes an idempotent call on each replica in turn, until one succeeds or refuses it permanently. The timeout
+    /// counts from `since`, which a call that makes progress may advance.
+    async fn on_any<'a, T, F>(
+        &'a self,
+        since: &Cell<Instant>,
+        call: impl Fn(&'a AdminClient) -> F,
+    ) -> Result<T, CliError>
     where
         F: Future<Output = Result<T, AdminError>>,
     {
-        let (started, mut errors) = (Instant::now(), BTreeMap::new());
+        let mut errors = BTreeMap::new();
         loop {
             for admin in &self.admins {
                 match call(admin).await {
@@ -90,7 +98,7 @@ impl Deployer {
                     Err(error) => errors.insert(admin.address(), survey::error_message(error)),
                 };
             }
-            if started.elapsed() >= self.timeout {
+            if since.get().elapsed() >= self.timeout {
                 let tried: Vec<String> = errors.iter().map(|(address, why)| format!("{address} ({why})")).collect();
                 return Err(CliError::Failed(format!("no replica accepted the request; tried {}", tried.join(", "))));
             }

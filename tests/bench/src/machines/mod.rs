@@ -28,8 +28,6 @@ use crate::{BenchError, machine, readback};
 const LANGUAGES: [&str; 4] = ["Rust", "Go", "TypeScript", "Python"];
 /// How long the replicas may take to compile a guest.
 const COMPILE_TIMEOUT: Duration = Duration::from_secs(900);
-/// The delay between two attempts to activate code.
-const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The programs to run and the sizes of the measurements.
 pub(crate) struct Plan<'a> {
@@ -157,14 +155,14 @@ impl Bench<'_> {
         let admin = AdminClient::connect(&leader, system.token.as_deref()).map_err(failed)?;
         let id = CodeId(Sha256::digest(&file).into());
         admin.upload_code(id, file).await.map_err(failed)?;
-        let began = Instant::now();
-        loop {
-            match admin.activate_code(id, CodeLimits::default()).await.map_err(failed)? {
-                Activation::Active => return Ok(()),
-                Activation::Compiling { .. } if began.elapsed() < COMPILE_TIMEOUT => system.check(self.interrupted)?,
-                other => return Err(BenchError::Failed(format!("failed to activate a guest: {other:?}"))),
-            }
-            tokio::time::sleep(POLL_INTERVAL).await;
+        let (began, mut health) = (Instant::now(), Ok(()));
+        let keep_waiting = || {
+            health = system.check(self.interrupted);
+            health.is_ok() && began.elapsed() < COMPILE_TIMEOUT
+        };
+        match admin.activate_code_and_wait(id, CodeLimits::default(), keep_waiting).await.map_err(failed)? {
+            Activation::Active => Ok(()),
+            other => health.and(Err(BenchError::Failed(format!("failed to activate a guest: {other:?}")))),
         }
     }
 
