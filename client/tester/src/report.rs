@@ -9,6 +9,7 @@ use lockstep_types::{CodeId, CodeLimits, Failure, FailureCode};
 use crate::probe::Call;
 use crate::reference::{DEADLINES_PER_WAIT, Reference};
 use crate::requests::{Action, Requests};
+use crate::text::Shown;
 
 /// The result of a test. `Display` renders it for a terminal, and [`Report::to_json`] for programs.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -288,7 +289,16 @@ impl Report {
     fn check_coverage(&mut self, reference: &Reference<'_>) {
         self.rejected = reference.calls().filter(|(_, call)| is_rejection(call)).count();
         let succeeded = reference.calls().filter(|(_, call)| call.kind == CallKind::Request && call.result.is_ok());
-        if succeeded.count() < 2 {
+        let succeeded = succeeded.count();
+        let rejected = reference.calls().filter(|(_, call)| call.kind == CallKind::Request && is_rejection(call));
+        let rejections: Vec<&Failure> = rejected.filter_map(|(_, call)| call.result.as_ref().err()).collect();
+        if let Some(first) = rejections.first().filter(|_| succeeded == 0 && rejections.len() >= self.requests) {
+            self.warn(format!(
+                "the machine rejected every request, so the test checked no write; correct the requests file (the \
+                 first error was: {})",
+                Shown::new(&first.detail)
+            ));
+        } else if succeeded < 2 {
             self.warn("fewer than two requests succeeded, which is too few to find state in a global variable".into());
         }
         let timers = reference.end.executor().machine_status().timers;
