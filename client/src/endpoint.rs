@@ -14,6 +14,9 @@ pub(crate) const KEEP_ALIVE: Duration = Duration::from_secs(1);
 
 /// Validates `address` as `host:port` and returns its configured endpoint.
 pub(crate) fn endpoint(address: &str) -> Result<Endpoint, String> {
+    if address.starts_with("https://") {
+        return Err("replicas do not serve TLS; remove the scheme".to_owned());
+    }
     if address.contains('/') {
         return Err("remove the scheme and any path".to_owned());
     }

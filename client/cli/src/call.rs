@@ -1,7 +1,8 @@
 //! `lockstep call` and `lockstep query`: send one request to a user's state machine.
 
-use std::fs::File;
-use std::io::{self, IsTerminal, Read};
+use std::ffi::OsString;
+use std::io::{self, IsTerminal};
+use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -11,12 +12,12 @@ use lockstep_client::{Client, ClientError, FailureCode, MachineError};
 use lockstep_types::limits::{IDEMPOTENCY_KEY_BYTES_MAX, REQUEST_BYTES_MAX};
 use serde_json::{Map, json};
 
-use crate::CliError;
 use crate::error::describe_client_error;
 use crate::machine::{Access, failure_value, require_wasm};
 use crate::options::ServiceOptions;
-use crate::output::{Output, OutputOptions};
+use crate::output::{Output, OutputOptions, print_raw};
 use crate::text::{self, text_or_hex};
+use crate::{CliError, input};
 
 /// Arguments of `call`.
 #[derive(Debug, Args)]
@@ -33,10 +34,13 @@ pub struct CallArgs {
 pub struct RequestArgs {
     /// The request, in the state machine's own encoding. Defaults to standard input.
     #[arg(conflicts_with = "file", allow_negative_numbers = true)]
-    request: Option<String>,
+    request: Option<OsString>,
     /// Read the request from FILE (`-` for standard input).
     #[arg(short, long, value_name = "FILE")]
     file: Option<PathBuf>,
+    /// Send and print exactly the bytes of the request and the reply: keep a byte order mark, and add no newline.
+    #[arg(long)]
+    raw: bool,
     #[command(flatten)]
     pub(crate) service: ServiceOptions,
     #[command(flatten)]
@@ -45,8 +49,9 @@ pub struct RequestArgs {
 
 impl RequestArgs {
     fn read(&self) -> Result<Bytes, CliError> {
+        self.output.output.check_raw(self.raw)?;
         let file = match (&self.request, &self.file) {
-            (Some(request), _) => return Ok(request.clone().into()),
+            (Some(request), _) => return Ok(Bytes::copy_from_slice(request.as_bytes())),
             (None, Some(file)) => file.as_path(),
             (None, None) if io::stdin().is_terminal() => {
                 return Err(CliError::Usage(
@@ -55,23 +60,16 @@ impl RequestArgs {
             }
             (None, None) => Path::new("-"),
         };
-        let read = match file.as_os_str() == "-" {
-            true => read_request(io::stdin().lock()).map_err(|error| format!("standard input: {error}")),
-            false => File::open(file).and_then(read_request).map_err(|error| format!("{}: {error}", file.display())),
-        };
-        read.map_err(|error| CliError::Usage(format!("failed to read the request from {error}")))
+        let bytes = input::bytes(file, REQUEST_BYTES_MAX).map_err(|error| {
+            CliError::Usage(format!("failed to read the request from {}: {error}", input::name(file)))
+        })?;
+        Ok(Bytes::copy_from_slice(if self.raw { &bytes } else { without_byte_order_mark(&bytes) }))
     }
 }
 
-/// Reads a request. Text loses its byte order mark, which JSON parsers reject.
-fn read_request(reader: impl Read) -> io::Result<Bytes> {
-    let mut bytes = Vec::new();
-    reader.take(REQUEST_BYTES_MAX as u64 + 1).read_to_end(&mut bytes)?;
-    if bytes.len() > REQUEST_BYTES_MAX {
-        return Err(io::Error::other(format!("it is larger than the limit of {REQUEST_BYTES_MAX} bytes")));
-    }
-    let text = std::str::from_utf8(&bytes).ok().and_then(|text| text.strip_prefix('\u{feff}'));
-    Ok(Bytes::copy_from_slice(text.map_or(&bytes[..], str::as_bytes)))
+/// Removes the byte order mark of UTF-8 text, which JSON parsers reject.
+fn without_byte_order_mark(bytes: &[u8]) -> &[u8] {
+    std::str::from_utf8(bytes).ok().and_then(|text| text.strip_prefix('\u{feff}')).map_or(bytes, str::as_bytes)
 }
 
 fn idempotency_key(key: &str) -> Result<String, String> {
@@ -92,7 +90,7 @@ pub async fn call(CallArgs { request: args, idempotency_key }: CallArgs) -> Resu
         Some(key) => client.machine().call_with_key(key, body).await,
         None => client.machine().call(body).await,
     };
-    finish(client, args.output.output, result).await
+    finish(client, &args, result).await
 }
 
 /// Sends a query and prints the reply.
@@ -103,11 +101,14 @@ pub async fn query(args: RequestArgs) -> Result<(), CliError> {
     let (body, client) = (args.read()?, args.service.client()?);
     require_wasm(&args.service, "query", Access::Read).await?;
     let result = client.machine().query(body).await;
-    finish(client, args.output.output, result).await
+    finish(client, &args, result).await
 }
 
-async fn finish(client: Client, output: Output, result: Result<Bytes, MachineError>) -> Result<(), CliError> {
-    let printed = print(output, result);
+async fn finish(client: Client, args: &RequestArgs, result: Result<Bytes, MachineError>) -> Result<(), CliError> {
+    let printed = match result {
+        Ok(reply) if args.raw => print_raw(&reply),
+        result => print(args.output.output, result),
+    };
     // Closing only frees the session early, so it gets a short timeout.
     client.with_timeout(Duration::from_secs(1)).close().await;
     printed
@@ -161,13 +162,7 @@ mod tests {
 
     #[test]
     fn only_text_loses_its_byte_order_mark() {
-        assert_eq!(read_request(&b"\xef\xbb\xbf{}\r\n"[..]).expect("a request"), &b"{}\r\n"[..]);
-        assert_eq!(read_request(&b"\xef\xbb\xbf\xff"[..]).expect("a request"), &b"\xef\xbb\xbf\xff"[..]);
-    }
-
-    #[test]
-    fn endless_input_is_rejected() {
-        let error = read_request(io::repeat(b'x')).expect_err("too large").to_string();
-        assert!(error.contains("larger than the limit"), "{error}");
+        assert_eq!(without_byte_order_mark(b"\xef\xbb\xbf{}\r\n"), b"{}\r\n");
+        assert_eq!(without_byte_order_mark(b"\xef\xbb\xbf\xff"), b"\xef\xbb\xbf\xff");
     }
 }

@@ -36,6 +36,13 @@ pub struct Cli {
     pub command: Command,
 }
 
+impl Cli {
+    /// Parses the arguments of this process. Exits after a usage error, `--help` or `--version`.
+    pub fn from_command_line() -> Self {
+        Cli::parse_from(crate::arguments::normalize(&Cli::command(), std::env::args_os()))
+    }
+}
+
 /// The commands of `lockstep`.
 #[derive(Debug, Subcommand)]
 pub enum Command {
@@ -69,6 +76,9 @@ Examples:
   lockstep watch --after 0 --topic transfer --count 10 --output json")]
     Watch(watch::WatchArgs),
     /// Read and write keys of a key-value service.
+    ///
+    /// Keys and values are the bytes of the arguments. Use --hex for bytes that a shell cannot pass, and put `--` before
+    /// a key or value that starts with `-`. `put`, `get`, `del` and `txn` also work without `kv`.
     #[command(after_help = "\
 Examples:
   lockstep kv put colour blue
@@ -259,10 +269,16 @@ pub fn block_on(program: &str, work: impl Future<Output = Result<(), CliError>>)
         Ok(()) => ExitCode::SUCCESS,
         Err(error @ (CliError::OutputClosed | CliError::Reported)) => ExitCode::from(error.code()),
         Err(error) => {
-            eprintln!("{program}: {error}");
+            eprintln!("{program}: {}", advise_through(program, &error.to_string()));
             ExitCode::from(error.code())
         }
     }
+}
+
+/// Rewrites the commands that a message advises for `program`, because a user of the plugin may not have `lockstep`.
+fn advise_through(program: &str, message: &str) -> String {
+    let advised = message.replace("`lockstep ", &format!("`{program} "));
+    advised.replace(&format!("`{program} dev"), "`lockstep dev")
 }
 
 /// Executes a command on the current runtime.
@@ -287,5 +303,20 @@ pub async fn execute(command: Command) -> Result<(), CliError> {
         Command::Dev(args) => dev::run(args).await,
         Command::Completion(args) => completion::run(&args, Cli::command()),
         Command::Replica(_) => unreachable!("`run` starts replicas outside the runtime"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn plugin_advises_its_own_commands() {
+        let message = "run `lockstep why`, `kubectl lockstep list` or `lockstep dev`";
+        assert_eq!(advise_through("lockstep", message), message);
+        assert_eq!(
+            advise_through("kubectl lockstep", message),
+            message.replace("`lockstep why", "`kubectl lockstep why")
+        );
     }
 }

@@ -3,6 +3,7 @@
 //! [`Cli`] defines the commands and [`run`] executes one. Each command has its own module. Retries and failover are the
 //! job of `lockstep-client`. [`CliError`] defines the exit codes.
 
+mod arguments;
 mod bench;
 mod bundle;
 mod call;
@@ -12,6 +13,7 @@ mod dev;
 mod error;
 #[cfg(any(test, feature = "fixtures"))]
 pub mod fixtures;
+mod input;
 mod kv;
 mod latency;
 mod load;
@@ -21,6 +23,7 @@ mod names;
 mod options;
 mod output;
 pub mod plugin;
+mod progress;
 mod replacement;
 mod replica_messages;
 mod shell;

@@ -2,10 +2,9 @@
 
 use std::process::ExitCode;
 
-use clap::Parser;
 use lockstep_cli::Cli;
 
 fn main() -> ExitCode {
     lockstep_wasm::run_compiler_if_requested();
-    lockstep_cli::run("lockstep", Cli::parse().command)
+    lockstep_cli::run("lockstep", Cli::from_command_line().command)
 }

@@ -4,6 +4,7 @@ use lockstep_client::ReplicaStatus;
 use lockstep_types::{ReplicaId, Slot};
 
 use crate::CliError;
+use crate::options::host_and_port;
 use crate::survey::Row;
 
 /// The minimum length of an ID prefix. A shorter number is a slot.
@@ -25,7 +26,7 @@ impl Named {
         let slot = name.strip_prefix('r').unwrap_or(name);
         let by_slot = slot.len() < PREFIX_MIN && slot.parse() == Ok(self.slot.get());
         let by_identity = name.len() >= PREFIX_MIN && self.replica.to_string().starts_with(&name.to_ascii_lowercase());
-        by_slot || by_identity || self.address.as_deref() == Some(name)
+        by_slot || by_identity || self.address.as_deref() == Some(host_and_port(name))
     }
 
     /// Formats the slot, the short ID and the address.

@@ -20,7 +20,8 @@ const DURATION_MAX: Duration = Duration::from_millis(u64::MAX);
 /// Options that locate a service.
 #[derive(Clone, Debug, Args)]
 pub struct ServiceOptions {
-    /// Comma-separated addresses of replicas or of the service. A host name may resolve to several replicas.
+    /// Comma-separated addresses of replicas or of the service, with or without http://. A host name may resolve to
+    /// several replicas.
     #[arg(
         long,
         global = true,
@@ -45,13 +46,13 @@ pub struct ServiceOptions {
 }
 
 impl ServiceOptions {
-    /// Returns the endpoints without whitespace and empty entries. Falls back to the default if none remains, as when
+    /// Returns the endpoints as `host:port`, without empty entries. Falls back to the default if none remains, as when
     /// the environment variable is empty.
     pub fn endpoints(&self) -> Vec<String> {
         let given: Vec<String> = self
             .endpoints
             .iter()
-            .map(|endpoint| endpoint.trim().to_owned())
+            .map(|endpoint| host_and_port(endpoint).to_owned())
             .filter(|given| !given.is_empty())
             .collect();
         if given.is_empty() { vec![DEFAULT_ENDPOINT.to_owned()] } else { given }
@@ -108,7 +109,7 @@ impl TokenOptions {
                     path.display()
                 )));
             }
-            (Some(path), None) => std::fs::read_to_string(path).map_err(|error| {
+            (Some(path), None) => crate::input::text(path).map_err(|error| {
                 let path = path.display();
                 CliError::Usage(format!(
                     "failed to read the admin token from {path}: {error}; check --admin-token-file"
@@ -132,6 +133,24 @@ impl TokenOptions {
             (token, _) => Ok(token.to_owned()),
         }
     }
+}
+
+/// Removes the whitespace around an address, and the scheme and final slash of an `http://` URL.
+pub fn host_and_port(address: &str) -> &str {
+    match address.trim().split_once("://") {
+        Some((scheme, rest)) if scheme.eq_ignore_ascii_case("http") && !rest.trim_matches('/').is_empty() => {
+            rest.trim_end_matches('/')
+        }
+        _ => address.trim(),
+    }
+}
+
+/// Parses a count that cannot be 0. clap's own message for such a range quotes the largest integer.
+///
+/// # Errors
+/// Fails if the text is not a positive whole number.
+pub fn positive(text: &str) -> Result<u64, &'static str> {
+    text.parse().ok().filter(|count| *count > 0).ok_or("expected a whole number of at least 1")
 }
 
 /// Parses a duration such as `500ms`, `1.5s` or `1m30s`.
@@ -195,6 +214,10 @@ mod tests {
             routes: Routes::default(),
         };
         assert_eq!(of(&["a:1", " b:2 ", ""]).endpoints(), ["a:1", "b:2"]);
+        assert_eq!(
+            of(&["http://a:1", " HTTP://[::1]:2/", "https://c:3"]).endpoints(),
+            ["a:1", "[::1]:2", "https://c:3"]
+        );
         assert_eq!(of(&[""]).endpoints(), [DEFAULT_ENDPOINT]);
     }
 

@@ -48,6 +48,17 @@ impl Output {
         Ok(out.flush()?)
     }
 
+    /// Returns `raw`, which is the value of `--raw`.
+    ///
+    /// # Errors
+    /// Fails if `--raw` is combined with a structured format.
+    pub(crate) fn check_raw(self, raw: bool) -> Result<bool, CliError> {
+        match raw && self != Output::Table {
+            true => Err(CliError::Usage("--raw cannot be combined with --output json or yaml".to_owned())),
+            false => Ok(raw),
+        }
+    }
+
     /// Serializes `value` with a trailing newline. Returns `None` for the text format.
     ///
     /// # Errors
@@ -62,6 +73,16 @@ impl Output {
             }
         }
     }
+}
+
+/// Prints exactly these bytes.
+///
+/// # Errors
+/// Fails if standard output cannot be written.
+pub fn print_raw(bytes: &[u8]) -> Result<(), CliError> {
+    let mut out = std::io::stdout().lock();
+    out.write_all(bytes)?;
+    Ok(out.flush()?)
 }
 
 /// Returns `true` if standard output is a colour terminal and neither `NO_COLOR` nor `CLICOLOR=0` is set.

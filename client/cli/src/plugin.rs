@@ -2,6 +2,7 @@
 //!
 //! The plugin is a separate package, so that installing `lockstep` does not compile a Kubernetes client.
 
+pub use crate::arguments::normalize;
 pub use crate::machine::Operator;
 pub use crate::output::has_colours;
 pub use crate::replica_messages::{is_disk_full, last_log_error};

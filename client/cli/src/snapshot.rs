@@ -8,10 +8,10 @@ use lockstep_types::Height;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep_until};
 
-use crate::CliError;
 use crate::options::{ServiceOptions, TokenOptions};
 use crate::output::OutputOptions;
 use crate::survey::{self, Row};
+use crate::{CliError, progress};
 
 /// The interval between polls of the replicas.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -42,10 +42,13 @@ pub async fn run(args: SnapshotArgs) -> Result<(), CliError> {
     let rows = survey::survey_service(&args.service).await?;
     let height = request_snapshot(&args.service, &rows, &token, deadline).await?;
 
-    let mut printed = false;
+    let bar = progress::bar("replicas that have the snapshot", rows.len() as u64);
+    let mut printed = !bar.is_hidden();
     loop {
         let rows = survey::survey(&args.service, STATUS_TIMEOUT).await?;
+        bar.set_position(rows.iter().filter(|row| has_snapshot(row, height)).count() as u64);
         if rows.iter().any(|row| is_agreed(row, height)) {
+            drop(bar);
             // Poll again, because some replicas may have finished since they responded.
             let rows = survey::survey(&args.service, STATUS_TIMEOUT).await?;
             let having: Vec<String> = rows.iter().filter(|row| has_snapshot(row, height)).map(Row::name).collect();

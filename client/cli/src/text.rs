@@ -9,10 +9,7 @@ use serde_json::{Value, json};
 pub fn text_or_hex(name: &str, bytes: &[u8]) -> (String, Value) {
     match std::str::from_utf8(bytes) {
         Ok(text) => (name.to_owned(), json!(text)),
-        Err(_) => {
-            let hex: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
-            (format!("{name}Hex"), json!(hex))
-        }
+        Err(_) => (format!("{name}Hex"), json!(hex::encode(bytes))),
     }
 }
 

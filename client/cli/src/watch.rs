@@ -9,7 +9,7 @@ use serde_json::{Map, json};
 use crate::CliError;
 use crate::dev::Signals;
 use crate::machine::{Access, require_wasm};
-use crate::options::ServiceOptions;
+use crate::options::{ServiceOptions, positive};
 use crate::output::{Output, OutputOptions};
 use crate::text::{one_line, text_or_hex};
 
@@ -24,7 +24,7 @@ pub struct WatchArgs {
     #[arg(long, value_name = "PREFIX")]
     topic: Option<String>,
     /// Exit after this many events.
-    #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u64).range(1..))]
+    #[arg(long, value_name = "COUNT", value_parser = positive)]
     count: Option<u64>,
     #[command(flatten)]
     pub(crate) service: ServiceOptions,

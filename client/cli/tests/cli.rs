@@ -113,7 +113,7 @@ fn usage_line_shows_key_before_value() {
 
 #[test]
 fn kv_commands_show_an_example_in_their_help() {
-    for command in ["put", "get", "delete", "cas", "scan", "txn"] {
+    for command in ["put", "get", "delete", "cas", "scan", "count", "txn"] {
         let output = lockstep(&["kv", command, "--help"]);
         let help = String::from_utf8(output.stdout).unwrap();
         assert!(help.contains(&format!("\n  lockstep kv {command} ")), "{help}");
@@ -219,4 +219,36 @@ fn members_help_has_examples() {
         let help = String::from_utf8(output.stdout).unwrap();
         assert!(help.contains(&format!("\n  lockstep members {command}")), "{help}");
     }
+}
+
+#[test]
+fn ambiguous_kv_arguments_are_usage_errors() {
+    for (args, expected) in [
+        (&["delete"][..], "no key was given"),
+        (&["delete", "--prefix"], "--prefix needs a value"),
+        (&["delete", "--prefix", ""], "to delete all keys, use --all"),
+        (&["delete", "--from", "a", "--to", ""], "must not be empty"),
+        (&["delete", "a", "--prefix", "b"], "either a key or a prefix"),
+        (&["delete", "a", "--from", "b"], "cannot be combined"),
+        (&["get", "a", "--raw", "-o", "json"], "--raw cannot be combined"),
+        (&["get", "--hex", "abc"], "\"abc\" is not hexadecimal"),
+        (&["cas", "a", "--expect-value-file", "-"], "only one of the two values"),
+        (&["get", "a", "--endpoints", "https://127.0.0.1:1"], "replicas do not serve TLS"),
+    ] {
+        // If a mistake were accepted, the command must not reach a service at the default address.
+        let mut command = Command::new(env!("CARGO_BIN_EXE_lockstep"));
+        let output = command.env("LOCKSTEP_ENDPOINTS", "127.0.0.1:1").arg("kv").args(args).output().unwrap();
+        assert_eq!(output.status.code(), Some(2), "{args:?}");
+        assert!(stderr(&output).contains(expected), "{}", stderr(&output));
+    }
+}
+
+#[test]
+fn put_without_a_value_does_not_hang_on_a_silent_pipe() {
+    let (silent, _open) = std::io::pipe().unwrap();
+    let mut command = Command::new(env!("CARGO_BIN_EXE_lockstep"));
+    command.args(["put", "a", "--timeout", "0.1s", "--endpoints", "127.0.0.1:1"]);
+    let output = command.stdin(silent).output().unwrap();
+    assert_eq!(output.status.code(), Some(2));
+    assert!(stderr(&output).starts_with("lockstep: no value was given; "), "{output:?}");
 }

@@ -50,3 +50,35 @@ fn every_argument_has_help() {
         }
     }
 }
+
+#[test]
+fn usage_lists_positionals_in_the_order_of_parsing() {
+    let mut root = Cli::command();
+    root.build();
+    let mut checked = 0;
+    for (path, mut command) in shown(&root, "") {
+        let usage = command.render_usage().to_string();
+        let mut positionals: Vec<_> = command.get_positionals().collect();
+        positionals.sort_by_key(|positional| positional.get_index());
+        let names = positionals.iter().map(|positional| &positional.get_value_names().expect("a name")[0]);
+        let names: Vec<String> = names.map(ToString::to_string).collect();
+        let words: Vec<&str> = usage.split(' ').map(|word| word.trim_matches(['<', '>', '[', ']', '.'])).collect();
+        assert_eq!(words[words.len() - names.len()..], names, "{path}: {usage}");
+        checked += names.len();
+    }
+    assert!(checked > 15, "{checked}");
+}
+
+#[test]
+fn error_for_zero_quotes_no_largest_integer() {
+    let mut refused = 0;
+    for (path, command) in shown(&Cli::command(), "") {
+        for option in command.get_arguments().filter_map(|option| option.get_long()) {
+            let Err(error) = Cli::try_parse_from(path.split(' ').chain([&*format!("--{option}=0")])) else { continue };
+            let error = error.to_string();
+            assert!(!error.contains(&u64::MAX.to_string()) && !error.contains(&u32::MAX.to_string()), "{error}");
+            refused += usize::from(error.contains("invalid value '0'"));
+        }
+    }
+    assert!(refused > 10, "{refused}");
+}

@@ -59,9 +59,11 @@ fn main() -> ExitCode {
     lockstep_wasm::run_compiler_if_requested();
     // This binary contains all commands, so a link to it that is named `lockstep` works as that program.
     if std::env::args_os().next().is_some_and(|program| Path::new(&program).ends_with("lockstep")) {
-        return lockstep_cli::run("lockstep", Cli::parse().command);
+        return lockstep_cli::run("lockstep", Cli::from_command_line().command);
     }
-    let matches = help::adapt(<Kubectl as clap::CommandFactory>::command()).get_matches();
+    let command = help::adapt(<Kubectl as clap::CommandFactory>::command());
+    let arguments = plugin::normalize(&command, std::env::args_os());
+    let matches = command.get_matches_from(arguments);
     let kubectl = Kubectl::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
     lockstep_cli::block_on("kubectl lockstep", run(kubectl))
 }

@@ -33,6 +33,11 @@ impl Keys {
         format!("{ROOT}/{:08x}/", self.run)
     }
 
+    /// Says how to delete the keys that a failed run leaves.
+    pub(super) fn cleanup_advice(&self) -> String {
+        format!("delete them with `lockstep kv delete --prefix {}`", self.prefix())
+    }
+
     /// Returns the key with the given index.
     pub(super) fn name(&self, key: u32) -> String {
         format!("{}{key:05}", self.prefix())

@@ -22,6 +22,7 @@ use crate::load::Progress;
 use crate::machine::{Access, require_key_value};
 use crate::options::{ServiceOptions, duration};
 use crate::output::{OutputOptions, has_colours};
+use crate::progress::ProgressBar;
 use keys::Keys;
 use stats::Stats;
 
@@ -67,7 +68,7 @@ pub struct Workload {
     duration: Duration,
     /// Requests per second across all clients. Latency is measured from each request's scheduled time, even if the
     /// service falls behind. By default, a client sends its next request as soon as one completes.
-    #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u32).range(1..))]
+    #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u32).range(1..=1_000_000_000))]
     rate: Option<u32>,
 }
 
@@ -100,7 +101,7 @@ pub async fn run(args: BenchArgs) -> Result<(), CliError> {
     let interrupted = *stopped.borrow();
     let measured = measured?;
     if let Err(error) = deleted {
-        eprintln!("lockstep: failed to delete the keys under {}: {error}; delete them manually", keys.prefix());
+        eprintln!("lockstep: failed to delete the keys: {error}; {}", keys.cleanup_advice());
     }
     let Some(stats) = measured else {
         let message = "interrupted before anything was measured".to_owned();
@@ -147,7 +148,7 @@ async fn prepare(clients: &[Client], workload: &Workload, keys: &Keys) -> Result
         return Ok(());
     }
     let written = keys.write(&clients[0], workload).await;
-    written.inspect_err(|_| eprintln!("lockstep: some keys may remain under {}", keys.prefix()))
+    written.inspect_err(|_| eprintln!("lockstep: some keys may remain; {}", keys.cleanup_advice()))
 }
 
 async fn measure(
@@ -159,7 +160,8 @@ async fn measure(
     let stats = Arc::new(Stats::new());
     let (halt, halted) = watch::channel(false);
     let mut workers = worker::start(clients, &args.workload, keys, &stats, halted);
-    let reporter = tokio::spawn(print_progress(Arc::clone(&stats), args.progress));
+    let bar = args.progress.bar("seconds", Some(args.workload.duration.as_secs()));
+    let reporter = tokio::spawn(print_progress(Arc::clone(&stats), args.progress, bar.clone()));
     let interrupted = tokio::select! {
         () = tokio::time::sleep(args.workload.duration) => false,
         _ = stopped.wait_for(Option::is_some) => true,
@@ -174,10 +176,11 @@ async fn measure(
         _ = stopped.wait_for(Option::is_some), if !interrupted => {}
     }
     reporter.abort();
+    bar.finish_and_clear();
     stats
 }
 
-async fn print_progress(stats: Arc<Stats>, progress: Progress) {
+async fn print_progress(stats: Arc<Stats>, progress: Progress, bar: ProgressBar) {
     let mut ticks = tokio::time::interval(Duration::from_secs(1));
     ticks.tick().await;
     loop {
@@ -190,7 +193,8 @@ async fn print_progress(stats: Arc<Stats>, progress: Progress) {
                 Err(_) => return,
             },
         };
+        bar.inc(1);
         // A closed standard error does not stop the benchmark.
-        let _ = writeln!(std::io::stderr(), "{line}");
+        let _ = bar.suspend(|| writeln!(std::io::stderr(), "{line}"));
     }
 }

@@ -11,9 +11,9 @@ use tokio::time::sleep;
 
 use super::console::print_event;
 use super::read_service;
-use crate::CliError;
 use crate::machine::deploy::Deployer;
 use crate::machine::file::{self, Target, short};
+use crate::{CliError, input};
 
 /// The interval at which the files are checked for changes.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -24,6 +24,8 @@ type Stamps = Vec<(PathBuf, Option<(SystemTime, u64)>)>;
 /// The files from which a service gets its code.
 pub struct CodeSource {
     resource: PathBuf,
+    /// The name that selects the service in the file.
+    name: Option<String>,
     /// The module. If it is `None`, the modules beside the resource are searched.
     module: Option<PathBuf>,
     /// The code that the resource named at the start.
@@ -37,9 +39,10 @@ pub struct CodeSource {
 }
 
 impl CodeSource {
-    pub fn new(resource: &Path, module: Option<PathBuf>, initial: Target) -> Self {
+    pub fn new(resource: &Path, name: Option<String>, module: Option<PathBuf>, initial: Target) -> Self {
         let resource = resource.to_owned();
-        let mut source = CodeSource { resource, module, initial, prepared: None, active: None, attempted: Vec::new() };
+        let mut source =
+            CodeSource { resource, name, module, initial, prepared: None, active: None, attempted: Vec::new() };
         source.attempted = source.stamps();
         source
     }
@@ -61,6 +64,10 @@ impl CodeSource {
 
     /// Upgrades the service whenever the files change and name other code.
     pub async fn follow(&mut self, deployer: &Deployer) -> Infallible {
+        // Standard input and pipes can be read only once.
+        if input::is_standard_input(&self.resource) || !self.resource.is_file() {
+            return std::future::pending().await;
+        }
         let mut before = self.attempted.clone();
         loop {
             sleep(POLL_INTERVAL).await;
@@ -77,7 +84,7 @@ impl CodeSource {
     }
 
     async fn upgrade(&mut self, deployer: &Deployer) -> Result<(), CliError> {
-        match Target::of(&read_service(Some(&self.resource))?).map_err(CliError::Usage)? {
+        match Target::of(&read_service(&self.resource, self.name.as_deref())?.service).map_err(CliError::Usage)? {
             Some(target) if Some(target) == self.active => Ok(()),
             Some(target) => self.deploy(deployer, target).await,
             None => Err(CliError::Usage(format!("{} has no spec.stateMachine.wasm", self.resource.display()))),

@@ -31,7 +31,7 @@ pub async fn run(fleet: &mut Fleet, kills: u32) -> Result<(), StopReason> {
     let client = Client::connect(ClientOptions::new(endpoints)).map_err(CliError::from)?;
     let options = LoadOptions {
         keys: 64,
-        prefix: "demo/".to_owned(),
+        prefix: "demo/".into(),
         concurrency: WRITERS,
         value_bytes: 64,
         duration: None,

@@ -77,7 +77,9 @@ impl ServiceDir {
                 old.spec.replicas
             ));
         }
-        lockstep_api::resource::validate_update(service, &old).map_err(|errors| {
+        // The API server ignores the status in a file, such as one that `kubectl get` wrote.
+        let service = ReplicatedService { status: None, ..service.clone() };
+        lockstep_api::resource::validate_update(&service, &ReplicatedService { status: None, ..old }).map_err(|errors| {
             format!(
                 "the service in {} cannot be updated to this resource: {}; revert the change, choose another directory \
                  with --data-dir, or {remove}",

@@ -6,6 +6,7 @@
 //!
 //! | Module | Purpose |
 //! |---|---|
+//! | [`resource`] | reads the resource file |
 //! | [`directory`] | the files that persist between runs |
 //! | [`running`] | lets other commands find a running service |
 //! | [`fleet`] | starts, restarts and stops the replica processes |
@@ -28,6 +29,7 @@ mod guest_log;
 mod monitor;
 mod ports;
 mod process;
+mod resource;
 mod running;
 
 use std::path::{Path, PathBuf};
@@ -51,21 +53,22 @@ use guest_log::GuestLog;
 use ports::Ports;
 
 pub use process::Signals;
+pub use resource::read_service;
 pub use running::{LocalReplica, RunningService, SERVICES_DIR, service_of};
 
 /// The timeout for the replicas to start, and again for them to elect a leader.
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The service that runs when no file is given.
-const DEFAULT_SERVICE: &str = include_str!("../../../../examples/kv.yaml");
-
 /// Arguments of `dev`.
 #[derive(Debug, Args)]
 pub struct DevArgs {
-    /// YAML file with a ReplicatedService, as for `kubectl apply`. Defaults to a key-value service named kv with three
-    /// replicas.
+    /// YAML file with a ReplicatedService, as for `kubectl apply`, or `-` for standard input. Other objects in it are
+    /// ignored. Defaults to a key-value service named kv with three replicas.
     #[arg(value_name = "FILE")]
     file: Option<PathBuf>,
+    /// The service to run, if FILE has several.
+    #[arg(long, value_name = "NAME", requires = "file")]
+    name: Option<String>,
     /// The WebAssembly module that FILE names. Defaults to the .wasm file beside FILE that has its hash.
     #[arg(long, value_name = "MODULE", requires = "file")]
     module: Option<PathBuf>,
@@ -89,7 +92,7 @@ pub struct DevArgs {
 /// # Errors
 /// Fails if the service cannot start or the demo fails.
 pub async fn run(args: DevArgs) -> Result<(), CliError> {
-    let service = read_service(args.file.as_deref())?;
+    let service = resource::read_with_warnings(args.file.as_deref(), args.name.as_deref())?;
     let mut code = code_source(&args, &service)?;
     let name = service.metadata.name.clone().unwrap_or_default();
     let replicas = usize::try_from(service.spec.replicas).unwrap_or_default();
@@ -143,7 +146,7 @@ fn code_source(args: &DevArgs, service: &ReplicatedService) -> Result<Option<Cod
     let usage = |message: &str| Err(CliError::Usage(message.to_owned()));
     match Target::of(service).map_err(CliError::Usage)?.zip(args.file.as_deref()) {
         Some(_) if args.demo => usage("--demo needs a key-value service, but the resource names a WebAssembly module"),
-        Some((target, file)) => Ok(Some(CodeSource::new(file, args.module.clone(), target))),
+        Some((target, file)) => Ok(Some(CodeSource::new(file, args.name.clone(), args.module.clone(), target))),
         None if args.module.is_some() => usage("--module needs a resource with spec.stateMachine.wasm"),
         None => Ok(None),
     }
@@ -211,21 +214,6 @@ async fn serve_code(
         result = fleet.watch() => result,
         never = code.follow(&deployer) => match never {},
     }
-}
-
-/// Parses the resource in `file`, or the default service if there is no file.
-///
-/// # Errors
-/// Fails if the file is unreadable or invalid.
-pub fn read_service(file: Option<&Path>) -> Result<ReplicatedService, CliError> {
-    let Some(path) = file else {
-        return Ok(lockstep_api::resource::parse(DEFAULT_SERVICE).expect("the default service is valid"));
-    };
-    let file = path.display();
-    let yaml = std::fs::read_to_string(path).map_err(|error| {
-        CliError::Usage(format!("failed to read {file}: {error}; omit the file to run the default service"))
-    })?;
-    lockstep_api::resource::parse(&yaml).map_err(|errors| CliError::Usage(format!("{file}: {}", errors.join("; "))))
 }
 
 fn new_genesis(service: &ReplicatedService, statuses: &[ReplicaStatus]) -> Result<Genesis, CliError> {

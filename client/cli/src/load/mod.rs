@@ -6,7 +6,9 @@
 
 mod stats;
 
+use std::ffi::OsString;
 use std::io::Write;
+use std::os::unix::ffi::OsStrExt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -22,6 +24,7 @@ use crate::CliError;
 use crate::machine::{Access, require_key_value};
 use crate::options::{ServiceOptions, duration};
 use crate::output::OutputOptions;
+use crate::progress::{self, ProgressBar};
 
 pub use stats::Stats;
 
@@ -47,7 +50,7 @@ pub struct LoadOptions {
     pub keys: u32,
     /// Key prefix. Concurrent runs must use different prefixes.
     #[arg(long, default_value = "load/")]
-    pub prefix: String,
+    pub prefix: OsString,
     /// Number of writers. Each has one write in flight.
     #[arg(long, default_value_t = 4, value_parser = clap::value_parser!(u32).range(1..=10_000))]
     pub concurrency: u32,
@@ -78,6 +81,13 @@ pub enum Progress {
     Text,
     /// One JSON object per line.
     Json,
+}
+
+impl Progress {
+    /// Returns a bar to show below the progress lines. Only text gets one, and only if the run has a known end.
+    pub(crate) fn bar(self, unit: &'static str, total: Option<u64>) -> ProgressBar {
+        total.filter(|_| self == Progress::Text).map_or_else(ProgressBar::hidden, |total| progress::bar(unit, total))
+    }
 }
 
 /// The result of a load run.
@@ -167,9 +177,15 @@ pub async fn run(args: LoadArgs) -> Result<(), CliError> {
         std::process::exit(130);
     });
     let stats = Arc::new(Stats::new(args.options.keys));
-    let reporter = tokio::spawn(print_progress(stats.clone(), args.progress));
+    let bar = match args.options.count {
+        Some(count) => args.progress.bar("writes", Some(count)),
+        None => args.progress.bar("seconds", args.options.duration.map(|duration| duration.as_secs())),
+    };
+    let reporter =
+        tokio::spawn(print_progress(stats.clone(), args.progress, bar.clone(), args.options.count.is_some()));
     let report = write(&client, &args.options, &stats, stopped).await;
     reporter.abort();
+    bar.finish_and_clear();
     client.with_timeout(Duration::from_secs(1)).close().await;
     let report = report?;
     args.output.output.print(report.text().as_bytes(), &report)?;
@@ -250,8 +266,8 @@ async fn versions(client: &Client, options: &LoadOptions) -> Result<Vec<u64>, Cl
     Ok(versions)
 }
 
-fn name(options: &LoadOptions, key: u32) -> String {
-    format!("{}{key}", options.prefix)
+fn name(options: &LoadOptions, key: u32) -> Vec<u8> {
+    [options.prefix.as_bytes(), key.to_string().as_bytes()].concat()
 }
 
 struct Writer {
@@ -318,7 +334,7 @@ async fn resolve(client: Client, stats: Arc<Stats>, key: u32, ticket: Ticket) {
     }
 }
 
-async fn print_progress(stats: Arc<Stats>, progress: Progress) {
+async fn print_progress(stats: Arc<Stats>, progress: Progress, bar: ProgressBar, counts_writes: bool) {
     let mut ticks = tokio::time::interval(Duration::from_secs(1));
     loop {
         ticks.tick().await;
@@ -327,7 +343,8 @@ async fn print_progress(stats: Arc<Stats>, progress: Progress) {
             Progress::Text => stats.line(),
             Progress::Json => stats.json(),
         };
+        bar.set_position(if counts_writes { stats.acknowledged_count() } else { bar.elapsed().as_secs() });
         // A closed standard error does not stop the load.
-        let _ = writeln!(std::io::stderr(), "{line}");
+        let _ = bar.suspend(|| writeln!(std::io::stderr(), "{line}"));
     }
 }

@@ -106,7 +106,8 @@ impl Stats {
             let most = least + key.unknown - key.executed - key.cancelled;
             if !(least..=most).contains(after) {
                 let expected = if least == most { least.to_string() } else { format!("{least} to {most}") };
-                mismatches.push(format!("key {:?} has version {after}, expected {expected}", name(options, index)));
+                let key = crate::text::one_line(name(options, index));
+                mismatches.push(format!("key \"{key}\" has version {after}, expected {expected}"));
             }
         }
         let sum = |count: fn(&KeyCounts) -> u64| counts.keys.iter().map(count).sum::<u64>();
@@ -130,6 +131,11 @@ impl Stats {
             verified: mismatches.is_empty(),
             mismatches,
         }
+    }
+
+    /// Returns the number of acknowledged writes.
+    pub(super) fn acknowledged_count(&self) -> u64 {
+        self.counts().keys.iter().map(|key| key.acknowledged).sum()
     }
 
     /// Returns a progress line as text.
@@ -193,7 +199,7 @@ mod tests {
     fn options() -> LoadOptions {
         LoadOptions {
             keys: 2,
-            prefix: "k".to_owned(),
+            prefix: "k".into(),
             concurrency: 1,
             value_bytes: 0,
             duration: None,

@@ -9,7 +9,7 @@ use lockstep_types::limits::CODE_BYTES_MAX;
 use lockstep_types::{CodeId, CodeLimits};
 use lockstep_wasm::Module;
 
-use crate::CliError;
+use crate::{CliError, input};
 
 /// The code and the limits that a service should run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -76,6 +76,6 @@ pub fn find(resource: &Path, id: CodeId, candidates: &[PathBuf]) -> Result<(Path
     Err(CliError::Usage(format!(
         "{} names the code with the SHA-256 {id}, but {found}; run `lockstep machine build`, which writes the module \
          and updates spec.stateMachine.wasm.sha256",
-        resource.display()
+        input::name(resource)
     )))
 }

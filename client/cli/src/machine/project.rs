@@ -103,5 +103,5 @@ fn target() -> Result<Option<Target>, CliError> {
     if !resource.exists() {
         return Ok(None);
     }
-    Target::of(&read_service(Some(resource))?).map_err(CliError::Usage)
+    Target::of(&read_service(resource, None)?.service).map_err(CliError::Usage)
 }

@@ -9,8 +9,9 @@ use lockstep_tester::{Options, Report, Requests, Seeds};
 use lockstep_wasm::{STACK_BYTES, WasmMachine};
 
 use super::{file, project};
-use crate::CliError;
+use crate::options::positive;
 use crate::output::Output;
+use crate::{CliError, progress};
 
 /// Arguments of `machine test`.
 #[derive(Debug, Args)]
@@ -28,7 +29,7 @@ pub struct TestArgs {
     #[arg(long, value_name = "SEED", conflicts_with = "seeds")]
     seed: Option<u64>,
     /// The number of seeds to run. Defaults to 20, or fewer for a long file.
-    #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u64).range(1..))]
+    #[arg(long, value_name = "COUNT", value_parser = positive)]
     seeds: Option<u64>,
 }
 
@@ -56,10 +57,12 @@ fn test(args: &TestArgs) -> Result<Report, CliError> {
         machine.load(&code).map_err(|error| CliError::Failed(format!("{}: {error}", path.display())))?;
         Ok::<_, CliError>(code)
     };
+    let spinner = progress::spinner("compiling");
     let mut options = Options::default();
     options.seeds = args.seed.map(Seeds::One).or(args.seeds.map(Seeds::Count)).unwrap_or_default();
     options.against = args.against.as_deref().map(load).transpose()?;
     let code = load(&path)?;
+    spinner.set_prefix("testing");
     lockstep_tester::test(Arc::new(machine), &code, &requests, &options).map_err(CliError::failed)
 }
 

@@ -14,6 +14,7 @@ use crate::CliError;
 use crate::dev::{RunningService, SERVICES_DIR};
 use crate::options::{ServiceOptions, TokenOptions};
 use crate::output::Output;
+use crate::progress::{self, ProgressBar};
 use crate::survey::{self, Row};
 
 /// Arguments of `machine upload`.
@@ -108,10 +109,12 @@ pub async fn upload(args: UploadArgs, operator: Option<Operator>, output: Output
     let module = file::read(&path)?;
     let (deployer, deployment) = args.options.connect("machine upload").await?;
     let (id, activates) = (module.id(), operator.is_none() && !args.no_activate);
+    let spinner = progress::spinner(format!("uploading code {}", file::short(id)));
     match activates {
-        true => deployer.deploy(&module, args.options.target(id, &deployment), notice).await?,
+        true => deployer.deploy(&module, args.options.target(id, &deployment), notice(&spinner)).await?,
         false => deployer.upload(&module).await?,
     }
+    drop(spinner);
     let active = activates || deployment.active.is_some_and(|active| active.id == id);
     let next = match &operator {
         _ if active => "the code is active".to_owned(),
@@ -136,14 +139,17 @@ pub async fn activate(args: ActivateArgs, operator: Option<Operator>, output: Ou
             "the operator activates the code that the resource names; run: {command}"
         )));
     }
-    if !deployer.activate(args.options.target(id, &deployment), notice).await? {
+    let spinner = progress::spinner(format!("activating code {}", file::short(id)));
+    if !deployer.activate(args.options.target(id, &deployment), notice(&spinner)).await? {
         return Err(CliError::Failed(format!("the service does not have code {id}; upload it")));
     }
+    drop(spinner);
     output.print(format!("code {id} is active").as_bytes(), &json!({"sha256": id.to_string(), "active": true}))
 }
 
-fn notice(message: String) {
-    eprintln!("lockstep: {message}");
+/// Returns a function that shows a message in the spinner, or prints it if there is no terminal.
+fn notice(spinner: &ProgressBar) -> impl FnOnce(String) {
+    move |message| if spinner.is_hidden() { eprintln!("lockstep: {message}") } else { spinner.set_prefix(message) }
 }
 
 /// Expands the first digits of the hash of stored code.

@@ -10,11 +10,11 @@ use serde_json::json;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::{AddArgs, ChangeArgs};
-use crate::CliError;
 use crate::names::{self, Named};
 use crate::options::ServiceOptions;
 use crate::output::Output;
 use crate::survey::{self, STATUS_TIMEOUT};
+use crate::{CliError, progress};
 
 /// The interval between polls of the replicas.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -299,8 +299,11 @@ async fn wait_until_caught_up(
     let slot = *slot;
     let started = Instant::now();
     let (mut head, mut member) = member_progress(service, slot).await?;
+    let bar = progress::bar(format!("blocks that standby {slot} has"), head.get());
     let mut printed = false;
     loop {
+        bar.set_length(head.get());
+        bar.set_position(member.as_ref().map_or(0, |member| member.acknowledged.get()));
         if newcomer.status().await.is_ok_and(|status| status.replica != *replica) {
             return Ok(WaitOutcome::Replaced);
         }
@@ -320,7 +323,7 @@ async fn wait_until_caught_up(
         }
         if !printed && now - started >= NOTICE_DELAY {
             printed = true;
-            eprintln!("lockstep: waiting for standby {slot} to catch up: {}", state());
+            bar.suspend(|| eprintln!("lockstep: waiting for standby {slot} to catch up: {}", state()));
         }
         sleep_until(deadline.min(now + POLL_INTERVAL)).await;
         let (now_head, now_member) = member_progress(service, slot).await?;

@@ -5,10 +5,11 @@ mod list;
 
 use std::time::Duration;
 
+use clap::builder::{StringValueParser, TypedValueParser};
 use clap::{Args, Subcommand};
 
 use crate::CliError;
-use crate::options::{ServiceOptions, TokenOptions, duration};
+use crate::options::{ServiceOptions, TokenOptions, duration, host_and_port};
 use crate::output::OutputOptions;
 
 /// Arguments of `members`.
@@ -66,7 +67,7 @@ Example:
 #[derive(Debug, Args)]
 struct AddArgs {
     /// Client address of the new replica, as host:port.
-    #[arg(value_name = "ADDRESS")]
+    #[arg(value_name = "ADDRESS", value_parser = StringValueParser::new().map(|text| host_and_port(&text).to_owned()))]
     address: String,
     /// Promote the replica to a voter once it has caught up.
     #[arg(long)]

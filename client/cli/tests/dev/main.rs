@@ -3,6 +3,7 @@
 //! | Module | Subject |
 //! |---|---|
 //! | `serving` | startup, shutdown, keys and snapshots |
+//! | `keys` | binary keys and values, and ranges of keys |
 //! | `members` | leadership transfer and membership changes |
 //! | `damage` | damaged, lost and copied data |
 //! | `interruption` | signals, hung replicas and closed pipes |
@@ -16,6 +17,7 @@ mod damage;
 mod documents;
 mod examples;
 mod interruption;
+mod keys;
 mod machine;
 mod members;
 mod output;

@@ -96,11 +96,7 @@ fn kv_scan_and_txn_print_their_results() {
     assert_eq!(kv(&["scan"]), (Some(0), "lock\tit is me\nuse/1\ta\nuse/2\tb\nuse/3\tc\n".to_owned(), nothing()));
     assert_eq!(
         kv(&["scan", "--prefix", "use/", "--limit", "2", "--keys-only"]),
-        (
-            Some(0),
-            "use/1\nuse/2\n".to_owned(),
-            "lockstep: more keys follow; continue with --from \"use/3\"\n".to_owned()
-        )
+        (Some(0), "use/1\nuse/2\n".to_owned(), "lockstep: more keys follow; continue with --from use/3\n".to_owned())
     );
     assert_eq!(
         kv(&["scan", "--from", "m", "--to", "use/2", "-o", "json"]),
