@@ -4,6 +4,7 @@
 
 pub use crate::arguments::normalize;
 pub use crate::machine::Operator;
+pub use crate::options::duration;
 pub use crate::output::has_colours;
 pub use crate::replica_messages::{is_disk_full, last_log_error};
 pub use crate::survey::Row;

@@ -1,14 +1,22 @@
 //! Connects to the cluster in the user's kubeconfig and selects a service. Only the user's own permissions are used.
 
 use std::path::PathBuf;
+use std::time::Duration;
 
 use clap::Args;
 use k8s_openapi::api::core::v1::Secret;
-use kube::config::{KubeConfigOptions, Kubeconfig};
-use kube::{Api, Client, Config, ResourceExt};
+use kube::{Api, Client, ResourceExt};
 use lockstep_api::resource::ReplicatedService;
 use lockstep_cli::CliError;
+use lockstep_cli::plugin::duration;
 use lockstep_cli::plugin::why::Tools;
+
+use super::kubeconfig::{self, Selected};
+use super::oidc::{Oidc, RefreshError};
+use super::transport;
+
+/// The default timeout of a request to the API server.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The key of the token in the Secret `NAME-admin`.
 const TOKEN_KEY: &str = "token";
@@ -32,6 +40,17 @@ pub struct ClusterOptions {
     /// Path of the kubeconfig. Defaults to $KUBECONFIG or ~/.kube/config.
     #[arg(long, global = true, value_name = "FILE")]
     pub kubeconfig: Option<PathBuf>,
+
+    /// Timeout of each request to the API server, or 0 for none. Defaults to 30s.
+    #[arg(long, global = true, value_name = "DURATION", value_parser = request_timeout)]
+    pub request_timeout: Option<Duration>,
+}
+
+/// Parses a timeout as kubectl does: a bare number counts seconds, and zero means never.
+fn request_timeout(text: &str) -> Result<Duration, String> {
+    let timeout =
+        text.parse::<u32>().map_or_else(|_| duration(text), |seconds| Ok(Duration::from_secs(seconds.into())))?;
+    Ok(if timeout.is_zero() { Duration::from_secs(u32::MAX.into()) } else { timeout })
 }
 
 impl ClusterOptions {
@@ -40,26 +59,24 @@ impl ClusterOptions {
     /// # Errors
     /// Fails if the kubeconfig cannot be read or lacks the context.
     pub async fn access(&self) -> Result<Access, CliError> {
-        let options = KubeConfigOptions { context: self.context.clone(), ..KubeConfigOptions::default() };
-        let config = match &self.kubeconfig {
-            Some(file) => match Kubeconfig::read_from(file) {
-                Ok(kubeconfig) => Config::from_custom_kubeconfig(kubeconfig, &options).await,
-                Err(error) => Err(error),
-            },
-            None => Config::from_kubeconfig(&options).await,
-        };
-        let config = config.map_err(|error| {
+        let selected = kubeconfig::load(self.kubeconfig.as_deref(), self.context.as_deref()).await;
+        let Selected { mut config, proxy, user } = selected.map_err(|error| {
             CliError::Usage(format!(
                 "failed to load the kubeconfig: {}; check --kubeconfig (KUBECONFIG) and --context, or list the \
                  contexts with `{} config get-contexts`",
-                causes(&error),
+                causes(&*error),
                 Tools::new(None, self.kubeconfig.as_deref()).kubectl
             ))
         })?;
         let namespace = self.namespace.clone().unwrap_or_else(|| config.default_namespace.clone());
-        let client = Client::try_from(config).map_err(|error| {
+        let timeout = self.request_timeout.unwrap_or(REQUEST_TIMEOUT);
+        let oidc = user.and_then(|user| Oidc::take(&mut config, user, timeout));
+        let mut client = transport::client(&config, proxy, timeout).map_err(|error| {
             CliError::failed(format!("failed to create a client from the kubeconfig: {}", causes(&error)))
         })?;
+        if let Some(oidc) = oidc {
+            client = oidc.authenticate(client);
+        }
         Ok(Access { client, namespace, tools: self.tools() })
     }
 
@@ -174,6 +191,7 @@ pub fn refused(action: &str, namespace: &str, error: &kube::Error) -> CliError {
         kube::Error::Api(status) => {
             CliError::failed(format!("failed to {action} in namespace {namespace}: {}", status.message))
         }
+        kube::Error::Service(error) if error.is::<RefreshError>() => CliError::failed(error.to_string()),
         error => CliError::failed(format!(
             "the API server is unreachable: {}; check --context and that the cluster is running",
             causes(error)
@@ -182,7 +200,11 @@ pub fn refused(action: &str, namespace: &str, error: &kube::Error) -> CliError {
 }
 
 /// Formats an error and its sources on one line, without repetitions.
-pub fn causes(error: &dyn std::error::Error) -> String {
+pub fn causes(error: &(dyn std::error::Error + 'static)) -> String {
+    // This variant adds only its own name to the message.
+    if let Some(kube::Error::Service(inner)) = error.downcast_ref() {
+        return causes(&**inner);
+    }
     let mut text = error.to_string();
     let mut source = error.source();
     while let Some(cause) = source {
@@ -212,6 +234,13 @@ mod tests {
     fn chosen(names: &[&str], name: Option<&str>) -> Result<String, String> {
         let found = choose(services(names), name, "apps", &Tools::new(Some("prod"), None));
         found.map(|service| service.name_any()).map_err(|error| error.to_string())
+    }
+
+    #[test]
+    fn request_timeout_is_parsed_as_by_kubectl() {
+        assert_eq!(["90", "1m30s"].map(request_timeout), [const { Ok(Duration::from_secs(90)) }; 2]);
+        assert!(request_timeout("0").is_ok_and(|timeout| timeout > Duration::from_secs(1 << 30)));
+        assert!(request_timeout("-1").is_err());
     }
 
     #[test]

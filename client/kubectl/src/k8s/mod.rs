@@ -5,7 +5,15 @@
 //! | [`access`] | connects to the cluster and selects the service |
 //! | [`forward`] | reaches the replicas through port forwarding |
 //! | [`gather`] | reads the service's objects for `why` and `bundle` |
+//! | [`kubeconfig`] | reads and updates the kubeconfig files |
+//! | [`oidc`] | refreshes OIDC tokens |
+//! | [`proxy`] | selects the proxy for a URL |
+//! | [`transport`] | builds HTTP clients with a proxy and timeouts |
 
 pub mod access;
 pub mod forward;
 pub mod gather;
+mod kubeconfig;
+mod oidc;
+mod proxy;
+mod transport;

@@ -1,6 +1,8 @@
 //! Tests of `kubectl lockstep` against a fake API server that forwards to real replicas.
 
+mod access;
 mod api;
+mod network;
 #[allow(dead_code, reason = "the tests of `lockstep dev` use the rest")]
 #[path = "../../../cli/tests/dev/support.rs"]
 mod support;
