@@ -2,6 +2,7 @@
 //! provides the golden-file check that both use for their metrics pages.
 
 mod page;
+#[cfg(target_os = "linux")]
 mod process;
 
 use prometheus_client::metrics::family::Family;
@@ -13,7 +14,7 @@ pub use page::assert_matches_golden;
 /// The media type of the output of [`prometheus_client::encoding::text::encode`].
 pub const MEDIA_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
-/// Registers `<prefix>_build_info` and the standard `process_*` metrics.
+/// Registers `<prefix>_build_info` and, on Linux, the standard `process_*` metrics.
 pub fn register(registry: &mut Registry, prefix: &str, version: &'static str) {
     let build = Family::<[(&'static str, &'static str); 1], ConstGauge, fn() -> ConstGauge>::new_with_constructor(one);
     drop(build.get_or_create(&[("version", version)]));
@@ -22,6 +23,7 @@ pub fn register(registry: &mut Registry, prefix: &str, version: &'static str) {
         "Always 1; the version label identifies the running release",
         build,
     );
+    #[cfg(target_os = "linux")]
     registry.register_collector(Box::new(process::Process));
 }
 
