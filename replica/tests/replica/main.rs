@@ -20,6 +20,7 @@
 //! | [`threads`] | A thread that panics or stalls |
 //! | [`data_loss`] | A damaged log and a removed data directory |
 //! | [`corrupt_snapshots`] | Corrupt snapshots after log compaction |
+//! | [`format_v2`] | The frozen data directory of a WebAssembly service |
 //!
 //! [`service`], [`probe`] and [`bystander`] are helpers.
 
@@ -31,6 +32,7 @@ mod corrupt_snapshots;
 mod data_loss;
 mod divergence;
 mod events;
+mod format_v2;
 mod http;
 mod idempotency;
 mod limits;
