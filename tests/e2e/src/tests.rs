@@ -73,6 +73,14 @@ impl fmt::Debug for Test {
 
 /// All tests in starting order. The concurrent tests run first, the slowest of them at the front.
 pub const TESTS: &[Test] = &[
+    // The longest concurrent test starts first.
+    Test {
+        name: "tutorial",
+        description: "every Kubernetes command of the tutorial prints what the tutorial shows",
+        suite: Suite::Main,
+        concurrent: true,
+        run: |scope, _| Box::pin(tutorial::run(scope)),
+    },
     Test {
         name: "ready",
         description: "a resource applied with kubectl becomes Ready, and the CLI works in a pod",
@@ -86,13 +94,6 @@ pub const TESTS: &[Test] = &[
         suite: Suite::Long,
         concurrent: true,
         run: |scope, _| Box::pin(quiet::run(scope)),
-    },
-    Test {
-        name: "tutorial",
-        description: "every Kubernetes command of the tutorial prints what the tutorial shows",
-        suite: Suite::Main,
-        concurrent: true,
-        run: |scope, _| Box::pin(tutorial::run(scope)),
     },
     Test {
         name: "sources",
@@ -216,7 +217,7 @@ pub const TESTS: &[Test] = &[
     Test {
         name: "bank",
         description: "a Go bank applies each transfer once through a killed leader, a lost disk and two upgrades",
-        suite: Suite::Main,
+        suite: Suite::Long,
         concurrent: false,
         run: |scope, _| Box::pin(bank::run(scope)),
     },
