@@ -51,7 +51,7 @@ fn texts() -> Vec<(String, String)> {
 
 #[test]
 fn advised_commands_exist() {
-    let (root, advice) = (built(), Regex::new("`(?:kubectl )?(lockstep [^`|]+)[`|]").unwrap());
+    let (root, advice) = (built(), Regex::new(r#"`(?:kubectl )?(lockstep [^`|"]+)"#).unwrap());
     let (mut checked, mut faults) = (0, Vec::new());
     for (path, text) in texts() {
         for found in advice.captures_iter(&text) {
