@@ -265,6 +265,17 @@ impl AdminClient {
         }
     }
 
+    /// Tells the replica at which peer addresses other members may be, so that it need not wait for a DNS cache.
+    ///
+    /// # Errors
+    /// See [`AdminError`]. The code is `Unimplemented` if the replica runs a release without this call.
+    pub async fn suggest_peers(&self, addresses: &[std::net::SocketAddr]) -> Result<(), AdminError> {
+        let mut client = self.client();
+        let addresses = addresses.iter().map(ToString::to_string).collect();
+        let request = self.authorized(v1::SuggestPeersRequest { addresses });
+        self.call(ADMIN_TIMEOUT, client.suggest_peers(request)).await.map(drop)
+    }
+
     /// Returns the leader and the members known to this replica, with their client addresses.
     ///
     /// # Errors

@@ -25,8 +25,8 @@ use tonic::{Request, Response, Status, Streaming};
 pub(crate) use token::AdminToken;
 pub(crate) use upload::UPLOAD_MESSAGE_BYTES_MAX;
 
-use crate::clients;
 use crate::process::{POLL_INTERVAL, Process, Running, Stage, hand_over};
+use crate::{clients, peers};
 
 /// The timeout of a leadership transfer.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(5);
@@ -40,9 +40,6 @@ pub(crate) struct AdminService {
 }
 
 impl AdminService {
-    /// The path of the only call whose messages are large.
-    pub const UPLOAD_CODE: &str = "/lockstep.v1.Admin/UploadCode";
-
     async fn authorize(&self, metadata: &MetadataMap) -> Result<(), Status> {
         let metadata = metadata.get("authorization").and_then(|value| value.to_str().ok());
         let token = metadata.and_then(|value| value.strip_prefix("Bearer ")).unwrap_or_default();
@@ -213,7 +210,10 @@ impl AdminService {
 #[tonic::async_trait]
 impl v1::admin_server::Admin for AdminService {
     async fn status(&self, _request: Request<v1::StatusRequest>) -> Result<Response<v1::StatusResponse>, Status> {
-        Ok(Response::new(self.current_status().await.into()))
+        let mut report = self.current_status().await;
+        report.connections = Some(self.process.connections.status());
+        report.corruption = self.process.metrics.corruption();
+        Ok(Response::new(report.into()))
     }
 
     async fn genesis(&self, request: Request<v1::GenesisRequest>) -> Result<Response<v1::GenesisResponse>, Status> {
@@ -252,6 +252,15 @@ impl v1::admin_server::Admin for AdminService {
             return Err(Status::unavailable(format!("{}; ask the leader", self.process.not_running_reason())));
         };
         members::change(running, request.into_inner()).await.map(Response::new)
+    }
+
+    async fn suggest_peers(
+        &self,
+        request: Request<v1::SuggestPeersRequest>,
+    ) -> Result<Response<v1::SuggestPeersResponse>, Status> {
+        self.authorize(request.metadata()).await?;
+        peers::suggest(&self.process, &request.into_inner().addresses)?;
+        Ok(Response::new(v1::SuggestPeersResponse {}))
     }
 
     async fn take_snapshot(

@@ -13,6 +13,8 @@ use crate::error::RunError;
 
 /// The most requests that one library client keeps in flight: its write window plus its reads.
 const STREAM_REQUESTS_MIN: usize = 576;
+/// The default of `--shutdown-delay-ms` in a pod. kube-proxy updates its rules at most once per second.
+const POD_SHUTDOWN_DELAY_MS: u64 = 3_000;
 
 /// The configuration of a replica.
 ///
@@ -24,7 +26,8 @@ pub struct Args {
     #[arg(long, env = "LOCKSTEP_DATA_DIR", value_name = "DIR")]
     pub data_dir: PathBuf,
 
-    /// Address on which to serve clients (gRPC and HTTP), admin calls, health checks and gRPC reflection
+    /// Address on which to serve clients (gRPC and HTTP), admin calls, health checks and gRPC reflection. In all
+    /// three listen addresses, 0.0.0.0 and [::] both mean all IPv4 and IPv6 addresses
     #[arg(long, env = "LOCKSTEP_CLIENT_LISTEN", value_name = "ADDRESS", default_value_t = any(limits::CLIENT_PORT))]
     pub client_listen: SocketAddr,
 
@@ -75,8 +78,8 @@ pub struct Args {
     #[arg(long, env = "LOCKSTEP_ELECTION_MS", value_name = "MS", default_value_t = 500)]
     pub election_ms: u64,
 
-    /// Maximum number of client connections; further connections are closed. The same limit applies separately to peer
-    /// connections
+    /// Maximum number of client connections. A low limit on memory or open files reduces it. Further connections can
+    /// only make admin calls and health checks
     #[arg(long, env = "LOCKSTEP_MAX_CONNECTIONS", value_name = "COUNT", default_value_t = 1024)]
     pub max_connections: usize,
 
@@ -97,7 +100,8 @@ pub struct Args {
     #[arg(long, env = "LOCKSTEP_MAX_WATCHERS", value_name = "COUNT", default_value_t = 512)]
     pub max_watchers: u16,
 
-    /// Maximum bytes of requests queued for processing; at the limit, the replica stops reading requests
+    /// Maximum bytes of requests queued for processing; at the limit, the replica stops reading requests. A low memory
+    /// limit reduces it
     #[arg(long, env = "LOCKSTEP_MAX_QUEUED_BYTES", value_name = "BYTES", default_value_t = 64 << 20)]
     pub max_queued_bytes: usize,
 
@@ -113,6 +117,11 @@ pub struct Args {
     /// snapshot
     #[arg(long, env = "LOCKSTEP_RETAIN_BYTES", value_name = "BYTES", default_value_t = 256 << 20)]
     pub retain_bytes: u64,
+
+    /// Time for which the replica keeps serving after SIGTERM, in milliseconds, so that load balancers can stop routing
+    /// to it [default: 3000 in a Kubernetes pod, otherwise 0]
+    #[arg(long, env = "LOCKSTEP_SHUTDOWN_DELAY_MS", value_name = "MS")]
+    pub shutdown_delay_ms: Option<u64>,
 
     /// Exit when this process is not the replica's parent any more
     #[arg(long, hide = true, value_name = "PID")]
@@ -157,6 +166,7 @@ impl Default for Args {
             segment_bytes: 64 << 20,
             snapshot_bandwidth: 64 << 20,
             retain_bytes: 256 << 20,
+            shutdown_delay_ms: None,
             parent_pid: None,
         }
     }
@@ -218,6 +228,13 @@ impl Args {
     /// Returns the election timeout.
     pub(crate) fn election(&self) -> std::time::Duration {
         std::time::Duration::from_millis(self.election_ms)
+    }
+
+    /// Returns the time for which the replica keeps serving after a signal.
+    pub(crate) fn shutdown_delay(&self) -> std::time::Duration {
+        // The kubelet sets this variable in every container, so existing pods need no new argument.
+        let in_pod = || std::env::var_os("KUBERNETES_SERVICE_HOST").map(|_| POD_SHUTDOWN_DELAY_MS);
+        std::time::Duration::from_millis(self.shutdown_delay_ms.or_else(in_pod).unwrap_or(0))
     }
 
     /// Returns the timing options of the consensus core.

@@ -24,22 +24,23 @@ use std::time::Duration;
 
 use lockstep_consensus::Moment;
 use lockstep_engine::log::ReadError;
-use lockstep_engine::{DivergenceStatus, Engine, Event, Job, Operation, Output, PeerMessage, StateDoubt, Status, Task};
+use lockstep_engine::{DivergenceStatus, Engine, Event, Job, Output, PeerMessage, StateDoubt, Status, Task};
 use lockstep_types::Epoch;
 use lockstep_wal::Disk;
 use tokio::runtime::Handle;
 use tokio::sync::{mpsc, watch};
 
-use callers::{Caller, Callers};
+use callers::Callers;
 use machine::MachineMonitor;
 pub(crate) use queues::{ClientRequest, Control, CoreHandle, PeerProcess, ReplyTo, Sink};
 use queues::{EventBatch, FromPeer, PeerBatch, Queues};
 use rejections::RejectionLog;
-pub(crate) use response_budget::ResponseBudget;
+pub(crate) use response_budget::{ResponseBudget, SMALL_REPLY_BYTES};
 
+use crate::client_limits::ClientLimits;
 use crate::clock::Clock;
 use crate::log_writer::{self, Work};
-use crate::metrics::{Metrics, RequestKind};
+use crate::metrics::{Metrics, QueuedBytes, RequestKind};
 use crate::peers::Peers;
 use crate::trace::{self, Trace};
 use crate::{job_runner, task_runner};
@@ -69,7 +70,9 @@ pub(crate) struct CoreParts<D: Disk> {
     pub clock: Clock,
     pub peers: Arc<Peers>,
     pub metrics: Arc<Metrics>,
+    /// The byte limit of the queue for peer messages.
     pub max_queued_bytes: usize,
+    pub client_limits: ClientLimits,
     pub response_budget: ResponseBudget,
     /// Receives the reason if this replica must retire.
     pub retire: mpsc::UnboundedSender<String>,
@@ -104,19 +107,34 @@ pub(crate) fn runtime() -> io::Result<Handle> {
 /// Starts the core loop on `runtime`, and starts the worker threads. Responses to unary calls are delivered on the
 /// caller's runtime.
 pub(crate) fn start<D: Disk>(parts: CoreParts<D>, runtime: &Handle) -> io::Result<(CoreHandle, Threads)> {
-    let CoreParts { mut engine, runs_inline, disk, clock, peers, metrics, max_queued_bytes, response_budget, retire } =
-        parts;
+    let CoreParts {
+        mut engine,
+        runs_inline,
+        disk,
+        clock,
+        peers,
+        metrics,
+        max_queued_bytes,
+        client_limits,
+        response_budget,
+        retire,
+    } = parts;
     let (publish, status) = watch::channel(engine.status(clock.now()));
     let last_iteration = Arc::new(AtomicU64::new(clock.now().as_micros()));
     let (machine, views) = MachineMonitor::new(Arc::clone(&metrics));
-    let (handle, queues) = queues::queues(max_queued_bytes, status, views, Arc::clone(&last_iteration));
+    let (handle, queues) = queues::queues(
+        QueuedBytes { clients: client_limits.queued_bytes, peers: max_queued_bytes },
+        status,
+        views,
+        Arc::clone(&last_iteration),
+    );
 
     let (batches, wal) =
         log_writer::start(engine.take_writer(), Arc::clone(&disk), handle.control.clone(), Arc::clone(&metrics))?;
     let (jobs, snapshots) = job_runner::start(disk, handle.control.clone())?;
     let tasks = (!runs_inline).then(|| task_runner::start(handle.control.clone(), Arc::clone(&metrics))).transpose()?;
     let core = Core {
-        callers: Callers::new(response_budget, Arc::clone(&metrics)),
+        callers: Callers::new(client_limits.pending_bytes, response_budget, Arc::clone(&metrics)),
         recovering: engine.is_recovering(),
         engine,
         clock,
@@ -193,6 +211,9 @@ impl<D: Disk> Core<D> {
             if self.handle_events(now, &mut events).is_break() {
                 return Ok(());
             }
+            if let Some(reads) = self.callers.abandoned_reads(now) {
+                self.engine.handle(now, Event::Abandoned(reads));
+            }
             let output = self.engine.poll(now, Clock::wall())?;
             self.perform(now, output);
             let leader_changed = self.engine.leader(now) != self.publish.borrow().leader;
@@ -248,11 +269,7 @@ impl<D: Disk> Core<D> {
         let (mut commands, mut reads) = (0, 0);
         for batch in events.clients.drain(..) {
             for ClientRequest { operation, deadline, reply } in batch.requests {
-                let kind = match operation {
-                    Operation::Command(_) => RequestKind::Command,
-                    Operation::Read(_) | Operation::Barrier => RequestKind::Read,
-                };
-                match kind {
+                match RequestKind::of(&operation) {
                     RequestKind::Command => commands += 1,
                     RequestKind::Read => reads += 1,
                 }
@@ -260,8 +277,9 @@ impl<D: Disk> Core<D> {
                 if traced {
                     self.trace.arrived(token, &operation, &reply);
                 }
-                self.callers.insert(token, Caller { reply, kind, since: now });
-                self.engine.handle(now, Event::Request { token, operation, deadline });
+                if self.callers.admit(now, token, &operation, reply) {
+                    self.engine.handle(now, Event::Request { token, operation, deadline });
+                }
             }
             drop(batch.share);
         }
@@ -293,7 +311,7 @@ impl<D: Disk> Core<D> {
             let _ = self.retire.send(rollback.to_string());
         }
         for damage in damage {
-            self.metrics.damaged_files.inc();
+            self.metrics.observe_damaged_file(damage.to_string());
             tracing::warn!(
                 %damage,
                 "found a damaged file; check the disk for errors and that nothing else modifies the data directory"

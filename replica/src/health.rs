@@ -1,29 +1,38 @@
-//! The `grpc.health.v1` service, which Kubernetes probes call.
+//! The `grpc.health.v1` service, which Kubernetes probes, load balancers and gRPC clients call.
 //!
-//! - `lockstep.live` is serving while the core loop has run within the last ten seconds. It never depends on the
-//!   consensus state, because a lost quorum must not cause restarts.
-//! - `lockstep.ready` and the empty service name are serving while the engine reports ready (a caught-up voter with a
-//!   recent leader and a working disk), the core loop has run within the last two seconds, and the process is not
-//!   shutting down.
+//! - The replica is *live* while the core loop has run within the last ten seconds. That never depends on the consensus
+//!   state, because a lost quorum must not cause restarts.
+//! - It is *ready* while the engine reports ready (a caught-up voter with a recent leader and a working disk), the core
+//!   loop has run within the last two seconds, and the process is not shutting down.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use tonic_health::ServingStatus;
-use tonic_health::pb::health_server::{Health, HealthServer};
-use tonic_health::server::{HealthReporter, health_reporter};
+use futures::stream::{self, BoxStream, StreamExt};
+use tokio::sync::watch;
+use tonic::{Request, Response, Status};
+use tonic_health::pb::health_check_response::ServingStatus;
+use tonic_health::pb::health_server::Health;
+use tonic_health::pb::{HealthCheckRequest, HealthCheckResponse};
 
 use crate::core::CoreHandle;
 use crate::process::{Process, Stage};
 
-/// The service name for liveness probes.
-pub(crate) const LIVE: &str = "lockstep.live";
-/// The service name for readiness probes.
-pub(crate) const READY: &str = "lockstep.ready";
-/// The service name for the server as a whole. It reports readiness.
-const OVERALL: &str = "";
+/// The gRPC services of the client port, and the condition under which each is serving.
+pub(crate) const SERVICES: [(&str, Condition); 7] = [
+    ("lockstep.v1.Client", Condition::Ready),
+    ("lockstep.v1.KeyValue", Condition::ReadyKeyValue),
+    ("lockstep.v1.Machine", Condition::Ready),
+    ("lockstep.v1.Admin", Condition::Live),
+    ("grpc.health.v1.Health", Condition::Live),
+    ("grpc.reflection.v1.ServerReflection", Condition::Live),
+    ("grpc.reflection.v1alpha.ServerReflection", Condition::Live),
+];
+/// The names for probes. The empty name stands for the server as a whole.
+const PROBES: [(&str, Condition); 3] =
+    [("lockstep.live", Condition::Live), ("lockstep.ready", Condition::Ready), ("", Condition::Ready)];
 
-/// The interval between updates of the reported health.
+/// The interval at which the health is checked for watches.
 const UPDATE_INTERVAL: Duration = Duration::from_millis(200);
 /// The replica is not ready if the core loop has not run for this long. A healthy loop runs at least ten times per
 /// second.
@@ -31,30 +40,79 @@ const READY_TIMEOUT: Duration = Duration::from_secs(2);
 /// The replica is not live if the core loop has not run for this long.
 const LIVE_TIMEOUT: Duration = Duration::from_secs(10);
 
-pub(crate) fn service() -> (HealthServer<impl Health>, HealthReporter) {
-    let (reporter, service) = health_reporter();
-    (service, reporter)
+/// The condition under which a name is serving.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Condition {
+    Live,
+    Ready,
+    /// The replica is ready and runs the key-value store.
+    ReadyKeyValue,
 }
 
-/// Keeps the reported health up to date for the lifetime of the process.
-pub(crate) async fn report(process: Arc<Process>, reporter: HealthReporter) {
-    let shutdown = process.reached(Stage::ShuttingDown);
-    tokio::pin!(shutdown);
-    let mut shutting_down = false;
-    loop {
-        let ready = serving(is_ready(&process));
-        reporter.set_service_status(READY, ready).await;
-        reporter.set_service_status(OVERALL, ready).await;
-        reporter.set_service_status(LIVE, serving(is_live(&process))).await;
-        tokio::select! {
-            () = tokio::time::sleep(UPDATE_INTERVAL) => {}
-            () = &mut shutdown, if !shutting_down => shutting_down = true,
-        }
+/// The implementation of `grpc.health.v1.Health`.
+pub(crate) struct HealthService {
+    process: Arc<Process>,
+    /// Changes when the liveness or the readiness does, and closes when the replica drains.
+    changes: watch::Receiver<[bool; 2]>,
+}
+
+impl HealthService {
+    pub fn start(process: Arc<Process>) -> Self {
+        let (sender, changes) = watch::channel([true, false]);
+        let watched = Arc::clone(&process);
+        tokio::spawn(async move {
+            let mut stages = watched.stage.subscribe();
+            loop {
+                let health = [is_live(&watched), is_ready(&watched)];
+                sender.send_if_modified(|known| std::mem::replace(known, health) != health);
+                if *stages.borrow_and_update() >= Stage::Draining {
+                    return;
+                }
+                let _ = tokio::time::timeout(UPDATE_INTERVAL, stages.changed()).await;
+            }
+        });
+        HealthService { process, changes }
     }
 }
 
-fn serving(healthy: bool) -> ServingStatus {
-    if healthy { ServingStatus::Serving } else { ServingStatus::NotServing }
+#[tonic::async_trait]
+impl Health for HealthService {
+    type WatchStream = BoxStream<'static, Result<HealthCheckResponse, Status>>;
+
+    async fn check(&self, request: Request<HealthCheckRequest>) -> Result<Response<HealthCheckResponse>, Status> {
+        let Some(condition) = condition(&request.get_ref().service) else {
+            return Err(Status::not_found("unknown service; use the empty name or a name that reflection lists"));
+        };
+        let status = status(&self.process, Some(condition), [is_live(&self.process), is_ready(&self.process)]);
+        Ok(Response::new(HealthCheckResponse { status: status.into() }))
+    }
+
+    async fn watch(&self, request: Request<HealthCheckRequest>) -> Result<Response<Self::WatchStream>, Status> {
+        let condition = condition(&request.get_ref().service);
+        let start = (Arc::clone(&self.process), self.changes.clone(), None);
+        let statuses = stream::unfold(start, move |(process, mut changes, sent)| async move {
+            let differs = |health: &[bool; 2]| Some(status(&process, condition, *health)) != sent;
+            let health = *changes.wait_for(differs).await.ok()?;
+            let status = status(&process, condition, health);
+            Some((Ok(HealthCheckResponse { status: status.into() }), (process, changes, Some(status))))
+        });
+        let end = stream::iter([Err(Status::unavailable("this replica is shutting down"))]);
+        Ok(Response::new(statuses.chain(end).boxed()))
+    }
+}
+
+fn condition(service: &str) -> Option<Condition> {
+    PROBES.into_iter().chain(SERVICES).find_map(|(name, condition)| (name == service).then_some(condition))
+}
+
+fn status(process: &Process, condition: Option<Condition>, [live, ready]: [bool; 2]) -> ServingStatus {
+    let is_serving = match condition {
+        None => return ServingStatus::ServiceUnknown,
+        Some(Condition::Live) => live,
+        Some(Condition::Ready) => ready,
+        Some(Condition::ReadyKeyValue) => ready && process.running().is_some_and(|running| running.wasm.is_none()),
+    };
+    if is_serving { ServingStatus::Serving } else { ServingStatus::NotServing }
 }
 
 pub(crate) fn is_ready(process: &Process) -> bool {

@@ -28,8 +28,8 @@
 //! | Module | Subject |
 //! |---|---|
 //! | [`args`] | Command-line options and their environment variables |
-//! | `process` | Startup, shared state and shutdown |
-//! | `servers` | The client, peer and metrics servers |
+//! | `process`, `shutdown` | Startup, shared state and shutdown |
+//! | `servers`, `client_port` | The client, peer and metrics servers |
 //! | `signals` | Termination signals and parent process monitoring |
 //! | `data_dir` | Detection of a removed or replaced data directory |
 //! | `core` | The event loop that drives the engine |
@@ -42,17 +42,21 @@
 //! | `health`, `metrics` | Kubernetes probes and Prometheus metrics |
 //! | `trace` | Debug logging of individual requests |
 //! | `listen` | TCP listeners with connection limits |
-//! | `partial_messages` | The memory budget for partially received messages |
+//! | `messages` | The framing and decompression of gRPC requests |
+//! | `client_limits`, `budget` | The clients' share of memory and file descriptors, and its accounting |
 //!
 //! # Limits
 //!
 //! The process limits the message size ([`lockstep_wire::limits`]), the number of connections, the streams per
-//! connection, the requests per stream and the bytes queued for the core thread. A request that one of these limits
-//! rejects has not reached any log.
+//! connection, the requests per stream and the memory that clients hold. A request that one of these limits rejects
+//! has not reached any log.
 
 pub mod args;
 
 mod admin;
+mod budget;
+mod client_limits;
+mod client_port;
 mod clients;
 mod clock;
 mod core;
@@ -63,11 +67,12 @@ mod job_runner;
 mod listen;
 mod log_writer;
 mod machine;
+mod messages;
 mod metrics;
-mod partial_messages;
 mod peers;
 mod process;
 mod servers;
+mod shutdown;
 mod signals;
 mod task_runner;
 mod trace;

@@ -1,22 +1,25 @@
-//! TCP listeners with limits. A connection over the limit is closed immediately, and one that does not start speaking
-//! HTTP or stops reading is closed after a timeout. A busy connection yields regularly to the others on its thread.
+//! TCP listeners with limits. A connection that does not start speaking HTTP or stops reading is closed after a
+//! timeout. A busy connection yields regularly to the others on its thread.
+
+mod seats;
 
 use std::io;
 use std::net::SocketAddr;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures::Stream;
-use prometheus_client::metrics::counter::Counter;
-use prometheus_client::metrics::gauge::Gauge;
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::task::yield_now;
 use tokio::time::{Sleep, sleep};
-use tonic::transport::server::{Connected, TcpConnectInfo};
+use tonic::transport::server::Connected;
+
+pub(crate) use seats::{Seat, Seats};
 
 use crate::error::RunError;
 
@@ -38,114 +41,176 @@ pub(crate) async fn bind(
     address: SocketAddr,
     option: &'static str,
 ) -> Result<TcpListener, RunError> {
-    TcpListener::bind(address).await.map_err(|source| RunError::Listen { purpose, address, option, source })
+    let listener = lockstep_telemetry::listen(address).and_then(TcpListener::from_std);
+    listener.map_err(|source| RunError::Listen { purpose, address, option, source })
 }
 
-/// A connection limit and its metrics.
-#[derive(Clone, Debug)]
-pub(crate) struct Limit {
-    pub connections: usize,
-    pub open: Gauge,
-    pub refused: Counter,
-}
-
-/// Returns the stream of accepted connections.
-pub(crate) fn connections(listener: TcpListener, limit: Limit) -> impl Stream<Item = io::Result<Connection>> {
-    let permits = Arc::new(Semaphore::new(limit.connections));
-    futures::stream::unfold((listener, permits, limit), |(listener, permits, limit)| async move {
-        loop {
-            let stream = match listener.accept().await {
-                Ok((stream, _)) => stream,
-                Err(error) => {
-                    tracing::warn!(%error, "failed to accept a connection");
-                    sleep(ACCEPT_PAUSE).await;
-                    continue;
-                }
-            };
-            let Ok(permit) = Arc::clone(&permits).try_acquire_owned() else {
-                limit.refused.inc();
-                continue;
-            };
-            // Otherwise Nagle's algorithm may hold a small frame until the previous one is acknowledged.
-            if let Err(error) = stream.set_nodelay(true) {
-                tracing::debug!(%error, "failed to set TCP_NODELAY");
+/// Waits for the next connection. This function is cancel safe.
+pub(crate) async fn accept(listener: &TcpListener) -> (TcpStream, SocketAddr) {
+    loop {
+        match listener.accept().await {
+            Ok(accepted) => return accepted,
+            Err(error) => {
+                tracing::warn!(%error, "failed to accept a connection");
+                sleep(ACCEPT_PAUSE).await;
             }
-            limit.open.inc();
-            let preface = Some((Box::pin(sleep(PREFACE_TIMEOUT)), PREFACE_BYTES));
-            let connection = Connection {
-                stream,
-                preface,
-                blocked: None,
-                since_yield: 0,
-                open: limit.open.clone(),
-                _permit: permit,
-            };
-            return Some((Ok(connection), (listener, permits, limit)));
+        }
+    }
+}
+
+/// Returns the stream of the connections that get a seat.
+pub(crate) fn connections(listener: TcpListener, seats: Seats) -> impl Stream<Item = io::Result<Connection>> {
+    futures::stream::unfold((listener, seats), |(listener, mut seats)| async move {
+        loop {
+            let (stream, address) = accept(&listener).await;
+            if let Some(seat) = seats.take().await {
+                return Some((Ok(Connection::new(stream, address, seat)), (listener, seats)));
+            }
         }
     })
 }
 
-/// An accepted connection. It counts toward the limit until it is dropped.
+/// An accepted connection. It keeps its seat until it is dropped.
 pub(crate) struct Connection {
     stream: TcpStream,
+    caller: Caller,
+    /// The bytes that [`Self::is_http2`] has read ahead.
+    peeked: Bytes,
     /// The timeout for the preface and the number of its bytes still missing. `None` once it has arrived.
     preface: Option<(Pin<Box<Sleep>>, usize)>,
     /// The timeout of the write that is blocked, if one is.
     blocked: Option<Pin<Box<Sleep>>>,
     /// The bytes read since the connection last yielded or blocked.
     since_yield: usize,
-    open: Gauge,
-    _permit: OwnedSemaphorePermit,
+    read_limit: Option<ReadLimit>,
+}
+
+/// The other end of a connection. tonic adds it to the extensions of each request.
+#[derive(Clone, Debug)]
+pub(crate) struct Caller {
+    pub address: SocketAddr,
+    pub seat: Arc<Seat>,
+}
+
+/// The bytes that a connection may still read. Its last read may exceed them. At zero, reads are pending and wake
+/// nobody, so the owner must reset the limit and poll again.
+#[derive(Clone)]
+pub(crate) struct ReadLimit(Arc<AtomicUsize>);
+
+impl ReadLimit {
+    pub fn reset(&self, bytes: usize) {
+        self.0.store(bytes, Ordering::Relaxed);
+    }
+
+    pub fn left(&self) -> usize {
+        self.0.load(Ordering::Relaxed)
+    }
 }
 
 impl Connection {
+    pub fn new(stream: TcpStream, address: SocketAddr, seat: Arc<Seat>) -> Self {
+        // Otherwise Nagle's algorithm may hold a small frame until the previous one is acknowledged.
+        if let Err(error) = stream.set_nodelay(true) {
+            tracing::debug!(%error, "failed to set TCP_NODELAY");
+        }
+        // A dual-stack socket reports an IPv4 caller in IPv6 notation.
+        let caller = Caller { address: SocketAddr::new(address.ip().to_canonical(), address.port()), seat };
+        let preface = Some((Box::pin(sleep(PREFACE_TIMEOUT)), PREFACE_BYTES));
+        Connection { stream, caller, peeked: Bytes::new(), preface, blocked: None, since_yield: 0, read_limit: None }
+    }
+
+    pub fn seat(&self) -> Arc<Seat> {
+        Arc::clone(&self.caller.seat)
+    }
+
+    /// Waits for the first bytes and returns whether they start the HTTP/2 preface. They can still be read.
+    pub async fn is_http2(&mut self) -> io::Result<bool> {
+        let mut start = [0; 4];
+        self.read_exact(&mut start).await?;
+        self.peeked = Bytes::copy_from_slice(&start);
+        Ok(&start == b"PRI ")
+    }
+
+    /// Makes the caller responsible for yielding, and returns the limit with which it paces the reads.
+    pub fn limit_reads(&mut self, bytes: usize) -> ReadLimit {
+        self.read_limit.insert(ReadLimit(Arc::new(AtomicUsize::new(bytes)))).clone()
+    }
+
+    fn check_seat(&self, cx: &Context<'_>) -> io::Result<()> {
+        if self.caller.seat.is_displaced(cx) {
+            return Err(io::Error::new(io::ErrorKind::ConnectionAborted, "displaced by a newer connection"));
+        }
+        Ok(())
+    }
+
     /// Passes on the result of a write, or fails if writing has been blocked for too long.
     fn limit_write(&mut self, cx: &mut Context<'_>, written: Poll<io::Result<usize>>) -> Poll<io::Result<usize>> {
         if written.is_ready() {
             self.blocked = None;
             return written;
         }
+        self.check_seat(cx)?;
         ready!(self.blocked.get_or_insert_with(|| Box::pin(sleep(WRITE_TIMEOUT))).as_mut().poll(cx));
         Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, "the client stopped reading")))
+    }
+
+    /// Reads from the socket, unless it is another connection's turn.
+    fn read_in_turn(&mut self, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<usize>> {
+        match &self.read_limit {
+            Some(limit) if limit.left() == 0 => return Poll::Pending,
+            None if self.since_yield >= YIELD_BYTES => {
+                self.since_yield = 0;
+                // Unlike a plain wake-up, this makes the runtime poll all sockets for readiness first.
+                ready!(pin!(yield_now()).poll(cx));
+            }
+            _ => {}
+        }
+        let before = buf.filled().len();
+        let read = Pin::new(&mut self.stream).poll_read(cx, buf);
+        let bytes = buf.filled().len() - before;
+        match &self.read_limit {
+            Some(limit) => limit.reset(limit.left().saturating_sub(bytes)),
+            None => self.since_yield = if read.is_pending() { 0 } else { self.since_yield + bytes },
+        }
+        read.map_ok(|()| bytes)
     }
 }
 
 impl Drop for Connection {
     fn drop(&mut self) {
-        self.open.dec();
+        self.caller.seat.hold(None);
     }
 }
 
 impl Connected for Connection {
-    type ConnectInfo = TcpConnectInfo;
+    type ConnectInfo = Caller;
 
-    fn connect_info(&self) -> TcpConnectInfo {
-        self.stream.connect_info()
+    fn connect_info(&self) -> Caller {
+        self.caller.clone()
     }
 }
 
 impl AsyncRead for Connection {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        if self.since_yield >= YIELD_BYTES {
-            self.since_yield = 0;
-            // Unlike a plain wake-up, this makes the runtime poll all sockets for readiness first.
-            ready!(pin!(yield_now()).poll(cx));
+        self.check_seat(cx)?;
+        if !self.peeked.is_empty() {
+            let count = self.peeked.len().min(buf.remaining());
+            buf.put_slice(&self.peeked.split_to(count));
+            return Poll::Ready(Ok(()));
         }
-        let before = buf.filled().len();
-        let read = Pin::new(&mut self.stream).poll_read(cx, buf);
-        let bytes = buf.filled().len() - before;
-        self.since_yield = if read.is_pending() { 0 } else { self.since_yield + bytes };
-        let Some((preface, missing)) = &mut self.preface else { return read };
-        *missing = missing.saturating_sub(bytes);
-        if *missing == 0 {
-            self.preface = None;
-        } else if read.is_pending() && preface.as_mut().poll(cx).is_ready() {
-            return Poll::Ready(Err(io::Error::new(
-                io::ErrorKind::TimedOut,
-                "timed out waiting for the first request",
-            )));
+        let read = self.read_in_turn(cx, buf)?;
+        if let Some((timeout, missing)) = &mut self.preface {
+            match read {
+                Poll::Ready(bytes) if bytes >= *missing => self.preface = None,
+                Poll::Ready(bytes) => *missing -= bytes,
+                Poll::Pending => {
+                    ready!(timeout.as_mut().poll(cx));
+                    let message = "timed out waiting for the first request";
+                    return Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, message)));
+                }
+            }
         }
-        read
+        read.map(|_| Ok(()))
     }
 }
 
@@ -180,7 +245,8 @@ impl AsyncWrite for Connection {
 #[cfg(test)]
 mod tests {
     use futures::{FutureExt, StreamExt};
-    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+    use prometheus_client::metrics::counter::Counter;
+    use tokio::io::AsyncWriteExt;
     use tokio::net::TcpSocket;
 
     use super::*;
@@ -189,8 +255,8 @@ mod tests {
     async fn connection_that_is_not_read_times_out() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let _client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
-        let limit = Limit { connections: 1, open: Gauge::default(), refused: Counter::default() };
-        let mut connection = pin!(connections(listener, limit)).next().await.unwrap().unwrap();
+        let seats = Seats::new(1, Counter::default());
+        let mut connection = pin!(connections(listener, seats)).next().await.unwrap().unwrap();
         tokio::time::pause();
         let error = tokio::io::copy(&mut tokio::io::repeat(0), &mut connection).await.unwrap_err();
         assert_eq!(error.kind(), io::ErrorKind::TimedOut);
@@ -203,8 +269,8 @@ mod tests {
         socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
         let listener = socket.listen(1).unwrap();
         let mut sender = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
-        let limit = Limit { connections: 1, open: Gauge::default(), refused: Counter::default() };
-        let mut connection = pin!(connections(listener, limit)).next().await.unwrap().unwrap();
+        let seats = Seats::new(1, Counter::default());
+        let mut connection = pin!(connections(listener, seats)).next().await.unwrap().unwrap();
         let mut bytes = vec![0; YIELD_BYTES + 1];
         sender.write_all(&bytes).await.unwrap();
         while connection.stream.peek(&mut bytes).await.unwrap() < bytes.len() {

@@ -1,6 +1,7 @@
 //! The replica's Prometheus metrics. [`names`] registers their names and help texts, and [`serve`] serves them in the
 //! OpenMetrics text format.
 
+mod corruption;
 mod machine;
 mod names;
 mod serve;
@@ -10,7 +11,7 @@ use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use lockstep_consensus::{Reject, RoleName};
-use lockstep_engine::{Answer, Refusal, StateDoubt, Status};
+use lockstep_engine::{Answer, Operation, Refusal, StateDoubt, Status};
 use lockstep_types::{Height, Outcome, ReplicaId, ServiceId, Slot, View};
 use prometheus_client::encoding::{EncodeLabelSet, EncodeLabelValue, text};
 use prometheus_client::metrics::counter::Counter;
@@ -21,6 +22,7 @@ use prometheus_client::registry::Registry;
 
 pub(crate) use serve::{QueuedBytes, routes};
 
+use corruption::LastFinding;
 use machine::MachineMetrics;
 use serve::Volume;
 
@@ -80,14 +82,17 @@ pub(crate) struct Metrics {
     pub requests_per_sync: Histogram,
     pub wal_sync_seconds: Histogram,
     pub wal_bytes: Counter,
-    pub log_repairs: Counter,
-    pub damaged_files: Counter,
+    log_repairs: Counter,
+    damaged_files: Counter,
+    last_finding: LastFinding,
     pub peers_connected: Gauge,
     pub peer_sent: Counter,
     pub peer_dropped: Counter,
     peer_rejected: Family<ReasonLabel, Counter>,
     pub peer_refused: Counter,
-    pub client_connections: Gauge,
+    client_connections: Gauge,
+    client_connections_limit: Gauge,
+    client_memory: Gauge,
     pub client_connections_refused: Counter,
     pub client_streams: Gauge,
     pub machine: MachineMetrics,
@@ -164,6 +169,15 @@ pub(crate) enum RequestKind {
     Read,
 }
 
+impl RequestKind {
+    pub fn of(operation: &Operation) -> Self {
+        match operation {
+            Operation::Command(_) => RequestKind::Command,
+            Operation::Read(_) | Operation::Barrier => RequestKind::Read,
+        }
+    }
+}
+
 impl Metrics {
     pub fn new() -> Self {
         let seconds = || Histogram::new(exponential_buckets(0.000_05, 2.0, 18));
@@ -222,12 +236,15 @@ impl Metrics {
             wal_bytes: Counter::default(),
             log_repairs: Counter::default(),
             damaged_files: Counter::default(),
+            last_finding: LastFinding::default(),
             peers_connected: Gauge::default(),
             peer_sent: Counter::default(),
             peer_dropped: Counter::default(),
             peer_rejected: Family::default(),
             peer_refused: Counter::default(),
             client_connections: Gauge::default(),
+            client_connections_limit: Gauge::default(),
+            client_memory: Gauge::default(),
             client_connections_refused: Counter::default(),
             client_streams: Gauge::default(),
             machine: MachineMetrics::new(seconds()),

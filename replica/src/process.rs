@@ -11,7 +11,6 @@ use std::future::Future;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use lockstep_consensus::RoleName;
 use lockstep_engine::{Engine, EngineOptions, Identity, IdentityError, Status};
 use lockstep_machine::KeyValueWithFaults;
 use lockstep_types::{Genesis, Slot};
@@ -21,10 +20,13 @@ use lockstep_wire::v1::refusal::Reason;
 use lockstep_wire::{Leader, Refusal};
 use tokio::runtime::Handle;
 use tokio::sync::{Mutex, Semaphore, mpsc, watch};
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
 use crate::admin::AdminToken;
 use crate::args::Args;
+use crate::budget::Budget;
+use crate::client_limits::{ClientLimits, raise_file_limit};
+use crate::client_port::ConnectionLimit;
 use crate::clock::Clock;
 use crate::core::{self, Control, CoreHandle, CoreParts, ExitOnPanic, ResponseBudget, Threads};
 use crate::data_dir;
@@ -33,10 +35,8 @@ use crate::metrics::Metrics;
 use crate::peers::{Addresses, Peers};
 use crate::servers::Servers;
 use crate::signals::{Signals, exit_with_parent};
-use crate::{listen, machine};
+use crate::{listen, machine, shutdown};
 
-/// The time that a leader waits for a successor during shutdown.
-const TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
 /// The interval at which a leadership transfer checks for connected peers.
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
@@ -61,8 +61,11 @@ pub(crate) struct Process {
     pub core_runtime: Handle,
     /// Receives the reason if this replica must retire.
     retiring: mpsc::UnboundedSender<String>,
-    /// The byte budget for client frames that wait because their stream is at its request limit.
-    pub blocked_frames: Semaphore,
+    /// The clients' share of memory and file descriptors.
+    pub client_limits: ClientLimits,
+    pub connections: ConnectionLimit,
+    /// The budget for open calls and for the requests that they are receiving.
+    pub request_budget: Arc<Budget>,
     /// The global budget for unread responses.
     pub response_budget: ResponseBudget,
     /// The permit to receive an upload of code. There is only one, because an upload is held in memory.
@@ -88,9 +91,10 @@ pub(crate) enum Stage {
     Up,
     /// The replica reports not ready and transfers leadership, but still serves requests.
     ShuttingDown,
-    /// The replica refuses new requests and finishes those in flight.
+    /// The replica accepts no connections, ends streams and tells clients to leave. It serves calls that were already
+    /// under way, because a plain gRPC client would report a refusal as an error.
     Draining,
-    /// The peer streams are closed too.
+    /// The replica refuses requests and closes all connections.
     Stopped,
 }
 
@@ -99,6 +103,7 @@ pub(crate) async fn run(args: Args) -> Result<(), RunError> {
     args.check()?;
     exit_with_parent(&args)?;
     let mut signals = Signals::new()?;
+    let client_limits = ClientLimits::divide(&args, None, raise_file_limit());
     let token = AdminToken::of(&args)?;
     let clients = listen::bind("clients", args.client_listen, "--client-listen").await?;
     let core_runtime = core::runtime().map_err(system("start a thread"))?;
@@ -120,14 +125,17 @@ pub(crate) async fn run(args: Args) -> Result<(), RunError> {
         replica = %startup_identity.replica,
         boot = startup_identity.boot,
         client_address = %bound,
+        max_connections = client_limits.client_connections,
         data_dir = %args.data_dir.display(),
         "starting replica"
     );
     let (fatal, mut failures) = mpsc::channel(1);
     let (retiring, mut retirements) = mpsc::unbounded_channel();
+    let metrics = Arc::new(Metrics::new());
     let process = Arc::new(Process {
         clock: Clock::start(),
-        metrics: Arc::new(Metrics::new()),
+        connections: ConnectionLimit::new(&client_limits, metrics.client_connections_refused.clone()),
+        metrics,
         client_address: args.client_address(bound),
         token,
         disk,
@@ -139,8 +147,9 @@ pub(crate) async fn run(args: Args) -> Result<(), RunError> {
         fatal,
         core_runtime,
         retiring,
-        blocked_frames: Semaphore::new(crate::clients::BLOCKED_BYTES_MAX),
-        response_budget: ResponseBudget::global(),
+        client_limits,
+        request_budget: Arc::new(Budget::new(client_limits.request_bytes)),
+        response_budget: ResponseBudget::new(client_limits.response_bytes),
         uploads: Arc::new(Semaphore::new(1)),
         watchers: Arc::new(Semaphore::new(args.max_watchers.into())),
         args,
@@ -162,7 +171,7 @@ pub(crate) async fn run(args: Args) -> Result<(), RunError> {
 
     tokio::select! {
         () = signals.next() => {
-            process.begin_shutdown(&mut signals).await;
+            shutdown::begin(&process, &mut signals).await;
             servers.close(&process).await;
             Ok(())
         }
@@ -222,6 +231,11 @@ impl Process {
         let running = self.running()?;
         let leader = running.core.status.borrow().leader?;
         running.peers.locate(leader)
+    }
+
+    /// Returns whether clients hold so much memory that those who waste it should lose it.
+    pub fn is_short_of_client_memory(&self) -> bool {
+        self.request_budget.is_half_used() || self.response_budget.is_half_used()
     }
 
     /// Builds and counts a refusal for a request that never reached the engine, and therefore no log.
@@ -297,7 +311,7 @@ impl Process {
         let (disk, copy, clock) = (Arc::clone(&self.disk), identity.clone(), self.clock);
         let (metrics, max_queued_bytes) = (Arc::clone(&self.metrics), self.args.max_queued_bytes);
         let (retire, own_genesis, runtime) = (self.retiring.clone(), genesis.clone(), self.core_runtime.clone());
-        let response_budget = self.response_budget.clone();
+        let (client_limits, response_budget) = (self.client_limits, self.response_budget.clone());
         let (peers, core, threads) = blocking(move || {
             let _guard = ExitOnPanic;
             KeyValueWithFaults::name_this_process(slot.to_string());
@@ -309,7 +323,7 @@ impl Process {
                 tracing::info!(detail = %torn, "truncated a torn write at the end of the log");
             }
             if engine.is_recovering() {
-                metrics.log_repairs.inc();
+                metrics.observe_damaged_log();
                 tracing::warn!("the log was damaged; not voting until the missing blocks are fetched from peers");
             }
             if let Some(error) = &status.snapshots.last_error {
@@ -331,6 +345,7 @@ impl Process {
                 peers: others,
                 metrics,
                 max_queued_bytes,
+                client_limits,
                 response_budget,
                 retire,
             };
@@ -373,20 +388,6 @@ impl Process {
         }
     }
 
-    /// Begins shutdown: reports not ready, transfers leadership and starts draining. A second signal skips the
-    /// transfer.
-    async fn begin_shutdown(&self, signals: &mut Signals) {
-        tracing::info!("received a signal; shutting down");
-        self.stage.send_replace(Stage::ShuttingDown);
-        if let Some(running) = self.running() {
-            tokio::select! {
-                () = transfer_before_shutdown(running) => {}
-                () = signals.next() => tracing::warn!("received a second signal; skipping the leadership transfer"),
-            }
-        }
-        self.stage.send_replace(Stage::Draining);
-    }
-
     /// Stops the core loop and waits for the worker threads.
     pub fn stop_threads(&self) {
         let Some(running) = self.running() else { return };
@@ -411,31 +412,6 @@ pub(crate) fn reason_label(reason: Reason) -> &'static str {
         Reason::NotStarted => "not_started",
         Reason::Stopping => "stopping",
         Reason::Fenced => "fenced",
-    }
-}
-
-/// Transfers leadership to any other voter if this replica is the leader.
-async fn transfer_before_shutdown(running: &Running) {
-    let status = running.core.fresh_status().await;
-    if status.role != RoleName::Leader || status.membership.newest.voters().len() == 1 {
-        return;
-    }
-    // If all replicas shut down together, the others may already be gone.
-    let alone = async {
-        while !running.peers.is_alone() {
-            sleep(POLL_INTERVAL).await;
-        }
-    };
-    let transferred = async {
-        tokio::select! {
-            leader = hand_over(running, None) => Some(leader),
-            () = alone => None,
-        }
-    };
-    match timeout(TRANSFER_TIMEOUT, transferred).await {
-        Ok(Some(leader)) => tracing::info!(%leader, "transferred leadership"),
-        Ok(None) => tracing::info!("skipping the leadership transfer; no peer is connected"),
-        Err(_) => tracing::warn!(timeout = ?TRANSFER_TIMEOUT, "leadership transfer timed out; an election will follow"),
     }
 }
 

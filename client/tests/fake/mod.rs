@@ -384,6 +384,14 @@ impl v1::admin_server::Admin for Server {
         Ok(Response::new(v1::SetQuotaResponse {}))
     }
 
+    async fn suggest_peers(
+        &self,
+        request: Request<v1::SuggestPeersRequest>,
+    ) -> Result<Response<v1::SuggestPeersResponse>, Status> {
+        self.authorize(&request)?;
+        Ok(Response::new(v1::SuggestPeersResponse {}))
+    }
+
     async fn join(&self, request: Request<v1::JoinRequest>) -> Result<Response<v1::JoinResponse>, Status> {
         self.authorize(&request)?;
         let slot = request.into_inner().slot;

@@ -32,6 +32,8 @@ impl KeyValueService {
         }
         let reads = request.is_read();
         let body = request.checked().map_err(|error| Status::invalid_argument(error.to_string()))?;
+        // The call is charged for one copy of the request.
+        drop(request);
         let key = if reads { None } else { idempotency::key(metadata.as_ref())? };
         let has_key = key.is_some();
         let call = Call { process: &self.process, timeout: unary::timeout(metadata.as_ref()), request_id: id };

@@ -8,12 +8,15 @@ use futures::{Stream, StreamExt};
 use lockstep_wire::convert::service_id;
 use lockstep_wire::v1::refusal::Reason;
 use lockstep_wire::v1::{self, machine_response};
+use tonic::body::Body;
+use tonic::codegen::http;
 use tonic::metadata::MetadataMap;
 use tonic::{Request, Response, Status};
 
 use crate::clients::call::{Call, CallError};
 use crate::clients::watch::{Batch, Watch, WatchError};
-use crate::clients::{self, idempotency, unary};
+use crate::clients::{self, framing, idempotency, unary};
+use crate::messages::Messages;
 use crate::process::Process;
 
 /// The implementation of `lockstep.v1.Machine`.
@@ -22,6 +25,16 @@ pub(crate) struct MachineService {
 }
 
 impl MachineService {
+    /// Serves `Watch` in place of the generated server. [`framing`] explains why.
+    pub async fn serve_watch(&self, mut requests: Messages) -> http::Response<Body> {
+        let started = async {
+            let message = requests.next().await?.ok_or_else(|| Status::internal("the call has no request message"))?;
+            drop(requests);
+            v1::machine_server::Machine::watch(self, Request::new(lockstep_wire::decode(message.bytes())?)).await
+        };
+        started.await.map_or_else(Status::into_http, |batches| framing::response(batches.into_inner()))
+    }
+
     fn context<'a>(&'a self, metadata: &'a MetadataMap) -> Call<'a> {
         let headers = metadata.as_ref();
         Call { process: &self.process, timeout: unary::timeout(headers), request_id: unary::request_id(headers) }

@@ -10,7 +10,7 @@ mod http_api;
 mod idempotency;
 mod key_value;
 mod machine;
-mod metered;
+mod slots;
 mod stream;
 mod unary;
 mod watch;
@@ -36,10 +36,10 @@ pub(crate) use call_timeout::CallTimeout;
 pub(crate) use http_api::HttpApi;
 pub(crate) use key_value::KeyValueService;
 pub(crate) use machine::MachineService;
-pub(crate) use metered::Metered;
-pub(crate) use stream::BLOCKED_BYTES_MAX;
-pub(crate) use unary::status;
+pub(crate) use unary::{not_executed, status};
 
+use crate::budget::Account;
+use crate::messages::Messages;
 use crate::process::{Process, Running, Stage};
 use call::{Call, CallError};
 
@@ -53,17 +53,14 @@ pub(crate) struct ClientService {
 }
 
 impl ClientService {
-    /// The path of the call that [`Self::stream`] serves.
-    pub const EXCHANGE: &str = "/lockstep.v1.Client/Exchange";
-
     pub fn new(process: Arc<Process>) -> Self {
         ClientService { process, streams: AtomicU64::new(0) }
     }
 
     /// Serves `Exchange` in place of the generated server. [`framing`] explains why.
-    pub fn stream(&self, requests: Body) -> http::Response<Body> {
+    pub fn stream(&self, requests: Messages, account: &Account) -> http::Response<Body> {
         let number = self.streams.fetch_add(1, Ordering::Relaxed);
-        framing::response(stream::serve(Arc::clone(&self.process), number, framing::Incoming::new(requests)))
+        framing::response(stream::serve(Arc::clone(&self.process), number, requests, account))
     }
 
     async fn answer(
@@ -102,7 +99,7 @@ impl ClientService {
 
 #[tonic::async_trait]
 impl v1::client_server::Client for ClientService {
-    type ExchangeStream = framing::Frames;
+    type ExchangeStream = framing::Responses<v1::ServerFrame>;
 
     async fn exchange(
         &self,
@@ -166,7 +163,7 @@ fn check_accepting(process: &Process, requested: Option<ServiceId>) -> Result<&R
         let message = format!("this replica serves service {ours}, not {requested}; check the address");
         return Err(process.refuse(Reason::WrongService, message));
     }
-    if process.stage() >= Stage::Draining {
+    if process.stage() >= Stage::Stopped {
         return Err(stopping(process));
     }
     Ok(running)

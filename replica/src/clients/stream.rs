@@ -1,8 +1,7 @@
 //! A client stream: frames of requests in, frames of responses out. Responses may be sent in any order.
 //!
-//! Each request holds a permit from the time it is read until the connection takes its response. Without a free permit
-//! the replica stops reading, which applies backpressure to a client that sends too fast or does not read. The frame
-//! that is blocked in this way is charged to a budget that all clients share.
+//! Without a free [slot](super::slots) the replica stops reading, which applies backpressure to a client that sends too
+//! fast or does not read.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -11,32 +10,41 @@ use lockstep_engine::Answer;
 use lockstep_wire::{convert, limits, v1};
 use prometheus_client::metrics::gauge::Gauge;
 use prost::Message as _;
-use tokio::sync::{Semaphore, SemaphorePermit, mpsc, oneshot};
+use tokio::sync::{mpsc, oneshot};
 use tonic::Status;
 
-use crate::clients::framing::{Frames, Incoming};
+use crate::budget::Account;
+use crate::clients::framing::Responses;
+use crate::clients::slots::Slots;
 use crate::clients::{self, Prepared};
-use crate::core::{ClientRequest, ReplyTo, ResponseBudget, Sink};
+use crate::core::{ClientRequest, ReplyTo, Sink};
+use crate::messages::{Message, Messages};
 use crate::process::{Process, Stage};
 
-/// The budget for frames that are blocked on permits. Only clients that leave responses unread run out of permits.
-pub(crate) const BLOCKED_BYTES_MAX: usize = 32 << 20;
+/// The responses for which an idle stream keeps room.
+const IDLE_CAPACITY: usize = 32;
 
 /// Starts a task that reads requests, and returns the stream of responses.
-pub(super) fn serve(process: Arc<Process>, number: u64, requests: Incoming) -> Frames {
+pub(super) fn serve(
+    process: Arc<Process>,
+    number: u64,
+    requests: Messages,
+    account: &Account,
+) -> Responses<v1::ServerFrame> {
     let (answers, engine) = mpsc::unbounded_channel();
     let (refusals, refused) = mpsc::unbounded_channel();
     let (end, ended) = oneshot::channel();
-    let permits = Arc::new(Semaphore::new(process.args.max_stream_requests));
+    let slots = Arc::new(Slots::new(process.args.max_stream_requests, account));
     let reader = Reader {
         process: Arc::clone(&process),
-        sink: Arc::new(Sink { number, answers, response_budget: ResponseBudget::per_stream() }),
+        sink: Arc::new(Sink { number, answers, response_budget: process.response_budget.per_stream() }),
         refusals,
-        permits: Arc::clone(&permits),
+        slots: Arc::clone(&slots),
     };
     tokio::spawn(reader.read(requests, end));
     let open = OpenStream::new(&process.metrics.client_streams);
-    let writer = Writer { process, engine, refused, ended: Some(ended), permits, ready: VecDeque::new(), _open: open };
+    let writer =
+        Writer { process, engine, refused, ended: Some(ended), slots, sending: 0, ready: VecDeque::new(), _open: open };
     Box::pin(futures::stream::unfold(Some(writer), |writer| async move {
         let mut writer = writer?;
         match writer.next().await {
@@ -69,13 +77,13 @@ struct Reader {
     sink: Arc<Sink>,
     /// Responses to requests that never reach the engine.
     refusals: mpsc::UnboundedSender<v1::Response>,
-    permits: Arc<Semaphore>,
+    slots: Arc<Slots>,
 }
 
 impl Reader {
     /// Reads requests until the client closes its side or disconnects, or this replica starts draining. Requests in
     /// flight are still answered.
-    async fn read(self, mut requests: Incoming, end: oneshot::Sender<Status>) {
+    async fn read(self, mut requests: Messages, end: oneshot::Sender<Status>) {
         let draining = self.process.reached(Stage::Draining);
         tokio::pin!(draining);
         loop {
@@ -88,7 +96,7 @@ impl Reader {
                 }
             };
             let result = match frame {
-                Ok(Some((frame, length))) => self.take(frame, length).await,
+                Ok(Some(message)) => self.take(message).await,
                 Ok(None) => return,
                 Err(status) => Err(status),
             };
@@ -100,27 +108,30 @@ impl Reader {
         }
     }
 
-    /// Validates the requests of a frame of `length` bytes and queues them for the core thread.
-    async fn take(&self, frame: v1::ClientFrame, length: usize) -> Result<(), Status> {
+    /// Validates the requests of a frame and queues them for the core thread.
+    async fn take(&self, mut message: Message) -> Result<(), Status> {
+        let frame: v1::ClientFrame = lockstep_wire::decode(message.bytes())?;
         let count = frame.requests.len();
         if count > limits::FRAME_REQUESTS_MAX {
             let (limit, field) = (limits::FRAME_REQUESTS_MAX, "requests");
             return Err(lockstep_wire::WireError::TooMany { field, limit, actual: count }.into());
         }
-        let mut share = None;
-        let mut requests = Vec::with_capacity(count);
-        let mut bytes = 0;
-        for request in frame.requests {
-            if self.permits.available_permits() == 0 {
-                // Submit first, because the responses that free permits may belong to this frame.
-                self.submit(&mut requests, &mut bytes).await?;
-                if share.is_none() {
-                    // Each request keeps the whole frame's buffer alive, including unknown fields.
-                    share = Some(self.reserve_blocked(length)?);
+        // The requests refer to the message's buffer, so it stays charged until all of them are queued.
+        let decoded_bytes = message.charge.bytes() + frame.requests.capacity() * size_of::<v1::Request>();
+        let mut requests = Vec::new();
+        let (mut bytes, mut free) = (0, 0);
+        for (index, request) in frame.requests.into_iter().enumerate() {
+            while free == 0 {
+                free = self.slots.take(count - index)?;
+                requests.reserve(free);
+                if free == 0 {
+                    // Submit first, because the responses that free slots may belong to this frame.
+                    self.submit(&mut requests, &mut bytes).await?;
+                    message.charge.resize(decoded_bytes)?;
+                    self.wait_for_slots().await?;
                 }
             }
-            let disconnected = |_| Status::cancelled("the client disconnected");
-            self.permits.acquire().await.map_err(disconnected)?.forget();
+            free -= 1;
             let id = request.id;
             match clients::prepare(&self.process, request) {
                 Prepared::Submit { operation, timeout } => {
@@ -136,13 +147,11 @@ impl Reader {
         self.submit(&mut requests, &mut bytes).await
     }
 
-    fn reserve_blocked(&self, bytes: usize) -> Result<SemaphorePermit<'_>, Status> {
-        let bytes = u32::try_from(bytes).expect("a frame's length fits in u32");
-        self.process.blocked_frames.try_acquire_many(bytes).map_err(|_| {
-            Status::resource_exhausted(
-                "too many requests are blocked behind unread responses; read your responses, or retry later",
-            )
-        })
+    async fn wait_for_slots(&self) -> Result<(), Status> {
+        tokio::select! {
+            () = self.slots.released() => Ok(()),
+            () = self.sink.answers.closed() => Err(Status::cancelled("the client disconnected")),
+        }
     }
 
     fn answer(&self, id: u64, answer: lockstep_wire::Answer) {
@@ -168,21 +177,20 @@ struct Writer {
     refused: mpsc::UnboundedReceiver<v1::Response>,
     /// The status to end the stream with after the last response. None is sent if the client closed its side normally.
     ended: Option<oneshot::Receiver<Status>>,
-    permits: Arc<Semaphore>,
+    slots: Arc<Slots>,
+    /// The responses in the last frame. They keep their slots until the connection asks for the next one.
+    sending: usize,
     ready: VecDeque<v1::Response>,
     _open: OpenStream,
-}
-
-impl Drop for Writer {
-    fn drop(&mut self) {
-        // Wake the reader, which may be waiting for a permit that will never be released.
-        self.permits.close();
-    }
 }
 
 impl Writer {
     /// Returns the next frame, or `None` at the end of the stream.
     async fn next(&mut self) -> Option<Result<v1::ServerFrame, Status>> {
+        self.slots.release(std::mem::take(&mut self.sending));
+        if self.ready.is_empty() {
+            self.ready.shrink_to(IDLE_CAPACITY);
+        }
         while self.ready.is_empty() {
             // Both channels close after the reader ends. The engine's stays open until all requests are answered.
             tokio::select! {
@@ -206,7 +214,7 @@ impl Writer {
         }
     }
 
-    /// Builds a frame from the ready responses and releases their permits.
+    /// Builds a frame from the ready responses.
     fn frame(&mut self) -> v1::ServerFrame {
         let mut bytes = 0;
         let mut responses = Vec::new();
@@ -218,7 +226,7 @@ impl Writer {
             }
             responses.extend(self.ready.pop_front());
         }
-        self.permits.add_permits(responses.len());
+        self.sending = responses.len();
         v1::ServerFrame { responses }
     }
 

@@ -77,6 +77,12 @@ pub(crate) fn status(refusal: Refusal) -> Status {
     Status::with_metadata(code, refusal.message, metadata)
 }
 
+/// Marks the error of a call that never reached its service.
+pub(crate) fn not_executed(mut status: Status) -> Status {
+    status.metadata_mut().insert(NEVER_PROPOSED, MetadataValue::from_static("true"));
+    status
+}
+
 /// Returns the caller's request id: the trace id of a W3C `traceparent`, or else a printable `x-request-id`.
 pub(super) fn request_id(headers: &HeaderMap) -> Option<&str> {
     let text = |name: &str| headers.get(name).and_then(|value| value.to_str().ok());

@@ -109,6 +109,16 @@ pub(crate) enum ReplyTo {
     },
 }
 
+impl ReplyTo {
+    /// Returns whether the client has gone.
+    pub fn is_closed(&self) -> bool {
+        match self {
+            ReplyTo::Stream { sink, .. } => sink.answers.is_closed(),
+            ReplyTo::Call { reply, .. } => reply.is_closed(),
+        }
+    }
+}
+
 /// The response channel of one client stream. The responses of one loop iteration are sent together.
 pub(crate) struct Sink {
     pub number: u64,
@@ -125,7 +135,7 @@ pub(crate) struct CoreHandle {
     clients: mpsc::Sender<ClientBatch>,
     peer_bytes: Arc<Semaphore>,
     client_bytes: Arc<Semaphore>,
-    max_queued_bytes: usize,
+    limits: QueuedBytes,
     /// The last published status. It is at most [`super::PUBLISH_INTERVAL`] old while the core loop runs.
     pub status: watch::Receiver<Status>,
     /// The machine's last published view, which is `None` until the replica has a state that it trusts. Only new events
@@ -158,14 +168,17 @@ impl CoreHandle {
 
     /// Queues client requests. Waits while the queue is full.
     pub async fn requests(&self, requests: Vec<ClientRequest>, bytes: usize) -> Result<(), CoreStopped> {
-        let share = share(&self.client_bytes, bytes).await?;
+        // A frame can be larger than the whole limit.
+        let share = share(&self.client_bytes, bytes.min(self.limits.clients)).await?;
         self.clients.send(ClientBatch { requests, share }).await.map_err(|_| CoreStopped)
     }
 
     /// Returns the bytes that are currently queued.
     pub fn queued(&self) -> QueuedBytes {
-        let waiting = |bytes: &Semaphore| self.max_queued_bytes.saturating_sub(bytes.available_permits());
-        QueuedBytes { clients: waiting(&self.client_bytes), peers: waiting(&self.peer_bytes) }
+        QueuedBytes {
+            clients: self.limits.clients - self.client_bytes.available_permits(),
+            peers: self.limits.peers - self.peer_bytes.available_permits(),
+        }
     }
 
     /// Returns the engine's current status. If the core thread does not respond in time, returns the last published
@@ -210,7 +223,7 @@ async fn share(bytes: &Arc<Semaphore>, count: usize) -> Result<OwnedSemaphorePer
 
 /// Creates the queues and returns both ends. The core loop updates `status`, `views` and `last_iteration`.
 pub(super) fn queues(
-    max_queued_bytes: usize,
+    limits: QueuedBytes,
     status: watch::Receiver<Status>,
     views: watch::Receiver<Option<MachineView>>,
     last_iteration: Arc<AtomicU64>,
@@ -218,14 +231,13 @@ pub(super) fn queues(
     let (control, control_queue) = mpsc::unbounded_channel();
     let (peers, peers_queue) = mpsc::channel(FRAMES_QUEUED);
     let (clients, clients_queue) = mpsc::channel(FRAMES_QUEUED);
-    let bytes = || Arc::new(Semaphore::new(max_queued_bytes));
     let handle = CoreHandle {
         control,
         peers,
         clients,
-        peer_bytes: bytes(),
-        client_bytes: bytes(),
-        max_queued_bytes,
+        peer_bytes: Arc::new(Semaphore::new(limits.peers)),
+        client_bytes: Arc::new(Semaphore::new(limits.clients)),
+        limits,
         status,
         views,
         last_iteration,

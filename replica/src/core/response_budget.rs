@@ -14,12 +14,10 @@ use bytes::Bytes;
 use lockstep_engine::{Answer, Refusal};
 use lockstep_types::{Failure, Outcome};
 
-/// The budget for all clients together.
-const RESPONSE_BYTES_MAX: usize = 128 << 20;
-/// The budget for one stream.
+/// The largest budget for one stream.
 const STREAM_BYTES_MAX: usize = 16 << 20;
-/// Replies up to this size, which are the majority, are not counted. The request limit of a stream bounds their number.
-const SMALL_REPLY_BYTES: usize = 1 << 10;
+/// Replies up to this size, which are the majority, are not counted here. The charge for their request covers them.
+pub(crate) const SMALL_REPLY_BYTES: usize = 1 << 10;
 
 /// A byte budget for unread responses. Clones share the budget.
 #[derive(Clone, Debug)]
@@ -31,18 +29,17 @@ pub(crate) struct ResponseBudget {
 }
 
 impl ResponseBudget {
-    fn new(limit: usize) -> Self {
+    pub fn new(limit: usize) -> Self {
         ResponseBudget { used: Arc::default(), limit }
     }
 
-    /// Creates the budget for all clients.
-    pub fn global() -> Self {
-        ResponseBudget::new(RESPONSE_BYTES_MAX)
+    /// Creates the budget for one stream, which is a part of this one.
+    pub fn per_stream(&self) -> Self {
+        ResponseBudget::new(STREAM_BYTES_MAX.min(self.limit / 2))
     }
 
-    /// Creates the budget for one stream.
-    pub fn per_stream() -> Self {
-        ResponseBudget::new(STREAM_BYTES_MAX)
+    pub fn used(&self) -> usize {
+        self.used.load(Ordering::Relaxed)
     }
 
     /// Charges the answer to the budget. Returns a refusal instead if the answer does not fit.

@@ -139,8 +139,18 @@ impl Metrics {
         );
         registry.register("client_connections", "Open client connections", self.client_connections.clone());
         registry.register(
+            "client_connections_limit",
+            "Limit of client connections, from --max-connections and the limits on memory and open files",
+            self.client_connections_limit.clone(),
+        );
+        registry.register(
+            "client_memory_bytes",
+            "Memory held for open calls, incoming requests and unread responses",
+            self.client_memory.clone(),
+        );
+        registry.register(
             "client_connections_refused",
-            "Client and metrics connections closed because the connection limit was reached",
+            "Client and metrics connections that arrived while the connection limit was reached",
             self.client_connections_refused.clone(),
         );
         registry.register("client_streams", "Open client request streams", self.client_streams.clone());

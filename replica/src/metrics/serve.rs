@@ -8,6 +8,7 @@ use axum::http::{StatusCode, header};
 use axum::response::IntoResponse;
 use tokio::time::timeout;
 
+use super::signed;
 use crate::health::is_ready;
 use crate::process::{Process, blocking};
 
@@ -54,7 +55,11 @@ async fn page(process: &Process) -> String {
     let volume = timeout(VOLUME_TIMEOUT, blocking(move || Volume::of(&dir))).await.ok().flatten();
     let queued = process.running().map(|running| running.core.queued()).unwrap_or_default();
     process.metrics.observe_at_scrape(is_ready(process), queued, volume);
-    process.metrics.page()
+    let (metrics, connections) = (&process.metrics, process.connections.status());
+    metrics.client_connections.set(signed(connections.open));
+    metrics.client_connections_limit.set(signed(connections.limit));
+    metrics.client_memory.set(signed((process.request_budget.used() + process.response_budget.used()) as u64));
+    metrics.page()
 }
 
 #[cfg(test)]

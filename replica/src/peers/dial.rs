@@ -1,7 +1,7 @@
 //! Outgoing peer streams. One task per address keeps a stream open and reconnects with backoff. The task ends if the
 //! address turns out to be this replica's own or cannot belong to a member any more.
 //!
-//! Addresses come from resolving `--peers` and from the Hellos of incoming streams.
+//! Addresses come from resolving `--peers`, from the Hellos of incoming streams and from [`hints`].
 
 use std::error::Error as _;
 use std::net::SocketAddr;
@@ -19,7 +19,7 @@ use tonic::{Code, Status};
 use crate::core::PeerProcess;
 use crate::peers::dns::{self, Listed};
 use crate::peers::outbox::Drain;
-use crate::peers::{HelloError, Peers, Remote, convert};
+use crate::peers::{HelloError, Peers, Remote, convert, hints};
 use crate::process::Process;
 
 /// The initial delay between connection attempts.
@@ -34,6 +34,8 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
 /// The longest pause for an address whose replica is already connected through another address.
 const DUPLICATE_PAUSE: Duration = Duration::from_secs(5);
+/// The time for which a hint is tried. It outlasts the usual DNS caches.
+const HINT_LIFETIME: Duration = Duration::from_secs(35);
 /// The interval of keepalive pings, which detect a machine that vanished without closing its connections.
 const PING_INTERVAL: Duration = Duration::from_secs(1);
 /// The timeout of keepalive pings.
@@ -62,12 +64,19 @@ pub(crate) fn dial_back(process: &Arc<Process>, peers: &Arc<Peers>, slot: Slot, 
     }
 }
 
+/// Tries an address for a while, and maintains the stream if a member answers.
+pub(super) fn dial_hint(process: &Arc<Process>, peers: &Arc<Peers>, address: SocketAddr) {
+    dial(process, peers, address, Source::Hint { until: Instant::now() + HINT_LIFETIME });
+}
+
 /// The origin of an address.
 enum Source {
     /// A name in `--peers` resolved to it.
     Name(SocketAddr, Listed),
     /// A member advertised it. [`Peers::advertiser_of`] returns the last member that did.
     Advertised,
+    /// It is one of the [`hints`].
+    Hint { until: Instant },
 }
 
 impl Source {
@@ -76,6 +85,7 @@ impl Source {
         match self {
             Source::Name(address, listed) => listed.borrow().contains(address),
             Source::Advertised => peers.advertiser_of(at).is_some_and(|slot| peers.may_be_member(slot)),
+            Source::Hint { until } => Instant::now() < *until,
         }
     }
 
@@ -83,7 +93,7 @@ impl Source {
     fn is_duplicate(&self, peers: &Peers, at: &str) -> bool {
         match self {
             // Only a Hello can tell which replica has the address now.
-            Source::Name(..) => false,
+            Source::Name(..) | Source::Hint { .. } => false,
             Source::Advertised => peers.advertiser_of(at).is_some_and(|slot| peers.is_connected(slot)),
         }
     }
@@ -98,7 +108,7 @@ fn dial(process: &Arc<Process>, peers: &Arc<Peers>, address: impl ToString, sour
     let (process, peers) = (Arc::clone(process), Arc::clone(peers));
     tokio::spawn(async move {
         tokio::select! {
-            () = maintain(&process, &peers, &address, &source) => {}
+            () = maintain(&process, &peers, &address, source) => {}
             () = process.stopped() => {}
         }
     });
@@ -117,7 +127,7 @@ enum StreamEnd {
 }
 
 /// Connects to an address repeatedly, for as long as it may belong to another member.
-async fn maintain(process: &Process, peers: &Peers, address: &str, source: &Source) {
+async fn maintain(process: &Process, peers: &Peers, address: &str, mut source: Source) {
     let mut pause = BACKOFF_MIN;
     let mut last_error = String::new();
     let mut accused_before = false;
@@ -142,9 +152,15 @@ async fn maintain(process: &Process, peers: &Peers, address: &str, source: &Sour
         let accused = matches!(&ended, StreamEnd::Failed(status) if status.code() == Code::DataLoss);
         let confirmed = accused_before && accused;
         accused_before = accused;
+        if let (Source::Hint { until }, StreamEnd::Lost(_)) = (&mut source, &ended) {
+            *until = Instant::now() + HINT_LIFETIME;
+        }
         match ended {
+            // A DNS cache may still resolve a member's name to the IP address that this replica has taken over.
+            StreamEnd::Myself if matches!(source, Source::Advertised) => {}
             // The address stays claimed, so it is never dialled again.
             StreamEnd::Myself => return,
+            StreamEnd::Duplicate(_) if matches!(source, Source::Hint { .. }) => return peers.release_address(address),
             StreamEnd::Duplicate(slot) => {
                 // Retry after a while, because the address may have moved to another replica.
                 let _ = timeout(DUPLICATE_PAUSE, peers.until_disconnected(slot)).await;
@@ -227,8 +243,12 @@ pub(super) async fn connect(address: &str) -> Result<v1::peer_client::PeerClient
 async fn open(process: &Process, peers: &Peers, address: &str) -> Result<Opened, Status> {
     let mut client = connect(address).await?;
     let (frames, stream) = mpsc::channel(1);
+    let direct_address = hints::direct_address(&process.args, address).map(|own| own.to_string()).unwrap_or_default();
     frames
-        .try_send(v1::PeerFrame { hello: Some(peers.hello()), messages: Vec::new() })
+        .try_send(v1::PeerFrame {
+            hello: Some(v1::PeerHello { direct_address, ..peers.hello() }),
+            messages: Vec::new(),
+        })
         .expect("a new channel has capacity");
     let late = |_| Status::deadline_exceeded("timed out waiting for the peer's Hello");
     let exchange = async {

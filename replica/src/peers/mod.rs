@@ -14,6 +14,8 @@
 pub(crate) mod convert;
 mod dial;
 mod dns;
+mod hello_limit;
+mod hints;
 mod members;
 mod outbox;
 mod prepare;
@@ -30,6 +32,8 @@ use lockstep_wire::{Leader, convert as wire, v1};
 use thiserror::Error;
 
 pub(crate) use dial::{dial_all, dial_back};
+pub(crate) use hello_limit::HelloLimit;
+pub(crate) use hints::suggest;
 pub(crate) use outbox::Outbox;
 pub(crate) use prepare::{Readiness, ask_to_prepare, prepare_here};
 pub(crate) use serve::PeerService;
@@ -304,6 +308,7 @@ impl Peers {
             start: self.report.nonce,
             holds: Some(convert::encode_mark(self.report.at_boot)),
             supported_level: FeatureLevel::LATEST.get().into(),
+            direct_address: String::new(),
         }
     }
 

@@ -96,6 +96,12 @@ impl Outbox {
         self.lock().stream.is_some()
     }
 
+    /// Returns whether that stream leads to the peer process with boot count `boot`, or to a newer one.
+    pub fn is_connected_to(&self, boot: u64) -> bool {
+        let queue = self.lock();
+        queue.stream.is_some() && queue.boot >= boot
+    }
+
     /// Attaches a stream to the peer process with boot count `boot`, replacing a stream to an older process. Returns
     /// `None` if a stream to the same or a newer process is attached.
     pub fn connect(&self, boot: u64) -> Option<Drain<'_>> {

@@ -13,7 +13,8 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
 use crate::core::{CoreHandle, PeerProcess};
-use crate::peers::{Peers, Remote, convert, dial_back, prepare};
+use crate::listen::Caller;
+use crate::peers::{Peers, Remote, convert, dial_back, hints, prepare};
 use crate::process::Process;
 
 /// The timeout for the caller's Hello.
@@ -32,7 +33,8 @@ impl v1::peer_server::Peer for PeerService {
         &self,
         request: Request<Streaming<v1::PeerFrame>>,
     ) -> Result<Response<Self::ExchangeStream>, Status> {
-        let caller = request.remote_addr().map_or_else(|| "unknown".to_owned(), |address| address.to_string());
+        let caller = request.extensions().get::<Caller>().cloned();
+        let Caller { address: caller, seat } = caller.ok_or_else(|| Status::internal("the caller is unknown"))?;
         let mut frames = request.into_inner();
         let Some(running) = self.process.running() else {
             return Err(Status::unavailable(self.process.not_running_reason()));
@@ -55,6 +57,8 @@ impl v1::peer_server::Peer for PeerService {
         answers.try_send(Ok(running.peers.hello())).expect("a new channel has capacity");
         if let Some(peer @ PeerProcess { slot: from, .. }) = peer {
             tracing::debug!(peer = %from, address = %caller, "accepted an incoming peer stream");
+            seat.pin();
+            hints::follow(&self.process, &running.peers, &peer, &hello.direct_address);
             dial_back(&self.process, &running.peers, from, &hello.peer_address);
             let receiver = Receiver { peer, core: running.core.clone(), peers: Arc::clone(&running.peers) };
             let process = Arc::clone(&self.process);

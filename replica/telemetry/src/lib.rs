@@ -1,6 +1,7 @@
 //! Metrics that the replica and the operator share: build information and process resource usage. The crate also
-//! provides the golden-file check that both use for their metrics pages.
+//! provides the listener on which both serve, and the golden-file check that both use for their metrics pages.
 
+mod listen;
 mod page;
 #[cfg(target_os = "linux")]
 mod process;
@@ -9,6 +10,7 @@ use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::ConstGauge;
 use prometheus_client::registry::Registry;
 
+pub use listen::listen;
 pub use page::assert_matches_golden;
 
 /// The media type of the output of [`prometheus_client::encoding::text::encode`].

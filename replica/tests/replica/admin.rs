@@ -1,4 +1,4 @@
-//! Tests of bootstrap, admin tokens, leadership transfer, health checks, metrics and reflection.
+//! Tests of bootstrap, admin tokens, leadership transfer, health checks and metrics.
 
 use std::fs;
 
@@ -18,6 +18,13 @@ pub async fn health(replica: &Replica, service: &str) -> ServingStatus {
     let mut client = HealthClient::new(replica.channel());
     let request = HealthCheckRequest { service: service.to_owned() };
     client.check(request).await.expect("the replica is up").into_inner().status()
+}
+
+/// Returns the current value of a metric.
+pub async fn metric(replica: &Replica, name: &str) -> f64 {
+    let page = metrics(replica).await;
+    let line = page.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
+    line.and_then(|value| value.parse().ok()).unwrap_or_else(|| panic!("no {name} in\n{page}"))
 }
 
 pub async fn metrics(replica: &Replica) -> String {
@@ -261,36 +268,4 @@ async fn metrics_of_a_leader_count_its_requests() {
     ] {
         assert!(page.contains(line), "{line:?} is missing in\n{page}");
     }
-}
-
-#[tokio::test]
-async fn reflection_lists_all_services() {
-    use tonic_reflection::pb::v1::ServerReflectionRequest;
-    use tonic_reflection::pb::v1::server_reflection_client::ServerReflectionClient;
-    use tonic_reflection::pb::v1::server_reflection_request::MessageRequest;
-    use tonic_reflection::pb::v1::server_reflection_response::MessageResponse;
-
-    let service = Service::without_genesis(1).await;
-    let mut client = ServerReflectionClient::new(service.replicas[0].channel());
-    let request = ServerReflectionRequest {
-        host: String::new(),
-        message_request: Some(MessageRequest::ListServices(String::new())),
-    };
-    let mut answers =
-        client.server_reflection_info(futures::stream::iter([request])).await.expect("the replica is up").into_inner();
-    let answer = answers.message().await.expect("an answer").expect("one answer").message_response;
-    let Some(MessageResponse::ListServicesResponse(list)) = answer else { panic!("no list: {answer:?}") };
-    let mut names: Vec<String> = list.service.into_iter().map(|service| service.name).collect();
-    names.sort();
-    assert_eq!(
-        names,
-        [
-            "grpc.health.v1.Health",
-            "grpc.reflection.v1.ServerReflection",
-            "lockstep.v1.Admin",
-            "lockstep.v1.Client",
-            "lockstep.v1.KeyValue",
-            "lockstep.v1.Machine",
-        ]
-    );
 }

@@ -6,23 +6,26 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use h2::SendStream;
-use h2::client::{ResponseFuture, SendRequest};
+use h2::client::SendRequest;
 use lockstep_types::Outcome;
 use lockstep_types::kv::KvRequest;
-use lockstep_wire::{Answer, Operation, limits, v1};
+use lockstep_wire::{Answer, Operation, v1};
 use prost::Message;
 use prost::encoding::{WireType, encode_key, encode_varint};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
-use tonic::codegen::http;
 
-use crate::admin::metrics;
+use crate::admin::metric;
 use crate::bystander::{Bystander, Latency};
-use crate::service::{Replica, Service, TIMEOUT, eventually};
+use crate::http2::{
+    CONTINUATION, Call, DATA, END_HEADERS, END_STREAM, HEADERS, PING, PREFACE, RESET, SETTINGS, begin, connect, frame,
+    framed, headers, idle_connections,
+};
+use crate::service::{Service, TIMEOUT, eventually};
 use crate::serving::{Stream, request};
 
-/// The memory limit of the replica: 128 MiB for unread responses, 128 MiB for partial messages, and 64 MiB for the
+/// The memory limit of the replica: 128 MiB for unread responses, 128 MiB for requests, and 64 MiB for the
 /// rest.
 const MEMORY_MAX: u64 = 320 << 20;
 /// The connection limit of each port.
@@ -39,49 +42,6 @@ const LARGE: usize = 1_000_000;
 const PART: usize = 60_000;
 /// The bytes that are sent on a call that never ends.
 const LONG: usize = 100 * PART;
-
-/// The HTTP/2 client preface and an empty SETTINGS frame.
-const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
-// HTTP/2 frame types.
-const DATA: u8 = 0;
-const HEADERS: u8 = 1;
-const RESET: u8 = 3;
-const SETTINGS: u8 = 4;
-const PING: u8 = 6;
-const CONTINUATION: u8 = 9;
-// HTTP/2 frame flags.
-const END_STREAM: u8 = 1;
-const END_HEADERS: u8 = 4;
-
-/// Encodes an HTTP/2 frame.
-fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
-    let length = u32::try_from(payload.len()).expect("the length fits in u32").to_be_bytes();
-    [&length[1..], &[kind, flags], &stream.to_be_bytes(), payload].concat()
-}
-
-/// Encodes the headers of a call in HPACK, without the dynamic table.
-fn headers(path: &str) -> Vec<u8> {
-    let length = u8::try_from(path.len()).expect("the length fits in u8");
-    [&[0x83, 0x86, 0x04, length][..], path.as_bytes(), b"\x0f\x10\x10application/grpc"].concat()
-}
-
-/// Encodes a message with its gRPC length prefix.
-pub fn framed(message: &impl Message) -> Vec<u8> {
-    let length = u32::try_from(message.encoded_len()).expect("the length fits in u32").to_be_bytes();
-    [&[0][..], &length, &message.encode_to_vec()].concat()
-}
-
-/// Opens connections that send `what` and then stay silent.
-async fn idle_connections(what: &'static [u8], address: String, count: usize) -> Vec<TcpStream> {
-    let mut held = Vec::new();
-    for _ in 0..count {
-        let mut stream = TcpStream::connect(&address).await.expect("the port is open");
-        // The replica closes connections over the limit immediately.
-        let _ = stream.write_all(what).await;
-        held.push(stream);
-    }
-    held
-}
 
 /// Sends oversized, truncated, excessive and malformed HTTP/2 frames without reading the responses.
 async fn malformed_frames(address: String) -> Vec<TcpStream> {
@@ -130,29 +90,6 @@ async fn reset_calls(address: String, path: &'static str, message: Vec<u8>) {
     }
 }
 
-/// Opens a connection with a flow-control window of `window` bytes per response.
-async fn connect(address: &str, window: u32) -> SendRequest<Bytes> {
-    let stream = TcpStream::connect(address).await.expect("the port is open");
-    let mut client = h2::client::Builder::new();
-    let (calls, connection) =
-        client.initial_window_size(window).handshake(stream).await.expect("complete the HTTP/2 handshake");
-    tokio::spawn(connection);
-    calls
-}
-
-/// An open call: its response and its request body.
-type Call = (ResponseFuture, SendStream<Bytes>);
-
-/// Starts a call and sends `bytes`.
-async fn begin(calls: &SendRequest<Bytes>, path: &str, bytes: Bytes, ends: bool) -> Call {
-    let request = http::Request::post(format!("http://replica{path}")).header("content-type", "application/grpc");
-    let request = request.header("te", "trailers").body(()).expect("a request");
-    let mut calls = calls.clone().ready().await.expect("the connection is up");
-    let (answer, mut body) = calls.send_request(request, false).expect("a new stream");
-    body.send_data(bytes, ends).expect("a new stream");
-    (answer, body)
-}
-
 /// Returns a small request with a large response.
 fn read_of_large() -> Operation {
     Operation::Read { body: KvRequest::Get { key: "large".into() }.encode() }
@@ -190,7 +127,9 @@ async fn blocked_frames(streams: Vec<Stream>) -> Vec<Stream> {
     }
     sleep(Duration::from_secs(1)).await;
     for stream in &streams {
-        stream.send((0..7).map(|id| request(2_000 + id, large_request())).collect()).await;
+        let requests = (0..7).map(|id| request(2_000 + id, large_request())).collect();
+        // The replica may have ended the stream.
+        let _ = stream.frames.send(v1::ClientFrame { requests }).await;
     }
     sleep(Duration::from_secs(1)).await;
     streams
@@ -228,13 +167,6 @@ async fn send_part(body: &mut SendStream<Bytes>) -> bool {
     body.send_data(Bytes::from_static(&[7; PART]), false).is_ok()
 }
 
-/// Returns the current value of a metric.
-async fn metric(replica: &Replica, name: &str) -> f64 {
-    let page = metrics(replica).await;
-    let line = page.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
-    line.and_then(|value| value.parse().ok()).unwrap_or_else(|| panic!("no {name} in\n{page}"))
-}
-
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn replica_serves_in_bounded_memory_under_attack() {
     // The long election timeout keeps a busy machine from causing a leader change. So does the log level, because
@@ -248,11 +180,11 @@ async fn replica_serves_in_bounded_memory_under_attack() {
     let (baseline, ()) = bystander.writes_during(sleep(Duration::from_secs(1))).await;
     let files = metric(replica, "process_open_fds").await;
     let mut results = Vec::new();
-    let mut check = |attack: &str, took: Latency, memory_max: u64| {
+    let mut check = |attack: &str, took: Latency| {
         results.push(format!("{attack}: {took}, memory peak {} MiB", replica.memory_peak() >> 20));
         assert!(took.median <= SLOWER * baseline.median.max(QUICK), "baseline {baseline}; {results:#?}");
         assert!(took.longest <= STALL, "a write took {:?}; {results:#?}", took.longest);
-        assert!(replica.memory_peak() <= memory_max, "{results:#?}");
+        assert!(replica.memory_peak() <= MEMORY_MAX, "{results:#?}");
     };
 
     // These connections send part of the preface. The end of the test checks that they time out.
@@ -261,11 +193,11 @@ async fn replica_serves_in_bounded_memory_under_attack() {
     for address in [&clients, &peers] {
         let silent = idle_connections(b"", address.clone(), CONNECTIONS + 50);
         let (took, silent) = bystander.writes_during(silent).await;
-        check("silent connections", took, MEMORY_MAX);
+        check("silent connections", took);
         drop(silent);
         let malformed = malformed_frames(address.clone());
         let (took, malformed) = bystander.writes_during(malformed).await;
-        check("malformed frames", took, MEMORY_MAX);
+        check("malformed frames", took);
         drop(malformed);
         eventually("the connections are released", || async {
             (metric(replica, "lockstep_client_connections").await < 30.0).then_some(())
@@ -277,31 +209,28 @@ async fn replica_serves_in_bounded_memory_under_attack() {
     let get = framed(&v1::GetRequest { key: "large".into() });
     let hello = framed(&v1::PeerFrame::default());
     let (took, ()) = bystander.writes_during(reset_calls(clients.clone(), "/lockstep.v1.KeyValue/Get", get)).await;
-    check("reset calls", took, MEMORY_MAX);
+    check("reset calls", took);
     let (took, ()) = bystander.writes_during(reset_calls(peers.clone(), "/lockstep.v1.Peer/Exchange", hello)).await;
-    check("reset peer streams", took, MEMORY_MAX);
+    check("reset peer streams", took);
 
     let (took, unread) = bystander.writes_during(calls_never_read(clients.clone())).await;
-    check("calls with unread responses", took, MEMORY_MAX);
+    check("calls with unread responses", took);
     drop(unread);
     let (took, stream) = bystander.writes_during(stream_never_read(Stream::open(replica).await)).await;
-    check("a stream with unread responses", took, MEMORY_MAX);
+    check("a stream with unread responses", took);
     drop(stream);
     let (took, begun) = bystander.writes_during(partial_messages(clients, "/lockstep.v1.Client/Exchange")).await;
-    check("partial client messages", took, MEMORY_MAX);
+    check("partial client messages", took);
     drop(begun);
     let (took, sent) = bystander.writes_during(partial_messages(peers, "/lockstep.v1.Peer/Exchange")).await;
-    check("partial peer messages", took, MEMORY_MAX);
+    check("partial peer messages", took);
     drop(sent);
     let mut streams = Vec::new();
     for _ in 0..60 {
         streams.push(Stream::open(replica).await);
     }
-    // These streams send concurrently, and HTTP/2 buffers a full window for each before any budget applies. This attack
-    // comes last because the memory peak never decreases.
-    let windows = streams.len() as u64 * u64::from(limits::STREAM_WINDOW_BYTES);
     let (took, streams) = bystander.writes_during(blocked_frames(streams)).await;
-    check("blocked frames", took, MEMORY_MAX + windows);
+    check("blocked frames", took);
     drop(streams);
 
     for stream in &mut half_open {
@@ -323,7 +252,7 @@ async fn replica_serves_in_bounded_memory_under_attack() {
 }
 
 /// Starts a service that stores a large value under the key `large`.
-async fn with_large_value(replicas: usize, options: &[&str]) -> Service {
+pub async fn with_large_value(replicas: usize, options: &[&str]) -> Service {
     let mut service = Service::stopped(replicas);
     for replica in &mut service.replicas {
         options.iter().for_each(|option| replica.option(option));

@@ -31,6 +31,10 @@ async fn damaged_log_is_reported_and_recovered_from_peers() {
     assert!(page.contains("\nlockstep_log_repairs_total 1\n"), "{page}");
     assert!(page.contains("\nlockstep_damaged_files_total 1\n"), "{page}");
     assert!(replica.log().contains("damaged file wal-000000000001.log: at byte 8192"), "{}", replica.log());
+    let corruption = replica.status_report().await.expect("a status").corruption.expect("the damage is reported");
+    assert_eq!((corruption.files, corruption.log), (1, true));
+    assert!(corruption.last.contains("wal-000000000001.log"), "{corruption:?}");
+    assert_eq!(service.replicas[leader].status_report().await.expect("a status").corruption, None);
     let page = metrics(&service.replicas[leader]).await;
     assert!(page.contains("\nlockstep_log_repairs_total 0\n"), "{page}");
     assert!(page.contains("\nlockstep_damaged_files_total 0\n"), "{page}");

@@ -13,7 +13,7 @@ use tokio::time::timeout;
 use tonic::Code;
 use tonic::codegen::http;
 
-use crate::attacks::framed;
+use crate::http2::framed;
 use crate::service::{Service, TIMEOUT};
 use crate::serving::{Stream, command};
 
@@ -129,34 +129,6 @@ async fn scan_or_transaction_out_of_bounds_is_refused() {
     let status = kv.transaction(transaction(vec![get; 2])).await.expect_err("a reply of 1.2 MB");
     let message = "the transaction changed nothing: the values it reads exceed the reply size limit; read fewer keys";
     refused(status, Code::OutOfRange, message);
-}
-
-#[tokio::test]
-async fn only_connections_above_the_limit_are_closed() {
-    let mut service = Service::stopped(1);
-    service.replicas[0].option("--max-connections=3");
-    service.replicas[0].start();
-    service.bootstrap().await;
-    service.leader().await;
-    let replica = &service.replicas[0];
-    let mut stream = Stream::open(replica).await;
-    stream.open_session(1).await;
-
-    let mut held = Vec::new();
-    loop {
-        let mut next = TcpStream::connect(replica.client_address()).await.expect("the port is open");
-        let mut byte = [0];
-        // On an accepted connection the server sends its HTTP/2 settings first. A refused one is closed.
-        match timeout(TIMEOUT, next.read(&mut byte)).await.expect("data or a close") {
-            Ok(1..) => held.push(next),
-            Ok(0) | Err(_) => break,
-        }
-        assert!(held.len() < 3, "no connection was refused");
-    }
-    stream.open_session(2).await;
-    held.clear();
-    // New connections are accepted again.
-    assert_eq!(replica.up().await.boot, 1);
 }
 
 #[tokio::test]

@@ -3,7 +3,10 @@
 //! | Module | Subject |
 //! |---|---|
 //! | [`serving`] | Requests through any replica, including during crashes and restarts |
-//! | [`admin`] | Bootstrap, admin tokens, leadership transfer, health, metrics and reflection |
+//! | [`admin`] | Bootstrap, admin tokens, leadership transfer, health and metrics |
+//! | [`grpc`] | What gRPC clients expect: reflection, health by name, gzip, cancellation and backpressure |
+//! | [`connections`] | The limits on connections and open files |
+//! | [`addresses`] | Replicas that move to new IP addresses |
 //! | [`members`] | Adding, replacing and removing members under write load |
 //! | [`peers`] | Admission of peer streams and handling of bad peer messages |
 //! | [`attacks`] | Clients and peers that try to exhaust memory, connections or CPU time |
@@ -22,18 +25,22 @@
 //! | [`corrupt_snapshots`] | Corrupt snapshots after log compaction |
 //! | [`format_v2`] | The frozen data directory of a WebAssembly service |
 //!
-//! [`service`], [`probe`] and [`bystander`] are helpers.
+//! [`service`], [`probe`], [`http2`] and [`bystander`] are helpers.
 
+mod addresses;
 mod admin;
 mod attacks;
 mod bystander;
 mod code;
+mod connections;
 mod corrupt_snapshots;
 mod data_loss;
 mod divergence;
 mod events;
 mod format_v2;
+mod grpc;
 mod http;
+mod http2;
 mod idempotency;
 mod limits;
 mod members;

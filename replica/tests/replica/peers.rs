@@ -46,6 +46,7 @@ fn hello(genesis: &Genesis, voter: usize) -> v1::PeerHello {
         start: 0,
         holds: Some(v1::Mark { view: Some(v1::View::default()), height: 0, promised: Some(v1::View::default()) }),
         supported_level: 0,
+        direct_address: String::new(),
     }
 }
 

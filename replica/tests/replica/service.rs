@@ -61,6 +61,8 @@ pub struct Replica {
     options: Vec<String>,
     /// The size of a private in-memory file system for the data directory, if any.
     disk: Option<u32>,
+    /// The options of `ulimit` for the next start, if any.
+    pub ulimit: Option<String>,
     child: Option<Child>,
 }
 
@@ -81,7 +83,7 @@ impl Replica {
             "--log-level=debug,h2=info,hyper=info,tower=info".to_owned(),
         ];
         let program = env!("CARGO_BIN_EXE_lockstep-replica").into();
-        Replica { ip, data, program, log, options, disk: None, child: None }
+        Replica { ip, data, program, log, options, disk: None, ulimit: None, child: None }
     }
 
     /// Sets an option, given as `--name=value`, for the next start.
@@ -102,6 +104,11 @@ impl Replica {
 
     fn command(&self) -> Command {
         let program = &self.program;
+        if let Some(options) = &self.ulimit {
+            let mut command = Command::new("sh");
+            command.args(["-c", &format!("ulimit {options} && exec \"$@\""), "sh"]).arg(program);
+            return command;
+        }
         let Some(bytes) = self.disk else { return Command::new(program) };
         let mut command = Command::new("unshare");
         let script = "mount -t tmpfs -o size=$1 tmpfs \"$2\" && shift 2 && exec \"$@\"";

@@ -3,8 +3,10 @@
 use std::time::{Duration, Instant};
 
 use lockstep_types::NotReadyCode;
+use lockstep_wire::v1;
 use rustix::process::Signal;
 
+use crate::http2::{DATA, Frames, GO_AWAY, take_message, unary};
 use crate::service::{Service, eventually};
 use crate::serving::Stream;
 
@@ -76,6 +78,47 @@ async fn shutdown_ends_client_streams_with_unavailable() {
     assert_eq!(ended.code(), tonic::Code::Unavailable, "{ended}");
     assert_eq!(ended.message(), "this replica is shutting down; try another replica");
     assert_eq!(service.replicas[leader].exited().await.code(), Some(0));
+}
+
+#[tokio::test]
+async fn replica_keeps_serving_during_its_shutdown_delay() {
+    let mut service = Service::stopped(3);
+    for replica in &mut service.replicas {
+        replica.option("--shutdown-delay-ms=600000");
+        replica.start();
+    }
+    service.bootstrap().await;
+    let leader = service.leader().await;
+    let replica = &service.replicas[leader];
+    replica.signal(Signal::TERM);
+    replica.reports(Some(NotReadyCode::Stopping)).await;
+    eventually("leadership has moved", || async { replica.log().contains("transferred leadership").then_some(()) })
+        .await;
+    replica.put("key", "value").await.expect("a new connection is served");
+
+    // The second signal ends the delay. A call that crosses the GOAWAY is still served.
+    let mut frames = Frames::open(&replica.client_address(), 1 << 20).await;
+    replica.signal(Signal::TERM);
+    frames.receive(GO_AWAY, 0).await;
+    frames.send(&unary(1, "/lockstep.v1.KeyValue/Get", &v1::GetRequest { key: "key".into() })).await;
+    let response: v1::GetResponse = take_message(&mut frames.receive(DATA, 1).await).expect("a response");
+    assert_eq!(response.value, "value");
+    drop(frames);
+    assert_eq!(service.replicas[leader].exited().await.code(), Some(0));
+}
+
+#[tokio::test]
+async fn idle_client_learns_that_later_calls_were_not_processed() {
+    let mut service = Service::stopped(1);
+    // A replica without peers does not wait for the delay, but it gives clients as long to leave.
+    service.replicas[0].option("--shutdown-delay-ms=1000");
+    service.replicas[0].start();
+    service.bootstrap().await;
+    let mut frames = Frames::open(&service.replicas[0].client_address(), 1 << 20).await;
+    service.replicas[0].signal(Signal::TERM);
+    assert_eq!(frames.receive(GO_AWAY, 0).await, [0x7f, 0xff, 0xff, 0xff, 0, 0, 0, 0]);
+    assert_eq!(frames.receive(GO_AWAY, 0).await, [0; 8], "the last stream is 0, and the reason is NO_ERROR");
+    assert_eq!(service.replicas[0].exited().await.code(), Some(0));
 }
 
 #[tokio::test]

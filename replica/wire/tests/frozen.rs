@@ -233,6 +233,7 @@ fn v1_hello_decodes() {
         start: 99,
         holds: Some(v1::Mark { view: view(4), height: 17, promised: view(5) }),
         supported_level: 0,
+        direct_address: String::new(),
     };
     check(&frozen, "first-frame", v1::PeerFrame { hello: Some(hello), messages: Vec::new() });
     frozen.finish();

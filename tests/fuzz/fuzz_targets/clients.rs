@@ -1,34 +1,31 @@
 //! Fuzzes the messages of the client and admin APIs. Every message type is decoded from the same input, and must either
 //! be rejected or survive a round trip.
 //!
-//! The input also goes through the framing of client streams. For any chunk size, the framing must yield the frames in
-//! the input and end cleanly only on a frame boundary. Unary calls use tonic's framing, which is not fuzzed here.
+//! The input also goes through the framing of client requests. For any chunk size, the framing must yield the frames in
+//! the input and end cleanly only on a frame boundary.
 #![no_main]
 
-// `framing` calls `lockstep_wire::decode`, whose feature would pull in a whole HTTP/2 server. This crate poses as
-// `lockstep_wire` and provides that function itself.
-extern crate lockstep_wire as wire;
-extern crate self as lockstep_wire;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::FutureExt;
 use lockstep_fuzz::{assert_round_trips, framed, fuzz_target, in_chunks};
 use lockstep_types::kv::KvRequest;
+use lockstep_wire::{ReplicaStatus, convert, limits, v1};
 use prost::Message;
-use wire::{ReplicaStatus, convert, limits, v1};
 
+#[expect(dead_code, reason = "only the framing is fuzzed")]
+#[path = "../../../replica/src/budget.rs"]
+mod budget;
 #[allow(dead_code, reason = "only message decoding is fuzzed")]
 #[path = "../../../replica/wire/src/codec.rs"]
 mod codec;
-#[expect(dead_code, reason = "only the receiving side is fuzzed")]
-#[path = "../../../replica/src/clients/framing.rs"]
-mod framing;
-#[expect(dead_code, reason = "only client streams are fuzzed")]
-#[path = "../../../replica/src/partial_messages.rs"]
-mod partial_messages;
+#[expect(dead_code, reason = "only the framing is fuzzed")]
+#[path = "../../../replica/src/messages.rs"]
+mod messages;
 
-use codec::decode;
-use partial_messages::{CallKind, MessageBudget};
+use budget::{Account, Budget};
+use messages::{Encoding, Messages};
 
 fuzz_target!(|data: &[u8]| {
     for request in read::<v1::ClientFrame>(data).into_iter().flat_map(|frame| frame.requests) {
@@ -67,12 +64,13 @@ fuzz_target!(|data: &[u8]| {
 
 /// Decodes a stream with the replica's framing. Returns the frames and whether the stream ended cleanly.
 fn decode_in_chunks(stream: &[u8], size: usize) -> (Vec<v1::ClientFrame>, bool) {
-    let bounded = MessageBudget::for_clients().limit_body(in_chunks(stream, size), CallKind::Streaming);
-    let mut incoming = framing::Incoming::new(tonic::body::Body::new(bounded));
+    let account = Account::new(&Arc::new(Budget::new(2 * limits::FRAME_BYTES_MAX)));
+    let mut messages = Messages::new(in_chunks(stream, size), Encoding::Identity, limits::FRAME_BYTES_MAX, &account);
     let mut frames = Vec::new();
     loop {
-        match incoming.next().now_or_never().expect("the input is ready") {
-            Ok(Some((frame, _))) => frames.push(frame),
+        let message = messages.next().now_or_never().expect("the input is ready");
+        match message.and_then(|message| message.map(|message| codec::decode(message.bytes())).transpose()) {
+            Ok(Some(frame)) => frames.push(frame),
             end => return (frames, end.is_ok()),
         }
     }

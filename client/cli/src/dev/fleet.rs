@@ -142,6 +142,7 @@ impl Fleet {
                 format!("--log-level={}", service.spec.log_level.as_deref().unwrap_or("info")),
                 format!("--segment-bytes={SEGMENT_BYTES}"),
                 format!("--retain-bytes={retain}"),
+                "--shutdown-delay-ms=0".to_owned(),
                 format!("--parent-pid={}", std::process::id()),
             ];
             if service.spec.state_machine.wasm.is_some() {

@@ -35,6 +35,8 @@ pub enum Event {
         /// The time at which the client stops waiting.
         deadline: Moment,
     },
+    /// The clients of these reads have gone. Each read that is still pending is refused without being executed.
+    Abandoned(Vec<Token>),
     /// This log batch is durable.
     Written(BatchSeq),
     /// A background job has finished.
@@ -68,6 +70,7 @@ impl<D: Disk, C: Consensus> Engine<D, C> {
             Event::Request { token, operation, deadline } => {
                 self.requests.on_request(now, token, operation, deadline, &self.consensus, &mut self.outbox);
             }
+            Event::Abandoned(reads) => self.requests.on_abandoned(&reads, &mut self.outbox),
             Event::Written(batch) => self.on_written(now, batch),
             Event::Job(done) => {
                 if let Some(done) = self.execution.admit_job(done) {

@@ -266,6 +266,16 @@ impl Requests {
         self.reads.on_decided(id, outcome, &mut self.pending, out);
     }
 
+    /// Ends reads that nobody waits for, as if they had expired.
+    pub fn on_abandoned(&mut self, reads: &[Token], out: &mut Outbox) {
+        for &token in reads {
+            if matches!(self.pending.operation(token), Some(Operation::Read(_) | Operation::Barrier)) {
+                self.pending.answer(token, Answer::Refused(Refusal::Deadline { never_proposed: true }), out);
+            }
+        }
+        self.reads.drop_closed(&self.pending);
+    }
+
     /// Returns whether any read can be answered from the state at `applied`.
     pub fn has_ready_reads(&self, applied: Height) -> bool {
         self.reads.has_ready(applied)

@@ -31,6 +31,17 @@ fn read_queued_behind_lost_request_is_still_sent() {
 }
 
 #[test]
+fn abandoned_read_is_refused_but_a_command_is_kept() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut host = Host::following(folder.path());
+    host.get_within(1, 60_000);
+    host.put(2);
+    host.deliver(Event::Abandoned(vec![Token(1), Token(2), Token(3)]));
+    host.turn();
+    assert_eq!(host.replies, [(Token(1), Answer::Refused(Refusal::Deadline { never_proposed: true }))]);
+}
+
+#[test]
 fn forward_reply_is_accepted_after_reconnect() {
     let folder = tempfile::tempdir().unwrap();
     let mut host = Host::following(folder.path());

@@ -30,6 +30,10 @@ impl ApiError {
         ApiError::new(StatusCode::BAD_REQUEST, "invalid_request", message)
     }
 
+    pub fn overloaded(message: impl ToString) -> Self {
+        ApiError::new(StatusCode::SERVICE_UNAVAILABLE, "overloaded", message)
+    }
+
     pub fn of_query(error: CallError) -> Self {
         match error {
             CallError::Failed(failure) => failure.into(),

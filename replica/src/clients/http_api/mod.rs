@@ -5,7 +5,6 @@ mod error;
 mod events;
 mod origin;
 
-use std::convert::Infallible;
 use std::sync::Arc;
 
 use axum::http::header::{ALLOW, CACHE_CONTROL, CONTENT_LENGTH, CONTENT_TYPE, X_CONTENT_TYPE_OPTIONS};
@@ -17,12 +16,11 @@ use lockstep_machine::KeyValue;
 use lockstep_types::kv::KvRequest;
 use serde_json::{Value, json};
 use tonic::body::Body;
-use tonic::codegen::BoxFuture;
 
+use crate::budget::Account;
 use crate::clients::call::Call;
 use crate::clients::{self, idempotency, unary};
 use crate::health;
-use crate::partial_messages::MessageBudget;
 use crate::process::Process;
 use error::ApiError;
 
@@ -40,16 +38,18 @@ const ROUTES: [(Method, &str, Route); 4] = [
     (Method::POST, "/v1/call", Route::Call),
     (Method::POST, "/v1/query", Route::Query),
     (Method::GET, "/v1/events", Route::Events),
-    (Method::GET, "/v1/status", Route::Status),
+    (Method::GET, HttpApi::STATUS, Route::Status),
 ];
 
 /// The server of all requests on the client port that are not gRPC calls.
 pub(crate) struct HttpApi {
     pub process: Arc<Process>,
-    pub message_budget: MessageBudget,
 }
 
 impl HttpApi {
+    /// The path of the status.
+    pub const STATUS: &str = "/v1/status";
+
     /// Returns whether a request is for this API. HTTP/1 never reaches a gRPC service, because a web page could then
     /// post to it.
     pub fn serves<B>(request: &Request<B>) -> bool {
@@ -60,23 +60,34 @@ impl HttpApi {
         request.version() != Version::HTTP_2 || !is_grpc()
     }
 
-    pub fn serve(self: &Arc<Self>, request: Request<Body>) -> BoxFuture<Response<Body>, Infallible> {
-        let api = Arc::clone(self);
-        Box::pin(async move {
-            let (request, body) = request.into_parts();
-            let mut response = api.route(&request, body).await.unwrap_or_else(ApiError::into_response);
-            let headers = response.headers_mut();
-            // Replies come from the user's code. A browser must not guess that one is a page or a script.
-            headers.insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
-            headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
-            if let Some(id) = unary::request_id(&request.headers).and_then(|id| id.parse().ok()) {
-                headers.insert(unary::REQUEST_ID, id);
-            }
-            Ok(response)
-        })
+    pub async fn serve(&self, request: Request<Body>, account: &Account) -> Response<Body> {
+        let (request, body) = request.into_parts();
+        let mut response = self.route(&request, body, account).await.unwrap_or_else(ApiError::into_response);
+        let headers = response.headers_mut();
+        // Replies come from the user's code. A browser must not guess that one is a page or a script.
+        headers.insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
+        headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
+        if let Some(id) = unary::request_id(&request.headers).and_then(|id| id.parse().ok()) {
+            headers.insert(unary::REQUEST_ID, id);
+        }
+        response
     }
 
-    async fn route(&self, request: &Parts, body: Body) -> Result<Response<Body>, ApiError> {
+    /// Returns the response to a request for which the replica has no capacity.
+    pub fn overloaded(message: impl ToString) -> Response<Body> {
+        ApiError::overloaded(message).into_response()
+    }
+
+    /// The same, for when the replica cannot even afford to send a body.
+    pub fn overloaded_without_body() -> Response<()> {
+        let mut response = Self::overloaded("").map(drop);
+        for name in [CONTENT_TYPE, CONTENT_LENGTH] {
+            response.headers_mut().remove(name);
+        }
+        response
+    }
+
+    async fn route(&self, request: &Parts, body: Body, account: &Account) -> Result<Response<Body>, ApiError> {
         origin::check(request)?;
         let Some((method, _, route)) = ROUTES.into_iter().find(|(_, path, _)| *path == request.uri.path()) else {
             return Err(wrong_route(StatusCode::NOT_FOUND, "not_found", "no such path"));
@@ -88,14 +99,20 @@ impl HttpApi {
             return Ok(response);
         }
         match route {
-            Route::Call | Route::Query => self.execute(route, request, body).await,
+            Route::Call | Route::Query => self.execute(route, request, body, account).await,
             Route::Events => events::serve(&self.process, request).await,
             Route::Status => self.status(),
         }
     }
 
-    async fn execute(&self, route: Route, request: &Parts, body: Body) -> Result<Response<Body>, ApiError> {
-        let (body, _share) = body::read(&request.headers, body, &self.message_budget).await?;
+    async fn execute(
+        &self,
+        route: Route,
+        request: &Parts,
+        body: Body,
+        account: &Account,
+    ) -> Result<Response<Body>, ApiError> {
+        let (body, _charge) = body::read(&request.headers, body, account).await?;
         let running = clients::check_accepting(&self.process, None)?;
         if running.genesis.machine == KeyValue::NAME && KvRequest::decode(body.clone()).is_err() {
             return Err(ApiError::invalid(

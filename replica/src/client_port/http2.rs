@@ -1,0 +1,219 @@
+//! One HTTP/2 connection of the client port.
+//!
+//! The connection uses h2 directly. hyper leaves unread request data in h2, which cannot be measured and disconnects a
+//! client that has sent many small frames. Here the connection reads in short steps, and after each step it accepts all
+//! new calls and moves all data into their [inboxes](super::inbox). h2 thus never holds more than one step's input,
+//! however many frames and cancellations have piled up in the socket.
+
+use std::future::poll_fn;
+use std::pin::pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, Waker};
+use std::time::Duration;
+
+use h2::server::{Builder, SendResponse};
+use h2::{Ping, PingPong, Reason, RecvStream};
+use tokio::task::yield_now;
+use tokio::time::{MissedTickBehavior, interval};
+use tonic::Status;
+use tonic::body::Body;
+use tonic::codegen::http::{Request, Response};
+
+use super::inbox::{Filler, Inbox};
+use super::respond::{Call, Chunk, respond};
+use super::router::{Router, Target};
+use crate::budget::{Account, Charge, Exhausted};
+use crate::clients::{HttpApi, not_executed};
+use crate::listen::{Connection, ReadLimit, Seat};
+use crate::process::{Process, Stage};
+
+/// The bytes that one step reads.
+const STEP_BYTES: usize = 16 << 10;
+/// The steps after which a connection yields to the others.
+const STEPS: usize = 4;
+/// The cancelled calls that may wait to be accepted. This is more than one step can read.
+const CANCELLED_CALLS_MAX: usize = 4096;
+/// The calls that the server has ended early and whose late frames it ignores.
+const ENDED_CALLS_MAX: usize = 256;
+/// h2's limit on the overhead of small frames. This is more than one step can read.
+const SMALL_FRAMES_BYTES_MAX: usize = 4 << 20;
+/// The size limit of a call's headers.
+const HEADER_BYTES_MAX: u32 = 16 << 10;
+/// The time of silence after which a client is pinged, and the time within which it must answer.
+const PING_INTERVAL: Duration = Duration::from_secs(10);
+
+/// The approximate size of h2's table entries for a call. The tables never shrink, so their peak size is charged.
+const TABLE_BYTES_PER_CALL: usize = 1536;
+/// The same for a received frame.
+const TABLE_BYTES_PER_FRAME: usize = 256;
+/// The size of the tables that is part of a connection's fixed cost.
+const TABLE_BYTES_FREE: usize = 16 << 10;
+
+/// Serves a connection until it closes.
+pub(super) async fn serve(router: Arc<Router>, mut connection: Connection, account: Account) -> Result<(), h2::Error> {
+    let process = Arc::clone(&router.process);
+    let (seat, read_limit) = (connection.seat(), connection.limit_reads(STEP_BYTES));
+    let mut h2 = settings(&process).handshake(connection).await?;
+    let pings = h2.ping_pong();
+    let tables = account.empty_charge();
+    let (fillers, open_calls) = Default::default();
+    let mut server = Server { h2, router, seat, read_limit, account, tables, fillers, open_calls, pings, silence: 0 };
+
+    let (mut draining, mut stopped) = (pin!(process.reached(Stage::Draining)), pin!(process.stopped()));
+    let (mut is_draining, mut ticks) = (false, interval(PING_INTERVAL));
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    ticks.reset();
+    loop {
+        tokio::select! {
+            biased;
+            result = poll_fn(|cx| server.poll(cx)) => return result,
+            () = &mut draining, if !is_draining => {
+                is_draining = true;
+                server.h2.graceful_shutdown();
+            }
+            () = &mut stopped, if is_draining => break,
+            _ = ticks.tick() => if !server.tick() {
+                tracing::debug!("closing a client connection that did not answer a ping");
+                return Ok(());
+            }
+        }
+    }
+    // An idle client may not have read the first GOAWAY. This one tells it that later calls are safe to retry.
+    server.h2.abrupt_shutdown(Reason::NO_ERROR);
+    poll_fn(|cx| server.h2.poll_closed(cx)).await
+}
+
+fn settings(process: &Process) -> Builder {
+    // A stream under backpressure fills its window, so the window must be a small part of the budget.
+    let window = u32::try_from(process.client_limits.request_bytes / 32).expect("the budget has an upper bound");
+    let mut builder = Builder::new();
+    builder
+        .max_concurrent_streams(process.args.max_streams)
+        .initial_window_size(window)
+        .initial_connection_window_size(4 * window)
+        .max_header_list_size(HEADER_BYTES_MAX)
+        .max_pending_accept_reset_streams(CANCELLED_CALLS_MAX)
+        .max_concurrent_reset_streams(ENDED_CALLS_MAX)
+        .data_frame_budget(SMALL_FRAMES_BYTES_MAX);
+    builder
+}
+
+struct Server {
+    h2: h2::server::Connection<Connection, Chunk>,
+    router: Arc<Router>,
+    seat: Arc<Seat>,
+    read_limit: ReadLimit,
+    account: Account,
+    /// The charge for h2's tables.
+    tables: Charge,
+    /// The calls whose request has not ended.
+    fillers: Vec<Filler>,
+    /// Every open call holds a reference.
+    open_calls: Arc<()>,
+    pings: Option<PingPong>,
+    /// The ticks since the client last sent anything.
+    silence: u8,
+}
+
+impl Server {
+    /// Reads and writes until the socket blocks or the turn is over. Completes when the connection has closed.
+    fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), h2::Error>> {
+        for _ in 0..STEPS {
+            self.read_limit.reset(STEP_BYTES);
+            let (mut calls, mut frames) = (Arc::strong_count(&self.open_calls), 0);
+            while let Poll::Ready(accepted) = self.h2.poll_accept(cx) {
+                let Some((request, sender)) = accepted.transpose()? else { return Poll::Ready(Ok(())) };
+                calls += 1;
+                frames += self.accept(request, sender);
+            }
+            self.fillers.retain(|filler| filler.fill(&mut frames));
+            let tables = calls * TABLE_BYTES_PER_CALL + frames * TABLE_BYTES_PER_FRAME;
+            if self.tables.raise_to(tables.saturating_sub(TABLE_BYTES_FREE)).is_err() {
+                return Poll::Ready(Err(Reason::ENHANCE_YOUR_CALM.into()));
+            }
+            let left = self.read_limit.left();
+            if left < STEP_BYTES {
+                self.silence = 0;
+            }
+            if left > 0 {
+                return Poll::Pending;
+            }
+        }
+        // The first poll schedules the task behind all sockets that are ready.
+        let _ = pin!(yield_now()).poll(cx);
+        Poll::Pending
+    }
+
+    /// Starts a call, unless it is cancelled or refused. Returns the number of its frames that have arrived.
+    fn accept(&mut self, request: Request<RecvStream>, mut sender: SendResponse<Chunk>) -> usize {
+        if sender.poll_reset(&mut Context::from_waker(Waker::noop())).is_ready() {
+            return 0;
+        }
+        let target = Target::of(&request);
+        let limit = &self.router.process.connections;
+        if !target.is_for_operators() && !limit.promote(&self.seat) {
+            refuse(sender, target, Status::unavailable(limit.refusal()));
+            // The client's next connection may reach another replica.
+            self.h2.graceful_shutdown();
+            return 0;
+        }
+        let Ok(charge) = self.account.charge(target.overhead() + header_bytes(&request)) else {
+            refuse(sender, target, Exhausted.into());
+            return 0;
+        };
+        let (head, stream) = request.into_parts();
+        let (inbox, filler) = Inbox::new(stream, &self.account);
+        let mut frames = 0;
+        if filler.fill(&mut frames) {
+            self.fillers.push(filler);
+        }
+        let request = Request::from_parts(head, Body::new(inbox));
+        let (router, account) = (Arc::clone(&self.router), self.account.clone());
+        let call = Call::new(charge, Arc::clone(&self.open_calls));
+        tokio::spawn(async move {
+            let response = pin!(router.call(target, request, &account));
+            if let Err(error) = respond(response, sender, call, &router.process).await {
+                tracing::debug!(%error, "failed to send a response");
+            }
+        });
+        frames
+    }
+
+    /// Does the periodic work. Returns false if the client is gone.
+    fn tick(&mut self) -> bool {
+        let is_idle = Arc::strong_count(&self.open_calls) == 1;
+        if is_idle && self.tables.bytes() > 0 && self.router.process.is_short_of_client_memory() {
+            // Only closing the connection frees its tables. The client reconnects for its next call.
+            self.h2.graceful_shutdown();
+        }
+        self.silence += 1;
+        if self.silence == 2
+            && let Some(pings) = &mut self.pings
+        {
+            // Any input counts as an answer. h2 only needs the previous answer to be taken.
+            let _ = pings.poll_pong(&mut Context::from_waker(Waker::noop()));
+            let _ = pings.send_ping(Ping::opaque());
+        }
+        self.silence <= 2
+    }
+}
+
+/// Returns the approximate memory of a request's decoded headers.
+fn header_bytes<B>(request: &Request<B>) -> usize {
+    const ENTRY_BYTES: usize = 128;
+    let headers = request.headers().iter().map(|(name, value)| ENTRY_BYTES + name.as_str().len() + value.len());
+    let uri = request.uri();
+    let target = uri.path_and_query().map_or(0, |path| path.as_str().len());
+    target + uri.authority().map_or(0, |host| host.as_str().len()) + headers.sum::<usize>()
+}
+
+/// Answers a call with headers alone, which need no task and no flow control.
+fn refuse(mut sender: SendResponse<Chunk>, target: Target, status: Status) {
+    let response = match target {
+        Target::Http { .. } => HttpApi::overloaded_without_body(),
+        _ => not_executed(status).into_http::<()>(),
+    };
+    let response: Response<()> = response;
+    // The client may have cancelled the call.
+    let _ = sender.send_response(response, true);
+}

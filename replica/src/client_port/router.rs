@@ -1,0 +1,204 @@
+//! The services of the client port, and the choice between them.
+//!
+//! Every gRPC request passes through [`Messages`], so tonic sees only complete, uncompressed messages that fit the
+//! call's size limit and the connection's account.
+
+use std::convert::Infallible;
+use std::future::poll_fn;
+use std::sync::Arc;
+
+use lockstep_wire::limits;
+use lockstep_wire::v1::admin_server::AdminServer;
+use lockstep_wire::v1::client_server::ClientServer;
+use lockstep_wire::v1::key_value_server::KeyValueServer;
+use lockstep_wire::v1::machine_server::MachineServer;
+use tonic::body::Body;
+use tonic::codegen::Service;
+use tonic::codegen::http::{HeaderValue, Request, Response};
+use tonic::service::Routes;
+use tonic_health::pb::health_server::HealthServer;
+
+use crate::admin::{AdminService, UPLOAD_MESSAGE_BYTES_MAX};
+use crate::budget::Account;
+use crate::clients::{CallTimeout, ClientService, HttpApi, KeyValueService, MachineService, not_executed};
+use crate::health::{self, HealthService};
+use crate::messages::{self, Messages};
+use crate::process::Process;
+
+/// The size limit of a health or reflection request, which holds only a name. Reflection echoes each request and keeps
+/// a buffer as large as the largest one.
+const PROBE_BYTES_MAX: usize = 1 << 10;
+
+/// The server of a request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Target {
+    KeyValue,
+    Machine,
+    Watch,
+    Client,
+    Exchange,
+    Locate,
+    Admin,
+    Upload,
+    Health,
+    /// Reflection, or a service that does not exist.
+    Other,
+    Http {
+        is_status: bool,
+    },
+}
+
+impl Target {
+    pub fn of<B>(request: &Request<B>) -> Self {
+        let path = request.uri().path();
+        if HttpApi::serves(request) {
+            return Target::Http { is_status: path == HttpApi::STATUS };
+        }
+        match path.strip_prefix('/').and_then(|path| path.split_once('/')).unwrap_or_default() {
+            ("lockstep.v1.KeyValue", _) => Target::KeyValue,
+            ("lockstep.v1.Machine", "Watch") => Target::Watch,
+            ("lockstep.v1.Machine", _) => Target::Machine,
+            ("lockstep.v1.Client", "Exchange") => Target::Exchange,
+            ("lockstep.v1.Client", "Locate") => Target::Locate,
+            ("lockstep.v1.Client", _) => Target::Client,
+            ("lockstep.v1.Admin", "UploadCode") => Target::Upload,
+            ("lockstep.v1.Admin", _) => Target::Admin,
+            ("grpc.health.v1.Health", _) => Target::Health,
+            _ => Target::Other,
+        }
+    }
+
+    /// Returns whether the request is served even at the connection limit.
+    pub fn is_for_operators(self) -> bool {
+        match self {
+            Target::Locate | Target::Admin | Target::Upload | Target::Health | Target::Other => true,
+            Target::KeyValue | Target::Machine | Target::Watch | Target::Client | Target::Exchange => false,
+            Target::Http { is_status } => is_status,
+        }
+    }
+
+    /// Returns the approximate memory of an open call: its task, its buffers and the unsent part of its response.
+    pub fn overhead(self) -> usize {
+        match self {
+            Target::KeyValue | Target::Machine | Target::Client | Target::Locate => 6 << 10,
+            Target::Admin => 8 << 10,
+            Target::Watch | Target::Exchange | Target::Upload | Target::Http { .. } => 16 << 10,
+            Target::Health => 24 << 10,
+            Target::Other => 96 << 10,
+        }
+    }
+
+    fn message_bytes_max(self) -> usize {
+        match self {
+            Target::Admin => 2 * limits::GENESIS_BYTES_MAX,
+            Target::Upload => UPLOAD_MESSAGE_BYTES_MAX,
+            Target::Health | Target::Other => PROBE_BYTES_MAX,
+            _ => limits::FRAME_BYTES_MAX,
+        }
+    }
+}
+
+/// The services. Calls bypass tonic's router where they can, because it allocates several times per call.
+pub(super) struct Router {
+    pub process: Arc<Process>,
+    pub http: HttpApi,
+    streams: Arc<ClientService>,
+    watches: MachineService,
+    client: ClientServer<ClientService>,
+    key_value: KeyValueServer<KeyValueService>,
+    machine: MachineServer<MachineService>,
+    admin: AdminServer<AdminService>,
+    health: HealthServer<HealthService>,
+    reflection: Routes,
+}
+
+impl Router {
+    pub fn new(process: &Arc<Process>) -> Self {
+        let process = || Arc::clone(process);
+        let streams = Arc::new(ClientService::new(process()));
+        let most = limits::FRAME_BYTES_MAX;
+        Router {
+            process: process(),
+            http: HttpApi { process: process() },
+            watches: MachineService { process: process() },
+            client: ClientServer::from_arc(Arc::clone(&streams)).max_decoding_message_size(most),
+            key_value: KeyValueServer::new(KeyValueService { process: process() }).max_decoding_message_size(most),
+            machine: MachineServer::new(MachineService { process: process() }).max_decoding_message_size(most),
+            admin: AdminServer::new(AdminService { process: process() }),
+            health: HealthServer::new(HealthService::start(process())),
+            reflection: reflection(),
+            streams,
+        }
+    }
+
+    /// Serves an HTTP/2 request.
+    pub async fn call(&self, target: Target, request: Request<Body>, account: &Account) -> Response<Body> {
+        // The boxes keep rare cases out of the size of every call's task.
+        if let Target::Http { .. } = target {
+            return Box::pin(self.http.serve(request, account)).await;
+        }
+        let names_encoding = request.headers().contains_key(messages::ENCODING);
+        let call_timeout = CallTimeout::of(request.headers());
+        let answer = std::pin::pin!(self.call_grpc(target, request, account));
+        let Ok(mut response) = match call_timeout {
+            Some(call_timeout) => call_timeout.wait(answer).await,
+            None => answer.await,
+        };
+        if names_encoding {
+            response.headers_mut().insert("grpc-accept-encoding", HeaderValue::from_static("identity,gzip"));
+        }
+        response
+    }
+
+    async fn call_grpc(
+        &self,
+        target: Target,
+        mut request: Request<Body>,
+        account: &Account,
+    ) -> Result<Response<Body>, Infallible> {
+        let messages = match messages::take_encoding(request.headers_mut()) {
+            Ok(encoding) => {
+                Messages::new(std::mem::take(request.body_mut()), encoding, target.message_bytes_max(), account)
+            }
+            Err(status) => return Ok(not_executed(status).into_http()),
+        };
+        match target {
+            Target::Exchange => return Ok(self.streams.stream(messages, account)),
+            Target::Watch => return Ok(Box::pin(self.watches.serve_watch(messages)).await),
+            _ => {}
+        }
+        // The service keeps a copy of the request until it responds.
+        let (body, _charge) = messages.into_body(not_executed);
+        *request.body_mut() = body;
+        let answer = match target {
+            Target::KeyValue => self.key_value.clone().call(request),
+            Target::Machine => self.machine.clone().call(request),
+            Target::Client | Target::Locate => self.client.clone().call(request),
+            Target::Admin | Target::Upload => self.admin.clone().call(request),
+            Target::Health => self.health.clone().call(request),
+            _ => {
+                let mut routes = self.reflection.clone();
+                Box::pin(async move {
+                    poll_fn(|cx| Service::<Request<Body>>::poll_ready(&mut routes, cx)).await?;
+                    routes.call(request).await
+                })
+            }
+        };
+        answer.await
+    }
+}
+
+/// Returns both versions of server reflection. Many clients, including Python's, know only `v1alpha`.
+fn reflection() -> Routes {
+    let builder = || {
+        let builder = tonic_reflection::server::Builder::configure()
+            .include_reflection_service(false)
+            .register_encoded_file_descriptor_set(lockstep_wire::FILE_DESCRIPTOR_SET)
+            .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
+            .register_encoded_file_descriptor_set(tonic_reflection::pb::v1::FILE_DESCRIPTOR_SET)
+            .register_encoded_file_descriptor_set(tonic_reflection::pb::v1alpha::FILE_DESCRIPTOR_SET);
+        health::SERVICES.into_iter().fold(builder, |builder, (name, _)| builder.with_service_name(name))
+    };
+    let valid = "the generated descriptors are valid";
+    Routes::new(builder().build_v1().expect(valid)).add_service(builder().build_v1alpha().expect(valid)).prepare()
+}
