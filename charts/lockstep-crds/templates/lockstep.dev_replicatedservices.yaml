@@ -74,12 +74,11 @@ spec:
                 nullable: true
                 type: string
               imagePullPolicy:
-                description: The image pull policy, as in a pod.
+                description: The image pull policy. Defaults to the Kubernetes default for the image's tag.
                 enum:
                 - Always
                 - IfNotPresent
                 - Never
-                nullable: true
                 type: string
               logLevel:
                 description: |-

@@ -84,9 +84,11 @@ async fn run(Kubectl { cluster, command }: Kubectl) -> Result<(), CliError> {
         Command::Bundle(args) => {
             let inspection = inspect(&cluster, args.service).await?;
             let rows = inspection.rows.as_deref().map_err(String::as_str);
+            let spinner = plugin::spinner("collecting the bundle");
             let contents =
                 bundle::of_cluster(&inspection.access, &inspection.state, rows, &inspection.diagnosis(), args.file)
                     .await?;
+            drop(spinner);
             plugin::bundle::print(args.output.output, &contents)
         }
         Command::Machine(args) if args.is_local() => lockstep_cli::execute(Command::Machine(args)).await,

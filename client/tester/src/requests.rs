@@ -180,18 +180,27 @@ fn parse_hex(text: &str) -> Result<Vec<u8>, String> {
     }
 }
 
+/// Parses a duration such as `30s` or `1m30s` into milliseconds.
 fn parse_duration(text: &str) -> Result<u64, String> {
-    const USAGE: &str = "@wait needs a whole number and one of the units ms, s, m, h and d, as in @wait 30s";
-    let (number, unit) = text.split_at(text.find(|character: char| !character.is_ascii_digit()).ok_or(USAGE)?);
-    let unit_ms = match unit.trim_start() {
-        _ if number.is_empty() => return Err(USAGE.into()),
-        "ms" => 1,
-        "s" => 1_000,
-        "m" => 60_000,
-        "h" => 3_600_000,
-        "d" => DAY_MS,
-        _ => return Err(USAGE.into()),
-    };
-    let milliseconds = number.parse::<u64>().ok().and_then(|number| number.checked_mul(unit_ms));
+    const USAGE: &str = "@wait needs a whole number and one of the units ms, s, m, h and d, as in 30s or 1m30s";
+    let (mut rest, mut milliseconds) = (text, Some(0_u64));
+    loop {
+        let (number, tail) = rest.split_at(rest.find(|character: char| !character.is_ascii_digit()).ok_or(USAGE)?);
+        let (unit, tail) = tail.split_at(tail.find(|character: char| character.is_ascii_digit()).unwrap_or(tail.len()));
+        let unit_ms = match unit.trim() {
+            _ if number.is_empty() => return Err(USAGE.into()),
+            "ms" => 1,
+            "s" => 1_000,
+            "m" => 60_000,
+            "h" => 3_600_000,
+            "d" => DAY_MS,
+            _ => return Err(USAGE.into()),
+        };
+        milliseconds = milliseconds.and_then(|sum| number.parse::<u64>().ok()?.checked_mul(unit_ms)?.checked_add(sum));
+        rest = tail;
+        if rest.is_empty() {
+            break;
+        }
+    }
     milliseconds.filter(|wait| *wait <= WAIT_MS_MAX).ok_or_else(|| "@wait can let at most 3650d pass".into())
 }

@@ -77,6 +77,7 @@ fn select<'a>(objects: &'a [Node], name: Option<&str>) -> Result<&'a Node, Strin
         (None, _, Some(name)) if !services.is_empty() => {
             Err(format!("no ReplicatedService is named {name:?}; the file has {names}"))
         }
+        (None, ..) if objects.is_empty() => Err("not a ReplicatedService: the input is empty".to_owned()),
         (None, ..) => Err(format!("not a ReplicatedService: use apiVersion {api_version} and kind {KIND}")),
         (Some(_), Some(_), Some(name)) => {
             Err(format!("several ReplicatedServices are named {name:?}; remove all but one"))
@@ -151,7 +152,8 @@ mod tests {
     }
 
     #[test]
-    fn tab_indentation_is_named_as_the_cause() {
+    fn wrong_kind_of_space_is_named_as_the_cause() {
+        assert!(errors_after("kind: ", "kind:\u{a0}")[0].contains("no-break space"));
         assert_eq!(errors_after("  name: kv", "\tname: kv"), ["line 5: invalid YAML: indented with a tab; use spaces"]);
     }
 
@@ -186,7 +188,8 @@ mod tests {
 
     #[test]
     fn non_mapping_document_is_rejected() {
-        for text in ["", "[1, 2]", "kv"] {
+        assert_eq!(parse("---\n").expect_err("no document"), ["not a ReplicatedService: the input is empty"]);
+        for text in ["[1, 2]", "kv"] {
             let errors = parse(text).expect_err("the resource is invalid");
             let message = "not a ReplicatedService: use apiVersion lockstep.dev/v1alpha1 and kind ReplicatedService";
             assert_eq!(errors, [message], "{text:?}");

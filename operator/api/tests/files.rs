@@ -57,9 +57,13 @@ fn forms_that_the_api_server_accepts_have_no_warning() {
     };
     assert_eq!(spec(&KV.replace("1Gi", "1e9")).storage.size, "1000000000");
     assert_eq!(spec(&with("snapshots: {retainLogBytes: 0}")).snapshots.retain_log(), Ok(0));
-    for same in
-        [KV.replace("replicas: 3", "replicas: 3.0"), KV.replace("Crash", ""), with("snapshots:"), with("image: ''")]
-    {
+    for same in [
+        KV.replace("replicas: 3", "replicas: 3.0"),
+        KV.replace("Crash", ""),
+        with("snapshots:"),
+        with("image: ''"),
+        with("imagePullPolicy:"),
+    ] {
         assert_eq!(spec(&same), spec(KV), "{same}");
     }
     let pod = spec(&with("pod: {resources: {limits: {cpu: 0.5}, requests: {cpu: 100m}}}")).pod;
@@ -123,6 +127,19 @@ fn every_size_in_the_spec_may_be_a_number() {
     for (path, field) in sizes {
         assert_eq!(field["x-kubernetes-int-or-string"], true, "{path}");
     }
+}
+
+#[test]
+fn empty_value_of_an_enum_is_dropped_not_rejected() {
+    fn check(path: &str, schema: &Value) {
+        assert!(schema["enum"].is_null() || schema["nullable"].is_null(), "{path} is a nullable enum");
+        schema["properties"]
+            .as_object()
+            .into_iter()
+            .flatten()
+            .for_each(|(name, field)| check(&format!("{path}.{name}"), field));
+    }
+    check("spec", &schema()["properties"]["spec"]);
 }
 
 /// The API server evaluates the rules on the number itself, whereas `validate` sees it as text.

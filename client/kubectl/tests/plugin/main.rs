@@ -65,6 +65,9 @@ fn plugin_commands_work_through_port_forwarding() {
     assert_eq!(addresses, own, "replicas are shown by their advertised addresses");
     assert_eq!(stdout_of(&kubeconfig, &["kv", "put", "colour", "blue"]), "1\n");
     assert_eq!(stdout_of(&kubeconfig, &["kv", "get", "colour"]), "blue\n");
+    assert_eq!(stdout_of(&kubeconfig, &["-n", "apps", "--timeout", "1m", "put", "colours", "2"]), "1\n");
+    assert_eq!(stdout_of(&kubeconfig, &["kv", "count", "--prefix", "colour"]), "2\n");
+    assert_eq!(stdout_of(&kubeconfig, &["kv", "delete", "--prefix", "colour"]), "deleted 2 keys\n");
     assert!(stdout_of(&kubeconfig, &["snapshot"]).contains("a quorum has it"), "the token comes from the Secret");
     assert_eq!(stdout_of(&kubeconfig, &["why"]), "kv has no known problems\n");
 

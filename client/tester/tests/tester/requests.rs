@@ -7,7 +7,7 @@ const FILE: &str = r#"# A comment
 {"open": "é"}
 
   @query {"total": {}}
-@wait 90s
+@wait 1m30s
 @upgrade
 @call # not JSON
 @call-hex 00ff 1A

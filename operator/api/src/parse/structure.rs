@@ -117,6 +117,10 @@ impl Checker<'_> {
         if let Some(text) = value.as_str() {
             self.check_count(text.chars().count(), [&schema["minLength"], &schema["maxLength"]], "characters", field);
             let is_bytes = schema["x-kubernetes-int-or-string"] == true || field.path.ends_with(".memory");
+            // The evaluator of the rules ignores such spaces, but the API server's does not.
+            if is_bytes && text.trim() != text {
+                self.error(field, &format!("is {value}; remove the spaces"));
+            }
             if let Some(number) = text.strip_suffix('m').filter(|_| is_bytes && Amount::parse(text).is_some()) {
                 self.warn(field, &format!("is {text}, and m means thousandths of a byte; did you mean {number}Mi?"));
             }
@@ -171,7 +175,7 @@ impl Checker<'_> {
 
 /// Returns whether the schema allows the type of a scalar. A schema without a type is that of a quantity.
 fn fits(value: &Value, schema: &Value) -> bool {
-    let is_integer = value.is_i64() || value.is_u64();
+    let is_integer = value.is_i64() || (value.is_u64() && schema["type"] == "integer");
     match schema["type"].as_str() {
         Some("string") => value.is_string(),
         Some("integer") => is_integer,

@@ -73,6 +73,9 @@ fn describe_syntax_error(text: &str, error: &Error) -> String {
     if line.trim_start_matches(' ').starts_with('\t') {
         return format!("{prefix}invalid YAML: indented with a tab; use spaces");
     }
+    if line.contains('\u{a0}') {
+        return format!("{prefix}invalid YAML: the line has a no-break space (U+00A0); use ordinary spaces");
+    }
     let shown: String = line.trim().chars().filter(|character| !character.is_control()).take(100).collect();
     let quoted = if shown.is_empty() { String::new() } else { format!(" at `{shown}`") };
     format!(

@@ -108,7 +108,9 @@ pub struct Spec {
     pub image: Option<String>,
 
     /// The image pull policy. Defaults to the Kubernetes default for the image's tag.
-    #[serde(skip_serializing_if = "Option::is_none")]
+    // The API server drops an empty value only if the field is not nullable. Otherwise the enum would reject it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "ImagePullPolicy")]
     pub image_pull_policy: Option<ImagePullPolicy>,
 
     /// The replicas' log filter: error, warn, info, debug, trace or "off" (YAML needs the quotes), or a list with
