@@ -1,10 +1,20 @@
-# The image contains three static programs and CA certificates, and no shell. A pod names the program that it runs:
-# /bin/lockstep-operator, /bin/lockstep-replica or /bin/lockstep.
-#
-# tests/cluster/build-image creates target/image and builds this file, with Docker or with the builder in
-# tests/cluster/go/image. Use only instructions that this builder supports.
+# Builds the Lockstep image for linux/amd64 or linux/arm64. It contains three static programs and CA certificates, and no
+# shell. A pod names the program that it runs: /bin/lockstep-operator, /bin/lockstep-replica or /bin/lockstep.
+
+# The compiler runs natively and cross-compiles, because emulation is many times slower. Docker's legacy builder sets
+# neither BUILDPLATFORM nor TARGETARCH, and builds for its own architecture.
+FROM --platform=${BUILDPLATFORM:-linux} docker.io/library/rust:1.95.0-bookworm AS build
+ARG TARGETARCH
+WORKDIR /src
+COPY packaging/cross-compile packaging/lib.sh packaging/
+RUN packaging/cross-compile install-toolchain
+COPY . .
+RUN packaging/cross-compile build /image
+
+# tests/cluster/build-image builds this stage alone, from programs that it compiles on the host. Use only instructions that
+# the builder in tests/cluster/go/image supports.
 FROM scratch
-COPY target/image/ /
+COPY --from=build /image/ /
 ENV PATH=/bin
 USER 65532:65532
 ENTRYPOINT ["/bin/lockstep"]

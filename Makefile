@@ -5,7 +5,7 @@ SECONDS ?= 60
 PROFILE = release
 PLANTED_DIR = $(or $(CARGO_TARGET_DIR),target)/planted
 
-.PHONY: help test test-fast test-long image crds scripts mutants simulate campaign torture instructions cluster cluster-down e2e bench bench-machines bench-failover fmt exhaustive bench-operator fuzz planted
+.PHONY: help test test-fast test-long image dist kind kind-down crds scripts mutants simulate campaign torture instructions cluster cluster-down e2e bench bench-machines bench-failover fmt exhaustive bench-operator fuzz planted
 
 help: ## lists the targets
 	@awk -F ':.*## ' '/^[a-z0-9-]+:.*## / { printf "make %-14s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -21,6 +21,15 @@ test-long: ## mutants, planted bugs, fuzzing, instruction counts, torture, a rol
 
 image: ## builds the container image as target/image.tar (and in Docker, if it is running)
 	@tests/cluster/build-image
+
+dist: ## creates the CLI archive, the charts, install.yaml and checksums in target/dist; option: IMAGE=repository:tag
+	@LOCKSTEP_DIST_IMAGE='$(IMAGE)' packaging/dist
+
+kind: ## runs the operator and an example on a local kind cluster; needs Docker, kind, kubectl and Helm
+	@packaging/kind up
+
+kind-down: ## deletes that cluster
+	@packaging/kind down
 
 crds: ## generates crds/, the chart's copy and docs/reference.md from operator/api
 	cargo run --quiet -p lockstep-api --bin crdgen

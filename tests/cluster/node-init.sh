@@ -67,8 +67,10 @@ init_supervise kubelet kubernetes kubelet --config "$disk/kubelet.yaml" \
   --kubeconfig "$init_state/pki/node$number.kubeconfig" \
   --hostname-override "node$number" --node-ip "$(node_ip "$number")" &
 
+# Kubernetes 1.30 needs the feature gate.
 init_supervise kube-proxy kubernetes kube-proxy --kubeconfig "$init_state/pki/proxy.kubeconfig" \
   --hostname-override "node$number" --proxy-mode nftables --cluster-cidr "$pods_cidr" \
+  --feature-gates NFTablesProxyMode=true \
   --conntrack-max-per-core=0 --conntrack-tcp-timeout-established=0 --conntrack-tcp-timeout-close-wait=0 &
 
 touch "/run/lockstep/started"

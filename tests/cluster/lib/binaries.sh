@@ -14,6 +14,7 @@ program_version() { # PROGRAM: the version of what it is
     helm) module=helm.sh/helm/v3 ;;
     kind) module=sigs.k8s.io/kind ;;
     etcd) module=go.etcd.io/etcd/server/v3 ;; # of tests/bench
+    actionlint) module=github.com/rhysd/actionlint ;; # of tests/packaging
     promtool) module=github.com/prometheus/prometheus ;; # of tests/monitoring
     porcupine) module=github.com/anishathalye/porcupine ;; # of tests/torture
     *) echo v1 && return ;; # our own
@@ -28,6 +29,7 @@ program_package() { # PROGRAM
     helm) echo helm.sh/helm/v3/cmd/helm ;;
     kind) echo sigs.k8s.io/kind ;;
     etcd) echo go.etcd.io/etcd/server/v3 ;;
+    actionlint) echo github.com/rhysd/actionlint/cmd/actionlint ;;
     promtool) echo github.com/prometheus/prometheus/cmd/promtool ;;
     *) echo . ;;
   esac
@@ -74,7 +76,8 @@ program_dir() { # PROGRAM
 }
 
 build_program() { # PROGRAM: prints where it is, after building it if need be
-  local name=$1 dir tmp
+  local name=$1 here=$here dir tmp
+  if [[ $name == kubernetes && -n ${LOCKSTEP_KUBERNETES_VERSION-} ]]; then here=$(kubernetes_source) || exit; fi
   dir=$(program_dir "$name")
   echo "$dir/$name"
   [[ -x $dir/$name ]] && return
@@ -123,5 +126,5 @@ link_programs() { # DIR PROGRAM…
     path=$(build_program "$name")
     ln -sfn "$path" "$dir/$name"
   done
-  ln -sfn kubernetes "$dir/kubectl"
+  [[ ! -e $dir/kubernetes ]] || ln -sfn kubernetes "$dir/kubectl"
 }

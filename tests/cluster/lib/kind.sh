@@ -10,18 +10,17 @@ choose_provider() {
     *) die "LOCKSTEP_CLUSTER_PROVIDER='$provider': not known: say kind or local, or leave it empty" ;;
   esac
   provider=local
-  docker_answers || return 0
-  if (kind_program >/dev/null); then
-    provider=kind
-  else
-    log "there is a docker server, but kind is neither on PATH nor can it be built: assembling a cluster here"
-  fi
+  if docker_answers; then provider=kind; fi
 }
 
 # The client alone is no engine.
 docker_answers() { command -v docker >/dev/null && timeout 20 docker info >/dev/null 2>&1; }
 
-kind_program() { command -v kind || build_program kind; }
+# The version in go/kind matches the node image, which a kind on PATH may not.
+run_kind() { # ARGUMENT…
+  local program
+  program=$(build_program kind) && KIND_EXPERIMENTAL_PROVIDER=docker "$program" "$@"
+}
 
 kind_node_name() { # N: as docker and Kubernetes call it
   case $1 in 1) echo "lockstep-$id-worker" ;; *) echo "lockstep-$id-worker$1" ;; esac
@@ -29,76 +28,42 @@ kind_node_name() { # N: as docker and Kubernetes call it
 
 kind_prepare() {
   local name
-  for name in kubernetes helm image pause; do build_program "$name" >/dev/null; done
-  static_busybox >/dev/null || install_packages busybox-static
-  kind_program >/dev/null
-  cluster_images >/dev/null
+  [[ -z ${LOCKSTEP_KUBERNETES_VERSION-} ]] ||
+    die "LOCKSTEP_KUBERNETES_VERSION does not apply to kind: set LOCKSTEP_KIND_IMAGE to a node image"
+  for name in kind helm; do build_program "$name" >/dev/null; done
 }
 
 kind_up() {
-  local node
+  local node image=${LOCKSTEP_KIND_IMAGE:-$(node_image "$here/../../packaging/kind.yaml")}
   kind_prepare
+  inotify_suffices "$image" || log "warning: pods may fail with \"too many open files\"; run: $raise_inotify"
   kind_clear
   install -d -m 700 "$state"
   mkdir "$state/audit" "$state/logs"
+  # The API server would create its log with mode 0600 as root. An existing file keeps its owner.
+  : >"$state/audit/audit.log"
   : >"$state/blocked"
   echo kind >"$state/provider"
-  link_programs "$state/bin" kubernetes helm image
+  link_programs "$state/bin" helm
   cp -r "$here/manifests" "$state/manifests"
-  kind_configure
   log "kind makes the cluster lockstep-$id"
-  "$(kind_program)" create cluster --name "lockstep-$id" --config "$state/kind.yaml" \
-    --kubeconfig "$state/kubeconfig" --wait 180s >"$state/logs/kind.log" 2>&1 ||
+  (cd "$state" && run_kind create cluster --name "lockstep-$id" --config manifests/kind.yaml --image "$image" \
+    --kubeconfig "$state/kubeconfig" --wait 180s) >"$state/logs/kind.log" 2>&1 ||
     { tail -n 20 "$state/logs/kind.log" >&2 && die "kind cannot make the cluster: see above and $state/logs/kind.log"; }
-  kind_load_image "$(cluster_images)/busybox.tar"
+  # The node has the kubectl of its own version.
+  docker exec "lockstep-$id-control-plane" cat /usr/bin/kubectl >"$state/bin/kubectl"
+  chmod +x "$state/bin/kubectl"
+  docker build --quiet --tag localhost/busybox:1 - <<<'FROM docker.io/library/busybox:1.37' >/dev/null
+  run_kind load docker-image localhost/busybox:1 --name "lockstep-$id"
   for node in "${node_numbers[@]}"; do kind_faults_prepare "$node"; done
-  kubectl wait --for condition=Ready node --all --timeout 60s >/dev/null
+  kubectl wait --for condition=Ready node --all --timeout 120s >/dev/null
   until_true 30 kubectl get serviceaccount default --namespace default >/dev/null 2>&1 ||
     die "no default service account in time: see the logs of the controller manager"
   log "cluster $id is ready"
 }
 
-# The same settings as the cluster that is assembled here has.
-kind_configure() {
-  cat >"$state/kind.yaml" <<END
-kind: Cluster
-apiVersion: kind.x-k8s.io/v1alpha4
-nodes:
-- role: control-plane
-  extraMounts:
-  - {hostPath: $state/manifests, containerPath: /etc/lockstep, readOnly: true}
-  - {hostPath: $state/audit, containerPath: /var/log/lockstep}
-- role: worker
-- role: worker
-- role: worker
-kubeadmConfigPatches:
-- |
-  kind: ClusterConfiguration
-  apiServer:
-    extraArgs:
-      default-not-ready-toleration-seconds: "5"
-      default-unreachable-toleration-seconds: "5"
-      audit-policy-file: /etc/lockstep/audit-policy.yaml
-      audit-log-path: /var/log/lockstep/audit.log
-      audit-log-maxsize: "2048"
-    extraVolumes:
-    - {name: policy, hostPath: /etc/lockstep, mountPath: /etc/lockstep, readOnly: true, pathType: Directory}
-    - {name: audit, hostPath: /var/log/lockstep, mountPath: /var/log/lockstep, pathType: Directory}
-  controllerManager:
-    extraArgs:
-      node-monitor-period: 1s
-      node-monitor-grace-period: 6s
-- |
-  kind: KubeletConfiguration
-  nodeLeaseDurationSeconds: 4
-  nodeStatusUpdateFrequency: 1s
-END
-}
-
 kind_clear() {
-  # What the API server wrote is root's, who may not be us.
-  docker exec "lockstep-$id-control-plane" sh -c 'rm -f /var/log/lockstep/*' 2>/dev/null || true
-  "$(kind_program)" delete cluster --name "lockstep-$id" --kubeconfig "$state/kubeconfig" >/dev/null 2>&1 ||
+  run_kind delete cluster --name "lockstep-$id" --kubeconfig "$state/kubeconfig" >/dev/null 2>&1 ||
     die "kind cannot remove the cluster lockstep-$id: try: kind delete cluster --name lockstep-$id"
   rm -rf --one-file-system "$state"
 }
@@ -109,18 +74,27 @@ kind_down() {
 }
 
 kind_load_image() { # ARCHIVE
-  "$(kind_program)" load image-archive "$1" --name "lockstep-$id" >&2
+  run_kind load image-archive "$1" --name "lockstep-$id" >&2
 }
 
 kind_faults_prepare() { # N
-  docker exec --interactive "$(kind_node_name "$1")" nft list table ip lockstep >/dev/null 2>&1 ||
+  docker exec "$(kind_node_name "$1")" nft list table ip lockstep >/dev/null 2>&1 ||
     faults_prepare docker exec --interactive "$(kind_node_name "$1")"
+}
+
+# Docker reports PID 0 for a stopped container, and succeeds.
+kind_node_pid() { # N
+  local pid
+  pid=$(docker inspect --format '{{.State.Pid}}' "$(kind_node_name "$1")")
+  ((pid)) || die "node $1 is off: turn it on with: cluster node start $1"
+  echo "$pid"
 }
 
 kind_apply_blocked() {
   local n
   for n in "${node_numbers[@]}"; do
-    [[ $(docker inspect --format '{{.State.Running}}' "$(kind_node_name "$n")") == true ]] || continue
+    # Docker cannot run a command on a node that is off or frozen. Such a node applies the list when it returns.
+    [[ $(docker inspect --format '{{.State.Status}}' "$(kind_node_name "$n")") == running ]] || continue
     faults_restore "$state/blocked" docker exec --interactive "$(kind_node_name "$n")"
   done
 }
@@ -148,8 +122,11 @@ END
       ;;
     heal) docker exec "$node" nft delete table inet lockstep-cut ;;
     freeze) docker pause "$node" >/dev/null ;;
-    thaw) docker unpause "$node" >/dev/null ;;
-    pid) docker inspect --format '{{.State.Pid}}' "$node" ;;
+    thaw)
+      docker unpause "$node" >/dev/null
+      faults_restore "$state/blocked" docker exec --interactive "$node"
+      ;;
+    pid) kind_node_pid "$n" ;;
     exec) docker exec --interactive "$node" "$@" ;;
   esac
 }
@@ -172,6 +149,7 @@ kind_api_gone() { ! docker exec "lockstep-$id-control-plane" pgrep -x kube-apise
 
 kind_logs() { # DIR
   mkdir -p "$1"
-  "$(kind_program)" export logs "$1" --name "lockstep-$id" >&2
-  cp "$state/audit/audit.log" "$1/"
+  cp "$state/audit/audit.log" "$state/logs/kind.log" "$1/"
+  # kind fails if a node is off, after it has collected the logs of the others.
+  run_kind export logs "$1" --name "lockstep-$id" >&2 || log "warning: some logs are missing"
 }

@@ -76,7 +76,9 @@ fn dependencies_have_approved_licenses_and_sources() {
 /// Returns the names of the crates that installing `package` compiles for a target.
 fn compiled_for(package: &str, target: &str) -> Vec<String> {
     let output = Command::new(env!("CARGO"))
-        .args(["tree", "--locked", "--edges=normal,build", "--prefix=none", "--package", package, "--target", target])
+        .args(["tree", "--locked", "--edges=normal", "--prefix=none", "--package", package, "--target", target])
+        // `cargo install` selects the features of this package alone.
+        .env_remove("CARGO_RESOLVER_FEATURE_UNIFICATION")
         .current_dir(root())
         .output()
         .expect("cargo runs this");

@@ -1,0 +1,83 @@
+# The checks that need Docker or macOS. `make test` covers the rest.
+name: CI
+
+on:
+  push:
+    branches: [main]
+  pull_request:
+  workflow_dispatch:
+
+permissions:
+  contents: read
+
+concurrency:
+  group: ${{ github.workflow }}-${{ github.ref }}
+  cancel-in-progress: true
+
+jobs:
+  e2e:
+    name: End-to-end tests on kind (${{ matrix.suite }})
+    runs-on: ubuntu-24.04
+    timeout-minutes: 120
+    strategy:
+      fail-fast: false
+      matrix:
+        suite: [main, long]
+    env:
+      LOCKSTEP_CLUSTER_PROVIDER: kind
+    steps:
+      - uses: actions/checkout@v5
+      - uses: actions/setup-go@v6
+        with:
+          go-version: "1.26"
+          cache-dependency-path: tests/cluster/go/*/go.sum
+      - name: Install Rust
+        run: rustup toolchain install
+      - name: Raise the inotify limits for four nodes
+        run: sudo sysctl fs.inotify.max_user_instances=512 fs.inotify.max_user_watches=524288
+      # The tests download Debian's docker-registry package without root.
+      - name: Update the package lists
+        run: sudo apt-get update
+      - run: tests/e2e/run --${{ matrix.suite }}
+      - if: failure()
+        uses: actions/upload-artifact@v4
+        with:
+          name: e2e-logs-${{ matrix.suite }}
+          path: target/e2e-logs
+
+  kind:
+    name: make kind
+    runs-on: ubuntu-24.04
+    timeout-minutes: 60
+    steps:
+      - uses: actions/checkout@v5
+      # The runner has Docker, kind, kubectl and Helm.
+      - run: make kind
+      - run: make kind-down
+
+  image:
+    name: Cross-compiled image for arm64
+    runs-on: ubuntu-24.04
+    timeout-minutes: 60
+    steps:
+      - uses: actions/checkout@v5
+      - uses: docker/setup-qemu-action@v3
+      - run: docker build --platform linux/arm64 --tag lockstep:arm64 .
+      - run: docker run --rm --platform linux/arm64 lockstep:arm64 --version
+
+  macos:
+    name: CLI and plugin on macOS
+    runs-on: macos-15
+    timeout-minutes: 60
+    steps:
+      - uses: actions/checkout@v5
+      - uses: azure/setup-helm@v4
+      - name: Install Rust
+        run: rustup toolchain install
+      - run: make dist
+      - name: Run the demo from the archive
+        run: |
+          tar -xzf target/dist/lockstep-*-darwin-*.tar.gz -C "$RUNNER_TEMP" --strip-components 1
+          cd "$RUNNER_TEMP"
+          ./kubectl-lockstep --version
+          ./lockstep dev --demo

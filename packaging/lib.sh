@@ -1,0 +1,63 @@
+# shellcheck shell=bash
+# Functions that the packaging scripts share. They must work in bash 3.2 and with BSD tools, which macOS has.
+
+image_programs=(lockstep lockstep-operator lockstep-replica)
+
+die() { # MESSAGE…
+  printf '%s: %s\n' "${0##*/}" "$*" >&2
+  exit 1
+}
+
+# Before 2.34, glibc loads its DNS resolver from a shared library even in a static program. The image has no libraries,
+# so its replicas would never find each other.
+require_static_resolver() {
+  local version
+  [[ $(uname -s) == Linux ]] || die "the image needs Linux programs; on this system, run: docker build ."
+  # Other C libraries, such as musl, do not know this variable.
+  version=$(getconf GNU_LIBC_VERSION 2>/dev/null) || return 0
+  if [[ $version =~ ^glibc\ 2\.([0-9]+) ]] && ((BASH_REMATCH[1] < 34)); then
+    die "static programs cannot resolve names with $version; use glibc 2.34 or newer, or run: docker build ."
+  fi
+}
+
+# Creates the image's file system from built programs.
+stage_image() { # PROGRAMS ROOT
+  local root=$2 program
+  install -d -m 755 "$root" "$root/bin" "$root/etc" "$root/etc/ssl" "$root/etc/ssl/certs"
+  install -d -m 1777 "$root/tmp"
+  for program in "${image_programs[@]}"; do
+    [[ $(ldd "$1/$program" 2>/dev/null) != *'=>'* ]] || die "$1/$program is not static, and the image has no libraries"
+    install -m 755 "$1/$program" "$root/bin/$program"
+  done
+  printf 'root:x:0:0:root:/:/bin/false\nnonroot:x:65532:65532:nonroot:/:/bin/false\n' >"$root/etc/passwd"
+  printf 'root:x:0:\nnonroot:x:65532:\n' >"$root/etc/group"
+  certificate_authorities >"$root/etc/ssl/certs/ca-certificates.crt"
+  chmod 644 "$root"/etc/{passwd,group,ssl/certs/ca-certificates.crt}
+}
+
+# Prints the authorities with which the operator verifies OCI registries. Mozilla's list is preferred to the system's
+# bundle, which also has the private authorities of the machine that builds the image.
+certificate_authorities() {
+  local files=(/usr/share/ca-certificates/mozilla/*.crt)
+  [[ -e ${files[0]} ]] || files=(/etc/ssl/certs/ca-certificates.crt)
+  [[ -e ${files[0]} ]] || files=(/etc/pki/tls/certs/ca-bundle.crt)
+  [[ -e ${files[0]} ]] || die "found no CA certificates for the image; install the package ca-certificates"
+  printf '%s\0' "${files[@]}" | LC_ALL=C sort -z | xargs -0 awk 1
+}
+
+# Prints the pinned node image of a kind configuration.
+node_image() { # FILE
+  awk '$1 == "image:" { print $NF; exit }' "$1"
+}
+
+# Returns whether Docker's kernel allows the inotify instances that kind recommends for several nodes. With fewer, pods
+# fail with "too many open files". Docker may run in a virtual machine, so a container reads the limit.
+inotify_suffices() { # IMAGE
+  local limit
+  limit=$(docker run --rm --entrypoint cat "$1" /proc/sys/fs/inotify/max_user_instances) ||
+    die "Docker cannot run the node image $1"
+  ((limit >= 512))
+}
+
+# shellcheck disable=SC2034 # The callers of inotify_suffices print it.
+raise_inotify='sudo sysctl fs.inotify.max_user_instances=512 fs.inotify.max_user_watches=524288'
