@@ -3,6 +3,7 @@
 
 mod activate;
 mod members;
+mod quota;
 mod token;
 mod upload;
 
@@ -97,6 +98,7 @@ impl AdminService {
     /// Adds the running engine's status to `base`.
     async fn status_of(&self, running: &Running, base: ReplicaStatus) -> StatusReport {
         let status = running.core.fresh_status().await;
+        let usage = quota::usage(&status);
         let (code, not_ready) = if self.process.stage() > Stage::Up {
             (Some(NotReadyCode::Stopping), Some("is shutting down".to_owned()))
         } else {
@@ -143,6 +145,7 @@ impl AdminService {
             ..base
         };
         let mut report = StatusReport::new(status, code);
+        report.usage = Some(usage);
         report.machine = running.core.view().map(|view| view.status().clone());
         report
     }
@@ -274,7 +277,7 @@ impl v1::admin_server::Admin for AdminService {
 
     async fn set_quota(&self, request: Request<v1::SetQuotaRequest>) -> Result<Response<v1::SetQuotaResponse>, Status> {
         self.authorize(request.metadata()).await?;
-        Err(Status::unimplemented("this release has no state quota"))
+        quota::set(&self.process, request.into_inner()).await.map(Response::new)
     }
 
     async fn upload_code(

@@ -105,7 +105,8 @@ pub struct Args {
     #[arg(long, env = "LOCKSTEP_MAX_QUEUED_BYTES", value_name = "BYTES", default_value_t = 64 << 20)]
     pub max_queued_bytes: usize,
 
-    /// Size of a preallocated log segment file: a multiple of 4096 between 8 MiB and 1 GiB
+    /// Size of a preallocated log segment file: a multiple of 4096 between 8 MiB and 1 GiB. A volume that holds fewer
+    /// than 12 such segments gets smaller ones
     #[arg(long, env = "LOCKSTEP_SEGMENT_BYTES", value_name = "BYTES", default_value_t = 64 << 20)]
     pub segment_bytes: u64,
 

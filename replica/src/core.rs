@@ -14,6 +14,7 @@ mod queues;
 mod rate_limit;
 mod rejections;
 mod response_budget;
+mod usage;
 
 use std::io;
 use std::ops::ControlFlow;
@@ -26,7 +27,7 @@ use lockstep_consensus::Moment;
 use lockstep_engine::log::ReadError;
 use lockstep_engine::{DivergenceStatus, Engine, Event, Job, Output, PeerMessage, StateDoubt, Status, Task};
 use lockstep_types::Epoch;
-use lockstep_wal::Disk;
+use lockstep_wal::{Disk, FileDisk};
 use tokio::runtime::Handle;
 use tokio::sync::{mpsc, watch};
 
@@ -42,6 +43,7 @@ use crate::clock::Clock;
 use crate::log_writer::{self, Work};
 use crate::metrics::{Metrics, QueuedBytes, RequestKind};
 use crate::peers::Peers;
+use crate::resources::Monitor;
 use crate::trace::{self, Trace};
 use crate::{job_runner, task_runner};
 
@@ -62,11 +64,11 @@ impl Drop for ExitOnPanic {
 }
 
 /// The inputs for starting the core loop.
-pub(crate) struct CoreParts<D: Disk> {
-    pub engine: Engine<D>,
+pub(crate) struct CoreParts {
+    pub engine: Engine<FileDisk>,
     /// Whether the state machine runs on the core thread, and so needs no execution thread.
     pub runs_inline: bool,
-    pub disk: Arc<D>,
+    pub disk: Arc<FileDisk>,
     pub clock: Clock,
     pub peers: Arc<Peers>,
     pub metrics: Arc<Metrics>,
@@ -82,6 +84,7 @@ pub(crate) struct CoreParts<D: Disk> {
 pub(crate) struct Threads {
     wal: JoinHandle<()>,
     snapshots: JoinHandle<()>,
+    resources: Monitor,
 }
 
 impl Threads {
@@ -90,6 +93,7 @@ impl Threads {
         // The threads exit when the core loop drops their senders. A panic would already have exited the process.
         let _ = self.wal.join();
         let _ = self.snapshots.join();
+        self.resources.join();
     }
 }
 
@@ -106,7 +110,7 @@ pub(crate) fn runtime() -> io::Result<Handle> {
 
 /// Starts the core loop on `runtime`, and starts the worker threads. Responses to unary calls are delivered on the
 /// caller's runtime.
-pub(crate) fn start<D: Disk>(parts: CoreParts<D>, runtime: &Handle) -> io::Result<(CoreHandle, Threads)> {
+pub(crate) fn start(parts: CoreParts, runtime: &Handle) -> io::Result<(CoreHandle, Threads)> {
     let CoreParts {
         mut engine,
         runs_inline,
@@ -129,8 +133,10 @@ pub(crate) fn start<D: Disk>(parts: CoreParts<D>, runtime: &Handle) -> io::Resul
         Arc::clone(&last_iteration),
     );
 
-    let (batches, wal) =
-        log_writer::start(engine.take_writer(), Arc::clone(&disk), handle.control.clone(), Arc::clone(&metrics))?;
+    let writer = engine.take_writer();
+    let allocator = writer.allocator();
+    let (batches, wal) = log_writer::start(writer, Arc::clone(&disk), handle.control.clone(), Arc::clone(&metrics))?;
+    let resources = Monitor::start(Arc::clone(&disk), allocator, handle.control.clone(), publish.subscribe())?;
     let (jobs, snapshots) = job_runner::start(disk, handle.control.clone())?;
     let tasks = (!runs_inline).then(|| task_runner::start(handle.control.clone(), Arc::clone(&metrics))).transpose()?;
     let core = Core {
@@ -161,7 +167,7 @@ pub(crate) fn start<D: Disk>(parts: CoreParts<D>, runtime: &Handle) -> io::Resul
             std::process::exit(1);
         }
     });
-    Ok((handle, Threads { wal, snapshots }))
+    Ok((handle, Threads { wal, snapshots, resources }))
 }
 
 /// The state of the core loop.
@@ -238,6 +244,7 @@ impl<D: Disk> Core<D> {
                 Control::Written(batch) => self.engine.handle(now, Event::Written(batch)),
                 Control::Job(done) => self.engine.handle(now, Event::Job(done)),
                 Control::Executed(done) => self.engine.handle(now, Event::Executed(done)),
+                Control::Measured(resources) => self.engine.handle(now, Event::Measured(resources)),
                 Control::HandOver(target) => self.engine.handle(now, Event::HandOver(target)),
                 // The caller may have gone away, so send errors are ignored.
                 Control::Change(change, expected, reply) => drop(reply.send(self.engine.change(now, change, expected))),
@@ -401,6 +408,7 @@ impl<D: Disk> Core<D> {
             self.recovering = false;
             tracing::info!("log recovery finished");
         }
+        usage::log_changes(&self.publish.borrow(), &status);
         self.machine.observe_stall(status.stall.as_deref());
         self.metrics.observe_status(&status);
         self.published = now;

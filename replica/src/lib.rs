@@ -18,6 +18,7 @@
 //! - The *core* thread owns the engine and also runs the streams to and from the other replicas.
 //! - The *wal* thread writes and syncs the log. A helper, *wal-ahead*, preallocates the next segment.
 //! - The *snapshots* thread runs the engine's slow disk jobs.
+//! - The *resources* thread measures the memory limit and the volume.
 //! - The *execution* thread runs a WebAssembly state machine. A child process compiles its code.
 //!
 //! Other threads reach the engine only through channels. If the core thread or a worker thread panics, the process
@@ -35,6 +36,7 @@
 //! | `core` | The event loop that drives the engine |
 //! | `log_writer` | The thread that makes log batches durable |
 //! | `job_runner` | The thread that runs snapshot and other disk jobs |
+//! | `resources` | The thread that measures the memory limit and the volume, and releases freed memory |
 //! | `machine`, `task_runner` | The service's state machine, and the thread that runs it |
 //! | `peers` | Streams to and from the other replicas |
 //! | `clients` | Client streams, unary calls, event streams and the HTTP API |
@@ -71,6 +73,7 @@ mod messages;
 mod metrics;
 mod peers;
 mod process;
+mod resources;
 mod servers;
 mod shutdown;
 mod signals;

@@ -1,7 +1,10 @@
 //! The `wal` thread, which writes and syncs log batches in order and reports each completion to the core thread.
 //!
 //! A second thread, `wal-ahead`, zero-fills the next segment in the background so that no commit has to wait for that.
+//!
+//! A full disk does not end the process. The log waits for space, and consensus treats that like a hung disk.
 
+use std::collections::VecDeque;
 use std::io;
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, SyncSender, channel, sync_channel};
@@ -16,7 +19,7 @@ use crate::core::{Control, ExitOnPanic};
 use crate::metrics::Metrics;
 
 /// The delay before retrying to allocate a segment on a full disk.
-const DISK_FULL_RETRY: Duration = Duration::from_secs(1);
+const DISK_FULL_RETRY: Duration = Duration::from_millis(500);
 /// A batch's identifier is normally written with the next batch. After this much idle time it is written on its own.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -42,11 +45,12 @@ pub(crate) fn start<D: Disk>(
     let (batches, queue) = channel();
     let allocator = writer.allocator();
     // Allocate before the replica can vote, because zero-filling may take longer than the election timeout.
-    make_next(&allocator);
+    allocate_ahead(&allocator, &*disk);
     let (missing, missed) = sync_channel(1);
+    let ahead_disk = Arc::clone(&disk);
     let ahead = thread::Builder::new().name("wal-ahead".to_owned()).spawn(move || {
         let _guard = ExitOnPanic;
-        allocate(&allocator, &missed);
+        allocate(&allocator, &*ahead_disk, &missed);
     })?;
     let thread = thread::Builder::new().name("wal".to_owned()).spawn(move || {
         let _guard = ExitOnPanic;
@@ -78,7 +82,8 @@ fn write<D: Disk>(
     metrics: &Metrics,
     missing: SyncSender<()>,
 ) {
-    while let Some(work) = next(&mut writer, queue) {
+    let mut deferred = VecDeque::new();
+    while let Some(work) = deferred.pop_front().or_else(|| next(&mut writer, queue)) {
         let (prepared, commands) = match work {
             Work::Commit { prepared, commands } => (prepared, commands),
             Work::Compact(compaction) => {
@@ -91,6 +96,11 @@ fn write<D: Disk>(
             }
         };
         let started = Instant::now();
+        if let Some(segment) = prepared.started_segment()
+            && !wait_for_segment(&mut writer, segment, disk, queue, &mut deferred)
+        {
+            return;
+        }
         if let Err(error) = writer.commit(&prepared) {
             stop(&error);
         }
@@ -123,24 +133,63 @@ fn next<D: Disk>(writer: &mut Writer<D>, queue: &Receiver<Work>) -> Option<Work>
     queue.recv().ok()
 }
 
+/// Allocates `segment`, and waits for space if the disk is full. Work that arrives meanwhile goes to `deferred`. Returns
+/// false if the sender is dropped.
+fn wait_for_segment<D: Disk>(
+    writer: &mut Writer<D>,
+    segment: u64,
+    disk: &D,
+    queue: &Receiver<Work>,
+    deferred: &mut VecDeque<Work>,
+) -> bool {
+    let allocator = writer.allocator();
+    if make_next(&allocator) {
+        return true;
+    }
+    tracing::error!(
+        segment,
+        "no space left for the next log segment; waiting until space is freed or the volume grows"
+    );
+    loop {
+        match queue.recv_timeout(DISK_FULL_RETRY) {
+            // A compaction that keeps the last written segment does not depend on the waiting batch.
+            Ok(Work::Compact(compaction)) if compaction.first_kept() < segment => compact_log(writer, &compaction),
+            Ok(work) => deferred.push_back(work),
+            Err(RecvTimeoutError::Timeout) => writer.flush_marker().unwrap_or_else(|error| stop(&error)),
+            Err(RecvTimeoutError::Disconnected) => return false,
+        }
+        // A failing attempt would briefly take the space that a snapshot needs.
+        if (allocator.spares().1 > 0 || has_free_segments(&allocator, disk, 1)) && make_next(&allocator) {
+            tracing::info!("the log has space again");
+            return true;
+        }
+    }
+}
+
 /// The main loop of the `wal-ahead` thread.
-fn allocate<D: Disk>(allocator: &Allocator<D>, missed: &Receiver<()>) {
+fn allocate<D: Disk>(allocator: &Allocator<D>, disk: &D, missed: &Receiver<()>) {
     while let Ok(()) = missed.recv() {
-        if !make_next(allocator) {
+        if !allocate_ahead(allocator, disk) {
             thread::sleep(DISK_FULL_RETRY);
         }
     }
 }
 
+/// Allocates the next segment and returns true, unless that would take the last of the space for snapshots.
+fn allocate_ahead<D: Disk>(allocator: &Allocator<D>, disk: &D) -> bool {
+    has_free_segments(allocator, disk, 2) && make_next(allocator)
+}
+
+fn has_free_segments<D: Disk>(allocator: &Allocator<D>, disk: &D, count: u64) -> bool {
+    disk.free().ok().is_none_or(|free| free >= count * allocator.segment_bytes())
+}
+
 /// Allocates the next segment. Returns false if the disk is full.
 fn make_next<D: Disk>(allocator: &Allocator<D>) -> bool {
     match allocator.make_next() {
-        Ok(()) => true,
-        Err(CommitError::Io(failure)) if failure.is_no_space() => {
-            tracing::warn!(error = %failure, "disk is nearly full; exiting once the current segment fills up");
-            false
-        }
+        Err(CommitError::Io(failure)) if failure.is_no_space() => false,
         Err(error) => stop(&error),
+        Ok(()) => true,
     }
 }
 

@@ -5,6 +5,7 @@ mod corruption;
 mod machine;
 mod names;
 mod serve;
+mod usage;
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};
@@ -25,6 +26,7 @@ pub(crate) use serve::{QueuedBytes, routes};
 use corruption::LastFinding;
 use machine::MachineMetrics;
 use serve::Volume;
+use usage::UsageMetrics;
 
 /// All metrics of one replica.
 #[derive(Debug)]
@@ -96,6 +98,7 @@ pub(crate) struct Metrics {
     pub client_connections_refused: Counter,
     pub client_streams: Gauge,
     pub machine: MachineMetrics,
+    usage: UsageMetrics,
 }
 
 #[derive(Debug, Default)]
@@ -248,6 +251,7 @@ impl Metrics {
             client_connections_refused: Counter::default(),
             client_streams: Gauge::default(),
             machine: MachineMetrics::new(seconds()),
+            usage: UsageMetrics::default(),
         };
         metrics.register();
         // Export these series at zero from the start, so that Prometheus sees the first event as an increase.
@@ -282,6 +286,7 @@ impl Metrics {
         self.applied.set(signed(status.applied.get()));
         self.lag.set(signed(status.leader_head.map_or(0, |head| head.above(status.applied))));
         self.observe_membership(status);
+        self.usage.observe_status(status);
         self.sessions.set(signed(status.machine.sessions as u64));
         self.reply_bytes.set(signed(status.machine.reply_bytes));
         self.keys.set(signed(status.machine.keys as u64));

@@ -103,7 +103,7 @@ pub(crate) async fn run(args: Args) -> Result<(), RunError> {
     args.check()?;
     exit_with_parent(&args)?;
     let mut signals = Signals::new()?;
-    let client_limits = ClientLimits::divide(&args, None, raise_file_limit());
+    let client_limits = ClientLimits::divide(&args, lockstep_wasm::memory_limit(), raise_file_limit());
     let token = AdminToken::of(&args)?;
     let clients = listen::bind("clients", args.client_listen, "--client-listen").await?;
     let core_runtime = core::runtime().map_err(system("start a thread"))?;
@@ -302,7 +302,8 @@ impl Process {
         };
         let peer = self.args.advertise_peer.clone().unwrap_or_default();
         let addresses = Addresses { client: self.client_address.clone(), peer };
-        let wal = lockstep_wal::Options { segment_bytes: self.args.segment_bytes };
+        let segment_bytes = crate::resources::segment_bytes(self.args.segment_bytes, self.disk.size().ok());
+        let wal = lockstep_wal::Options { segment_bytes };
         let snapshots = self.args.snapshots();
         let (machine, wasm) = machine::create(&genesis)?;
         let (runs_inline, machine) = (machine.runs_inline(), Some(machine));

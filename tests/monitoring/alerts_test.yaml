@@ -285,3 +285,19 @@ tests:
         eval_time: 10m
         exp_samples:
           - { labels: '{alertname="LockstepOperatorDown"}', value: 1 }
+
+  - name: a state that nears its quota, and a full volume
+    interval: 1m
+    input_series:
+      - { series: 'lockstep_state_bytes{namespace="apps",service="kv",pod="kv-0"}', values: "89x9 90x30" }
+      - { series: 'lockstep_state_quota_bytes{namespace="apps",service="kv",pod="kv-0"}', values: "100x19 0x20" }
+      - { series: 'lockstep_disk_low{namespace="apps",service="kv",pod="kv-0"}', values: "0x9 1x30" }
+    promql_expr_test:
+      - { expr: 'ALERTS{alertname=~"LockstepStateNearQuota|LockstepDiskLow"}', eval_time: 9m, exp_samples: [] }
+      - expr: 'count by (alertname) (ALERTS{alertstate="firing",alertname=~"LockstepStateNearQuota|LockstepDiskLow"})'
+        eval_time: 16m
+        exp_samples:
+          - { labels: '{alertname="LockstepDiskLow"}', value: 1 }
+          - { labels: '{alertname="LockstepStateNearQuota"}', value: 1 }
+      # A service without a quota reports 0.
+      - { expr: 'ALERTS{alertname="LockstepStateNearQuota"}', eval_time: 25m, exp_samples: [] }

@@ -246,8 +246,31 @@ groups:
           summary: "The volume of replica {{ $labels.namespace }}/{{ $labels.pod }} is filling up"
           description: >-
             The volume of pod {{ $labels.pod }} is {{ $value | humanizePercentage }} free. It is nearly full, or will be
-            full within four hours at the last hour's rate. A replica stops when it cannot write its log.
+            full within four hours at the last hour's rate. On a full volume, the service accepts only deletes.
           runbook_url: docs/runbooks.md#lockstepvolumefillingup
+      - alert: LockstepStateNearQuota
+        expr: >-
+          max by (namespace, service) (
+          lockstep_state_bytes{namespace=~".*"} / (lockstep_state_quota_bytes{namespace=~".*"} > 0)
+          ) >= 0.9
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The state of service {{ $labels.namespace }}/{{ $labels.service }} is near its quota"
+          description: >-
+            The state has {{ $value | humanizePercentage }} of its quota. At the quota, writes that grow it are refused.
+          runbook_url: docs/runbooks.md#lockstepstatenearquota
+      - alert: LockstepDiskLow
+        expr: lockstep_disk_low{namespace=~".*"} == 1
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "The volume of replica {{ $labels.namespace }}/{{ $labels.pod }} is full"
+          description: >-
+            The volume of pod {{ $labels.pod }} has only its reserve left, so the service accepts only deletes.
+          runbook_url: docs/runbooks.md#lockstepdisklow
   - name: lockstep-operator
     rules:
       - alert: LockstepOperatorDown

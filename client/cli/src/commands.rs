@@ -7,7 +7,8 @@ use clap::{CommandFactory, Parser, Subcommand};
 
 use crate::options::{ServiceOptions, TokenOptions};
 use crate::{
-    CliError, bench, bundle, call, completion, dev, kv, load, machine, members, snapshot, status, transfer, watch, why,
+    CliError, bench, bundle, call, completion, dev, kv, load, machine, members, quota, snapshot, status, transfer,
+    watch, why,
 };
 
 /// Read, write and inspect a Lockstep service, or run one locally.
@@ -114,6 +115,14 @@ Examples:
 Example (with `lockstep dev` running):
   lockstep snapshot --admin-token-file .lockstep/kv/admin-token")]
     Snapshot(snapshot::SnapshotArgs),
+    /// Show the size of the state and its quota, or set the quota.
+    ///
+    /// Above the quota, writes that grow the state fail. Reads and deletes continue.
+    #[command(after_help = "\
+Examples:
+  lockstep quota
+  lockstep quota --output json")]
+    Quota(quota::QuotaArgs),
     /// Transfer leadership to another replica, and wait until it leads.
     #[command(after_help = "\
 Examples (with `lockstep dev` running):
@@ -203,6 +212,7 @@ impl Command {
             Command::Kv(args) => Some(&mut args.service),
             Command::Status(args) => Some(&mut args.service),
             Command::Snapshot(args) => Some(&mut args.service),
+            Command::Quota(args) => Some(&mut args.service),
             Command::Transfer(args) => Some(&mut args.service),
             Command::Members(args) => Some(&mut args.service),
             Command::Load(args) => Some(&mut args.service),
@@ -217,6 +227,7 @@ impl Command {
     pub fn token_mut(&mut self) -> Option<&mut TokenOptions> {
         match self {
             Command::Snapshot(args) => Some(&mut args.token),
+            Command::Quota(args) => args.token_mut(),
             Command::Transfer(args) => Some(&mut args.token),
             Command::Members(args) => args.token_mut(),
             Command::Machine(args) => args.token_mut(),
@@ -294,6 +305,7 @@ pub async fn execute(command: Command) -> Result<(), CliError> {
         Command::Kv(args) => kv::run(args).await,
         Command::Status(args) => status::run(args).await,
         Command::Snapshot(args) => snapshot::run(args).await,
+        Command::Quota(args) => quota::run(args).await,
         Command::Transfer(args) => transfer::run(args).await,
         Command::Members(args) => members::run(args).await,
         Command::Load(args) => load::run(args).await,

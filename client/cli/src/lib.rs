@@ -24,6 +24,7 @@ mod options;
 mod output;
 pub mod plugin;
 mod progress;
+mod quota;
 mod replacement;
 mod replica_messages;
 mod shell;

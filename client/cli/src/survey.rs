@@ -31,12 +31,14 @@ pub struct Row {
     pub not_ready_code: Option<NotReadyCode>,
     /// The state machine's code, events and timers, if the replica reported them.
     pub machine: Option<MachineStatus>,
+    /// The size of the state against its quota, and the space on the volume, if the replica reported them.
+    pub usage: Option<lockstep_client::Usage>,
 }
 
 impl Row {
     /// Creates a row without the details that only a full status report has.
     pub fn new(address: String, replica: Option<ReplicaId>, response: Result<ReplicaStatus, String>) -> Self {
-        Row { address, replica, response, not_ready_code: None, machine: None }
+        Row { address, replica, response, not_ready_code: None, machine: None, usage: None }
     }
 
     /// Returns the status if the replica responded.
@@ -262,6 +264,7 @@ pub async fn query(routes: Routes, address: String, timeout: Duration) -> (Row, 
         Ok(report) => Row {
             not_ready_code: report.not_ready_code,
             machine: report.machine,
+            usage: report.usage,
             ..Row::new(address, Some(report.status.replica), Ok(report.status))
         },
         Err(error) => Row::new(address, None, Err(error_message(error))),

@@ -99,6 +99,7 @@ async fn run(Kubectl { cluster, command }: Kubectl) -> Result<(), CliError> {
         | Command::Kv(_)
         | Command::Status(_)
         | Command::Snapshot(_)
+        | Command::Quota(_)
         | Command::Transfer(_)
         | Command::Members(_)
         | Command::Load(_)
@@ -121,6 +122,13 @@ async fn forwarded(cluster: &ClusterOptions, mut command: Command) -> Result<(),
     let name = service.name_any();
     if let Command::Machine(args) = &mut command {
         args.set_operator(Operator::of(&service, &access.tools));
+    }
+    if let Command::Quota(args) = &command
+        && let Some(patch) = args.patch_command(&access.tools.kubectl, &access.namespace, &name)
+    {
+        return Err(CliError::Usage(format!(
+            "the operator sets the quota from spec.quota; to change it, run:\n  {patch}"
+        )));
     }
     if let Some(token) = command.token_mut() {
         token.admin_token_file = None;

@@ -22,6 +22,16 @@ impl Features {
         self.peers.insert(peer, supported);
     }
 
+    /// Returns whether a peer has announced this level or a higher one.
+    pub fn supports(&self, peer: Slot, level: FeatureLevel) -> bool {
+        self.peers.get(&peer).is_some_and(|supported| *supported >= level)
+    }
+
+    /// Returns whether a service at the `current` level has `level` or may be raised to it.
+    pub fn allows(&self, level: FeatureLevel, current: FeatureLevel, consensus: &impl ConsensusView) -> bool {
+        level <= current || level <= self.common_level(consensus)
+    }
+
     /// Returns the highest level that every member supports, including standbys and members that are being removed.
     pub fn common_level(&self, consensus: &impl ConsensusView) -> FeatureLevel {
         let unknown = if planted!("silent-member-ignored") { FeatureLevel::LATEST } else { FeatureLevel::BASE };

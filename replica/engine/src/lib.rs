@@ -31,6 +31,7 @@
 //! | [`execution`] | Owns the replicated state and lends it to the tasks that apply blocks and answer reads |
 //! | `ticker`, `features` | Measure the service clock on the leader, and decide when it may raise the feature level |
 //! | [`snapshots`] | Takes, agrees on, serves and fetches snapshots, and decides how far to compact the log |
+//! | [`space`] | Derives the automatic quota, and keeps the log and the snapshots within the disks |
 //! | [`divergence`] | Compares execution digests, then fences and rebuilds a state that differs from a quorum's |
 //! | [`scrubbing`] | Rereads idle files to find latent corruption |
 //! | [`rollback`] | Detects replicas whose disks lost data that was reported as durable |
@@ -62,6 +63,7 @@ pub mod scrubbing;
 pub mod sealed;
 pub mod snapshot_files;
 pub mod snapshots;
+pub mod space;
 pub mod status;
 mod ticker;
 
@@ -78,4 +80,5 @@ pub use rollback::{BootReport, Rollback};
 pub use scrubbing::ScrubbingCounters;
 pub use snapshot_files::SnapshotError;
 pub use snapshots::{SnapshotCounters, SnapshotOptions, SnapshotStatus};
+pub use space::{DiskLevel, ReplicaCapacity, Resources, SpaceReport, Usage};
 pub use status::{MemberStatus, MembershipStatus, Progress, Status};

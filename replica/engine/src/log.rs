@@ -38,9 +38,9 @@ mod metadata;
 mod records;
 pub mod recovery;
 pub mod reservation;
+mod segments;
 
 use std::collections::{BTreeMap, VecDeque};
-use std::ops::Range;
 use std::sync::Arc;
 
 use lockstep_consensus::{HardState, Moment, Record, RecordSeq, Recovered};
@@ -398,13 +398,6 @@ impl<D: Disk> Log<D> {
         self.id
     }
 
-    /// Returns the segments that are full and durable. While a batch is being synced, the newest full segment is
-    /// excluded, because that batch may be the one that seals it.
-    pub fn full_segments(&self) -> Range<u64> {
-        let in_flight = u64::from(self.syncing.is_some());
-        self.wal.first_segment()..self.wal.active_segment() - in_flight
-    }
-
     /// Returns the total size of the queued blocks.
     pub fn queued_bytes(&self) -> usize {
         self.queued_bytes
@@ -422,12 +415,6 @@ impl<D: Disk> Log<D> {
         let location = location.expect("a block that is not in memory has a location on disk");
         let bytes = self.reader.read(location)?;
         Block::decode(bytes).map_err(|source| ReadError::Block { height, source })
-    }
-
-    /// Returns the segment of the block at `height`, which must be above the base. Returns `None` if the block is not
-    /// in a batch yet.
-    pub fn segment_of(&self, height: Height) -> Option<u64> {
-        self.locations.get(self.index(height))?.as_ref().map(|location| location.segment())
     }
 
     /// Returns the index in `locations` of a height above the base.
@@ -475,16 +462,6 @@ impl<D: Disk> Log<D> {
     /// Returns true unless a base record is still waiting to become durable.
     pub fn is_base_durable(&self) -> bool {
         self.base_record <= self.durable
-    }
-
-    /// Returns the total size of the segments from the first remaining block to the last.
-    pub fn bytes(&self) -> u64 {
-        let first = self.locations.front().copied().flatten();
-        let last = self.locations.iter().rev().find_map(|location| *location);
-        match (first, last) {
-            (Some(first), Some(last)) => (last.segment() - first.segment() + 1) * self.segment_bytes,
-            (Some(_) | None, _) => 0,
-        }
     }
 
     /// Drops the durable blocks up to height `upto` from memory. The engine calls this for blocks that it has applied

@@ -7,6 +7,7 @@ use lockstep_consensus::Message;
 use lockstep_types::{Digest, Height, Outcome, ReplicaId, SnapshotRef};
 
 use crate::rollback::PeerRecord;
+use crate::space::SpaceReport;
 
 /// The maximum number of digests in one message, which amounts to 32 KiB.
 pub const DIGESTS_MAX: usize = 1024;
@@ -91,6 +92,8 @@ pub enum PeerMessage {
         /// A prefix of the block's canonically encoded writes. `None` if they are not available.
         writes: Option<Bytes>,
     },
+    /// The sender's report on its memory and its disk. It is sent only to peers that support quotas.
+    Space(SpaceReport),
 }
 
 /// The result of a forwarded command.
@@ -143,6 +146,9 @@ impl fmt::Display for PeerMessage {
             PeerMessage::FetchWrites { height } => write!(f, "FetchWrites {height}"),
             PeerMessage::Writes { height, writes: Some(writes) } => write!(f, "Writes {height} {}B", writes.len()),
             PeerMessage::Writes { height, writes: None } => write!(f, "Writes {height} unavailable"),
+            PeerMessage::Space(SpaceReport { capacity, writable_bytes, level, .. }) => {
+                write!(f, "Space capacity={}B writable={writable_bytes}B {level:?}", capacity.state_bytes)
+            }
         }
     }
 }

@@ -6,6 +6,7 @@ use lockstep_types::{Configuration, Digest, Epoch, FeatureLevel, Height, NotRead
 use crate::divergence::{DivergenceCounters, DivergenceStatus};
 use crate::scrubbing::ScrubbingCounters;
 use crate::snapshots::{SnapshotCounters, SnapshotStatus};
+use crate::space::Usage;
 
 /// The status of a replica at one moment. The heights satisfy `applied <= committed <= head`.
 #[derive(Clone, Debug)]
@@ -50,6 +51,8 @@ pub struct Status {
     pub log_bytes: u64,
     /// Statistics of the state machine and its sessions.
     pub machine: lockstep_machine::Stats,
+    /// The quota, and the space on this replica's volume.
+    pub usage: Usage,
     /// The feature level at `applied`.
     pub feature_level: FeatureLevel,
     /// The reason why this replica cannot execute blocks, if it cannot. Unlike `not_ready`, a standby reports it too.

@@ -18,6 +18,9 @@ use smallvec::SmallVec;
 /// data fits in the L1 cache.
 pub(crate) const PREFETCH_BATCH: usize = 32;
 
+/// The capacity below which the hash index never shrinks.
+const INDEX_CAPACITY_KEPT: usize = 1 << 14;
+
 /// A key and its value.
 type Entry = (Arc<[u8]>, Bytes);
 
@@ -29,12 +32,20 @@ type Entry = (Arc<[u8]>, Bytes);
 pub(crate) struct Entries {
     slots: Vector<Entry>,
     order: OrdMap<Arc<[u8]>, u32>,
+    /// The total size of the keys and values.
+    content_bytes: u64,
 }
 
 impl Entries {
     /// Returns the number of entries.
     pub fn len(&self) -> usize {
         self.slots.len()
+    }
+
+    /// Returns the total size of the keys and values, plus `overhead` for each entry.
+    #[inline]
+    pub fn bytes(&self, overhead: u64) -> u64 {
+        self.content_bytes + overhead * self.len() as u64
     }
 
     /// Returns the value of a key. [`Indexed::find`] is faster.
@@ -111,7 +122,10 @@ impl Indexed {
             self.insert(key.into(), value);
             return None;
         };
-        Some(std::mem::replace(&mut self.entries.slots[slot as usize].1, value))
+        self.entries.content_bytes += value.len() as u64;
+        let previous = std::mem::replace(&mut self.entries.slots[slot as usize].1, value);
+        self.entries.content_bytes -= previous.len() as u64;
+        Some(previous)
     }
 
     /// Inserts a key that does not exist yet.
@@ -121,13 +135,19 @@ impl Indexed {
         self.index
             .insert_unique(IndexEntry::spread(hash), IndexEntry { hash, slot }, |entry| IndexEntry::spread(entry.hash));
         self.entries.order.insert(key.clone(), slot);
+        self.entries.content_bytes += (key.len() + value.len()) as u64;
         self.entries.slots.push_back((key, value));
     }
 
     /// Removes the entry in a slot and returns its value. The last entry moves into that slot to keep the vector dense.
     pub fn remove(&mut self, slot: u32) -> Bytes {
-        let removed = self.entries.slots[slot as usize].0.clone();
+        let (key, value) = &self.entries.slots[slot as usize];
+        self.entries.content_bytes -= (key.len() + value.len()) as u64;
+        let removed = key.clone();
         self.index_entry(&removed, slot).remove();
+        if self.index.capacity() > INDEX_CAPACITY_KEPT.max(8 * self.index.len()) {
+            self.index.shrink_to_fit(|entry| IndexEntry::spread(entry.hash));
+        }
         self.entries.order.remove(&removed);
         let last = self.entries.slots.pop_back().expect("the slot exists");
         let from = self.entries.len() as u32;
@@ -195,6 +215,8 @@ mod tests {
             for key in 0..200u8 {
                 prop_assert_eq!(indexed.find(&[key]).map(|(_, value)| value), model.get(&vec![key]));
             }
+            let bytes: usize = model.iter().map(|(key, value)| key.len() + value.len() + 7).sum();
+            prop_assert_eq!(indexed.entries().bytes(7), bytes as u64);
             prop_assert_eq!(content(&frozen.0), frozen.1);
         }
     }

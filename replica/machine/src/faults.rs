@@ -80,6 +80,10 @@ impl StateMachine for KeyValueWithFaults {
         KeyValue.check(key, value)
     }
 
+    fn may_free_space(&self, request: &[u8]) -> bool {
+        KeyValue.may_free_space(request)
+    }
+
     fn runs_inline(&self) -> bool {
         KeyValue.runs_inline()
     }

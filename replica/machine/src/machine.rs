@@ -17,6 +17,9 @@ use crate::transaction::Transaction;
 /// typically touches 1 to 20 MiB of it.
 pub const STACK_BYTES: usize = 200 << 20;
 
+/// The largest request to a user's state machine that the leader accepts while a disk is nearly full.
+pub const LOW_DISK_REQUEST_BYTES: usize = 16 << 10;
+
 /// A kind of replicated state machine. It creates the [`Instance`]s that do the work.
 ///
 /// # Determinism
@@ -63,6 +66,12 @@ pub trait StateMachine: Debug + Send + Sync {
     /// which saves two thread switches for each block and each batch of reads.
     fn runs_inline(&self) -> bool {
         false
+    }
+
+    /// Returns whether a request may be one that frees space. While a disk is nearly full, the leader refuses all other
+    /// requests without writing them to the log. The result need not be the same in every release.
+    fn may_free_space(&self, request: &[u8]) -> bool {
+        request.len() <= LOW_DISK_REQUEST_BYTES
     }
 
     /// Returns the feature level of a new service. A machine that starts at [`FeatureLevel::BASE`] must not use events

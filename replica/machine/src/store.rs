@@ -7,6 +7,7 @@ use bytes::Bytes;
 use lockstep_types::codec::Reader;
 use lockstep_types::kv::KEY_BYTES_MAX;
 use lockstep_types::limits::REQUEST_BYTES_MAX;
+use lockstep_types::quota::ENTRY_OVERHEAD;
 
 use crate::entries::{Entries, Indexed, PREFETCH_BATCH};
 
@@ -32,6 +33,11 @@ pub struct Store {
 pub struct FrozenStore(Entries);
 
 impl FrozenStore {
+    /// Returns the size of the entries in a snapshot, where each key and each value has a length prefix.
+    pub(crate) fn encoded_bytes(&self) -> u64 {
+        self.0.bytes(LENGTH_PREFIXES)
+    }
+
     /// Returns the value of `key`.
     pub fn get(&self, key: &[u8]) -> Option<&Bytes> {
         self.0.get(key)
@@ -166,6 +172,17 @@ impl Store {
         self.entries.entries().len()
     }
 
+    /// Returns the size of the store as the quota counts it.
+    #[inline]
+    pub fn bytes(&self) -> u64 {
+        self.entries.entries().bytes(ENTRY_OVERHEAD)
+    }
+
+    /// Returns the size of the entries in a snapshot.
+    pub(crate) fn encoded_bytes(&self) -> u64 {
+        self.entries.entries().bytes(LENGTH_PREFIXES)
+    }
+
     /// Returns true if the store is empty.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
@@ -184,6 +201,7 @@ impl Store {
     /// Clears the write set at the start of a block.
     pub(crate) fn begin(&mut self) {
         self.writes.clear();
+        self.writes.shrink_to(WRITES_CAPACITY_KEPT);
         self.undo.clear();
     }
 
@@ -192,6 +210,11 @@ impl Store {
         &self.writes
     }
 }
+
+/// The size of the lengths of an entry's key and value in a snapshot.
+const LENGTH_PREFIXES: u64 = 8;
+/// The capacity that the write set keeps between blocks. A migration can grow it to many times that.
+const WRITES_CAPACITY_KEPT: usize = 4 << 20;
 
 const PUT: u8 = 1;
 const DELETE: u8 = 2;

@@ -200,6 +200,11 @@ kinds! {
         WatchCompacted "watches that missed compacted events",
         LevelRaised "feature levels raised",
         LevelTooLow "commands refused for their feature level",
+        QuotaSet "quotas set or removed",
+        QuotaExceeded "calls refused by the quota",
+        ShrunkAboveQuota "calls that shrank a state above its quota",
+        CapacityLogged "capacities logged",
+        DiskFull "calls refused for low disk space",
     }
 }
 

@@ -119,7 +119,9 @@ impl From<CallError> for Status {
             // Only `KeyValue` reports a failure as a status. The other services have a field for it.
             CallError::Failed(failure) => {
                 let mut status = match failure.code {
-                    FailureCode::Busy => Status::resource_exhausted(failure.to_string()),
+                    FailureCode::Busy | FailureCode::QuotaExceeded | FailureCode::DiskFull => {
+                        Status::resource_exhausted(failure.to_string())
+                    }
                     FailureCode::KeyReused => Status::already_exists(failure.to_string()),
                     _ => Status::internal(failure.to_string()),
                 };

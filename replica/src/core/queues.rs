@@ -35,6 +35,8 @@ pub(crate) enum Control {
     Job(JobDone),
     /// The execution thread finished its task.
     Executed(TaskDone),
+    /// The memory limit and the volume were measured.
+    Measured(lockstep_engine::Resources),
     /// Transfer leadership to this voter. `None` lets consensus choose.
     HandOver(Option<Slot>),
     /// Propose a membership change, provided that the current epoch is the given one.

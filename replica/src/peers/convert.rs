@@ -4,7 +4,7 @@
 use bytes::{Bytes, BytesMut};
 use lockstep_consensus::{FetchRefusal, Message};
 use lockstep_engine::rollback::{PeerRecord, Watermark};
-use lockstep_engine::{BootReport, ForwardResult, Outgoing, PeerMessage};
+use lockstep_engine::{BootReport, DiskLevel, ForwardResult, Outgoing, PeerMessage, ReplicaCapacity, SpaceReport};
 use lockstep_types::{Block, Epoch, Height, Outcome, ReplicaId, SnapshotRef};
 use lockstep_wire::WireError;
 use lockstep_wire::convert::{block_ref, digest, digest_bytes, id_bytes, replica_id, view};
@@ -56,6 +56,7 @@ pub(crate) fn encode(outgoing: Outgoing) -> v1::PeerMessage {
         PeerMessage::Writes { height, writes } => {
             peer_message::Message::Writes(v1::Writes { height: height.get(), writes })
         }
+        PeerMessage::Space(report) => peer_message::Message::Space(encode_space(report)),
     };
     v1::PeerMessage { epoch: outgoing.epoch.get(), message: Some(message) }
 }
@@ -178,6 +179,32 @@ fn decode_snapshot(snapshot: Option<v1::SnapshotRef>) -> Result<SnapshotRef, Wir
     Ok(SnapshotRef { block, manifest: digest("snapshot.manifest", &snapshot.manifest)? })
 }
 
+fn encode_space(report: SpaceReport) -> v1::Space {
+    v1::Space {
+        state_bytes: report.capacity.state_bytes,
+        table_bytes: report.capacity.table_bytes,
+        head: report.head.get(),
+        writable_bytes: report.writable_bytes,
+        disk_low: report.level >= DiskLevel::Low,
+        disk_critical: report.level == DiskLevel::Critical,
+        wants_snapshot: report.wants_snapshot.map(Height::get),
+    }
+}
+
+fn decode_space(space: v1::Space) -> SpaceReport {
+    SpaceReport {
+        capacity: ReplicaCapacity { state_bytes: space.state_bytes, table_bytes: space.table_bytes },
+        head: Height::new(space.head),
+        writable_bytes: space.writable_bytes,
+        level: match (space.disk_critical, space.disk_low) {
+            (true, _) => DiskLevel::Critical,
+            (false, true) => DiskLevel::Low,
+            (false, false) => DiskLevel::Normal,
+        },
+        wants_snapshot: space.wants_snapshot.map(Height::new),
+    }
+}
+
 fn encode_block(block: &Block) -> Bytes {
     let parts = block.encode_parts();
     let mut bytes = BytesMut::with_capacity(parts.iter().map(Bytes::len).sum());
@@ -295,6 +322,7 @@ fn decode_message(message: peer_message::Message) -> Result<PeerMessage, WireErr
                 acknowledged: (message.have_round, Height::new(message.have)),
             });
         }
+        peer_message::Message::Space(space) => return Ok(PeerMessage::Space(decode_space(space))),
         peer_message::Message::FetchWrites(fetch) => {
             return Ok(PeerMessage::FetchWrites { height: Height::new(fetch.height) });
         }

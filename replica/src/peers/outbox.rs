@@ -211,7 +211,8 @@ fn size(message: &PeerMessage) -> usize {
             | PeerMessage::ReadIndex { .. }
             | PeerMessage::ReadIndexReply { .. }
             | PeerMessage::FetchChunk { .. }
-            | PeerMessage::FetchWrites { .. } => 0,
+            | PeerMessage::FetchWrites { .. }
+            | PeerMessage::Space(_) => 0,
         }
 }
 

@@ -17,6 +17,7 @@
 //! | [`events`] | Event streams over gRPC and HTTP |
 //! | [`http`] | Calls, queries and errors of the HTTP API |
 //! | [`snapshots`] | Taking, serving and installing snapshots |
+//! | [`quota`] | The state quota, and volumes that fill up |
 //! | [`divergence`] | A replica whose state differs from the others' |
 //! | [`startup`] | Startup failures and their messages |
 //! | [`shutdown`] | Graceful shutdown |
@@ -47,6 +48,7 @@ mod members;
 mod observability;
 mod peers;
 mod probe;
+mod quota;
 mod service;
 mod serving;
 mod shutdown;

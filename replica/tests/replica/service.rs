@@ -170,6 +170,12 @@ impl Replica {
         }
     }
 
+    /// Returns the data directory as the process sees it, which includes a [small disk](Self::small_disk).
+    pub fn mounted_data(&self) -> PathBuf {
+        let id = self.child.as_ref().expect("the replica is running").id();
+        PathBuf::from(format!("/proc/{id}/root{}", self.data.display()))
+    }
+
     /// Returns the peak resident memory of the process, in bytes.
     pub fn memory_peak(&self) -> u64 {
         let id = self.child.as_ref().expect("the replica is running").id();

@@ -143,34 +143,3 @@ async fn snapshot_request_needs_genesis_and_quorum() {
     assert_eq!(refused.code(), Code::Unavailable);
     assert!(refused.message().starts_with("no leader is known: a majority of the replicas must be up"), "{refused}");
 }
-
-#[tokio::test]
-async fn snapshot_is_skipped_on_a_nearly_full_disk() {
-    let mut service = Service::stopped(1);
-    // Space for two segments, two more that are reserved for the log, and 2 MiB.
-    if !service.replicas[0].small_disk((4 * 8 + 2) << 20) {
-        eprintln!("skipped: cannot create the namespaces for a small disk");
-        return;
-    }
-    service.replicas[0].start();
-    service.bootstrap().await;
-    service.leader().await;
-    let replica = &service.replicas[0];
-    let value = "v".repeat(1 << 19);
-    for number in 0..6 {
-        replica.put(&format!("key-{number}"), &value).await.expect("the single voter commits");
-    }
-    take_snapshot(&service, 0).await;
-    let error = eventually("the status has the error", || async { replica.status().await?.snapshots.trouble }).await;
-    assert!(error.contains(&format!("of which {} are kept for the log", 2 * (8 << 20))), "{error}");
-    let snapshots = replica.up().await.snapshots;
-    assert_eq!((snapshots.newest, snapshots.taken, snapshots.left_out), (None, 0, 1));
-    eventually("the metrics agree", || async {
-        metrics(replica).await.contains("lockstep_snapshots_left_out_total 1").then_some(())
-    })
-    .await;
-    // Write past the end of the current segment.
-    for number in 6..20 {
-        replica.put(&format!("key-{number}"), &value).await.expect("the log still has space");
-    }
-}

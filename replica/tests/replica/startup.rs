@@ -154,35 +154,6 @@ async fn log_of_another_replica_is_refused() {
 }
 
 #[tokio::test]
-async fn full_disk_stops_the_replica() {
-    let mut service = Service::stopped(1);
-    if !service.replicas[0].small_disk(30 << 20) {
-        eprintln!("skipped: cannot create the namespaces for a small disk");
-        return;
-    }
-    service.replicas[0].start();
-    service.bootstrap().await;
-    service.leader().await;
-    let replica = &mut service.replicas[0];
-    let value = "v".repeat(1 << 19);
-    let mut written = 0;
-    while replica.put("key", &value).await.is_ok() {
-        written += 1;
-        assert!(written < 100, "a disk of 30 MiB accepted {written} values of half a MiB");
-    }
-    assert!(written > 20, "a disk of 30 MiB accepted only {written} values of half a MiB");
-    assert_eq!(replica.exited().await.code(), Some(1));
-    let log = replica.log();
-    assert_eq!(
-        log.lines().last(),
-        Some(
-            "lockstep replica: no space left for log segment wal-000000000004.log; \
-             free space or grow the volume, then restart the replica"
-        )
-    );
-}
-
-#[tokio::test]
 async fn missing_token_file_is_reported() {
     let mut service = Service::stopped(1);
     let replica = &mut service.replicas[0];

@@ -1,17 +1,21 @@
 //! The commands that blocks contain, and their outcomes. Sessions make it safe to retry a command
 //! (`docs/protocol.md#sessions`).
 
-use alloc::vec::Vec;
+mod outcome;
+
 use core::fmt;
+use core::num::NonZeroU64;
 
 use bytes::Bytes;
 
+pub use outcome::{Invalid, Outcome};
+
 use crate::code::{CodeId, CodeLimits, CodeUpload};
 use crate::codec::{ByteString, DecodeError, Reader, Writer};
-use crate::failure::Failure;
 use crate::feature::FeatureLevel;
 use crate::ids::{Digest, Height};
 use crate::limits::{IDEMPOTENCY_KEY_BYTES_MAX, REQUEST_BYTES_MAX};
+use crate::quota::Capacity;
 
 /// Identifies a session by the position of its [`Command::OpenSession`] in the log.
 ///
@@ -50,10 +54,20 @@ impl fmt::Display for RequestId {
 const PLAIN: u8 = 5;
 /// The first byte of [`Command::SetFeatureLevel`].
 const SET_FEATURE_LEVEL: u8 = 7;
+/// The first byte of [`Command::Tick`].
+const TICK: u8 = 8;
 /// The first byte of [`Command::ActivateCode`].
 const ACTIVATE_CODE: u8 = 11;
 /// The first bytes of the commands that [`FeatureLevel::MACHINES`] adds.
 const MACHINE_COMMANDS: core::ops::RangeInclusive<u8> = 8..=11;
+/// The first byte of [`Command::SetCapacity`].
+const SET_CAPACITY: u8 = 13;
+/// The first byte of [`Command::RefuseExecute`].
+const REFUSE_EXECUTE: u8 = 14;
+/// The first byte of [`Command::RefuseIdempotent`].
+const REFUSE_IDEMPOTENT: u8 = 15;
+/// The first bytes of the commands that [`FeatureLevel::QUOTAS`] adds.
+const QUOTA_COMMANDS: core::ops::RangeInclusive<u8> = 12..=15;
 
 /// The maximum size of an encoded command.
 pub const COMMAND_BYTES_MAX: usize = REQUEST_BYTES_MAX + IDEMPOTENCY_KEY_BYTES_MAX + 128;
@@ -134,6 +148,33 @@ pub enum Command<B = Bytes> {
         /// The version that the activation replaces. It keeps a delayed retry from undoing a later activation.
         expected_version: u64,
     },
+    /// Sets or removes the explicit state quota.
+    SetQuota {
+        /// The quota, or `None` for the automatic quota.
+        bytes: Option<NonZeroU64>,
+    },
+    /// Records what the voters can hold. Only the leader creates this command.
+    SetCapacity {
+        /// The capacity.
+        capacity: Capacity,
+    },
+    /// Replaces a [`Command::Execute`] whose body the disks have no space for. The request fails, unless it was
+    /// executed earlier. Only the leader creates this command.
+    RefuseExecute {
+        /// The session.
+        session: SessionId,
+        /// The sequence number of the request.
+        sequence: u64,
+        /// The client has received all replies up to this number.
+        acknowledged: u64,
+    },
+    /// Replaces a [`Command::Idempotent`] in the same way.
+    RefuseIdempotent {
+        /// The client's key.
+        key: B,
+        /// The digest of the request.
+        request: Digest,
+    },
 }
 
 impl Command {
@@ -166,12 +207,18 @@ impl Command {
             }
             Command::Snapshot => out.u8(6),
             Command::SetFeatureLevel { level } => out.u8(SET_FEATURE_LEVEL).u16(level.get()),
-            Command::Tick { elapsed } => out.u8(8).u64(*elapsed),
+            Command::Tick { elapsed } => out.u8(TICK).u64(*elapsed),
             Command::Idempotent { key, body } => out.u8(9).bytes(key).bytes(body),
             Command::UploadCode { upload, offset, bytes } => upload.write(out.u8(10)).u32(*offset).bytes(bytes),
             Command::ActivateCode { id, limits, expected_version } => {
                 limits.write(out.u8(ACTIVATE_CODE).raw(&id.0)).u64(*expected_version)
             }
+            Command::SetQuota { bytes } => out.u8(12).u64(bytes.map_or(0, NonZeroU64::get)),
+            Command::SetCapacity { capacity } => capacity.write(out.u8(SET_CAPACITY)),
+            Command::RefuseExecute { session, sequence, acknowledged } => {
+                session_fields(out.u8(REFUSE_EXECUTE), *session).u64(*sequence).u64(*acknowledged)
+            }
+            Command::RefuseIdempotent { key, request } => out.u8(REFUSE_IDEMPOTENT).bytes(key).raw(request.as_bytes()),
         };
         Bytes::from(out.finish())
     }
@@ -187,10 +234,16 @@ pub fn changes_execution(command: &[u8]) -> bool {
     matches!(command.first(), Some(&(SET_FEATURE_LEVEL | ACTIVATE_CODE)))
 }
 
+/// Returns true if only a leader may create the encoded command.
+pub fn is_leader_only(command: &[u8]) -> bool {
+    matches!(command.first(), Some(&(SET_FEATURE_LEVEL | TICK | SET_CAPACITY | REFUSE_EXECUTE | REFUSE_IDEMPOTENT)))
+}
+
 /// Returns the feature level that a service needs in order to execute the encoded command.
 pub fn required_level(command: &[u8]) -> FeatureLevel {
     match command.first() {
         Some(tag) if MACHINE_COMMANDS.contains(tag) => FeatureLevel::MACHINES,
+        Some(tag) if QUOTA_COMMANDS.contains(tag) => FeatureLevel::QUOTAS,
         _ => FeatureLevel::BASE,
     }
 }
@@ -219,7 +272,7 @@ impl<B: ByteString> Command<B> {
             PLAIN => Command::Plain { body: read_body(&mut reader)? },
             6 => Command::Snapshot,
             SET_FEATURE_LEVEL => Command::SetFeatureLevel { level: FeatureLevel::new(reader.u16("feature level")?) },
-            8 => Command::Tick { elapsed: reader.u64("elapsed time")? },
+            TICK => Command::Tick { elapsed: reader.u64("elapsed time")? },
             9 => Command::Idempotent { key: read_key(&mut reader)?, body: read_body(&mut reader)? },
             10 => Command::UploadCode {
                 upload: CodeUpload::read(&mut reader)?,
@@ -231,6 +284,16 @@ impl<B: ByteString> Command<B> {
                 limits: CodeLimits::read(&mut reader)?,
                 expected_version: reader.u64("expected version")?,
             },
+            12 => Command::SetQuota { bytes: NonZeroU64::new(reader.u64("quota")?) },
+            SET_CAPACITY => Command::SetCapacity { capacity: Capacity::read(&mut reader)? },
+            REFUSE_EXECUTE => Command::RefuseExecute {
+                session: read_session(&mut reader)?,
+                sequence: reader.u64("sequence")?,
+                acknowledged: reader.u64("acknowledged")?,
+            },
+            REFUSE_IDEMPOTENT => {
+                Command::RefuseIdempotent { key: read_key(&mut reader)?, request: reader.digest("request digest")? }
+            }
             tag => return Err(DecodeError::UnknownTag { what: "command", tag }),
         };
         reader.finish("command")?;
@@ -256,6 +319,11 @@ impl fmt::Display for Command {
                 write!(f, "upload {} {offset}+{}/{}B", upload.id, bytes.len(), upload.size)
             }
             Command::ActivateCode { id, expected_version, .. } => write!(f, "activate {id} after v{expected_version}"),
+            Command::SetQuota { bytes: Some(bytes) } => write!(f, "quota {bytes}B"),
+            Command::SetQuota { bytes: None } => f.write_str("automatic quota"),
+            Command::SetCapacity { capacity } => write!(f, "capacity {}B", capacity.quota_bytes()),
+            Command::RefuseExecute { session, sequence, .. } => write!(f, "refuse {session}/{sequence}"),
+            Command::RefuseIdempotent { key, .. } => write!(f, "refuse key={}B", key.len()),
         }
     }
 }
@@ -281,163 +349,5 @@ fn read_key<B: ByteString>(reader: &mut Reader<B>) -> Result<B, DecodeError> {
     match key.len() {
         1..=IDEMPOTENCY_KEY_BYTES_MAX => Ok(key),
         _ => Err(DecodeError::OutOfRange { what: "idempotency key" }),
-    }
-}
-
-/// The result of applying a committed [`Command`]. Every replica computes the same outcome.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub enum Outcome {
-    /// The session was opened, now or by an earlier command with the same nonce.
-    SessionOpened {
-        /// The id of the session.
-        session: SessionId,
-    },
-    /// The session is closed, or had already ended.
-    SessionClosed,
-    /// The request was executed, now or earlier. A command that is not a request succeeds with an empty reply.
-    Replied {
-        /// The state machine's reply.
-        reply: Bytes,
-    },
-    /// [`Command::Resolve`] cancelled the request. It was not executed and never will be.
-    Cancelled,
-    /// The request was not executed, because earlier sequence numbers are missing. The client must resend from
-    /// `expected` on.
-    Gap {
-        /// The next sequence number of the session.
-        expected: u64,
-    },
-    /// The request was not executed, because the session has too many unacknowledged requests.
-    OverWindow {
-        /// The maximum number of requests in flight.
-        limit: u64,
-    },
-    /// The client has already acknowledged this sequence number, so its reply was dropped. This is a client bug.
-    AlreadyAcknowledged,
-    /// The session was closed or evicted. The outcomes of its requests in flight remain unknown permanently.
-    Evicted,
-    /// The command is invalid and changed nothing.
-    Invalid {
-        /// The reason.
-        reason: Invalid,
-    },
-    /// The command's block is a snapshot point.
-    SnapshotPoint {
-        /// The height of that block.
-        height: Height,
-    },
-    /// The request failed, now or earlier, and changed nothing.
-    Failed {
-        /// The reason.
-        failure: Failure,
-    },
-}
-
-impl From<Result<Bytes, Failure>> for Outcome {
-    fn from(result: Result<Bytes, Failure>) -> Self {
-        match result {
-            Ok(reply) => Outcome::Replied { reply },
-            Err(failure) => Outcome::Failed { failure },
-        }
-    }
-}
-
-/// The reason why a committed command is invalid.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Invalid {
-    /// The session id is a later position than this command, so the session cannot have been opened.
-    UnknownSession,
-    /// The sequence number is 0, or is not above `acknowledged`.
-    Sequence,
-    /// The command could not be decoded, or it needs a higher feature level.
-    Malformed,
-}
-
-impl fmt::Display for Invalid {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Invalid::UnknownSession => "no such session was ever opened",
-            Invalid::Sequence => "the sequence number must be at least 1 and above the acknowledged one",
-            Invalid::Malformed => "the command is malformed or needs a newer release",
-        })
-    }
-}
-
-impl Outcome {
-    /// Returns the canonical encoding.
-    pub fn encode(&self) -> Vec<u8> {
-        let mut out = Writer::default();
-        self.write(&mut out);
-        out.finish()
-    }
-
-    /// Appends the canonical encoding, which is an input of the execution digest.
-    pub fn write(&self, out: &mut Writer) {
-        match self {
-            Outcome::SessionOpened { session } => session_fields(out.u8(1), *session),
-            Outcome::SessionClosed => out.u8(2),
-            Outcome::Replied { reply } => out.u8(3).bytes(reply),
-            Outcome::Cancelled => out.u8(4),
-            Outcome::Gap { expected } => out.u8(5).u64(*expected),
-            Outcome::OverWindow { limit } => out.u8(6).u64(*limit),
-            Outcome::AlreadyAcknowledged => out.u8(7),
-            Outcome::Evicted => out.u8(8),
-            Outcome::Invalid { reason } => out.u8(9).u8(match reason {
-                Invalid::UnknownSession => 1,
-                Invalid::Sequence => 2,
-                Invalid::Malformed => 3,
-            }),
-            Outcome::SnapshotPoint { height } => out.u8(10).height(*height),
-            Outcome::Failed { failure } => failure.write(out.u8(11)),
-        };
-    }
-
-    /// Decodes an outcome without copying its reply.
-    ///
-    /// # Errors
-    /// The input has an unknown tag, is truncated or has trailing bytes.
-    pub fn decode(bytes: Bytes) -> Result<Self, DecodeError> {
-        let mut reader = Reader::new(bytes);
-        let outcome = match reader.u8("outcome")? {
-            1 => Outcome::SessionOpened { session: read_session(&mut reader)? },
-            2 => Outcome::SessionClosed,
-            3 => Outcome::Replied { reply: reader.bytes("reply")? },
-            4 => Outcome::Cancelled,
-            5 => Outcome::Gap { expected: reader.u64("expected sequence")? },
-            6 => Outcome::OverWindow { limit: reader.u64("window")? },
-            7 => Outcome::AlreadyAcknowledged,
-            8 => Outcome::Evicted,
-            9 => Outcome::Invalid {
-                reason: match reader.u8("reason")? {
-                    1 => Invalid::UnknownSession,
-                    2 => Invalid::Sequence,
-                    3 => Invalid::Malformed,
-                    tag => return Err(DecodeError::UnknownTag { what: "reason", tag }),
-                },
-            },
-            10 => Outcome::SnapshotPoint { height: reader.height("snapshot point")? },
-            11 => Outcome::Failed { failure: Failure::read(&mut reader)? },
-            tag => return Err(DecodeError::UnknownTag { what: "outcome", tag }),
-        };
-        reader.finish("outcome")?;
-        Ok(outcome)
-    }
-}
-
-impl fmt::Display for Outcome {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Outcome::SessionOpened { session } => write!(f, "opened {session}"),
-            Outcome::SessionClosed => f.write_str("closed"),
-            Outcome::Replied { reply } => write!(f, "replied {}B", reply.len()),
-            Outcome::Cancelled => f.write_str("cancelled"),
-            Outcome::Gap { expected } => write!(f, "gap expected={expected}"),
-            Outcome::OverWindow { limit } => write!(f, "over window limit={limit}"),
-            Outcome::AlreadyAcknowledged => f.write_str("already acknowledged"),
-            Outcome::Evicted => f.write_str("evicted"),
-            Outcome::Invalid { reason } => write!(f, "invalid: {reason}"),
-            Outcome::SnapshotPoint { height } => write!(f, "snapshot point {height}"),
-            Outcome::Failed { failure } => write!(f, "failed: {}", failure.code.name()),
-        }
     }
 }

@@ -69,6 +69,10 @@ failure_codes! {
     KeyReused = 15, "key_reused", "the idempotency key was already used for a different request";
     Conflict = 16, "conflict", "another upload or activation of code interfered; start again";
     Unsupported = 17, "unsupported", "this service runs a built-in state machine, whose code cannot be replaced";
+    QuotaExceeded = 18, "quota_exceeded",
+        "the write would take the state above its quota; delete data, or raise the quota (see `lockstep quota`)";
+    DiskFull = 19, "disk_full",
+        "a replica is low on disk space, so the service accepts only deletes; delete data, or grow the volumes";
 }
 
 impl FailureCode {

@@ -14,8 +14,10 @@ impl FeatureLevel {
     pub const BASE: FeatureLevel = FeatureLevel(1);
     /// Adds the service clock, timers, events, idempotency keys, uploaded code and snapshot format 2.
     pub const MACHINES: FeatureLevel = FeatureLevel(2);
+    /// Adds the state quota, refusals for low disk space and snapshot format 3.
+    pub const QUOTAS: FeatureLevel = FeatureLevel(3);
     /// The highest level that this release supports.
-    pub const LATEST: FeatureLevel = FeatureLevel::MACHINES;
+    pub const LATEST: FeatureLevel = FeatureLevel::QUOTAS;
 
     /// Returns the level with this number.
     pub const fn new(level: u16) -> Self {

@@ -13,6 +13,7 @@
 //! | [`failure`] | [`Failure`], the result of a request that was rolled back |
 //! | [`feature`] | [`FeatureLevel`], which switches on new commands and formats |
 //! | [`code`], [`machine`] | The code of a user's state machine, and a machine's events and status |
+//! | [`quota`] | [`Quota`] and [`Capacity`], which bound the size of the state |
 //! | [`snapshot`] | [`SnapshotRef`], which identifies a snapshot |
 //! | [`kv`] | The requests and replies of the built-in key-value state machine |
 //! | [`limits`] | The size limits that all replicas enforce |
@@ -35,6 +36,7 @@ pub mod machine;
 pub mod membership;
 #[cfg(planted)]
 pub mod planted;
+pub mod quota;
 pub mod readiness;
 pub mod snapshot;
 
@@ -48,6 +50,7 @@ pub use feature::FeatureLevel;
 pub use ids::{Digest, Epoch, Height, LogTime, ReplicaId, ServiceId, Slot, View};
 pub use machine::{MachineEvent, MachineStatus};
 pub use membership::{Change, ChangeError, Configuration};
+pub use quota::{Capacity, Quota};
 pub use readiness::NotReadyCode;
 pub use snapshot::SnapshotRef;
 

@@ -104,6 +104,8 @@ pub const BUGS: &[Bug] = &[
     bug("event-repeated", "a resumed watch repeats its last event", "protocol rule: events"),
     bug("silent-member-ignored", "the feature level ignores a member that is down", "protocol rule: feature levels"),
     bug("busy-leader-fenced", "a slow task makes the leader step down", "protocol rule: execution"),
+    bug("shrinking-refused", "a state above its quota refuses deletes too", "protocol rule: quota"),
+    bug("quota-not-restored", "restoring a snapshot drops the explicit quota", "protocol rule: quota"),
 ];
 
 /// The index of the enabled bug. A value beyond the list enables none.

@@ -3,7 +3,7 @@
 
 use std::collections::HashMap;
 use std::fs::{self, File, OpenOptions, TryLockError};
-use std::io::{self, IoSlice, Write};
+use std::io::{self, IoSlice, Read, Write};
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -89,6 +89,22 @@ impl FileDisk {
             (Err(error), _) => matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory),
             (Ok(_), Err(_)) => false,
         }
+    }
+
+    /// Returns the size of the file system.
+    pub fn size(&self) -> io::Result<u64> {
+        let system = rustix::fs::statvfs(&self.dir)?;
+        Ok(system.f_blocks.saturating_mul(system.f_frsize))
+    }
+
+    /// Occupies `len` bytes of the file system until the returned file is dropped. The file has no name, so no crash
+    /// can leave it behind.
+    pub fn occupy(&self, len: u64) -> io::Result<File> {
+        let path = self.path(&format!("ballast{TEMPORARY}"));
+        let mut file = File::create(&path)?;
+        fs::remove_file(&path)?;
+        io::copy(&mut io::repeat(0xb5).take(len), &mut file)?;
+        Ok(file)
     }
 
     fn path(&self, name: &str) -> PathBuf {

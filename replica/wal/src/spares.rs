@@ -145,6 +145,17 @@ pub struct Allocator<D> {
 }
 
 impl<D: Disk> Allocator<D> {
+    /// Returns the active segment and the number of spare segments.
+    pub fn spares(&self) -> (u64, u64) {
+        let state = self.spares.state();
+        (state.active, state.ready.len() as u64)
+    }
+
+    /// Returns the size of a new segment.
+    pub fn segment_bytes(&self) -> u64 {
+        self.spares.segment_bytes
+    }
+
     /// Zero-fills the next segment unless it exists. This takes as long as writing a whole segment.
     ///
     /// # Errors

@@ -212,6 +212,11 @@ impl<D: Disk> Wal<D> {
         self.cursor.segment
     }
 
+    /// Returns the space for batches that is left in the active segment.
+    pub fn active_segment_space(&self) -> u64 {
+        self.cursor.end - self.cursor.offset
+    }
+
     /// Returns [`Options::max_batch_bytes`] for this log.
     pub fn max_batch_bytes(&self) -> u64 {
         self.options.max_batch_bytes()
@@ -282,6 +287,11 @@ impl Prepared {
     /// Returns the sequence number of the batch.
     pub fn seq(&self) -> BatchSeq {
         self.marker.seq
+    }
+
+    /// Returns the segment that the batch starts, if it is the first of its segment.
+    pub fn started_segment(&self) -> Option<u64> {
+        self.switch.as_ref().map(|_| self.marker.segment)
     }
 
     /// Returns the size of the batch in the log, a multiple of 4 KiB.

@@ -37,7 +37,7 @@ mod module;
 mod rules;
 mod world;
 
-pub use compiler::{Compiler, run_compiler_if_requested};
+pub use compiler::{Compiler, memory_limit, run_compiler_if_requested};
 pub use error::CodeError;
 pub use lockstep_machine::STACK_BYTES;
 pub use log::{LogKind, LogLine};

@@ -258,7 +258,14 @@ impl TryFrom<Operation> for v1::request::Operation {
             }
             Operation::Command(Command::Plain { body }) => v1::request::Operation::Plain(v1::Plain { body }),
             Operation::Command(Command::Snapshot) => return Err(WireError::NotForClients { command: "snapshot" }),
-            Operation::Command(Command::SetFeatureLevel { .. } | Command::Tick { .. }) => {
+            Operation::Command(Command::SetQuota { .. }) => return Err(WireError::NotForClients { command: "quota" }),
+            Operation::Command(
+                Command::SetFeatureLevel { .. }
+                | Command::Tick { .. }
+                | Command::SetCapacity { .. }
+                | Command::RefuseExecute { .. }
+                | Command::RefuseIdempotent { .. },
+            ) => {
                 return Err(WireError::NotForClients { command: "leader" });
             }
             Operation::Command(Command::Idempotent { .. }) => {

@@ -1,9 +1,11 @@
-//! The text output of `lockstep status`: one row per replica, followed by any storage errors and divergences.
+//! The text output of `lockstep status`: one row per replica, followed by any storage errors, quota warnings and
+//! divergences.
 
 use lockstep_client::{Membership, SnapshotsStatus};
 use lockstep_types::ReplicaId;
 
 use crate::machine::file::short;
+use crate::quota;
 use crate::replica_messages::{describe_storage_error, with_subject};
 use crate::survey::{self, Row};
 use crate::table::{Cell, Tone, lag_tone, render};
@@ -31,6 +33,7 @@ pub(crate) fn table(rows: &[Row], colours: bool) -> String {
             let settled = if newest.settled { "" } else { ", not settled" };
             text += &format!("  epoch {}{settled}", newest.configuration.epoch().get());
         }
+        text.extend(quota::newest_usage(rows).map(|usage| format!("\n{}", quota::describe(&usage))));
         text += "\n\n";
     }
     let lines: Vec<[Cell; COLUMNS]> = rows.iter().map(|row| cells(row, newest)).collect();
@@ -39,6 +42,10 @@ pub(crate) fn table(rows: &[Row], colours: bool) -> String {
     for (index, (row, error)) in errors.enumerate() {
         let separator = if index == 0 { "\n" } else { "" };
         text += &format!("{separator}{}: {}\n", row.name(), describe_storage_error(error));
+    }
+    for (index, warning) in quota::warnings(rows).into_iter().enumerate() {
+        let separator = if index == 0 { "\n" } else { "" };
+        text += &format!("{separator}{warning}\n");
     }
     let divergences = rows.iter().filter_map(|row| Some((row, row.status()?.divergence.as_ref()?)));
     for (index, (row, divergence)) in divergences.enumerate() {

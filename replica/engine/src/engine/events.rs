@@ -11,6 +11,7 @@ use crate::execution::TaskDone;
 use crate::jobs::{FileError, Job, JobDone};
 use crate::message::PeerMessage;
 use crate::snapshots::Audience;
+use crate::space::Resources;
 
 /// Something that happened outside the engine.
 #[derive(Debug)]
@@ -51,6 +52,8 @@ pub enum Event {
     Unsent(Slot, u64),
     /// Leadership should be transferred to this voter. `None` selects the most up-to-date voter.
     HandOver(Option<Slot>),
+    /// The host has measured its memory and its disk. It should do so several times a second.
+    Measured(Resources),
 }
 
 impl<D: Disk, C: Consensus> Engine<D, C> {
@@ -85,6 +88,7 @@ impl<D: Disk, C: Consensus> Engine<D, C> {
             }
             Event::Unsent(to, id) => self.requests.on_forward_failed(to, id),
             Event::HandOver(target) => _ = self.step(now, Input::HandOver { target }),
+            Event::Measured(resources) => self.on_measured(now, resources),
         }
     }
 
@@ -131,6 +135,8 @@ impl<D: Disk, C: Consensus> Engine<D, C> {
             }
             PeerMessage::FetchWrites { height } => self.divergence.on_writes_request(from, height, out),
             PeerMessage::Writes { height, writes } => self.divergence.on_writes(height, writes),
+
+            PeerMessage::Space(report) => self.space.on_report(now, from, report, &self.consensus),
         }
     }
 

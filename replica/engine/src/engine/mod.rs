@@ -18,6 +18,7 @@
 //! | `step` | The only place that steps consensus and applies its effects |
 //! | `events` | The routing of peer messages and job results |
 //! | `propose` | Packing commands into blocks, with ticks and feature levels |
+//! | `resources` | Measurements of the memory and the disk |
 //! | `execute` | Applying blocks and answering reads |
 //! | `blocks` | Serving and compacting blocks |
 //! | `state` | Actions that span snapshots, divergence and the executor |
@@ -28,6 +29,7 @@ mod events;
 mod execute;
 mod options;
 mod propose;
+mod resources;
 mod start;
 mod state;
 mod status;
@@ -52,6 +54,7 @@ use crate::requests::Requests;
 use crate::rollback::{BootReport, Rollback, RollbackDetector};
 use crate::scrubbing::Scrubber;
 use crate::snapshots::Snapshots;
+use crate::space::Space;
 use crate::ticker::Ticker;
 
 pub use events::Event;
@@ -75,6 +78,7 @@ pub struct Engine<D: Disk, C = CrashConsensus> {
     recovery: LogRecovery,
     ticker: Ticker,
     features: Features,
+    space: Space,
 
     outbox: Outbox,
     /// Consensus messages that wait for a record to become durable.

@@ -1,28 +1,57 @@
 //! Turns queued commands into blocks on the leader, and adds the leader's own commands to them.
 
+use bytes::Bytes;
 use lockstep_consensus::{Input, Moment};
 use lockstep_types::{Command, FeatureLevel, LogTime, planted};
 use lockstep_wal::Disk;
 
 use super::Engine;
 use crate::consensus::Consensus;
+use crate::space::{Admission, Plan, screen};
 
 /// The number of committed blocks that may wait for a background task before the leader stops proposing. Commands then
 /// collect into fewer and larger blocks, and the log cannot run away from a slow machine.
 const BACKLOG_MAX: u64 = 2;
 
 impl<D: Disk, C: Consensus> Engine<D, C> {
-    /// Proposes the queued commands as far as the replication window allows, or a tick if a timer needs one.
+    /// Proposes the queued commands as far as the replication window and the disks allow. It also proposes a block if
+    /// a timer or the space component needs one.
     pub(super) fn propose(&mut self, now: Moment, wall: LogTime) {
         self.ticker.observe(now, self.consensus.is_leader().then(|| self.consensus.view()));
-        while (self.requests.has_queued_commands() || self.idle_tick_at().is_some_and(|at| now >= at))
+        if !self.consensus.is_leader() {
+            return self.space.on_not_leader();
+        }
+        while (self.requests.has_queued_commands() || self.is_tick_due(now) || self.space.has_news())
             && self.may_propose()
         {
-            let first = self.leader_command(now);
-            let (body, proposal) = self.requests.next_proposal(first.as_ref());
-            let proposed = self.step(now, Input::Propose { body, wall }).proposed;
-            self.requests.on_proposed(proposal, proposed.expect("consensus can propose"), &mut self.outbox);
+            let plan = self.plan(now);
+            if let Admission::Refuse(refusals) = plan.admission {
+                let machine = &*self.snapshots.spec().machine;
+                self.requests.screen_queued(|command| screen(command, machine, refusals), &mut self.outbox);
+            }
+            let takes_queued = plan.admission != Admission::Hold && self.requests.has_queued_commands();
+            if !(takes_queued || plan.snapshot || plan.capacity.is_some() || self.is_tick_due(now)) {
+                return;
+            }
+            let own = self.leader_commands(now, &plan);
+            let (body, proposal) = self.requests.next_proposal(own, takes_queued);
+            let body_bytes = body.len();
+            let block = self.step(now, Input::Propose { body, wall }).proposed.expect("consensus can propose");
+            self.space.on_proposed(now, block.height, body_bytes, &plan);
+            self.requests.on_proposed(proposal, block, &mut self.outbox);
         }
+    }
+
+    fn plan(&mut self, now: Moment) -> Plan {
+        let state = self.execution.summary();
+        let supports_quotas = || self.features.allows(FeatureLevel::QUOTAS, state.level, &self.consensus);
+        let plan = self.space.plan(now, state, self.requests.next_block_bytes(), supports_quotas, &self.consensus);
+        // This replica would skip the snapshot point.
+        Plan { snapshot: plan.snapshot && !self.snapshots.is_writing(), ..plan }
+    }
+
+    fn is_tick_due(&self, now: Moment) -> bool {
+        self.idle_tick_at().is_some_and(|at| now >= at)
     }
 
     fn may_propose(&self) -> bool {
@@ -32,18 +61,32 @@ impl<D: Disk, C: Consensus> Engine<D, C> {
             && (self.execution.runs_inline() || self.backlog() < BACKLOG_MAX)
     }
 
-    /// Returns the command that starts the next block: a tick, or a new feature level if a queued command needs it.
-    fn leader_command(&mut self, now: Moment) -> Option<Command> {
+    /// Returns the encoded commands that start the next block: a tick, a new feature level if a command needs it, and
+    /// the commands of the plan.
+    fn leader_commands(&mut self, now: Moment, plan: &Plan) -> Vec<Bytes> {
         // The interval restarts even if no tick is sent. This replica may not have applied a new level yet, and a later
         // tick must not count time from before a block that already uses the clock.
         let elapsed = self.ticker.take_elapsed(now);
         let current = self.execution.summary().level;
+        let level = match plan.capacity {
+            Some(_) => FeatureLevel::QUOTAS,
+            None => self.requests.level_to_raise(current, || self.features.common_level(&self.consensus)),
+        };
+        let mut commands = Vec::new();
+        let mut add = |command: Command| commands.push(command.encode());
         if current >= FeatureLevel::MACHINES {
-            return Some(Command::Tick { elapsed });
+            add(Command::Tick { elapsed });
         }
-        let level = self.requests.required_level();
-        (level > current && level <= self.features.common_level(&self.consensus))
-            .then_some(Command::SetFeatureLevel { level })
+        if level > current {
+            add(Command::SetFeatureLevel { level });
+        }
+        if let Some(capacity) = plan.capacity {
+            add(Command::SetCapacity { capacity });
+        }
+        if plan.snapshot {
+            add(Command::Snapshot);
+        }
+        commands
     }
 
     /// Returns the time at which the leader proposes a block for the sake of a timer. It waits for the blocks in

@@ -33,11 +33,12 @@ use crate::scrubbing::Scrubber;
 use crate::sealed;
 use crate::snapshot_files::{MachineSpec, SnapshotError};
 use crate::snapshots::Snapshots;
+use crate::space::Space;
 use crate::ticker::Ticker;
 
-/// The free space that snapshots leave for the log, in segments. The log can keep growing by this much after snapshots
-/// stop fitting.
-const RESERVE_SEGMENTS: u64 = 2;
+/// Snapshots leave this fraction of a segment free for the small files that the log depends on. They may use the rest of
+/// the disk's reserve, because only a snapshot can free the log.
+const SMALL_FILES_DIVISOR: u64 = 256;
 
 /// The reason why an engine cannot start.
 #[derive(Debug, Error)]
@@ -95,7 +96,7 @@ impl<D: Disk> Engine<D> {
         let machine = options.machine.map_or_else(|| by_name(&genesis.machine), Ok)?;
         let spec = MachineSpec { genesis: genesis.clone(), machine, chunk_sizes: options.chunks };
         let fence = Fence::load(&*disk)?;
-        let reserve = RESERVE_SEGMENTS * options.wal.segment_bytes;
+        let reserve = options.wal.segment_bytes / SMALL_FILES_DIVISOR;
         let (mut snapshots, mut state) =
             Snapshots::open(&*disk, spec, options.snapshots, reserve, fence, identity.has_log)?;
         let OpenedLog { mut log, recovered, peer_records, is_recovering, damage } =
@@ -122,17 +123,20 @@ impl<D: Disk> Engine<D> {
         outbox.report_damage(damage);
         snapshots.start_verification(executor.applied(), &mut outbox);
         let report = BootReport { boot: identity.boot, nonce: identity.start, at_boot: log.watermark() };
+        let divergence = Divergence::new(identity.boot, options.digest_interval, election_timeout, &executor);
+        let execution = Execution::new(now, executor);
         let mut engine = Engine {
             requests: Requests::new(identity.boot, options.block_bytes),
             snapshots,
-            divergence: Divergence::new(identity.boot, options.digest_interval, election_timeout, &executor),
+            divergence,
             scrubber: Scrubber::new(now, options.scrub_pause),
             rollback: RollbackDetector::new(identity.replica, report, peer_records),
             recovery: LogRecovery::new(is_recovering),
             consensus,
             writer: Some(log.writer()),
             log,
-            execution: Execution::new(now, executor),
+            space: Space::new(options.wal.segment_bytes, execution.summary()),
+            execution,
             ticker: Ticker::default(),
             features: Features::default(),
             outbox,

@@ -39,6 +39,7 @@ impl<D: Disk, C: Consensus> Engine<D, C> {
             queued_bytes: self.log.queued_bytes(),
             log_bytes: self.log.bytes(),
             machine: self.execution.summary().stats,
+            usage: self.usage(),
             feature_level: self.execution.summary().level,
             stall: self.execution.stall().map(ToString::to_string),
             snapshots: self.snapshot_status(),

@@ -14,7 +14,7 @@ use std::collections::VecDeque;
 
 use lockstep_consensus::Moment;
 use lockstep_machine::{Executor, MachineView, Stats, Unavailable};
-use lockstep_types::{Digest, FeatureLevel, Height, MachineStatus};
+use lockstep_types::{Digest, FeatureLevel, Height, MachineStatus, Quota};
 
 pub(crate) use task::{ExecutedBlock, ReadyRead, Results, Work};
 pub use task::{Task, TaskDone};
@@ -50,6 +50,8 @@ pub(crate) struct Summary {
     pub digest: Digest,
     pub stats: Stats,
     pub level: FeatureLevel,
+    pub quota: Quota,
+    pub instance_memory_bytes: u64,
     /// Microseconds of the service clock until the next timer is due.
     pub next_timer: Option<u64>,
 }
@@ -61,6 +63,8 @@ impl Summary {
             digest: executor.digest(),
             stats: executor.stats(),
             level: executor.feature_level(),
+            quota: executor.quota(),
+            instance_memory_bytes: executor.instance_memory_bytes(),
             next_timer: executor.next_timer(),
         }
     }

@@ -3,14 +3,15 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
-use lockstep_types::command::{COMMAND_BYTES_MAX, required_level};
+use lockstep_types::command::{COMMAND_BYTES_MAX, is_leader_only, required_level};
 use lockstep_types::limits::BLOCK_COMMANDS_MAX;
-use lockstep_types::{BlockRef, Command, FeatureLevel, Height, Outcome, Slot, View, block, planted};
+use lockstep_types::{BlockRef, FailureCode, FeatureLevel, Height, Invalid, Outcome, Slot, View, block, planted};
 
 use super::pending::{PENDING_BYTES_MAX, PENDING_MAX, Pending};
 use crate::client::{Answer, Token};
 use crate::message::{ForwardResult, PeerMessage};
 use crate::output::Outbox;
+use crate::space::Screened;
 
 /// The size of the count that starts a block body, and of the length that precedes each command.
 const PREFIX_BYTES: usize = 4;
@@ -74,6 +75,11 @@ impl Commands {
         if self.forwarded.contains(&(from, id)) || command.len() > COMMAND_BYTES_MAX {
             return;
         }
+        // A feature level that no member supports would stall every replica.
+        if is_leader_only(&command) {
+            let result = ForwardResult::Outcome(Outcome::Invalid { reason: Invalid::Malformed });
+            return out.send(from, PeerMessage::ForwardReply { id, result });
+        }
         if self.queue_bytes + command.len() > PENDING_BYTES_MAX || self.queue.len() >= PENDING_MAX {
             return out.send(from, PeerMessage::ForwardReply { id, result: ForwardResult::Overloaded });
         }
@@ -81,18 +87,39 @@ impl Commands {
         self.enqueue(Submitter::Peer(from, id), command);
     }
 
-    /// Returns the highest feature level that a command for the next block needs.
-    pub fn required_level(&self) -> FeatureLevel {
-        let levels = self.queue.iter().take(BLOCK_COMMANDS_MAX).map(|(_, command)| required_level(command));
-        levels.max().unwrap_or_default()
+    /// Iterates over the feature levels that the commands for the next block need.
+    pub fn required_levels(&self) -> impl Iterator<Item = FeatureLevel> {
+        self.queue.iter().take(BLOCK_COMMANDS_MAX).map(|(_, command)| required_level(command))
     }
 
-    /// Takes as many queued commands as fit into one block after `first`, and returns the block's body.
-    pub fn next_proposal(&mut self, first: Option<&Command>) -> (Bytes, Proposal) {
-        let mut commands: Vec<Bytes> = first.into_iter().map(Command::encode).collect();
+    pub fn next_block_bytes(&self) -> usize {
+        self.queue_bytes.min(self.block_bytes)
+    }
+
+    /// Replaces or answers the queued commands that `screen` does not admit.
+    pub fn screen(&mut self, screen: impl Fn(&Bytes) -> Screened, pending: &mut Pending, out: &mut Outbox) {
+        self.queue_bytes = 0;
+        for (submitter, command) in std::mem::take(&mut self.queue) {
+            match (screen(&command), submitter) {
+                (Screened::Admit, _) | (_, Submitter::Internal) => self.enqueue(submitter, command),
+                (Screened::Replace(refusal), _) => self.enqueue(submitter, refusal),
+                (Screened::Fail, _) => {
+                    self.answer(submitter, Outcome::Failed { failure: FailureCode::DiskFull.into() }, pending, out);
+                }
+                (Screened::Decline, Submitter::Client(token)) => pending.refuse_attempt(token, out),
+                (Screened::Decline, Submitter::Peer(to, id)) => {
+                    self.reply_to_peer(to, id, ForwardResult::Overloaded, out)
+                }
+            }
+        }
+    }
+
+    /// Returns the body of a block with the leader's own `commands` and, if it `takes_queued`, as many queued commands as
+    /// fit.
+    pub fn next_proposal(&mut self, mut commands: Vec<Bytes>, takes_queued: bool) -> (Bytes, Proposal) {
         let (mut submitters, own) = (vec![Submitter::Internal; commands.len()], commands.len());
         let mut size = PREFIX_BYTES + commands.iter().map(|command| PREFIX_BYTES + command.len()).sum::<usize>();
-        while let Some((_, command)) = self.queue.front() {
+        while takes_queued && let Some((_, command)) = self.queue.front() {
             size += PREFIX_BYTES + command.len();
             if commands.len() > own && (size > self.block_bytes || commands.len() == BLOCK_COMMANDS_MAX) {
                 break;
@@ -119,11 +146,16 @@ impl Commands {
             return self.decline(submitters, pending, out);
         }
         for (submitter, outcome) in submitters.into_iter().zip(outcomes) {
-            match submitter {
-                Submitter::Client(token) => pending.answer(token, Answer::Outcome(outcome), out),
-                Submitter::Peer(to, id) => self.reply_to_peer(to, id, ForwardResult::Outcome(outcome), out),
-                Submitter::Internal => {}
-            }
+            self.answer(submitter, outcome, pending, out);
+        }
+    }
+
+    #[inline]
+    fn answer(&mut self, submitter: Submitter, outcome: Outcome, pending: &mut Pending, out: &mut Outbox) {
+        match submitter {
+            Submitter::Client(token) => pending.answer(token, Answer::Outcome(outcome), out),
+            Submitter::Peer(to, id) => self.reply_to_peer(to, id, ForwardResult::Outcome(outcome), out),
+            Submitter::Internal => {}
         }
     }
 

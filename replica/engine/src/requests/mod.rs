@@ -29,6 +29,7 @@ use crate::consensus::ConsensusView;
 use crate::execution::ReadyRead;
 use crate::message::{ForwardResult, PeerMessage};
 use crate::output::{NEVER, Outbox};
+use crate::space::Screened;
 
 pub(crate) use commands::Proposal;
 use commands::{Commands, Submitter};
@@ -183,15 +184,30 @@ impl Requests {
         self.commands.enqueue(Submitter::Internal, Command::Snapshot.encode());
     }
 
-    /// Returns the highest feature level that a queued command needs.
-    pub fn required_level(&self) -> FeatureLevel {
-        self.commands.required_level()
+    /// Returns the highest feature level that a queued command needs and that the members have in `common`, or
+    /// `current` if that is higher.
+    pub fn level_to_raise(&self, current: FeatureLevel, common: impl FnOnce() -> FeatureLevel) -> FeatureLevel {
+        if current == FeatureLevel::LATEST || self.commands.required_levels().all(|level| level <= current) {
+            return current;
+        }
+        let common = common();
+        self.commands.required_levels().filter(|level| *level <= common).fold(current, FeatureLevel::max)
     }
 
-    /// Takes one block's worth of queued commands, after the leader's own `first` command. The caller proposes the body
-    /// and then calls [`Self::on_proposed`].
-    pub fn next_proposal(&mut self, first: Option<&Command>) -> (Bytes, Proposal) {
-        self.commands.next_proposal(first)
+    /// Returns the approximate size of the queued commands that fit into the next block.
+    pub fn next_block_bytes(&self) -> u64 {
+        self.commands.next_block_bytes() as u64
+    }
+
+    /// Replaces or answers the queued commands that `screen` does not admit.
+    pub fn screen_queued(&mut self, screen: impl Fn(&Bytes) -> Screened, out: &mut Outbox) {
+        self.commands.screen(screen, &mut self.pending, out);
+    }
+
+    /// Returns the body of a block with the leader's `own` commands and, if it `takes_queued`, as many queued commands as
+    /// fit. The caller proposes the body and then calls [`Self::on_proposed`].
+    pub fn next_proposal(&mut self, own: Vec<Bytes>, takes_queued: bool) -> (Bytes, Proposal) {
+        self.commands.next_proposal(own, takes_queued)
     }
 
     /// Records the block that a proposal became.

@@ -179,6 +179,15 @@ impl Pending {
         }
     }
 
+    /// Answers a command whose current attempt this replica, as the leader, does not propose.
+    pub fn refuse_attempt(&mut self, token: Token, out: &mut Outbox) {
+        let Some(request) = self.requests.get(&token) else { return };
+        // `Overloaded` would deny that an earlier attempt may have reached a log.
+        let refusal =
+            if request.attempts == 1 { Refusal::Overloaded } else { Refusal::Deadline { never_proposed: false } };
+        self.answer(token, Answer::Refused(refusal), out);
+    }
+
     /// Retries the commands that were forwarded to a replica other than `leader`, where that is safe.
     pub fn retry_stale(&mut self, leader: Option<Slot>) {
         let stale = self.select(|request| match request.location {

@@ -28,6 +28,8 @@ pub(crate) struct Catalog {
     damaged: BTreeSet<Digest>,
     /// The lowest height whose manifest was damaged or missing at startup, until a new snapshot is added.
     lost_manifest: Option<Height>,
+    /// Whether only one agreed snapshot is retained, for lack of disk space.
+    is_disk_tight: bool,
 }
 
 #[derive(Debug)]
@@ -145,9 +147,14 @@ impl Catalog {
         self.agreed().next_back().map(|snapshot| snapshot.reference).filter(|offer| offer.block.height >= log_base)
     }
 
-    /// The height of the second newest agreed snapshot, or zero. Nothing below it is needed.
+    /// The height of the oldest agreed snapshot that is retained, or zero. Nothing below it is needed.
     pub(super) fn retention_floor(&self) -> Height {
-        self.agreed().nth_back(AGREED_KEPT - 1).map_or(Height::ZERO, Snapshot::height)
+        let kept = if self.is_disk_tight { 1 } else { AGREED_KEPT };
+        self.agreed().nth_back(kept - 1).map_or(Height::ZERO, Snapshot::height)
+    }
+
+    pub(super) fn is_disk_tight(&self) -> bool {
+        self.is_disk_tight
     }
 
     /// The newest agreed snapshot below `block` that the log continues from.
@@ -213,6 +220,10 @@ impl Catalog {
 
 // Changes to snapshots.
 impl Catalog {
+    pub(super) fn set_disk_tight(&mut self, is_tight: bool) {
+        self.is_disk_tight = is_tight;
+    }
+
     /// Adds a snapshot that startup found on the disk.
     pub(super) fn add_found(&mut self, snapshot: Arc<Snapshot>, condition: Condition) {
         self.insert(Entry { snapshot, agreed: false, kept_up: false, condition });

@@ -30,6 +30,7 @@ impl Snapshots {
         if !self.writer.admit(block.height, requested) {
             return;
         }
+        self.last_attempt = (block.height, state.encoded_bytes());
         let height = if planted!("snapshot-old-members") { Height::ZERO } else { block.height };
         let manifest = Manifest {
             service: header.service,

@@ -8,6 +8,7 @@
 //! is *agreed* once a quorum has announced the same digest. Only agreed snapshots are offered to peers or used to
 //! compact the log, so a replica with a corrupt state cannot spread it. The two newest agreed snapshots are retained,
 //! and the log is compacted up to the older one. That leaves a fallback if the newer one turns out to be damaged.
+//! A replica whose disk is tight does without the fallback.
 //!
 //! **Transferring.** A replica whose next block has been compacted fetches a snapshot from all peers that have it.
 //! Serving is rate-limited and fetching has a bounded window, so that neither slows down the service.
@@ -136,8 +137,10 @@ pub(crate) struct StateHealth {
 pub(crate) struct Snapshots {
     options: SnapshotOptions,
     spec: MachineSpec,
-    /// The bytes of disk space that snapshots leave free for the log.
+    /// The bytes of disk space that snapshots leave free for the log's small files.
     reserve: u64,
+    /// The height and the approximate size of the last snapshot that this process started to write.
+    last_attempt: (Height, u64),
 
     catalog: Catalog,
     announcements: Announcements,
@@ -165,6 +168,26 @@ impl Snapshots {
 
     pub fn is_fetching(&self) -> bool {
         self.fetcher.transfer().is_some()
+    }
+
+    pub fn is_writing(&self) -> bool {
+        self.writer.is_busy()
+    }
+
+    pub fn last_attempt(&self) -> (Height, u64) {
+        self.last_attempt
+    }
+
+    pub fn newest_agreed(&self) -> Option<Height> {
+        self.catalog.agreed().next_back().map(|snapshot| snapshot.height())
+    }
+
+    /// Sets whether disk space is short. The replica then keeps one snapshot, and no log for lagging peers.
+    pub fn set_disk_tight(&mut self, is_tight: bool) {
+        if self.catalog.is_disk_tight() != is_tight {
+            self.catalog.set_disk_tight(is_tight);
+            self.prune();
+        }
     }
 
     /// Returns whether all discarded snapshots are gone from the disk.
@@ -199,7 +222,7 @@ impl Snapshots {
     pub fn status(&self, log_base: Height) -> SnapshotStatus {
         SnapshotStatus {
             newest: self.catalog.intact().next_back().map(|snapshot| snapshot.height()),
-            agreed: self.catalog.agreed().next_back().map(|snapshot| snapshot.height()),
+            agreed: self.newest_agreed(),
             log_begins_above: log_base,
             fetching: self.fetcher.transfer().map(|transfer| {
                 let (stored, total) = transfer.progress();

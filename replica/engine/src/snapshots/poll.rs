@@ -113,7 +113,7 @@ impl Snapshots {
         if executor.is_some() {
             self.start_repair(now, executor, health, consensus.log_base(), out);
         }
-        if self.base_fetch.poll_idle(now) && health.stuck && log.bytes() > self.options.retain_bytes {
+        if self.base_fetch.poll_idle(now) && health.stuck && self.is_log_too_long(log) {
             self.fetch_base(now, consensus, out);
         }
     }
@@ -175,7 +175,7 @@ impl Snapshots {
         }
     }
 
-    /// Returns the height up to which the log can be compacted: that of the second newest agreed snapshot. Within the
+    /// Returns the height up to which the log can be compacted: that of the oldest retained snapshot. Within the
     /// retention limit, a leader also keeps the blocks that responsive followers still need.
     pub fn compaction_height(
         &self,
@@ -192,11 +192,16 @@ impl Snapshots {
         if floor <= consensus.log_base() {
             return None;
         }
-        if log.bytes() > self.options.retain_bytes {
+        if self.is_log_too_long(log) {
             return Some(floor);
         }
         let progress = consensus.config().members().filter_map(|(slot, _)| consensus.acknowledged(slot, now));
         Some(progress.filter(|(_, responsive)| *responsive).map(|(height, _)| height).fold(floor, Height::min))
+    }
+
+    /// Returns whether the log must be compacted even if a replica could still use it.
+    fn is_log_too_long(&self, log: &Log<impl Disk>) -> bool {
+        self.catalog.is_disk_tight() || log.bytes() > self.options.retain_bytes
     }
 
     /// Passes newly found damage on to the host.

@@ -44,6 +44,7 @@ impl Snapshots {
             options,
             spec,
             reserve,
+            last_attempt: (Height::ZERO, 0),
             catalog: Default::default(),
             announcements: Default::default(),
             proposals: Default::default(),

@@ -14,6 +14,7 @@ mod leadership;
 mod log;
 mod log_recovery;
 mod newer_format;
+mod quota;
 mod readiness;
 mod replaced_block;
 mod rollback;

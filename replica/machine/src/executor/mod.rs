@@ -1,6 +1,7 @@
 //! The executor, which applies committed blocks to the state machine, the store, the sessions and the execution digest.
 
 mod digest;
+mod filter;
 mod reader;
 mod run;
 #[cfg(test)]
@@ -11,13 +12,14 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use lockstep_types::block::HEADER_BYTES_MAX;
-use lockstep_types::command::{changes_execution, required_level};
+use lockstep_types::command::changes_execution;
 use lockstep_types::limits::REQUEST_BYTES_MAX;
 use lockstep_types::{
-    BlockHeader, Command, Digest, Failure, FailureCode, FeatureLevel, Genesis, Height, Invalid, MachineStatus, Outcome,
+    BlockHeader, Command, Digest, Failure, FailureCode, FeatureLevel, Genesis, Height, MachineStatus, Outcome, Quota,
     SessionId, planted,
 };
 
+use filter::{Batch, merge_outcomes};
 pub use reader::StateReader;
 use run::{Activation, Instances, Run, Tally, Work};
 
@@ -110,6 +112,12 @@ pub struct Stats {
     pub answered_from_table: u64,
     /// The total number of evicted sessions.
     pub evictions: u64,
+    /// The size of the store and the timers, which the quota bounds.
+    pub state_bytes: u64,
+    /// The size of the remembered idempotency keys and their replies.
+    pub key_bytes: u64,
+    /// The approximate size of a snapshot.
+    pub snapshot_bytes: u64,
 }
 
 impl Executor {
@@ -216,7 +224,7 @@ impl Executor {
         let executed: Vec<(SessionId, u64)> = batch.owners.iter().flatten().copied().collect();
         let owned = batch.owners.iter().zip(&results).filter(|(owner, _)| owner.is_some());
         self.sessions.record(&executed, owned.map(|(_, result)| result));
-        let evicted = self.sessions.evict();
+        let evicted = self.sessions.evict(self.quota().table_bytes());
 
         let (outcomes, cached) = merge_outcomes(verdicts, results);
         let answered_from_table = cached + tally.recalled;
@@ -319,43 +327,6 @@ impl Executor {
         is_point
     }
 
-    /// Passes one command through the session table, and adds it to the batch if it must be executed.
-    fn filter<'a>(&mut self, at: Position, command: &'a [u8], batch: &mut Batch<'a>) -> Verdict {
-        const MALFORMED: Verdict = Verdict::Decided(Outcome::Invalid { reason: Invalid::Malformed });
-        // An older release cannot decode such a command, and all replicas must compute the same outcome.
-        if required_level(command) > self.system.level() {
-            return MALFORMED;
-        }
-        match Command::decode(command) {
-            Ok(Command::OpenSession { nonce }) => Verdict::Decided(self.sessions.open(at, nonce)),
-            Ok(Command::CloseSession { session }) => Verdict::Decided(self.sessions.close(at, session)),
-            Ok(Command::Execute { session, sequence, acknowledged, body }) => {
-                match self.sessions.execute(at, session, sequence, acknowledged, batch.work.len()) {
-                    Verdict::Execute => batch.push(Work::Request(body), Some((session, sequence))),
-                    verdict => verdict,
-                }
-            }
-            Ok(Command::Resolve { session, sequence }) => self.sessions.resolve(at, session, sequence),
-            Ok(Command::Plain { body }) => batch.push(Work::Request(body), None),
-            Ok(Command::Idempotent { key, body }) => batch.push(Work::Idempotent { key, request: body }, None),
-            Ok(Command::Snapshot) => Verdict::Decided(Outcome::SnapshotPoint { height: at.height }),
-            Ok(Command::SetFeatureLevel { level }) if level > self.system.level() => {
-                self.system.registers.level = level;
-                // The snapshot has the new format, which keeps an older release from starting on this data.
-                Verdict::Decided(Outcome::SnapshotPoint { height: at.height })
-            }
-            Ok(Command::SetFeatureLevel { .. }) => Verdict::Decided(Outcome::Replied { reply: Bytes::new() }),
-            Ok(Command::Tick { elapsed }) if at.index == 0 => batch.push(Work::Tick { elapsed }, None),
-            Ok(Command::UploadCode { upload, offset, bytes }) => {
-                batch.push(Work::Upload { upload: Box::new(upload), offset, bytes }, None)
-            }
-            Ok(Command::ActivateCode { id, limits, expected_version }) => {
-                batch.push(Work::Activate(Box::new(Activation { id, limits, expected_version })), None)
-            }
-            Ok(Command::Tick { .. }) | Err(_) => MALFORMED,
-        }
-    }
-
     /// Returns a reader that serves queries from the state at [`Executor::applied`].
     ///
     /// # Errors
@@ -383,6 +354,16 @@ impl Executor {
     /// Returns the service's feature level.
     pub fn feature_level(&self) -> FeatureLevel {
         self.system.level()
+    }
+
+    /// Returns the settings that bound the state.
+    pub fn quota(&self) -> Quota {
+        self.system.registers.quota
+    }
+
+    /// Returns the memory that an instance of the active code may use. It is 0 for a built-in machine.
+    pub fn instance_memory_bytes(&self) -> u64 {
+        if self.machine.runs_code() { self.system.registers.deployment.limits.memory_bytes } else { 0 }
     }
 
     /// Advances the service clock outside of a block. Only a [`Sandbox`](crate::Sandbox) may do that.
@@ -441,6 +422,11 @@ impl Executor {
             executed: self.counters.executed,
             answered_from_table: self.counters.answered_from_table,
             evictions: self.counters.evictions,
+            state_bytes: self.store.bytes() + self.system.timer_bytes(),
+            key_bytes: self.system.key_bytes(),
+            snapshot_bytes: self.store.encoded_bytes()
+                + self.system.store.encoded_bytes()
+                + self.sessions.reply_bytes(),
         }
     }
 }
@@ -450,46 +436,6 @@ impl fmt::Display for Executor {
         let Executor { applied, digest, sessions, store, .. } = self;
         write!(f, "applied={applied} digest={digest} sessions={} keys={}", sessions.len(), store.len())
     }
-}
-
-/// The commands of a block that must be executed, each with its session and sequence number if it has them.
-#[derive(Debug)]
-struct Batch<'a> {
-    work: Vec<Work<'a>>,
-    owners: Vec<Option<(SessionId, u64)>>,
-}
-
-impl<'a> Batch<'a> {
-    fn push(&mut self, work: Work<'a>, owner: Option<(SessionId, u64)>) -> Verdict {
-        self.work.push(work);
-        self.owners.push(owner);
-        Verdict::Execute
-    }
-}
-
-/// Combines the session table's verdicts with the results of the batch. Returns the outcome of each command, and the
-/// number of commands that were retries.
-fn merge_outcomes(verdicts: Vec<Verdict>, results: Vec<Outcome>) -> (Vec<Outcome>, u32) {
-    if verdicts.len() == results.len() {
-        return (results, 0);
-    }
-    // Copy the results that duplicates in this block need, before each result is moved into its own place.
-    let repeated: Vec<Outcome> =
-        verdicts.iter().filter_map(Verdict::batch_index).map(|batch_index| results[batch_index].clone()).collect();
-    let (mut results, mut repeated, mut retries) = (results.into_iter(), repeated.into_iter(), 0);
-    let outcomes = verdicts.into_iter().map(|verdict| match verdict {
-        Verdict::Execute => results.next().expect("one result for each executed command"),
-        Verdict::Decided(outcome) => outcome,
-        Verdict::Cached(outcome) => {
-            retries += 1;
-            outcome
-        }
-        Verdict::DuplicateInBatch(_) => {
-            retries += 1;
-            repeated.next().expect("one result for each duplicate")
-        }
-    });
-    (outcomes.collect(), retries)
 }
 
 /// Replaces a reply or an error that exceeds [`REPLY_BYTES_MAX`] with a failure.

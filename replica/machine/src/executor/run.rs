@@ -1,7 +1,9 @@
 //! Runs the work of one block: requests, timers and changes of code, each as an atomic call.
 
+use std::num::NonZeroU64;
+
 use bytes::Bytes;
-use lockstep_types::{CodeId, CodeLimits, CodeUpload, Digest, Failure, FailureCode, Outcome, planted};
+use lockstep_types::{Capacity, CodeId, CodeLimits, CodeUpload, Digest, Failure, FailureCode, Outcome, planted};
 use smallvec::SmallVec;
 
 use super::{BLOCK_OUTPUT_BYTES_MAX, BLOCK_STEPS_MAX, FailedTimer, TIMERS_PER_BLOCK, bounded};
@@ -10,21 +12,43 @@ use crate::store::Store;
 use crate::system::{Recall, System, TIMER_RETRY_MS};
 use crate::transaction::Transaction;
 
+/// The size by which a migration may take the state above its quota. Code that can delete data must be deployable on a
+/// full service, even if its migration writes a little.
+const MIGRATION_ALLOWANCE: u64 = 1 << 20;
+
 /// A command that has passed the session table and must be executed.
 #[derive(Debug)]
 pub(super) enum Work<'a> {
     Request(&'a [u8]),
-    Idempotent { key: &'a [u8], request: &'a [u8] },
-    Tick { elapsed: u64 },
-    Upload { upload: Box<CodeUpload>, offset: u32, bytes: &'a [u8] },
+    Idempotent {
+        key: &'a [u8],
+        request: &'a [u8],
+    },
+    Tick {
+        elapsed: u64,
+    },
+    Upload {
+        upload: Box<CodeUpload>,
+        offset: u32,
+        bytes: &'a [u8],
+    },
     Activate(Box<Activation>),
+    SetQuota(Option<NonZeroU64>),
+    SetCapacity(Box<Capacity>),
+    /// A request that the leader has refused for lack of disk space.
+    Refused,
+    /// The same for a request with an idempotency key.
+    RefusedIdempotent {
+        key: &'a [u8],
+        request: Box<Digest>,
+    },
 }
 
 impl<'a> Work<'a> {
     fn request(&self) -> Option<&'a [u8]> {
         match self {
             Work::Request(request) | Work::Idempotent { request, .. } => Some(request),
-            Work::Tick { .. } | Work::Upload { .. } | Work::Activate(_) => None,
+            _ => None,
         }
     }
 }
@@ -79,7 +103,17 @@ impl Run<'_> {
             }
             outcomes.extend(work.iter().map(|work| match work {
                 Work::Request(request) => self.request(request).into(),
-                Work::Idempotent { key, request } => self.idempotent_request(key, request),
+                Work::Idempotent { key, request } => self.idempotent_request(key, Digest::of(request), Some(request)),
+                Work::RefusedIdempotent { key, request } => self.idempotent_request(key, **request, None),
+                Work::Refused => done(Err(FailureCode::DiskFull.into())),
+                Work::SetQuota(bytes) => {
+                    self.system.registers.quota.explicit = *bytes;
+                    done(Ok(()))
+                }
+                Work::SetCapacity(capacity) => {
+                    self.system.registers.quota.capacity = Some(**capacity);
+                    done(Ok(()))
+                }
                 Work::Tick { elapsed } => self.tick(*elapsed),
                 Work::Upload { .. } | Work::Activate(_) if !self.runs_code => {
                     done(Err(FailureCode::Unsupported.into()))
@@ -92,13 +126,13 @@ impl Run<'_> {
     }
 
     fn request(&mut self, request: &[u8]) -> Result<Bytes, Failure> {
-        self.call(Transaction::WRITE_BYTES_MAX, |instance, context, transaction| {
+        self.call(Transaction::WRITE_BYTES_MAX, self.state_bytes(), |instance, context, transaction| {
             instance.apply(context, request, transaction)
         })
     }
 
-    fn idempotent_request(&mut self, key: &[u8], request: &[u8]) -> Outcome {
-        let digest = Digest::of(request);
+    /// Executes a request at most once for its key. `request` is `None` if the leader has refused it.
+    fn idempotent_request(&mut self, key: &[u8], digest: Digest, request: Option<&[u8]>) -> Outcome {
         match self.system.recall(key, digest) {
             // A recalled reply is hashed and sent like any other, so it counts against the block's budget.
             Recall::Executed(_) if self.is_full() => Outcome::Failed { failure: FailureCode::Busy.into() },
@@ -110,9 +144,10 @@ impl Run<'_> {
             Recall::Refused(failure) => Outcome::Failed { failure },
             Recall::New => {
                 let before = self.context.sequence;
-                let outcome = self.request(request).into();
-                // A request that never reached the machine may be sent again with the same key.
-                if self.context.sequence != before {
+                let outcome = request.map_or(Err(FailureCode::DiskFull.into()), |request| self.request(request)).into();
+                // A request that never reached the machine may be sent again with the same key. A refusal is final,
+                // because the client is told that no copy of its request will be executed.
+                if self.context.sequence != before || request.is_none() {
                     self.system.remember(key, digest, &outcome);
                 }
                 outcome
@@ -130,8 +165,10 @@ impl Run<'_> {
             if self.tally.steps >= BLOCK_STEPS_MAX / 2 || self.tally.bytes >= BLOCK_OUTPUT_BYTES_MAX / 2 {
                 break;
             }
+            // The size includes the timer, so that a handler on a full service can set it again.
+            let size = self.state_bytes();
             let Some(name) = self.system.take_due_timer() else { break };
-            let fired = self.call(Transaction::WRITE_BYTES_MAX, |instance, context, transaction| {
+            let fired = self.call(Transaction::WRITE_BYTES_MAX, size, |instance, context, transaction| {
                 instance.on_timer(context, &name, transaction).map(|()| Bytes::new())
             });
             if let Err(failure) = fired {
@@ -166,7 +203,8 @@ impl Run<'_> {
         let outgoing = self.instances.active.replace(incoming);
         self.context.version += 1;
         if !is_active {
-            let migrated = self.call(Transaction::MIGRATION_BYTES_MAX, |instance, context, transaction| {
+            let size = self.state_bytes() + MIGRATION_ALLOWANCE;
+            let migrated = self.call(Transaction::MIGRATION_BYTES_MAX, size, |instance, context, transaction| {
                 instance.migrate(context, transaction).map(|()| Bytes::new())
             });
             if let Err(failure) = migrated {
@@ -181,11 +219,13 @@ impl Run<'_> {
         Ok(())
     }
 
-    /// Makes one call to the active instance, and commits or rolls back its effects.
+    /// Makes one call to the active instance, and commits or rolls back its effects. The call may leave a state of
+    /// `allowed_size` whatever the quota is.
     #[inline]
     fn call(
         &mut self,
         bytes_max: usize,
+        allowed_size: u64,
         call: impl FnOnce(&mut dyn Instance, &Context, &mut Transaction) -> Result<Bytes, Failure>,
     ) -> Result<Bytes, Failure> {
         if self.is_full() {
@@ -201,6 +241,11 @@ impl Run<'_> {
         self.tally.bytes += self.transaction.bytes() + output.len();
 
         if result.is_ok()
+            && let Err(code) = self.check_quota(allowed_size)
+        {
+            result = Err(code.into());
+        }
+        if result.is_ok()
             && !self.transaction.effects().is_empty()
             && let Err(failure) = self.system.commit(self.transaction.effects())
         {
@@ -212,6 +257,31 @@ impl Run<'_> {
             Err(_) => self.transaction.roll_back(),
         }
         result
+    }
+
+    #[inline]
+    fn state_bytes(&self) -> u64 {
+        self.transaction.store().bytes() + self.system.timer_bytes()
+    }
+
+    /// Checks the size that the state will have if the current call commits.
+    #[inline]
+    fn check_quota(&self, allowed_size: u64) -> Result<(), FailureCode> {
+        let quota = &self.system.registers.quota;
+        let Some(quota_bytes) = quota.bytes() else { return Ok(()) };
+        let size = match &*self.transaction.effects().timers {
+            [] => self.state_bytes(),
+            changes => self.transaction.store().bytes() + self.system.timer_bytes_after(changes),
+        };
+        if size <= allowed_size && !planted!("shrinking-refused") {
+            Ok(())
+        } else if size > quota_bytes {
+            Err(FailureCode::QuotaExceeded)
+        } else if quota.is_disk_low() {
+            Err(FailureCode::DiskFull)
+        } else {
+            Ok(())
+        }
     }
 
     /// Returns whether the block has used up its budget, so that no further call may start.

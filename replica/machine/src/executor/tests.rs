@@ -4,6 +4,8 @@ use lockstep_types::block::HEADER_BYTES_MAX;
 use lockstep_types::kv::KvRequest;
 use lockstep_types::limits::BLOCK_BYTES_MAX;
 
+use lockstep_types::Invalid;
+
 use super::*;
 use crate::testing::{FnMachine, Log, execute, feed, genesis, journal_reply, open, plain};
 

@@ -7,7 +7,7 @@ mod tests;
 mod transaction;
 
 use bytes::Bytes;
-use lockstep_types::kv::{BLOCK_REPLY_BYTES_MAX, Expected, KvReply, KvRequest, Versioned};
+use lockstep_types::kv::{BLOCK_REPLY_BYTES_MAX, Expected, KvOperation, KvReply, KvRequest, Versioned};
 use lockstep_types::limits::REQUEST_BYTES_MAX;
 use lockstep_types::{Failure, FeatureLevel};
 
@@ -36,6 +36,17 @@ impl StateMachine for KeyValue {
 
     fn initial_level(&self) -> FeatureLevel {
         FeatureLevel::BASE
+    }
+
+    fn may_free_space(&self, request: &[u8]) -> bool {
+        match KvRequest::decode(request) {
+            Ok(KvRequest::Delete { .. }) => true,
+            Ok(KvRequest::Transaction(transaction)) => {
+                let mut operations = transaction.then.iter().chain(&transaction.otherwise);
+                !operations.any(|operation| matches!(operation, KvOperation::Put { .. }))
+            }
+            _ => false,
+        }
     }
 
     fn check(&self, key: &[u8], value: &[u8]) -> Result<(), &'static str> {

@@ -180,9 +180,11 @@ impl Sessions {
     /// - If there are too many sessions, it evicts the oldest unused ones while there are more than
     ///   [`Sessions::newcomers_max`] of them, and then the least recently used.
     /// - If the cached replies are too large, it evicts the least recently used. Unused sessions have no replies.
-    pub fn evict(&mut self) -> Vec<SessionId> {
-        let mut victims = Vec::new();
-        if !self.too_many() && self.reply_bytes <= self.reply_bytes_max {
+    ///
+    /// `table_bytes` is a further limit on the cached replies.
+    pub fn evict(&mut self, table_bytes: u64) -> Vec<SessionId> {
+        let (mut victims, reply_bytes_max) = (Vec::new(), self.reply_bytes_max.min(table_bytes));
+        if !self.too_many() && self.reply_bytes <= reply_bytes_max {
             return victims;
         }
         // Sort the sessions only when a limit is exceeded. Maintaining an LRU order would slow down every request.
@@ -203,7 +205,7 @@ impl Sessions {
             self.remove(victim);
             victims.push(victim);
         }
-        while self.reply_bytes > self.reply_bytes_max {
+        while self.reply_bytes > reply_bytes_max {
             let Reverse((_, victim)) = used.pop().expect("a cached reply belongs to a used session");
             self.remove(victim);
             victims.push(victim);

@@ -49,7 +49,8 @@ impl From<&Genesis> for Origin {
 impl Head {
     pub fn encode(&self, out: &mut Writer) {
         let Head { origin, applied, digest, since_point, counters, sessions, keys, registers, system_keys } = self;
-        let format = if registers.level == FeatureLevel::BASE { 1 } else { FORMAT };
+        // So far, each feature level has a format of its own.
+        let format = registers.level.get();
         out.u16(format).raw(origin.service.as_bytes()).bytes(origin.machine.as_bytes());
         out.u32(origin.sessions_max).u64(origin.reply_bytes_max).u64(origin.snapshot_bytes);
         out.height(*applied).raw(digest.as_bytes()).u64(*since_point);
@@ -96,7 +97,11 @@ impl Head {
             },
             sessions: count(&mut reader, "session count")?,
             keys: count(&mut reader, "key count")?,
-            registers: if format > 1 { Registers::read(&mut reader)? } else { Registers::default() },
+            registers: if format > 1 {
+                Registers::read(&mut reader, FeatureLevel::new(format))?
+            } else {
+                Registers::default()
+            },
             system_keys: if format > 1 { count(&mut reader, "system key count")? } else { 0 },
         };
         if head.since_point > 0 && head.since_point >= expected.snapshot_bytes {

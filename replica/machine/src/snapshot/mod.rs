@@ -10,11 +10,11 @@
 //!
 //! 1. The head, which is the first chunk. It has the format version, service, machine and limits, then the height,
 //!    execution digest, bytes since the last snapshot point and counters, then the numbers of sessions and keys.
-//!    Format 2 adds the system registers and the number of system entries.
+//!    Format 2 adds the system registers and the number of system entries. Format 3 adds the quota to the registers.
 //! 2. Sessions, in id order. A session's record has its id, nonce, acknowledged sequence number, last use (height 0 if
 //!    unused) and number of answers. One record for each answer follows.
 //! 3. Store entries, in key order. Each record has a key and a value.
-//! 4. In format 2, the entries of the system store, in the same form.
+//! 4. From format 2 on, the entries of the system store, in the same form.
 //!
 //! The service's feature level selects the format, so replicas of different releases write the same chunks.
 //!
@@ -44,7 +44,7 @@ use crate::sessions::{Answer, Session, Sessions};
 use crate::store::{FrozenStore, Store};
 
 /// The newest version of the chunk format.
-const FORMAT: u16 = 2;
+const FORMAT: u16 = 3;
 
 const HEAD: u8 = 1;
 const SESSIONS: u8 = 2;
@@ -91,6 +91,11 @@ impl Frozen {
     /// Returns the execution digest at that height.
     pub fn digest(&self) -> Digest {
         self.head.digest
+    }
+
+    /// Returns the approximate size of the snapshot.
+    pub fn encoded_bytes(&self) -> u64 {
+        self.store.encoded_bytes() + self.system.encoded_bytes() + self.sessions.reply_bytes()
     }
 
     /// Returns the chunks of the snapshot, which are encoded lazily. There is always at least the head chunk.

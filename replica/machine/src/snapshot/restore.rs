@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use lockstep_types::codec::Reader;
 use lockstep_types::limits::SESSION_WINDOW;
-use lockstep_types::{Failure, Genesis, Height, SessionId};
+use lockstep_types::{Failure, Genesis, Height, SessionId, planted};
 
 use super::chunker::{CHUNK_BYTES_MAX, ChunkSizes, Chunker};
 use super::error::{Fault, RestoreError};
@@ -131,6 +131,9 @@ impl Restoring {
                     return Err(Fault::OutOfRange { what: "feature level" });
                 }
                 self.system.registers = head.registers.clone();
+                if planted!("quota-not-restored") {
+                    self.system.registers.quota.explicit = None;
+                }
                 self.head = Some(head);
                 self.kind = HEAD;
                 return Ok(());

@@ -40,7 +40,7 @@ impl System {
                 Recall::Refused(FailureCode::KeyReused.into())
             };
         }
-        while self.totals.key_bytes >= self.retention.key_bytes {
+        while self.totals.key_bytes >= self.retention.key_bytes.min(self.registers.quota.table_bytes()) {
             if !self.forget_oldest_key(self.retention.key_age_min) {
                 return Recall::Refused(FailureCode::Busy.into());
             }

@@ -73,6 +73,7 @@ struct Totals {
     keys: u64,
     key_bytes: u64,
     timers: u64,
+    timer_bytes: u64,
 }
 
 impl System {
@@ -82,6 +83,11 @@ impl System {
 
     pub fn level(&self) -> FeatureLevel {
         self.registers.level
+    }
+
+    /// Returns the size of the remembered idempotency keys and their replies.
+    pub fn key_bytes(&self) -> u64 {
+        self.totals.key_bytes
     }
 
     /// Applies the events and timer changes of a call.
@@ -104,7 +110,7 @@ impl System {
             Some((&events::EVENTS, rest)) => self.restore_event(rest, &value)?,
             Some((&idempotency::BY_KEY, rest)) => self.restore_key(rest, &value)?,
             Some((&idempotency::BY_AGE, rest)) => idempotency::check_age(rest, &value)?,
-            Some((&timers::BY_NAME, _)) => self.restore_timer(&value)?,
+            Some((&timers::BY_NAME, name)) => self.restore_timer(name, &value)?,
             Some((&timers::BY_DEADLINE, rest)) => timers::check_deadline(rest)?,
             _ => return Err("unknown system table"),
         }

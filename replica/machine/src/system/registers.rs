@@ -1,9 +1,11 @@
 //! The scalar part of the system state, and its canonical encoding.
 
+use std::num::NonZeroU64;
+
 use lockstep_types::codec::{Reader, Writer};
 use lockstep_types::{
-    CodeId, CodeLimits, CodeUpload, DecodeError, Deployment, FailedMigration, Failure, FeatureLevel, LogTime,
-    StagedCode,
+    Capacity, CodeId, CodeLimits, CodeUpload, DecodeError, Deployment, FailedMigration, Failure, FeatureLevel, LogTime,
+    Quota, StagedCode,
 };
 
 use crate::snapshot::COUNT_MAX;
@@ -22,11 +24,13 @@ pub(crate) struct Registers {
     /// The number of the newest idempotency key.
     pub last_key: u64,
     pub deployment: Deployment,
+    /// Stored and hashed from [`FeatureLevel::QUOTAS`] on.
+    pub quota: Quota,
 }
 
 impl Registers {
     pub fn write(&self, out: &mut Writer) {
-        let Registers { level, log_time, clock, last_event, last_key, deployment } = self;
+        let Registers { level, log_time, clock, last_event, last_key, deployment, quota } = self;
         out.u16(level.get()).u64(log_time.as_millis()).u64(*clock).u64(*last_event).u64(*last_key);
         let Deployment { version, active, limits, previous, staged, failed } = deployment;
         limits.write(out.u64(*version));
@@ -37,11 +41,15 @@ impl Registers {
         write_option(out, failed.as_ref(), |failed, out| {
             failed.failure.write(failed.limits.write(out.raw(&failed.id.0)))
         });
+        if *level >= FeatureLevel::QUOTAS {
+            out.u64(quota.explicit.map_or(0, NonZeroU64::get));
+            write_option(out, quota.capacity.as_ref(), |capacity, out| capacity.write(out));
+        }
     }
 
-    pub fn read(reader: &mut Reader) -> Result<Self, DecodeError> {
-        let level = FeatureLevel::new(reader.u16("feature level")?);
-        if level != FeatureLevel::MACHINES {
+    /// Reads the registers of a snapshot whose format belongs to `level`.
+    pub fn read(reader: &mut Reader, level: FeatureLevel) -> Result<Self, DecodeError> {
+        if reader.u16("feature level")? != level.get() {
             return Err(DecodeError::OutOfRange { what: "feature level" });
         }
         Ok(Registers {
@@ -58,8 +66,13 @@ impl Registers {
                 staged: read_option(reader, read_staged)?,
                 failed: read_option(reader, read_failed)?,
             },
+            quota: if level >= FeatureLevel::QUOTAS { read_quota(reader)? } else { Quota::default() },
         })
     }
+}
+
+fn read_quota(reader: &mut Reader) -> Result<Quota, DecodeError> {
+    Ok(Quota { explicit: NonZeroU64::new(reader.u64("quota")?), capacity: read_option(reader, Capacity::read)? })
 }
 
 fn read_staged(reader: &mut Reader) -> Result<StagedCode, DecodeError> {

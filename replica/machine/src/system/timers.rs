@@ -6,6 +6,7 @@
 
 use std::collections::BTreeMap;
 
+use lockstep_types::quota::ENTRY_OVERHEAD;
 use lockstep_types::{Failure, FailureCode};
 
 use super::{System, key, split_number};
@@ -47,9 +48,26 @@ impl System {
         Some(name)
     }
 
+    /// Returns the size of the timers as the quota counts it.
+    #[inline]
+    pub fn timer_bytes(&self) -> u64 {
+        self.totals.timer_bytes
+    }
+
+    /// Returns the size that the timers would have after a call's changes.
+    pub fn timer_bytes_after(&self, changes: &[(Vec<u8>, Option<u64>)]) -> u64 {
+        last_changes(changes).into_iter().fold(self.totals.timer_bytes, |total, (name, delay)| {
+            match (self.store.get(&key(BY_NAME, &[name])), delay) {
+                (None, Some(_)) => total + timer_bytes(name),
+                (Some(_), None) => total - timer_bytes(name),
+                _ => total,
+            }
+        })
+    }
+
     /// Applies all of a call's timer changes, or none.
     pub(super) fn change_timers(&mut self, changes: &[(Vec<u8>, Option<u64>)]) -> Result<(), Failure> {
-        let last: BTreeMap<&[u8], Option<u64>> = changes.iter().map(|(name, delay)| (&**name, *delay)).collect();
+        let last = last_changes(changes);
         let set = last.values().flatten().count() as u64;
         let replaced = last.keys().filter(|name| self.store.get(&key(BY_NAME, &[name])).is_some()).count() as u64;
         if self.totals.timers + set - replaced > TIMERS_MAX {
@@ -71,6 +89,7 @@ impl System {
         self.store.put(&key(BY_NAME, &[name]), deadline.to_be_bytes().to_vec());
         self.store.put(&deadline_key(deadline, name), Vec::new());
         self.totals.timers += 1;
+        self.totals.timer_bytes += timer_bytes(name);
     }
 
     fn cancel_timer(&mut self, name: &[u8]) {
@@ -79,17 +98,29 @@ impl System {
         self.store.delete(&by_name);
         self.store.delete(&deadline_key(deadline, name));
         self.totals.timers -= 1;
+        self.totals.timer_bytes -= timer_bytes(name);
     }
 
     fn first_timer(&self) -> Option<(u64, &[u8])> {
         split_number(self.first(BY_DEADLINE)?.0)
     }
 
-    pub(super) fn restore_timer(&mut self, deadline: &[u8]) -> Result<(), &'static str> {
+    pub(super) fn restore_timer(&mut self, name: &[u8], deadline: &[u8]) -> Result<(), &'static str> {
         let Some((_, [])) = split_number(deadline) else { return Err("malformed timer") };
         self.totals.timers += 1;
+        self.totals.timer_bytes += timer_bytes(name);
         Ok(())
     }
+}
+
+/// Returns the last change of each timer.
+fn last_changes(changes: &[(Vec<u8>, Option<u64>)]) -> BTreeMap<&[u8], Option<u64>> {
+    changes.iter().map(|(name, delay)| (&**name, *delay)).collect()
+}
+
+/// A timer has an entry in both tables.
+fn timer_bytes(name: &[u8]) -> u64 {
+    2 * (ENTRY_OVERHEAD + name.len() as u64)
 }
 
 pub(super) fn check_deadline(key: &[u8]) -> Result<(), &'static str> {

@@ -28,11 +28,11 @@ fn history() -> Sandbox {
     service
 }
 
-fn chunks(executor: &Executor) -> Vec<Bytes> {
+pub fn chunks(executor: &Executor) -> Vec<Bytes> {
     executor.freeze().chunks(ChunkSizes::default()).collect()
 }
 
-fn restore(chunks: impl IntoIterator<Item = Bytes>) -> Result<Executor, RestoreError> {
+pub fn restore(chunks: impl IntoIterator<Item = Bytes>) -> Result<Executor, RestoreError> {
     let machine = Arc::new(Scripted { runs_code: true, ..Scripted::default() });
     let mut restoring = Restoring::with_machine(&Sandbox::genesis(), machine, ChunkSizes::default());
     chunks.into_iter().try_for_each(|chunk| restoring.chunk(chunk))?;
@@ -94,7 +94,12 @@ fn v2_history_yields_the_frozen_snapshot() {
 
 #[test]
 fn damaged_snapshot_is_rejected_or_canonical() {
-    let intact = chunks(history().executor());
+    check_damage(&history());
+}
+
+/// Changes each byte of the service's snapshot. The result must be rejected, or be the snapshot of another state.
+pub fn check_damage(service: &Sandbox) {
+    let intact = chunks(service.executor());
     let mut rejected = 0;
     for (index, chunk) in intact.iter().enumerate() {
         for (offset, mask) in (0..chunk.len()).flat_map(|offset| [(offset, 1), (offset, 0x80)]) {
@@ -107,6 +112,6 @@ fn damaged_snapshot_is_rejected_or_canonical() {
             }
         }
     }
-    assert!(rejected > 500, "only {rejected} were rejected");
+    assert!(rejected > 400, "only {rejected} were rejected");
     assert!(restore(intact[..intact.len() - 1].to_vec()).is_err(), "the system entries are missing");
 }

@@ -1,8 +1,10 @@
-//! Tests of the machine contract: rollback, limits, events, timers, idempotency keys, code and feature levels.
+//! Tests of the machine contract: rollback, limits, events, timers, idempotency keys, code, quotas and feature levels.
 
 mod calls;
 mod code;
 mod format_v2;
+mod format_v3;
 mod idempotency;
+mod quota;
 mod script;
 mod timers;

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use lockstep_engine::AppliedBlock;
 use lockstep_types::{
-    Command, Failure, FailureCode, Height, MachineEvent, MachineStatus, Outcome, SessionId, View, block,
+    Command, Digest, Failure, FailureCode, Height, MachineEvent, MachineStatus, Outcome, SessionId, View, block,
 };
 
 use super::machine_model::{BlockResult, MachineModel, State, Wait};
@@ -102,6 +102,11 @@ impl MachineChecker {
         &self.model.history.last().expect("the history starts at the genesis").status
     }
 
+    /// Returns the newest size of the state.
+    pub fn state_bytes(&self) -> u64 {
+        self.model.history.last().expect("the history starts at the genesis").bytes
+    }
+
     /// Returns the status after the block at `height`, which a replica has applied.
     pub fn status_at(&self, height: Height) -> &MachineStatus {
         &self.model.history[height.get() as usize].status
@@ -120,7 +125,15 @@ impl MachineChecker {
             require!(expected.as_ref() == Some(outcome), OUTCOMES, "{command} gets {outcome:?}, not {expected:?}");
             return Ok(());
         }
-        let known = self.outcomes.get(&command.encode()).into_iter().flatten();
+        // The leader may have replaced the command with a refusal.
+        let refusal = match command {
+            Command::Idempotent { key, body } => {
+                Some(Command::RefuseIdempotent { key: key.clone(), request: Digest::of(body) })
+            }
+            _ => None,
+        };
+        let known =
+            [command].into_iter().chain(&refusal).filter_map(|form| self.outcomes.get(&form.encode())).flatten();
         let possible: Vec<&Outcome> = known.filter(|(height, _)| *height > floor).map(|(_, outcome)| outcome).collect();
         require!(possible.contains(&outcome), OUTCOMES, "{command} gets {outcome:?}, which is not among {possible:?}");
         Ok(())
@@ -142,7 +155,7 @@ impl MachineChecker {
         let reading = Reading::decode(reply).expect("the machine answers a query with a reading");
         let height = reading.height;
         require!(height >= floor, "linearizable", "a query that began at {floor} sees {height}");
-        let State { status, ledger, program } = &self.model.history[height.get() as usize];
+        let State { status, ledger, program, .. } = &self.model.history[height.get() as usize];
         let version = status.deployment.version;
         let expected = program.map(|program| Reading { height, ledger: *ledger, tag: program.tag, version });
         require!(Some(reading) == expected, "queries match the machine model", "{reading:?} is not {expected:?}");

@@ -1,5 +1,5 @@
 //! A reference model of everything that surrounds a state machine: the feature level, uploads and activations, the
-//! service clock, timers, events, idempotency keys and the budget of a block (`docs/protocol.md`).
+//! service clock, timers, events, idempotency keys, the quota and the budget of a block (`docs/protocol.md`).
 //!
 //! The model executes each committed block once and keeps the result at every height. A call that fails is never
 //! applied to it, so it needs no rollback.
@@ -9,20 +9,24 @@ use std::collections::{BTreeMap, VecDeque};
 use bytes::Bytes;
 use lockstep_machine::{BLOCK_STEPS_MAX, TICK_MAX, TIMER_RETRY_MS};
 use lockstep_types::command::required_level;
+use lockstep_types::quota::ENTRY_OVERHEAD;
 use lockstep_types::{
-    CodeId, CodeLimits, CodeUpload, Command, FailedMigration, Failure, FailureCode, Height, Invalid, MachineEvent,
-    MachineStatus, Outcome, SessionId, StagedCode,
+    CodeId, CodeLimits, CodeUpload, Command, Digest, FailedMigration, Failure, FailureCode, Height, Invalid,
+    MachineEvent, MachineStatus, Outcome, Quota, SessionId, StagedCode,
 };
 
+use super::model::Model;
 use crate::Micros;
 use crate::counters::{Counters, Kind};
-use crate::machine::{Effects, MachinePlan, Program, Script, TimerName, extend_ledger, topic};
+use crate::machine::{Effects, LEDGER, MachinePlan, Program, Script, TimerName, extend_ledger, topic};
 
 /// What clients and hosts can observe at one height.
 #[derive(Clone, Debug)]
 pub(super) struct State {
     pub status: MachineStatus,
     pub ledger: u64,
+    /// The size of the state.
+    pub bytes: u64,
     /// The program that executes requests.
     pub program: Option<Program>,
 }
@@ -46,6 +50,9 @@ pub(super) struct MachineModel {
     key_heights: BTreeMap<Bytes, Height>,
     /// The last sequence number of each session that was executed or cancelled.
     sessions: BTreeMap<SessionId, u64>,
+    /// The key-value requests that have succeeded, for their size.
+    key_values: Model,
+    quota: Quota,
     /// The steps of the current block.
     steps: u64,
     result: BlockResult,
@@ -61,7 +68,7 @@ struct Timer {
 #[derive(Debug)]
 struct Key {
     name: Bytes,
-    request: Bytes,
+    request: Digest,
     outcome: Outcome,
     since: Micros,
 }
@@ -89,7 +96,7 @@ pub(super) struct Wait {
 impl MachineModel {
     pub fn new(plan: MachinePlan) -> Self {
         let status = MachineStatus { feature_level: plan.initial_level(), ..MachineStatus::default() };
-        let state = State { status, ledger: 0, program: (!plan.runs_code).then_some(Program::BUILT_IN) };
+        let state = State { status, ledger: 0, bytes: 0, program: (!plan.runs_code).then_some(Program::BUILT_IN) };
         MachineModel {
             plan,
             history: vec![state.clone()],
@@ -101,6 +108,8 @@ impl MachineModel {
             keys: VecDeque::new(),
             key_heights: BTreeMap::new(),
             sessions: BTreeMap::new(),
+            key_values: Model::default(),
+            quota: Quota::default(),
             steps: 0,
             result: BlockResult::default(),
         }
@@ -123,6 +132,7 @@ impl MachineModel {
         status.last_event = self.events.len() as u64;
         status.compacted_event = status.last_event.saturating_sub(self.plan.events);
         (status.timers, status.idempotency_keys) = (self.timers.len() as u64, self.keys.len() as u64);
+        self.state.bytes = self.bytes();
         self.history.push(self.state.clone());
         std::mem::take(&mut self.result)
     }
@@ -140,7 +150,26 @@ impl MachineModel {
             }
             Command::Resolve { session, sequence } => _ = self.advance_session(session, sequence),
             Command::Plain { body } => return self.request(&body).err().map(|failure| Outcome::Failed { failure }),
-            Command::Idempotent { key, body } => return Some(self.idempotent_request(key, body)),
+            Command::Idempotent { key, body } => {
+                return Some(self.idempotent_request(key, Digest::of(&body), Some(body)));
+            }
+            Command::RefuseIdempotent { key, request } => return Some(self.idempotent_request(key, request, None)),
+            Command::RefuseExecute { session, sequence, .. } => {
+                if executed.first() == Some(&(session, sequence)) && self.advance_session(session, sequence) {
+                    *executed = &executed[1..];
+                    self.count(Kind::DiskFull);
+                    self.result.failures.push((session, sequence, FailureCode::DiskFull.into()));
+                }
+            }
+            Command::SetQuota { bytes } => {
+                self.count(Kind::QuotaSet);
+                self.quota.explicit = bytes;
+                return done(Ok(()));
+            }
+            Command::SetCapacity { capacity } => {
+                self.count(Kind::CapacityLogged);
+                self.quota.capacity = Some(capacity);
+            }
             Command::SetFeatureLevel { level } => {
                 self.state.status.feature_level = level.max(self.state.status.feature_level);
             }
@@ -185,17 +214,45 @@ impl MachineModel {
     }
 
     /// Executes a request. The reply to a key-value request is left to the key-value model.
-    fn request(&mut self, request: &[u8]) -> Result<Bytes, Failure> {
+    fn request(&mut self, request: &Bytes) -> Result<Bytes, Failure> {
         self.check_budget()?;
         let Some(program) = self.state.program else { return self.refuse(Kind::NoCode, FailureCode::NoCode) };
         if let Some(Script(effects)) = Script::decode(request) {
-            return self.call(program, self.state.status.deployment.version, effects);
+            return self.call(program, self.state.status.deployment.version, effects, self.bytes());
         }
         self.sequence += 1;
-        program.judge(request).map(|()| Bytes::new()).inspect_err(|_| self.count(Kind::RolledBack))
+        program.judge(request).inspect_err(|_| self.count(Kind::RolledBack))?;
+        let before = self.bytes();
+        self.key_values.execute(request);
+        self.check_quota(before, self.bytes()).inspect_err(|_| self.key_values.undo())?;
+        Ok(Bytes::new())
     }
 
-    fn call(&mut self, program: Program, version: u64, effects: Effects) -> Result<Bytes, Failure> {
+    fn bytes(&self) -> u64 {
+        self.bytes_with(self.state.ledger != 0, self.timers.len())
+    }
+
+    fn bytes_with(&self, has_ledger: bool, timers: usize) -> u64 {
+        let ledger = ENTRY_OVERHEAD + (LEDGER.len() + size_of::<u64>()) as u64;
+        self.key_values.bytes() + u64::from(has_ledger) * ledger + timers as u64 * 2 * (ENTRY_OVERHEAD + 1)
+    }
+
+    fn check_quota(&mut self, before: u64, after: u64) -> Result<(), Failure> {
+        let is_above = self.quota.bytes().is_some_and(|quota| after > quota);
+        if after <= before {
+            self.result.counters.add_many(Kind::ShrunkAboveQuota, (is_above && after < before).into());
+            Ok(())
+        } else if is_above {
+            self.refuse(Kind::QuotaExceeded, FailureCode::QuotaExceeded)
+        } else if self.quota.is_disk_low() {
+            self.refuse(Kind::DiskFull, FailureCode::DiskFull)
+        } else {
+            Ok(())
+        }
+    }
+
+    /// Makes a call. `before` is the size up to which the quota does not restrict it.
+    fn call(&mut self, program: Program, version: u64, effects: Effects, before: u64) -> Result<Bytes, Failure> {
         self.sequence += 1;
         self.steps += effects.steps;
         let entry = [effects.label, program.tag.into(), self.sequence, self.clock, version];
@@ -205,6 +262,13 @@ impl MachineModel {
             self.count(Kind::RolledBack);
             return Err(Failure::rejected(output));
         }
+        let timers = match effects.timer {
+            Some((name, delay)) => {
+                self.timers.len() + usize::from(delay.is_some()) - usize::from(self.timers.contains_key(&name))
+            }
+            None => self.timers.len(),
+        };
+        self.check_quota(before, self.bytes_with(true, timers))?;
         self.state.ledger = ledger;
         for index in 0..effects.events {
             let sequence = self.events.len() as u64 + 1;
@@ -231,11 +295,15 @@ impl MachineModel {
         while let Some((&name, &timer)) = self.timers.iter().min_by_key(|(_, timer)| timer.deadline)
             && timer.deadline <= self.clock
         {
+            let before = self.bytes();
             self.timers.remove(&name);
             self.count(Kind::TimerFired);
             self.result.waits.push(Wait { property: "no timer fires early", since: timer.set_in, micros: timer.delay });
             let program = self.state.program.expect("only code sets timers");
-            if self.call(program, self.state.status.deployment.version, name.effects(self.sequence + 1)).is_err() {
+            if self
+                .call(program, self.state.status.deployment.version, name.effects(self.sequence + 1), before)
+                .is_err()
+            {
                 self.count(Kind::TimerFailed);
                 self.result.failed_timers += 1;
                 self.set_timer(name, TIMER_RETRY_MS);
@@ -245,7 +313,8 @@ impl MachineModel {
 
     // Idempotency keys.
 
-    fn idempotent_request(&mut self, name: Bytes, request: Bytes) -> Outcome {
+    /// `body` is `None` if the leader has refused the request.
+    fn idempotent_request(&mut self, name: Bytes, request: Digest, body: Option<Bytes>) -> Outcome {
         if let Some(key) = self.keys.iter().find(|key| key.name == name) {
             if key.request != request {
                 return self.refuse(Kind::KeyReused, FailureCode::KeyReused).into();
@@ -258,8 +327,11 @@ impl MachineModel {
             return self.refuse(Kind::KeyTableFull, FailureCode::Busy).into();
         }
         let calls = self.sequence;
-        let outcome: Outcome = self.request(&request).into();
-        if self.sequence > calls {
+        let outcome: Outcome = match &body {
+            Some(body) => self.request(body).into(),
+            None => self.refuse(Kind::DiskFull, FailureCode::DiskFull).into(),
+        };
+        if self.sequence > calls || body.is_none() {
             self.count(Kind::KeyExecuted);
             if let Some(since) = self.key_heights.insert(name.clone(), self.height()) {
                 self.count(Kind::KeyForgotten);
@@ -312,7 +384,7 @@ impl MachineModel {
         self.check_budget()?;
         if !is_active {
             let program = Program::ALL.into_iter().find(|program| program.id() == id).expect("the code was uploaded");
-            if let Err(failure) = self.call(program, deployment.version + 1, program.migration()) {
+            if let Err(failure) = self.call(program, deployment.version + 1, program.migration(), u64::MAX) {
                 self.count(Kind::MigrationFailed);
                 self.state.status.deployment.failed = Some(FailedMigration { id, limits, failure: failure.clone() });
                 return Err(failure);

@@ -9,6 +9,7 @@ use lockstep_types::kv::{
     Compare, Entry, Expected, KvOperation, KvReply, KvRequest, OperationReply, Page, Scan, Transaction,
     TransactionReply, Versioned,
 };
+use lockstep_types::quota::ENTRY_OVERHEAD;
 
 /// The history of all keys.
 #[derive(Debug, Default)]
@@ -86,6 +87,20 @@ impl Model {
             };
             then == *reply
         })
+    }
+
+    /// Takes back the last request.
+    pub fn undo(&mut self) {
+        for states in self.keys.values_mut() {
+            states.pop_if(|state| state.from == self.position);
+        }
+        self.position -= 1;
+    }
+
+    /// Returns the size of the keys as the quota counts it. A stored value includes its version.
+    pub fn bytes(&self) -> u64 {
+        let live = self.keys.iter().filter_map(|(key, states)| Some((key, states.last()?.value.as_ref()?)));
+        live.map(|(key, found)| ENTRY_OVERHEAD + (key.len() + size_of::<u64>() + found.value.len()) as u64).sum()
     }
 
     /// Returns the current version of a key, or 0 if the key does not exist.

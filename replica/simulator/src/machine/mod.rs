@@ -23,7 +23,7 @@ pub(crate) use script::{Effects, Program, Query, Reading, Script, TimerName, ext
 use crate::Micros;
 
 /// The key of the ledger. The clients' scans do not cover it.
-const LEDGER: &[u8] = b"~ledger";
+pub(crate) const LEDGER: &[u8] = b"~ledger";
 
 /// The machine of one replica process.
 #[derive(Debug)]
@@ -65,6 +65,11 @@ impl StateMachine for TestMachine {
 
     fn runs_inline(&self) -> bool {
         !self.plan.runs_code
+    }
+
+    fn may_free_space(&self, request: &[u8]) -> bool {
+        Script::decode(request)
+            .map_or_else(|| self.key_value.may_free_space(request), |Script(effects)| effects.events > 0)
     }
 
     fn initial_level(&self) -> FeatureLevel {

@@ -46,6 +46,8 @@ pub struct MachinePlan {
     pub keys: u64,
     /// The minimum and maximum age of an idempotency key.
     pub key_age: (Micros, Micros),
+    /// Whether an administrator changes the quota, and the disks run out of space.
+    pub is_cramped: bool,
 }
 
 impl MachinePlan {
@@ -83,6 +85,7 @@ impl Plan {
             events: random.pick(&[3, 20]),
             keys: random.pick(&[3, 10, 30]),
             key_age: random.pick(&[(100 * MILLISECOND, 500 * MILLISECOND), (500 * MILLISECOND, 60_000 * MILLISECOND)]),
+            is_cramped: random.percent(35),
         });
         self
     }
@@ -107,6 +110,7 @@ impl fmt::Display for MachinePlan {
             true => write!(f, "uploaded code, {slow_tasks} % slow tasks, compiling up to {compile} µs")?,
             false => write!(f, "built-in machine, {old_releases} % old releases")?,
         }
+        f.write_str(if self.is_cramped { ", quotas and low disks" } else { "" })?;
         write!(f, ", {events} events, {keys} idempotency keys{}", if self.is_calm { ", calm" } else { "" })
     }
 }

@@ -78,6 +78,7 @@ impl From<Failure> for ApiError {
         let status = match code {
             FailureCode::Rejected => StatusCode::UNPROCESSABLE_ENTITY,
             FailureCode::KeyReused => StatusCode::CONFLICT,
+            FailureCode::QuotaExceeded | FailureCode::DiskFull => StatusCode::INSUFFICIENT_STORAGE,
             FailureCode::Busy | FailureCode::NoCode => StatusCode::SERVICE_UNAVAILABLE,
             _ => StatusCode::INTERNAL_SERVER_ERROR,
         };

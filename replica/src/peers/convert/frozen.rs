@@ -152,18 +152,36 @@ const V1_NAMES: &[(&str, &str)] = &[
     ("have:", "acknowledged:"),
 ];
 
+fn to_wire((epoch, message): &(Epoch, PeerMessage)) -> Vec<u8> {
+    encode(Outgoing { to: Slot::new(1), epoch: *epoch, message: message.clone() }).encode_to_vec()
+}
+
+fn from_wire(bytes: Vec<u8>) -> (Epoch, PeerMessage) {
+    decode(v1::PeerMessage::decode(Bytes::from(bytes)).expect("valid protobuf")).expect("a valid message")
+}
+
 #[test]
 fn version_1_messages_decode() {
     let frozen = Fixtures::of("v1", "peer").with_renames(V1_NAMES);
     let consensus = consensus().into_iter().map(|(name, message)| (name, PeerMessage::Consensus(message)));
     for (name, message) in consensus.chain(others()) {
-        let to_wire = |(epoch, message): &(Epoch, PeerMessage)| {
-            encode(Outgoing { to: Slot::new(1), epoch: *epoch, message: message.clone() }).encode_to_vec()
-        };
-        let from_wire = |bytes: Vec<u8>| {
-            decode(v1::PeerMessage::decode(Bytes::from(bytes)).expect("valid protobuf")).expect("a valid message")
-        };
         frozen.check(name, &(EPOCH, message), to_wire, from_wire);
+    }
+    frozen.finish();
+}
+
+#[test]
+fn version_3_messages_decode() {
+    use lockstep_engine::{DiskLevel, ReplicaCapacity, SpaceReport};
+    let frozen = Fixtures::of("v3", "peer");
+    for (name, level, wants_snapshot) in [
+        ("space", DiskLevel::Normal, None),
+        ("space-low", DiskLevel::Low, Some(Height::ZERO)),
+        ("space-critical", DiskLevel::Critical, Some(Height::new(15))),
+    ] {
+        let capacity = ReplicaCapacity { state_bytes: 1 << 30, table_bytes: 8 << 20 };
+        let report = SpaceReport { capacity, head: Height::new(17), writable_bytes: 4096, level, wants_snapshot };
+        frozen.check(name, &(EPOCH, PeerMessage::Space(report)), to_wire, from_wire);
     }
     frozen.finish();
 }

@@ -3,6 +3,8 @@
 use std::fs;
 use std::path::Path;
 
+use rustix::process::{Resource, getrlimit};
+
 /// The names that a version of cgroups uses.
 struct Hierarchy {
     mount: &'static str,
@@ -41,26 +43,46 @@ pub(super) fn available() -> Option<u64> {
     available_under(Path::new("/"))
 }
 
+/// Returns the memory that this process may use: the least of its cgroups' limits, its resource limits and the
+/// machine's memory. Returns `None` if none of them is known.
+pub fn memory_limit() -> Option<u64> {
+    let own = [Resource::Data, Resource::As].map(|resource| getrlimit(resource).current);
+    own.into_iter().flatten().chain(limit_under(Path::new("/"))).min()
+}
+
 fn available_under(root: &Path) -> Option<u64> {
+    least_under(root, "MemAvailable", Hierarchy::left_in)
+}
+
+fn limit_under(root: &Path) -> Option<u64> {
+    least_under(root, "MemTotal", Hierarchy::limit_of)
+}
+
+/// Returns the least of the machine's figure with this name and the figures of this process's cgroups.
+fn least_under(root: &Path, name: &str, of_group: fn(&Hierarchy, &Path) -> Option<u64>) -> Option<u64> {
     let read = |path: &str| fs::read_to_string(root.join(path)).unwrap_or_default();
-    let mut least = field(&read("proc/meminfo"), "MemAvailable").map(|kibibytes| kibibytes << 10);
+    let mut least = field(&read("proc/meminfo"), name).map(|kibibytes| kibibytes << 10);
     for line in read("proc/self/cgroup").lines() {
         let [_, controllers, path] = line.splitn(3, ':').collect::<Vec<_>>()[..] else { continue };
         for hierarchy in HIERARCHIES.iter().filter(|known| controllers.split(',').any(|name| name == known.controller))
         {
             // A container may see its own cgroup at the mount point, whatever its path is.
             let groups = Path::new(path.trim_start_matches('/')).ancestors();
-            let left = groups.filter_map(|group| hierarchy.left_in(&root.join(hierarchy.mount).join(group)));
-            least = left.chain(least).min();
+            let figures = groups.filter_map(|group| of_group(hierarchy, &root.join(hierarchy.mount).join(group)));
+            least = figures.chain(least).min();
         }
     }
     least
 }
 
 impl Hierarchy {
+    fn limit_of(&self, group: &Path) -> Option<u64> {
+        fs::read_to_string(group.join(self.limit)).ok()?.trim().parse().ok()
+    }
+
     fn left_in(&self, group: &Path) -> Option<u64> {
         let read = |name: &str| fs::read_to_string(group.join(name)).ok();
-        let limit: u64 = read(self.limit)?.trim().parse().ok()?;
+        let limit = self.limit_of(group)?;
         let usage: u64 = read(self.usage)?.trim().parse().ok()?;
         let statistics = read("memory.stat").unwrap_or_default();
         let cache: u64 = self.cache.iter().filter_map(|name| field(&statistics, name)).sum();
@@ -81,13 +103,17 @@ mod tests {
     use super::*;
 
     fn available_with(files: &[(&str, &str)]) -> Option<u64> {
+        available_under(root_with(files).path())
+    }
+
+    fn root_with(files: &[(&str, &str)]) -> tempfile::TempDir {
         let root = tempfile::tempdir().unwrap();
         for (path, text) in files {
             let path = root.path().join(path);
             fs::create_dir_all(path.parent().unwrap()).unwrap();
             fs::write(path, text).unwrap();
         }
-        available_under(root.path())
+        root
     }
 
     #[test]
@@ -104,6 +130,8 @@ mod tests {
         assert_eq!(available_with(&files), Some(400));
         assert_eq!(available_with(&files[..4]), Some(800 << 10));
         assert_eq!(available_with(&[]), None);
+        assert_eq!(limit_under(root_with(&files).path()), Some(1000));
+        assert_eq!(limit_under(root_with(&files[..4]).path()), Some(900 << 10));
     }
 
     #[test]

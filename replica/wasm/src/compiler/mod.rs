@@ -14,6 +14,7 @@ use wasmtime::component::Component;
 use wasmtime::{Config, Engine, WasmBacktraceDetails};
 
 pub use self::child::run_compiler_if_requested;
+pub use self::memory::memory_limit;
 use crate::error::printable;
 use crate::instance::Program;
 use crate::meter::{self, Metered};

@@ -109,7 +109,7 @@ impl World {
     }
 
     /// Sends a command after `delay`. Some commands are sent again, soon or much later, to any replica.
-    fn send_command(&mut self, mut delay: Micros, mut target: usize, command: Command) {
+    pub(super) fn send_command(&mut self, mut delay: Micros, mut target: usize, command: Command) {
         loop {
             self.schedule(delay, WorkloadEvent::Arrive { target, call: Call::Command(command.clone()) });
             if !self.random.percent(30) {

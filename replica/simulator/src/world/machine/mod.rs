@@ -5,10 +5,12 @@
 //! | this one | the workload's state and events |
 //! | `runtime` | the host's duties: running tasks, keeping the view, announcing feature levels |
 //! | `calls` | keyed requests, queries, uploads and activations |
+//! | `space` | changes of the quota, and measurements of disks that run out of space |
 //! | `watchers` | clients that follow the events |
 
 mod calls;
 mod runtime;
+mod space;
 mod watchers;
 
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -33,6 +35,8 @@ pub(super) struct Workload {
     old_releases: Vec<usize>,
     /// In a calm run, the view in which the first code was activated.
     calm_view: Option<View>,
+    /// The replica whose disk reports little space, and the free space in segments.
+    low_disk: Option<(usize, u64)>,
 }
 
 impl Workload {
@@ -55,6 +59,12 @@ pub(super) enum WorkloadEvent {
     Watch { watcher: usize },
     /// A replica is restarted with the new release.
     Upgrade { replica: usize },
+    /// An administrator changes the quota, or the space on a disk changes.
+    Squeeze,
+    /// The replicas measure their disks.
+    MeasureAll,
+    /// One replica measures its disk.
+    Measure { replica: usize },
 }
 
 impl WorkloadEvent {
@@ -62,9 +72,11 @@ impl WorkloadEvent {
     pub(super) fn wakes(&self) -> Option<(usize, usize)> {
         match self {
             WorkloadEvent::Arrive { target, .. } => Some((*target, 0)),
-            WorkloadEvent::Executed { replica, .. } => Some((*replica, 2)),
+            WorkloadEvent::Executed { replica, .. } | WorkloadEvent::Measure { replica } => Some((*replica, 2)),
             WorkloadEvent::Call
             | WorkloadEvent::Deploy
+            | WorkloadEvent::Squeeze
+            | WorkloadEvent::MeasureAll
             | WorkloadEvent::Watch { .. }
             | WorkloadEvent::Upgrade { .. } => None,
         }
@@ -77,6 +89,10 @@ impl World {
         let Some(plan) = self.plan.machine else { return };
         self.schedule(1, WorkloadEvent::Call);
         self.schedule(1, WorkloadEvent::Deploy);
+        if plan.is_cramped {
+            self.schedule(self.plan.second, WorkloadEvent::Squeeze);
+            self.schedule(1, WorkloadEvent::MeasureAll);
+        }
         (0..WATCHERS).for_each(|watcher| self.schedule(1, WorkloadEvent::Watch { watcher }));
         for replica in 0..self.hosts.len() {
             if self.random.percent(plan.old_releases) {
@@ -92,10 +108,13 @@ impl World {
             WorkloadEvent::Executed { replica, process, task } => return self.finish_task(replica, process, *task),
             WorkloadEvent::Arrive { target, call } => return self.deliver_call(target, call),
             WorkloadEvent::Upgrade { replica } => return self.upgrade(replica),
+            WorkloadEvent::Measure { replica } => return self.measure(replica),
+            WorkloadEvent::MeasureAll => self.measure_all(),
             // The liveness checks need code, and a service that is otherwise idle.
             WorkloadEvent::Deploy if self.lacks_code() => self.deploy_first_code(),
             _ if self.phase != Phase::Chaos => {}
             WorkloadEvent::Call => self.start_call(),
+            WorkloadEvent::Squeeze => self.squeeze(),
             WorkloadEvent::Deploy => self.deploy(),
             WorkloadEvent::Watch { watcher } => self.move_watcher(watcher),
         }

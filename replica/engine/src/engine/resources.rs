@@ -1,0 +1,45 @@
+//! Passes the host's measurements to the space component, and its reports to the peers.
+
+use lockstep_consensus::Moment;
+use lockstep_types::{FeatureLevel, Height};
+use lockstep_wal::Disk;
+
+use super::Engine;
+use crate::consensus::Consensus;
+use crate::message::PeerMessage;
+use crate::space::{Resources, Storage, Usage};
+
+impl<D: Disk, C: Consensus> Engine<D, C> {
+    pub(super) fn on_measured(&mut self, now: Moment, resources: Resources) {
+        let (storage, state, is_halted) = (self.storage(), self.execution.summary(), self.divergence.is_halted());
+        let (report, is_tight) = self.space.on_measured(now, resources, &storage, state, is_halted, &self.consensus);
+        self.snapshots.set_disk_tight(is_tight);
+        // An older release closes the stream on a message that it does not know.
+        for peer in self.consensus.peers() {
+            if self.features.supports(peer, FeatureLevel::QUOTAS) {
+                self.outbox.send(peer, PeerMessage::Space(report));
+            }
+        }
+    }
+
+    pub(super) fn usage(&self) -> Usage {
+        let state = self.execution.summary();
+        self.space.usage(state, self.features.allows(FeatureLevel::QUOTAS, state.level, &self.consensus))
+    }
+
+    fn storage(&self) -> Storage {
+        let (first, active, space) = self.log.extent();
+        let agreed = self.snapshots.newest_agreed().unwrap_or(Height::ZERO);
+        let first_uncovered = self.log.segment_of(agreed.max(self.consensus.log_base()).next());
+        Storage {
+            active_segment: (active, space),
+            full_segments: active - first,
+            has_uncovered_segment: first_uncovered.is_some_and(|segment| segment < active),
+            queued_bytes: self.log.queued_bytes() as u64,
+            agreed,
+            snapshot_bytes: self.execution.summary().stats.snapshot_bytes,
+            last_attempt: self.snapshots.last_attempt(),
+            is_writing_snapshot: self.snapshots.is_writing(),
+        }
+    }
+}

@@ -1,0 +1,129 @@
+//! Derives the automatic quota from the memory and the disks of the voters.
+
+use lockstep_types::Capacity;
+
+use super::Resources;
+use crate::execution::Summary;
+
+const MIB: u64 = 1 << 20;
+/// The memory that a replica needs without state and clients.
+const PROCESS_BYTES: u64 = 32 * MIB;
+/// The log segments that a volume needs beside its snapshots: the active one and the reserve.
+const LOG_SEGMENTS: u64 = 1 + super::disk::RESERVE_SEGMENTS;
+/// The lower bound of [`Capacity::table_bytes`]. It fits the replies of one block of the built-in machine.
+const TABLE_BYTES_MIN: u64 = 8 * MIB;
+/// The fixed limit of the idempotency keys and of the cached replies. A capacity above it has no effect.
+const TABLE_BYTES_MAX: u64 = 64 * MIB;
+/// The factor by which the state is assumed to grow faster than the log. Small keys cause the most growth.
+const GROWTH_PER_LOG_BYTE: u64 = 8;
+
+/// What one replica can hold.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ReplicaCapacity {
+    /// The largest state.
+    pub state_bytes: u64,
+    /// The largest table of idempotency keys or of cached replies.
+    pub table_bytes: u64,
+}
+
+impl ReplicaCapacity {
+    /// The state gets a third of the memory. Writing or installing a snapshot can double it, and the rest is for the
+    /// tables and the clients. It also gets a third of the volume, which holds two snapshots while a third is written.
+    pub(super) fn of(resources: &Resources, segment_bytes: u64, instance_memory_bytes: u64) -> Self {
+        let third = |total: u64, fixed: u64| (total.saturating_sub(fixed) / 3).max(total / 16);
+        let memory = resources.memory_bytes.unwrap_or(u64::MAX);
+        let disk = if resources.disk_total_bytes == 0 { u64::MAX } else { resources.disk_total_bytes };
+        let state_bytes =
+            third(memory, PROCESS_BYTES + instance_memory_bytes).min(third(disk, LOG_SEGMENTS * segment_bytes));
+        ReplicaCapacity {
+            state_bytes: (state_bytes / MIB).max(1) * MIB,
+            table_bytes: ((memory / 8).min(disk / 12) / MIB * MIB).clamp(TABLE_BYTES_MIN, TABLE_BYTES_MAX),
+        }
+    }
+
+    pub(super) fn min(self, other: Self) -> Self {
+        ReplicaCapacity {
+            state_bytes: self.state_bytes.min(other.state_bytes),
+            table_bytes: self.table_bytes.min(other.table_bytes),
+        }
+    }
+
+    /// Returns whether the state may soon reach this capacity. `pending_bytes` are the commands that are not applied.
+    pub(super) fn is_near(&self, state: &Summary, pending_bytes: u64) -> bool {
+        let tables = state.stats.key_bytes.max(state.stats.reply_bytes);
+        state.stats.state_bytes + GROWTH_PER_LOG_BYTE * pending_bytes >= self.state_bytes / 2
+            || (self.table_bytes < TABLE_BYTES_MAX && tables >= self.table_bytes / 2)
+    }
+
+    /// Returns the capacity that the log should have, given the one that it has and the size of the state.
+    ///
+    /// Unless the capacity `is_complete`, a smaller voter may be missing from it, so it never raises the logged one.
+    pub(super) fn to_log(
+        self,
+        logged: Option<Capacity>,
+        state_bytes: u64,
+        is_complete: bool,
+        disk_low: bool,
+    ) -> Capacity {
+        let ReplicaCapacity { state_bytes: capacity, table_bytes } = self;
+        let Some(logged) = logged else {
+            // A state that grew without a quota keeps space to grow.
+            let floor_bytes = Some(state_bytes + state_bytes / 4).filter(|floor| *floor > capacity).unwrap_or(0);
+            return Capacity { state_bytes: capacity, floor_bytes, table_bytes, disk_low };
+        };
+        // The size of some file systems changes all the time.
+        let follow = |logged: u64, current: u64| {
+            let is_due = logged.abs_diff(current) > logged / 32 && (is_complete || current < logged);
+            if is_due { current } else { logged }
+        };
+        Capacity {
+            state_bytes: follow(logged.state_bytes, capacity),
+            floor_bytes: if state_bytes <= capacity / 2 { 0 } else { logged.floor_bytes },
+            table_bytes: follow(logged.table_bytes, table_bytes),
+            disk_low,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn in_mib(memory: Option<u64>, disk: u64, segment: u64, instance: u64) -> (u64, u64) {
+        let resources = Resources {
+            memory_bytes: memory.map(|mib| mib * MIB),
+            disk_total_bytes: disk * MIB,
+            ..Resources::default()
+        };
+        let capacity = ReplicaCapacity::of(&resources, segment * MIB, instance * MIB);
+        (capacity.state_bytes / MIB, capacity.table_bytes / MIB)
+    }
+
+    #[test]
+    fn smaller_resource_decides() {
+        assert_eq!(in_mib(None, 1024, 64, 0), (256, 64));
+        assert_eq!(in_mib(Some(256), 1024, 64, 0), (74, 32));
+        assert_eq!(in_mib(Some(512), 10_240, 64, 64), (138, 64));
+        assert_eq!(in_mib(Some(4096), 100, 8, 0), (22, 8));
+        assert_eq!(in_mib(Some(64), 1024, 64, 1024), (4, 8), "the guest's limit exceeds the memory");
+    }
+
+    #[test]
+    fn large_state_keeps_space_to_grow_until_it_has_shrunk() {
+        let own = ReplicaCapacity { state_bytes: 1000, table_bytes: 100 };
+        assert_eq!(own.to_log(None, 500, true, false).quota_bytes(), 1000);
+        let first = own.to_log(None, 2000, true, false);
+        assert_eq!(first.quota_bytes(), 2500);
+        assert_eq!(own.to_log(Some(first), 2500, true, false), first, "the quota does not follow the state");
+        assert_eq!(own.to_log(Some(first), 501, true, false), first);
+        assert_eq!(own.to_log(Some(first), 500, true, false).quota_bytes(), 1000);
+    }
+
+    #[test]
+    fn quota_rises_only_if_every_voter_is_known() {
+        let with = |state_bytes| ReplicaCapacity { state_bytes, table_bytes: 100 };
+        let logged = Some(with(1000).to_log(None, 0, true, false));
+        let next = |capacity, is_complete| with(capacity).to_log(logged, 0, is_complete, false).quota_bytes();
+        assert_eq!([next(2000, true), next(2000, false), next(500, false), next(1010, true)], [2000, 1000, 500, 1000]);
+    }
+}

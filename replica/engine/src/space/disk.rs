@@ -1,0 +1,148 @@
+//! Divides this replica's free disk space between the log, the next snapshot and the reserve for deletes.
+
+use lockstep_consensus::Moment;
+use lockstep_types::Height;
+
+use super::Resources;
+
+/// The segments that ordinary writes leave free. Deletes use one, one is always allocated ahead, and the third covers
+/// the space that is too small for a whole segment.
+pub(super) const RESERVE_SEGMENTS: u64 = 3;
+/// Microseconds for which writes wait for space after the last snapshot has ended, and at most, before they fail.
+const WAIT_IDLE: u64 = 2_000_000;
+const WAIT_MAX: u64 = 30_000_000;
+/// The initial and the maximum microseconds before a snapshot that freed nothing is requested again. Each request takes
+/// space in the log.
+const RETRY_PAUSE: u64 = 1_000_000;
+const RETRY_PAUSE_MAX: u64 = 256_000_000;
+/// The least amount by which the state must shrink to be worth a snapshot.
+const SHRINKAGE_MIN: u64 = 64 << 10;
+
+/// How much of a disk's reserve is in use.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum DiskLevel {
+    /// Writes are possible, at least after a short wait.
+    #[default]
+    Normal,
+    /// The remaining space is reserved for deletes and snapshots.
+    Low,
+    /// Half of the reserve is used, so that even refusals must stay out of the log.
+    Critical,
+}
+
+/// The state of the log and the snapshots at the time of a measurement.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Storage {
+    /// The segment to which the engine assigns batches, and the space that is left in it.
+    pub active_segment: (u64, u64),
+    /// The number of full segments.
+    pub full_segments: u64,
+    /// Whether a full segment holds blocks above the newest agreed snapshot, so that only a new snapshot can free it.
+    pub has_uncovered_segment: bool,
+    pub queued_bytes: u64,
+    /// The height of the newest agreed snapshot.
+    pub agreed: Height,
+    /// The size that a snapshot of the current state would have.
+    pub snapshot_bytes: u64,
+    /// The height and the size of the last snapshot that this process started to write.
+    pub last_attempt: (Height, u64),
+    pub is_writing_snapshot: bool,
+}
+
+/// The result of one measurement.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Assessment {
+    /// The bytes by which ordinary writes may extend the log.
+    pub writable_bytes: u64,
+    pub level: DiskLevel,
+    /// Whether old snapshots and the log should be dropped as early as possible.
+    pub is_tight: bool,
+    /// Whether a new snapshot would free space.
+    pub wants_snapshot: bool,
+}
+
+/// The history that an assessment needs.
+#[derive(Debug)]
+pub(super) struct DiskBudget {
+    segment_bytes: u64,
+    level: DiskLevel,
+    /// While no write fits: the time since which that is so, and the last time at which a snapshot was being written.
+    waiting: Option<(Moment, Moment)>,
+    /// The size of the newest agreed snapshot.
+    stored_bytes: u64,
+    /// The height of the last snapshot attempt, and the time and the pause of its retry.
+    attempt: Height,
+    retry_at: Moment,
+    retry_pause: u64,
+}
+
+impl DiskBudget {
+    /// `snapshot_bytes` is the size of the snapshot from which the replica starts.
+    pub fn new(segment_bytes: u64, snapshot_bytes: u64) -> Self {
+        DiskBudget {
+            segment_bytes,
+            level: DiskLevel::Normal,
+            waiting: None,
+            stored_bytes: snapshot_bytes,
+            attempt: Height::ZERO,
+            retry_at: Moment::default(),
+            retry_pause: RETRY_PAUSE,
+        }
+    }
+
+    pub fn assess(&mut self, now: Moment, resources: &Resources, storage: &Storage) -> Assessment {
+        let segment = self.segment_bytes;
+        let (active, space) = storage.active_segment;
+        // The engine assigns batches ahead of the log's writer.
+        let promised = active.saturating_sub(resources.active_segment) * segment + storage.queued_bytes;
+        let unused = resources.disk_free_bytes.saturating_add(resources.spare_segments * segment + space);
+        let unused = unused.saturating_sub(promised);
+        let usable = unused.saturating_sub(RESERVE_SEGMENTS * segment);
+
+        // A state within the capacity always gets the space for a whole snapshot. A larger one shares what there is with
+        // the log, because it could otherwise never be written to.
+        let for_snapshot = storage.snapshot_bytes.min(usable.saturating_add(storage.full_segments * segment) / 2);
+        let writable_bytes = usable.saturating_sub(for_snapshot);
+        self.update_level(now, writable_bytes, unused, storage.is_writing_snapshot);
+
+        let is_tight = usable < 2 * segment + storage.snapshot_bytes + storage.snapshot_bytes / 2;
+        let wants_snapshot = self.snapshot_would_help(now, storage) && is_tight;
+        Assessment { writable_bytes, level: self.level, is_tight, wants_snapshot }
+    }
+
+    fn update_level(&mut self, now: Moment, writable_bytes: u64, unused: u64, is_writing_snapshot: bool) {
+        let enough = if self.level == DiskLevel::Normal { 1 } else { self.segment_bytes / 8 };
+        if writable_bytes >= enough {
+            (self.level, self.waiting) = (DiskLevel::Normal, None);
+            return;
+        }
+        let (since, active_at) = self.waiting.get_or_insert((now, now));
+        if is_writing_snapshot {
+            *active_at = now;
+        }
+        if self.level > DiskLevel::Normal || now.since(*active_at) >= WAIT_IDLE || now.since(*since) >= WAIT_MAX {
+            let is_critical = unused < RESERVE_SEGMENTS * self.segment_bytes / 2;
+            self.level = if is_critical { DiskLevel::Critical } else { DiskLevel::Low };
+        }
+    }
+
+    fn snapshot_would_help(&mut self, now: Moment, storage: &Storage) -> bool {
+        let (height, attempt_bytes) = storage.last_attempt;
+        if std::mem::replace(&mut self.attempt, height) != height {
+            self.retry_at = now.plus(self.retry_pause);
+            self.retry_pause = (2 * self.retry_pause).min(RETRY_PAUSE_MAX);
+        }
+        if storage.is_writing_snapshot {
+            // The peers need time to agree on the snapshot.
+            self.retry_at = self.retry_at.max(now.plus(RETRY_PAUSE));
+            return false;
+        }
+        let has_succeeded = storage.agreed >= height;
+        if has_succeeded && height > Height::ZERO {
+            (self.stored_bytes, self.retry_pause) = (attempt_bytes, RETRY_PAUSE);
+        }
+        let has_shrunk = |before: u64| storage.snapshot_bytes + (before / 8).max(SHRINKAGE_MIN) <= before;
+        let frees_space = storage.has_uncovered_segment || has_shrunk(self.stored_bytes);
+        frees_space && (has_succeeded || has_shrunk(attempt_bytes) || now >= self.retry_at)
+    }
+}

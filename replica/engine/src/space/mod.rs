@@ -1,0 +1,277 @@
+//! Keeps the state and the log within the memory and the disks of the voters (`docs/protocol.md#quota`).
+//!
+//! The host measures its [`Resources`] several times a second. From each measurement the replica derives a
+//! [`SpaceReport`] and sends it to its peers. The leader acts on the voters' reports:
+//!
+//! - It logs the smallest capacity as the automatic quota, once the state approaches it.
+//! - It requests a snapshot when that would free space on a tight disk.
+//! - It holds writes back while a disk has no space for them, and refuses them if that lasts.
+//!
+//! Without measurements the component does nothing.
+//!
+//! | Module | Contents |
+//! |---|---|
+//! | `capacity` | The capacity of one replica, and the automatic quota |
+//! | `disk` | The division of the local disk's free space |
+//! | `recent` | The blocks that a report does not reflect yet |
+//! | `screen` | The commands that may use the reserve |
+
+mod capacity;
+mod disk;
+mod recent;
+mod screen;
+
+use std::collections::BTreeMap;
+
+use lockstep_consensus::Moment;
+use lockstep_types::{Capacity, FeatureLevel, Height, Slot};
+
+pub use capacity::ReplicaCapacity;
+pub use disk::DiskLevel;
+pub(crate) use disk::Storage;
+use disk::{Assessment, DiskBudget};
+use recent::RecentBlocks;
+pub(crate) use screen::{Screened, screen};
+
+use crate::consensus::ConsensusView;
+use crate::execution::Summary;
+
+/// Microseconds for which a report on a disk counts. A replica that is down does not hold up the others.
+const REPORT_LIFETIME: u64 = 2_000_000;
+/// The space that a block may need in the log beyond its body, because a batch is padded to whole disk blocks.
+const BLOCK_OVERHEAD: u64 = 4096;
+
+/// A measurement of the host.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Resources {
+    /// The memory that the process may use, if it is known.
+    pub memory_bytes: Option<u64>,
+    /// The size of the volume, or 0 if it is not known.
+    pub disk_total_bytes: u64,
+    /// The free space of the volume, or `u64::MAX` if it is not known.
+    pub disk_free_bytes: u64,
+    /// The segment that the log's writer is using.
+    pub active_segment: u64,
+    /// The number of allocated segments that the writer has not used yet.
+    pub spare_segments: u64,
+}
+
+/// A replica's report on its memory and its disk.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct SpaceReport {
+    /// What the replica can hold.
+    pub capacity: ReplicaCapacity,
+    /// The last block in the replica's log.
+    pub head: Height,
+    /// The bytes by which ordinary writes may extend the log above `head`.
+    pub writable_bytes: u64,
+    /// How much of the disk's reserve is in use.
+    pub level: DiskLevel,
+    /// Set to the applied height if a new snapshot would free space that the replica needs.
+    pub wants_snapshot: Option<Height>,
+}
+
+/// The size of the state against its quota, and the space on this replica's volume.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Usage {
+    /// The quota, whether it is logged already or will be in time. `None` if a member does not support quotas.
+    pub quota_bytes: Option<u64>,
+    /// True if the quota is in the replicated state.
+    pub is_quota_logged: bool,
+    /// False if an administrator has set the quota.
+    pub quota_automatic: bool,
+    /// The largest state that this replica can hold safely.
+    pub capacity_bytes: Option<u64>,
+    /// The last measurement.
+    pub resources: Option<Resources>,
+    /// True if this replica's disk makes the service refuse writes.
+    pub disk_low: bool,
+}
+
+/// What the leader does with client writes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Admission {
+    /// It proposes them.
+    Open,
+    /// It keeps them queued, because space is about to be freed.
+    Hold,
+    /// It proposes only those that may free space.
+    Refuse(Refusals),
+}
+
+/// The way in which the leader can refuse a write.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Refusals {
+    /// A refusal may go through the log.
+    Logged,
+    /// A refusal must take no space.
+    Unlogged,
+    /// A member does not know the commands and the failure code of a refusal.
+    Unsupported,
+}
+
+/// The leader's decisions for its next block.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Plan {
+    pub admission: Admission,
+    /// A capacity that differs from the logged one.
+    pub capacity: Option<Capacity>,
+    /// Whether a voter waits for a snapshot.
+    pub snapshot: bool,
+}
+
+/// The space component.
+#[derive(Debug)]
+pub(crate) struct Space {
+    segment_bytes: u64,
+    budget: DiskBudget,
+    /// The last measurement and the resulting report.
+    own: Option<(Resources, SpaceReport)>,
+    /// The last report of each voter, with the time of its arrival.
+    reports: BTreeMap<Slot, (Moment, SpaceReport)>,
+    recent: RecentBlocks,
+    /// The last capacity that this replica proposed, with the height of its block.
+    proposed: Option<(Height, Capacity)>,
+    /// The height of the last snapshot command that this replica proposed for a report.
+    snapshot_height: Height,
+    /// Whether a report has arrived since the last plan.
+    has_news: bool,
+}
+
+impl Space {
+    pub fn new(segment_bytes: u64, state: &Summary) -> Self {
+        Space {
+            segment_bytes,
+            budget: DiskBudget::new(segment_bytes, state.stats.snapshot_bytes),
+            own: None,
+            reports: BTreeMap::new(),
+            recent: RecentBlocks::default(),
+            proposed: None,
+            snapshot_height: Height::ZERO,
+            has_news: false,
+        }
+    }
+
+    /// Handles a measurement. Returns the report for the peers, and whether the disk is tight.
+    pub fn on_measured(
+        &mut self,
+        now: Moment,
+        resources: Resources,
+        storage: &Storage,
+        state: &Summary,
+        is_halted: bool,
+        consensus: &impl ConsensusView,
+    ) -> (SpaceReport, bool) {
+        let Assessment { writable_bytes, level, is_tight, wants_snapshot } =
+            self.budget.assess(now, &resources, storage);
+        let report = SpaceReport {
+            capacity: ReplicaCapacity::of(&resources, self.segment_bytes, state.instance_memory_bytes),
+            head: consensus.chain().head().height,
+            writable_bytes,
+            level,
+            // A halted replica takes no snapshots.
+            wants_snapshot: (wants_snapshot && !is_halted).then_some(state.applied),
+        };
+        self.own = Some((resources, report));
+        self.recent.expire(now, REPORT_LIFETIME);
+        self.reports.retain(|slot, _| consensus.is_voter(*slot));
+        self.on_report(now, consensus.me(), report, consensus);
+        (report, is_tight)
+    }
+
+    pub fn on_report(&mut self, now: Moment, from: Slot, report: SpaceReport, consensus: &impl ConsensusView) {
+        if consensus.is_voter(from) {
+            self.reports.insert(from, (now, report));
+            self.has_news = true;
+        }
+    }
+
+    /// Returns whether the leader should make a plan even if it has nothing else to propose.
+    pub fn has_news(&self) -> bool {
+        self.has_news
+    }
+
+    /// Decides on the leader's next block. `queued_bytes` is the size of the commands that it could contain.
+    pub fn plan(
+        &mut self,
+        now: Moment,
+        state: &Summary,
+        queued_bytes: u64,
+        supports_quotas: impl Fn() -> bool,
+        consensus: &impl ConsensusView,
+    ) -> Plan {
+        self.has_news = false;
+        let (mut level, mut has_space, mut snapshot) = (DiskLevel::Normal, true, false);
+        for (_, report) in self.reports.values().filter(|(at, _)| now.since(*at) <= REPORT_LIFETIME) {
+            level = level.max(report.level);
+            has_space &= report.writable_bytes > self.recent.bytes_above(report.head);
+            snapshot |= report.wants_snapshot.is_some_and(|applied| applied >= self.snapshot_height);
+        }
+        let admission = match level {
+            DiskLevel::Normal if has_space => Admission::Open,
+            DiskLevel::Normal => Admission::Hold,
+            _ if !supports_quotas() => Admission::Refuse(Refusals::Unsupported),
+            DiskLevel::Low => Admission::Refuse(Refusals::Logged),
+            DiskLevel::Critical => Admission::Refuse(Refusals::Unlogged),
+        };
+
+        // Logging the first capacity raises the feature level, which rules out a rollback to the previous release.
+        let disk_low = level > DiskLevel::Normal;
+        let pending_bytes = queued_bytes + self.recent.bytes_above(state.applied);
+        let is_needed = |smallest: &ReplicaCapacity| {
+            state.level >= FeatureLevel::QUOTAS || disk_low || smallest.is_near(state, pending_bytes)
+        };
+        let logged = self.logged(state);
+        let capacity = self
+            .smallest()
+            .filter(is_needed)
+            .map(|smallest| smallest.to_log(logged, state.stats.state_bytes, self.knows_all(consensus), disk_low))
+            .filter(|capacity| Some(*capacity) != logged && supports_quotas());
+        Plan { admission, capacity, snapshot }
+    }
+
+    /// Records the block that followed from a plan.
+    pub fn on_proposed(&mut self, now: Moment, height: Height, body_bytes: usize, plan: &Plan) {
+        if self.own.is_some() {
+            self.recent.push(now, height, body_bytes as u64 + BLOCK_OVERHEAD);
+        }
+        if let Some(capacity) = plan.capacity {
+            self.proposed = Some((height, capacity));
+        }
+        if plan.snapshot {
+            self.snapshot_height = height;
+        }
+    }
+
+    /// Forgets this replica's proposals, because another leader may replace them.
+    pub fn on_not_leader(&mut self) {
+        (self.proposed, self.snapshot_height, self.has_news) = (None, Height::ZERO, false);
+    }
+
+    pub fn usage(&self, state: &Summary, supports_quotas: bool) -> Usage {
+        let first =
+            |smallest: ReplicaCapacity| smallest.to_log(None, state.stats.state_bytes, true, false).quota_bytes();
+        Usage {
+            quota_bytes: state.quota.bytes().or(self.smallest().filter(|_| supports_quotas).map(first)),
+            is_quota_logged: state.quota.bytes().is_some(),
+            quota_automatic: state.quota.explicit.is_none(),
+            capacity_bytes: self.own.map(|(_, report)| report.capacity.state_bytes),
+            resources: self.own.map(|(resources, _)| resources),
+            disk_low: self.own.is_some_and(|(_, report)| report.level > DiskLevel::Normal),
+        }
+    }
+
+    /// Returns the newest capacity in the log, as far as this replica knows.
+    fn logged(&self, state: &Summary) -> Option<Capacity> {
+        let in_flight = self.proposed.filter(|(height, _)| *height > state.applied);
+        in_flight.map(|(_, capacity)| capacity).or(state.quota.capacity)
+    }
+
+    fn smallest(&self) -> Option<ReplicaCapacity> {
+        self.reports.values().map(|(_, report)| report.capacity).reduce(ReplicaCapacity::min)
+    }
+
+    fn knows_all(&self, consensus: &impl ConsensusView) -> bool {
+        consensus.config().voters().keys().all(|voter| self.reports.contains_key(voter))
+    }
+}

@@ -1,0 +1,202 @@
+//! Tests of the automatic quota, and of the leader's reactions to disks that run out of space.
+
+use std::num::NonZeroU64;
+
+use bytes::Bytes;
+use lockstep_engine::{Answer, EngineOptions, Event, Operation, PeerMessage, Refusal, Resources};
+use lockstep_types::kv::{KvReply, KvRequest};
+use lockstep_types::{Command, FailureCode, FeatureLevel, Outcome};
+
+use crate::group::{Group, slot};
+
+const MIB: u64 = 1 << 20;
+const SEGMENT_BYTES: u64 = 256 << 10;
+/// A host with a capacity of 1 MiB.
+const SMALL: Resources = Resources { memory_bytes: Some(16 * MIB), ..LARGE };
+/// A host with a capacity of 10 MiB.
+const LARGE: Resources = Resources {
+    memory_bytes: Some(62 * MIB),
+    disk_total_bytes: 1 << 30,
+    disk_free_bytes: 1 << 30,
+    active_segment: u64::MAX,
+    spare_segments: 0,
+};
+/// A host that has only its reserve left.
+const FULL: Resources = Resources { disk_free_bytes: 2 * SEGMENT_BYTES, ..LARGE };
+
+/// Starts a group of three whose members have announced `level` to each other.
+fn group_of(level: FeatureLevel) -> Group {
+    let wal = lockstep_wal::Options { segment_bytes: SEGMENT_BYTES };
+    let options = EngineOptions { wal, block_bytes: 128 << 10, ..EngineOptions::default() };
+    let mut group = Group::stopped_in(tempfile::tempdir().unwrap(), 3, options);
+    group.genesis.snapshot_bytes = 1 << 30;
+    (1..=3).for_each(|number| group.up(number));
+    group.until("there is a leader", |group| group.leader().is_some());
+    announce(&mut group, level);
+    group
+}
+
+fn announce(group: &mut Group, level: FeatureLevel) {
+    for (at, peer) in [(1, 2), (1, 3), (2, 1), (2, 3), (3, 1), (3, 2)] {
+        group.deliver(at, Event::PeerConnected(slot(peer), level));
+    }
+}
+
+/// Runs for `milliseconds` while one follower measures `resources` and the others are large.
+fn measure(group: &mut Group, resources: Resources, milliseconds: u64) {
+    let follower = group.follower();
+    for _ in 0..milliseconds / 100 {
+        (1..=3).for_each(|at| group.deliver(at, Event::Measured(if at == follower { resources } else { LARGE })));
+        group.run_for_ms(100);
+    }
+}
+
+fn put(key: u32) -> Bytes {
+    KvRequest::Put { key: key.to_string().into(), value: vec![b'x'; 50_000].into() }.encode()
+}
+
+fn delete(key: u32) -> Bytes {
+    KvRequest::Delete { key: key.to_string().into() }.encode()
+}
+
+fn plain(body: Bytes) -> Operation {
+    Operation::Command(Command::Plain { body }.encode())
+}
+
+fn ask(group: &mut Group, command: Command) -> Answer {
+    group.ask(group.follower(), Operation::Command(command.encode()))
+}
+
+fn failed(code: FailureCode) -> Answer {
+    Answer::Outcome(Outcome::Failed { failure: code.into() })
+}
+
+fn replied(reply: &KvReply) -> Answer {
+    Answer::Outcome(Outcome::Replied { reply: reply.encode() })
+}
+
+/// Writes these keys and returns how many were accepted.
+fn fill(group: &mut Group, keys: std::ops::Range<u32>) -> usize {
+    let answers = keys.map(|key| ask(group, Command::Plain { body: put(key) }));
+    answers.filter(|answer| *answer != failed(FailureCode::QuotaExceeded)).count()
+}
+
+#[test]
+fn smallest_voter_sets_the_quota_once_the_state_approaches_it() {
+    let mut group = group_of(FeatureLevel::LATEST);
+    measure(&mut group, SMALL, 100);
+    fill(&mut group, 0..1);
+    let status = group.status(group.leader().unwrap());
+    assert_eq!((status.feature_level, status.usage.quota_bytes), (FeatureLevel::BASE, Some(MIB)));
+
+    // The leader has applied none of these writes when it proposes most of them.
+    let leader = group.leader().unwrap();
+    let tokens: Vec<_> = (1..30).map(|key| group.send(leader, plain(put(key)))).collect();
+    group.until("all are answered", |group| tokens.iter().all(|token| group.answers.contains_key(token)));
+    assert_eq!(group.status(leader).machine.keys, 20);
+
+    assert_eq!(ask(&mut group, Command::Plain { body: delete(0) }), replied(&KvReply::Deleted));
+    assert_eq!(fill(&mut group, 30..32), 1);
+    measure(&mut group, LARGE, 100);
+    assert_eq!((fill(&mut group, 32..34), group.status(leader).usage.quota_bytes), (2, Some(10 * MIB)));
+}
+
+#[test]
+fn upgraded_service_above_its_capacity_can_still_grow() {
+    let mut group = group_of(FeatureLevel::MACHINES);
+    measure(&mut group, SMALL, 100);
+    assert_eq!((fill(&mut group, 0..24), group.status(1).usage.quota_bytes), (24, None));
+    announce(&mut group, FeatureLevel::LATEST);
+    measure(&mut group, SMALL, 100);
+    assert_eq!(fill(&mut group, 24..32), 5, "the state may grow by a quarter");
+}
+
+#[test]
+fn explicit_quota_raises_the_level() {
+    let mut group = group_of(FeatureLevel::LATEST);
+    ask(&mut group, Command::SetQuota { bytes: NonZeroU64::new(120_000) });
+    assert_eq!(fill(&mut group, 0..3), 2);
+    let usage = group.status(group.leader().unwrap()).usage;
+    assert_eq!((usage.quota_bytes, usage.quota_automatic), (Some(120_000), false));
+}
+
+#[test]
+fn tight_disk_gets_one_snapshot_and_compacts_up_to_it() {
+    let mut group = group_of(FeatureLevel::LATEST);
+    (0..12).for_each(|_| _ = fill(&mut group, 0..1));
+    measure(&mut group, Resources { disk_free_bytes: 4 * SEGMENT_BYTES, ..LARGE }, 3_000);
+    let status = group.status(group.follower());
+    assert_eq!((status.snapshots.counters.taken, status.snapshots.log_begins_above), (1, status.head));
+    assert_eq!(status.feature_level, FeatureLevel::BASE);
+}
+
+#[test]
+fn write_waits_for_space_that_is_freed_soon() {
+    let mut group = group_of(FeatureLevel::LATEST);
+    measure(&mut group, FULL, 100);
+    let token = group.send(group.follower(), plain(put(0)));
+    measure(&mut group, FULL, 1_000);
+    assert_eq!(group.answers.get(&token), None);
+    measure(&mut group, LARGE, 100);
+    assert_eq!(group.answers.get(&token), Some(&replied(&KvReply::Written { version: 1 })));
+}
+
+#[test]
+fn full_disk_accepts_only_deletes_and_keeps_other_writes_out_of_the_log() {
+    let mut group = group_of(FeatureLevel::LATEST);
+    fill(&mut group, 0..1);
+    measure(&mut group, FULL, 2_200);
+    assert!(group.status(group.follower()).usage.disk_low);
+    let Answer::Outcome(Outcome::SessionOpened { session }) = ask(&mut group, Command::OpenSession { nonce: [1; 16] })
+    else {
+        panic!("the session opens");
+    };
+    let execute = |sequence, body| Command::Execute { session, sequence, acknowledged: 0, body };
+    for command in
+        [Command::Plain { body: put(0) }, Command::Idempotent { key: "key".into(), body: put(0) }, execute(1, put(0))]
+    {
+        assert_eq!(ask(&mut group, command), failed(FailureCode::DiskFull));
+    }
+    assert_eq!(ask(&mut group, execute(2, delete(0))), replied(&KvReply::Deleted));
+    measure(&mut group, LARGE, 100);
+    assert_eq!(ask(&mut group, execute(3, put(0))), replied(&KvReply::Written { version: 1 }));
+}
+
+#[test]
+fn full_disk_declines_writes_while_a_member_has_no_quotas() {
+    let mut group = group_of(FeatureLevel::MACHINES);
+    let leader = group.leader().unwrap();
+    for _ in 0..22 {
+        group.deliver(leader, Event::Measured(FULL));
+        group.run_for_ms(100);
+    }
+    for at in [leader, group.follower()] {
+        assert_eq!(group.ask(at, plain(put(0))), Answer::Refused(Refusal::Overloaded));
+        assert_eq!(group.ask(at, plain(delete(0))), replied(&KvReply::Missing));
+    }
+}
+
+#[test]
+fn full_disk_of_a_stopped_replica_does_not_hold_up_the_others() {
+    let mut group = group_of(FeatureLevel::LATEST);
+    measure(&mut group, FULL, 2_200);
+    group.down(group.follower());
+    group.run_for_ms(2_100);
+    group.write(1);
+}
+
+#[test]
+fn leader_drops_forwarded_commands_that_only_a_leader_creates() {
+    let mut group = group_of(FeatureLevel::LATEST);
+    let (leader, from) = (group.leader().unwrap(), slot(group.follower()));
+    let before = group.status(leader);
+    for (id, command) in
+        (0..).zip([Command::SetFeatureLevel { level: FeatureLevel::new(99) }, Command::Tick { elapsed: 1 }])
+    {
+        let message = PeerMessage::Forward { id, command: command.encode() };
+        group.deliver(leader, Event::Peer { from, epoch: before.epoch, message });
+    }
+    group.run_for_ms(10);
+    assert_eq!(group.status(leader).head, before.head);
+    group.write(1);
+}

@@ -1,0 +1,99 @@
+//! Passes the commands of a block through the session table, and collects those that must be executed.
+
+use bytes::Bytes;
+use lockstep_types::command::required_level;
+use lockstep_types::{Command, Invalid, Outcome, SessionId};
+
+use super::Executor;
+use super::run::{Activation, Work};
+use crate::sessions::{Position, Verdict};
+
+impl Executor {
+    /// Passes one command through the session table, and adds it to the batch if it must be executed.
+    pub(super) fn filter<'a>(&mut self, at: Position, command: &'a [u8], batch: &mut Batch<'a>) -> Verdict {
+        const MALFORMED: Verdict = Verdict::Decided(Outcome::Invalid { reason: Invalid::Malformed });
+        // An older release cannot decode such a command, and all replicas must compute the same outcome.
+        if required_level(command) > self.system.level() {
+            return MALFORMED;
+        }
+        match Command::decode(command) {
+            Ok(Command::OpenSession { nonce }) => Verdict::Decided(self.sessions.open(at, nonce)),
+            Ok(Command::CloseSession { session }) => Verdict::Decided(self.sessions.close(at, session)),
+            Ok(Command::Execute { session, sequence, acknowledged, body }) => {
+                match self.sessions.execute(at, session, sequence, acknowledged, batch.work.len()) {
+                    Verdict::Execute => batch.push(Work::Request(body), Some((session, sequence))),
+                    verdict => verdict,
+                }
+            }
+            Ok(Command::Resolve { session, sequence }) => self.sessions.resolve(at, session, sequence),
+            Ok(Command::Plain { body }) => batch.push(Work::Request(body), None),
+            Ok(Command::Idempotent { key, body }) => batch.push(Work::Idempotent { key, request: body }, None),
+            Ok(Command::Snapshot) => Verdict::Decided(Outcome::SnapshotPoint { height: at.height }),
+            Ok(Command::SetFeatureLevel { level }) if level > self.system.level() => {
+                self.system.registers.level = level;
+                // The snapshot has the new format, which keeps an older release from starting on this data.
+                Verdict::Decided(Outcome::SnapshotPoint { height: at.height })
+            }
+            Ok(Command::SetFeatureLevel { .. }) => Verdict::Decided(Outcome::Replied { reply: Bytes::new() }),
+            Ok(Command::Tick { elapsed }) if at.index == 0 => batch.push(Work::Tick { elapsed }, None),
+            Ok(Command::UploadCode { upload, offset, bytes }) => {
+                batch.push(Work::Upload { upload: Box::new(upload), offset, bytes }, None)
+            }
+            Ok(Command::ActivateCode { id, limits, expected_version }) => {
+                batch.push(Work::Activate(Box::new(Activation { id, limits, expected_version })), None)
+            }
+            Ok(Command::SetQuota { bytes }) => batch.push(Work::SetQuota(bytes), None),
+            Ok(Command::SetCapacity { capacity }) => batch.push(Work::SetCapacity(Box::new(capacity)), None),
+            Ok(Command::RefuseExecute { session, sequence, acknowledged }) => {
+                match self.sessions.execute(at, session, sequence, acknowledged, batch.work.len()) {
+                    Verdict::Execute => batch.push(Work::Refused, Some((session, sequence))),
+                    verdict => verdict,
+                }
+            }
+            Ok(Command::RefuseIdempotent { key, request }) => {
+                batch.push(Work::RefusedIdempotent { key, request: Box::new(request) }, None)
+            }
+            Ok(Command::Tick { .. }) | Err(_) => MALFORMED,
+        }
+    }
+}
+
+/// The commands of a block that must be executed, each with its session and sequence number if it has them.
+#[derive(Debug)]
+pub(super) struct Batch<'a> {
+    pub work: Vec<Work<'a>>,
+    pub owners: Vec<Option<(SessionId, u64)>>,
+}
+
+impl<'a> Batch<'a> {
+    fn push(&mut self, work: Work<'a>, owner: Option<(SessionId, u64)>) -> Verdict {
+        self.work.push(work);
+        self.owners.push(owner);
+        Verdict::Execute
+    }
+}
+
+/// Combines the session table's verdicts with the results of the batch. Returns the outcome of each command, and the
+/// number of commands that were retries.
+pub(super) fn merge_outcomes(verdicts: Vec<Verdict>, results: Vec<Outcome>) -> (Vec<Outcome>, u32) {
+    if verdicts.len() == results.len() {
+        return (results, 0);
+    }
+    // Copy the results that duplicates in this block need, before each result is moved into its own place.
+    let repeated: Vec<Outcome> =
+        verdicts.iter().filter_map(Verdict::batch_index).map(|batch_index| results[batch_index].clone()).collect();
+    let (mut results, mut repeated, mut retries) = (results.into_iter(), repeated.into_iter(), 0);
+    let outcomes = verdicts.into_iter().map(|verdict| match verdict {
+        Verdict::Execute => results.next().expect("one result for each executed command"),
+        Verdict::Decided(outcome) => outcome,
+        Verdict::Cached(outcome) => {
+            retries += 1;
+            outcome
+        }
+        Verdict::DuplicateInBatch(_) => {
+            retries += 1;
+            repeated.next().expect("one result for each duplicate")
+        }
+    });
+    (outcomes.collect(), retries)
+}

@@ -1,0 +1,54 @@
+//! Changes of the quota, and disks that report little free space.
+//!
+//! The measurements are invented, so the leader's reactions are tested for safety and not for the space that they free.
+
+use std::num::NonZeroU64;
+
+use lockstep_engine::Resources;
+
+use super::*;
+
+/// The free segments of a disk that is critical, low or only tight.
+const FREE_SEGMENTS: [u64; 4] = [0, 2, 2, 4];
+const AMPLE_BYTES: u64 = 1 << 30;
+
+impl World {
+    /// Sets a quota near the size of the state, removes the quota, or changes the space on a disk.
+    pub(super) fn squeeze(&mut self) {
+        let next = self.random.around(self.plan.second);
+        self.schedule(next, WorkloadEvent::Squeeze);
+        let (target, size) = (self.victim(), self.machine_checker().state_bytes());
+        match self.random.below(8) {
+            0..5 => {
+                let bytes = NonZeroU64::new(self.random.pick(&[0, 0, 1, size, size + 300]));
+                self.send_command(0, target, Command::SetQuota { bytes });
+            }
+            _ if self.workload.low_disk.is_none() => {
+                self.workload.low_disk = Some((target, self.random.pick(&FREE_SEGMENTS)));
+            }
+            5 => self.workload.low_disk = None,
+            _ => {}
+        }
+    }
+
+    pub(super) fn measure_all(&mut self) {
+        self.schedule(SECOND / 4, WorkloadEvent::MeasureAll);
+        (0..self.hosts.len()).for_each(|replica| self.schedule(0, WorkloadEvent::Measure { replica }));
+    }
+
+    pub(super) fn measure(&mut self, replica: usize) -> Result<(), Violation> {
+        if !matches!(self.hosts[replica].state, State::Up { .. }) || self.workload.old_releases.contains(&replica) {
+            return Ok(());
+        }
+        let low = self.workload.low_disk.filter(|(low, _)| *low == replica && self.phase == Phase::Chaos);
+        let resources = Resources {
+            memory_bytes: Some(AMPLE_BYTES),
+            disk_total_bytes: AMPLE_BYTES,
+            disk_free_bytes: low.map_or(AMPLE_BYTES, |(_, segments)| segments * self.plan.segment_bytes),
+            // The log's writer is never behind the engine.
+            active_segment: u64::MAX,
+            spare_segments: 0,
+        };
+        self.handle(replica, EngineEvent::Measured(resources))
+    }
+}

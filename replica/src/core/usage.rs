@@ -1,0 +1,19 @@
+//! Logs changes of the quota and of the space on the volume.
+
+use lockstep_engine::Status;
+
+pub(super) fn log_changes(before: &Status, status: &Status) {
+    let (usage, state_bytes) = (&status.usage, status.machine.state_bytes);
+    if usage.is_quota_logged
+        && let Some(quota_bytes) = usage.quota_bytes
+        && (!before.usage.is_quota_logged || before.usage.quota_bytes != usage.quota_bytes)
+    {
+        tracing::info!(quota_bytes, automatic = usage.quota_automatic, state_bytes, "state quota changed");
+    }
+    let free_bytes = usage.resources.map(|resources| resources.disk_free_bytes);
+    match (before.usage.disk_low, usage.disk_low) {
+        (false, true) => tracing::warn!(free_bytes, "low on disk space; the service accepts only deletes"),
+        (true, false) => tracing::info!(free_bytes, "disk space recovered"),
+        _ => {}
+    }
+}

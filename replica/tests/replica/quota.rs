@@ -1,0 +1,156 @@
+//! Tests of the state quota, and of volumes that fill up.
+
+use std::fs::{self, File};
+use std::io::Write;
+use std::path::PathBuf;
+
+use lockstep_wire::{Usage, v1};
+use tonic::{Code, Status};
+
+use crate::probe::{exports, logs};
+use crate::service::{Replica, Service, TOKEN, eventually, with_key, with_token};
+use crate::snapshots::take_snapshot;
+
+const DISK_BYTES: u32 = 56 << 20;
+
+async fn usage(replica: &Replica) -> Usage {
+    eventually("the status has the usage", || async { replica.status_report().await?.usage }).await
+}
+
+async fn set_quota(replica: &Replica, quota_bytes: u64, token: &str) -> Result<(), Status> {
+    replica.admin().set_quota(with_token(v1::SetQuotaRequest { quota_bytes }, token)).await.map(drop)
+}
+
+async fn delete(replica: &Replica, key: &str) {
+    let request = v1::DeleteRequest { key: key.to_owned().into() };
+    assert!(replica.kv().delete(request).await.expect("a delete always works").into_inner().deleted);
+}
+
+fn assert_refused(status: &Status, failure: &str) {
+    let code = status.metadata().get("lockstep-failure").and_then(|code| code.to_str().ok());
+    assert_eq!((status.code(), code), (Code::ResourceExhausted, Some(failure)), "{status}");
+}
+
+/// Starts a single replica on a disk of its own. Returns `None` if this machine does not allow that.
+async fn on_small_disk() -> Option<Service> {
+    let mut service = Service::stopped(1);
+    if !service.replicas[0].small_disk(DISK_BYTES) {
+        eprintln!("skipped: cannot create the namespaces for a small disk");
+        return None;
+    }
+    service.replicas[0].start();
+    service.bootstrap().await;
+    service.leader().await;
+    Some(service)
+}
+
+/// Takes all free space of the replica's disk, and returns the file that holds it.
+fn fill_disk(replica: &Replica) -> PathBuf {
+    let path = replica.mounted_data().join("other-program");
+    let mut file = File::create(&path).expect("create the file");
+    while file.write_all(&[1; 1 << 16]).is_ok() {}
+    path
+}
+
+#[tokio::test]
+async fn explicit_quota_refuses_growth_and_survives_a_restart() {
+    let mut service = Service::bootstrapped(3).await;
+    let follower = (service.leader().await + 1) % 3;
+    let replica = &service.replicas[follower];
+    assert_eq!(set_quota(replica, 1, "wrong").await.expect_err("no token").code(), Code::Unauthenticated);
+    eventually("the quota is automatic", || async { set_quota(replica, 0, TOKEN).await.ok() }).await;
+    exports(replica, "lockstep_feature_level 1").await;
+
+    eventually("the quota is set", || async { set_quota(replica, 1000, TOKEN).await.ok() }).await;
+    let value = "v".repeat(500);
+    eventually("the first value fits", || async { replica.put("a", &value).await.ok() }).await;
+    let put = || v1::PutRequest { key: "b".into(), value: value.clone().into() };
+    let refusal = || async {
+        replica.kv().put(with_key(put(), "key")).await.err().filter(|error| error.code() == Code::ResourceExhausted)
+    };
+    assert_refused(&eventually("the second value is refused", refusal).await, "quota_exceeded");
+    exports(replica, "lockstep_state_bytes 701").await;
+
+    service.replicas[follower].kill();
+    service.replicas[follower].start();
+    let replica = &service.replicas[follower];
+    replica.up().await;
+    exports(replica, "lockstep_state_quota_bytes 1000").await;
+    eventually("the quota is automatic again", || async { set_quota(replica, 0, TOKEN).await.ok() }).await;
+    eventually("the second value fits", || async { replica.put("b", &value).await.ok() }).await;
+    assert!(usage(replica).await.quota_automatic);
+}
+
+#[tokio::test]
+async fn small_disk_takes_any_number_of_overwrites_at_its_quota() {
+    let Some(service) = on_small_disk().await else { return };
+    let replica = &service.replicas[0];
+    let value = |number: u32| format!("{number:08}").repeat(125_000);
+    let mut keys = 0;
+    let refusal = loop {
+        match replica.put(&format!("key-{keys}"), &value(keys)).await {
+            Ok(_) => keys += 1,
+            Err(status) => break status,
+        }
+    };
+    assert_refused(&refusal, "quota_exceeded");
+    assert_eq!((keys, usage(replica).await.quota_bytes), (8, Some(8 << 20)));
+    for number in keys..64 {
+        replica.put(&format!("key-{}", number % keys), &value(number)).await.expect("an overwrite needs no space");
+    }
+    delete(replica, "key-0").await;
+    replica.put("new", &value(0)).await.expect("the delete has made space");
+}
+
+#[tokio::test]
+async fn disk_that_another_program_has_filled_takes_deletes_and_a_snapshot() {
+    let Some(service) = on_small_disk().await else { return };
+    let replica = &service.replicas[0];
+    replica.put("key", &"v".repeat(1_000_000)).await.expect("the disk is empty");
+    let filler = fill_disk(replica);
+    exports(replica, "lockstep_disk_low 1").await;
+    assert_refused(&replica.put("other", "value").await.expect_err("the disk is full"), "disk_full");
+
+    delete(replica, "key").await;
+    let height = take_snapshot(&service, 0).await;
+    let is_compacted = || async { (replica.status().await?.snapshots.log_begins_above.get() >= height).then_some(()) };
+    eventually("the log is compacted", || async {
+        // The replica skips a snapshot point while it is still writing the previous snapshot.
+        take_snapshot(&service, 0).await;
+        is_compacted().await
+    })
+    .await;
+
+    fs::remove_file(filler).expect("remove the file");
+    exports(replica, "lockstep_disk_low 0").await;
+    replica.put("other", "value").await.expect("the disk has space again");
+}
+
+#[tokio::test]
+async fn log_without_any_space_waits_instead_of_exiting() {
+    let Some(mut service) = on_small_disk().await else { return };
+    let replica = &service.replicas[0];
+    // The first write causes a snapshot. The second one is too large for the space that the replica keeps for another.
+    for letter in ["a", "b"] {
+        replica.put("key", &letter.repeat(1_000_000)).await.expect("the disk is empty");
+    }
+    let filler = fill_disk(replica);
+    exports(replica, "lockstep_disk_low 1").await;
+
+    // Deletes of missing keys use up the reserve and free nothing.
+    let delete = v1::transaction_operation::Operation::Delete(v1::DeleteRequest { key: vec![b'k'; 4096].into() });
+    let then = vec![v1::TransactionOperation { operation: Some(delete) }; 128];
+    let request = v1::TransactionRequest { then, ..Default::default() };
+    let deletes = async {
+        loop {
+            let _ = replica.kv().transaction(request.clone()).await;
+        }
+    };
+    tokio::select! {
+        () = logs(replica, "no space left for the next log segment") => {}
+        never = deletes => never,
+    }
+    fs::remove_file(filler).expect("remove the file");
+    eventually("writes work again", || async { replica.put("other", "value").await.ok() }).await;
+    assert!(service.replicas[0].is_running());
+}

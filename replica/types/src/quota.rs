@@ -1,0 +1,77 @@
+//! The state quota, which bounds the size of a service's state (`docs/protocol.md#quota`).
+
+use core::num::NonZeroU64;
+
+use crate::codec::{ByteString, DecodeError, Reader, Writer};
+
+/// The size that each key counts for in addition to its content. It is about the memory that the store needs for it.
+pub const ENTRY_OVERHEAD: u64 = 192;
+
+/// What the voters' memory and disks can hold, as the leader has logged it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub struct Capacity {
+    /// The largest state that every voter can hold safely.
+    pub state_bytes: u64,
+    /// The lower bound of the automatic quota, for a state that was already large when it got its first quota.
+    pub floor_bytes: u64,
+    /// The size that the idempotency keys may have, and also the cached replies of the sessions. Their own limits apply
+    /// if they are lower.
+    pub table_bytes: u64,
+    /// True while a voter is low on disk space. No call may then grow the state.
+    pub disk_low: bool,
+}
+
+impl Capacity {
+    /// Returns the automatic quota.
+    pub fn quota_bytes(&self) -> u64 {
+        self.state_bytes.max(self.floor_bytes)
+    }
+
+    /// Appends the canonical encoding.
+    pub fn write<'a>(&self, out: &'a mut Writer) -> &'a mut Writer {
+        out.u64(self.state_bytes).u64(self.floor_bytes).u64(self.table_bytes).u8(self.disk_low.into())
+    }
+
+    /// Reads the canonical encoding.
+    ///
+    /// # Errors
+    /// The input is truncated, or the flag is neither 0 nor 1.
+    pub fn read<B: ByteString>(reader: &mut Reader<B>) -> Result<Self, DecodeError> {
+        Ok(Capacity {
+            state_bytes: reader.u64("state capacity")?,
+            floor_bytes: reader.u64("quota floor")?,
+            table_bytes: reader.u64("table capacity")?,
+            disk_low: match reader.u8("disk flag")? {
+                0 => false,
+                1 => true,
+                tag => return Err(DecodeError::UnknownTag { what: "disk flag", tag }),
+            },
+        })
+    }
+}
+
+/// The replicated settings that bound the state. Both are `None` below [`FeatureLevel::QUOTAS`](crate::FeatureLevel).
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Quota {
+    /// The quota that an administrator has set. It overrides the automatic quota.
+    pub explicit: Option<NonZeroU64>,
+    /// The source of the automatic quota.
+    pub capacity: Option<Capacity>,
+}
+
+impl Quota {
+    /// Returns the size above which the state cannot grow, if there is one.
+    pub fn bytes(&self) -> Option<u64> {
+        self.explicit.map(NonZeroU64::get).or(self.capacity.map(|capacity| capacity.quota_bytes()))
+    }
+
+    /// Returns the additional limit on the idempotency keys and on the cached replies.
+    pub fn table_bytes(&self) -> u64 {
+        self.capacity.map_or(u64::MAX, |capacity| capacity.table_bytes)
+    }
+
+    /// Returns whether a voter is low on disk space.
+    pub fn is_disk_low(&self) -> bool {
+        self.capacity.is_some_and(|capacity| capacity.disk_low)
+    }
+}
