@@ -100,6 +100,22 @@ impl Frames {
         self.0.write_all(bytes).await.expect("the connection is open");
     }
 
+    /// Sends frames and waits until the replica has processed them or has closed the connection.
+    pub async fn send_unless_closed(&mut self, bytes: &[u8]) {
+        if self.0.write_all(&[bytes, &frame(PING, 0, 0, b"the test")].concat()).await.is_ok() {
+            while self.next().await.is_ok_and(|(_, payload)| payload != b"the test") {}
+        }
+    }
+
+    /// Returns the header and the payload of the next frame.
+    async fn next(&mut self) -> std::io::Result<([u8; 9], Vec<u8>)> {
+        let mut head = [0; 9];
+        timeout(TIMEOUT, self.0.read_exact(&mut head)).await.expect("a frame arrives")?;
+        let mut payload = vec![0; u32::from_be_bytes([0, head[0], head[1], head[2]]) as usize];
+        self.0.read_exact(&mut payload).await?;
+        Ok((head, payload))
+    }
+
     /// Waits until the replica has processed everything that was sent.
     pub async fn round_trip(&mut self) {
         self.send(&frame(PING, 0, 0, b"the test")).await;
@@ -109,10 +125,7 @@ impl Frames {
     /// Returns the payload of the next frame of this kind on this stream. Panics at an unexpected GOAWAY.
     pub async fn receive(&mut self, kind: u8, stream: u32) -> Vec<u8> {
         loop {
-            let mut head = [0; 9];
-            timeout(TIMEOUT, self.0.read_exact(&mut head)).await.expect("a frame").expect("the connection is open");
-            let mut payload = vec![0; u32::from_be_bytes([0, head[0], head[1], head[2]]) as usize];
-            self.0.read_exact(&mut payload).await.expect("the connection is open");
+            let (head, payload) = self.next().await.expect("the connection is open");
             if head[3] == kind && head[5..] == stream.to_be_bytes() {
                 return payload;
             }

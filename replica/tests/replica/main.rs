@@ -6,6 +6,7 @@
 //! | [`admin`] | Bootstrap, admin tokens, leadership transfer, health and metrics |
 //! | [`grpc`] | What gRPC clients expect: reflection, health by name, gzip, cancellation and backpressure |
 //! | [`connections`] | The limits on connections and open files |
+//! | [`client_memory`] | The memory that all clients together can hold |
 //! | [`addresses`] | Replicas that move to new IP addresses |
 //! | [`members`] | Adding, replacing and removing members under write load |
 //! | [`peers`] | Admission of peer streams and handling of bad peer messages |
@@ -32,6 +33,7 @@ mod addresses;
 mod admin;
 mod attacks;
 mod bystander;
+mod client_memory;
 mod code;
 mod connections;
 mod corrupt_snapshots;
