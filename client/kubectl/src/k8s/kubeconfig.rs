@@ -39,14 +39,21 @@ pub async fn load(file: Option<&Path>, context: Option<&str>) -> Result<Selected
         users.extend(kubeconfig.auth_infos.iter().map(|user| User { name: user.name.clone(), file: file.clone() }));
         merged = merged.merge(kubeconfig)?;
     }
-    let options = KubeConfigOptions { context: context.map(str::to_owned), ..KubeConfigOptions::default() };
-    let config = Config::from_custom_kubeconfig(merged.clone(), &options).await?;
+    let name = context.map(str::to_owned).or_else(|| merged.current_context.clone());
+    let context = merged.contexts.iter().find(|context| Some(&context.name) == name.as_ref());
+    let context = context.and_then(|named| named.context.clone()).unwrap_or_default();
 
-    let name = options.context.or(merged.current_context).unwrap_or_default();
-    let context = merged.contexts.into_iter().find(|context| context.name == name);
-    let context = context.and_then(|named| named.context).unwrap_or_default();
-    let cluster = merged.clusters.into_iter().find(|cluster| cluster.name == context.cluster);
-    let proxy = match cluster.and_then(|named| named.cluster?.proxy_url).filter(|url| !url.is_empty()) {
+    // Without a proxy-url, kube fails on any HTTPS_PROXY that it cannot parse, even if the server is exempt.
+    let cluster = merged.clusters.iter_mut().find(|cluster| cluster.name == context.cluster);
+    let proxy_url = cluster.and_then(|named| named.cluster.as_mut()?.proxy_url.replace("unused".to_owned()));
+    let options = KubeConfigOptions { context: name, ..KubeConfigOptions::default() };
+    let mut config = Config::from_custom_kubeconfig(merged, &options).await?;
+    config.proxy_url = None;
+    if let Some(cluster) = config.auth_info.exec.as_mut().and_then(|exec| exec.cluster.as_mut()) {
+        cluster.proxy_url.clone_from(&proxy_url);
+    }
+
+    let proxy = match proxy_url.filter(|url| !url.is_empty()) {
         Some(url) => Some(Proxy::parse("proxy-url", &url)?),
         None => Proxy::from_environment(&config.cluster_url)?,
     };

@@ -95,7 +95,23 @@ fn exempt_server_is_reached_directly() {
     let proxy = connect_proxy(server.port);
     home.configure(json!({"server": local(&server)}), json!({}));
     home.list(&[("HTTPS_PROXY", &format!("http://127.0.0.1:{}", proxy.port))], &[]).unwrap();
-    assert_eq!((server.requests().len(), proxy.requests().len()), (1, 0));
+    home.list(&[("HTTPS_PROXY", "not a URL")], &[]).unwrap();
+    assert_eq!((server.requests().len(), proxy.requests().len()), (2, 0));
+}
+
+#[test]
+fn exec_plugin_gets_the_cluster_and_supplies_the_token() {
+    let home = Home::new();
+    let server = home.api_server();
+    let credential = json!({"status": {"token": id_token(YEAR_2100)}});
+    let script = format!("echo \"$KUBERNETES_EXEC_INFO\" >\"$HOME/info\"; echo '{credential}'");
+    let exec = json!({"apiVersion": "client.authentication.k8s.io/v1", "command": "/bin/sh", "args": ["-c", script],
+                      "provideClusterInfo": true, "interactiveMode": "Never"});
+    home.configure(json!({"server": local(&server)}), json!({"exec": exec}));
+    home.list(&[], &[]).unwrap();
+    assert_authenticated(&server);
+    let info = fs::read_to_string(home.path("info")).unwrap();
+    assert!(info.contains(&local(&server)) && !info.contains("proxy-url"), "{info}");
 }
 
 #[test]
