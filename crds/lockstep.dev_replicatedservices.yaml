@@ -1013,6 +1013,67 @@ spec:
                         nullable: true
                         type: object
                     type: object
+                  securityContext:
+                    description: |-
+                      The user and groups of the replicas. It replaces the default, which is 65532 for the user, the group and
+                      fsGroup. Ids that it omits are left to the platform, so use {} where admission assigns them, as on OpenShift.
+                    nullable: true
+                    properties:
+                      fsGroup:
+                        description: The group to which the kubelet gives write access to the volume.
+                        format: int64
+                        nullable: true
+                        type: integer
+                        x-kubernetes-validations:
+                        - message: a group id must be from 0 to 2147483647
+                          rule: self >= 0 && self <= 2147483647
+                      fsGroupChangePolicy:
+                        description: "When the kubelet changes the group of the volume's files: OnRootMismatch (the default) or Always."
+                        maxLength: 32
+                        nullable: true
+                        type: string
+                        x-kubernetes-validations:
+                        - message: fsGroupChangePolicy must be OnRootMismatch or Always
+                          rule: self in ['OnRootMismatch', 'Always']
+                      runAsGroup:
+                        description: The primary group id.
+                        format: int64
+                        nullable: true
+                        type: integer
+                        x-kubernetes-validations:
+                        - message: a group id must be from 0 to 2147483647
+                          rule: self >= 0 && self <= 2147483647
+                      runAsNonRoot:
+                        description: Replicas never run as root, so the only valid value is true.
+                        nullable: true
+                        type: boolean
+                        x-kubernetes-validations:
+                        - message: "replicas do not run as root: set runAsNonRoot to true, or omit it"
+                          rule: self == true
+                      runAsUser:
+                        description: >-
+                          The user id. If neither this field nor the platform sets one, the image's user
+                          applies.
+                        format: int64
+                        nullable: true
+                        type: integer
+                        x-kubernetes-validations:
+                        - message: "runAsUser must be from 1 to 2147483647: replicas do not run as root"
+                          rule: self >= 1 && self <= 2147483647
+                      supplementalGroups:
+                        description: >-
+                          Additional group ids, such as the group that owns a volume whose driver ignores
+                          fsGroup.
+                        items:
+                          format: int64
+                          type: integer
+                        maxItems: 32
+                        nullable: true
+                        type: array
+                        x-kubernetes-validations:
+                        - message: group ids must be from 0 to 2147483647
+                          rule: self.all(id, id >= 0 && id <= 2147483647)
+                    type: object
                   tolerations:
                     description: The node taints that the pods tolerate.
                     items:
@@ -1176,12 +1237,107 @@ spec:
                 description: |-
                   The number of voting replicas: 1, 3, 5 or 7. A service of 2f+1 replicas tolerates f failures. It can be changed,
                   also with kubectl scale; replicas are added or removed one at a time. A removed replica can never rejoin, so its
-                  volume claim is deleted.
+                  volume claim is deleted. 0 stops the service: its pods are deleted, and its members and volumes are kept.
                 format: int32
                 type: integer
                 x-kubernetes-validations:
-                - message: "replicas must be 1, 3, 5 or 7: an even number tolerates no more failures than the odd number below it"
-                  rule: self in [1, 3, 5, 7]
+                - message: "replicas must be 1, 3, 5 or 7: an even number tolerates no more failures than the odd number below it; 0 stops the service"
+                  rule: self in [0, 1, 3, 5, 7]
+              service:
+                description: Settings for the Service that clients connect to.
+                nullable: true
+                properties:
+                  annotations:
+                    additionalProperties:
+                      type: string
+                    description: Additional annotations, such as those that configure a load balancer.
+                    maxProperties: 32
+                    nullable: true
+                    type: object
+                  appProtocol:
+                    description: >-
+                      The protocol that the port declares to meshes and gateways. Defaults to
+                      kubernetes.io/h2c. Use tcp in a mesh.
+                    maxLength: 317
+                    minLength: 1
+                    nullable: true
+                    type: string
+                  externalTrafficPolicy:
+                    description: Cluster or Local, for the types NodePort and LoadBalancer.
+                    maxLength: 32
+                    nullable: true
+                    type: string
+                    x-kubernetes-validations:
+                    - message: externalTrafficPolicy must be Cluster or Local
+                      rule: self in ['Cluster', 'Local']
+                  ipFamilyPolicy:
+                    description: SingleStack (the default), PreferDualStack or RequireDualStack.
+                    maxLength: 32
+                    nullable: true
+                    type: string
+                    x-kubernetes-validations:
+                    - message: ipFamilyPolicy must be SingleStack, PreferDualStack or RequireDualStack
+                      rule: self in ['SingleStack', 'PreferDualStack', 'RequireDualStack']
+                  labels:
+                    additionalProperties:
+                      type: string
+                    description: Additional labels.
+                    maxProperties: 32
+                    nullable: true
+                    type: object
+                  loadBalancerClass:
+                    description: >-
+                      The implementation of the load balancer. Kubernetes does not allow changing it
+                      while the type is LoadBalancer.
+                    maxLength: 317
+                    minLength: 1
+                    nullable: true
+                    type: string
+                  loadBalancerSourceRanges:
+                    description: The networks, in CIDR notation, from which the load balancer accepts clients.
+                    items:
+                      type: string
+                    maxItems: 64
+                    nullable: true
+                    type: array
+                  nodePort:
+                    description: >-
+                      The port on each node, for the types NodePort and LoadBalancer. By default,
+                      Kubernetes chooses one.
+                    format: int32
+                    nullable: true
+                    type: integer
+                    x-kubernetes-validations:
+                    - message: >-
+                        nodePort must be a port in the cluster's range for node ports, usually 30000 to
+                        32767
+                      rule: self >= 1 && self <= 65535
+                  type:
+                    description: |-
+                      ClusterIP (the default), NodePort or LoadBalancer. The client port has no TLS and no authentication, so expose
+                      it only to a trusted network.
+                    maxLength: 32
+                    nullable: true
+                    type: string
+                    x-kubernetes-validations:
+                    - message: type must be ClusterIP, NodePort or LoadBalancer
+                      rule: self in ['ClusterIP', 'NodePort', 'LoadBalancer']
+                type: object
+                x-kubernetes-validations:
+                - message: >-
+                    service.labels must not use the reserved prefixes app.kubernetes.io/ and
+                    lockstep.dev/
+                  rule: "!has(self.labels) || self.labels.all(key, !key.startsWith('app.kubernetes.io/') && !key.contains('lockstep.dev/'))"
+                - message: service.annotations must not use the reserved prefix lockstep.dev/
+                  rule: "!has(self.annotations) || self.annotations.all(key, !key.contains('lockstep.dev/'))"
+                - message: "nodePort and externalTrafficPolicy need the type NodePort or LoadBalancer: set it, or remove them"
+                  rule: >-
+                    (!has(self.nodePort) && !has(self.externalTrafficPolicy)) || (has(self.type) &&
+                    self.type != 'ClusterIP')
+                - message: "loadBalancerClass and loadBalancerSourceRanges need the type LoadBalancer: set it, or remove them"
+                  rule: >-
+                    (!has(self.loadBalancerClass) && !has(self.loadBalancerSourceRanges)) ||
+                    (has(self.type) && self.type == 'LoadBalancer')
               serviceId:
                 description: |-
                   The id (32 hexadecimal digits) of an earlier service whose retained volumes this resource adopts. Omit it for a
@@ -1414,7 +1570,8 @@ spec:
                   size:
                     description: |-
                       The size of each replica's volume, such as 1Gi. It can grow if the storage class allows expansion. It cannot
-                      shrink, but an increase that no volume has received can be reverted.
+                      shrink, but an increase that no volume has received can be reverted. Any size is accepted while
+                      status.unprovisioned is true.
                     maxLength: 32
                     x-kubernetes-int-or-string: true
                     x-kubernetes-validations:
@@ -1423,18 +1580,13 @@ spec:
                   storageClassName:
                     description: |-
                       The storage class of the volumes. Defaults to the cluster's default class. As in a claim, the empty string
-                      selects volumes without a class. Immutable.
+                      selects volumes without a class. It can change only while status.unprovisioned is true.
                     maxLength: 253
                     nullable: true
                     type: string
                 required:
                 - size
                 type: object
-                x-kubernetes-validations:
-                - message: "storageClassName cannot change: existing volumes cannot be moved; create a new service"
-                  rule: >-
-                    has(self.storageClassName) == has(oldSelf.storageClassName) &&
-                    (!has(self.storageClassName) || self.storageClassName == oldSelf.storageClassName)
             required:
             - replicas
             - stateMachine
@@ -1638,6 +1790,11 @@ spec:
                   to adopt retained volumes.
                 nullable: true
                 type: string
+              unprovisioned:
+                description: |-
+                  True if the service failed to start and has no volume yet. spec.storage.size and spec.storage.storageClassName
+                  can then be corrected freely.
+                type: boolean
               volumeSize:
                 description: >-
                   The capacity of the largest volume. spec.storage.size can be reduced to this
@@ -1663,7 +1820,14 @@ spec:
         - message: "status.genesis is immutable once recorded: delete the resource to start a new service"
           rule: "!has(oldSelf.status) || !has(oldSelf.status.genesis) || (has(self.status) && has(self.status.genesis) && self.status.genesis == oldSelf.status.genesis)"
         - message: "spec.storage.size cannot shrink: set it to at least its previous value, or to status.volumeSize"
-          rule: "!(self.spec.storage.size != string(self.spec.storage.size) || isQuantity(self.spec.storage.size)) || !(oldSelf.spec.storage.size != string(oldSelf.spec.storage.size) || isQuantity(oldSelf.spec.storage.size)) || !(self.spec.storage.size == string(self.spec.storage.size) ? quantity(self.spec.storage.size) : quantity('0').add(self.spec.storage.size)).isLessThan((oldSelf.spec.storage.size == string(oldSelf.spec.storage.size) ? quantity(oldSelf.spec.storage.size) : quantity('0').add(oldSelf.spec.storage.size))) || (has(self.status) && has(self.status.volumeSize) && isQuantity(self.status.volumeSize) && !(self.spec.storage.size == string(self.spec.storage.size) ? quantity(self.spec.storage.size) : quantity('0').add(self.spec.storage.size)).isLessThan(quantity(self.status.volumeSize)))"
+          rule: "!(self.spec.storage.size != string(self.spec.storage.size) || isQuantity(self.spec.storage.size)) || !(oldSelf.spec.storage.size != string(oldSelf.spec.storage.size) || isQuantity(oldSelf.spec.storage.size)) || !(self.spec.storage.size == string(self.spec.storage.size) ? quantity(self.spec.storage.size) : quantity('0').add(self.spec.storage.size)).isLessThan((oldSelf.spec.storage.size == string(oldSelf.spec.storage.size) ? quantity(oldSelf.spec.storage.size) : quantity('0').add(oldSelf.spec.storage.size))) || (has(self.status) && has(self.status.unprovisioned) && self.status.unprovisioned) || (has(self.status) && has(self.status.volumeSize) && isQuantity(self.status.volumeSize) && !(self.spec.storage.size == string(self.spec.storage.size) ? quantity(self.spec.storage.size) : quantity('0').add(self.spec.storage.size)).isLessThan(quantity(self.status.volumeSize)))"
+        - fieldPath: .spec.storage
+          message: "storageClassName cannot change: existing volumes cannot be moved; create a new service"
+          rule: >-
+            (has(self.status) && has(self.status.unprovisioned) &&
+            self.status.unprovisioned) || (has(self.spec.storage.storageClassName) ==
+            has(oldSelf.spec.storage.storageClassName) && (!has(self.spec.storage.storageClassName) ||
+            self.spec.storage.storageClassName == oldSelf.spec.storage.storageClassName))
     served: true
     storage: true
     subresources:

@@ -4,4 +4,4 @@ description: Lockstep's CustomResourceDefinition, which is kept when this chart 
 type: application
 version: 0.1.0
 appVersion: 0.1.0
-kubeVersion: ">=1.34.0-0"
+kubeVersion: ">=1.30.0-0"

@@ -41,6 +41,12 @@ resources:
     cpu: 50m
     memory: 64Mi
 
+# The operator's runAsUser, runAsGroup, fsGroup and supplementalGroups. Without them, the platform or the image decides.
+podSecurityContext: {}
+# Leaves the replicas' user and group ids to the platform, unless a service sets spec.pod.securityContext. This is
+# always on if the cluster is OpenShift.
+assignedIds: false
+
 nodeSelector: {}
 tolerations: []
 affinity: {}

@@ -50,7 +50,7 @@ pub use lockstep_types::{
 };
 pub use lockstep_wire::{
     ConnectionLimitSource, ConnectionsStatus, Corruption, Divergence, Leader, MemberStatus, Membership, ReplicaStatus,
-    Role, SnapshotFetch, SnapshotsStatus, StateDoubt, StatusReport, Usage,
+    Role, SnapshotFetch, SnapshotsStatus, StateDoubt, StatusReport, TimerFailure, Usage,
 };
 pub use machine::{Machine, MachineError, Watch, WatchError, WatchOptions};
 pub use routes::{Routes, Way};

@@ -4,6 +4,8 @@
 //! observed, so deletions carry the UID of the observed object as a precondition, and membership changes carry the
 //! observed epoch.
 
+mod objects;
+
 use std::fmt::Debug;
 
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod, Secret};
@@ -15,10 +17,11 @@ use kube::api::{Api, DeleteParams, DynamicObject, ListParams, Patch, PatchParams
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
+use crate::admission::{self, Verdict};
 use crate::context::Context;
 use crate::decide::{Action, Removal, ReplaceReason};
 use crate::error::Error;
-use crate::object::{Kind, MANAGER, Object, REPLACING, SERVICE_ID, STRANDED};
+use crate::object::{Kind, MANAGER, NO_PRUNING, Object, REPLACING, SERVICE_ID, STRANDED};
 use crate::observed::{Observed, Token};
 use crate::state::ServiceState;
 use crate::stranded::Outage;
@@ -37,6 +40,15 @@ pub enum Applied {
         /// The pod's UID.
         pod: String,
     },
+    /// A pod was kept, because the API server would reject its replacement.
+    ReplacementRejected {
+        /// The pod's ordinal.
+        ordinal: usize,
+        /// The pod's UID.
+        pod: String,
+        /// The API server's message.
+        message: String,
+    },
 }
 
 /// Carries out actions for one service.
@@ -54,6 +66,18 @@ impl Executor<'_> {
     pub async fn apply(&self, action: &Action, desired: &[Object], state: &mut ServiceState) -> Result<Applied, Error> {
         let (client, addresses, token) = (&self.context.client, &self.observed.addresses, self.token());
         match action {
+            Action::Adopt(keys) => {
+                for object in keys.iter().filter_map(|key| self.observed.objects.get(key)) {
+                    self.adopt(object).await?;
+                }
+            }
+            Action::DeleteStatefulSet { uid } => self.delete_stateful_set(uid).await?,
+            Action::DeleteVacantClaims { claims } => {
+                // Binding a claim changes its version, so a claim that has got a volume in the meantime is kept.
+                for (ordinal, uid, version) in claims {
+                    self.delete_claim(client, *ordinal, only_if(uid, Some(version.clone()))).await?;
+                }
+            }
             Action::CreateToken => self.create_token().await?,
             Action::Apply(drifted) => {
                 for object in desired.iter().filter(|object| drifted.iter().any(|(key, _)| *key == object.key())) {
@@ -81,10 +105,7 @@ impl Executor<'_> {
                     replicas::join(address, token, genesis, *slot).await.map_err(Error::Replica)?;
                 }
             }
-            Action::ReplacePod { ordinal, uid, by, .. } => match by {
-                Removal::Eviction => return self.evict_pod(*ordinal, uid).await,
-                Removal::Deletion => self.delete_pod(client, *ordinal, uid, false).await?,
-            },
+            Action::ReplacePod { ordinal, uid, by, .. } => return self.replace_pod(*ordinal, uid, *by).await,
             Action::ReplaceVolume { ordinal, pod, claim, why } => {
                 self.replace_volume(*ordinal, pod, claim.as_deref(), why).await?;
             }
@@ -109,8 +130,11 @@ impl Executor<'_> {
             }
             Action::OwnVolumes { claims, owned, .. } => {
                 for (ordinal, unwanted) in claims {
-                    let patch = Patch::Strategic(owners(self.service, unwanted, *owned));
-                    self.patch_claim(client, *ordinal, &patch, "").await?;
+                    let mut patch = owners(self.service, unwanted, *owned);
+                    if !owned && self.observed.claims.get(ordinal).is_some_and(|claim| claim.prunable) {
+                        patch["metadata"]["annotations"] = NO_PRUNING.into_iter().collect();
+                    }
+                    self.patch_claim(client, *ordinal, &Patch::Strategic(patch), "").await?;
                 }
             }
             Action::GrowVolumes { claims, .. } => self.grow_volumes(claims).await?,
@@ -146,6 +170,23 @@ impl Executor<'_> {
         self.context.metrics.count_write(key.kind);
         let applied = api.patch(&key.name, &PatchParams::apply(MANAGER).force(), &Patch::Apply(object.to_json())).await;
         Ok(applied.map_err(Error::kube(&format!("failed to apply {key}")))?.metadata)
+    }
+
+    /// Removes a pod, unless its replica responds and the API server would reject the pod that replaces it.
+    async fn replace_pod(&self, ordinal: usize, uid: &str, by: Removal) -> Result<Applied, Error> {
+        let Executor { context, service, observed } = self;
+        if let Some(set) = observed.stateful_set().filter(|_| observed.replica(ordinal).is_some()) {
+            let old = observed.details.pods.get(&ordinal);
+            if let Verdict::Rejected(message) = admission::pod(context, service, set, ordinal, old).await? {
+                return Ok(Applied::ReplacementRejected { ordinal, pod: uid.to_owned(), message });
+            }
+        }
+        match by {
+            Removal::Eviction => self.evict_pod(ordinal, uid).await,
+            Removal::Deletion => {
+                self.delete_pod(&context.client, ordinal, uid, false).await.map(|()| Applied::Completed)
+            }
+        }
     }
 
     /// Deletes a claim and then its pod. The pod is checked again before each irreversible step.
@@ -271,7 +312,8 @@ fn intent(version: Option<String>, pod: &str) -> Value {
 fn owners(service: &Service, unwanted: &[String], owned: bool) -> Value {
     let resource = owned.then(|| json!(OwnerReference { controller: None, ..service.owner.clone() }));
     let unwanted = unwanted.iter().map(|uid| json!({ "$patch": "delete", "uid": uid }));
-    json!({ "metadata": { "ownerReferences": unwanted.chain(resource).collect::<Vec<_>>() } })
+    let changes: Vec<Value> = unwanted.chain(resource).collect();
+    if changes.is_empty() { json!({ "metadata": {} }) } else { json!({ "metadata": { "ownerReferences": changes } }) }
 }
 
 /// Returns parameters that delete only the object with this UID, and only in this version if one is given.

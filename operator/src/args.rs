@@ -19,8 +19,13 @@ pub struct Args {
     #[arg(long, env = "LOCKSTEP_IMAGE", value_name = "IMAGE", default_value = "localhost/lockstep:dev")]
     pub image: String,
 
-    /// Address on which to serve /metrics, /healthz and /readyz.
-    #[arg(long, env = "LOCKSTEP_LISTEN", value_name = "ADDRESS", default_value = "0.0.0.0:8080")]
+    /// Leave user and group ids to the platform, as OpenShift requires, unless a service sets
+    /// spec.pod.securityContext.
+    #[arg(long, env = "LOCKSTEP_ASSIGNED_IDS")]
+    pub assigned_ids: bool,
+
+    /// Address on which to serve /metrics, /healthz and /readyz. [::] accepts IPv6 and IPv4.
+    #[arg(long, env = "LOCKSTEP_LISTEN", value_name = "ADDRESS", default_value = "[::]:8080")]
     pub listen: SocketAddr,
 
     /// Run without leader election. Safe only if no other operator can manage the same resources.

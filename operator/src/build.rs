@@ -25,10 +25,10 @@ use crate::drift;
 use crate::object::{HASH, Object};
 use crate::validate::Service;
 
-pub use metadata::selector_text;
-use metadata::{int, label_selector, meta};
-pub use pod::{CLIENT_PORT, TOKEN_KEY};
-use set::ClaimTemplate;
+pub use metadata::{POD_NAME_LABEL, has_labels, selector_text};
+use metadata::{int, meta, replica_selector};
+pub use pod::{CLIENT_PORT, CONTAINER, TOKEN_KEY};
+pub use set::ClaimTemplate;
 
 /// The values in the objects that depend on the service's current membership.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -80,7 +80,7 @@ fn budget(service: &Service, min_available: usize) -> PodDisruptionBudget {
             // A pod that is not ready must not block a node drain forever. The price is that a fenced or lagging
             // replica, which still votes, can be evicted even if the quorum needs it.
             unhealthy_pod_eviction_policy: Some("AlwaysAllow".to_owned()),
-            selector: Some(label_selector(service)),
+            selector: Some(replica_selector(service)),
             ..Default::default()
         }),
         status: None,
@@ -129,13 +129,13 @@ pub mod tests {
         let hashes = |objects: Vec<Object>| objects.iter().map(|it| drift::hash(&it.to_json())).collect::<Vec<_>>();
         assert_eq!(
             hashes(objects(&example())),
-            ["ff273fe6e40a1968", "390054043eb331c5", "6545b095eb370d72", "20536374edaa8ebd", "1b95639147890f01"]
+            ["ff273fe6e40a1968", "207908c2dd16b139", "6545b095eb370d72", "0489f831b0a2a3fa", "9b4365854e194f8f"]
         );
         let template = json!({"spec": {"resources": {"requests": {"storage": "512Mi"}}}});
         let existing = serde_json::from_value(json!({"spec": {"volumeClaimTemplates": [template]}})).expect("a set");
         assert_eq!(
-            hashes(build(&example(), Sizing { pods: 4, min_available: 3 }, Some(&existing)))[3..],
-            ["e56dc38b394c4491", "154caca6abb0caf2"]
+            hashes(build(&example(), Sizing { pods: 4, min_available: 3 }, Some(&existing)))[4],
+            "154caca6abb0caf2"
         );
     }
 
@@ -170,7 +170,11 @@ pub mod tests {
         let budget = budget(&example(), initial_sizing(&example()).min_available).spec.expect("a spec");
         assert_eq!(budget.min_available, Some(IntOrString::Int(2)));
         assert_eq!(budget.unhealthy_pod_eviction_policy.as_deref(), Some("AlwaysAllow"));
-        assert_eq!(budget.selector.and_then(|s| s.match_labels), Some(metadata::selector("kv")));
+        let selector = budget.selector.expect("a selector");
+        assert_eq!(selector.match_labels, Some(metadata::selector("kv")));
+        let names: Vec<String> = (0..7).map(|ordinal| format!("kv-{ordinal}")).collect();
+        let expected = json!([{"key": "statefulset.kubernetes.io/pod-name", "operator": "In", "values": names}]);
+        assert_eq!(json!(selector.match_expressions), expected);
     }
 
     #[test]

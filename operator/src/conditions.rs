@@ -6,7 +6,9 @@
 mod claims;
 mod code;
 mod divergence;
+mod health;
 mod operation;
+mod problems;
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 use lockstep_api::resource::Status;
@@ -24,6 +26,8 @@ use claims::unmarked;
 pub use code::{CODE_ACTIVE, add_code};
 use divergence::diverged;
 pub use divergence::{STATE_DIVERGED, STATE_REBUILT};
+pub use health::CORRUPTION_REPAIRED;
+pub use problems::{Problem, add_problems};
 
 /// The condition that all replicas are up to date and ready.
 pub const READY: &str = "Ready";
@@ -38,6 +42,12 @@ pub const DEGRADED: &str = "Degraded";
 
 /// The reason after an action has failed.
 pub const FAILED: &str = "ActionFailed";
+/// The reason while pods cannot start or terminate.
+pub const PODS_STUCK: &str = "PodsStuck";
+/// The reason while the API server rejects a pod or a claim.
+pub const PODS_REJECTED: &str = "PodsRejected";
+/// The reason while Kubernetes takes far too long.
+pub const STALLED: &str = "Stalled";
 
 /// The seconds that a bootstrapping service may take to become ready before it counts as degraded.
 const BOOTSTRAP_SECONDS: i64 = 60;
@@ -82,7 +92,11 @@ pub fn status(
     let ready = genesis.map_or(0, |genesis| observed.ready(genesis));
     let mut list = List { previous: &previous.conditions, generation: service.generation, now, conditions: vec![] };
     let bootstrapping = is_bootstrapping(service, main, now);
-    conditions(&mut list, service, observed, main, failure.filter(|_| maintenance.is_none()), ready, bootstrapping);
+    if let Decision::Wait(wait @ (Wait::Stopping(_) | Wait::Stopped)) = main {
+        stopped(&mut list, service, wait);
+    } else {
+        conditions(&mut list, service, observed, main, failure.filter(|_| maintenance.is_none()), ready, bootstrapping);
+    }
     if let Some(action) = maintenance {
         report_maintenance(&mut list, service, action, failure);
     }
@@ -119,6 +133,16 @@ pub fn invalid(previous: &Status, generation: Option<i64>, invalid: &Invalid, no
     status
 }
 
+/// Sets the conditions of a service that was stopped on purpose, which is not a problem.
+fn stopped(list: &mut List<'_>, service: &Service, wait: &Wait) {
+    let (reason, message) = (wait.reason(), wait.describe(service));
+    for type_ in [READY, AVAILABLE, FAULT_TOLERANT] {
+        list.push(type_, false, reason, &message);
+    }
+    list.push(PROGRESSING, *wait != Wait::Stopped, reason, &message);
+    list.push(DEGRADED, wait.is_overdue(), if wait.is_overdue() { PODS_STUCK } else { reason }, &message);
+}
+
 fn conditions(
     list: &mut List<'_>,
     service: &Service,
@@ -146,8 +170,8 @@ fn conditions(
 
     let refused = matches!(decision, Decision::Refuse(_));
     // Applying objects may make the pods outdated, so the service is not Ready in the meantime.
-    let changing = matches!(decision, Decision::Act(Action::Apply(_) | Action::CreateToken));
-    if complete && ready == n && !changing && is_current(service, observed) && !refused {
+    let changing = matches!(decision, Decision::Act(Action::Adopt(_) | Action::Apply(_) | Action::CreateToken));
+    if complete && n > 0 && ready == n && !changing && is_current(service, observed) && !refused {
         let message = if n == 1 { "the replica is ready".to_owned() } else { format!("all {n} replicas are ready") };
         list.push(READY, true, "AllReplicasReady", &message);
     } else {
@@ -181,8 +205,10 @@ fn conditions(
         Decision::Wait(Wait::NotReady(_)) if !bootstrapping => {
             list.push(PROGRESSING, false, reason, "nothing for the operator to do")
         }
+        Decision::Refuse(_) | Decision::Wait(Wait::ReplacementRejected(..)) => {
+            list.push(PROGRESSING, false, reason, "waiting for an administrator")
+        }
         Decision::Wait(_) => list.push(PROGRESSING, true, reason, &message),
-        Decision::Refuse(_) => list.push(PROGRESSING, false, reason, "waiting for an administrator"),
         Decision::Converged => list.push(PROGRESSING, false, reason, &message),
     }
     // A rollout is expected to wait for a restarting replica. It is degraded only once a pod is overdue.
@@ -190,11 +216,13 @@ fn conditions(
     let stuck = observed.pods.values().any(|pod| pod.stuck.is_some() && pod.replica.is_none());
     let divergence = diverged(service, observed, false);
     match decision {
-        Decision::Refuse(_) => list.push(DEGRADED, true, reason, &message),
+        Decision::Refuse(_) | Decision::Wait(Wait::ReplacementRejected(..)) => {
+            list.push(DEGRADED, true, reason, &message)
+        }
         _ if divergence.is_some() => list.push(DEGRADED, true, STATE_DIVERGED, &divergence.unwrap_or_default()),
         Decision::Wait(Wait::NotReady(_)) if !bootstrapping => list.push(DEGRADED, true, reason, &message),
         Decision::Act(_) if failed => list.push(DEGRADED, true, reason, &message),
-        Decision::Wait(wait) if stuck || wait.is_overdue() => list.push(DEGRADED, true, "PodsStuck", &message),
+        Decision::Wait(wait) if stuck || wait.is_overdue() => list.push(DEGRADED, true, PODS_STUCK, &message),
         Decision::Wait(Wait::Rolling(_) | Wait::NoSpareVoter(..)) if any_overdue => {
             list.push(DEGRADED, true, "ReplicasNotReady", &message)
         }

@@ -206,9 +206,12 @@ fn delay_after(action: &Action) -> Duration {
         Action::ReplacePod { .. }
         | Action::ReplaceVolume { .. }
         | Action::DeleteClaims { .. }
+        | Action::DeleteStatefulSet { .. }
+        | Action::DeleteVacantClaims { .. }
         | Action::OwnVolumes { .. }
         | Action::GrowVolumes { .. } => SOON,
-        Action::CreateToken
+        Action::Adopt(_)
+        | Action::CreateToken
         | Action::Apply(_)
         | Action::RecordGenesis { .. }
         | Action::SendGenesis { .. }

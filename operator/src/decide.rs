@@ -4,7 +4,8 @@
 //! combination of pod states and model-check whole operations. It considers these steps in order, and takes the first
 //! that applies:
 //!
-//! 1. Create the Secret and apply the objects that are missing or have drifted.
+//! 1. Adopt orphaned objects ([`ownership`]), create the Secret, and apply the objects that are missing or have
+//!    drifted. For a stopped service, nothing else follows ([`stop`]).
 //! 2. Replace outdated pods that cannot run at all ([`rollout`]).
 //! 3. Record a genesis if there is none ([`bootstrap`]), and send it to the initial voters.
 //! 4. Check what the volumes hold, mark their claims, and replace unusable ones ([`volumes`]).
@@ -31,6 +32,8 @@
 //! - A pod whose claim is being deleted is kept, and no genesis is recorded while there is one. The exception is the
 //!   operator's own interrupted replacement, which is completed once the other voters form a quorum.
 //! - A pod that does not respond is deleted only once it is confirmed down ([`liveness`]).
+//! - Stopping a service changes no membership and deletes no claim.
+//! - An object is adopted only if it has no controller and has this resource's labels.
 
 mod bootstrap;
 mod budget;
@@ -38,10 +41,13 @@ mod change;
 mod decision;
 mod liveness;
 mod members;
+mod ownership;
 mod placement;
 mod readiness;
 mod refusal;
 mod rollout;
+mod stop;
+mod storage;
 mod text;
 mod volumes;
 mod wait;
@@ -51,7 +57,7 @@ use lockstep_types::{Genesis, ServiceId};
 use crate::build::Sizing;
 use crate::drift;
 use crate::history::History;
-use crate::object::{Kind, Object, ObjectKey, controller};
+use crate::object::{Kind, Object, ObjectKey};
 use crate::observed::{Observed, Owner, Token};
 use crate::validate::{REPLICAS_MAX, Service};
 
@@ -99,16 +105,8 @@ pub fn is_rolled_out(service: &Service, observed: &Observed) -> bool {
 
 /// Decides about the Secret and the objects. They come first because pods cannot start without them.
 fn decide_objects(service: &Service, desired: &[Object], observed: &Observed, history: &History) -> Option<Decision> {
-    for (ObjectKey { kind, name }, object) in &observed.objects {
-        let owner = controller(object.metadata());
-        let ours = owner.is_some_and(|owner| owner.uid == service.owner.uid);
-        let same_name = owner.is_some_and(|owner| owner.kind == lockstep_api::KIND && owner.name == service.name);
-        if object.metadata().deletion_timestamp.is_some() || (same_name && !ours) {
-            return Some(Decision::Wait(Wait::FormerObject { kind: *kind, name: name.clone(), overdue: false }));
-        }
-        if !ours {
-            return Some(Decision::Refuse(Refusal::NameTaken { kind: *kind, name: name.clone() }));
-        }
+    if let Some(decision) = ownership::next(service, observed) {
+        return Some(decision);
     }
     match observed.token {
         Token::Missing => return Some(Decision::Act(Action::CreateToken)),
@@ -117,6 +115,9 @@ fn decide_objects(service: &Service, desired: &[Object], observed: &Observed, hi
     }
     if let Some(refusal) = volumes::foreign(service, observed) {
         return Some(Decision::Refuse(refusal));
+    }
+    if let Some(decision) = storage::reset(service, observed) {
+        return Some(decision);
     }
     let drifted: Vec<_> = desired
         .iter()
@@ -135,6 +136,7 @@ fn decide_objects(service: &Service, desired: &[Object], observed: &Observed, hi
 /// Decides the next step once the objects are up to date.
 fn decide_pods(service: &Service, observed: &Observed, history: &History, fresh: ServiceId) -> Decision {
     let decision = foreign_pods(service, observed)
+        .or_else(|| service.is_stopped().then(|| stop::next(observed)))
         .or_else(|| {
             let stuck = rollout::stuck(service, observed)?;
             Some(confirm_down(service, observed, history, stuck, Wait::Rolling))
@@ -159,7 +161,7 @@ fn foreign_pods(service: &Service, observed: &Observed) -> Option<Decision> {
             Owner::FormerSet { overdue } => Some(Decision::Wait(Wait::FormerObject { kind, name, overdue: *overdue })),
             // The StatefulSet adopts an orphaned pod that has its labels.
             Owner::Orphan => Some(Decision::Wait(Wait::Kubernetes)),
-            Owner::Foreign => Some(Decision::Refuse(Refusal::NameTaken { kind, name })),
+            Owner::Foreign => Some(Decision::Refuse(Refusal::NameTaken { objects: vec![ObjectKey { kind, name }] })),
         }
     })
 }
@@ -307,7 +309,7 @@ fn with_claim_maintenance(service: &Service, observed: &Observed, history: &Hist
         Decision::Wait(Wait::FormerObject { .. }) | Decision::Refuse(Refusal::NameTaken { .. }) => decision,
         // Growing can fail in every reconcile. That would displace the retry of a blocked eviction, and its backoff
         // would prolong a wait that ends within seconds.
-        Decision::Wait(Wait::EvictionBlocked(_) | Wait::Stabilizing(_)) => {
+        Decision::Wait(Wait::EvictionBlocked(_) | Wait::ReplacementRejected(..) | Wait::Stabilizing(_)) => {
             volumes::fix_owners(service, observed, history, decision)
         }
         Decision::Act(_) => decision,

@@ -27,6 +27,8 @@ pub enum Reply {
     Conflict,
     /// 429 Too Many Requests, which is also how a disruption budget rejects an eviction.
     TooManyRequests,
+    /// A failure with this status code, reason and message.
+    Failure(u16, &'static str, String),
 }
 
 /// The fake server and a client connected to it.
@@ -54,6 +56,7 @@ impl FakeApi {
                     Reply::Forbidden => failure(403, "Forbidden"),
                     Reply::Conflict => failure(409, "Conflict"),
                     Reply::TooManyRequests => failure(429, "TooManyRequests"),
+                    Reply::Failure(code, reason, message) => failure_with(code, reason, &message),
                 };
                 let response = Response::builder().status(code).body(Body::from(body.to_string().into_bytes()));
                 Ok::<_, kube::Error>(response.expect("a response"))
@@ -74,7 +77,7 @@ impl FakeApi {
             client: self.client.clone(),
             no_retry: self.client.clone(),
             recorder: Recorder::new(self.client.clone(), reporter),
-            defaults: Defaults { image: "localhost/lockstep:test".into() },
+            defaults: Defaults { image: "localhost/lockstep:test".into(), assigned_ids: false },
             poll: Duration::from_secs(10),
             metrics: Metrics::default(),
             rollouts: RolloutLimiter::new(4).into(),
@@ -85,9 +88,13 @@ impl FakeApi {
 }
 
 fn failure(code: u16, reason: &str) -> (u16, Value) {
+    failure_with(code, reason, reason)
+}
+
+fn failure_with(code: u16, reason: &str, message: &str) -> (u16, Value) {
     let status = json!({
         "kind": "Status", "apiVersion": "v1", "metadata": {}, "status": "Failure", "reason": reason, "code": code,
-        "message": reason,
+        "message": message,
     });
     (code, status)
 }

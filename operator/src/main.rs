@@ -5,12 +5,14 @@
 //!
 //! [`controller`] watches the cluster and triggers [`reconcile`], which is the place to start reading. The logic is in
 //! pure functions: [`validate`], [`build`], [`decide`] and [`conditions`]. Within a reconcile, only [`observe`],
-//! [`report`] and [`apply`] talk to the API server or to replicas. [`code`] delivers WebAssembly code in the
-//! background.
+//! [`obstacles`], [`report`] and [`apply`] talk to the API server or to replicas. [`code`] delivers WebAssembly code in
+//! the background.
 
+mod admission;
 mod apply;
 mod args;
 mod build;
+mod client;
 mod code;
 mod conditions;
 mod context;
@@ -27,6 +29,7 @@ mod metrics;
 mod object;
 mod observe;
 mod observed;
+mod obstacles;
 mod reconcile;
 mod replicas;
 mod report;
@@ -43,7 +46,6 @@ use std::sync::Arc;
 use clap::Parser;
 use kube::runtime::events::{Recorder, Reporter};
 use kube::{Client, Config};
-use tokio::net::TcpListener;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::watch;
 use tracing_subscriber::EnvFilter;
@@ -91,7 +93,7 @@ async fn main() -> ExitCode {
 }
 
 async fn run(args: Args) -> Result<ExitCode, String> {
-    let listener = TcpListener::bind(args.listen)
+    let listener = server::bind(args.listen)
         .await
         .map_err(|error| format!("failed to listen on {}: {error}; choose another --listen", args.listen))?;
     let stopping = stop_signal().map_err(|error| format!("failed to install signal handlers: {error}"))?;
@@ -99,7 +101,9 @@ async fn run(args: Args) -> Result<ExitCode, String> {
         .await
         .map_err(|error| format!("failed to find a cluster: {error}; run inside one, or set KUBECONFIG"))?;
     let client_of = |config: Config| {
-        Client::try_from(config).map_err(|error| format!("failed to create a Kubernetes client: {error}"))
+        Client::try_from(config)
+            .map(|plain| client::with_timeout(plain, client::REQUEST_TIMEOUT))
+            .map_err(|error| format!("failed to create a Kubernetes client: {error}"))
     };
     let client = client_of(config.clone())?;
     config.default_retry = false;
@@ -110,7 +114,7 @@ async fn run(args: Args) -> Result<ExitCode, String> {
     let reporter = Reporter { controller: object::MANAGER.to_owned(), instance: Some(identity.clone()) };
     let context = Arc::new(Context {
         recorder: Recorder::new(client.clone(), reporter),
-        defaults: Defaults { image: args.image.clone() },
+        defaults: Defaults { image: args.image.clone(), assigned_ids: args.assigned_ids },
         poll: args.poll,
         metrics: metrics.clone(),
         no_retry: client_of(config)?,

@@ -25,6 +25,16 @@ pub const STRANDED: &str = "lockstep.dev/stranded";
 /// The claim annotation that holds the UID of a pod that is being replaced together with the claim. It is written
 /// before the claim is deleted, so that an interrupted replacement can be completed.
 pub const REPLACING: &str = "lockstep.dev/replacing";
+/// The claim annotation that holds the storage class and size that the spec had when the StatefulSet was created.
+pub const STORAGE: &str = "lockstep.dev/storage";
+/// The StatefulSet annotation that the operator changes to make Kubernetes retry a missing pod.
+pub const RETRIED_AT: &str = "lockstep.dev/retried-at";
+/// The claim annotations that keep Argo CD from pruning it. With label tracking, Argo CD takes a claim for its own if
+/// the application has the resource's name, because both use the label `app.kubernetes.io/instance`.
+pub const NO_PRUNING: [(&str, &str); 2] = [
+    ("argocd.argoproj.io/sync-options", "Prune=false,Delete=false"),
+    ("argocd.argoproj.io/compare-options", "IgnoreExtraneous"),
+];
 
 /// A kind of object that the operator writes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

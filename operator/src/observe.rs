@@ -10,6 +10,7 @@ use std::fmt::Debug;
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod as KubernetesPod, Secret};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use k8s_openapi::jiff::Timestamp;
+use kube::ResourceExt;
 use kube::api::{Api, ListParams};
 use kube::core::{DeserializeGuard, NamespaceResourceScope};
 use lockstep_api::quantity::Amount;
@@ -19,8 +20,8 @@ use serde::de::DeserializeOwned;
 
 use crate::context::Context;
 use crate::error::Error;
-use crate::object::{MADE_FOR, Object, REPLACING, SERVICE_ID, STRANDED, annotation};
-use crate::observed::{Claim, Observed, Owner, Pod, Revision, Token, set_uid};
+use crate::object::{MADE_FOR, NO_PRUNING, Object, REPLACING, SERVICE_ID, STRANDED, annotation};
+use crate::observed::{Claim, Details, Observed, Owner, Pod, Revision, Token, set_uid};
 use crate::stranded::Outage;
 use crate::validate::{REPLICAS_MAX, Service};
 use crate::{build, replicas};
@@ -37,8 +38,10 @@ pub async fn resource(
 
 /// Observes everything that belongs to `service`.
 pub async fn observe(context: &Context, service: &Service) -> Result<Observed, Error> {
-    let ((token, objects), all_pods, raw_claims) =
+    let ((token, objects), labelled, raw_claims) =
         tokio::try_join!(objects(context, service), pods(context, service), claims(context, service))?;
+    let lookalikes = lookalikes(service, &labelled);
+    let names = (0..REPLICAS_MAX).map(|ordinal| (service.pod_name(ordinal), ordinal)).collect();
     let claims: BTreeMap<usize, Claim> =
         raw_claims.iter().map(|(ordinal, claim)| (*ordinal, read_claim(claim))).collect();
 
@@ -46,7 +49,7 @@ pub async fn observe(context: &Context, service: &Service) -> Result<Observed, E
     let set_uid = set.and_then(|set| set_uid(set, &service.owner.uid));
     let now = Timestamp::now();
     let (mut own_pods, mut foreign_pods) = (BTreeMap::new(), BTreeMap::new());
-    for (ordinal, pod) in all_pods {
+    for (ordinal, pod) in by_ordinal(labelled, &names) {
         let owner = Owner::read(&pod.metadata, (&service.name, set_uid), now);
         if owner == Owner::Set {
             own_pods.insert(ordinal, pod);
@@ -58,18 +61,18 @@ pub async fn observe(context: &Context, service: &Service) -> Result<Observed, E
     // Terminating pods are asked too, because a pod must not be deleted by force while its replica responds.
     let address = |pod: &KubernetesPod| Some(replicas::address(pod.status.as_ref()?.pod_ip.as_ref()?));
     let addresses = own_pods.iter().filter_map(|(ordinal, pod)| Some((*ordinal, address(pod)?))).collect();
-    let mut statuses = replicas::statuses(&addresses).await;
+    let reports = replicas::statuses(&addresses).await;
 
     let mut pods = BTreeMap::new();
-    for (ordinal, pod) in own_pods {
-        let replica = statuses.remove(&ordinal);
+    for (ordinal, pod) in &own_pods {
+        let replica = reports.get(ordinal).cloned().map(replicas::replica);
         let stranded = if replica.is_none() {
-            let volume = raw_claims.get(&ordinal).and_then(volume_name);
-            nodes::stranded(context, &pod, claims.get(&ordinal), volume).await?
+            let volume = raw_claims.get(ordinal).and_then(volume_name);
+            nodes::stranded(context, pod, claims.get(ordinal), volume).await?
         } else {
             None
         };
-        pods.insert(ordinal, Pod::read(&pod, replica, stranded, now));
+        pods.insert(*ordinal, Pod::read(pod, replica, stranded, now));
     }
 
     Ok(Observed {
@@ -82,6 +85,8 @@ pub async fn observe(context: &Context, service: &Service) -> Result<Observed, E
         foreign_pods,
         claims,
         addresses,
+        lookalikes,
+        details: Details { pods: own_pods, claims: raw_claims, reports },
     })
 }
 
@@ -125,12 +130,24 @@ fn read_token(secret: &Secret) -> Token {
     }
 }
 
-async fn pods(context: &Context, service: &Service) -> Result<BTreeMap<usize, KubernetesPod>, Error> {
+async fn pods(context: &Context, service: &Service) -> Result<Vec<KubernetesPod>, Error> {
     let api: Api<KubernetesPod> = Api::namespaced(context.client.clone(), &service.namespace);
     let list = ListParams::default().labels(&build::selector_text(&service.name));
-    let pods = api.list(&list).await.map_err(Error::kube("failed to list pods"))?;
-    let names = (0..REPLICAS_MAX).map(|ordinal| (service.pod_name(ordinal), ordinal)).collect();
-    Ok(by_ordinal(pods.items, &names))
+    Ok(api.list(&list).await.map_err(Error::kube("failed to list pods"))?.items)
+}
+
+/// Finds the running or pending pods that have the replicas' labels but not a replica's name.
+fn lookalikes(service: &Service, labelled: &[KubernetesPod]) -> BTreeMap<String, bool> {
+    let lookalike = |pod: &KubernetesPod| {
+        let status = pod.status.clone().unwrap_or_default();
+        let has_ended = matches!(status.phase.as_deref(), Some("Succeeded" | "Failed"));
+        let is_ready = status.conditions.iter().flatten().any(|it| it.type_ == "Ready" && it.status == "True");
+        // A copy of a replica's pod can have even this label.
+        let is_selected = pod.labels().get(build::POD_NAME_LABEL).is_some_and(|name| service.ordinal(name).is_some());
+        (!has_ended).then(|| (pod.name_any(), is_ready && is_selected))
+    };
+    let others = labelled.iter().filter(|pod| service.ordinal(&pod.name_any()).is_none());
+    others.filter(|pod| pod.metadata.deletion_timestamp.is_none()).filter_map(lookalike).collect()
 }
 
 /// Reads the claims of all possible ordinals, because the claims of removed replicas outlive their pods.
@@ -171,7 +188,19 @@ fn read_claim(claim: &PersistentVolumeClaim) -> Claim {
         service: annotation(metadata, SERVICE_ID).and_then(ServiceId::parse),
         outage: annotation(metadata, STRANDED).and_then(Outage::read),
         replacing: annotation(metadata, REPLACING).map(str::to_owned),
+        vacant: metadata.resource_version.clone().filter(|_| is_vacant(claim)),
+        prunable: annotation(metadata, NO_PRUNING[0].0).is_none(),
     }
+}
+
+fn is_vacant(claim: &PersistentVolumeClaim) -> bool {
+    let has = |name| annotation(&claim.metadata, name).is_some();
+    let is_pending = claim.status.as_ref().and_then(|status| status.phase.as_deref()) == Some("Pending");
+    let is_plain = claim
+        .spec
+        .as_ref()
+        .is_some_and(|spec| spec.data_source.is_none() && spec.data_source_ref.is_none() && spec.selector.is_none());
+    has(MADE_FOR) && !has(SERVICE_ID) && is_pending && is_plain && volume_name(claim).is_none()
 }
 
 fn by_ordinal<K: kube::Resource>(objects: Vec<K>, names: &BTreeMap<String, usize>) -> BTreeMap<usize, K> {
@@ -184,6 +213,52 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn claim_is_vacant_only_if_nothing_suggests_data() {
+        let vacant = |edit: &dyn Fn(&mut serde_json::Value)| {
+            let mut claim = json!({
+                "metadata": {"resourceVersion": "7", "annotations": {MADE_FOR: "resource"}},
+                "spec": {}, "status": {"phase": "Pending"},
+            });
+            edit(&mut claim);
+            read_claim(&serde_json::from_value(claim).expect("a claim")).vacant
+        };
+        assert_eq!(vacant(&|_| {}).as_deref(), Some("7"));
+        let source = json!({"kind": "VolumeSnapshot", "name": "backup"});
+        for (part, field, value) in [
+            ("metadata", "annotations", json!({})),
+            ("metadata", "annotations", json!({MADE_FOR: "resource", SERVICE_ID: "09".repeat(16)})),
+            ("spec", "volumeName", json!("pv-2")),
+            ("spec", "dataSource", source.clone()),
+            ("spec", "dataSourceRef", source),
+            ("spec", "selector", json!({})),
+            ("status", "phase", json!("Bound")),
+            ("status", "phase", json!("Lost")),
+            ("status", "phase", json!(null)),
+        ] {
+            assert_eq!(vacant(&|claim| claim[part][field] = value.clone()), None, "{part}.{field}");
+        }
+    }
+
+    #[test]
+    fn only_a_ready_copy_counts_for_the_budget() {
+        let pod = |name: &str, label: Option<&str>, phase: &str, ready: &str| {
+            let labels = label.map(|label| json!({build::POD_NAME_LABEL: label}));
+            let status = json!({"phase": phase, "conditions": [{"type": "Ready", "status": ready}]});
+            serde_json::from_value(json!({"metadata": {"name": name, "labels": labels}, "status": status}))
+                .expect("a pod")
+        };
+        let pods = [
+            pod("kv-0", Some("kv-0"), "Running", "True"),
+            pod("copy", Some("kv-0"), "Running", "True"),
+            pod("labelled", None, "Running", "True"),
+            pod("starting", Some("kv-0"), "Pending", "False"),
+            pod("ended", Some("kv-0"), "Succeeded", "False"),
+        ];
+        let expected = [("copy", true), ("labelled", false), ("starting", false)].map(|(name, it)| (name.into(), it));
+        assert_eq!(lookalikes(&crate::validate::tests::example(), &pods), expected.into());
+    }
 
     #[test]
     fn claim_is_read_with_its_annotations_and_volume() {
@@ -209,6 +284,8 @@ mod tests {
             service: ServiceId::parse(&id),
             outage: Outage::read(outage),
             replacing: Some("uid-2".into()),
+            vacant: None,
+            prunable: true,
         };
         assert!(expected.outage.is_some());
         assert_eq!(read_claim(&claim), expected);

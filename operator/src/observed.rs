@@ -3,6 +3,8 @@
 //! [`observe`](crate::observe) produces an [`Observed`] once per reconcile, and the later phases only read it. It is
 //! plain data, so tests can construct any situation without a cluster.
 
+mod details;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -15,6 +17,7 @@ use lockstep_types::{Configuration, Deployment, Genesis, NotReadyCode, ReplicaId
 
 use crate::object::{Kind, Object, ObjectKey, controller};
 use crate::stranded::{Outage, Stranded};
+pub use details::Details;
 
 /// The time after which a pod that is not ready, or is past its deletion deadline, counts as overdue. An election takes
 /// about a second and a restart a few more.
@@ -45,6 +48,11 @@ pub struct Observed {
     pub claims: BTreeMap<usize, Claim>,
     /// The addresses of the pods that have an IP address, by ordinal.
     pub addresses: BTreeMap<usize, String>,
+    /// The names of other pods that have the replicas' labels. The flag is true if the disruption budget counts the pod
+    /// as healthy.
+    pub lookalikes: BTreeMap<String, bool>,
+    /// The sources of the fields above.
+    pub details: Details,
 }
 
 /// The state of the Secret that holds the admin token.
@@ -192,6 +200,11 @@ pub struct Claim {
     /// The UID of the pod that the operator decided to replace together with this claim. The replacement may have been
     /// interrupted.
     pub replacing: Option<String>,
+    /// The claim's resource version, if the claim certainly holds no data: a StatefulSet of the operator created it,
+    /// and it is not marked, not bound, and names no volume and no data source.
+    pub vacant: Option<String>,
+    /// True if the claim lacks the annotation that keeps Argo CD from pruning it.
+    pub prunable: bool,
 }
 
 impl Revision {

@@ -11,7 +11,8 @@
 //! 6. **Decide** on at most one action ([`decide`](mod@crate::decide)).
 //! 7. **Admit** the action under the limit on concurrent rollouts.
 //! 8. **Deliver** WebAssembly code: start or check the background task that does so ([`code`](crate::code)).
-//! 9. **Report** the observation, the decision and the code in the status ([`conditions`], [`report`]).
+//! 9. **Report** the observation, the decision, the code and any [`obstacles`] in the status ([`conditions`],
+//!    [`report`]).
 //! 10. **Apply** the action ([`apply`](crate::apply)).
 //!
 //! Phases 2, 5 and 6 are pure functions, and no phase modifies the result of an earlier one.
@@ -34,9 +35,10 @@ use crate::context::{Context, Target};
 use crate::decide::{self, Action, Decision, Wait};
 use crate::error::Error;
 use crate::observed::Observed;
+use crate::obstacles::Obstacles;
 use crate::state::ServiceState;
 use crate::validate::{Service, validate};
-use crate::{build, conditions, observe, report};
+use crate::{build, conditions, observe, obstacles, report};
 
 /// The result of a reconcile that did not fail.
 #[derive(Debug, PartialEq, Eq)]
@@ -116,13 +118,23 @@ pub async fn reconcile(context: &Context, target: &Target, state: &mut ServiceSt
     if let Some(progress) = &progress {
         conditions::add_code(&mut status, &service, &observed, progress, &time);
     }
-    context.metrics.set_ready(namespace, name, conditions::is_ready(&status));
+    let Obstacles { problems, may_create } = find_obstacles(context, &service, &observed, &subject, state, now).await;
+    conditions::add_problems(&mut status, &service, &observed, &problems, &time);
+    if matches!(&*subject, Decision::Wait(Wait::Stopping(_) | Wait::Stopped)) {
+        // A stopped service must not raise the alert for services that are not ready.
+        context.metrics.remove_resource(namespace, name);
+    } else {
+        context.metrics.set_ready(namespace, name, conditions::is_ready(&status));
+    }
     report::status(context, &resource, status).await?;
 
     // 10. Apply.
+    let executor = Executor { context, service: &service, observed: &observed };
+    if may_create && state.try_retry(now) {
+        executor.retry_creation().await;
+    }
     match decision {
         Decision::Act(action) => {
-            let executor = Executor { context, service: &service, observed: &observed };
             let result = executor.apply(&action, &desired, state).await;
             conclude(&executor, uid, &resource, action, result, state).await
         }
@@ -130,6 +142,27 @@ pub async fn reconcile(context: &Context, target: &Target, state: &mut ServiceSt
         Decision::Refuse(_) => Ok(Outcome::Refused),
         Decision::Converged => Ok(Outcome::Converged),
     }
+}
+
+/// Finds what blocks the service's pods and claims, or the wait in `decision`.
+async fn find_obstacles(
+    context: &Context,
+    service: &Service,
+    observed: &Observed,
+    decision: &Decision,
+    state: &mut ServiceState,
+    now: Instant,
+) -> Obstacles {
+    let missing_for = state.record_missing(obstacles::missing_pod(service, observed).is_some(), now);
+    // The obstacles of the old objects may not apply to the new ones.
+    if service.is_stopped() || matches!(decision, Decision::Act(Action::Apply(_) | Action::DeleteStatefulSet { .. })) {
+        return Obstacles::default();
+    }
+    let mut found = obstacles::find(context, service, observed, missing_for).await;
+    if let (Decision::Wait(wait), []) = (decision, &found.problems[..]) {
+        found.problems.extend(obstacles::stalled(service, wait, state.waited(wait.reason(), now)));
+    }
+    found
 }
 
 /// Enters or leaves the set of services with a rollout in progress. Returns false if `decision` is a rollout step and
@@ -141,7 +174,7 @@ fn admit(context: &Context, uid: &str, service: &Service, observed: &Observed, d
         return false;
     }
     // A service that only waits for something else, such as growing volumes, must not hold up other rollouts.
-    if *decision == Decision::Converged || decide::is_rolled_out(service, observed) {
+    if *decision == Decision::Converged || service.is_stopped() || decide::is_rolled_out(service, observed) {
         rollouts.release(uid);
     }
     true
@@ -168,6 +201,10 @@ async fn conclude(
         Ok(Applied::EvictionBlocked { ordinal, pod }) => {
             state.eviction_blocked(pod);
             Ok(Outcome::Waiting(Wait::EvictionBlocked(ordinal)))
+        }
+        Ok(Applied::ReplacementRejected { ordinal, pod, message }) => {
+            state.replacement_rejected(pod, message.clone());
+            Ok(Outcome::Waiting(Wait::ReplacementRejected(ordinal, message)))
         }
         Err(error) => {
             // A conflict only means that the decision was outdated, so the status does not report it.

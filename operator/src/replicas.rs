@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use futures::future::join_all;
-use lockstep_client::{AdminClient, AdminError, ReplicaStatus, Role, StateDoubt};
+use lockstep_client::{AdminClient, AdminError, ReplicaStatus, Role, StateDoubt, StatusReport};
 use lockstep_types::{Change, Epoch, Genesis, NotReadyCode, ReplicaId, Slot};
 
 use crate::build::CLIENT_PORT;
@@ -28,7 +28,7 @@ pub fn address(pod: &str) -> String {
 }
 
 /// Fetches the status of all replicas concurrently. Omits those that do not respond.
-pub async fn statuses(addresses: &BTreeMap<usize, String>) -> BTreeMap<usize, Replica> {
+pub async fn statuses(addresses: &BTreeMap<usize, String>) -> BTreeMap<usize, StatusReport> {
     let responses = join_all(addresses.iter().map(async |(ordinal, address)| {
         let client = AdminClient::connect(address, None).map(|client| client.with_timeout(STATUS_TIMEOUT));
         let report = match client {
@@ -36,10 +36,15 @@ pub async fn statuses(addresses: &BTreeMap<usize, String>) -> BTreeMap<usize, Re
             Err(error) => Err(error),
         };
         let report = report.inspect_err(|error| tracing::debug!(%error, "status call failed")).ok()?;
-        let deployment = report.machine.map(|machine| Box::new(machine.deployment));
-        Some((*ordinal, Replica { deployment, ..read(report.status, report.not_ready_code) }))
+        Some((*ordinal, report))
     }));
     responses.await.into_iter().flatten().collect()
+}
+
+/// Returns the parts of a report that decisions depend on.
+pub fn replica(report: StatusReport) -> Replica {
+    let deployment = report.machine.map(|machine| Box::new(machine.deployment));
+    Replica { deployment, ..read(report.status, report.not_ready_code) }
 }
 
 /// Sends the genesis to all `addresses` concurrently. Idempotent.

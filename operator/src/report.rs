@@ -11,9 +11,10 @@ use lockstep_api::resource::{ReplicatedService, Status};
 use serde_json::json;
 
 use crate::code::Progress;
-use crate::conditions::{AVAILABLE, CODE_ACTIVE, DEGRADED, PROGRESSING, READY, STATE_REBUILT};
+use crate::conditions::{AVAILABLE, CODE_ACTIVE, CORRUPTION_REPAIRED, DEGRADED, PROGRESSING, READY, STATE_REBUILT};
 use crate::context::Context;
 use crate::decide::Action;
+use crate::drift;
 use crate::error::Error;
 use crate::object::{Kind, MANAGER};
 use crate::validate::Service;
@@ -52,8 +53,6 @@ pub async fn action_completed(context: &Context, resource: &ReplicatedService, s
     let note = action.describe(service);
     let reason = action.reason();
     tracing::info!(service = %service.name, namespace = %service.namespace, reason, detail = %note, "action completed");
-    // The recorder merges events that have the same reason and objects. Naming the pod keeps those of different pods
-    // apart.
     let pod = action.pod().map(|ordinal| ObjectReference {
         api_version: Some("v1".to_owned()),
         kind: Some("Pod".to_owned()),
@@ -147,11 +146,12 @@ fn changes(before: &Status, after: &Status) -> Vec<(EventType, String, String)> 
             changes.push((EventType::Warning, degraded.reason.clone(), degraded.message.clone()));
         }
     }
-    let rebuilt = |status: &Status| {
-        status.condition(DEGRADED).filter(|degraded| degraded.reason == STATE_REBUILT).map(|it| it.message.clone())
-    };
-    if let Some(message) = rebuilt(after).filter(|message| rebuilt(before).as_ref() != Some(message)) {
-        changes.push((EventType::Warning, STATE_REBUILT.into(), message));
+    for repair in [STATE_REBUILT, CORRUPTION_REPAIRED] {
+        let message =
+            |status: &Status| status.condition(DEGRADED).filter(|it| it.reason == repair).map(|it| it.message.clone());
+        if let Some(new) = message(after).filter(|new| message(before).as_ref() != Some(new)) {
+            changes.push((EventType::Warning, repair.into(), new));
+        }
     }
     if let Some(available) = after.condition(AVAILABLE) {
         match (holds(before, AVAILABLE), holds(after, AVAILABLE)) {
@@ -185,7 +185,8 @@ async fn publish(
         type_,
         reason: reason.to_owned(),
         note: Some(note[..note.floor_char_boundary(1000)].to_owned()),
-        action: reason.to_owned(),
+        // The recorder merges events that differ only in their notes, and keeps the first note.
+        action: format!("{reason}-{}", drift::hash(&json!(note))),
         secondary,
     };
     record(context, reference, &event).await;
@@ -200,6 +201,7 @@ async fn record(context: &Context, reference: &ObjectReference, event: &Event) {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::fake_api::{FakeApi, Reply};
 
     fn status(conditions: &[(&str, bool, &str)]) -> Status {
         let condition = |(type_, holds, reason): &(&str, bool, &str)| Condition {
@@ -217,6 +219,17 @@ mod tests {
 
     fn reasons(before: &[(&str, bool, &str)], after: &[(&str, bool, &str)]) -> Vec<String> {
         changes(&status(before), &status(after)).into_iter().map(|(_, reason, _)| reason).collect()
+    }
+
+    #[tokio::test]
+    async fn events_are_merged_only_if_their_notes_are_equal() {
+        let api = FakeApi::new(|_: &str, _: &str| Reply::Ok(json!({"metadata": {}})));
+        let (context, reference) = (api.context(), ObjectReference::default());
+        for note in ["block 5", "block 9", "block 9"] {
+            publish(&context, &reference, None, EventType::Warning, STATE_REBUILT, note).await;
+        }
+        let sent = api.requests().into_iter().map(|(line, body)| format!("{} {}", &line[..4], body["note"]));
+        assert_eq!(sent.collect::<Vec<_>>(), [r#"POST "block 5""#, r#"POST "block 9""#, r#"PATC "block 9""#]);
     }
 
     #[test]

@@ -4,7 +4,7 @@
 //! one request.
 
 use std::io;
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -28,6 +28,16 @@ use tokio::time::{Sleep, sleep};
 const CONNECTIONS_MAX: usize = 256;
 /// The time that a client has to send its request and read the response.
 const CONNECTION_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Binds `address`. On a host without IPv6, the unspecified IPv6 address stands for the unspecified IPv4 address.
+pub async fn bind(address: SocketAddr) -> io::Result<TcpListener> {
+    match TcpListener::bind(address).await {
+        Err(error) if address.ip() == Ipv6Addr::UNSPECIFIED && error.kind() != io::ErrorKind::AddrInUse => {
+            TcpListener::bind((Ipv4Addr::UNSPECIFIED, address.port())).await
+        }
+        bound => bound,
+    }
+}
 
 /// Serves requests until the process exits.
 pub async fn serve(listener: TcpListener, registry: Registry) {
@@ -188,6 +198,15 @@ mod tests {
             assert!(response.contains(&format!("content-type: {content_type}")), "{line}: {response}");
             assert!(response.contains(body), "{line}: {response}");
         }
+    }
+
+    #[tokio::test]
+    async fn unspecified_address_accepts_each_family_of_the_host() {
+        let listener = bind((Ipv6Addr::UNSPECIFIED, 0).into()).await.expect("a free port");
+        let port = listener.local_addr().expect("an address").port();
+        TcpStream::connect((Ipv4Addr::LOCALHOST, port)).await.expect("an IPv4 connection");
+        let has_ipv6 = TcpListener::bind((Ipv6Addr::LOCALHOST, 0)).await.is_ok();
+        assert_eq!(TcpStream::connect((Ipv6Addr::LOCALHOST, port)).await.is_ok(), has_ipv6);
     }
 
     #[tokio::test]

@@ -11,6 +11,9 @@ use crate::history::History;
 use crate::object::{HASH, ObjectKey, annotation};
 use crate::observed::Observed;
 
+/// The shortest interval between two prompts to create a missing pod.
+const RETRY_INTERVAL: Duration = Duration::from_secs(30);
+
 /// The in-memory state of one resource. Safety never depends on it, so it is not persisted.
 #[derive(Debug, Default)]
 pub struct ServiceState {
@@ -21,6 +24,12 @@ pub struct ServiceState {
     applied: BTreeMap<ObjectKey, Fingerprint>,
     /// The UID of the pod whose last eviction was blocked.
     blocked_eviction: Option<String>,
+    /// The UID of the pod whose replacement failed its last dry run, and the API server's message.
+    rejection: Option<(String, String)>,
+    /// The time since which a pod has been missing.
+    missing_since: Option<Instant>,
+    /// The time at which the StatefulSet controller was last prompted to create it.
+    retried_at: Option<Instant>,
     /// The reason of the current wait, and when that wait began.
     wait: Option<(&'static str, Instant)>,
     /// The error of the last action, until a reconcile succeeds.
@@ -50,6 +59,7 @@ impl ServiceState {
             down_pods: self.detector.down(now),
             unchanged_objects: unchanged.map(|(key, _)| key.clone()).collect(),
             blocked_eviction: self.blocked_eviction.clone(),
+            rejection: self.rejection.clone(),
             rollout_limit_reached,
             last_error: self.last_error.clone(),
         }
@@ -62,12 +72,38 @@ impl ServiceState {
 
     /// Records that an action completed.
     pub fn action_completed(&mut self) {
-        self.blocked_eviction = None;
+        (self.blocked_eviction, self.rejection) = (None, None);
     }
 
     /// Records that a disruption budget blocked the eviction of the pod with this UID.
     pub fn eviction_blocked(&mut self, pod: String) {
-        self.blocked_eviction = Some(pod);
+        (self.blocked_eviction, self.rejection) = (Some(pod), None);
+    }
+
+    /// Records that the API server would reject the replacement of the pod with this UID.
+    pub fn replacement_rejected(&mut self, pod: String, message: String) {
+        (self.blocked_eviction, self.rejection) = (None, Some((pod, message)));
+    }
+
+    /// Records whether a pod is `missing`, and returns for how long one has been.
+    pub fn record_missing(&mut self, missing: bool, now: Instant) -> Duration {
+        self.missing_since = missing.then(|| self.missing_since.unwrap_or(now));
+        self.missing_since.map_or(Duration::ZERO, |since| now.duration_since(since))
+    }
+
+    /// Returns true if the StatefulSet controller may be prompted again, and records that it is.
+    pub fn try_retry(&mut self, now: Instant) -> bool {
+        let due = self.retried_at.is_none_or(|last| now.duration_since(last) >= RETRY_INTERVAL);
+        if due {
+            self.retried_at = Some(now);
+        }
+        due
+    }
+
+    /// Returns how long the service has been waiting for this reason.
+    pub fn waited(&self, reason: &str, now: Instant) -> Duration {
+        let current = self.wait.filter(|(current, _)| *current == reason);
+        current.map_or(Duration::ZERO, |(_, since)| now.duration_since(since))
     }
 
     /// Records the error of an action, for the next status to report.

@@ -8,7 +8,7 @@ use std::time::Duration;
 use jiff::SignedDuration;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use kube::Resource;
-use lockstep_api::resource::{ReplicatedService, Status};
+use lockstep_api::resource::{ReplicatedService, SecurityContext, ServiceSettings, Status};
 use lockstep_api::rules;
 use lockstep_api::spec::{ImagePullPolicy, OnDelete, PodOptions};
 use lockstep_types::{FaultModel, Genesis, ServiceId};
@@ -23,6 +23,8 @@ use crate::code::Wanted;
 pub struct Defaults {
     /// The replica image.
     pub image: String,
+    /// True if the platform assigns user and group ids.
+    pub assigned_ids: bool,
 }
 
 /// A validated resource with defaults filled in.
@@ -36,7 +38,7 @@ pub struct Service {
     pub owner: OwnerReference,
     /// The generation of the spec.
     pub generation: Option<i64>,
-    /// The desired number of voters: 1, 3, 5 or 7.
+    /// The desired number of voters: 1, 3, 5 or 7. 0 stops the service.
     pub replicas: usize,
     /// The kind of failures that the service tolerates.
     pub fault_model: FaultModel,
@@ -70,6 +72,10 @@ pub struct Service {
     pub log_level: String,
     /// The user's settings for the pods.
     pub pod: PodOptions,
+    /// The user and groups of the pods. `None` selects those of the image.
+    pub security: Option<SecurityContext>,
+    /// The user's settings for the client Service.
+    pub network: ServiceSettings,
     /// The genesis recorded in the status. `None` before bootstrap.
     pub recorded: Option<Genesis>,
     /// The status as last written.
@@ -80,6 +86,11 @@ impl Service {
     /// Returns the quorum size for the desired number of replicas.
     pub fn quorum(&self) -> usize {
         self.fault_model.quorum(self.replicas)
+    }
+
+    /// Returns true if the spec asks for no pods.
+    pub fn is_stopped(&self) -> bool {
+        self.replicas == 0
     }
 
     /// Returns the name of the pod with this ordinal.
@@ -159,6 +170,7 @@ pub fn validate(resource: &ReplicatedService, defaults: &Defaults) -> Result<Ser
     let replicas = usize::try_from(spec.replicas)
         .map_err(|_| Invalid::Spec(vec![format!("spec.replicas: {}", rules::REPLICAS_ODD.1)]))?;
     let code = spec.state_machine.wasm.as_ref().map(Wanted::read).transpose();
+    let pod = spec.pod.clone().unwrap_or_default();
     Ok(Service {
         name: meta.name.clone().ok_or_else(|| missing("name"))?,
         namespace: meta.namespace.clone().ok_or_else(|| missing("namespace"))?,
@@ -185,7 +197,9 @@ pub fn validate(resource: &ReplicatedService, defaults: &Defaults) -> Result<Ser
         image: spec.image.clone().unwrap_or_else(|| defaults.image.clone()),
         pull_policy: spec.image_pull_policy,
         log_level: spec.log_level.clone().unwrap_or_else(|| LOG_LEVEL.to_owned()),
-        pod: spec.pod.clone().unwrap_or_default(),
+        pod: pod.options,
+        security: pod.security_context.or_else(|| defaults.assigned_ids.then(SecurityContext::default)),
+        network: spec.service.clone().unwrap_or_default(),
         recorded,
         status,
     })
@@ -235,7 +249,8 @@ pub mod tests {
 
     /// Returns the validated form of `yaml`.
     pub fn service(yaml: &str) -> Service {
-        validate(&resource(yaml), &Defaults { image: "localhost/lockstep:test".into() }).expect("valid")
+        validate(&resource(yaml), &Defaults { image: "localhost/lockstep:test".into(), assigned_ids: false })
+            .expect("valid")
     }
 
     pub fn genesis(voters: u8) -> Genesis {
@@ -301,7 +316,9 @@ pub mod tests {
         ] {
             let mut resource = resource(include_str!("../../examples/kv.yaml"));
             resource.spec.storage.replace_after = Some(text.to_owned());
-            let Err(invalid) = validate(&resource, &Defaults { image: "x".into() }) else { panic!("{text:?} passed") };
+            let Err(invalid) = validate(&resource, &Defaults { image: "x".into(), assigned_ids: false }) else {
+                panic!("{text:?} passed")
+            };
             assert_eq!(invalid, expected, "{text:?}");
         }
     }
@@ -311,7 +328,7 @@ pub mod tests {
         let mut resource = resource(include_str!("../../examples/kv.yaml"));
         resource.spec.replicas = 4;
         resource.spec.state_machine.builtin = "Blockchain".into();
-        let invalid = validate(&resource, &Defaults { image: "x".into() }).expect_err("a refusal");
+        let invalid = validate(&resource, &Defaults { image: "x".into(), assigned_ids: false }).expect_err("a refusal");
         assert_eq!(invalid.reason(), "InvalidSpec");
         let text = invalid.to_string();
         assert!(text.contains(rules::REPLICAS_ODD.1), "{text}");
@@ -328,7 +345,8 @@ pub mod tests {
         let mut resource = resource(include_str!("../../examples/kv.yaml"));
         for text in ["0", "zz", "0001", &write_genesis(&genesis(4))] {
             resource.status.get_or_insert_default().genesis = Some(text.into());
-            let invalid = validate(&resource, &Defaults { image: "x".into() }).expect_err("a refusal");
+            let invalid =
+                validate(&resource, &Defaults { image: "x".into(), assigned_ids: false }).expect_err("a refusal");
             assert_eq!(invalid.reason(), "GenesisUnreadable", "{text}");
         }
     }

@@ -146,6 +146,7 @@ impl AdminService {
         };
         let mut report = StatusReport::new(status, code);
         report.usage = Some(usage);
+        report.timer_failure = running.core.timer_failure.get();
         report.machine = running.core.view().map(|view| view.status().clone());
         report
     }

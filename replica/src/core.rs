@@ -125,13 +125,14 @@ pub(crate) fn start(parts: CoreParts, runtime: &Handle) -> io::Result<(CoreHandl
     } = parts;
     let (publish, status) = watch::channel(engine.status(clock.now()));
     let last_iteration = Arc::new(AtomicU64::new(clock.now().as_micros()));
-    let (machine, views) = MachineMonitor::new(Arc::clone(&metrics));
+    let (mut machine, views) = MachineMonitor::new(Arc::clone(&metrics));
     let (handle, queues) = queues::queues(
         QueuedBytes { clients: client_limits.queued_bytes, peers: max_queued_bytes },
         status,
         views,
         Arc::clone(&last_iteration),
     );
+    machine.last_timer_failure = handle.timer_failure.clone();
 
     let writer = engine.take_writer();
     let allocator = writer.allocator();

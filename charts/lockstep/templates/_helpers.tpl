@@ -50,15 +50,17 @@ helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version | replace "+" "_" }}
 - apiGroups: [lockstep.dev]
   resources: [replicatedservices/status]
   verbs: [update, patch]
+# Adopting an object changes its owner. Some clusters, such as OpenShift, allow that only with the verb delete. The
+# operator itself deletes only a StatefulSet that never had a volume.
 - apiGroups: [apps]
   resources: [statefulsets]
-  verbs: [get, list, watch, create, patch]
+  verbs: [get, list, watch, create, patch, delete]
 - apiGroups: [""]
   resources: [services, serviceaccounts]
-  verbs: [get, list, watch, create, patch]
+  verbs: [get, list, watch, create, patch, delete]
 - apiGroups: [policy]
   resources: [poddisruptionbudgets]
-  verbs: [get, list, watch, create, patch]
+  verbs: [get, list, watch, create, patch, delete]
 # ConfigMaps that hold code or certificate authorities are read by name, and never listed or watched.
 - apiGroups: [""]
   resources: [configmaps]
@@ -66,11 +68,12 @@ helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version | replace "+" "_" }}
 # Each service's admin token and pull secret are read by name. Secrets are never listed or watched.
 - apiGroups: [""]
   resources: [secrets]
-  verbs: [get, create]
-# Unhealthy pods are deleted. Healthy pods are evicted, which respects disruption budgets.
+  verbs: [get, create, patch, delete]
+# Unhealthy pods are deleted. Healthy pods are evicted, which respects disruption budgets. Pods and claims are
+# created only as dry runs, which show whether admission would reject them.
 - apiGroups: [""]
   resources: [pods]
-  verbs: [list, watch, delete]
+  verbs: [list, watch, create, delete]
 {{- if not .Values.watchNamespace }}
 # Used to determine whether a silent pod's volume is tied to an unreachable node. Both kinds are cluster-scoped, so
 # spec.storage.replaceAfter has no effect if the operator watches a single namespace.
@@ -88,7 +91,11 @@ helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version | replace "+" "_" }}
 # deletes the claims of removed replicas and, if spec.storage.replaceAfter is set, claims tied to an unreachable node.
 - apiGroups: [""]
   resources: [persistentvolumeclaims]
-  verbs: [get, list, patch, delete]
+  verbs: [get, list, create, patch, delete]
+# The events of pods and claims that do not start are quoted in the resource's conditions.
+- apiGroups: [""]
+  resources: [events]
+  verbs: [list]
 - apiGroups: [events.k8s.io]
   resources: [events]
   verbs: [create, patch]

@@ -30,17 +30,18 @@ spec:
       {{- end }}
       securityContext:
         runAsNonRoot: true
-        runAsUser: 65532
-        runAsGroup: 65532
         seccompProfile:
           type: RuntimeDefault
+        {{- with .Values.podSecurityContext }}
+        {{- toYaml . | nindent 8 }}
+        {{- end }}
       containers:
         - name: operator
           image: {{ include "lockstep.image" . | quote }}
           imagePullPolicy: {{ .Values.image.pullPolicy }}
           command: [/bin/lockstep-operator]
           args:
-            - --listen=0.0.0.0:8080
+            - "--listen=[::]:8080"
             - --image={{ default (include "lockstep.image" .) .Values.replicaImage }}
             - --log-level={{ .Values.logLevel }}
             - --log-format={{ .Values.logFormat }}
@@ -49,6 +50,9 @@ spec:
             - --concurrent-rolls={{ .Values.concurrentRolls }}
             - --lease-name={{ include "lockstep.fullname" . }}
             - --lease-namespace={{ .Release.Namespace }}
+            {{- if or .Values.assignedIds (.Capabilities.APIVersions.Has "security.openshift.io/v1") }}
+            - --assigned-ids
+            {{- end }}
             {{- with .Values.watchNamespace }}
             - --namespace={{ . }}
             {{- end }}

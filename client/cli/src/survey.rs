@@ -8,7 +8,8 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use lockstep_client::{
-    AdminClient, AdminError, MachineStatus, Membership, NotReadyCode, ReplicaStatus, Role, Routes, Way,
+    AdminClient, AdminError, ConnectionsStatus, Corruption, MachineStatus, Membership, NotReadyCode, ReplicaStatus,
+    Role, Routes, TimerFailure, Usage, Way,
 };
 use lockstep_types::{Genesis, ReplicaId, ServiceId, Slot};
 use tokio::task::JoinSet;
@@ -31,14 +32,30 @@ pub struct Row {
     pub not_ready_code: Option<NotReadyCode>,
     /// The state machine's code, events and timers, if the replica reported them.
     pub machine: Option<MachineStatus>,
-    /// The size of the state against its quota, and the space on the volume, if the replica reported them.
-    pub usage: Option<lockstep_client::Usage>,
+    /// The size of the state and the space on the volume, if the replica reported them.
+    pub usage: Option<Usage>,
+    /// The client connections, if the replica reported them.
+    pub connections: Option<ConnectionsStatus>,
+    /// The corruption that the replica has found since it started.
+    pub corruption: Option<Corruption>,
+    /// The most recent failure of a timer handler.
+    pub timer_failure: Option<TimerFailure>,
 }
 
 impl Row {
     /// Creates a row without the details that only a full status report has.
     pub fn new(address: String, replica: Option<ReplicaId>, response: Result<ReplicaStatus, String>) -> Self {
-        Row { address, replica, response, not_ready_code: None, machine: None, usage: None }
+        Row {
+            address,
+            replica,
+            response,
+            not_ready_code: None,
+            machine: None,
+            usage: None,
+            connections: None,
+            corruption: None,
+            timer_failure: None,
+        }
     }
 
     /// Returns the status if the replica responded.
@@ -265,6 +282,9 @@ pub async fn query(routes: Routes, address: String, timeout: Duration) -> (Row, 
             not_ready_code: report.not_ready_code,
             machine: report.machine,
             usage: report.usage,
+            connections: report.connections,
+            corruption: report.corruption,
+            timer_failure: report.timer_failure,
             ..Row::new(address, Some(report.status.replica), Ok(report.status))
         },
         Err(error) => Row::new(address, None, Err(error_message(error))),

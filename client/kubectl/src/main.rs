@@ -134,6 +134,9 @@ async fn forwarded(cluster: &ClusterOptions, mut command: Command) -> Result<(),
         token.admin_token_file = None;
         token.admin_token = Some(access.token(&name).await?);
     }
+    if service.spec.replicas == 0 {
+        return Err(CliError::Failed(format!("service {name} is stopped; set spec.replicas to start it")));
+    }
     let pods = pods(&access, &service).await?;
     if pods.is_empty() {
         return Err(CliError::Failed(format!(
@@ -165,7 +168,8 @@ async fn pods(access: &Access, service: &ReplicatedService) -> Result<Vec<String
 
 fn known_pods(service: &ReplicatedService, pods: &[Pod]) -> Vec<String> {
     let members = service.status.iter().flat_map(|status| &status.members).filter_map(|member| member.pod.clone());
-    let names: BTreeSet<String> = pods.iter().map(ResourceExt::name_any).chain(members).collect();
+    let replicas = pods.iter().filter(|pod| gather::is_replica(&service.name_any(), pod));
+    let names: BTreeSet<String> = replicas.map(ResourceExt::name_any).chain(members).collect();
     names.into_iter().collect()
 }
 
@@ -184,7 +188,7 @@ async fn inspect(cluster: &ClusterOptions, mut options: ServiceOptions) -> Resul
     let pods = known_pods(&state.resource, state.pods.as_deref().unwrap_or_default());
     let rows = if pods.is_empty() && state.pods.is_none() {
         Err("the service's pods are unknown".to_owned())
-    } else if pods.is_empty() {
+    } else if pods.is_empty() || state.is_stopped() {
         Ok(Vec::new())
     } else {
         let forwards = Forwards::open(&access, &name, &pods).await?;
@@ -206,7 +210,9 @@ impl Inspection {
         let members = self.state.resource.status.iter().flat_map(|status| &status.members);
         let pods: BTreeMap<ReplicaId, String> =
             members.filter_map(|member| Some((ReplicaId::parse(&member.replica_id)?, member.pod.clone()?))).collect();
-        let context = Context::of_cluster(&self.access.tools, namespace, &name, pods);
+        let wasm = self.state.resource.spec.state_machine.wasm.as_ref();
+        let wanted_code = wasm.and_then(|wasm| wasm.sha256.parse().ok());
+        let context = Context { wanted_code, ..Context::of_cluster(&self.access.tools, namespace, &name, pods) };
         why::of_cluster(&self.state, self.rows.as_deref().map_err(String::as_str), &context)
     }
 }

@@ -41,6 +41,11 @@ impl Amount {
         Some(Amount(digits.checked_mul(thousandths)?.div_ceil(scale)))
     }
 
+    /// Returns the amount in thousandths, for arithmetic.
+    pub fn thousandths(self) -> u128 {
+        self.0
+    }
+
     /// Returns the amount in bytes, rounded up, or `None` if it does not fit in a `u64`.
     pub fn bytes(self) -> Option<u64> {
         u64::try_from(self.0.div_ceil(1000)).ok()

@@ -54,8 +54,8 @@ pub fn markdown() -> String {
     table(&mut text, "Conditions", "Condition | True if", &CONDITIONS);
     text += "\n`Ready` and `Progressing` take their reason from the operator's current action or wait. So does \
              `Degraded`, if that is the problem.\n";
-    table(&mut text, "Reasons in conditions", "Reason | Meaning", &REASONS);
-    table(&mut text, "Events", "Reason | Meaning", &EVENTS);
+    table(&mut text, "Reasons in conditions", "Reason | Meaning", REASONS);
+    table(&mut text, "Events", "Reason | Meaning", EVENTS);
     text += "\nThe operator also emits an event, with the same reason, when `Degraded` becomes true or changes its \
              reason, when it takes a step towards new code, and for each activation.\n";
     text

@@ -3,12 +3,16 @@
 //! The CRD is generated from these types. They are non-exhaustive, so a later release can add fields to them. The
 //! types at the crate's root are those of release 0.1.0: they decode every resource, but omit the newer fields.
 
+mod pod;
+mod service;
 mod spec;
 mod status;
 mod wasm;
 
 pub use crate::parse::{Parsed, parse_file, parse_resource as parse};
 pub use crate::validate::{validate_resource as validate, validate_resource_update as validate_update};
+pub use pod::{PodSettings, SecurityContext};
+pub use service::ServiceSettings;
 pub use spec::{ReplicatedService, Spec, StateMachine};
 pub use status::{CodeStatus, Status};
 pub use wasm::{ConfigMapKey, Limits, Oci, Wasm};

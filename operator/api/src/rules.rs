@@ -58,10 +58,11 @@ pub const GENESIS_ONCE: Rule = (
     "status.genesis is immutable once recorded: delete the resource to start a new service",
 );
 
-/// Requires `spec.replicas` to be odd and at most 7.
+/// Requires `spec.replicas` to be odd and at most 7, or 0.
 pub const REPLICAS_ODD: Rule = (
-    "self in [1, 3, 5, 7]",
-    "replicas must be 1, 3, 5 or 7: an even number tolerates no more failures than the odd number below it",
+    "self in [0, 1, 3, 5, 7]",
+    "replicas must be 1, 3, 5 or 7: an even number tolerates no more failures than the odd number below it; \
+     0 stops the service",
 );
 /// Makes `spec.faultModel` immutable.
 pub const FAULT_MODEL_FIXED: Rule =
@@ -125,17 +126,27 @@ pub const SIZE_GROWS: Rule = (
     concat!(
         concat!("!", is_size!("self.spec.storage.size"), " || !", is_size!("oldSelf.spec.storage.size"), " || "),
         concat!("!", size!("self.spec.storage.size"), ".isLessThan(", size!("oldSelf.spec.storage.size"), ") || "),
+        "(has(self.status) && has(self.status.unprovisioned) && self.status.unprovisioned) || ",
         "(has(self.status) && has(self.status.volumeSize) && isQuantity(self.status.volumeSize) && ",
         concat!("!", size!("self.spec.storage.size"), ".isLessThan(quantity(self.status.volumeSize)))"),
     ),
     "spec.storage.size cannot shrink: set it to at least its previous value, or to status.volumeSize",
 );
-/// Makes `spec.storage.storageClassName` immutable.
+/// Makes `spec.storage.storageClassName` immutable, unless no volume could be provisioned. The rule applies to the
+/// whole object because it reads `status.unprovisioned`.
 pub const STORAGE_CLASS_FIXED: Rule = (
-    "has(self.storageClassName) == has(oldSelf.storageClassName) && \
-     (!has(self.storageClassName) || self.storageClassName == oldSelf.storageClassName)",
+    "(has(self.status) && has(self.status.unprovisioned) && self.status.unprovisioned) || \
+     (has(self.spec.storage.storageClassName) == has(oldSelf.spec.storage.storageClassName) && \
+     (!has(self.spec.storage.storageClassName) || \
+     self.spec.storage.storageClassName == oldSelf.spec.storage.storageClassName))",
     "storageClassName cannot change: existing volumes cannot be moved; create a new service",
 );
+
+/// Returns [`STORAGE_CLASS_FIXED`] with the path that its message refers to.
+pub(crate) fn storage_class_fixed() -> kube::core::Rule {
+    kube::core::Rule::from(STORAGE_CLASS_FIXED).field_path(".spec.storage")
+}
+
 /// Limits the range of `spec.snapshots.everyBytes`.
 pub const EVERY_BYTES_QUANTITY: Rule =
     (size_between!("4Ki", "1Ti"), "everyBytes must be a quantity from 4Ki to 1Ti; the default is 64Mi");
@@ -179,3 +190,47 @@ pub const POD_ANNOTATIONS: Rule = (
     "!has(self.annotations) || self.annotations.all(key, !key.contains('lockstep.dev/'))",
     "pod.annotations must not use the reserved prefix lockstep.dev/",
 );
+/// Limits the range of `spec.pod.securityContext.runAsUser`.
+pub const USER_ID: Rule =
+    ("self >= 1 && self <= 2147483647", "runAsUser must be from 1 to 2147483647: replicas do not run as root");
+/// Limits the range of a group id.
+pub const GROUP_ID: Rule = ("self >= 0 && self <= 2147483647", "a group id must be from 0 to 2147483647");
+/// Limits the range of `spec.pod.securityContext.supplementalGroups`.
+pub const GROUP_IDS: Rule = ("self.all(id, id >= 0 && id <= 2147483647)", "group ids must be from 0 to 2147483647");
+/// Checks `spec.pod.securityContext.fsGroupChangePolicy`.
+pub const FS_GROUP_POLICY: Rule =
+    ("self in ['OnRootMismatch', 'Always']", "fsGroupChangePolicy must be OnRootMismatch or Always");
+/// Requires `spec.pod.securityContext.runAsNonRoot` to be true.
+pub const NON_ROOT: Rule = ("self == true", "replicas do not run as root: set runAsNonRoot to true, or omit it");
+/// Checks `spec.service.type`.
+pub const SERVICE_TYPE: Rule =
+    ("self in ['ClusterIP', 'NodePort', 'LoadBalancer']", "type must be ClusterIP, NodePort or LoadBalancer");
+/// Limits the range of `spec.service.nodePort`. The API server checks the cluster's own range.
+pub const NODE_PORT: Rule = (
+    "self >= 1 && self <= 65535",
+    "nodePort must be a port in the cluster's range for node ports, usually 30000 to 32767",
+);
+/// Checks `spec.service.externalTrafficPolicy`.
+pub const TRAFFIC_POLICY: Rule = ("self in ['Cluster', 'Local']", "externalTrafficPolicy must be Cluster or Local");
+/// Checks `spec.service.ipFamilyPolicy`.
+pub const IP_FAMILY_POLICY: Rule = (
+    "self in ['SingleStack', 'PreferDualStack', 'RequireDualStack']",
+    "ipFamilyPolicy must be SingleStack, PreferDualStack or RequireDualStack",
+);
+/// Allows the fields of `spec.service` that concern nodes only for a type that uses them.
+pub const SERVICE_EXTERNAL: Rule = (
+    "(!has(self.nodePort) && !has(self.externalTrafficPolicy)) || (has(self.type) && self.type != 'ClusterIP')",
+    "nodePort and externalTrafficPolicy need the type NodePort or LoadBalancer: set it, or remove them",
+);
+/// Allows the fields of `spec.service` that concern a load balancer only for that type.
+pub const SERVICE_BALANCER: Rule = (
+    "(!has(self.loadBalancerClass) && !has(self.loadBalancerSourceRanges)) || \
+     (has(self.type) && self.type == 'LoadBalancer')",
+    "loadBalancerClass and loadBalancerSourceRanges need the type LoadBalancer: set it, or remove them",
+);
+/// Reserves the operator's prefixes in `spec.service.labels`.
+pub const SERVICE_LABELS: Rule =
+    (POD_LABELS.0, "service.labels must not use the reserved prefixes app.kubernetes.io/ and lockstep.dev/");
+/// Reserves the operator's prefix in `spec.service.annotations`.
+pub const SERVICE_ANNOTATIONS: Rule =
+    (POD_ANNOTATIONS.0, "service.annotations must not use the reserved prefix lockstep.dev/");

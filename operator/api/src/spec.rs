@@ -76,7 +76,8 @@ use crate::{resource, rules, schema};
     validation = rules::NAME_LENGTH,
     validation = rules::NAME_DNS,
     validation = rules::GENESIS_ONCE,
-    validation = rules::SIZE_GROWS
+    validation = rules::SIZE_GROWS,
+    validation = rules::storage_class_fixed()
 )]
 #[serde(rename_all = "camelCase")]
 #[schemars(with = "resource::Spec", description = "")]
@@ -128,17 +129,17 @@ pub struct StateMachine {
 /// The volumes that hold each replica's log and snapshots.
 #[derive(KubeSchema, Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-#[x_kube(validation = rules::STORAGE_CLASS_FIXED)]
 pub struct Storage {
     /// The size of each replica's volume, such as 1Gi. It can grow if the storage class allows expansion. It cannot
-    /// shrink, but an increase that no volume has received can be reverted.
+    /// shrink, but an increase that no volume has received can be reverted. Any size is accepted while
+    /// status.unprovisioned is true.
     #[serde(deserialize_with = "schema::size")]
     #[schemars(with = "schema::Size")]
     #[x_kube(validation = rules::SIZE_QUANTITY)]
     pub size: String,
 
     /// The storage class of the volumes. Defaults to the cluster's default class. As in a claim, the empty string
-    /// selects volumes without a class. Immutable.
+    /// selects volumes without a class. It can change only while status.unprovisioned is true.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 253))]
     pub storage_class_name: Option<String>,

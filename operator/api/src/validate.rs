@@ -51,7 +51,7 @@ fn check<T: Serialize>(service: &T, old: Option<&T>) -> Result<(), Vec<String>> 
         errors
             .into_vec()
             .into_iter()
-            .map(|error| match error.field_path.as_str() {
+            .map(|error| match error.field_path.trim_start_matches('.') {
                 "" => error.message,
                 path => format!("{path}: {}", error.message),
             })
@@ -110,13 +110,13 @@ mod tests {
 
     #[test]
     fn replicas_must_be_odd_and_in_range() {
-        for number in ["0", "2", "4", "6", "9", "-1"] {
+        for number in ["2", "4", "6", "9", "-1"] {
             assert_eq!(
                 errors_after(&[("replicas: 3", &format!("replicas: {number}"))]),
                 [format!("spec.replicas: {}", rules::REPLICAS_ODD.1)]
             );
         }
-        for number in ["1", "5", "7"] {
+        for number in ["0", "1", "5", "7"] {
             parse(&yaml(&[("replicas: 3", &format!("replicas: {number}"))])).expect("an odd number");
         }
     }

@@ -2,16 +2,24 @@
 
 use std::collections::BTreeMap;
 
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, ObjectMeta};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, LabelSelectorRequirement, ObjectMeta};
 
 use crate::object::MANAGER;
-use crate::validate::Service;
+use crate::validate::{REPLICAS_MAX, Service};
+
+/// The label in which a StatefulSet puts each pod's name.
+pub const POD_NAME_LABEL: &str = "statefulset.kubernetes.io/pod-name";
 
 /// Returns the labels of every object of the service.
 pub fn labels(service: &Service) -> BTreeMap<String, String> {
     let mut labels = selector(&service.name);
     labels.insert("app.kubernetes.io/managed-by".to_owned(), MANAGER.to_owned());
     labels
+}
+
+/// Returns true if an object has all of [`labels`].
+pub fn has_labels(service: &Service, metadata: &ObjectMeta) -> bool {
+    labels(service).iter().all(|(key, value)| metadata.labels.as_ref().and_then(|found| found.get(key)) == Some(value))
 }
 
 /// Returns the labels that select the service's pods and claims. They must not change between releases, because a
@@ -32,6 +40,14 @@ pub fn selector_text(name: &str) -> String {
 /// Returns [`selector`] as a field of an object.
 pub fn label_selector(service: &Service) -> LabelSelector {
     LabelSelector { match_labels: Some(selector(&service.name)), match_expressions: None }
+}
+
+/// Returns [`label_selector`], narrowed to the pods that the StatefulSet names.
+pub fn replica_selector(service: &Service) -> LabelSelector {
+    let names = (0..REPLICAS_MAX).map(|ordinal| service.pod_name(ordinal)).collect();
+    let named =
+        LabelSelectorRequirement { key: POD_NAME_LABEL.to_owned(), operator: "In".to_owned(), values: Some(names) };
+    LabelSelector { match_expressions: Some(vec![named]), ..label_selector(service) }
 }
 
 /// Returns the metadata of an object that the resource owns.

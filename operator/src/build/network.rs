@@ -9,6 +9,9 @@ use crate::validate::Service;
 
 /// Builds the headless Service that gives each replica a stable DNS name. It includes pods that are not ready, because
 /// replicas must find each other before any of them can become ready.
+///
+/// Its ports are declared as plain TCP. Peers and the operator dial pod addresses, which a mesh that routes HTTP/2 by
+/// host name cannot deliver.
 pub fn peers(service: &Service) -> KubernetesService {
     KubernetesService {
         metadata: meta(service, service.peers_name()),
@@ -16,7 +19,7 @@ pub fn peers(service: &Service) -> KubernetesService {
             cluster_ip: Some("None".to_owned()),
             publish_not_ready_addresses: Some(true),
             selector: Some(selector(&service.name)),
-            ports: Some(vec![port("peer", PEER_PORT), port("client", CLIENT_PORT)]),
+            ports: Some(vec![port("peer", PEER_PORT, "tcp"), port("client", CLIENT_PORT, "tcp")]),
             ..Default::default()
         }),
         status: None,
@@ -25,25 +28,34 @@ pub fn peers(service: &Service) -> KubernetesService {
 
 /// Builds the Service for clients. Any ready replica accepts any request.
 pub fn clients(service: &Service) -> KubernetesService {
+    let settings = service.network.clone();
+    let mut metadata = meta(service, service.name.clone());
+    metadata.labels.get_or_insert_default().extend(settings.labels.unwrap_or_default());
+    metadata.annotations = settings.annotations;
+    let port = port("client", CLIENT_PORT, settings.app_protocol.as_deref().unwrap_or("kubernetes.io/h2c"));
     KubernetesService {
-        metadata: meta(service, service.name.clone()),
+        metadata,
         spec: Some(ServiceSpec {
-            type_: Some("ClusterIP".to_owned()),
+            type_: Some(settings.type_.unwrap_or_else(|| "ClusterIP".to_owned())),
             selector: Some(selector(&service.name)),
-            ports: Some(vec![port("client", CLIENT_PORT)]),
+            ports: Some(vec![ServicePort { node_port: settings.node_port, ..port }]),
+            external_traffic_policy: settings.external_traffic_policy,
+            load_balancer_class: settings.load_balancer_class,
+            load_balancer_source_ranges: settings.load_balancer_source_ranges,
+            ip_family_policy: settings.ip_family_policy,
             ..Default::default()
         }),
         status: None,
     }
 }
 
-fn port(name: &str, number: i32) -> ServicePort {
+fn port(name: &str, number: i32, protocol: &str) -> ServicePort {
     ServicePort {
         name: Some(name.to_owned()),
         port: number,
         target_port: Some(IntOrString::String(name.to_owned())),
         protocol: Some("TCP".to_owned()),
-        app_protocol: Some("kubernetes.io/h2c".to_owned()),
+        app_protocol: Some(protocol.to_owned()),
         ..Default::default()
     }
 }
@@ -51,13 +63,37 @@ fn port(name: &str, number: i32) -> ServicePort {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::validate::tests::example;
+    use crate::validate::tests::{example, service};
 
     #[test]
     fn peer_service_is_headless_and_publishes_not_ready_addresses() {
         let spec = peers(&example()).spec.expect("a spec");
         assert_eq!(spec.cluster_ip.as_deref(), Some("None"));
         assert_eq!(spec.publish_not_ready_addresses, Some(true));
+        assert!(spec.ports.expect("ports").iter().all(|port| port.app_protocol.as_deref() == Some("tcp")));
+    }
+
+    #[test]
+    fn settings_reach_only_the_client_service() {
+        let settings = "{type: LoadBalancer, nodePort: 30400, annotations: {a: b}, labels: {c: d}, appProtocol: tcp, \
+                        externalTrafficPolicy: Local, loadBalancerClass: e, loadBalancerSourceRanges: [10.0.0.0/8], \
+                        ipFamilyPolicy: PreferDualStack}";
+        let service = service(&format!("{}\n  service: {settings}\n", include_str!("../../../examples/kv.yaml")));
+        let built = serde_json::json!(clients(&service));
+        for (pointer, expected) in [
+            ("/metadata/annotations/a", "b"),
+            ("/metadata/labels/c", "d"),
+            ("/spec/type", "LoadBalancer"),
+            ("/spec/ports/0/appProtocol", "tcp"),
+            ("/spec/externalTrafficPolicy", "Local"),
+            ("/spec/loadBalancerClass", "e"),
+            ("/spec/loadBalancerSourceRanges/0", "10.0.0.0/8"),
+            ("/spec/ipFamilyPolicy", "PreferDualStack"),
+        ] {
+            assert_eq!(built.pointer(pointer).and_then(|value| value.as_str()), Some(expected), "{pointer}");
+        }
+        assert_eq!(built["spec"]["ports"][0]["nodePort"], 30400);
+        assert_eq!(peers(&service), peers(&example()));
     }
 
     #[test]

@@ -1,6 +1,7 @@
 //! The pod template of the replicas.
 //!
-//! The pod satisfies the *restricted* Pod Security Standard. A resource can set only the fields in [`PodOptions`].
+//! The pod satisfies the *restricted* Pod Security Standard. A resource can set only the fields in [`PodOptions`],
+//! and the ids of its user and groups.
 
 use std::collections::BTreeMap;
 
@@ -29,7 +30,7 @@ pub const TOKEN_KEY: &str = "token";
 const RETAIN_BYTES: u64 = 256 << 20;
 
 /// The name of the only container.
-const CONTAINER: &str = "replica";
+pub const CONTAINER: &str = "replica";
 /// The user and group ID in the image. `fsGroup` gives this group access to the volume.
 const USER: i64 = 65532;
 const DATA: &str = "/data";
@@ -53,6 +54,9 @@ pub fn template(service: &Service) -> PodTemplateSpec {
     } = service.pod.clone();
     let mut all_labels = own_labels.unwrap_or_default();
     all_labels.extend(labels(service));
+    let resources = resources.map_or_else(|| default_resources(service), Into::into);
+    // The token's file belongs to root and to fsGroup. Without that group, the replica counts as "others".
+    let has_group = service.security.as_ref().is_none_or(|security| security.fs_group.is_some());
     PodTemplateSpec {
         metadata: Some(ObjectMeta { labels: Some(all_labels), annotations, ..Default::default() }),
         spec: Some(PodSpec {
@@ -60,21 +64,13 @@ pub fn template(service: &Service) -> PodTemplateSpec {
             automount_service_account_token: Some(false),
             enable_service_links: Some(false),
             termination_grace_period_seconds: Some(30),
-            security_context: Some(PodSecurityContext {
-                run_as_non_root: Some(true),
-                run_as_user: Some(USER),
-                run_as_group: Some(USER),
-                fs_group: Some(USER),
-                fs_group_change_policy: Some("OnRootMismatch".to_owned()),
-                seccomp_profile: Some(seccomp()),
-                ..Default::default()
-            }),
-            containers: vec![container(service, resources.map_or_else(|| default_resources(service), Into::into))],
+            security_context: Some(security_context(service)),
+            containers: vec![container(service, resources)],
             volumes: Some(vec![Volume {
                 name: "admin".to_owned(),
                 secret: Some(SecretVolumeSource {
                     secret_name: Some(service.token_name()),
-                    default_mode: Some(0o440),
+                    default_mode: Some(if has_group { 0o440 } else { 0o444 }),
                     ..Default::default()
                 }),
                 ..Default::default()
@@ -87,6 +83,28 @@ pub fn template(service: &Service) -> PodTemplateSpec {
             image_pull_secrets,
             ..Default::default()
         }),
+    }
+}
+
+fn security_context(service: &Service) -> PodSecurityContext {
+    let restricted = PodSecurityContext {
+        run_as_non_root: Some(true),
+        fs_group_change_policy: Some("OnRootMismatch".to_owned()),
+        seccomp_profile: Some(seccomp()),
+        ..Default::default()
+    };
+    match service.security.clone() {
+        None => {
+            PodSecurityContext { run_as_user: Some(USER), run_as_group: Some(USER), fs_group: Some(USER), ..restricted }
+        }
+        Some(chosen) => PodSecurityContext {
+            run_as_user: chosen.run_as_user,
+            run_as_group: chosen.run_as_group,
+            fs_group: chosen.fs_group,
+            supplemental_groups: chosen.supplemental_groups,
+            fs_group_change_policy: chosen.fs_group_change_policy.or(restricted.fs_group_change_policy.clone()),
+            ..restricted
+        },
     }
 }
 
@@ -145,6 +163,7 @@ fn arguments(service: &Service) -> Vec<String> {
     let retain = (service.retain_bytes != RETAIN_BYTES).then(|| ("--retain-bytes", service.retain_bytes.to_string()));
     [
         ("--data-dir", DATA.to_owned()),
+        // The replica takes 0.0.0.0 to mean all IPv4 and IPv6 addresses.
         ("--client-listen", format!("0.0.0.0:{CLIENT_PORT}")),
         ("--peer-listen", format!("0.0.0.0:{PEER_PORT}")),
         ("--metrics-listen", format!("0.0.0.0:{METRICS_PORT}")),
@@ -220,7 +239,8 @@ fn probe(service: &str, period_seconds: i32, failures: i32) -> Probe {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::validate::tests::{example, service};
+    use crate::validate::tests::{example, resource, service};
+    use crate::validate::{Defaults, validate};
 
     fn spec(service: &Service) -> PodSpec {
         template(service).spec.expect("a spec")
@@ -250,6 +270,22 @@ mod tests {
             assert_eq!((capabilities.drop, capabilities.add), (Some(vec!["ALL".to_owned()]), None));
             assert!(container.ports.expect("ports").iter().all(|port| port.host_port.is_none()));
         }
+    }
+
+    #[test]
+    fn ids_can_be_chosen_or_left_to_the_platform() {
+        let ids = |field: &str, assigned_ids: bool| {
+            let resource = resource(&format!("{}\n  {field}\n", include_str!("../../../examples/kv.yaml")));
+            let pod = spec(&validate(&resource, &Defaults { image: "x".into(), assigned_ids }).expect("valid"));
+            let context = pod.security_context.expect("a pod context");
+            assert!(context.run_as_non_root == Some(true) && context.seccomp_profile.is_some());
+            let mode = pod.volumes.and_then(|mut volumes| volumes.remove(0).secret?.default_mode).expect("a mode");
+            (context.run_as_user, context.run_as_group, context.fs_group, mode)
+        };
+        assert_eq!(ids("", false), (Some(USER), Some(USER), Some(USER), 0o440));
+        assert_eq!(ids("", true), (None, None, None, 0o444));
+        assert_eq!(ids("pod: {securityContext: {}}", false), (None, None, None, 0o444));
+        assert_eq!(ids("pod: {securityContext: {runAsUser: 7, fsGroup: 8}}", true), (Some(7), None, Some(8), 0o440));
     }
 
     #[test]

@@ -11,10 +11,11 @@ use k8s_openapi::api::apps::v1::{
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, PersistentVolumeClaimSpec, VolumeResourceRequirements};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use lockstep_api::quantity::Amount;
 
 use super::metadata::{int, label_selector, meta};
 use super::pod;
-use crate::object::{MADE_FOR, annotation};
+use crate::object::{MADE_FOR, NO_PRUNING, STORAGE};
 use crate::validate::{CLAIM, Service};
 
 /// The variable parts of the volume claim template. Kubernetes forbids updating the template, so an existing
@@ -23,23 +24,51 @@ use crate::validate::{CLAIM, Service};
 pub struct ClaimTemplate {
     /// The size that a new claim requests.
     pub size: String,
-    /// The resource UID that each new claim is annotated with. `None` if an earlier release created the StatefulSet.
-    pub made_for: Option<String>,
+    /// The storage class. `None` selects the cluster's default.
+    pub storage_class: Option<String>,
+    /// The annotations of each new claim. A StatefulSet of an earlier release has fewer.
+    pub annotations: Option<BTreeMap<String, String>>,
 }
 
 impl ClaimTemplate {
     /// Returns the template for a new StatefulSet.
     pub fn new(service: &Service) -> Self {
-        ClaimTemplate { size: service.size.clone(), made_for: Some(service.owner.uid.clone()) }
+        let storage = describe(service.storage_class.as_deref(), service.size_bytes);
+        let own = [(MADE_FOR, service.owner.uid.as_str()), (STORAGE, &storage)];
+        let annotations = own.into_iter().chain(NO_PRUNING).map(|(key, value)| (key.to_owned(), value.to_owned()));
+        let (size, storage_class) = (service.size.clone(), service.storage_class.clone());
+        ClaimTemplate { size, storage_class, annotations: Some(annotations.collect()) }
     }
 
     /// Reads the template of an existing StatefulSet.
     pub fn read(set: &StatefulSet) -> Option<Self> {
         let template = set.spec.as_ref()?.volume_claim_templates.as_ref()?.first()?;
-        let size = template.spec.as_ref()?.resources.as_ref()?.requests.as_ref()?.get("storage")?.0.clone();
-        let made_for = annotation(&template.metadata, MADE_FOR).map(str::to_owned);
-        Some(ClaimTemplate { size, made_for })
+        let spec = template.spec.as_ref()?;
+        let size = spec.resources.as_ref()?.requests.as_ref()?.get("storage")?.0.clone();
+        let (storage_class, annotations) = (spec.storage_class_name.clone(), template.metadata.annotations.clone());
+        Some(ClaimTemplate { size, storage_class, annotations })
     }
+
+    /// Returns the UID of the resource that the StatefulSet was created for.
+    pub fn made_for(&self) -> Option<&str> {
+        self.annotation(MADE_FOR)
+    }
+
+    /// Returns true if the template was built for the service's current class and size. The annotation is preferred,
+    /// because a webhook may have changed the fields.
+    pub fn was_built_for(&self, service: &Service) -> bool {
+        let fields = || Some(describe(self.storage_class.as_deref(), Amount::parse(&self.size)?));
+        let built = self.annotation(STORAGE).map(str::to_owned).or_else(fields);
+        built == Some(describe(service.storage_class.as_deref(), service.size_bytes))
+    }
+
+    fn annotation(&self, name: &str) -> Option<&str> {
+        self.annotations.as_ref()?.get(name).map(String::as_str)
+    }
+}
+
+fn describe(class: Option<&str>, size: Amount) -> String {
+    format!("class={},size={size}", class.unwrap_or("(default)"))
 }
 
 /// Builds a StatefulSet that runs `pods` pods.
@@ -61,20 +90,19 @@ pub fn stateful_set(service: &Service, pods: usize, template: ClaimTemplate) -> 
                 when_scaled: Some("Retain".to_owned()),
             }),
             template: pod::template(service),
-            volume_claim_templates: Some(vec![claim(service, template)]),
+            volume_claim_templates: Some(vec![claim(template)]),
             ..Default::default()
         }),
         status: None,
     }
 }
 
-fn claim(service: &Service, ClaimTemplate { size, made_for }: ClaimTemplate) -> PersistentVolumeClaim {
-    let annotations = made_for.map(|uid| BTreeMap::from([(MADE_FOR.to_owned(), uid)]));
+fn claim(ClaimTemplate { size, storage_class, annotations }: ClaimTemplate) -> PersistentVolumeClaim {
     PersistentVolumeClaim {
         metadata: ObjectMeta { name: Some(CLAIM.to_owned()), annotations, ..Default::default() },
         spec: Some(PersistentVolumeClaimSpec {
             access_modes: Some(vec!["ReadWriteOnce".to_owned()]),
-            storage_class_name: service.storage_class.clone(),
+            storage_class_name: storage_class,
             resources: Some(VolumeResourceRequirements {
                 requests: Some(BTreeMap::from([("storage".to_owned(), Quantity(size))])),
                 limits: None,
@@ -122,11 +150,11 @@ mod tests {
         let first = ClaimTemplate::new(&example());
         let mut existing = built(&example(), None);
         assert_eq!((first.size.as_str(), ClaimTemplate::read(&existing).as_ref()), ("1Gi", Some(&first)));
-        let grown = service(&include_str!("../../../examples/kv.yaml").replace("1Gi", "2Gi"));
+        let grown = service(&include_str!("../../../examples/kv.yaml").replace("1Gi", "2Gi\n    storageClassName: b"));
         let rebuilt = |existing: &StatefulSet| ClaimTemplate::read(&built(&grown, Some(existing)));
         assert_eq!(rebuilt(&existing).as_ref(), Some(&first));
         let templates = existing.spec.as_mut().and_then(|spec| spec.volume_claim_templates.as_mut());
         templates.expect("claim templates")[0].metadata.annotations = None;
-        assert_eq!(rebuilt(&existing), Some(ClaimTemplate { made_for: None, ..first }));
+        assert_eq!(rebuilt(&existing), Some(ClaimTemplate { annotations: None, ..first }));
     }
 }

@@ -118,6 +118,7 @@ fn part_of(service: &Service, decision: &Decision, bootstrapped: bool) -> Option
         Decision::Act(_) => None,
         Decision::Wait(wait) => {
             let kind_of = match wait {
+                Wait::Stopping(_) | Wait::Stopped => return None,
                 _ if !bootstrapped => OperationKind::Bootstrap,
                 Wait::Rolling(_)
                 | Wait::Stabilizing(_)
@@ -125,6 +126,7 @@ fn part_of(service: &Service, decision: &Decision, bootstrapped: bool) -> Option
                 | Wait::Unsettled
                 | Wait::NoSpareVoter(..)
                 | Wait::EvictionBlocked(_)
+                | Wait::ReplacementRejected(..)
                 | Wait::RolloutLimit => OperationKind::Roll,
                 Wait::Members(plan, ..) => kind(plan),
                 Wait::NewPods(..) => OperationKind::ScaleUp,

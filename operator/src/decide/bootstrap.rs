@@ -5,13 +5,15 @@
 //! An operator that crashes in between finds the recorded genesis and sends the same one, so a resource never starts
 //! two services.
 //!
-//! If the volumes already hold a service, the operator adopts its genesis, but only if `spec.serviceId` names it.
+//! If the volumes already hold a service, the operator adopts its genesis, but only if `spec.serviceId` names it or
+//! the resource has inherited the StatefulSet that runs it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use lockstep_types::{Genesis, ReplicaId, ServiceId};
 
 use super::decision::{Action, Decision, OUTDATED};
+use super::ownership::service_to_adopt;
 use super::readiness::{not_ready, why_not_ready};
 use super::refusal::Refusal;
 use super::volumes;
@@ -41,7 +43,8 @@ pub fn bootstrap(service: &Service, observed: &Observed, history: &History, fres
     }
     let retained: BTreeMap<usize, &Replica> =
         observed.replicas().filter(|(_, replica)| replica.service.is_some()).collect();
-    if service.adopt.is_none() && !retained.is_empty() {
+    let wanted = service_to_adopt(service, observed);
+    if wanted.is_none() && !retained.is_empty() {
         return Decision::Refuse(Refusal::VolumesFromAnotherService {
             found: retained.iter().filter_map(|(ordinal, replica)| Some((*ordinal, replica.service?))).collect(),
         });
@@ -55,7 +58,7 @@ pub fn bootstrap(service: &Service, observed: &Observed, history: &History, fres
         }
         return volumes::replace_before_bootstrap(service, observed, history).unwrap_or(wait);
     }
-    match service.adopt {
+    match wanted {
         Some(wanted) => adopt(service, observed, &retained, wanted),
         None => {
             let first = observed.replicas().filter(|(ordinal, _)| *ordinal < service.replicas);

@@ -2,6 +2,7 @@
 
 use lockstep_types::{Configuration, FaultModel, Genesis, ReplicaId};
 
+use super::ownership::is_inherited;
 use super::placement::blocker;
 use crate::observed::Observed;
 use crate::validate::Service;
@@ -13,8 +14,15 @@ use crate::validate::Service;
 ///
 /// The value rises at once. It falls only when a leader with a ready quorum reports a settled membership, because until
 /// then the previous voters may be needed, and the replicas that respond may be out of date.
+///
+/// A copy of a replica's pod has all its labels, so no selector excludes it. Each such pod raises the value by one.
 pub fn min_available(service: &Service, observed: &Observed) -> usize {
-    let Some(genesis) = &service.recorded else { return least(service.fault_model, service.replicas) };
+    let copies = observed.lookalikes.values().filter(|counted| **counted).count();
+    let with_copies = |replicas: usize| if replicas == 0 { 0 } else { replicas + copies };
+    let Some(genesis) = &service.recorded else {
+        let before = observed.budget.filter(|_| is_inherited(service, observed)).unwrap_or(0);
+        return with_copies(least(service.fault_model, service.replicas)).max(before);
+    };
     let configuration = observed.members(genesis).configuration;
     let wanted = if observed.members_are_known(genesis) || service.status.members.is_empty() {
         needed(genesis, configuration.voters().len(), may_vote(service, observed, &configuration))
@@ -23,6 +31,7 @@ pub fn min_available(service: &Service, observed: &Observed) -> usize {
         let standbys = service.status.members.iter().filter(|member| member.standby).count();
         needed(genesis, service.status.members.len() - standbys, standbys > 0)
     };
+    let wanted = with_copies(wanted);
     match observed.budget {
         Some(before) if blocker(genesis, observed).is_some() => wanted.max(before),
         Some(_) | None => wanted,

@@ -43,9 +43,14 @@ impl Decision {
         Decision::Act(Action::ReplacePod { ordinal, uid, by: Removal::Eviction, why: OUTDATED })
     }
 
-    /// Returns the decision as it appears to users. A blocked eviction is retried in every reconcile but appears as a
-    /// wait, and an update of outage annotations does not appear at all.
+    /// Returns the decision as it appears to users. A blocked or rejected replacement is retried in every reconcile but
+    /// appears as a wait, and an update of outage annotations does not appear at all.
     pub fn visible(&self, history: &History) -> Decision {
+        if let (Decision::Act(Action::ReplacePod { ordinal, uid, .. }), Some((pod, why))) = (self, &history.rejection)
+            && uid == pod
+        {
+            return Decision::Wait(Wait::ReplacementRejected(*ordinal, why.clone()));
+        }
         match self {
             Decision::Act(Action::RecordOutages { underlying, .. }) => underlying.visible(history),
             Decision::Act(Action::ReplacePod { ordinal, uid, by: Removal::Eviction, .. })
@@ -72,6 +77,18 @@ impl fmt::Display for Decision {
 /// One change to the cluster or to the replicas. Pods and claims are identified by their ordinals.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Action {
+    /// Become the controller of these objects, which have none.
+    Adopt(Vec<ObjectKey>),
+    /// Delete a StatefulSet that never had a volume, because its claim template is outdated.
+    DeleteStatefulSet {
+        /// The UID of the observed StatefulSet.
+        uid: String,
+    },
+    /// Delete claims that never had a volume.
+    DeleteVacantClaims {
+        /// The ordinals, UIDs and resource versions of the observed claims.
+        claims: Vec<(usize, String, String)>,
+    },
     /// Create the Secret with a new admin token.
     CreateToken,
     /// Apply the objects that are missing or have drifted. Each comes with the path of a field that differs.
@@ -210,6 +227,8 @@ impl Action {
     /// Returns the reason for the event that follows the action.
     pub fn reason(&self) -> &'static str {
         match self {
+            Action::Adopt(_) => "ObjectsAdopted",
+            Action::DeleteStatefulSet { .. } | Action::DeleteVacantClaims { .. } => "StorageReset",
             Action::CreateToken => "TokenCreated",
             Action::Apply(_) => "Applied",
             Action::RecordGenesis { adopted: false, .. } => "GenesisRecorded",
@@ -233,7 +252,11 @@ impl Action {
     /// Returns the reason and the message that conditions show while the action is in progress.
     pub fn progress(&self, service: &Service) -> (&'static str, String) {
         match self {
-            Action::CreateToken | Action::Apply(_) => ("Building", "creating and updating the objects".to_owned()),
+            Action::Adopt(_)
+            | Action::DeleteStatefulSet { .. }
+            | Action::DeleteVacantClaims { .. }
+            | Action::CreateToken
+            | Action::Apply(_) => ("Building", "creating and updating the objects".to_owned()),
             Action::RecordGenesis { .. } | Action::SendGenesis { .. } => {
                 ("Bootstrapping", "sending the genesis to all replicas".to_owned())
             }
@@ -264,6 +287,9 @@ impl Action {
             | Action::ReplacePod { by: Removal::Deletion, .. }
             | Action::ReplaceVolume { .. }
             | Action::DeleteClaims { .. }
+            | Action::Adopt(_)
+            | Action::DeleteStatefulSet { .. }
+            | Action::DeleteVacantClaims { .. }
             | Action::CreateToken
             | Action::Apply(_)
             | Action::RecordGenesis { .. }
@@ -286,6 +312,9 @@ impl Action {
             | Action::Join { ordinal, .. } => Some(*ordinal),
             Action::ChangeMembers { plan, .. } => plan.newcomer.and_then(|(_, ordinal)| ordinal),
             Action::DeleteClaims { .. }
+            | Action::Adopt(_)
+            | Action::DeleteStatefulSet { .. }
+            | Action::DeleteVacantClaims { .. }
             | Action::CreateToken
             | Action::Apply(_)
             | Action::RecordGenesis { .. }
@@ -300,6 +329,14 @@ impl Action {
     /// Returns the message for the event that follows the action.
     pub fn describe(&self, service: &Service) -> String {
         match self {
+            Action::Adopt(objects) => format!("adopted {}", names(objects.iter().map(ToString::to_string))),
+            Action::DeleteStatefulSet { .. } => {
+                format!("deleted StatefulSet {}, which had no volume yet, to apply spec.storage", service.name)
+            }
+            Action::DeleteVacantClaims { claims } => format!(
+                "deleted {}, which never had a volume",
+                names(claims.iter().map(|(ordinal, ..)| service.claim_name(*ordinal)))
+            ),
             Action::CreateToken => format!("created Secret {} with a new admin token", service.token_name()),
             Action::Apply(objects) => {
                 let list: Vec<_> = objects.iter().map(|(key, _)| key.to_string()).collect();

@@ -6,6 +6,8 @@
 use lockstep_types::{Configuration, Genesis, ReplicaId};
 
 use super::change::{Blocker, Member};
+use super::ownership::{is_inherited, service_to_adopt};
+use super::stop;
 use crate::observed::Observed;
 use crate::validate::Service;
 
@@ -132,17 +134,27 @@ pub fn may_run_a_member(genesis: &Genesis, observed: &Observed, ordinal: usize) 
 /// Returns the number of pods that the StatefulSet should run: `spec.replicas`, or more while a higher ordinal may hold
 /// a member.
 pub fn size(service: &Service, observed: &Observed) -> usize {
+    if service.is_stopped() {
+        return stop::size(observed);
+    }
     let wanted = service.replicas;
     let marked = |id| {
         let ours = observed.claims.iter().filter(|(_, claim)| claim.service == Some(id) && !claim.terminating);
         ours.map(|(ordinal, _)| ordinal + 1).max().unwrap_or(0)
     };
-    match (&service.recorded, service.adopt, observed.size) {
-        (None, None, _) => wanted,
-        // Retained volumes reveal their members only once they run, so start all that are marked.
-        (None, Some(adopted), _) => wanted.max(marked(adopted)),
-        (Some(genesis), _, None) => wanted.max(marked(genesis.service)),
-        (Some(genesis), _, Some(size)) => {
+    match (&service.recorded, observed.size) {
+        (None, size) => {
+            // The pods of an inherited StatefulSet may run members. Retained volumes reveal their members only once
+            // they run, so start all that are marked.
+            let running = size.filter(|_| is_inherited(service, observed)).unwrap_or(0);
+            wanted.max(running).max(service_to_adopt(service, observed).map_or(0, marked))
+        }
+        (Some(genesis), None) => wanted.max(marked(genesis.service)),
+        // A stopped service starts with all its members, even if `spec.replicas` is lower than before.
+        (Some(genesis), Some(0)) => {
+            wanted.max(marked(genesis.service)).max(pods_for_members(service, genesis, observed))
+        }
+        (Some(genesis), Some(size)) => {
             let stays = (wanted..size).rev().find(|ordinal| may_run_a_member(genesis, observed, *ordinal));
             let stays = stays.map_or(wanted, |ordinal| ordinal + 1);
             // If someone scaled the StatefulSet down by hand, restore the members' pods. Without them there may be no

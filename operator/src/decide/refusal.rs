@@ -4,18 +4,17 @@
 
 use lockstep_types::{Genesis, ReplicaId, ServiceId};
 
-use crate::object::Kind;
+use super::text::names;
+use crate::object::ObjectKey;
 use crate::validate::Service;
 
 /// A situation that needs an administrator. It lasts until the cluster or the resource changes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Refusal {
-    /// An object that has one of the service's names belongs to someone else.
+    /// Objects that have the service's names belong to someone else.
     NameTaken {
-        /// The object's kind.
-        kind: Kind,
-        /// The object's name.
-        name: String,
+        /// The objects.
+        objects: Vec<ObjectKey>,
     },
     /// The Secret holds no token.
     TokenMalformed,
@@ -124,10 +123,14 @@ impl Refusal {
             volumes.join(", ")
         };
         match self {
-            Refusal::NameTaken { kind, name } => format!(
-                "{kind} {name} exists and does not belong to this resource; delete it, or create this resource under \
-                 another name"
-            ),
+            Refusal::NameTaken { objects } => {
+                let (verbs, them) =
+                    if objects.len() == 1 { ("exists and does", "it") } else { ("exist and do", "them") };
+                format!(
+                    "{} {verbs} not belong to this resource; delete {them}, or create this resource under another name",
+                    names(objects.iter().map(ToString::to_string))
+                )
+            }
             Refusal::TokenMalformed => format!(
                 "Secret {} has no key \"token\"; delete the Secret and the pods, and the operator creates a new one",
                 service.token_name()
@@ -149,6 +152,14 @@ impl Refusal {
                     _ => format!("the volumes hold several services ({}): {discard}", holds(found)),
                 }
             }
+            Refusal::AdoptsAnother { wanted, found } if service.adopt.is_none() => format!(
+                "the adopted StatefulSet runs service {wanted}, but {}; provide the volumes of one service",
+                holds(found)
+            ),
+            Refusal::AdoptsNothing { wanted } if service.adopt.is_none() => format!(
+                "the claims are marked with service {wanted}, but their volumes are empty; restore the volumes, or \
+                 delete this resource and its claims to start a new service"
+            ),
             Refusal::AdoptsAnother { wanted, found } => format!(
                 "spec.serviceId names service {wanted}, but {}; correct spec.serviceId, or provide the volumes of that \
                  service",
@@ -185,7 +196,7 @@ impl Refusal {
                 } else {
                     format!(
                         "volume claim {claims} is being deleted and its data will be lost when pod {pods} is deleted, \
-                         so no pod is replaced; leave pod {pods} running; to keep the data, first set \
+                         so no pod is replaced or stopped; leave pod {pods} running; to keep the data, first set \
                          persistentVolumeReclaimPolicy: Retain on its PersistentVolume; to give up this replica, \
                          delete pod {pods}"
                     )

@@ -4,6 +4,7 @@ mod bootstrap;
 mod budget;
 mod claims;
 mod exhaustive;
+mod lifecycle;
 mod liveness;
 mod members;
 mod model_check;
@@ -248,6 +249,11 @@ fn run_pods(service: &Service, cluster: &Cluster) -> Decision {
 fn summary(decision: &Decision) -> String {
     let list = |ordinals: &[usize]| ordinals.iter().map(ToString::to_string).collect::<Vec<_>>().join(",");
     match decision {
+        Decision::Act(action @ Action::Adopt(_)) => action.describe(&example()),
+        Decision::Act(Action::DeleteStatefulSet { .. }) => "delete set".into(),
+        Decision::Act(Action::DeleteVacantClaims { claims }) => {
+            format!("delete vacant {}", list(&claims.iter().map(|(ordinal, ..)| *ordinal).collect::<Vec<_>>()))
+        }
         Decision::Act(Action::CreateToken) => "token".into(),
         Decision::Act(Action::Apply(objects)) => {
             let each = objects.iter().map(|(key, _)| format!("{}/{}", key.kind, key.name));

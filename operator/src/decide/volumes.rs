@@ -14,6 +14,7 @@ use lockstep_types::{Genesis, ReplicaId};
 
 use super::decision::{Action, Decision, ReplaceReason};
 use super::liveness::{is_connected_to_leader, is_down};
+use super::ownership::service_to_adopt;
 use super::placement::{blocker, last_known_pod, may_run_a_member, size};
 use super::refusal::Refusal;
 use crate::history::History;
@@ -26,18 +27,19 @@ use crate::validate::Service;
 /// clients. Unmarked volumes are identified once their replicas start.
 pub fn foreign(service: &Service, observed: &Observed) -> Option<Refusal> {
     let (genesis, running) = match (&service.recorded, observed.size) {
-        (None, None) => (None, 0),
+        (None, None | Some(0)) => (None, 0),
         (Some(genesis), Some(running)) => (Some(genesis), running),
         // The marks were checked before the StatefulSet was created, or the replicas will identify themselves.
         (None, Some(_)) | (Some(_), None) => return None,
     };
-    let ours = genesis.map(|genesis| genesis.service).or(service.adopt);
+    let adopt = service_to_adopt(service, observed);
+    let ours = genesis.map(|genesis| genesis.service).or(adopt);
     let claims = observed.claims.iter().filter(|(ordinal, claim)| **ordinal >= running && !claim.terminating);
     let found: Vec<_> = claims
         .filter_map(|(ordinal, claim)| Some((*ordinal, claim.service?)))
         .filter(|(_, found)| Some(*found) != ours)
         .collect();
-    match (genesis, service.adopt) {
+    match (genesis, adopt) {
         _ if found.is_empty() => None,
         (Some(_), _) => {
             let next: Vec<_> = found.into_iter().filter(|(ordinal, _)| *ordinal < size(service, observed)).collect();
@@ -291,7 +293,8 @@ pub fn grow(service: &Service, observed: &Observed, decision: Decision) -> Decis
 /// Returns the claims whose owners are wrong, each with the UIDs of the owners to remove.
 ///
 /// With `onDelete: Delete` the resource owns a claim, once it is certain that the volume holds no earlier service. The
-/// StatefulSet never owns one, because deleting the StatefulSet must not delete data.
+/// StatefulSet never owns one, because deleting the StatefulSet must not delete data. A claim that is kept
+/// must also be protected from pruning, which the same patch does.
 fn wrong_owners(service: &Service, observed: &Observed) -> Vec<(usize, Vec<String>)> {
     let (resource, owned) = (&service.owner.uid, !service.keep_volumes);
     let recorded = service.recorded.as_ref().map(|genesis| genesis.service);
@@ -311,7 +314,8 @@ fn wrong_owners(service: &Service, observed: &Observed) -> Vec<(usize, Vec<Strin
         let unwanted: Vec<String> = claim.owners.iter().filter(unwanted).map(|(uid, _)| uid.clone()).collect();
         let lacks = owned && !claim.owners.contains_key(resource);
         let wrong = (lacks || !unwanted.is_empty()) && (!owned || is_ours(*ordinal, claim));
-        wrong.then_some((*ordinal, unwanted))
+        let unprotected = !owned && claim.prunable && claim.service.is_some() && claim.service == recorded;
+        (wrong || unprotected).then_some((*ordinal, unwanted))
     };
     observed.claims.iter().filter(|(_, claim)| !claim.terminating).filter_map(wrong).collect()
 }

@@ -1,7 +1,10 @@
 //! The things that the operator waits for, and their descriptions for users.
 
+use std::time::Duration;
+
 use super::change::{Blocker, MemberChange, scaling_progress};
 use super::text::{PodReasons, list, names, overdue_pod};
+use crate::admission;
 use crate::object::Kind;
 use crate::observed::MIN_READY;
 use crate::validate::Service;
@@ -34,6 +37,8 @@ pub enum Wait {
     NoSpareVoter(usize, PodReasons),
     /// A disruption budget blocks the eviction of this pod. The operator keeps retrying.
     EvictionBlocked(usize),
+    /// The API server would reject the replacement of this pod, with this message. The operator keeps retrying.
+    ReplacementRejected(usize, String),
     /// Pods are outdated, but the limit on concurrent rollouts is reached.
     RolloutLimit,
     /// The next step of a membership change is blocked, by these pods if they are known.
@@ -48,14 +53,34 @@ pub enum Wait {
     Growing(Vec<usize>),
     /// These replicas are not ready, and the operator can do nothing about it.
     NotReady(PodReasons),
+    /// The service is being stopped, and these pods still exist. The flag is true if a pod is stuck terminating.
+    Stopping(Vec<(usize, bool)>),
+    /// The service is stopped.
+    Stopped,
 }
 
 impl Wait {
+    /// The minutes after which a wait that has a [`Wait::stall_remedy`] is a problem.
+    pub const STALLED_MINUTES: u64 = 5;
+    /// The same as a duration.
+    pub const STALLED_AFTER: Duration = Duration::from_secs(60 * Self::STALLED_MINUTES);
+
+    /// Returns the remedy for a wait that can last forever without any pod showing a problem.
+    pub fn stall_remedy(&self) -> Option<&'static str> {
+        match self {
+            Wait::FormerObject { .. } => Some("check the object's finalizers"),
+            Wait::Kubernetes => Some("check kube-controller-manager"),
+            Wait::EvictionBlocked(_) => Some("check for a second budget that selects the replicas"),
+            Wait::Growing(_) => Some("check that the storage driver supports expansion"),
+            _ => None,
+        }
+    }
+
     /// Returns true if the wait is for a pod that is stuck terminating, which may need an administrator.
     pub fn is_overdue(&self) -> bool {
         match self {
             Wait::FormerObject { overdue, .. } => *overdue,
-            Wait::SurplusPods(pods) => pods.iter().any(|(_, overdue)| *overdue),
+            Wait::SurplusPods(pods) | Wait::Stopping(pods) => pods.iter().any(|(_, overdue)| *overdue),
             Wait::Kubernetes
             | Wait::Starting(_)
             | Wait::Rolling(_)
@@ -64,6 +89,8 @@ impl Wait {
             | Wait::Unsettled
             | Wait::NoSpareVoter(..)
             | Wait::EvictionBlocked(_)
+            | Wait::ReplacementRejected(..)
+            | Wait::Stopped
             | Wait::RolloutLimit
             | Wait::Members(..)
             | Wait::NewPods(..)
@@ -83,6 +110,9 @@ impl Wait {
                 "Rolling"
             }
             Wait::EvictionBlocked(_) => "EvictionHeldBack",
+            Wait::ReplacementRejected(..) => "PodsRejected",
+            Wait::Stopping(_) => "Stopping",
+            Wait::Stopped => "Stopped",
             Wait::RolloutLimit => "WaitingForTurn",
             Wait::Members(plan, ..) => plan.reason(),
             Wait::NewPods(..) => "ScalingUp",
@@ -124,6 +154,16 @@ impl Wait {
                  poddisruptionbudgets",
                 service.pod_name(*pod)
             ),
+            Wait::ReplacementRejected(pod, rejection) => format!(
+                "pod {} is kept, because its replacement would be rejected: {}",
+                service.pod_name(*pod),
+                admission::explain(rejection)
+            ),
+            Wait::Stopped => {
+                let voters = service.status.members.iter().filter(|member| !member.standby).count();
+                let size = if voters % 2 == 1 { voters.to_string() } else { "1, 3, 5 or 7".to_owned() };
+                format!("the service is stopped and keeps its volumes; to start it, set spec.replicas to {size}")
+            }
             Wait::RolloutLimit => {
                 "pods are outdated; waiting for the rollouts of other services, because the operator limits how many \
                  run at a time (--concurrent-rolls)"
@@ -135,7 +175,7 @@ impl Wait {
             Wait::NewPods(voters, pods) => {
                 format!("{}; waiting for {}", scaling_progress(*voters, service.replicas), list(pods))
             }
-            Wait::SurplusPods(pods) => {
+            Wait::SurplusPods(pods) | Wait::Stopping(pods) => {
                 let why = |ordinal: usize, overdue: bool| overdue.then(|| overdue_pod(&service.pod_name(ordinal)));
                 let pods: Vec<_> = pods.iter().map(|(ordinal, overdue)| (*ordinal, why(*ordinal, *overdue))).collect();
                 format!("scaled to {}; waiting until {} is gone", service.replicas, list(&pods))

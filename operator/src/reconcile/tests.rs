@@ -1,5 +1,7 @@
 //! Tests for whole reconciles against a fake API server.
 
+mod blocked;
+
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -105,6 +107,47 @@ async fn object_mutated_by_a_webhook_is_remembered_between_reconciles() {
     let first = run(&api, &mut state).await.expect("the reconcile succeeds");
     assert!(matches!(first, Outcome::Acted(Action::Apply(_))), "{first:?}");
     assert_eq!(run(&api, &mut state).await.expect("the reconcile succeeds"), Outcome::Waiting(Wait::Kubernetes));
+}
+
+#[tokio::test]
+async fn restored_objects_are_adopted_in_their_observed_versions() {
+    let mut store = built_service();
+    for (_, object) in store.iter_mut().filter(|(path, _)| *path != RESOURCE) {
+        let fields = json!({"f:metadata": {}, "f:spec": {"f:template": {}}});
+        object["metadata"]["managedFields"] = json!([{"manager": "backup", "operation": "Update", "fieldsV1": fields}]);
+        (object["metadata"]["ownerReferences"], object["metadata"]["resourceVersion"]) = (Value::Null, json!("5"));
+    }
+    let api = server(store, |_| None);
+    run(&api, &mut ServiceState::default()).await.expect("the reconcile succeeds");
+    let patches: BTreeMap<_, _> = writes(&api).into_iter().skip(1).collect();
+    assert_eq!(patches.len(), 6);
+    let owned = json!({"metadata": {"resourceVersion": "5", "ownerReferences": [example().owner]}});
+    assert!(patches.iter().all(|(path, patch)| path == STATEFUL_SET || *patch == owned), "{patches:?}");
+    let managers = json!([
+        {"manager": "backup", "operation": "Update", "fieldsV1": {"f:metadata": {}}},
+        {"manager": "lockstep-operator", "operation": "Apply", "fieldsV1": {"f:spec": {"f:template": {}}}},
+    ]);
+    assert_eq!(patches[STATEFUL_SET]["metadata"]["managedFields"], managers);
+}
+
+#[tokio::test]
+async fn stopped_service_is_not_degraded_and_has_no_readiness_metric() {
+    let mut store = new_service();
+    store.get_mut(RESOURCE).expect("the resource")["spec"]["replicas"] = json!(0);
+    let objects = build::tests::objects(&Service { replicas: 0, ..example() });
+    store.extend(objects.iter().map(|object| (path(object), object.to_json())));
+    let api = server(store, |_| None);
+    let (context, target) = (api.context(), Target { namespace: "apps".into(), name: "kv".into(), uid: "1".into() });
+    context.metrics.set_ready("apps", "kv", false);
+    let outcome = reconcile(&context, &target, &mut ServiceState::default()).await.expect("the reconcile succeeds");
+    assert_eq!(outcome, Outcome::Waiting(Wait::Stopped));
+    let status = &writes(&api)[0].1["status"];
+    let conditions = status["conditions"].as_array().expect("conditions");
+    assert!(conditions.iter().all(|it| it["status"] == "False" && it["reason"] == "Stopped"), "{status}");
+    assert_eq!(status["operation"], Value::Null);
+    let mut page = String::new();
+    prometheus_client::encoding::text::encode(&mut page, &context.metrics.registry()).expect("a page");
+    assert!(!page.contains("resource=\"kv\""), "{page}");
 }
 
 #[tokio::test]

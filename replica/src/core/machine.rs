@@ -1,15 +1,44 @@
 //! Publishes the state machine's view to the other threads, and logs what happens to the machine.
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
+use std::time::Instant;
 
 use lockstep_consensus::Moment;
 use lockstep_engine::AppliedBlock;
 use lockstep_machine::{FailedTimer, MachineView};
 use lockstep_types::MachineStatus;
+use lockstep_wire::TimerFailure;
 use tokio::sync::watch;
 
 use super::rate_limit::RateLimit;
 use crate::metrics::Metrics;
+
+/// The length in characters at which a timer's error is truncated in the status.
+const TIMER_ERROR_CHARS_MAX: usize = 512;
+
+/// The most recent failure of a timer handler. Clones share it.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct LastTimerFailure(Arc<Mutex<Option<(Instant, TimerFailure)>>>);
+
+impl LastTimerFailure {
+    /// Returns the failure with its current age.
+    pub fn get(&self) -> Option<TimerFailure> {
+        let (time, mut failure) = self.0.lock().expect("never poisoned").clone()?;
+        failure.age = time.elapsed();
+        Some(failure)
+    }
+
+    /// Records the last timer that failed in these blocks, if any did.
+    pub fn observe(&self, blocks: &[AppliedBlock]) {
+        let Some(FailedTimer { name, failure }) = blocks.iter().rev().find_map(|it| it.failed_timers.last()) else {
+            return;
+        };
+        let mut last = TimerFailure::default();
+        last.timer = name.escape_ascii().to_string();
+        last.error = failure.to_string().chars().take(TIMER_ERROR_CHARS_MAX).collect();
+        *self.0.lock().expect("never poisoned") = Some((Instant::now(), last));
+    }
+}
 
 /// The publisher of the machine's view, logs and metrics.
 pub(super) struct MachineMonitor {
@@ -17,6 +46,8 @@ pub(super) struct MachineMonitor {
     /// The reason for the current stall, as last logged.
     stall: Option<String>,
     failed_timers: RateLimit,
+    /// The failure that the status reports.
+    pub last_timer_failure: LastTimerFailure,
     metrics: Arc<Metrics>,
 }
 
@@ -24,7 +55,16 @@ impl MachineMonitor {
     /// Returns the monitor and the receiver of its views.
     pub fn new(metrics: Arc<Metrics>) -> (Self, watch::Receiver<Option<MachineView>>) {
         let (views, receiver) = watch::channel(None);
-        (MachineMonitor { views, stall: None, failed_timers: RateLimit::default(), metrics }, receiver)
+        (
+            MachineMonitor {
+                views,
+                stall: None,
+                failed_timers: RateLimit::default(),
+                last_timer_failure: LastTimerFailure::default(),
+                metrics,
+            },
+            receiver,
+        )
     }
 
     /// Replaces the published view. Receivers are woken only for new events, because the other fields can change with
@@ -42,6 +82,7 @@ impl MachineMonitor {
 
     /// Counts and logs the timers that failed in these blocks.
     pub fn observe_blocks(&mut self, now: Moment, blocks: &[AppliedBlock]) {
+        self.last_timer_failure.observe(blocks);
         for FailedTimer { name, failure } in blocks.iter().flat_map(|block| &block.failed_timers) {
             self.metrics.machine.failed_timers.inc();
             if let Some(suppressed) = self.failed_timers.admit(now) {

@@ -143,6 +143,8 @@ pub(crate) struct CoreHandle {
     /// The machine's last published view, which is `None` until the replica has a state that it trusts. Only new events
     /// count as a change.
     pub views: watch::Receiver<Option<MachineView>>,
+    /// The most recent failure of a timer handler.
+    pub timer_failure: super::machine::LastTimerFailure,
     /// The time of the last loop iteration, in microseconds on the process clock.
     last_iteration: Arc<AtomicU64>,
 }
@@ -242,6 +244,7 @@ pub(super) fn queues(
         limits,
         status,
         views,
+        timer_failure: Default::default(),
         last_iteration,
     };
     (handle, Queues { control: control_queue, peers: peers_queue, clients: clients_queue })

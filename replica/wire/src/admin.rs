@@ -351,6 +351,7 @@ impl From<ReplicaStatus> for v1::StatusResponse {
             usage: None,
             connections: None,
             corruption: None,
+            timer_failure: None,
             divergence: status.divergence.map(v1::Divergence::from),
         }
     }

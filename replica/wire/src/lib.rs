@@ -8,7 +8,7 @@
 //! | [`v1`] | Generated messages and, with the `grpc` feature, clients and servers |
 //! | [`limits`] | Size limits of frames and queues, and default ports |
 //! | [`convert`] | Conversions of commands, outcomes and identities |
-//! | [`admin`], `status_report`, `usage`, `host_status` | The typed form of [`v1::StatusResponse`] |
+//! | [`admin`], `status_report`, `usage`, `host_status`, `timer_failure` | The typed form of [`v1::StatusResponse`] |
 //! | `key_value` | Conversions of key-value requests and replies |
 //! | [`machine`] | Conversions of failures, events and code |
 //! | `codec` | The gRPC codec of the client and admin services |
@@ -25,6 +25,7 @@ pub mod machine;
 #[cfg(feature = "grpc")]
 mod sealed;
 mod status_report;
+mod timer_failure;
 mod usage;
 
 pub use admin::{
@@ -35,6 +36,7 @@ pub use codec::decode;
 pub use convert::{Answer, Leader, Operation, Refusal, WireError};
 pub use host_status::{ConnectionLimitSource, ConnectionsStatus, Corruption};
 pub use status_report::StatusReport;
+pub use timer_failure::TimerFailure;
 pub use usage::Usage;
 
 /// The generated code. Its documentation comes from the comments in `proto/lockstep/v1/`.

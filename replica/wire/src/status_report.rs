@@ -5,6 +5,7 @@ use lockstep_types::{MachineStatus, NotReadyCode};
 use crate::admin::ReplicaStatus;
 use crate::convert::WireError;
 use crate::host_status::{ConnectionsStatus, Corruption};
+use crate::timer_failure::TimerFailure;
 use crate::usage::Usage;
 use crate::v1;
 
@@ -29,12 +30,22 @@ pub struct StatusReport {
     pub connections: Option<ConnectionsStatus>,
     /// The corruption that the replica has found in its files since it started, if any.
     pub corruption: Option<Corruption>,
+    /// The most recent failure of a timer handler, if one has failed since the replica started.
+    pub timer_failure: Option<TimerFailure>,
 }
 
 impl StatusReport {
     /// Creates a report. The code is sent only if `status` is not ready.
     pub fn new(status: ReplicaStatus, not_ready_code: Option<NotReadyCode>) -> Self {
-        StatusReport { status, not_ready_code, machine: None, usage: None, connections: None, corruption: None }
+        StatusReport {
+            status,
+            not_ready_code,
+            machine: None,
+            usage: None,
+            connections: None,
+            corruption: None,
+            timer_failure: None,
+        }
     }
 }
 
@@ -48,6 +59,7 @@ impl From<StatusReport> for v1::StatusResponse {
             usage: report.usage.map(Into::into),
             connections: report.connections.map(Into::into),
             corruption: report.corruption.map(Into::into),
+            timer_failure: report.timer_failure.map(Into::into),
             ..report.status.into()
         }
     }
@@ -61,9 +73,18 @@ impl TryFrom<v1::StatusResponse> for StatusReport {
         let not_ready_code = (!response.ready).then(|| response.not_ready_code().into());
         let connections = response.connections.take().map(Into::into);
         let corruption = response.corruption.take().map(Into::into);
+        let timer_failure = response.timer_failure.take().map(Into::into);
         let machine = response.machine.take().map(MachineStatus::try_from).transpose()?;
         let usage = response.usage.take().map(Usage::from);
-        Ok(StatusReport { status: response.try_into()?, not_ready_code, machine, usage, connections, corruption })
+        Ok(StatusReport {
+            status: response.try_into()?,
+            not_ready_code,
+            machine,
+            usage,
+            connections,
+            corruption,
+            timer_failure,
+        })
     }
 }
 

@@ -25,6 +25,8 @@ pub struct Change {
     pub namespace: String,
     /// The resource, such as `pods`, or a subresource, such as `pods/eviction`.
     pub resource: String,
+    /// True for a dry run, which changes nothing.
+    pub dry_run: bool,
     line: String,
 }
 
@@ -59,7 +61,8 @@ pub async fn since(log: &Path, mark: Mark) -> Result<Vec<Change>> {
             }
             let (namespace, name) = (text(&entry, "/objectRef/namespace"), text(&entry, "/objectRef/name"));
             let line = format!("{user}: {verb} {resource} {namespace}/{name}");
-            Ok(Change { user, verb, namespace, resource, line })
+            let dry_run = text(&entry, "/requestURI").contains("dryRun=All");
+            Ok(Change { user, verb, namespace, resource, dry_run, line })
         })
         .collect()
 }

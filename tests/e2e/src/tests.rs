@@ -3,11 +3,14 @@
 mod all_at_once;
 mod bad_image;
 mod bank;
+mod blocked;
+mod budget;
 mod catch_up;
 mod deleted_claim;
 mod divergence;
 mod edited;
 mod faults;
+mod handled;
 mod invalid;
 mod kubectl;
 mod namespaced;
@@ -101,6 +104,27 @@ pub const TESTS: &[Test] = &[
         suite: Suite::Long,
         concurrent: true,
         run: |scope, _| Box::pin(sources::run(scope)),
+    },
+    Test {
+        name: "blocked",
+        description: "a misspelt storage class and a quota are reported and corrected, and no healthy pod is lost",
+        suite: Suite::Long,
+        concurrent: true,
+        run: |scope, _| Box::pin(blocked::run(scope)),
+    },
+    Test {
+        name: "handled",
+        description: "a service keeps its data when it is orphaned, restored from a backup, stopped and reconfigured",
+        suite: Suite::Long,
+        concurrent: true,
+        run: |scope, _| Box::pin(handled::run(scope)),
+    },
+    Test {
+        name: "budget",
+        description: "a pod with the replicas' labels is reported, and does not weaken the disruption budget",
+        suite: Suite::Long,
+        concurrent: true,
+        run: |scope, _| Box::pin(budget::run(scope)),
     },
     Test {
         name: "claim",

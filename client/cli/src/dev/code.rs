@@ -36,15 +36,36 @@ pub struct CodeSource {
     active: Option<Target>,
     /// The state of the files at the last attempt.
     attempted: Stamps,
+    /// The file that tells `why` which code the resource names.
+    record: Option<PathBuf>,
 }
 
 impl CodeSource {
     pub fn new(resource: &Path, name: Option<String>, module: Option<PathBuf>, initial: Target) -> Self {
         let resource = resource.to_owned();
-        let mut source =
-            CodeSource { resource, name, module, initial, prepared: None, active: None, attempted: Vec::new() };
+        let mut source = CodeSource {
+            resource,
+            name,
+            module,
+            initial,
+            prepared: None,
+            active: None,
+            attempted: Vec::new(),
+            record: None,
+        };
         source.attempted = source.stamps();
         source
+    }
+
+    /// Records in the service's `directory`, now and after each change, which code the resource names.
+    pub fn record_in(&mut self, directory: &Path) {
+        self.record = Some(directory.join(super::directory::WANTED_CODE));
+        self.record(self.initial);
+    }
+
+    fn record(&self, target: Target) {
+        // Without the file, `why` at worst mentions a migration that no longer matters.
+        let _ = self.record.as_ref().map(|file| fs::write(file, target.id.to_string()));
     }
 
     /// Reads the initial module now, so that a mistake is reported before any replica starts.
@@ -84,7 +105,9 @@ impl CodeSource {
     }
 
     async fn upgrade(&mut self, deployer: &Deployer) -> Result<(), CliError> {
-        match Target::of(&read_service(&self.resource, self.name.as_deref())?.service).map_err(CliError::Usage)? {
+        let target =
+            Target::of(&read_service(&self.resource, self.name.as_deref())?.service).map_err(CliError::Usage)?;
+        match target.inspect(|target| self.record(*target)) {
             Some(target) if Some(target) == self.active => Ok(()),
             Some(target) => self.deploy(deployer, target).await,
             None => Err(CliError::Usage(format!("{} has no spec.stateMachine.wasm", self.resource.display()))),

@@ -17,6 +17,8 @@ pub(super) const LOCK: &str = "LOCK";
 const SERVICE: &str = "service.json";
 pub(super) const GENESIS: &str = "genesis";
 pub(super) const TOKEN: &str = "admin-token";
+/// The hash of the code that the resource names. Only a WebAssembly service has this file.
+pub(super) const WANTED_CODE: &str = "wanted-code";
 
 /// The directory of one service, locked by this process.
 #[derive(Debug)]

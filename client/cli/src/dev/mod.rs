@@ -96,10 +96,18 @@ pub async fn run(args: DevArgs) -> Result<(), CliError> {
     let mut code = code_source(&args, &service)?;
     let name = service.metadata.name.clone().unwrap_or_default();
     let replicas = usize::try_from(service.spec.replicas).unwrap_or_default();
+    if replicas == 0 {
+        return Err(CliError::Usage(
+            "spec.replicas is 0, so the service is stopped; set it to 1, 3, 5 or 7".to_owned(),
+        ));
+    }
     let ports = Ports::new(args.port_base, replicas).map_err(CliError::Usage)?;
     let dir = args.data_dir.clone().unwrap_or_else(|| Path::new(SERVICES_DIR).join(&name));
     let directory = ServiceDir::open(dir, &service).map_err(CliError::Failed)?;
     let saved = directory.genesis().map_err(CliError::Failed)?;
+    if let Some(code) = &mut code {
+        code.record_in(directory.path());
+    }
     if let (Some(code), None) = (&mut code, &saved) {
         code.prepare()?;
     }

@@ -3,9 +3,9 @@
 use std::fs::{self, File, TryLockError};
 use std::path::{Path, PathBuf};
 
-use lockstep_types::{Genesis, ReplicaId, ServiceId};
+use lockstep_types::{CodeId, Genesis, ReplicaId, ServiceId};
 
-use super::directory::{GENESIS, LOCK, TOKEN};
+use super::directory::{GENESIS, LOCK, TOKEN, WANTED_CODE};
 use super::ports::Ports;
 use super::unhex;
 
@@ -19,6 +19,8 @@ pub struct RunningService {
     pub token: PathBuf,
     /// The replicas, in directory order.
     pub replicas: Vec<LocalReplica>,
+    /// The code that the resource names.
+    pub wanted_code: Option<CodeId>,
 }
 
 /// The address and files of one replica.
@@ -51,7 +53,8 @@ impl RunningService {
             LocalReplica { replica, address: ports.client(index).to_string(), log: data.with_extension("log"), data }
         };
         let replicas = genesis.voters.iter().enumerate().map(local_replica).collect();
-        Some(RunningService { token: directory.join(TOKEN), replicas })
+        let wanted_code = fs::read_to_string(directory.join(WANTED_CODE)).ok().and_then(|text| text.parse().ok());
+        Some(RunningService { token: directory.join(TOKEN), replicas, wanted_code })
     }
 }
 

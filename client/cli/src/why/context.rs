@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use lockstep_types::{ReplicaId, Slot};
+use lockstep_types::{CodeId, ReplicaId, Slot};
 
 use super::local::LocalService;
 use super::tools::Tools;
@@ -23,6 +23,8 @@ pub struct Context {
     pub has_operator: bool,
     /// The pod of each member, according to the operator.
     pub pods: BTreeMap<ReplicaId, String>,
+    /// The code that the service's resource names, if that is known.
+    pub wanted_code: Option<CodeId>,
     /// The service's files, if it runs on this machine.
     pub local_service: LocalService,
 }
@@ -39,6 +41,7 @@ impl Context {
             helm,
             has_operator: false,
             pods: BTreeMap::new(),
+            wanted_code: None,
             local_service: LocalService::default(),
         }
     }
@@ -54,6 +57,7 @@ impl Context {
             helm,
             has_operator: true,
             pods,
+            wanted_code: None,
             local_service: LocalService::default(),
         }
     }

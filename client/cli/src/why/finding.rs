@@ -21,6 +21,8 @@ pub enum Severity {
 pub enum Reason {
     /// The resource is invalid.
     InvalidSpec,
+    /// The service was stopped on purpose.
+    Stopped,
     /// No replica is reachable.
     NoAnswer,
     /// Fewer than a quorum of voters are reachable.
@@ -39,6 +41,10 @@ pub enum Reason {
     ExecutionStalled,
     /// The operator needs a decision from the user.
     Refused,
+    /// The API server rejects a pod or a volume claim.
+    PodRejected,
+    /// The operator's last action failed.
+    ActionFailed,
     /// The operator is not running.
     OperatorAbsent,
     /// The operator has not reconciled the latest generation of the resource.
@@ -51,6 +57,10 @@ pub enum Reason {
     ClaimPending,
     /// A disk is full.
     DiskFull,
+    /// The state is near its quota, or above it.
+    QuotaNearlyFull,
+    /// A replica refuses new connections.
+    ConnectionLimit,
     /// An image cannot be pulled.
     ImageNotPulled,
     /// A pod cannot be scheduled.
@@ -85,6 +95,12 @@ pub enum Reason {
     ReplicaUnborn,
     /// A replica cannot write or fetch snapshots.
     SnapshotTrouble,
+    /// A timer handler fails.
+    TimerFailing,
+    /// The operator warns of a setting or an object that endangers the service.
+    Warned,
+    /// A replica found corrupt files.
+    CorruptionRepaired,
     /// The resource has a Degraded condition that no other finding explains.
     Degraded,
     /// A replica or standby is catching up.

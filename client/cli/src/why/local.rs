@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use lockstep_types::ReplicaId;
+use lockstep_types::{CodeId, ReplicaId};
 
 use crate::dev::{LocalReplica, RunningService};
 use crate::replica_messages::fatal_error;
@@ -18,6 +18,8 @@ pub struct LocalService {
     pub token: Option<PathBuf>,
     /// The replicas by ID.
     pub replicas: BTreeMap<ReplicaId, ReplicaFiles>,
+    /// The code that the resource names.
+    pub wanted_code: Option<CodeId>,
 }
 
 /// The address and local state of one replica.
@@ -35,7 +37,7 @@ impl LocalService {
     /// Finds the files of the service that the replicas belong to, if it runs from a directory under `services`.
     pub fn of(rows: &[Row], services: &Path) -> Self {
         let service = rows.iter().find_map(|row| row.status()?.service);
-        let Some(RunningService { token, replicas }) =
+        let Some(RunningService { token, replicas, wanted_code }) =
             service.and_then(|service| RunningService::find(services, service))
         else {
             return LocalService::default();
@@ -47,6 +49,10 @@ impl LocalService {
             let failed = fatal_error(&text).map(str::to_owned);
             (*replica, ReplicaFiles { address: address.clone(), data: data.clone(), failed })
         };
-        LocalService { token: Some(token), replicas: replicas.iter().filter(is_unique).map(details).collect() }
+        LocalService {
+            token: Some(token),
+            replicas: replicas.iter().filter(is_unique).map(details).collect(),
+            wanted_code,
+        }
     }
 }

@@ -1,18 +1,19 @@
 //! Derives findings about a user's state machine from the replicas' statuses.
 
-use lockstep_client::NotReadyCode;
+use lockstep_client::{Deployment, FailedMigration, NotReadyCode};
 
 use super::context::Context;
 use super::finding::{Finding, Reason, Severity};
 use crate::machine::file::short;
 use crate::survey::{self, Row};
+use crate::text::one_line;
 
 /// Returns the findings about the service's code.
 pub fn findings(rows: &[Row], context: &Context) -> Vec<Finding> {
     let Some(machine) = survey::machine(rows).filter(|_| survey::is_wasm(rows)) else { return Vec::new() };
     let (deployment, service) = (&machine.deployment, &context.service);
-    let mut found = Vec::new();
-    if let Some(failed) = &deployment.failed {
+    let mut found: Vec<Finding> = failing_timer(rows, context).into_iter().collect();
+    if let Some(failed) = deployment.failed.as_ref().filter(|failed| is_still_wanted(failed, deployment, context)) {
         let message = format!("the migration of code {} failed: {}", short(failed.id), failed.failure);
         let (severity, next) = match deployment.active {
             Some(_) => (Severity::Note, "the old code is still active; correct the migration and upload the new code"),
@@ -31,6 +32,23 @@ pub fn findings(rows: &[Row], context: &Context) -> Vec<Finding> {
     found
 }
 
+/// The service remembers a failed migration until an activation succeeds, and going back to the active code activates
+/// nothing. Without a resource to compare, the failure counts until another upload replaces its code.
+fn is_still_wanted(failed: &FailedMigration, deployment: &Deployment, context: &Context) -> bool {
+    match context.wanted_code.or(context.local_service.wanted_code) {
+        Some(wanted) => wanted == failed.id,
+        None => deployment.staged.is_none_or(|staged| staged.upload.id == failed.id),
+    }
+}
+
+fn failing_timer(rows: &[Row], context: &Context) -> Option<Finding> {
+    let failures = rows.iter().filter_map(|row| row.timer_failure.as_ref());
+    let failure = failures.filter(|failure| failure.is_recent()).min_by_key(|failure| failure.age)?;
+    let message = format!("timer {} fails and fires again: {}", one_line(&failure.timer), one_line(&failure.error));
+    let next = "correct the timer handler and upgrade the code";
+    Some(Finding::new(Severity::Wrong, Reason::TimerFailing, &context.service, message, next))
+}
+
 /// Returns a finding if the replica cannot execute blocks.
 pub fn stalled(row: &Row, rows: &[Row], context: &Context) -> Option<Finding> {
     let why =
@@ -44,7 +62,9 @@ pub fn stalled(row: &Row, rows: &[Row], context: &Context) -> Option<Finding> {
 
 #[cfg(test)]
 mod tests {
-    use lockstep_client::{CodeId, CodeUpload, FailedMigration, Failure, MachineStatus};
+    use std::time::Duration;
+
+    use lockstep_client::{CodeId, CodeUpload, Failure, MachineStatus};
     use lockstep_types::{Digest, Genesis};
 
     use super::*;
@@ -80,6 +100,22 @@ mod tests {
         });
         let finding = first(&of_replicas(&rows, &context(false)), Severity::Note, Reason::MigrationFailed);
         assert!(finding.message.starts_with("the migration of code 020202020202 failed: "), "{finding:?}");
+        let naming = |byte| of_replicas(&rows, &Context { wanted_code: Some(CodeId([byte; 32])), ..context(true) });
+        assert_eq!(naming(2).findings, [finding]);
+        assert_eq!(naming(1).findings, [], "the resource has gone back to the active code");
+    }
+
+    #[test]
+    fn timer_is_reported_while_it_keeps_failing() {
+        let failed = |seconds| {
+            let mut rows = rows(activate);
+            let failure = rows[1].timer_failure.get_or_insert_default();
+            (failure.timer, failure.error, failure.age) = ("tea".into(), "no\x1b".into(), Duration::from_secs(seconds));
+            of_replicas(&rows, &context(false))
+        };
+        let finding = first(&failed(4), Severity::Wrong, Reason::TimerFailing);
+        assert_eq!(finding.message, r"timer tea fails and fires again: no\u{1b}");
+        assert_eq!(failed(60).findings, []);
     }
 
     #[test]

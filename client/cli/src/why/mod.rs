@@ -11,6 +11,7 @@
 //! | [`local`] | the files of a service that `lockstep dev` runs |
 //! | [`replicas`] | findings from the replicas' statuses |
 //! | [`replacing`] | findings about unreachable members and their replacements |
+//! | [`resources`] | findings about disks, connections, corruption and the quota |
 //! | [`machine`] | findings about a user's state machine |
 //! | [`tools`] | the prefixes of the commands in the advice |
 //! | [`redundancy`] | the safety check before any advice to delete data |
@@ -23,6 +24,7 @@ mod machine;
 mod redundancy;
 mod replacing;
 mod replicas;
+mod resources;
 mod tools;
 
 pub use command::{WhyArgs, fetch_statuses, print, run};

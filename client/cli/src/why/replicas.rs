@@ -10,7 +10,7 @@ use lockstep_types::Configuration;
 use super::context::Context;
 use super::finding::{Finding, Reason, Severity};
 use super::redundancy::Redundancy;
-use super::{machine, replacing};
+use super::{machine, replacing, resources};
 use crate::replica_messages::{describe_storage_error, is_disk_full, is_log_recovery};
 use crate::survey::{self, Row, is_voter};
 
@@ -29,6 +29,7 @@ pub fn findings(rows: &[Row], context: &Context, redundancy: &Redundancy) -> Vec
     for (row, status) in &reachable {
         found.extend(check_replica(row, status, rows, newest, context, redundancy));
     }
+    found.extend(resources::findings(rows, context));
     found.extend(machine::findings(rows, context));
     found.extend(check_consistency(&reachable, context));
     found
@@ -47,7 +48,9 @@ fn all_unreachable(rows: &[Row], context: &Context) -> Finding {
         0 => "there are no replicas to query".to_owned(),
         _ => format!("no replica is reachable; tried {}", tried.join("; ")),
     };
-    let next = if context.has_operator {
+    let next = if context.has_operator && rows.is_empty() {
+        "the service has no pods; the findings below show why"
+    } else if context.has_operator {
         "check the pods; the findings below show why they are down"
     } else {
         "start the replicas, or correct the addresses in --endpoints (LOCKSTEP_ENDPOINTS)"
@@ -234,7 +237,9 @@ fn check_replica(
     let before = found.len();
     found.extend(check_divergence(name, status, &replace));
     let has_diverged = found.len() > before;
-    if let Some(error) = &status.snapshots.trouble {
+    // `resources` reports a low disk.
+    let is_reported = |error: &&String| is_disk_full(error) && row.usage.is_some_and(|usage| usage.disk_low);
+    if let Some(error) = status.snapshots.trouble.as_ref().filter(|error| !is_reported(error)) {
         found.push(storage_problem(name, error, context));
     }
     if has_diverged {

@@ -150,6 +150,14 @@ fn dev_upgrades_the_code_and_shows_its_log_once() {
     assert_eq!(project.ok(&["query", "variant"]), "2\n");
     project.build(&failing_migration(3));
     assert!(dev.wait_for("migration refused").ends_with("the old code keeps serving"), "{:?}", dev.output);
+    let why_shows = |text: &str, shown: bool| {
+        let why = || String::from_utf8(project.command(&["why"]).output().unwrap().stdout).unwrap();
+        until(&format!("why shows {text:?}: {shown}"), || (why().contains(text) == shown).then_some(()));
+    };
+    why_shows("the migration of code", true);
+    why_shows("timer fail fails and fires again", true);
+    project.build(&probe(2));
+    why_shows("the migration of code", false);
     project.write("service.yaml", "kind: [");
     assert!(dev.wait_for("service.yaml: ").ends_with("the old code keeps serving"), "{:?}", dev.output);
     assert_eq!(project.ok(&["query", "variant"]), "2\n");

@@ -9,7 +9,7 @@ use std::time::Duration;
 use jiff::Timestamp;
 use k8s_openapi::api::apps::v1::Deployment;
 use k8s_openapi::api::core::v1::{ContainerStatus, Event, PersistentVolumeClaim, Pod};
-use kube::api::{ListParams, LogParams};
+use kube::api::{ListParams, LogParams, ObjectMeta};
 use kube::{Api, Resource, ResourceExt};
 use lockstep_api::resource::ReplicatedService;
 use lockstep_cli::CliError;
@@ -23,6 +23,8 @@ use super::access::{Access, causes};
 const OPERATOR_TIMEOUT: Duration = Duration::from_secs(5);
 /// The polling interval while waiting for the operator.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// The time that provisioning a volume may take before it counts as a problem.
+const PROVISIONING_SECONDS: i64 = 30;
 /// The number of trailing log lines that are searched for the reason of a crash.
 const LAST_LINES: i64 = 20;
 /// The length in characters at which that reason is truncated.
@@ -71,16 +73,50 @@ impl ClusterState {
         self.resource.namespace().unwrap_or_default()
     }
 
-    /// Returns the newest warning event for an object.
+    /// Returns `true` if the resource asks for no pods.
+    pub fn is_stopped(&self) -> bool {
+        self.resource.spec.replicas == 0
+    }
+
+    /// Returns the newest warning event for an object of this name.
     pub fn warning(&self, kind: &str, name: &str) -> Option<&Event> {
+        self.newest_event(kind, &ObjectMeta { name: Some(name.to_owned()), ..ObjectMeta::default() }, is_warning)
+    }
+
+    /// Returns an object's newest event that `matches`. The UID, if known, excludes earlier objects of the same name.
+    pub fn newest_event(&self, kind: &str, object: &ObjectMeta, matches: impl Fn(&Event) -> bool) -> Option<&Event> {
         let about = |event: &&Event| {
-            let object = &event.involved_object;
-            event.type_.as_deref() == Some("Warning")
-                && object.kind.as_deref() == Some(kind)
-                && object.name.as_deref() == Some(name)
+            let about = &event.involved_object;
+            let is_earlier = about.uid.is_some() && object.uid.is_some() && about.uid != object.uid;
+            about.kind.as_deref() == Some(kind) && about.name == object.name && !is_earlier && matches(event)
         };
         self.events.iter().filter(about).max_by_key(|event| event_time(event))
     }
+
+    /// Returns the event that says why a pending claim gets no volume.
+    pub fn provisioning_problem(&self, claim: &PersistentVolumeClaim) -> Option<&Event> {
+        claim.status.as_ref()?.phase.as_ref().filter(|phase| *phase == "Pending")?;
+        // A missing provisioner and a missing default class cause only events of type Normal.
+        let created = claim.metadata.creation_timestamp.as_ref();
+        let is_overdue = created.is_none_or(|at| self.now.as_second() - at.0.as_second() > PROVISIONING_SECONDS);
+        let waits =
+            |it: &Event| is_overdue && matches!(it.reason.as_deref(), Some("ExternalProvisioning" | "FailedBinding"));
+        let (kind, claim) = ("PersistentVolumeClaim", &claim.metadata);
+        self.newest_event(kind, claim, is_warning).or_else(|| self.newest_event(kind, claim, waits))
+    }
+}
+
+/// Returns `true` for an event of type Warning.
+pub fn is_warning(event: &Event) -> bool {
+    event.type_.as_deref() == Some("Warning")
+}
+
+/// Returns `true` if a pod has the name of one of the service's replicas. Other pods may have their labels.
+pub fn is_replica(service: &str, pod: &Pod) -> bool {
+    let name = pod.name_any();
+    name.strip_prefix(service)
+        .and_then(|rest| rest.strip_prefix('-'))
+        .is_some_and(|ordinal| ordinal.parse::<u8>().is_ok())
 }
 
 /// Returns the time at which an event was last seen.
@@ -110,6 +146,7 @@ pub async fn gather(access: &Access, service: ReplicatedService) -> Result<Clust
     let labelled = ListParams::default().labels(&selector(&name));
     let mut unread = Vec::new();
     let pods: Option<Vec<Pod>> = list(namespaced(access), &labelled, "pods", &mut unread).await;
+    let pods: Option<Vec<Pod>> = pods.map(|pods| pods.into_iter().filter(|pod| is_replica(&name, pod)).collect());
     let claims: Option<Vec<PersistentVolumeClaim>> =
         list(namespaced(access), &labelled, "persistentvolumeclaims", &mut unread).await;
     let events: Option<Vec<Event>> = list(namespaced(access), &ListParams::default(), "events", &mut unread).await;

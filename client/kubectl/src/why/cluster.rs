@@ -1,4 +1,4 @@
-//! Derives findings from a service's Kubernetes objects: the resource's conditions, its volume claims and the operator.
+//! Derives findings from a service's Kubernetes objects: its volume claims and the operator.
 //! Also merges them with the findings that come from the replicas. All functions are pure.
 
 use std::collections::BTreeSet;
@@ -8,23 +8,16 @@ use k8s_openapi::api::core::v1::{Container, Pod};
 use kube::ResourceExt;
 use lockstep_cli::plugin::why::{Context, Finding, Reason, Redundancy, Severity};
 
+use super::conditions::{self, BLOCKED_ADVICE};
 use super::{pod_of, pods};
 use crate::k8s::gather::{ClusterState, OPERATOR, OPERATOR_LABELS, event_summary};
-
-/// The reasons of a Degraded condition that mean the resource is invalid.
-const INVALID_REASONS: [&str; 2] = ["InvalidSpec", "GenesisUnreadable"];
-/// The reasons of a Degraded condition that the findings about pods explain in more detail.
-const POD_REASONS: [&str; 3] = ["PodsStuck", "ReplicasNotReady", "StateDiverged"];
-
-/// The next step for an operation that another problem blocks.
-const BLOCKED_ADVICE: &str = "it continues once the problems above are fixed";
 
 /// Returns the findings that follow from the Kubernetes objects alone.
 pub fn findings(state: &ClusterState, context: &Context, redundancy: &Redundancy) -> Vec<Finding> {
     let mut found: Vec<Finding> = operator(state, context).into_iter().collect();
     found.extend(claims(state, context, redundancy));
     found.extend(pods::findings(state, context));
-    found.extend(conditions(state, context, found.iter().any(|finding| finding.severity < Severity::Note)));
+    found.extend(conditions::findings(state, context, found.iter().any(|finding| finding.severity < Severity::Note)));
     for text in &state.unread {
         let next = "the diagnosis may be incomplete; try again, or request the permission (see docs/cli.md)";
         found.push(Finding::new(Severity::Note, Reason::Unread, &state.resource.name_any(), text.clone(), next));
@@ -50,6 +43,10 @@ pub fn join(
     let symptoms = [Reason::ReplicaSilent, Reason::ReplicaNotReady, Reason::DiskFull];
     let keep = |finding: &Finding| !(symptoms.contains(&finding.reason) && explained.contains(finding.about.as_str()));
     let mut kept: Vec<Finding> = replicas.into_iter().filter(keep).collect();
+    if conditions::degraded(state, "PodsRejected").is_some() {
+        let exists = |name: &str| state.pods.iter().flatten().any(|pod| pod.name_any() == name);
+        kept.retain(|finding| finding.reason != Reason::ReplicaSilent || exists(&finding.about));
+    }
     // An unreachable or unready replica may recover without help.
     let transient = [Reason::ReplicaSilent, Reason::ReplicaNotReady];
     let problem = |finding: &&Finding| finding.severity < Severity::Note;
@@ -67,7 +64,9 @@ pub fn join(
         }
     }
     // The Degraded condition only repeats what the replicas report in more detail.
-    let by_replicas = kept.iter().any(|finding| finding.severity < Severity::Note);
+    // Unreachable replicas, and replicas without a genesis, do not show why that is so.
+    let is_cause = |finding: &&Finding| !matches!(finding.reason, Reason::NoAnswer | Reason::NoGenesis);
+    let by_replicas = kept.iter().filter(is_cause).any(|finding| finding.severity < Severity::Note);
     let keep = |finding: &Finding| !by_replicas || finding.reason != Reason::Degraded;
     let mark_blocked = |finding: Finding| match finding.reason {
         Reason::Progressing if needs_intervention => Finding { next: BLOCKED_ADVICE.to_owned(), ..finding },
@@ -208,11 +207,9 @@ fn claims(state: &ClusterState, context: &Context, redundancy: &Redundancy) -> V
                     problem(Reason::ClaimLost, message, next).with_command(command)
                 }
             });
-        } else if phase == Some("Pending")
-            && let Some(warning) = state.warning("PersistentVolumeClaim", &name)
-        {
+        } else if let Some(warning) = state.provisioning_problem(claim) {
             let message = format!("no volume has been provisioned: {}", event_summary(warning));
-            let next = "check the claim's storage class and its provisioner";
+            let next = "correct spec.storage, or repair the storage class and its provisioner";
             found.push(
                 problem(Reason::ClaimPending, message, next)
                     .with_command(format!("{kubectl} describe pvc {name} -n {namespace}")),
@@ -226,34 +223,4 @@ fn mounts(pod: &Pod, claim: &str) -> bool {
     let volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
     let mut claims = volumes.filter_map(|volume| volume.persistent_volume_claim.as_ref());
     claims.any(|mounted| mounted.claim_name == claim)
-}
-
-/// Returns findings for the Degraded and Progressing conditions. `has_problem` is set if a specific cause is known.
-fn conditions(state: &ClusterState, context: &Context, has_problem: bool) -> Vec<Finding> {
-    let kubectl = &context.kubectl;
-    let (name, namespace) = (state.resource.name_any(), state.namespace());
-    let Some(status) = &state.resource.status else { return Vec::new() };
-    let mut found = Vec::new();
-    if let Some(degraded) = status.condition("Degraded").filter(|condition| condition.status == "True") {
-        let (reason, message) = (degraded.reason.as_str(), degraded.message.clone());
-        let problem = |reason, next: &str| Finding::new(Severity::Wrong, reason, &name, message.clone(), next);
-        if INVALID_REASONS.contains(&reason) {
-            let command = format!("{kubectl} edit replicatedservice {name} -n {namespace}");
-            let next = "correct the resource; until then the operator takes no action and the replicas keep running";
-            found.push(problem(Reason::InvalidSpec, next).with_command(command));
-        } else if !POD_REASONS.contains(&reason) {
-            let next = "follow the message; the operator is waiting for you";
-            let command = format!("{kubectl} describe replicatedservice {name} -n {namespace}");
-            found.push(problem(Reason::Refused, next).with_command(command));
-        } else if !has_problem {
-            let command = format!("{kubectl} describe pods -n {namespace} -l app.kubernetes.io/instance={name}");
-            found.push(problem(Reason::Degraded, "check the pods that the message names").with_command(command));
-        }
-    }
-    let progressing = status.condition("Progressing").filter(|condition| condition.status == "True");
-    if let Some(progressing) = progressing {
-        let next = if has_problem { BLOCKED_ADVICE } else { "wait; no action is needed" };
-        found.push(Finding::new(Severity::Note, Reason::Progressing, &name, progressing.message.clone(), next));
-    }
-    found
 }

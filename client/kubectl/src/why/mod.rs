@@ -1,6 +1,7 @@
 //! `kubectl lockstep why`: adds findings from Kubernetes objects to those from the replicas' statuses.
 
 mod cluster;
+mod conditions;
 mod pods;
 #[cfg(test)]
 mod tests;
@@ -19,9 +20,11 @@ pub fn of_cluster(state: &ClusterState, rows: Result<&[Row], &str>, context: &Co
     let redundancy = Redundancy::of(rows.ok(), lost.as_deref(), context);
     let from_cluster = cluster::findings(state, context, &redundancy);
     let findings = match rows {
+        _ if state.is_stopped() => from_cluster.into_iter().chain([conditions::stopped(state, context)]).collect(),
         Ok(rows) => cluster::join(state, from_cluster, replica_findings(rows, context, &redundancy), &redundancy),
         Err(why) => cluster::without_replicas(from_cluster, state, why),
     };
+    let findings = if state.is_stopped() { findings } else { conditions::withdraw_waits(findings) };
     Diagnosis::new(&context.service, findings)
 }
 

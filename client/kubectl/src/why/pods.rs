@@ -1,11 +1,14 @@
 //! Derives findings from the pods' statuses. All functions are pure.
 
+use std::collections::BTreeSet;
+
 use k8s_openapi::api::core::v1::{ContainerStatus, Pod};
 use kube::ResourceExt;
 use lockstep_cli::plugin::is_disk_full;
 use lockstep_cli::plugin::why::{Context, Finding, Reason, Severity};
 
-use crate::k8s::gather::{ClusterState, REPLICA, event_summary};
+use super::{conditions, pod_of};
+use crate::k8s::gather::{ClusterState, REPLICA, event_summary, is_warning};
 
 /// The time past a pod's deletion timestamp after which its node counts as unresponsive. The grace period is 30 s.
 const STUCK_AFTER_SECONDS: i64 = 60;
@@ -15,7 +18,9 @@ pub fn findings(state: &ClusterState, context: &Context) -> Vec<Finding> {
     // If the pods could not be listed, they must not be reported as missing.
     let Some(pods) = &state.pods else { return Vec::new() };
     let mut found: Vec<Finding> = pods.iter().filter_map(|pod| check_pod(state, context, pod)).collect();
-    found.extend(missing(state, context, pods));
+    if !state.is_stopped() && conditions::degraded(state, "PodsRejected").is_none() {
+        found.extend(missing(state, context, pods));
+    }
     found
 }
 
@@ -41,16 +46,32 @@ fn check_pod(state: &ClusterState, context: &Context, pod: &Pod) -> Option<Findi
     });
     if let Some(condition) = unscheduled {
         let why = condition.message.as_deref().unwrap_or("no reason given");
-        let next = "provide a node that is not cordoned, can reach the pod's volume, and fits the resources, node \
-                    selector and tolerations in spec.pod";
+        let claim = state.claims.iter().flatten().find(|claim| pod_of(claim) == name);
+        let next = match claim.and_then(|claim| state.provisioning_problem(claim)) {
+            Some(_) => "fix its volume claim first",
+            None => {
+                "provide a node that is not cordoned, can reach the pod's volume, and fits the resources, node \
+                 selector and tolerations in spec.pod"
+            }
+        };
         return Some(
             problem(Reason::Unschedulable, format!("the pod cannot be scheduled: {why}"), next).with_command(describe),
         );
     }
     // Check the replica's container before any sidecars.
-    let (own, sidecars): (Vec<_>, Vec<_>) =
-        status.container_statuses.iter().flatten().partition(|container| container.name == REPLICA);
-    own.into_iter().chain(sidecars).find_map(|container| check_container(state, context, &name, container))
+    let containers = status.container_statuses.iter().chain(&status.init_container_statuses).flatten();
+    let (own, sidecars): (Vec<_>, Vec<_>) = containers.partition(|container| container.name == REPLICA);
+    let of_container = own.into_iter().chain(sidecars).find_map(|it| check_container(state, context, &name, it));
+    of_container.or_else(|| {
+        let is_pending = status.phase.as_deref() == Some("Pending");
+        // A pod keeps the scheduler's warnings after it has got a node.
+        let warning = state.newest_event("Pod", &pod.metadata, |event| {
+            is_pending && is_warning(event) && event.reason.as_deref() != Some("FailedScheduling")
+        })?;
+        let message = format!("the pod does not start: {}", event_summary(warning));
+        let next = "repair the volume, Secret or node that the message names";
+        Some(problem(Reason::ContainerNotCreated, message, next).with_command(describe))
+    })
 }
 
 fn check_container(
@@ -116,6 +137,11 @@ fn check_container(
             problem(Reason::DiskFull, message, next)
                 .with_command(format!("{kubectl} edit replicatedservice {service} -n {namespace}"))
         }
+        Some(log_error) if log_error.contains("is not writable") || log_error.contains("Permission denied") => {
+            let next = "give the storage class a file system type, so that fsGroup applies, or set the volume's owner \
+                        in spec.pod.securityContext";
+            problem(Reason::Crashes, message, next).with_command(logs)
+        }
         Some(_) => {
             problem(Reason::Crashes, message, "fix the cause in the error; the log has details").with_command(logs)
         }
@@ -123,14 +149,18 @@ fn check_container(
     })
 }
 
-/// Returns a finding for each member whose pod does not exist, with the StatefulSet's latest warning.
+/// Returns a finding for each pod that does not exist, with the StatefulSet's latest warning. A pod that holds no
+/// member yet counts only if there is such a warning.
 fn missing(state: &ClusterState, context: &Context, pods: &[Pod]) -> Vec<Finding> {
     let kubectl = &context.kubectl;
     let (service, namespace) = (state.resource.name_any(), state.namespace());
     let warning = state.warning("StatefulSet", &service);
     let members = state.resource.status.iter().flat_map(|status| &status.members);
-    let expected = members.filter_map(|member| member.pod.clone());
-    let gone = expected.filter(|pod| pods.iter().all(|existing| existing.name_any() != *pod));
+    let mut expected: BTreeSet<String> = members.filter_map(|member| member.pod.clone()).collect();
+    if warning.is_some() {
+        expected.extend((0..state.resource.spec.replicas).map(|ordinal| format!("{service}-{ordinal}")));
+    }
+    let gone = expected.into_iter().filter(|pod| pods.iter().all(|existing| existing.name_any() != *pod));
     gone.map(|pod| {
         let why = warning.map(|event| format!(": {}", event_summary(event))).unwrap_or_default();
         let message = format!("the pod does not exist{why}");

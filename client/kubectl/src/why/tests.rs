@@ -1,5 +1,7 @@
 //! Tests of the findings from Kubernetes objects, alone and merged with the replicas' findings.
 
+mod blocked;
+
 use std::path::Path;
 
 use k8s_openapi::api::apps::v1::Deployment;

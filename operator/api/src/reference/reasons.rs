@@ -11,7 +11,7 @@ pub const CONDITIONS: [(&str, &str); 6] = [
 ];
 
 /// The reasons that conditions can have.
-pub const REASONS: [(&str, &str); 66] = [
+pub const REASONS: &[(&str, &str)] = &[
     ("AllReplicasReady", "all voters are ready and their pods are up to date"),
     ("QuorumReady", "enough voters are ready for requests to commit"),
     ("NoQuorum", "too few voters are ready for requests to commit"),
@@ -37,6 +37,18 @@ pub const REASONS: [(&str, &str); 66] = [
     ("GrowingVolumes", "volume expansion is being requested or has not finished"),
     ("ReplicasNotReady", "replicas are not ready, and no action of the operator would help"),
     ("PodsStuck", "pods cannot start, for example because the image cannot be pulled, or do not terminate"),
+    ("PodsRejected", "the API server rejects a pod or a claim, for example because of a ResourceQuota or a policy"),
+    ("Stalled", "the operator has been waiting for Kubernetes for much longer than is normal"),
+    ("Stopping", "`spec.replicas` is 0, and pods are still terminating"),
+    ("Stopped", "`spec.replicas` is 0; the members and their volumes are kept"),
+    ("DiskNearlyFull", "a replica's volume is nearly full"),
+    ("QuotaNearlyFull", "the state has reached 90% of its quota, or more"),
+    ("ConnectionLimitReached", "a replica is at its connection limit, or has refused a client within a minute"),
+    ("SnapshotsFailing", "a replica cannot write, read or fetch snapshots"),
+    ("TimersFailing", "a timer handler of the state machine fails"),
+    ("MemoryLimitTooLow", "the pods' memory limit is below what one call of the WebAssembly code may use"),
+    ("ForeignPods", "pods that are not replicas have the replicas' labels"),
+    ("CorruptionRepaired", "a replica found corrupt files within the last hour, and repairs them by itself"),
     ("ActionFailed", "the operator's last action failed with the stated error and will be retried"),
     ("StateDiverged", "a replica's state differs from that of the others, or is unreadable"),
     ("StateRebuilt", "a diverged or unreadable state was rebuilt"),
@@ -44,7 +56,7 @@ pub const REASONS: [(&str, &str); 66] = [
     ("InvalidSpec", "the spec violates a rule; possible only if the CRD is older or was bypassed"),
     ("GenesisUnreadable", "`status.genesis` does not decode; restore its previous value"),
     ("Unreadable", "the resource itself does not decode"),
-    ("NameTaken", "an object with a required name has another owner"),
+    ("NameTaken", "objects with required names have another owner, or were not created by the operator"),
     ("TokenMalformed", "the admin token Secret holds no valid token"),
     ("VolumesFromAnotherService", "the volumes hold an earlier service, and `spec.serviceId` is not set to adopt it"),
     ("AdoptsAnotherService", "`spec.serviceId` names one service, and the volumes hold another"),
@@ -81,12 +93,14 @@ pub const REASONS: [(&str, &str); 66] = [
 ];
 
 /// The reasons of events, which report changes in the service's state and the operator's actions.
-pub const EVENTS: [(&str, &str); 20] = [
+pub const EVENTS: &[(&str, &str)] = &[
     ("Unavailable", "requests stopped committing"),
     ("Available", "requests commit again"),
     ("Ready", "every replica is ready"),
     ("TokenCreated", "the admin token Secret was created"),
     ("Applied", "objects were created or updated"),
+    ("ObjectsAdopted", "objects of an earlier resource with this name, or from a backup, were adopted"),
+    ("StorageReset", "the StatefulSet or claims that never had a volume were deleted, to apply `spec.storage`"),
     ("GenesisRecorded", "the genesis was recorded in the status"),
     ("VolumesAdopted", "an earlier service's genesis and volumes were adopted"),
     ("GenesisSent", "the genesis was sent to a replica"),

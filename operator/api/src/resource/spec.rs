@@ -3,8 +3,8 @@
 use kube::{CustomResource, KubeSchema};
 use serde::{Deserialize, Serialize};
 
-use super::{Status, Wasm};
-use crate::spec::{FaultModel, ImagePullPolicy, PodOptions, Snapshots, Storage};
+use super::{PodSettings, ServiceSettings, Status, Wasm};
+use crate::spec::{FaultModel, ImagePullPolicy, Snapshots, Storage};
 use crate::{rules, schema};
 
 /// The desired state of the service.
@@ -66,14 +66,15 @@ use crate::{rules, schema};
     validation = rules::NAME_LENGTH,
     validation = rules::NAME_DNS,
     validation = rules::GENESIS_ONCE,
-    validation = rules::SIZE_GROWS
+    validation = rules::SIZE_GROWS,
+    validation = rules::storage_class_fixed()
 )]
 #[serde(rename_all = "camelCase")]
 #[non_exhaustive]
 pub struct Spec {
     /// The number of voting replicas: 1, 3, 5 or 7. A service of 2f+1 replicas tolerates f failures. It can be changed,
     /// also with kubectl scale; replicas are added or removed one at a time. A removed replica can never rejoin, so its
-    /// volume claim is deleted.
+    /// volume claim is deleted. 0 stops the service: its pods are deleted, and its members and volumes are kept.
     #[x_kube(validation = rules::REPLICAS_ODD)]
     pub replicas: i32,
 
@@ -122,7 +123,11 @@ pub struct Spec {
 
     /// Settings for the replicas' pods. The operator manages all other pod fields.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub pod: Option<PodOptions>,
+    pub pod: Option<PodSettings>,
+
+    /// Settings for the Service that clients connect to.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub service: Option<ServiceSettings>,
 }
 
 /// The state machine that the replicas run.

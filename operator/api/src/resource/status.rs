@@ -63,6 +63,11 @@ pub struct Status {
     #[schemars(length(max = 32))]
     pub volume_size: Option<String>,
 
+    /// True if the service failed to start and has no volume yet. spec.storage.size and spec.storage.storageClassName
+    /// can then be corrected freely.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub unprovisioned: bool,
+
     /// The WebAssembly code that executes requests. Absent for a built-in machine, and until the first activation.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub code: Option<CodeStatus>,

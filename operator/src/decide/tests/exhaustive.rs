@@ -18,6 +18,37 @@ fn for_each_combination(n: usize, states: &[State], check: &mut impl FnMut(&[(St
     }
 }
 
+/// Checks that a stopped service and an inherited StatefulSet lose no member and no data, whatever their pods do.
+#[test]
+fn every_combination_survives_a_stop_and_an_adoption() {
+    let states = [Absent, Terminating, Down, Stuck, Fresh, NotReady, Loading, Ready, Leader, Empty, Foreign];
+    let stopped = [example(), with_genesis(example())].map(|service| Service { replicas: 0, ..service });
+    let mut heir = of_size(1);
+    heir.owner.uid = "second".into();
+    let mut set = cluster(&example(), &[]).stateful_set().expect("the StatefulSet").clone();
+    set.spec.as_mut().expect("a spec").template = Default::default();
+    for_each_combination(3, &states, &mut |pods| {
+        let mut cluster = cluster_of_pods(pods);
+        for service in &stopped {
+            let decision = run_pods(service, &cluster);
+            assert!(matches!(decision, Decision::Wait(Wait::Stopping(_) | Wait::Stopped)), "{pods:?}: {decision}");
+            assert_eq!(size(service, &cluster), 0, "{pods:?}");
+        }
+        cluster.objects.insert(set_key(), Object::StatefulSet(Box::new(set.clone())));
+        assert_eq!(size(&heir, &cluster), 3, "{pods:?}: a pod that may run a member is removed");
+        match run_pods(&heir, &cluster) {
+            Decision::Act(Action::RecordGenesis { genesis, adopted }) => {
+                let holders = cluster.replicas().filter(|(_, replica)| replica.service == Some(genesis.service));
+                assert!(adopted && holders.count() >= 2, "{pods:?}: not the service of a quorum");
+            }
+            Decision::Act(Action::ReplacePod { ordinal, .. }) => {
+                assert!(cluster.replica(ordinal).is_none_or(|replica| replica.service.is_none()), "{pods:?}");
+            }
+            decision => assert!(matches!(decision, Decision::Wait(_) | Decision::Refuse(_)), "{pods:?}: {decision}"),
+        }
+    });
+}
+
 #[test]
 fn every_combination_keeps_the_invariants() {
     let small = [

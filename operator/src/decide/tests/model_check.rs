@@ -1,8 +1,8 @@
 //! A model check of [`decide`].
 //!
 //! Starting from a converged service, the search explores every interleaving of operator actions with a bounded number
-//! of faults and edits: lost volumes and nodes, unresponsive pods, leader changes, scaling and new templates. It checks
-//! two properties:
+//! of faults and edits: lost volumes and nodes, unresponsive pods, leader changes, scaling, stops and new templates. It
+//! checks two properties:
 //!
 //! - Safety: in every state, the operator's next action does no harm ([`check`]).
 //! - Progress: from every state, a final state can be reached without further faults ([`is_final`]).
@@ -36,6 +36,10 @@ fn check(example: &Service, model: &Model) -> Next {
     if (pods, budget) != (model.size, model.budget) {
         assert!(pods >= model.wanted, "{model:?}: {pods} pods are too few");
         for ordinal in pods..model.size {
+            if model.wanted == 0 {
+                assert!(!model.instances[ordinal].replacing, "{model:?}: the stop destroys volume {ordinal}");
+                continue;
+            }
             assert!(
                 model.settled && !model.has_member(&before, ordinal),
                 "{model:?}: pod {ordinal} is removed while it runs a member"
@@ -44,6 +48,7 @@ fn check(example: &Service, model: &Model) -> Next {
         return Next::Build { size: pods, budget };
     }
     let decision = run_pods(&service, &cluster);
+    assert!(model.wanted > 0 || !matches!(decision, Decision::Act(_)), "{model:?}: {decision} while stopped");
     check_unresponsive(model, &service, &cluster);
     let enough = model.ready_voters(&before) >= before.quorum();
     match &decision {
@@ -112,6 +117,7 @@ fn check(example: &Service, model: &Model) -> Next {
             }
             assert!(model.settled && enough, "{model:?}: claims deleted without a settled quorum");
         }
+        Decision::Refuse(Refusal::VolumeBeingDeleted { .. }) if model.wanted == 0 => {}
         // An interrupted replacement completes as soon as it can.
         Decision::Refuse(Refusal::VolumeBeingDeleted { claims }) => {
             for ordinal in claims {
@@ -288,6 +294,7 @@ fn is_final(model: &Model, next: &Next) -> bool {
     // A permanently dead replica justifies a wait only if it is not being scaled away.
     let dead = model.instances.iter().take(model.wanted).any(|instance| instance.dead);
     match next {
+        Next::Decided(Decision::Wait(Wait::Stopped)) => true,
         Next::Decided(Decision::Refuse(Refusal::VolumeBeingDeleted { .. })) => {
             let members = model.configuration();
             (0..model.instances.len()).filter(replacing).any(|ordinal| !spares(model, &members, ordinal))
@@ -352,7 +359,8 @@ fn explore(n: u8, most: u8, left: Bounds) {
     assert_eq!(visited.iter().find(|(_, number)| !reached[**number]), None, "no final state is reachable");
 }
 
-const ONE_UNRESPONSIVE: Bounds = Bounds { unresponsive: 1, losses: 0, nodes: 0, dead: 0, edits: 0, templates: 0 };
+const ONE_UNRESPONSIVE: Bounds =
+    Bounds { unresponsive: 1, losses: 0, nodes: 0, dead: 0, edits: 0, templates: 0, stops: 0 };
 
 #[test]
 fn volume_and_node_losses_converge_or_are_reported() {
@@ -371,6 +379,13 @@ fn scaling_converges_to_the_requested_voters() {
     explore(3, 5, Bounds { edits: 2, unresponsive: 0, ..ONE_UNRESPONSIVE });
     explore(3, 5, Bounds { nodes: 1, edits: 1, unresponsive: 0, ..ONE_UNRESPONSIVE });
     explore(5, 5, Bounds { edits: 2, unresponsive: 0, ..ONE_UNRESPONSIVE });
+}
+
+#[test]
+fn stopped_service_starts_again_with_any_size() {
+    explore(3, 3, Bounds { stops: 1, ..ONE_UNRESPONSIVE });
+    explore(1, 3, Bounds { stops: 1, edits: 1, unresponsive: 0, ..ONE_UNRESPONSIVE });
+    explore(3, 3, Bounds { stops: 1, losses: 1, unresponsive: 0, ..ONE_UNRESPONSIVE });
 }
 
 #[test]

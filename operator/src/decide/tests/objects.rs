@@ -43,6 +43,7 @@ fn foreign_object_is_refused_and_leftover_is_waited_for() {
     cluster.edit_stateful_set(|set| set["metadata"]["ownerReferences"][0]["uid"] = json!("former"));
     assert_eq!(summary(&run(&service, &cluster)), "wait WaitingForDeletion");
     cluster.stateful_set_mut().metadata.owner_references = None;
+    cluster.stateful_set_mut().metadata.labels = None;
     assert_eq!(summary(&run(&service, &cluster)), "refuse NameTaken");
     cluster.edit_stateful_set(|set| set["metadata"]["deletionTimestamp"] = json!("2026-01-01T00:00:00Z"));
     assert_eq!(summary(&run(&service, &cluster)), "wait WaitingForDeletion");

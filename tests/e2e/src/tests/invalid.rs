@@ -48,8 +48,9 @@ pub async fn run(scope: &Scope) -> Result {
         refused(scope, what, &manifest, rule).await?;
     }
 
-    // The rules on immutable fields apply only to updates.
-    Service::apply(scope, "kv", 3, "").await?;
+    // The rules on immutable fields apply only to updates. A stopped service cannot fail to get its volumes, which
+    // would lift the rules on storage.
+    Service::apply(scope, "kv", 0, "").await?;
     for (what, manifest, rule) in [
         ("an even number of replicas", with("replicas: 3", "replicas: 4"), rules::REPLICAS_ODD.1),
         ("smaller storage", with("100Mi", "50Mi"), rules::SIZE_GROWS.1),

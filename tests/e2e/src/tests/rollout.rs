@@ -49,7 +49,7 @@ pub async fn run(scope: &Scope) -> Result {
     let operator = format!("system:serviceaccount:{OPERATOR_NAMESPACE}:");
     let changes = audit::since(&scope.cluster.audit_log, mark).await?;
     let by_operator = changes.iter().filter(|it| it.user.starts_with(&operator) && it.namespace == scope.namespace);
-    let pods: Vec<_> = by_operator.filter(|it| it.resource.starts_with("pods")).collect();
+    let pods: Vec<_> = by_operator.filter(|it| it.resource.starts_with("pods") && !it.dry_run).collect();
     ensure!(pods.len() >= 3, "the audit log has only {pods:?}");
     let evicts = |change: &&&audit::Change| change.verb == "create" && change.resource == "pods/eviction";
     ensure!(pods.iter().all(|change| evicts(&change)), "not by evictions alone: {pods:?}");

@@ -106,8 +106,11 @@ fn operator_replacement_needs_no_command() {
 fn local_context(failed: Option<&str>) -> Context {
     let (address, data) = (replica(3).address, PathBuf::from("/nowhere/r3"));
     let place = ReplicaFiles { address, data, failed: failed.map(str::to_owned) };
-    let local_service =
-        LocalService { token: Some(PathBuf::from("/nowhere/admin-token")), replicas: [(id(3), place)].into() };
+    let local_service = LocalService {
+        token: Some(PathBuf::from("/nowhere/admin-token")),
+        replicas: [(id(3), place)].into(),
+        wanted_code: None,
+    };
     Context { local_service, ..context(false) }
 }
 

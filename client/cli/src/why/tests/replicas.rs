@@ -92,7 +92,11 @@ fn removed_local_replica_gets_replacement_commands() {
     let remote = context(false);
     assert_eq!(diagnose(&remote).command, None);
     let place = ReplicaFiles { address: "127.0.0.1:7420".to_owned(), data: "/nowhere/r3".into(), failed: None };
-    let local_service = LocalService { token: Some("/nowhere/admin-token".into()), replicas: [(id(3), place)].into() };
+    let local_service = LocalService {
+        token: Some("/nowhere/admin-token".into()),
+        replicas: [(id(3), place)].into(),
+        wanted_code: None,
+    };
     let command = diagnose(&Context { local_service, ..remote }).command.expect("commands");
     assert!(command.starts_with("mv /nowhere/r3 /nowhere/r3.old &&\nlockstep members add "), "{command}");
 }

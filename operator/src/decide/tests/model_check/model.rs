@@ -85,6 +85,8 @@ pub struct Bounds {
     pub edits: u8,
     /// Changes of the pod template.
     pub templates: u8,
+    /// Stops of the service. Each is followed by a start with any size.
+    pub stops: u8,
 }
 
 const EMPTY: Instance = Instance {
@@ -258,7 +260,10 @@ impl Model {
                 }
             }
             Action::DeleteClaims { claims } => claims.iter().for_each(|(ordinal, _)| next.delete_volume(*ordinal)),
-            Action::CreateToken
+            Action::Adopt(_)
+            | Action::DeleteStatefulSet { .. }
+            | Action::DeleteVacantClaims { .. }
+            | Action::CreateToken
             | Action::Apply(_)
             | Action::RecordGenesis { .. }
             | Action::SendGenesis { .. }
@@ -387,6 +392,11 @@ impl Model {
             edited.left.edits -= 1;
             edited.wanted = wanted;
             all.push(edited);
+        }
+        if self.wanted == 0 {
+            all.extend((1..=self.instances.len()).step_by(2).map(|wanted| Model { wanted, ..self.clone() }));
+        } else if self.left.stops > 0 {
+            all.push(Model { wanted: 0, left: Bounds { stops: self.left.stops - 1, ..self.left }, ..self.clone() });
         }
         if self.left.templates > 0 {
             let mut edited = self.clone();

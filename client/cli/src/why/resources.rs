@@ -1,0 +1,132 @@
+//! Derives findings about the replicas' disks, connections and files, and about the state quota.
+
+use lockstep_client::{ConnectionLimitSource, Usage};
+
+use super::context::Context;
+use super::finding::{Finding, Reason, Severity};
+use crate::survey::Row;
+use crate::text::one_line;
+
+/// Returns the findings about resources that have run out or are damaged.
+pub fn findings(rows: &[Row], context: &Context) -> Vec<Finding> {
+    let checks = [disk, connections, corruption];
+    let of_replicas = rows.iter().flat_map(|row| checks.iter().filter_map(move |check| check(row, context)));
+    of_replicas.chain(quota(rows, context)).collect()
+}
+
+fn disk(row: &Row, context: &Context) -> Option<Finding> {
+    row.usage.filter(|usage| usage.disk_low)?;
+    let message = "the disk is nearly full, so writes that do not shrink the state are refused";
+    let next = match context.has_operator {
+        true => "delete data, or raise spec.storage.size; the storage class must allow volume expansion",
+        false => "delete data, or free up space on the disk",
+    };
+    Some(Finding::new(Severity::Wrong, Reason::DiskFull, &context.name(row), message, next))
+}
+
+fn quota(rows: &[Row], context: &Context) -> Option<Finding> {
+    let known = rows.iter().filter_map(|row| Some((row.status()?.applied, row.usage?)));
+    let usage = known.max_by_key(|(applied, _)| *applied).map(|(_, usage)| usage).filter(Usage::is_nearly_full)?;
+    let message = format!(
+        "the state uses {}% of its quota ({} of {} bytes); writes that would exceed the quota are refused",
+        usage.quota_percent()?,
+        usage.state_bytes,
+        usage.quota_bytes?
+    );
+    let next = match (context.has_operator, usage.quota_automatic) {
+        (true, true) => {
+            "delete data, or raise the memory limit in spec.pod.resources and spec.storage.size, from which the quota \
+             is derived"
+        }
+        (true, false) => "delete data, or raise spec.quota",
+        (false, true) => "delete data, or give the replicas more memory and disk, from which the quota is derived",
+        (false, false) => "delete data, or raise the quota with `lockstep quota set SIZE`",
+    };
+    Some(Finding::new(Severity::Wrong, Reason::QuotaNearlyFull, &context.service, message, next))
+}
+
+fn connections(row: &Row, context: &Context) -> Option<Finding> {
+    let connections = row.connections.filter(|connections| connections.is_limited())?;
+    let message =
+        format!("the replica reached its limit of {} client connections and refuses new ones", connections.limit);
+    let raise = match (connections.limit_source, context.has_operator) {
+        (ConnectionLimitSource::Memory, true) => "raise the memory limit in spec.pod.resources",
+        (ConnectionLimitSource::Memory, false) => "raise the replica's memory limit",
+        (ConnectionLimitSource::OpenFiles, true) => "raise the container runtime's limit on open files",
+        (ConnectionLimitSource::OpenFiles, false) => "raise the hard limit on open files (ulimit -Hn)",
+        (_, true) => "add replicas",
+        (_, false) => "raise --max-connections",
+    };
+    let next = format!("let clients share connections and close idle ones, or {raise}");
+    Some(Finding::new(Severity::Wrong, Reason::ConnectionLimit, &context.name(row), message, &next))
+}
+
+fn corruption(row: &Row, context: &Context) -> Option<Finding> {
+    let found = row.corruption.as_ref()?;
+    let state = if row.status()?.is_ready() { "repaired" } else { "is repairing" };
+    let message = format!("the replica found corrupt data since its start, and {state} it: {}", one_line(&found.last));
+    let next = "check its disk, and replace the replica if this recurs";
+    Some(Finding::new(Severity::Note, Reason::CorruptionRepaired, &context.name(row), message, next))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use lockstep_client::{ConnectionsStatus, Corruption};
+
+    use super::*;
+    use crate::fixtures::{context, first, replica};
+    use crate::why::{Diagnosis, of_replicas};
+
+    fn diagnose(has_operator: bool, change: impl Fn(&mut Row)) -> Diagnosis {
+        let mut rows = [replica(1), replica(2), replica(3)];
+        rows.iter_mut().for_each(change);
+        of_replicas(&rows, &context(has_operator))
+    }
+
+    #[test]
+    fn low_disk_is_reported_once_for_all_replicas() {
+        let diagnosis = diagnose(true, |row| {
+            row.usage.get_or_insert_default().disk_low = true;
+            row.response.as_mut().expect("a status").snapshots.trouble = Some("no space left".to_owned());
+        });
+        let finding = first(&diagnosis, Severity::Wrong, Reason::DiskFull);
+        assert_eq!((finding.about.as_str(), diagnosis.findings.len()), ("kv-0, kv-1, kv-2", 1));
+        assert!(finding.next.contains("spec.storage.size"), "{finding:?}");
+    }
+
+    #[test]
+    fn quota_is_reported_from_ninety_percent() {
+        let with = |state_bytes| {
+            diagnose(true, |row| {
+                let usage = row.usage.get_or_insert_default();
+                (usage.state_bytes, usage.quota_bytes) = (state_bytes, Some(1000));
+            })
+        };
+        assert_eq!(with(899).findings, []);
+        let finding = first(&with(950), Severity::Wrong, Reason::QuotaNearlyFull);
+        assert!(finding.message.contains("95% of its quota") && finding.next.contains("spec.quota"), "{finding:?}");
+    }
+
+    #[test]
+    fn connection_limit_is_reported_with_its_source() {
+        let with = |seconds| {
+            let mut connections = ConnectionsStatus::default();
+            (connections.limit, connections.limit_source) = (800, ConnectionLimitSource::OpenFiles);
+            connections.last_refused = Some(Duration::from_secs(seconds));
+            diagnose(false, |row| row.connections = Some(connections))
+        };
+        assert!(first(&with(1), Severity::Wrong, Reason::ConnectionLimit).next.contains("open files"));
+        assert_eq!(with(600).findings, []);
+    }
+
+    #[test]
+    fn repaired_corruption_is_a_note() {
+        let mut found = Corruption::default();
+        found.last = "chunk-7 is damaged".to_owned();
+        let diagnosis = diagnose(false, |row| row.corruption = Some(found.clone()));
+        let finding = first(&diagnosis, Severity::Note, Reason::CorruptionRepaired);
+        assert!(finding.message.ends_with("repaired it: chunk-7 is damaged"), "{finding:?}");
+    }
+}

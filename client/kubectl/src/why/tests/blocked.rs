@@ -1,0 +1,92 @@
+//! Tests for services that are stopped, or whose pods are rejected or pending.
+
+use super::*;
+
+#[track_caller]
+fn assert_no_waiting(diagnosis: &Diagnosis) {
+    assert!(diagnosis.findings.iter().all(|finding| !finding.next.starts_with("wait")), "{}", diagnosis.text());
+}
+
+fn reasons(diagnosis: &Diagnosis) -> Vec<Reason> {
+    diagnosis.findings.iter().map(|finding| finding.reason).collect()
+}
+
+/// Returns a service that has no members and no pods.
+fn without_pods(conditions: &[Value]) -> ClusterState {
+    let mut state = state(&[], conditions);
+    state.pods = Some(vec![]);
+    state.resource.status.as_mut().expect("a status").members.clear();
+    state
+}
+
+#[test]
+fn rejected_pods_of_a_new_service_name_the_quota() {
+    let starting = condition("Progressing", "True", "ReplicasStarting", "waiting for a first response from kv-0");
+    let rejected = condition("Degraded", "True", "PodsRejected", "pod kv-0 is rejected: failed quota: team");
+    // The event alone is enough until the operator has reported the rejection.
+    for (conditions, reason) in
+        [(vec![starting.clone(), rejected], Reason::PodRejected), (vec![starting], Reason::PodMissing)]
+    {
+        let mut state = without_pods(&conditions);
+        state.events.push(warning("StatefulSet", "kv", "FailedCreate", "failed quota: team"));
+        let diagnosis = on_cluster(&state, &[]);
+        assert_eq!(reasons(&diagnosis), [Reason::NoAnswer, reason, Reason::Progressing]);
+        assert!(diagnosis.findings[1].message.contains("failed quota: team"), "{}", diagnosis.text());
+        assert_no_waiting(&diagnosis);
+    }
+}
+
+#[test]
+fn no_advice_to_wait_beside_advice_to_act() {
+    let failed = "failed to apply StatefulSet kv: must be less than or equal to memory limit";
+    let conditions = ["Degraded", "Progressing"].map(|type_| condition(type_, "True", "ActionFailed", failed));
+    assert_eq!(reasons(&on_cluster(&state(&[], &conditions), &healthy())), [Reason::ActionFailed]);
+
+    let refused = [condition("Degraded", "True", "NothingToAdopt", "no volume holds it")];
+    let empty = [1, 2, 3].map(|slot| with(slot, |status| (status.service, status.membership) = (None, None)));
+    let diagnosis = on_cluster(&state(&[], &refused), &empty);
+    assert!(reasons(&diagnosis).starts_with(&[Reason::NoGenesis, Reason::Refused]), "{}", diagnosis.text());
+    assert_no_waiting(&diagnosis);
+}
+
+#[test]
+fn pod_that_waits_for_its_claim_is_not_blamed_on_the_nodes() {
+    let unscheduled = json!({"conditions": [{"type": "PodScheduled", "status": "False", "reason": "Unschedulable"}]});
+    let mut state = state(&[pod("kv-2", unscheduled)], &[]);
+    let claim = json!({"metadata": {"name": "data-kv-2"}, "status": {"phase": "Pending"}});
+    state.claims = Some(vec![serde_json::from_value(claim).expect("a claim")]);
+    // Kubernetes does not warn of a provisioner that is missing.
+    let mut waits =
+        warning("PersistentVolumeClaim", "data-kv-2", "ExternalProvisioning", "waiting for example.com/csi");
+    waits.type_ = Some("Normal".to_owned());
+    state.events.push(waits);
+    let diagnosis = on_cluster(&state, &[replica(1), replica(2), unreachable(3)]);
+    assert!(first(&diagnosis, Severity::Wrong, Reason::ClaimPending).message.contains("example.com/csi"));
+    assert!(!diagnosis.text().contains("provide a node"), "{}", diagnosis.text());
+}
+
+#[test]
+fn volume_that_cannot_be_mounted_is_reported() {
+    let mut creating = waiting("kv-2", "ContainerCreating", "");
+    creating["status"]["phase"] = json!("Pending");
+    let mut state = state(&[creating], &[]);
+    state.events.push(warning("Pod", "kv-2", "FailedAttachVolume", "Multi-Attach error"));
+    let diagnosis = on_cluster(&state, &[replica(1), replica(2), unreachable(3)]);
+    assert!(first(&diagnosis, Severity::Wrong, Reason::ContainerNotCreated).message.contains("Multi-Attach error"));
+}
+
+#[test]
+fn operators_own_warning_is_shown_beside_problems_of_the_replicas() {
+    let state = state(&[], &[condition("Degraded", "True", "ForeignPods", "pod copy is not a replica")]);
+    let diagnosis = on_cluster(&state, &[replica(1), replica(2), unreachable(3)]);
+    assert_eq!(reasons(&diagnosis), [Reason::ReplicaSilent, Reason::Warned]);
+}
+
+#[test]
+fn stopped_service_has_one_finding_that_says_how_to_start_it() {
+    let mut state = state(&[], &[condition("Available", "False", "Stopped", "the service is stopped")]);
+    (state.resource.spec.replicas, state.pods) = (0, Some(vec![]));
+    let diagnosis = on_cluster(&state, &[unreachable(1), unreachable(2), unreachable(3)]);
+    assert_eq!(reasons(&diagnosis), [Reason::Stopped]);
+    assert_eq!(commands(&diagnosis), ["kubectl scale replicatedservice kv -n apps --replicas=3"]);
+}

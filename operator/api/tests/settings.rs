@@ -1,0 +1,62 @@
+//! Tests for the rules of `spec.service` and `spec.pod.securityContext`, and for correcting `spec.storage`.
+
+use lockstep_api::resource::{self, ReplicatedService, Status};
+use lockstep_api::rules;
+
+const EXAMPLE: &str = include_str!("../../../examples/kv.yaml");
+
+fn with(field: &str) -> Result<ReplicatedService, Vec<String>> {
+    resource::parse(&format!("{EXAMPLE}\n  {field}\n"))
+}
+
+#[test]
+fn valid_settings_are_accepted() {
+    for field in [
+        "service: {}",
+        "service: {type: NodePort, nodePort: 30400, externalTrafficPolicy: Local, annotations: {a/b: c}}",
+        "service: {type: LoadBalancer, loadBalancerSourceRanges: [10.0.0.0/8], ipFamilyPolicy: PreferDualStack}",
+        "pod: {securityContext: {}}",
+        "pod: {labels: {team: blue}, securityContext: {runAsUser: 1000700000, fsGroup: 0, runAsNonRoot: true}}",
+    ] {
+        with(field).expect(field);
+    }
+}
+
+#[test]
+fn invalid_settings_name_their_rule() {
+    for (field, rule) in [
+        ("service: {type: ExternalName}", rules::SERVICE_TYPE),
+        ("service: {nodePort: 30400}", rules::SERVICE_EXTERNAL),
+        ("service: {type: NodePort, nodePort: 70000}", rules::NODE_PORT),
+        ("service: {type: NodePort, loadBalancerClass: a}", rules::SERVICE_BALANCER),
+        ("service: {ipFamilyPolicy: IPv6}", rules::IP_FAMILY_POLICY),
+        ("service: {labels: {app.kubernetes.io/instance: other}}", rules::SERVICE_LABELS),
+        ("service: {annotations: {lockstep.dev/built-hash: x}}", rules::SERVICE_ANNOTATIONS),
+        ("pod: {securityContext: {runAsUser: 0}}", rules::USER_ID),
+        ("pod: {securityContext: {fsGroup: -1}}", rules::GROUP_ID),
+        ("pod: {securityContext: {supplementalGroups: [1, -1]}}", rules::GROUP_IDS),
+        ("pod: {securityContext: {runAsNonRoot: false}}", rules::NON_ROOT),
+        ("pod: {labels: {lockstep.dev/a: b}}", rules::POD_LABELS),
+    ] {
+        let errors = with(field).expect_err(field);
+        assert!(errors.len() == 1 && errors[0].ends_with(rule.1), "{field}: {errors:?}");
+    }
+}
+
+#[test]
+fn storage_can_be_corrected_only_while_no_volume_exists() {
+    for correction in ["size: 500Mi", "size: 1Gi\n    storageClassName: fast"] {
+        let update = |unprovisioned: bool| {
+            let mut status = Status::default();
+            status.unprovisioned = unprovisioned;
+            let [old, new] = [EXAMPLE.to_owned(), EXAMPLE.replace("size: 1Gi", correction)].map(|yaml| {
+                let mut resource = resource::parse(&yaml).expect("a valid resource");
+                resource.status = Some(status.clone());
+                resource
+            });
+            resource::validate_update(&new, &old)
+        };
+        assert_eq!(update(true), Ok(()), "{correction}");
+        assert!(update(false).is_err(), "{correction}");
+    }
+}

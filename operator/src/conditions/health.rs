@@ -1,0 +1,176 @@
+//! The problems of a service whose replicas run: exhausted resources, failing timers and unsafe settings.
+//!
+//! The messages contain limits but no current figures, so they stay the same for as long as the problem does.
+
+use std::time::Duration;
+
+use lockstep_api::quantity::Amount;
+use lockstep_client::{ConnectionLimitSource, StatusReport, Usage};
+
+use super::Problem;
+use crate::build::CONTAINER;
+use crate::observed::Observed;
+use crate::obstacles::quoted;
+use crate::validate::Service;
+
+/// The reason while a replica's volume is nearly full.
+pub const DISK_NEARLY_FULL: &str = "DiskNearlyFull";
+/// The reason while the state is near its quota, or above it.
+pub const QUOTA_NEARLY_FULL: &str = "QuotaNearlyFull";
+/// The reason while a replica refuses connections.
+pub const CONNECTION_LIMIT_REACHED: &str = "ConnectionLimitReached";
+/// The reason while a replica cannot write or fetch snapshots.
+pub const SNAPSHOTS_FAILING: &str = "SnapshotsFailing";
+/// The reason while a timer handler fails.
+pub const TIMERS_FAILING: &str = "TimersFailing";
+/// The reason while one request could get every replica killed.
+pub const MEMORY_LIMIT_TOO_LOW: &str = "MemoryLimitTooLow";
+/// The reason while other pods have the replicas' labels.
+pub const FOREIGN_PODS: &str = "ForeignPods";
+/// The reason after a replica has found corrupt files.
+pub const CORRUPTION_REPAIRED: &str = "CorruptionRepaired";
+
+/// The time for which corruption is reported after it was found. The alerts use the same.
+const CORRUPTION_REPORTED_FOR: Duration = Duration::from_secs(3600);
+/// The stack memory that a call of WebAssembly code can touch before it exceeds its call depth.
+const GUEST_STACK_BYTES: u64 = 128 << 20;
+
+/// Returns the problems, most severe first.
+pub fn warnings(service: &Service, observed: &Observed) -> Vec<Problem> {
+    [
+        (DISK_NEARLY_FULL, disk(service, observed)),
+        (QUOTA_NEARLY_FULL, quota(service, observed)),
+        (CONNECTION_LIMIT_REACHED, connections(service, observed)),
+        (SNAPSHOTS_FAILING, snapshots(service, observed)),
+        (TIMERS_FAILING, timers(service, observed)),
+        (MEMORY_LIMIT_TOO_LOW, memory(service, observed)),
+        (FOREIGN_PODS, lookalikes(observed)),
+    ]
+    .into_iter()
+    .filter_map(|(reason, message)| Some(Problem { reason, message: message? }))
+    .collect()
+}
+
+/// Returns a message about the replicas that have recently found corrupt files.
+pub fn corruption(service: &Service, observed: &Observed) -> Option<String> {
+    let found = reports(service, observed).filter_map(|(ordinal, report)| {
+        let found = report.corruption.as_ref().filter(|found| found.last_found < CORRUPTION_REPORTED_FOR)?;
+        Some(format!(
+            "{} found corrupt data and repairs it by itself: {}",
+            service.pod_name(ordinal),
+            quoted(&found.last)
+        ))
+    });
+    let found: Vec<String> = found.collect();
+    let remedy = "check the node's disk, and replace the replica if this recurs";
+    (!found.is_empty()).then(|| format!("{}; {remedy}", found.join("; ")))
+}
+
+/// Returns the reports of this service's replicas.
+fn reports<'a>(service: &Service, observed: &'a Observed) -> impl Iterator<Item = (usize, &'a StatusReport)> {
+    let id = service.recorded.as_ref().map(|genesis| genesis.service);
+    let all = observed.details.reports.iter().map(|(ordinal, report)| (*ordinal, report));
+    all.filter(move |(_, report)| id.is_some() && report.status.service == id)
+}
+
+/// Returns the names of the pods whose reports `match`, unless there are none.
+fn pods_where(service: &Service, observed: &Observed, matches: impl Fn(&StatusReport) -> bool) -> Option<String> {
+    let pods = reports(service, observed).filter(|(_, report)| matches(report));
+    let pods: Vec<String> = pods.map(|(ordinal, _)| service.pod_name(ordinal)).collect();
+    (!pods.is_empty()).then(|| pods.join(", "))
+}
+
+fn is_disk_low(report: &StatusReport) -> bool {
+    report.usage.is_some_and(|usage| usage.disk_low)
+}
+
+fn disk(service: &Service, observed: &Observed) -> Option<String> {
+    let pods = pods_where(service, observed, is_disk_low)?;
+    Some(format!(
+        "the disk of {pods} is nearly full, so writes that do not shrink the state are refused; delete data, or raise \
+         spec.storage.size"
+    ))
+}
+
+fn quota(service: &Service, observed: &Observed) -> Option<String> {
+    let (_, newest) = reports(service, observed).max_by_key(|(_, report)| report.status.applied)?;
+    let usage = newest.usage.filter(Usage::is_nearly_full)?;
+    let raise = match usage.quota_automatic {
+        true => "raise the memory limit in spec.pod.resources and spec.storage.size, from which the quota is derived",
+        false => "raise spec.quota",
+    };
+    Some(format!(
+        "the state has reached {}% of its quota of {}, above which writes that grow it are refused; delete data, or \
+         {raise}",
+        Usage::NEARLY_FULL_PERCENT,
+        mebibytes(usage.quota_bytes?)
+    ))
+}
+
+fn connections(service: &Service, observed: &Observed) -> Option<String> {
+    let limited = |report: &StatusReport| report.connections.filter(|connections| connections.is_limited());
+    let pods = pods_where(service, observed, |report| limited(report).is_some())?;
+    let first = reports(service, observed).find_map(|(_, report)| limited(report))?;
+    let raise = match first.limit_source {
+        ConnectionLimitSource::Memory => "raise the memory limit in spec.pod.resources",
+        ConnectionLimitSource::OpenFiles => "raise the container runtime's limit on open files",
+        _ => "add replicas",
+    };
+    Some(format!(
+        "{pods} reached the limit of {} client connections and refuses new ones; let clients share connections, or \
+         {raise}",
+        first.limit
+    ))
+}
+
+fn snapshots(service: &Service, observed: &Observed) -> Option<String> {
+    let pods = pods_where(service, observed, |it| it.status.snapshots.trouble.is_some() && !is_disk_low(it))?;
+    Some(format!(
+        "{pods} cannot write or fetch snapshots, so its log is not compacted; kubectl lockstep why shows the error; if \
+         the disk is full, raise spec.storage.size"
+    ))
+}
+
+fn timers(service: &Service, observed: &Observed) -> Option<String> {
+    pods_where(service, observed, |report| report.timer_failure.as_ref().is_some_and(|failure| failure.is_recent()))?;
+    Some("a timer handler fails and is retried; kubectl lockstep why shows the error; upgrade the code".to_owned())
+}
+
+/// Every replica executes the same request, and executes it again after a restart. A limit that one call can exceed
+/// therefore stops the whole service.
+fn memory(service: &Service, observed: &Observed) -> Option<String> {
+    let guest = service.code.as_ref()?.limits.memory_bytes;
+    let specified = service.pod.resources.as_ref().and_then(|resources| resources.limits.as_ref()?.get("memory"));
+    // A LimitRange can set a limit that the resource does not name.
+    let containers = observed.details.pods.values().flat_map(|pod| &pod.spec).flat_map(|spec| &spec.containers);
+    let mut own = containers.filter(|container| container.name == CONTAINER);
+    let limit = specified.or_else(|| own.find_map(|it| it.resources.as_ref()?.limits.as_ref()?.get("memory")))?;
+    let needed = guest.saturating_add(GUEST_STACK_BYTES);
+    (Amount::parse(&limit.0)?.bytes()? <= needed).then(|| {
+        format!(
+            "the pods' memory limit is {}, but one call may use {} including its stack, so one request can get every \
+             replica killed; raise the limit in spec.pod.resources to that plus the size of the state, or lower \
+             spec.stateMachine.wasm.limits.memory",
+            limit.0,
+            mebibytes(needed)
+        )
+    })
+}
+
+fn lookalikes(observed: &Observed) -> Option<String> {
+    let names: Vec<&str> = observed.lookalikes.keys().map(String::as_str).take(10).collect();
+    (!names.is_empty()).then(|| {
+        format!(
+            "pod {} is not a replica but has the replicas' labels, so the Services select it; delete it, or remove its \
+             label app.kubernetes.io/component",
+            names.join(", ")
+        )
+    })
+}
+
+fn mebibytes(bytes: u64) -> String {
+    if bytes >= 1 << 20 { format!("{} MiB", bytes >> 20) } else { format!("{bytes} bytes") }
+}
+
+#[cfg(test)]
+mod tests;

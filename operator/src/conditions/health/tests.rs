@@ -1,0 +1,109 @@
+//! Tests for the conditions of a service whose replicas are ready but report a problem.
+
+use lockstep_client::{ConnectionsStatus, ReplicaStatus};
+use lockstep_types::ReplicaId;
+
+use super::*;
+use crate::conditions::tests::{at, observed};
+use crate::conditions::{DEGRADED, add_problems, is_ready, status};
+use crate::decide::Decision;
+use crate::validate::tests::{example, genesis, service};
+
+/// Returns a converged observation in which kv-1 has sent a report after `edit`.
+fn reporting(edit: impl FnOnce(&mut StatusReport)) -> Observed {
+    let status = ReplicaStatus::unborn(ReplicaId::from_bytes([2; 16]), 1);
+    let mut report = StatusReport::new(ReplicaStatus { service: Some(genesis(3).service), ..status }, None);
+    edit(&mut report);
+    let mut observed = observed(3);
+    observed.details.reports.insert(1, report);
+    observed
+}
+
+/// Returns the Degraded condition as "status reason: message".
+fn degraded(service: Service, observed: &Observed) -> String {
+    let service = Service { recorded: Some(genesis(3)), ..service };
+    let mut status = status(&service, observed, &Decision::Converged, None, &at(1));
+    add_problems(&mut status, &service, observed, &[], &at(1));
+    assert!(is_ready(&status) && !status.unprovisioned);
+    let found = status.condition(DEGRADED).expect("a condition");
+    format!("{} {}: {}", found.status, found.reason, found.message)
+}
+
+fn after(edit: impl FnOnce(&mut StatusReport)) -> String {
+    degraded(example(), &reporting(edit))
+}
+
+#[track_caller]
+fn assert_starts(text: &str, start: &str) {
+    assert!(text.starts_with(start), "{text}");
+}
+
+#[test]
+fn exhausted_resources_degrade_the_service() {
+    assert_eq!(after(|_| {}), "False AsExpected: nothing is wrong");
+    let low_disk = |report: &mut StatusReport| report.usage.get_or_insert_default().disk_low = true;
+    assert_starts(&after(low_disk), "True DiskNearlyFull: the disk of kv-1 is nearly full");
+    let limited = |report: &mut StatusReport| {
+        let mut connections = ConnectionsStatus::default();
+        (connections.open, connections.limit) = (800, 800);
+        report.connections = Some(connections);
+    };
+    assert_starts(&after(limited), "True ConnectionLimitReached: kv-1 reached the limit of 800");
+    assert_starts(&after(|it| it.status.snapshots.trouble = Some("no space".into())), "True SnapshotsFailing: kv-1");
+    assert_starts(&after(|it| it.timer_failure = Some(Default::default())), "True TimersFailing");
+    let both = after(|report| {
+        low_disk(report);
+        limited(report);
+    });
+    assert!(both.contains("spec.storage.size; kv-1 reached the limit"), "{both}");
+}
+
+#[test]
+fn quota_message_does_not_change_with_the_size_of_the_state() {
+    let with = |mebibytes: u64| {
+        after(|report| {
+            let usage = report.usage.get_or_insert_default();
+            (usage.state_bytes, usage.quota_bytes) = (mebibytes << 20, Some(100 << 20));
+        })
+    };
+    assert_starts(&with(89), "False AsExpected");
+    assert_starts(&with(90), "True QuotaNearlyFull: the state has reached 90% of its quota of 100 MiB");
+    assert_eq!(with(90), with(99));
+}
+
+#[test]
+fn corruption_is_reported_for_an_hour() {
+    let found = |seconds| {
+        after(|report| {
+            let found = report.corruption.get_or_insert_default();
+            (found.last, found.last_found) = ("chunk-7 is damaged".into(), Duration::from_secs(seconds));
+        })
+    };
+    assert_starts(&found(1), "False CorruptionRepaired: kv-1 found corrupt data and repairs it by itself: chunk-7");
+    assert_starts(&found(3600), "False AsExpected");
+}
+
+#[test]
+fn memory_limit_must_exceed_the_guest_memory_and_its_stack() {
+    let wasm = |pod: &str| service(&format!("{}\n  pod: {pod}\n", crate::code::fixtures::yaml("")));
+    let limited =
+        |memory: &str| degraded(wasm(&format!("{{resources: {{limits: {{memory: {memory}}}}}}}")), &observed(3));
+    assert_starts(
+        &limited("128Mi"),
+        "True MemoryLimitTooLow: the pods' memory limit is 128Mi, but one call may use 192",
+    );
+    assert_starts(&limited("256Mi"), "False AsExpected");
+
+    let mut defaulted = observed(3);
+    let container = serde_json::json!({"name": "replica", "resources": {"limits": {"memory": "100Mi"}}});
+    let pod = serde_json::from_value(serde_json::json!({"spec": {"containers": [container]}})).expect("a pod");
+    defaulted.details.pods.insert(0, pod);
+    assert_starts(&degraded(wasm("{}"), &defaulted), "True MemoryLimitTooLow");
+    assert_starts(&degraded(example(), &defaulted), "False AsExpected");
+}
+
+#[test]
+fn lookalike_pod_is_named() {
+    let observed = Observed { lookalikes: [("copy".to_owned(), false)].into(), ..observed(3) };
+    assert_starts(&degraded(example(), &observed), "True ForeignPods: pod copy is not a replica");
+}

@@ -1,0 +1,70 @@
+//! Decides which existing objects the resource may use.
+//!
+//! A restore from a backup, and a deletion that orphans its dependents, leave objects without an owner. The operator
+//! adopts such an object if it has the labels that the operator gives to the objects of this very resource name. It
+//! never takes an object from another controller, and never one that someone else created.
+
+use lockstep_types::ServiceId;
+
+use super::decision::{Action, Decision};
+use super::refusal::Refusal;
+use super::wait::Wait;
+use crate::build::{self, ClaimTemplate};
+use crate::object::controller;
+use crate::observed::Observed;
+use crate::validate::Service;
+
+/// Returns the next step towards owning all objects, or `None` if the resource owns those that exist.
+pub fn next(service: &Service, observed: &Observed) -> Option<Decision> {
+    let (mut foreign, mut orphans) = (vec![], vec![]);
+    for (key, object) in &observed.objects {
+        let metadata = object.metadata();
+        let owner = controller(metadata);
+        let ours = owner.is_some_and(|owner| owner.uid == service.owner.uid);
+        let same_name = owner.is_some_and(|owner| owner.kind == lockstep_api::KIND && owner.name == service.name);
+        if metadata.deletion_timestamp.is_some() || (same_name && !ours) {
+            return Some(Decision::Wait(Wait::FormerObject { kind: key.kind, name: key.name.clone(), overdue: false }));
+        }
+        match owner {
+            Some(_) if ours => {}
+            None if build::has_labels(service, metadata) => orphans.push(key.clone()),
+            Some(_) | None => foreign.push(key.clone()),
+        }
+    }
+    if !foreign.is_empty() {
+        return Some(Decision::Refuse(Refusal::NameTaken { objects: foreign }));
+    }
+    if orphans.is_empty() {
+        return None;
+    }
+    // Leave a running service alone if `spec.serviceId` names another. Deleting the resource then does not stop it.
+    if let Some(wanted) = service.adopt.filter(|_| service.recorded.is_none()) {
+        let found: Vec<_> = marks(observed).filter(|(_, found)| *found != wanted).collect();
+        if !found.is_empty() {
+            return Some(Decision::Refuse(Refusal::AdoptsAnother { wanted, found }));
+        }
+    }
+    Some(Decision::Act(Action::Adopt(orphans)))
+}
+
+/// Returns true if the StatefulSet was created for an earlier resource.
+pub fn is_inherited(service: &Service, observed: &Observed) -> bool {
+    let template = observed.stateful_set().and_then(ClaimTemplate::read);
+    template.is_some_and(|template| template.made_for().is_some_and(|uid| uid != service.owner.uid))
+}
+
+/// Returns the existing service that a resource without a genesis continues.
+///
+/// Retained volumes alone need `spec.serviceId`, because their old data must not start serving by accident. An
+/// inherited StatefulSet is serving its data already, so the resource continues that service.
+pub fn service_to_adopt(service: &Service, observed: &Observed) -> Option<ServiceId> {
+    service.adopt.or_else(|| {
+        let running = observed.replicas().find_map(|(_, replica)| replica.service);
+        running.or_else(|| marks(observed).next().map(|(_, id)| id)).filter(|_| is_inherited(service, observed))
+    })
+}
+
+fn marks(observed: &Observed) -> impl Iterator<Item = (usize, ServiceId)> {
+    let claims = observed.claims.iter().filter(|(_, claim)| !claim.terminating);
+    claims.filter_map(|(ordinal, claim)| Some((*ordinal, claim.service?)))
+}

@@ -1,0 +1,17 @@
+//! The raw objects and replica reports of an observation.
+
+use std::collections::BTreeMap;
+
+use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
+use lockstep_client::StatusReport;
+
+/// The sources from which problems are explained, by ordinal. No decision reads them.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Details {
+    /// The pods that the StatefulSet controls.
+    pub pods: BTreeMap<usize, Pod>,
+    /// The volume claims.
+    pub claims: BTreeMap<usize, PersistentVolumeClaim>,
+    /// The reports of the replicas that responded.
+    pub reports: BTreeMap<usize, StatusReport>,
+}

@@ -1,0 +1,37 @@
+//! The part of a status that describes the last failure of a timer handler.
+
+use std::time::Duration;
+
+use crate::admin::millis;
+use crate::v1;
+
+/// The most recent failure of a timer handler on one replica. No client waits for a timer, so none sees its error.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct TimerFailure {
+    /// The timer's name, with escapes for bytes that are not printable ASCII.
+    pub timer: String,
+    /// The handler's error. It comes from the state machine's code.
+    pub error: String,
+    /// The time since the failure.
+    pub age: Duration,
+}
+
+impl TimerFailure {
+    /// Returns true if the timer is probably still failing. A failed timer fires again every five seconds.
+    pub fn is_recent(&self) -> bool {
+        self.age < Duration::from_secs(15)
+    }
+}
+
+impl From<TimerFailure> for v1::TimerFailure {
+    fn from(TimerFailure { timer, error, age }: TimerFailure) -> Self {
+        v1::TimerFailure { timer, error, age_ms: millis(age) }
+    }
+}
+
+impl From<v1::TimerFailure> for TimerFailure {
+    fn from(v1::TimerFailure { timer, error, age_ms }: v1::TimerFailure) -> Self {
+        TimerFailure { timer, error, age: Duration::from_millis(age_ms) }
+    }
+}
