@@ -131,6 +131,13 @@ fn ranges_are_counted_and_deleted() {
     let listed: Value = serde_json::from_str(&service.text("scan --keys-only -o json")).unwrap();
     assert_eq!(listed["entries"].as_array().map(Vec::len), Some(10_104));
 
+    // Deleting is how a user gets back below the quota.
+    let mut limit = crate::program();
+    limit.args(["quota", "set", "1Mi", "--timeout", "1m", "--endpoints", &service.endpoint]);
+    limit.env("LOCKSTEP_ADMIN_TOKEN_FILE", service.dir.path().join(".lockstep/single/admin-token")).output().unwrap();
+    let refused = String::from_utf8(service.run(&[b"put", b"z", b"v"], b"").stderr).unwrap();
+    assert!(refused.contains("quota"), "{refused}");
+
     assert_eq!(service.text("del bench/ --prefix -o json"), "{\"count\":10100,\"deleted\":true}\n");
     assert_eq!(service.text("delete --prefix bench/"), "deleted 0 keys\n");
     assert_eq!(service.text("get --prefix bench"), "bench\tv\nbench0\tv\n");
