@@ -27,7 +27,7 @@ use crate::validate::Service;
 
 pub use metadata::{POD_NAME_LABEL, has_labels, selector_text};
 use metadata::{int, meta, replica_selector};
-pub use pod::{CLIENT_PORT, CONTAINER, TOKEN_KEY};
+pub use pod::{CLIENT_PORT, CONTAINER, PEER_PORT, TOKEN_KEY};
 pub use set::ClaimTemplate;
 
 /// The values in the objects that depend on the service's current membership.

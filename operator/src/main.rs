@@ -24,6 +24,7 @@ mod failure_detector;
 #[cfg(test)]
 mod fake_api;
 mod history;
+mod introductions;
 mod lease;
 mod metrics;
 mod object;
@@ -94,7 +95,6 @@ async fn main() -> ExitCode {
 
 async fn run(args: Args) -> Result<ExitCode, String> {
     let listener = server::bind(args.listen)
-        .await
         .map_err(|error| format!("failed to listen on {}: {error}; choose another --listen", args.listen))?;
     let stopping = stop_signal().map_err(|error| format!("failed to install signal handlers: {error}"))?;
     let mut config = Config::infer()

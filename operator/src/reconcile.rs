@@ -4,7 +4,8 @@
 //!
 //! 1. **Read** the resource from the API server.
 //! 2. **Validate** it and fill in defaults ([`validate`](mod@crate::validate)).
-//! 3. **Observe** its objects, pods, claims and replicas ([`observe`](mod@crate::observe)).
+//! 3. **Observe** its objects, pods, claims and replicas ([`observe`](mod@crate::observe)). Replicas that are not ready
+//!    get [`introductions`] to the others.
 //! 4. **Track** the observation in the resource's [`ServiceState`], which yields the
 //!    [`History`](crate::history::History).
 //! 5. **Build** the desired objects, sized for the observed membership ([`build`](mod@crate::build)).
@@ -38,7 +39,7 @@ use crate::observed::Observed;
 use crate::obstacles::Obstacles;
 use crate::state::ServiceState;
 use crate::validate::{Service, validate};
-use crate::{build, conditions, observe, obstacles, report};
+use crate::{build, conditions, introductions, observe, obstacles, report};
 
 /// The result of a reconcile that did not fail.
 #[derive(Debug, PartialEq, Eq)]
@@ -91,6 +92,7 @@ pub async fn reconcile(context: &Context, target: &Target, state: &mut ServiceSt
 
     // 3. Observe. A pod may have responded during a failed observation, so its misses are not consecutive any more.
     let observed = observe::observe(context, &service).await.inspect_err(|_| state.reset_failure_detector())?;
+    introductions::send(&observed);
 
     // 4. Track.
     let now = Instant::now();

@@ -4,7 +4,7 @@
 //! one request.
 
 use std::io;
-use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -29,14 +29,9 @@ const CONNECTIONS_MAX: usize = 256;
 /// The time that a client has to send its request and read the response.
 const CONNECTION_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Binds `address`. On a host without IPv6, the unspecified IPv6 address stands for the unspecified IPv4 address.
-pub async fn bind(address: SocketAddr) -> io::Result<TcpListener> {
-    match TcpListener::bind(address).await {
-        Err(error) if address.ip() == Ipv6Addr::UNSPECIFIED && error.kind() != io::ErrorKind::AddrInUse => {
-            TcpListener::bind((Ipv4Addr::UNSPECIFIED, address.port())).await
-        }
-        bound => bound,
-    }
+/// Binds `address`. A wildcard address stands for all address families that the host has.
+pub fn bind(address: SocketAddr) -> io::Result<TcpListener> {
+    TcpListener::from_std(lockstep_telemetry::listen(address)?)
 }
 
 /// Serves requests until the process exits.
@@ -145,6 +140,8 @@ impl AsyncWrite for Connection {
 
 #[cfg(test)]
 mod tests {
+    use std::net::{Ipv4Addr, Ipv6Addr};
+
     use std::time::Instant;
 
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -202,7 +199,7 @@ mod tests {
 
     #[tokio::test]
     async fn unspecified_address_accepts_each_family_of_the_host() {
-        let listener = bind((Ipv6Addr::UNSPECIFIED, 0).into()).await.expect("a free port");
+        let listener = bind((Ipv6Addr::UNSPECIFIED, 0).into()).expect("a free port");
         let port = listener.local_addr().expect("an address").port();
         TcpStream::connect((Ipv4Addr::LOCALHOST, port)).await.expect("an IPv4 connection");
         let has_ipv6 = TcpListener::bind((Ipv6Addr::LOCALHOST, 0)).await.is_ok();

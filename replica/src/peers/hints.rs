@@ -51,6 +51,9 @@ pub(crate) fn suggest(process: &Arc<Process>, addresses: &[String]) -> Result<()
         |text: &String| text.parse().map_err(|_| Status::invalid_argument(format!("expected IP:PORT, got {text:?}")));
     let addresses: Vec<SocketAddr> = addresses.iter().map(parse).collect::<Result<_, _>>()?;
     let running = process.running().ok_or_else(|| Status::unavailable(process.not_running_reason()))?;
+    if running.peers.all_connected() {
+        return Ok(());
+    }
     // Peer streams run on the core thread.
     let _runtime = process.core_runtime.enter();
     for address in addresses {
