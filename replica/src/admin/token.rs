@@ -37,7 +37,8 @@ impl AdminToken {
                 format!("this replica cannot read its admin token from {}: {error}", path.display())
             })?,
         };
-        let expected = expected.trim();
+        // Some editors start a file with a byte order mark.
+        let expected = expected.trim_start_matches('\u{feff}').trim();
         // Compare digests, so that the time does not depend on the token's length.
         let (given, ours) = (Digest::of(given.trim().as_bytes()), Digest::of(expected.as_bytes()));
         let differ = given.as_bytes().iter().zip(ours.as_bytes()).fold(0, |differ, (a, b)| differ | (a ^ b));

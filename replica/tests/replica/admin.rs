@@ -149,7 +149,7 @@ async fn rotated_admin_token_applies_immediately() {
     replica.option(&format!("--admin-token-file={}", file.display()));
     replica.start();
     let genesis = genesis(1, vec![replica.up().await.replica]);
-    fs::write(&file, "the second\n").expect("create the file");
+    fs::write(&file, "\u{feff}the second\r\n").expect("create the file");
     let refused = offer(replica, &genesis, "the first").await.expect_err("the token was rotated");
     assert_eq!(refused.code(), Code::Unauthenticated);
     assert!(offer(replica, &genesis, "the second").await.expect("the new token is accepted"));
