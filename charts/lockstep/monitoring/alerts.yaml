@@ -246,7 +246,7 @@ groups:
           summary: "The volume of replica {{ $labels.namespace }}/{{ $labels.pod }} is filling up"
           description: >-
             The volume of pod {{ $labels.pod }} is {{ $value | humanizePercentage }} free. It is nearly full, or will be
-            full within four hours at the last hour's rate. On a full volume, the service accepts only deletes.
+            full within four hours at the last hour's rate. On full volumes, the service accepts only deletes.
           runbook_url: docs/runbooks.md#lockstepvolumefillingup
       - alert: LockstepStateNearQuota
         expr: >-
@@ -269,7 +269,7 @@ groups:
         annotations:
           summary: "The volume of replica {{ $labels.namespace }}/{{ $labels.pod }} is full"
           description: >-
-            The volume of pod {{ $labels.pod }} has only its reserve left, so the service accepts only deletes.
+            The volume of pod {{ $labels.pod }} has only its reserve left. Writes other than deletes may be refused.
           runbook_url: docs/runbooks.md#lockstepdisklow
   - name: lockstep-operator
     rules:

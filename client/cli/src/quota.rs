@@ -137,9 +137,10 @@ pub(crate) fn warnings(rows: &[Row]) -> Vec<String> {
     let mut lines = Vec::new();
     if let Some(usage) = newest_usage(rows) {
         if usage.is_nearly_full() {
-            lines.push(
-                "the state is near its quota, above which it cannot grow; delete data, or raise the quota".to_owned(),
-            );
+            let position = if usage.quota_bytes < Some(usage.state_bytes) { "above" } else { "near" };
+            lines.push(format!(
+                "the state is {position} its quota, which limits its growth; delete data, or raise the quota"
+            ));
         }
         let capacity = smallest_capacity(rows).filter(|capacity| usage.quota_bytes > Some(*capacity + *capacity / 16));
         lines.extend(capacity.map(|capacity| {
@@ -149,7 +150,7 @@ pub(crate) fn warnings(rows: &[Row]) -> Vec<String> {
     for (row, usage) in rows.iter().filter_map(|row| Some((row, row.usage.filter(|usage| usage.disk_low)?))) {
         let (free, total) = (size(usage.disk_free_bytes), size(usage.disk_total_bytes));
         lines.push(format!(
-            "{}: low on disk space ({free} of {total} free); the service accepts only deletes",
+            "{}: low on disk space ({free} of {total} free); writes other than deletes may be refused",
             row.name()
         ));
     }
@@ -206,9 +207,9 @@ mod tests {
         assert_eq!(
             warnings(&[Row { usage: Some(usage), ..row(1, SnapshotsStatus::default()) }]),
             [
-                "the state is near its quota, above which it cannot grow; delete data, or raise the quota",
+                "the state is near its quota, which limits its growth; delete data, or raise the quota",
                 "the quota is above the 256.0 MiB that the replicas' memory and volumes hold safely",
-                "r1: low on disk space (512 B of 1.0 GiB free); the service accepts only deletes",
+                "r1: low on disk space (512 B of 1.0 GiB free); writes other than deletes may be refused",
             ]
         );
     }

@@ -87,8 +87,8 @@ fn is_disk_low(report: &StatusReport) -> bool {
 fn disk(service: &Service, observed: &Observed) -> Option<String> {
     let pods = pods_where(service, observed, is_disk_low)?;
     Some(format!(
-        "the disk of {pods} is nearly full, so writes that do not shrink the state are refused; delete data, or raise \
-         spec.storage.size"
+        "the disk of {pods} is nearly full, so writes that do not shrink the state may be refused; delete data, or \
+         raise spec.storage.size"
     ))
 }
 

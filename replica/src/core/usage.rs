@@ -12,7 +12,7 @@ pub(super) fn log_changes(before: &Status, status: &Status) {
     }
     let free_bytes = usage.resources.map(|resources| resources.disk_free_bytes);
     match (before.usage.disk_low, usage.disk_low) {
-        (false, true) => tracing::warn!(free_bytes, "low on disk space; the service accepts only deletes"),
+        (false, true) => tracing::warn!(free_bytes, "low on disk space; writes other than deletes may be refused"),
         (true, false) => tracing::info!(free_bytes, "disk space recovered"),
         _ => {}
     }

@@ -28,7 +28,7 @@ impl UsageMetrics {
                 "Largest state that this replica's memory and volume hold safely",
                 &self.capacity_bytes,
             ),
-            ("disk_low", "1 if this replica's volume is so full that the service accepts only deletes", &self.disk_low),
+            ("disk_low", "1 if this replica's volume has only its reserve for deletes left", &self.disk_low),
         ] {
             registry.register(name, help, gauge.clone());
         }

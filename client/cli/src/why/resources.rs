@@ -16,7 +16,7 @@ pub fn findings(rows: &[Row], context: &Context) -> Vec<Finding> {
 
 fn disk(row: &Row, context: &Context) -> Option<Finding> {
     row.usage.filter(|usage| usage.disk_low)?;
-    let message = "the disk is nearly full, so writes that do not shrink the state are refused";
+    let message = "the disk is nearly full, so writes that do not shrink the state may be refused";
     let next = match context.has_operator {
         true => "delete data, or raise spec.storage.size; the storage class must allow volume expansion",
         false => "delete data, or free up space on the disk",

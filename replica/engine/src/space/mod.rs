@@ -6,6 +6,7 @@
 //! - It logs the smallest capacity as the automatic quota, once the state approaches it.
 //! - It requests a snapshot when that would free space on a tight disk.
 //! - It holds writes back while a disk has no space for them, and refuses them if that lasts.
+//! - It continues without a voter whose disk stays full while a quorum has ample space.
 //!
 //! Without measurements the component does nothing.
 //!
@@ -21,7 +22,7 @@ mod disk;
 mod recent;
 mod screen;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use lockstep_consensus::Moment;
 use lockstep_types::{Capacity, FeatureLevel, Height, Slot};
@@ -40,6 +41,9 @@ use crate::execution::Summary;
 const REPORT_LIFETIME: u64 = 2_000_000;
 /// The space that a block may need in the log beyond its body, because a batch is padded to whole disk blocks.
 const BLOCK_OVERHEAD: u64 = 4096;
+/// The segments of writable space that show a disk to be in a different situation than a full one. Equal volumes differ
+/// by less once snapshots have freed what they can.
+const AMPLE_SEGMENTS: u64 = 2;
 
 /// A measurement of the host.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -84,7 +88,7 @@ pub struct Usage {
     pub capacity_bytes: Option<u64>,
     /// The last measurement.
     pub resources: Option<Resources>,
-    /// True if this replica's disk makes the service refuse writes.
+    /// True if this replica's disk has only its reserve left.
     pub disk_low: bool,
 }
 
@@ -129,6 +133,8 @@ pub(crate) struct Space {
     own: Option<(Resources, SpaceReport)>,
     /// The last report of each voter, with the time of its arrival.
     reports: BTreeMap<Slot, (Moment, SpaceReport)>,
+    /// The voters whose full disks do not limit the service's writes.
+    left_behind: BTreeSet<Slot>,
     recent: RecentBlocks,
     /// The last capacity that this replica proposed, with the height of its block.
     proposed: Option<(Height, Capacity)>,
@@ -145,6 +151,7 @@ impl Space {
             budget: DiskBudget::new(segment_bytes, state.stats.snapshot_bytes),
             own: None,
             reports: BTreeMap::new(),
+            left_behind: BTreeSet::new(),
             recent: RecentBlocks::default(),
             proposed: None,
             snapshot_height: Height::ZERO,
@@ -175,15 +182,33 @@ impl Space {
         self.own = Some((resources, report));
         self.recent.expire(now, REPORT_LIFETIME);
         self.reports.retain(|slot, _| consensus.is_voter(*slot));
+        self.left_behind.retain(|slot| consensus.is_voter(*slot));
         self.on_report(now, consensus.me(), report, consensus);
         (report, is_tight)
     }
 
     pub fn on_report(&mut self, now: Moment, from: Slot, report: SpaceReport, consensus: &impl ConsensusView) {
-        if consensus.is_voter(from) {
-            self.reports.insert(from, (now, report));
-            self.has_news = true;
+        if !consensus.is_voter(from) {
+            return;
         }
+        self.reports.insert(from, (now, report));
+        self.has_news = true;
+        // The decision stands until the disk recovers, because the space on the other disks varies between snapshots.
+        if report.level == DiskLevel::Normal {
+            self.left_behind.remove(&from);
+        } else if self.quorum_has_ample_space(now, consensus) {
+            self.left_behind.insert(from);
+        }
+    }
+
+    fn fresh_reports(&self, now: Moment) -> impl Iterator<Item = (Slot, &SpaceReport)> {
+        let fresh = self.reports.iter().filter(move |(_, (at, _))| now.since(*at) <= REPORT_LIFETIME);
+        fresh.map(|(slot, (_, report))| (*slot, report))
+    }
+
+    fn quorum_has_ample_space(&self, now: Moment, consensus: &impl ConsensusView) -> bool {
+        let ample = self.fresh_reports(now).filter(|(_, it)| it.writable_bytes >= AMPLE_SEGMENTS * self.segment_bytes);
+        consensus.is_quorum(&ample.map(|(slot, _)| slot).collect())
     }
 
     /// Returns whether the leader should make a plan even if it has nothing else to propose.
@@ -202,10 +227,12 @@ impl Space {
     ) -> Plan {
         self.has_news = false;
         let (mut level, mut has_space, mut snapshot) = (DiskLevel::Normal, true, false);
-        for (_, report) in self.reports.values().filter(|(at, _)| now.since(*at) <= REPORT_LIFETIME) {
-            level = level.max(report.level);
-            has_space &= report.writable_bytes > self.recent.bytes_above(report.head);
+        for (voter, report) in self.fresh_reports(now) {
             snapshot |= report.wants_snapshot.is_some_and(|applied| applied >= self.snapshot_height);
+            if !self.left_behind.contains(&voter) {
+                level = level.max(report.level);
+                has_space &= report.writable_bytes > self.recent.bytes_above(report.head);
+            }
         }
         let admission = match level {
             DiskLevel::Normal if has_space => Admission::Open,

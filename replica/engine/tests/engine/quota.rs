@@ -51,6 +51,14 @@ fn measure(group: &mut Group, resources: Resources, milliseconds: u64) {
     }
 }
 
+/// Runs for `milliseconds` while all replicas measure `resources`.
+fn measure_all(group: &mut Group, resources: Resources, milliseconds: u64) {
+    for _ in 0..milliseconds / 100 {
+        (1..=3).for_each(|at| group.deliver(at, Event::Measured(resources)));
+        group.run_for_ms(100);
+    }
+}
+
 fn put(key: u32) -> Bytes {
     KvRequest::Put { key: key.to_string().into(), value: vec![b'x'; 50_000].into() }.encode()
 }
@@ -145,7 +153,7 @@ fn write_waits_for_space_that_is_freed_soon() {
 fn full_disk_accepts_only_deletes_and_keeps_other_writes_out_of_the_log() {
     let mut group = group_of(FeatureLevel::LATEST);
     fill(&mut group, 0..1);
-    measure(&mut group, FULL, 2_200);
+    measure_all(&mut group, FULL, 2_200);
     assert!(group.status(group.follower()).usage.disk_low);
     let Answer::Outcome(Outcome::SessionOpened { session }) = ask(&mut group, Command::OpenSession { nonce: [1; 16] })
     else {
@@ -177,9 +185,37 @@ fn full_disk_declines_writes_while_a_member_has_no_quotas() {
 }
 
 #[test]
-fn full_disk_of_a_stopped_replica_does_not_hold_up_the_others() {
+fn one_full_disk_only_pauses_writes_if_the_others_have_space() {
     let mut group = group_of(FeatureLevel::LATEST);
     measure(&mut group, FULL, 2_200);
+    assert!(group.status(group.follower()).usage.disk_low);
+    assert_eq!(ask(&mut group, Command::Plain { body: put(0) }), replied(&KvReply::Written { version: 1 }));
+    assert_eq!(group.status(group.leader().unwrap()).feature_level, FeatureLevel::BASE);
+
+    // Once the disk has recovered, it counts again.
+    measure(&mut group, LARGE, 100);
+    measure(&mut group, FULL, 100);
+    let token = group.send(group.follower(), plain(put(0)));
+    measure(&mut group, FULL, 500);
+    assert_eq!(group.answers.get(&token), None);
+}
+
+#[test]
+fn first_full_disk_stops_writes_if_the_others_are_nearly_full() {
+    let mut group = group_of(FeatureLevel::LATEST);
+    let (follower, nearly_full) = (group.follower(), Resources { disk_free_bytes: 3 * SEGMENT_BYTES, ..LARGE });
+    for _ in 0..22 {
+        (1..=3).for_each(|at| group.deliver(at, Event::Measured(if at == follower { FULL } else { nearly_full })));
+        group.run_for_ms(100);
+    }
+    assert!(!group.status(group.leader().unwrap()).usage.disk_low);
+    assert_eq!(ask(&mut group, Command::Plain { body: put(0) }), failed(FailureCode::DiskFull));
+}
+
+#[test]
+fn full_disk_of_a_stopped_replica_does_not_hold_up_the_others() {
+    let mut group = group_of(FeatureLevel::LATEST);
+    measure(&mut group, FULL, 100);
     group.down(group.follower());
     group.run_for_ms(2_100);
     group.write(1);

@@ -35,8 +35,8 @@ pub(super) struct Workload {
     old_releases: Vec<usize>,
     /// In a calm run, the view in which the first code was activated.
     calm_view: Option<View>,
-    /// The replica whose disk reports little space, and the free space in segments.
-    low_disk: Option<(usize, u64)>,
+    /// The replica whose disk reports little space, or `None` for all, and the free space in segments.
+    low_disk: Option<(Option<usize>, u64)>,
 }
 
 impl Workload {

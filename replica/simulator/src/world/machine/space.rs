@@ -8,8 +8,8 @@ use lockstep_engine::Resources;
 
 use super::*;
 
-/// The free segments of a disk that is critical, low or only tight.
-const FREE_SEGMENTS: [u64; 4] = [0, 2, 2, 4];
+/// The free segments of disks that are critical, low or only tight, and whether all disks are alike.
+const SHORTAGES: [(u64, bool); 4] = [(0, true), (2, true), (2, false), (4, false)];
 const AMPLE_BYTES: u64 = 1 << 30;
 
 impl World {
@@ -24,7 +24,8 @@ impl World {
                 self.send_command(0, target, Command::SetQuota { bytes });
             }
             _ if self.workload.low_disk.is_none() => {
-                self.workload.low_disk = Some((target, self.random.pick(&FREE_SEGMENTS)));
+                let (segments, affects_all) = self.random.pick(&SHORTAGES);
+                self.workload.low_disk = Some(((!affects_all).then_some(target), segments));
             }
             5 => self.workload.low_disk = None,
             _ => {}
@@ -40,7 +41,8 @@ impl World {
         if !matches!(self.hosts[replica].state, State::Up { .. }) || self.workload.old_releases.contains(&replica) {
             return Ok(());
         }
-        let low = self.workload.low_disk.filter(|(low, _)| *low == replica && self.phase == Phase::Chaos);
+        let low = self.workload.low_disk.filter(|(only, _)| only.is_none_or(|only| only == replica));
+        let low = low.filter(|_| self.phase == Phase::Chaos);
         let resources = Resources {
             memory_bytes: Some(AMPLE_BYTES),
             disk_total_bytes: AMPLE_BYTES,
