@@ -1233,6 +1233,16 @@ spec:
                   rule: "!has(self.labels) || self.labels.all(key, !key.startsWith('app.kubernetes.io/') && !key.contains('lockstep.dev/'))"
                 - message: pod.annotations must not use the reserved prefix lockstep.dev/
                   rule: "!has(self.annotations) || self.annotations.all(key, !key.contains('lockstep.dev/'))"
+              quota:
+                description: |-
+                  The size above which the state cannot grow, such as 2Gi. Reads and deletes still work above it. By default it is
+                  derived from the replicas' memory limit and volumes. A change takes effect without a restart.
+                maxLength: 32
+                nullable: true
+                x-kubernetes-int-or-string: true
+                x-kubernetes-validations:
+                - message: quota must be a quantity from 1Mi to 1Pi; omit it for the automatic quota
+                  rule: "(self != string(self) || isQuantity(self)) && !(self == string(self) ? quantity(self) : quantity('0').add(self)).isLessThan(quantity('1Mi')) && !(self == string(self) ? quantity(self) : quantity('0').add(self)).isGreaterThan(quantity('1Pi'))"
               replicas:
                 description: |-
                   The number of voting replicas: 1, 3, 5 or 7. A service of 2f+1 replicas tolerates f failures. It can be changed,

@@ -31,6 +31,7 @@ mod object;
 mod observe;
 mod observed;
 mod obstacles;
+mod quota;
 mod reconcile;
 mod replicas;
 mod report;

@@ -11,7 +11,8 @@
 //! 5. **Build** the desired objects, sized for the observed membership ([`build`](mod@crate::build)).
 //! 6. **Decide** on at most one action ([`decide`](mod@crate::decide)).
 //! 7. **Admit** the action under the limit on concurrent rollouts.
-//! 8. **Deliver** WebAssembly code: start or check the background task that does so ([`code`](crate::code)).
+//! 8. **Deliver** WebAssembly code: start or check the background task that does so ([`code`](crate::code)). Also
+//!    set the [`quota`].
 //! 9. **Report** the observation, the decision, the code and any [`obstacles`] in the status ([`conditions`],
 //!    [`report`]).
 //! 10. **Apply** the action ([`apply`](crate::apply)).
@@ -39,7 +40,7 @@ use crate::observed::Observed;
 use crate::obstacles::Obstacles;
 use crate::state::ServiceState;
 use crate::validate::{Service, validate};
-use crate::{build, conditions, introductions, observe, obstacles, report};
+use crate::{build, conditions, introductions, observe, obstacles, quota, report};
 
 /// The result of a reconcile that did not fail.
 #[derive(Debug, PartialEq, Eq)]
@@ -113,6 +114,8 @@ pub async fn reconcile(context: &Context, target: &Target, state: &mut ServiceSt
 
     // 8. Deliver.
     let progress = state.code.step(context, &service, &observed, now);
+    // A refusal is expected while replicas start or are upgraded.
+    let quota_problem = quota::apply(&service, &observed).await.filter(|_| decision == Decision::Converged);
 
     // 9. Report.
     let (subject, time) = (conditions::subject(&decision, &history), report::now());
@@ -120,7 +123,9 @@ pub async fn reconcile(context: &Context, target: &Target, state: &mut ServiceSt
     if let Some(progress) = &progress {
         conditions::add_code(&mut status, &service, &observed, progress, &time);
     }
-    let Obstacles { problems, may_create } = find_obstacles(context, &service, &observed, &subject, state, now).await;
+    let Obstacles { mut problems, may_create } =
+        find_obstacles(context, &service, &observed, &subject, state, now).await;
+    problems.extend(quota_problem);
     conditions::add_problems(&mut status, &service, &observed, &problems, &time);
     if matches!(&*subject, Decision::Wait(Wait::Stopping(_) | Wait::Stopped)) {
         // A stopped service must not raise the alert for services that are not ready.

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
+use std::num::NonZeroU64;
 use std::time::Duration;
 
 use futures::future::join_all;
@@ -13,6 +14,9 @@ use crate::observed::{Diverged, Members, Replica};
 
 /// The timeout of a status call. A replica answers without consulting its peers, so this only allows for a busy node.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The timeout for setting the quota. It is short because the call delays the rest of the reconcile.
+const QUOTA_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The maximum lag, in blocks, at which a standby counts as caught up. A ready voter may lag considerably more.
 const CAUGHT_UP_LAG: u64 = 64;
@@ -72,6 +76,11 @@ pub async fn change_members(address: &str, token: &str, change: Change, epoch: E
 /// Tells the replica at `address` to join the service in `slot`. Idempotent.
 pub async fn join(address: &str, token: &str, genesis: &Genesis, slot: Slot) -> Result<(), AdminError> {
     AdminClient::connect(address, Some(token))?.join(genesis, slot).await.map(|_created| ())
+}
+
+/// Sets the service's quota through the replica at `address`. `None` selects the automatic quota. Idempotent.
+pub async fn set_quota(address: &str, token: &str, bytes: Option<NonZeroU64>) -> Result<(), AdminError> {
+    AdminClient::connect(address, Some(token))?.with_timeout(QUOTA_TIMEOUT).set_quota(bytes).await
 }
 
 fn read(status: ReplicaStatus, not_ready_code: Option<NotReadyCode>) -> Replica {

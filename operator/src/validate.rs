@@ -3,6 +3,7 @@
 //! The API server already enforces the CRD's rules. They run here again because the installed CRD may be older than the
 //! operator, or may have been edited.
 
+use std::num::NonZeroU64;
 use std::time::Duration;
 
 use jiff::SignedDuration;
@@ -54,6 +55,8 @@ pub struct Service {
     pub snapshot_bytes: u64,
     /// The bytes of log that the leader retains for a connected replica that lags.
     pub retain_bytes: u64,
+    /// The quota in bytes. `None` selects the automatic one.
+    pub quota: Option<NonZeroU64>,
     /// The storage class. `None` selects the cluster's default.
     pub storage_class: Option<String>,
     /// True if the volumes outlive the resource.
@@ -186,6 +189,7 @@ pub fn validate(resource: &ReplicatedService, defaults: &Defaults) -> Result<Ser
         size_bytes,
         snapshot_bytes: bytes(spec.snapshots.every())?,
         retain_bytes: bytes(spec.snapshots.retain_log())?,
+        quota: spec.quota_bytes().map_err(|wrong| Invalid::Spec(vec![wrong]))?,
         storage_class: spec.storage.storage_class_name.clone(),
         keep_volumes: match spec.storage.on_delete {
             OnDelete::Keep => true,

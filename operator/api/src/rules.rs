@@ -162,6 +162,9 @@ pub const EVERY_BYTES_FIXED: Rule = (
 /// Limits the range of `spec.snapshots.retainLogBytes`.
 pub const RETAIN_LOG_BYTES_QUANTITY: Rule =
     (size_between!("0", "1Pi"), "retainLogBytes must be a quantity from 0 to 1Pi; the default is 256Mi");
+/// Limits the range of `spec.quota`.
+pub const QUOTA_QUANTITY: Rule =
+    (size_between!("1Mi", "1Pi"), "quota must be a quantity from 1Mi to 1Pi; omit it for the automatic quota");
 /// Requires `spec.storage.replaceAfter` to be a duration with one unit.
 pub const REPLACE_AFTER: Rule = (
     "self.matches('^[1-9][0-9]{0,5}[smh]$')",

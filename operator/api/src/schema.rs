@@ -28,6 +28,11 @@ pub(crate) fn size<'de, D: Deserializer<'de>>(deserializer: D) -> Result<String,
     Quantity::deserialize(deserializer).map(|quantity| quantity.0)
 }
 
+/// Decodes an optional [`Size`] as text.
+pub(crate) fn optional_size<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<String>, D::Error> {
+    Ok(Option::<Quantity>::deserialize(deserializer)?.map(|quantity| quantity.0))
+}
+
 /// The schema of a request or a limit. As in a pod, it can be a string or any number, such as `cpu: 0.5`.
 pub(crate) struct ResourceAmount;
 

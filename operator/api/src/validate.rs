@@ -138,6 +138,20 @@ mod tests {
     }
 
     #[test]
+    fn quota_is_an_optional_size() {
+        let with = |quota: &str| format!("replicas: 3\n  quota: {quota}");
+        let bytes = |changes: &[(&str, &str)]| resource::parse(&yaml(changes)).unwrap().spec.quota_bytes().unwrap();
+        assert_eq!(bytes(&[]), None);
+        for quota in ["2Mi", "2097152"] {
+            assert_eq!(bytes(&[("replicas: 3", &with(quota))]).map(u64::from), Some(2 << 20));
+        }
+        for quota in ["0", "1Ki", "auto"] {
+            let expected = format!("spec.quota: {}", rules::QUOTA_QUANTITY.1);
+            assert_eq!(resource::parse(&yaml(&[("replicas: 3", &with(quota))])), Err(vec![expected]));
+        }
+    }
+
+    #[test]
     fn unknown_fault_model_is_rejected() {
         let errors = errors_after(&[("Crash", "Byzantine")]);
         assert!(errors[0].contains("Byzantine") && errors[0].contains("Crash"), "{errors:?}");

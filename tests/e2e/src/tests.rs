@@ -10,6 +10,7 @@ mod deleted_claim;
 mod divergence;
 mod edited;
 mod faults;
+mod full;
 mod handled;
 mod invalid;
 mod kubectl;
@@ -272,6 +273,13 @@ pub const TESTS: &[Test] = &[
         suite: Suite::Long,
         concurrent: false,
         run: |scope, _| Box::pin(divergence::run(scope)),
+    },
+    Test {
+        name: "full",
+        description: "a service that is filled to its memory and disk limits recovers by deletes alone",
+        suite: Suite::Long,
+        concurrent: false,
+        run: |scope, _| Box::pin(full::run(scope)),
     },
     // This test is last because it restricts the operator to one namespace.
     Test {

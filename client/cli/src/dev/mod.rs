@@ -12,6 +12,7 @@
 //! | [`fleet`] | starts, restarts and stops the replica processes |
 //! | [`monitor`] | polls the replicas and prints what changes |
 //! | [`code`] | uploads and upgrades a user's state machine |
+//! | [`quota`] | applies `spec.quota` |
 //! | [`guest_log`] | prints that state machine's log |
 //! | [`faults`] | decides which replicas must be replaced |
 //! | [`process`] | spawns a replica and handles signals |
@@ -29,9 +30,11 @@ mod guest_log;
 mod monitor;
 mod ports;
 mod process;
+mod quota;
 mod resource;
 mod running;
 
+use std::num::NonZeroU64;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -101,6 +104,7 @@ pub async fn run(args: DevArgs) -> Result<(), CliError> {
             "spec.replicas is 0, so the service is stopped; set it to 1, 3, 5 or 7".to_owned(),
         ));
     }
+    let quota = service.spec.quota_bytes().map_err(CliError::Usage)?;
     let ports = Ports::new(args.port_base, replicas).map_err(CliError::Usage)?;
     let dir = args.data_dir.clone().unwrap_or_else(|| Path::new(SERVICES_DIR).join(&name));
     let directory = ServiceDir::open(dir, &service).map_err(CliError::Failed)?;
@@ -123,14 +127,14 @@ pub async fn run(args: DevArgs) -> Result<(), CliError> {
     let result = match (bootstrap(&service, &directory, saved, &mut fleet).await, machine) {
         (Ok(genesis), Some((code, mut log))) => {
             let result = tokio::select! {
-                result = serve_code(&args, &genesis, code, &mut fleet, started) => result,
+                result = serve_code(&args, &genesis, quota, code, &mut fleet, started) => result,
                 never = log.follow() => match never {},
             };
             // The last lines may explain why the first migration failed.
             log.print_new_lines();
             result
         }
-        (Ok(genesis), None) => serve(&args, &genesis, &mut fleet, started).await,
+        (Ok(genesis), None) => serve(&args, &genesis, quota, &mut fleet, started).await,
         (Err(reason), _) => Err(reason),
     };
     fleet.stop().await;
@@ -194,8 +198,15 @@ async fn bootstrap(
 }
 
 /// Waits for a leader, then runs the demo or monitors the service.
-async fn serve(args: &DevArgs, genesis: &Genesis, fleet: &mut Fleet, started: Instant) -> Result<(), StopReason> {
+async fn serve(
+    args: &DevArgs,
+    genesis: &Genesis,
+    quota: Option<NonZeroU64>,
+    fleet: &mut Fleet,
+    started: Instant,
+) -> Result<(), StopReason> {
     let leader = fleet.leader(genesis, STARTUP_TIMEOUT).await?;
+    quota::apply(fleet, leader, quota).await?;
     print_ready(args, fleet, leader, started.elapsed(), &["kv put colour blue", "kv get colour", "status"]);
     if args.demo {
         return demo::run(fleet, args.kills).await;
@@ -207,12 +218,14 @@ async fn serve(args: &DevArgs, genesis: &Genesis, fleet: &mut Fleet, started: In
 async fn serve_code(
     args: &DevArgs,
     genesis: &Genesis,
+    quota: Option<NonZeroU64>,
     mut code: CodeSource,
     fleet: &mut Fleet,
     started: Instant,
 ) -> Result<(), StopReason> {
     // After a restart, a replica is ready only once it has compiled the active code.
-    fleet.leader(genesis, COMPILE_TIMEOUT).await?;
+    let leader = fleet.leader(genesis, COMPILE_TIMEOUT).await?;
+    quota::apply(fleet, leader, quota).await?;
     let admins = fleet.replicas.iter().map(|replica| replica.admin.clone().with_timeout(UPLOAD_CODE_TIMEOUT));
     let deployer = Deployer { admins: admins.collect(), timeout: STARTUP_TIMEOUT };
     fleet.supervise_until(code.start(&deployer)).await??;

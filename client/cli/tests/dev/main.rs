@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `serving` | startup, shutdown, keys and snapshots |
 //! | `keys` | binary keys and values, and ranges of keys |
+//! | `quota` | the quota in the resource and on the command line |
 //! | `members` | leadership transfer and membership changes |
 //! | `damage` | damaged, lost and copied data |
 //! | `interruption` | signals, hung replicas and closed pipes |
@@ -21,6 +22,7 @@ mod keys;
 mod machine;
 mod members;
 mod output;
+mod quota;
 mod serving;
 mod support;
 mod validation;

@@ -43,6 +43,7 @@ pub const REASONS: &[(&str, &str)] = &[
     ("Stopped", "`spec.replicas` is 0; the members and their volumes are kept"),
     ("DiskNearlyFull", "a replica's volume is nearly full"),
     ("QuotaNearlyFull", "the state has reached 90% of its quota, or more"),
+    ("QuotaNotApplied", "the service refuses `spec.quota`, for example because its release has no quotas"),
     ("ConnectionLimitReached", "a replica is at its connection limit, or has refused a client within a minute"),
     ("SnapshotsFailing", "a replica cannot write, read or fetch snapshots"),
     ("TimersFailing", "a timer handler of the state machine fails"),

@@ -1,9 +1,12 @@
 //! The current spec of a `ReplicatedService`. The doc comments become the field descriptions in the CRD.
 
+use std::num::NonZeroU64;
+
 use kube::{CustomResource, KubeSchema};
 use serde::{Deserialize, Serialize};
 
 use super::{PodSettings, ServiceSettings, Status, Wasm};
+use crate::quantity::Amount;
 use crate::spec::{FaultModel, ImagePullPolicy, Snapshots, Storage};
 use crate::{rules, schema};
 
@@ -96,6 +99,13 @@ pub struct Spec {
     #[serde(default)]
     pub snapshots: Snapshots,
 
+    /// The size above which the state cannot grow, such as 2Gi. Reads and deletes still work above it. By default it is
+    /// derived from the replicas' memory limit and volumes. A change takes effect without a restart.
+    #[serde(default, deserialize_with = "schema::optional_size", skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "schema::Size")]
+    #[x_kube(validation = rules::QUOTA_QUANTITY)]
+    pub quota: Option<String>,
+
     /// The id (32 hexadecimal digits) of an earlier service whose retained volumes this resource adopts. Omit it for a
     /// new service.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -128,6 +138,18 @@ pub struct Spec {
     /// Settings for the Service that clients connect to.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub service: Option<ServiceSettings>,
+}
+
+impl Spec {
+    /// Returns `quota` as a number of bytes, or `None` for the automatic quota.
+    ///
+    /// # Errors
+    /// The validation message, if the field is not a positive quantity that fits in a `u64`.
+    pub fn quota_bytes(&self) -> Result<Option<NonZeroU64>, String> {
+        let Some(quota) = &self.quota else { return Ok(None) };
+        let bytes = Amount::parse(quota).and_then(Amount::bytes).and_then(NonZeroU64::new);
+        bytes.map(Some).ok_or_else(|| format!("spec.quota: {}", rules::QUOTA_QUANTITY.1))
+    }
 }
 
 /// The state machine that the replicas run.

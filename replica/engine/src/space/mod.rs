@@ -260,6 +260,7 @@ impl Space {
     /// Records the block that followed from a plan.
     pub fn on_proposed(&mut self, now: Moment, height: Height, body_bytes: usize, plan: &Plan) {
         if self.own.is_some() {
+            self.recent.expire(now, REPORT_LIFETIME);
             self.recent.push(now, height, body_bytes as u64 + BLOCK_OVERHEAD);
         }
         if let Some(capacity) = plan.capacity {

@@ -36,6 +36,8 @@ pub(crate) struct MachineChecker {
     stale_head: Height,
     /// The maximum rate of a replica's clock, per mille.
     clock_rate: u64,
+    /// Whether disks report little space in this run.
+    is_cramped: bool,
 }
 
 impl MachineChecker {
@@ -48,6 +50,7 @@ impl MachineChecker {
             proposed_at: BTreeMap::new(),
             stale_head: Height::ZERO,
             clock_rate: 1_000 + drift,
+            is_cramped: plan.is_cramped,
         }
     }
 
@@ -107,6 +110,11 @@ impl MachineChecker {
         self.model.history.last().expect("the history starts at the genesis").bytes
     }
 
+    /// Returns true if an administrator's quota is in force.
+    pub fn has_explicit_quota(&self) -> bool {
+        self.model.quota.explicit.is_some()
+    }
+
     /// Returns the status after the block at `height`, which a replica has applied.
     pub fn status_at(&self, height: Height) -> &MachineStatus {
         &self.model.history[height.get() as usize].status
@@ -123,6 +131,11 @@ impl MachineChecker {
             let expected =
                 self.failures.get(&(*session, *sequence)).cloned().map(|failure| Outcome::Failed { failure });
             require!(expected.as_ref() == Some(outcome), OUTCOMES, "{command} gets {outcome:?}, not {expected:?}");
+            return Ok(());
+        }
+        // A plain request is never retried, so the leader refuses it without using the log.
+        let is_disk_full = matches!(outcome, Outcome::Failed { failure } if failure.code == FailureCode::DiskFull);
+        if self.is_cramped && is_disk_full && matches!(command, Command::Plain { .. }) {
             return Ok(());
         }
         // The leader may have replaced the command with a refusal.

@@ -52,7 +52,7 @@ pub(super) struct MachineModel {
     sessions: BTreeMap<SessionId, u64>,
     /// The key-value requests that have succeeded, for their size.
     key_values: Model,
-    quota: Quota,
+    pub quota: Quota,
     /// The steps of the current block.
     steps: u64,
     result: BlockResult,

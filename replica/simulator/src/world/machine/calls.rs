@@ -122,7 +122,11 @@ impl World {
 
     /// Passes a call to a replica's engine. An old release does not have these calls.
     pub(super) fn deliver_call(&mut self, target: usize, call: Call) -> Result<(), Violation> {
-        let is_late = self.phase != Phase::Chaos && !self.lacks_code();
+        let may_be_late = match &call {
+            Call::Command(Command::SetQuota { bytes }) => bytes.is_none(),
+            _ => self.lacks_code(),
+        };
+        let is_late = self.phase != Phase::Chaos && !may_be_late;
         let is_up = matches!(self.hosts[target].state, State::Up { .. });
         if is_late || !is_up || self.workload.old_releases.contains(&target) {
             return Ok(());

@@ -35,6 +35,11 @@ impl World {
     pub(super) fn measure_all(&mut self) {
         self.schedule(SECOND / 4, WorkloadEvent::MeasureAll);
         (0..self.hosts.len()).for_each(|replica| self.schedule(0, WorkloadEvent::Measure { replica }));
+        // The clients can finish only without a quota.
+        if self.phase != Phase::Chaos && self.machine_checker().has_explicit_quota() {
+            let target = self.victim();
+            self.schedule(0, WorkloadEvent::Arrive { target, call: Call::Command(Command::SetQuota { bytes: None }) });
+        }
     }
 
     pub(super) fn measure(&mut self, replica: usize) -> Result<(), Violation> {

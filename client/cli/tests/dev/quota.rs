@@ -1,0 +1,32 @@
+//! Tests of `spec.quota` and the `quota` command.
+
+use std::fs;
+
+use tempfile::TempDir;
+
+use crate::support::*;
+
+#[test]
+fn quota_of_the_resource_is_applied_and_can_be_changed() {
+    let (dir, base) = (TempDir::new().unwrap(), ports());
+    let (file, example) = (dir.path().join("quota.yaml"), fs::read_to_string(example()).unwrap());
+    fs::write(&file, example.replace("replicas: 3", "replicas: 1\n  quota: 1Mi")).unwrap();
+    let mut dev = Dev::start_of(&file, &dir, base);
+    dev.wait_for("ready after");
+    let quota = |args: &[&str], is_automatic: bool| {
+        let shown = json(&dir, base, args);
+        assert_eq!(shown["quotaAutomatic"], is_automatic, "{shown}");
+        shown["quotaBytes"].clone()
+    };
+    assert_eq!(quota(&["quota"], false), 1 << 20);
+
+    let (value, endpoint) = ("v".repeat(100_000), format!("127.0.0.1:{base}"));
+    (0..10).for_each(|key| put(base, &key.to_string(), &value));
+    let refused = lockstep(&["kv", "put", "last", &value, "--endpoints", &endpoint]);
+    let text = String::from_utf8(refused.stderr).unwrap();
+    assert!(!refused.status.success() && text.contains("quota"), "{text}");
+
+    assert_eq!(quota(&["quota", "set", "2Mi"], false), 2 << 20);
+    put(base, "last", &value);
+    quota(&["quota", "set", "auto"], true);
+}

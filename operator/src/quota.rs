@@ -1,0 +1,54 @@
+//! Keeps the quota of a service equal to `spec.quota`.
+//!
+//! The quota is part of the replicated state, so a change needs no restart and is independent of the decision.
+
+use std::num::NonZeroU64;
+
+use lockstep_client::Usage;
+
+use crate::conditions::Problem;
+use crate::observed::{Observed, Token};
+use crate::replicas;
+use crate::validate::Service;
+
+/// The reason while the service does not accept `spec.quota`.
+pub const QUOTA_NOT_APPLIED: &str = "QuotaNotApplied";
+
+/// Sets the quota if the leader reports a different one. Returns the problem if that fails.
+pub async fn apply(service: &Service, observed: &Observed) -> Option<Problem> {
+    let leader = observed.leader(service.recorded.as_ref()?)?;
+    let usage = observed.details.reports.get(&leader)?.usage;
+    let (Token::Present(token), Some(address)) = (&observed.token, observed.addresses.get(&leader)) else {
+        return None;
+    };
+    if explicit_quota(usage) == service.quota {
+        return None;
+    }
+    let cause = if usage.is_none() {
+        "the replicas run a release without quotas; upgrade spec.image or remove spec.quota".to_owned()
+    } else {
+        let result = replicas::set_quota(address, token.trim(), service.quota).await;
+        let (service, namespace, bytes) = (&service.name, &service.namespace, service.quota);
+        result.inspect(|()| tracing::info!(%service, %namespace, ?bytes, "set the quota")).err()?.to_string()
+    };
+    Some(Problem { reason: QUOTA_NOT_APPLIED, message: format!("spec.quota is not in force: {cause}") })
+}
+
+fn explicit_quota(usage: Option<Usage>) -> Option<NonZeroU64> {
+    usage.filter(|usage| !usage.quota_automatic)?.quota_bytes.and_then(NonZeroU64::new)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn automatic_quota_and_old_release_match_an_absent_field() {
+        let mut usage = Usage::default();
+        usage.quota_bytes = Some(1 << 20);
+        assert_eq!(explicit_quota(Some(usage)), NonZeroU64::new(1 << 20));
+        usage.quota_automatic = true;
+        assert_eq!(explicit_quota(Some(usage)), None);
+        assert_eq!(explicit_quota(None), None);
+    }
+}
