@@ -10,8 +10,9 @@ use lockstep_wire::{WireError, convert, limits, v1};
 use tokio::sync::mpsc;
 use tokio::task::AbortHandle;
 use tokio_stream::wrappers::UnboundedReceiverStream;
-use tonic::Status;
+use tonic::metadata::MetadataValue;
 use tonic::transport::Channel;
+use tonic::{Request, Status};
 
 use crate::endpoint;
 
@@ -138,7 +139,9 @@ async fn run(
     let (frames, outbound) = mpsc::unbounded_channel();
     let link = Link { frames, channel };
     let _ = events.send(Event::Up { target, link, located });
-    let response = client.exchange(UnboundedReceiverStream::new(outbound)).await;
+    let mut request = Request::new(UnboundedReceiverStream::new(outbound));
+    request.metadata_mut().insert(limits::ACCEPT_FAILURES, MetadataValue::from_static("true"));
+    let response = client.exchange(request).await;
     let mut inbound = response.map_err(|status| describe_status(&status))?.into_inner();
     while let Some(frame) = inbound.message().await.map_err(|status| describe_status(&status))? {
         let _ = events.send(Event::Answers { target, responses: frame.responses });

@@ -163,7 +163,7 @@ impl Router {
             Err(status) => return Ok(not_executed(status).into_http()),
         };
         match target {
-            Target::Exchange => return Ok(self.streams.stream(messages, account)),
+            Target::Exchange => return Ok(self.streams.stream(request.headers(), messages, account)),
             Target::Watch => return Ok(Box::pin(self.watches.serve_watch(messages)).await),
             _ => {}
         }

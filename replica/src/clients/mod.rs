@@ -5,6 +5,7 @@
 
 mod call;
 mod call_timeout;
+mod failures;
 mod framing;
 mod http_api;
 mod idempotency;
@@ -38,6 +39,7 @@ pub(crate) use key_value::KeyValueService;
 pub(crate) use machine::MachineService;
 pub(crate) use unary::{not_executed, status};
 
+use self::failures::AcceptsFailures;
 use crate::budget::Account;
 use crate::messages::Messages;
 use crate::process::{Process, Running, Stage};
@@ -58,9 +60,10 @@ impl ClientService {
     }
 
     /// Serves `Exchange` in place of the generated server. [`framing`] explains why.
-    pub fn stream(&self, requests: Messages, account: &Account) -> http::Response<Body> {
+    pub fn stream(&self, headers: &http::HeaderMap, requests: Messages, account: &Account) -> http::Response<Body> {
         let number = self.streams.fetch_add(1, Ordering::Relaxed);
-        framing::response(stream::serve(Arc::clone(&self.process), number, requests, account))
+        let failures = AcceptsFailures::of(headers);
+        framing::response(stream::serve(Arc::clone(&self.process), number, requests, account, failures))
     }
 
     async fn answer(
@@ -93,6 +96,7 @@ impl ClientService {
             }
             None => unary::submit(&self.process, operation, timeout, request_id).await.map_err(status)?,
         };
+        let outcome = AcceptsFailures::of(metadata.as_ref()).adapt(outcome);
         Ok(convert::response(id, lockstep_wire::Answer::Outcome(outcome)))
     }
 }

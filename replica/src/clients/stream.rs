@@ -14,6 +14,7 @@ use tokio::sync::{mpsc, oneshot};
 use tonic::Status;
 
 use crate::budget::Account;
+use crate::clients::failures::AcceptsFailures;
 use crate::clients::framing::Responses;
 use crate::clients::slots::Slots;
 use crate::clients::{self, Prepared};
@@ -30,6 +31,7 @@ pub(super) fn serve(
     number: u64,
     requests: Messages,
     account: &Account,
+    failures: AcceptsFailures,
 ) -> Responses<v1::ServerFrame> {
     let (answers, engine) = mpsc::unbounded_channel();
     let (refusals, refused) = mpsc::unbounded_channel();
@@ -43,8 +45,8 @@ pub(super) fn serve(
     };
     tokio::spawn(reader.read(requests, end));
     let open = OpenStream::new(&process.metrics.client_streams);
-    let writer =
-        Writer { process, engine, refused, ended: Some(ended), slots, sending: 0, ready: VecDeque::new(), _open: open };
+    let (ended, ready) = (Some(ended), VecDeque::new());
+    let writer = Writer { process, failures, engine, refused, ended, slots, sending: 0, ready, _open: open };
     Box::pin(futures::stream::unfold(Some(writer), |writer| async move {
         let mut writer = writer?;
         match writer.next().await {
@@ -173,6 +175,7 @@ impl Reader {
 /// The response half of a stream.
 struct Writer {
     process: Arc<Process>,
+    failures: AcceptsFailures,
     engine: mpsc::UnboundedReceiver<Vec<(u64, Answer)>>,
     refused: mpsc::UnboundedReceiver<v1::Response>,
     /// The status to end the stream with after the last response. None is sent if the client closed its side normally.
@@ -210,6 +213,10 @@ impl Writer {
 
     fn take(&mut self, answers: Vec<(u64, Answer)>) {
         for (id, answer) in answers {
+            let answer = match answer {
+                Answer::Outcome(outcome) => Answer::Outcome(self.failures.adapt(outcome)),
+                answer => answer,
+            };
             self.ready.push_back(convert::response(id, clients::answer(&self.process, answer)));
         }
     }

@@ -4,11 +4,14 @@ use std::fs::{self, File};
 use std::io::Write;
 use std::path::PathBuf;
 
-use lockstep_wire::{Usage, v1};
-use tonic::{Code, Status};
+use lockstep_types::kv::KvRequest;
+use lockstep_types::{Command, Outcome};
+use lockstep_wire::{Answer, Usage, limits, v1};
+use tonic::{Code, Request, Status};
 
 use crate::probe::{exports, logs};
 use crate::service::{Replica, Service, TOKEN, eventually, with_key, with_token};
+use crate::serving::{Stream, command};
 use crate::snapshots::take_snapshot;
 
 const DISK_BYTES: u32 = 56 << 20;
@@ -79,6 +82,28 @@ async fn explicit_quota_refuses_growth_and_survives_a_restart() {
     eventually("the quota is automatic again", || async { set_quota(replica, 0, TOKEN).await.ok() }).await;
     eventually("the second value fits", || async { replica.put("b", &value).await.ok() }).await;
     assert!(usage(replica).await.quota_automatic);
+}
+
+#[tokio::test]
+async fn client_that_does_not_accept_failures_sees_a_refused_write_as_cancelled() {
+    let service = Service::bootstrapped(1).await;
+    let replica = &service.replicas[0];
+    eventually("the quota is set", || async { set_quota(replica, 1, TOKEN).await.ok() }).await;
+    let mut stream = Stream::open(replica).await;
+    let session = stream.open_session(1).await;
+    let body = KvRequest::Put { key: "key".into(), value: "value".into() }.encode();
+    let put = command(2, Command::Execute { session, sequence: 1, acknowledged: 0, body });
+    for request in [put.clone(), command(3, Command::Resolve { session, sequence: 1 })] {
+        assert_eq!(stream.ask(request).await, Answer::Outcome(Outcome::Cancelled));
+    }
+
+    let mut accepting = Request::new(put.clone());
+    accepting.metadata_mut().insert(limits::ACCEPT_FAILURES, "true".parse().expect("a valid header value"));
+    let call = async |request: Request<v1::Request>| {
+        replica.client().call(request).await.expect("the replica is up").into_inner().result
+    };
+    assert!(matches!(call(Request::new(put)).await, Some(v1::response::Result::Cancelled(_))));
+    assert!(matches!(call(accepting).await, Some(v1::response::Result::Failure(it)) if it.code == "quota_exceeded"));
 }
 
 #[tokio::test]

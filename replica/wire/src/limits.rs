@@ -5,6 +5,9 @@ use lockstep_types::limits::{BLOCK_BYTES_MAX, REQUEST_BYTES_MAX, SESSION_WINDOW}
 /// The first version of the peer and client protocol. Later versions of the peer protocol are the feature levels.
 pub const PROTOCOL_VERSION: u32 = 1;
 
+/// The metadata entry by which a caller of the `Client` service says that it knows `Response.failure`.
+pub const ACCEPT_FAILURES: &str = "lockstep-accept-failures";
+
 /// The maximum size of a gRPC message, in either direction and on every service. Set it on clients *and* servers,
 /// because tonic's default limit for decoding is 4 MiB.
 pub const FRAME_BYTES_MAX: usize = 8 << 20;
