@@ -66,7 +66,7 @@ pub(super) struct Assessment {
 pub(super) struct DiskBudget {
     segment_bytes: u64,
     level: DiskLevel,
-    /// While no write fits: the time since which that is so, and the last time at which a snapshot was being written.
+    /// While no write fits: the time since which that is so, and the last time at which a snapshot was under way.
     waiting: Option<(Moment, Moment)>,
     /// The size of the newest agreed snapshot.
     stored_bytes: u64,
@@ -103,21 +103,21 @@ impl DiskBudget {
         // the log, because it could otherwise never be written to.
         let for_snapshot = storage.snapshot_bytes.min(usable.saturating_add(storage.full_segments * segment) / 2);
         let writable_bytes = usable.saturating_sub(for_snapshot);
-        self.update_level(now, writable_bytes, unused, storage.is_writing_snapshot);
 
         let is_tight = usable < 2 * segment + storage.snapshot_bytes + storage.snapshot_bytes / 2;
         let wants_snapshot = self.snapshot_would_help(now, storage) && is_tight;
+        self.update_level(now, writable_bytes, unused, wants_snapshot || storage.is_writing_snapshot);
         Assessment { writable_bytes, level: self.level, is_tight, wants_snapshot }
     }
 
-    fn update_level(&mut self, now: Moment, writable_bytes: u64, unused: u64, is_writing_snapshot: bool) {
+    fn update_level(&mut self, now: Moment, writable_bytes: u64, unused: u64, awaits_snapshot: bool) {
         let enough = if self.level == DiskLevel::Normal { 1 } else { self.segment_bytes / 8 };
         if writable_bytes >= enough {
             (self.level, self.waiting) = (DiskLevel::Normal, None);
             return;
         }
         let (since, active_at) = self.waiting.get_or_insert((now, now));
-        if is_writing_snapshot {
+        if awaits_snapshot {
             *active_at = now;
         }
         if self.level > DiskLevel::Normal || now.since(*active_at) >= WAIT_IDLE || now.since(*since) >= WAIT_MAX {
@@ -144,5 +144,29 @@ impl DiskBudget {
         let has_shrunk = |before: u64| storage.snapshot_bytes + (before / 8).max(SHRINKAGE_MIN) <= before;
         let frees_space = storage.has_uncovered_segment || has_shrunk(self.stored_bytes);
         frees_space && (has_succeeded || has_shrunk(attempt_bytes) || now >= self.retry_at)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn disk_is_not_low_while_its_snapshot_is_still_to_start() {
+        let storage = Storage {
+            active_segment: (5, 0),
+            full_segments: 4,
+            has_uncovered_segment: true,
+            queued_bytes: 0,
+            agreed: Height::ZERO,
+            snapshot_bytes: 0,
+            last_attempt: (Height::ZERO, 0),
+            is_writing_snapshot: false,
+        };
+        let resources = Resources { disk_free_bytes: RESERVE_SEGMENTS << 20, active_segment: 5, ..Default::default() };
+        let mut budget = DiskBudget::new(1 << 20, 0);
+        let levels =
+            [0, 2 * WAIT_IDLE, WAIT_MAX].map(|at| budget.assess(Moment::from_micros(at), &resources, &storage).level);
+        assert_eq!(levels, [DiskLevel::Normal, DiskLevel::Normal, DiskLevel::Low]);
     }
 }

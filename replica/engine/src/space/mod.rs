@@ -211,6 +211,12 @@ impl Space {
         consensus.is_quorum(&ample.map(|(slot, _)| slot).collect())
     }
 
+    /// Returns whether the voters that are up form a quorum without those that are left behind.
+    fn others_are_a_quorum(&self, now: Moment, consensus: &impl ConsensusView) -> bool {
+        let others = self.fresh_reports(now).map(|(slot, _)| slot).filter(|slot| !self.left_behind.contains(slot));
+        consensus.is_quorum(&others.collect())
+    }
+
     /// Returns whether the leader should make a plan even if it has nothing else to propose.
     pub fn has_news(&self) -> bool {
         self.has_news
@@ -227,9 +233,10 @@ impl Space {
     ) -> Plan {
         self.has_news = false;
         let (mut level, mut has_space, mut snapshot) = (DiskLevel::Normal, true, false);
+        let may_leave_behind = !self.left_behind.is_empty() && self.others_are_a_quorum(now, consensus);
         for (voter, report) in self.fresh_reports(now) {
             snapshot |= report.wants_snapshot.is_some_and(|applied| applied >= self.snapshot_height);
-            if !self.left_behind.contains(&voter) {
+            if !(may_leave_behind && self.left_behind.contains(&voter)) {
                 level = level.max(report.level);
                 has_space &= report.writable_bytes > self.recent.bytes_above(report.head);
             }

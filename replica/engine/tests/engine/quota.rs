@@ -201,6 +201,20 @@ fn one_full_disk_only_pauses_writes_if_the_others_have_space() {
 }
 
 #[test]
+fn full_disk_counts_again_when_the_quorum_needs_it() {
+    let mut group = group_of(FeatureLevel::LATEST);
+    measure(&mut group, FULL, 2_200);
+    let (leader, full) = (group.leader().unwrap(), group.follower());
+    group.down(6 - leader - full);
+    for _ in 0..22 {
+        group.deliver(leader, Event::Measured(LARGE));
+        group.deliver(full, Event::Measured(FULL));
+        group.run_for_ms(100);
+    }
+    assert_eq!(group.ask(leader, plain(put(0))), failed(FailureCode::DiskFull));
+}
+
+#[test]
 fn first_full_disk_stops_writes_if_the_others_are_nearly_full() {
     let mut group = group_of(FeatureLevel::LATEST);
     let (follower, nearly_full) = (group.follower(), Resources { disk_free_bytes: 3 * SEGMENT_BYTES, ..LARGE });
