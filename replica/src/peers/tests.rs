@@ -49,8 +49,12 @@ fn hello_identifies_member_or_self() {
 
 #[test]
 fn hello_with_newer_protocol_is_refused() {
-    let hello = v1::PeerHello { protocol_version: 3, ..hello_of(2) };
-    assert!(matches!(peers().identify(&hello), Err(HelloError::Newer { theirs: 3, ours: 2, .. })));
+    let latest = u32::from(FeatureLevel::LATEST.get());
+    let hello = v1::PeerHello { protocol_version: latest + 1, ..hello_of(2) };
+    let Err(HelloError::Newer { theirs, ours, .. }) = peers().identify(&hello) else {
+        panic!("the peer is not refused")
+    };
+    assert_eq!((theirs, ours), (latest + 1, latest));
 }
 
 #[test]

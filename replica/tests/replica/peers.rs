@@ -92,10 +92,11 @@ async fn peer_of_another_service_is_refused() {
 async fn peer_with_newer_protocol_is_refused() {
     let service = Service::bootstrapped(3).await;
     let mut hello = hello(service.genesis.as_ref().expect("the service is bootstrapped"), 1);
-    hello.protocol_version = 3;
+    let latest = u32::from(lockstep_types::FeatureLevel::LATEST.get());
+    hello.protocol_version = latest + 1;
     let refused = call(&service.replicas[0], hello).await.expect_err("a newer protocol");
     assert_eq!(refused.code(), Code::FailedPrecondition);
-    assert!(refused.message().contains("speaks peer protocol 3, newer than 2"), "{refused}");
+    assert!(refused.message().contains(&format!("protocol {}, newer than {latest}", latest + 1)), "{refused}");
     assert!(refused.message().ends_with("upgrade this replica, or downgrade the other one"));
     assert_serves(&service).await;
 }

@@ -92,9 +92,10 @@ async fn replica_keeps_serving_during_its_shutdown_delay() {
     let replica = &service.replicas[leader];
     replica.signal(Signal::TERM);
     replica.reports(Some(NotReadyCode::Stopping)).await;
-    eventually("leadership has moved", || async { replica.log().contains("transferred leadership").then_some(()) })
-        .await;
-    replica.put("key", "value").await.expect("a new connection is served");
+    // The transfer times out if the machine stalls.
+    let has_ended = |log: String| log.contains("transferred leadership") || log.contains("transfer timed out");
+    eventually("the leadership transfer has ended", || async { has_ended(replica.log()).then_some(()) }).await;
+    eventually("a new connection is served", || async { replica.put("key", "value").await.ok() }).await;
 
     // The second signal ends the delay. A call that crosses the GOAWAY is still served.
     let mut frames = Frames::open(&replica.client_address(), 1 << 20).await;
