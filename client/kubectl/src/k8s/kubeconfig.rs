@@ -6,7 +6,7 @@ use std::io::Write;
 use std::path::{Path, PathBuf};
 
 use kube::Config;
-use kube::config::{KubeConfigOptions, Kubeconfig};
+use kube::config::{KubeConfigOptions, Kubeconfig, KubeconfigError};
 use serde_json::Value;
 use tempfile::NamedTempFile;
 use tower::BoxError;
@@ -35,7 +35,7 @@ pub struct User {
 pub async fn load(file: Option<&Path>, context: Option<&str>) -> Result<Selected, BoxError> {
     let (mut merged, mut users) = (Kubeconfig::default(), Vec::new());
     for file in file.map_or_else(default_files, |file| vec![file.to_owned()]) {
-        let kubeconfig = Kubeconfig::read_from(&file)?;
+        let kubeconfig = read(&file)?;
         users.extend(kubeconfig.auth_infos.iter().map(|user| User { name: user.name.clone(), file: file.clone() }));
         merged = merged.merge(kubeconfig)?;
     }
@@ -59,6 +59,17 @@ pub async fn load(file: Option<&Path>, context: Option<&str>) -> Result<Selected
     };
     let user = users.into_iter().find(|user| Some(&user.name) == context.user.as_ref());
     Ok(Selected { config, proxy, user })
+}
+
+/// Reads one file. The parser's own error would quote the lines around a mistake, which may hold secrets.
+fn read(file: &Path) -> Result<Kubeconfig, BoxError> {
+    Kubeconfig::read_from(file).map_err(|error| match error {
+        KubeconfigError::Parse(error) => {
+            let line = error.location().map(|at| format!(" at line {}", at.line())).unwrap_or_default();
+            format!("{} is not a valid kubeconfig{line}", file.display()).into()
+        }
+        error => error.into(),
+    })
 }
 
 fn default_files() -> Vec<PathBuf> {
@@ -124,5 +135,18 @@ impl Lock {
 impl Drop for Lock {
     fn drop(&mut self) {
         let _ = fs::remove_file(&self.0);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn syntax_error_does_not_quote_the_file() {
+        let mut file = NamedTempFile::new().unwrap();
+        file.write_all(b"users:\n- name: me\n  user:\n    token: secret\n\tbroken: [\n").unwrap();
+        let error = read(file.path()).unwrap_err().to_string();
+        assert!(error.contains("is not a valid kubeconfig at line") && !error.contains("secret"), "{error}");
     }
 }
