@@ -44,6 +44,7 @@ helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version | replace "+" "_" }}
 
 {{/* The operator's permissions in the namespaces that it watches. */}}
 {{- define "lockstep.rules" -}}
+{{- $enforced := or .Values.ownerPermissionsEnforced (.Capabilities.APIVersions.Has "security.openshift.io/v1") -}}
 - apiGroups: [lockstep.dev]
   resources: [replicatedservices]
   verbs: [get, list, watch]
@@ -57,10 +58,10 @@ helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version | replace "+" "_" }}
   verbs: [get, list, watch, create, patch, delete]
 - apiGroups: [""]
   resources: [services, serviceaccounts]
-  verbs: [get, list, watch, create, patch, delete]
+  verbs: [get, list, watch, create, patch{{ if $enforced }}, delete{{ end }}]
 - apiGroups: [policy]
   resources: [poddisruptionbudgets]
-  verbs: [get, list, watch, create, patch, delete]
+  verbs: [get, list, watch, create, patch{{ if $enforced }}, delete{{ end }}]
 # ConfigMaps that hold code or certificate authorities are read by name, and never listed or watched.
 - apiGroups: [""]
   resources: [configmaps]
@@ -68,7 +69,7 @@ helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version | replace "+" "_" }}
 # Each service's admin token and pull secret are read by name. Secrets are never listed or watched.
 - apiGroups: [""]
   resources: [secrets]
-  verbs: [get, create, patch, delete]
+  verbs: [get, create, patch{{ if $enforced }}, delete{{ end }}]
 # Unhealthy pods are deleted. Healthy pods are evicted, which respects disruption budgets. Pods and claims are
 # created only as dry runs, which show whether admission would reject them.
 - apiGroups: [""]

@@ -50,7 +50,7 @@ spec:
             - --concurrent-rolls={{ .Values.concurrentRolls }}
             - --lease-name={{ include "lockstep.fullname" . }}
             - --lease-namespace={{ .Release.Namespace }}
-            {{- if or .Values.assignedIds (.Capabilities.APIVersions.Has "security.openshift.io/v1") }}
+            {{- if .Values.assignedIds }}
             - --assigned-ids
             {{- end }}
             {{- with .Values.watchNamespace }}
