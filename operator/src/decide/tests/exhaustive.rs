@@ -2,11 +2,15 @@
 
 use super::*;
 
+/// A partial search takes every so many combinations. The number is coprime to the options of a pod, so that each pod
+/// still goes through all of them.
+const STRIDE: usize = 13;
+
 /// Calls `check` with every combination of states and templates for `n` pods that has at most one leader.
 fn for_each_combination(n: usize, states: &[State], check: &mut impl FnMut(&[(State, bool)])) {
     let options: Vec<(State, bool)> = states.iter().flat_map(|state| [(*state, N), (*state, O)]).collect();
     let total = options.len().pow(u32::try_from(n).expect("small"));
-    for mut number in 0..total {
+    for mut number in (0..total).step_by(if is_search_complete() || n == 1 { 1 } else { STRIDE }) {
         let mut pods = Vec::with_capacity(n);
         for _ in 0..n {
             pods.push(options[number % options.len()]);

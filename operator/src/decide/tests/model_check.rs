@@ -19,6 +19,9 @@ use lockstep_types::{Change, Configuration};
 use super::*;
 use model::{Bounds, Model, OutageState};
 
+/// The states after which a partial search stops.
+const PARTIAL_STATES: usize = 2_000;
+
 /// The operator's next step.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Next {
@@ -318,6 +321,10 @@ fn explore(n: u8, most: u8, left: Bounds) {
     let mut before: Vec<Vec<usize>> = vec![vec![]];
     let mut ends = vec![];
     while let Some((model, number)) = open.pop_front() {
+        // Progress can be judged only on the complete graph.
+        if number == PARTIAL_STATES && !is_search_complete() {
+            return;
+        }
         let mut good = model.recoveries();
         let next = check(&example, &model);
         match &next {
