@@ -111,8 +111,10 @@ where
         Err(error) => return Err(failed(error)),
     };
     match status.code {
-        // A webhook chooses its own status code.
-        _ if status.message.contains("webhook") => Ok(Verdict::Rejected(status.message.clone())),
+        // A webhook chooses its own status code. An object's name cannot contain these phrases.
+        _ if ["admission webhook \"", "failed calling webhook"].iter().any(|it| status.message.contains(it)) => {
+            Ok(Verdict::Rejected(status.message.clone()))
+        }
         409 if status.reason == "AlreadyExists" => Ok(Verdict::Exists),
         403 if status.message.contains("cannot create resource") => {
             tracing::warn!(error = %status.message, "dry run is not permitted; upgrade the operator's role");

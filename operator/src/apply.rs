@@ -65,6 +65,7 @@ impl Executor<'_> {
     /// Carries out `action`. Objects are taken from `desired`, and their applied versions are recorded in `state`.
     pub async fn apply(&self, action: &Action, desired: &[Object], state: &mut ServiceState) -> Result<Applied, Error> {
         let (client, addresses, token) = (&self.context.client, &self.observed.addresses, self.token());
+        state.client_service_failed = false;
         match action {
             Action::Adopt(keys) => {
                 for object in keys.iter().filter_map(|key| self.observed.objects.get(key)) {
@@ -80,9 +81,8 @@ impl Executor<'_> {
             }
             Action::CreateToken => self.create_token().await?,
             Action::Apply(drifted) => {
-                for object in desired.iter().filter(|object| drifted.iter().any(|(key, _)| *key == object.key())) {
-                    state.object_applied(object.key(), &self.apply_object(object).await?);
-                }
+                let objects = desired.iter().filter(|object| drifted.iter().any(|(key, _)| *key == object.key()));
+                self.apply_objects(objects.collect(), state).await?;
             }
             // The status write that precedes every action has already recorded it.
             Action::RecordGenesis { .. } => {}
@@ -160,6 +160,23 @@ impl Executor<'_> {
             Err(kube::Error::Api(error)) if error.code == 409 => Ok(()),
             Err(error) => Err(Error::kube("failed to create the Secret")(error)),
         }
+    }
+
+    /// Applies objects in order. The API server can reject the user's settings of the client Service, which the replicas
+    /// do not need, so that error does not stop the other objects.
+    async fn apply_objects(&self, objects: Vec<&Object>, state: &mut ServiceState) -> Result<(), Error> {
+        let mut result = Ok(());
+        for object in objects {
+            match self.apply_object(object).await {
+                Ok(metadata) => state.object_applied(object.key(), &metadata),
+                Err(error) if object.key().is_client_service_of(&self.service.name) => {
+                    state.client_service_failed = true;
+                    result = Err(error);
+                }
+                Err(error) => return Err(error),
+            }
+        }
+        result
     }
 
     /// Applies `object` with server-side apply, and returns the resulting metadata.

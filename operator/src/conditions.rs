@@ -26,7 +26,7 @@ use claims::unmarked;
 pub use code::{CODE_ACTIVE, add_code};
 use divergence::diverged;
 pub use divergence::{STATE_DIVERGED, STATE_REBUILT};
-pub use health::CORRUPTION_REPAIRED;
+pub use health::{CORRUPTION_REPAIRED, QUOTA_NOT_APPLIED};
 pub use problems::{Problem, add_problems};
 
 /// The condition that all replicas are up to date and ready.

@@ -86,9 +86,21 @@ pub fn decide(
     fresh: ServiceId,
 ) -> Decision {
     match decide_objects(service, desired, observed, history) {
+        // Retries of a rejected client Service take turns with the actions on pods.
+        Some(retry) if history.client_service_failed && applies_only_client_service(service, &retry) => {
+            match decide_pods(service, observed, history, fresh) {
+                action @ Decision::Act(_) => action,
+                _ => retry,
+            }
+        }
         Some(decision) => with_claim_maintenance(service, observed, history, decision),
         None => decide_pods(service, observed, history, fresh),
     }
+}
+
+fn applies_only_client_service(service: &Service, decision: &Decision) -> bool {
+    let Decision::Act(Action::Apply(drifted)) = decision else { return false };
+    drifted.iter().all(|(key, _)| key.is_client_service_of(&service.name))
 }
 
 /// Returns true if all pods within `spec.replicas` have the current template. That is unknown, and the result is false,

@@ -18,6 +18,8 @@ pub struct History {
     pub blocked_eviction: Option<String>,
     /// The UID of the pod whose replacement failed its last dry run, and the API server's message.
     pub rejection: Option<(String, String)>,
+    /// True if the last action failed to apply the client Service.
+    pub client_service_failed: bool,
     /// True if the rollouts of other services exhaust the limit on concurrent rollouts.
     pub rollout_limit_reached: bool,
     /// The error of the last action, if it failed and no reconcile has succeeded since.

@@ -80,6 +80,13 @@ pub struct ObjectKey {
     pub name: String,
 }
 
+impl ObjectKey {
+    /// Returns true for the Service through which clients reach the resource with this name.
+    pub fn is_client_service_of(&self, resource: &str) -> bool {
+        self.kind == Kind::Service && self.name == resource
+    }
+}
+
 impl fmt::Display for ObjectKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} {}", self.kind, self.name)

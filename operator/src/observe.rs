@@ -158,7 +158,7 @@ async fn claims(context: &Context, service: &Service) -> Result<BTreeMap<usize, 
     let names = (0..REPLICAS_MAX).map(|ordinal| (service.claim_name(ordinal), ordinal)).collect();
     let mut claims = by_ordinal(claims.items, &names);
     // A claim that was created by hand, to rebind a volume, may lack the labels. The pod uses it anyway.
-    for (name, ordinal) in names.iter().filter(|(_, ordinal)| **ordinal < service.replicas) {
+    for (name, ordinal) in names.iter().filter(|(_, ordinal)| service.is_stopped() || **ordinal < service.replicas) {
         if !claims.contains_key(ordinal)
             && let Some(claim) = api.get_opt(name).await.map_err(Error::kube("failed to read a volume claim"))?
         {

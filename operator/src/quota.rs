@@ -6,13 +6,10 @@ use std::num::NonZeroU64;
 
 use lockstep_client::Usage;
 
-use crate::conditions::Problem;
+use crate::conditions::{Problem, QUOTA_NOT_APPLIED};
 use crate::observed::{Observed, Token};
 use crate::replicas;
 use crate::validate::Service;
-
-/// The reason while the service does not accept `spec.quota`.
-pub const QUOTA_NOT_APPLIED: &str = "QuotaNotApplied";
 
 /// Sets the quota if the leader reports a different one. Returns the problem if that fails.
 pub async fn apply(service: &Service, observed: &Observed) -> Option<Problem> {

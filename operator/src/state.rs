@@ -19,6 +19,8 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(30);
 pub struct ServiceState {
     /// The progress of the WebAssembly code.
     pub code: Driver,
+    /// True if the last action failed to apply the client Service.
+    pub client_service_failed: bool,
     detector: FailureDetector,
     /// The version of each object right after the operator last applied it.
     applied: BTreeMap<ObjectKey, Fingerprint>,
@@ -60,6 +62,7 @@ impl ServiceState {
             unchanged_objects: unchanged.map(|(key, _)| key.clone()).collect(),
             blocked_eviction: self.blocked_eviction.clone(),
             rejection: self.rejection.clone(),
+            client_service_failed: self.client_service_failed,
             rollout_limit_reached,
             last_error: self.last_error.clone(),
         }

@@ -17,6 +17,8 @@ use crate::validate::Service;
 pub const DISK_NEARLY_FULL: &str = "DiskNearlyFull";
 /// The reason while the state is near its quota, or above it.
 pub const QUOTA_NEARLY_FULL: &str = "QuotaNearlyFull";
+/// The reason while the service does not accept `spec.quota`.
+pub const QUOTA_NOT_APPLIED: &str = "QuotaNotApplied";
 /// The reason while a replica refuses connections.
 pub const CONNECTION_LIMIT_REACHED: &str = "ConnectionLimitReached";
 /// The reason while a replica cannot write or fetch snapshots.

@@ -78,6 +78,23 @@ async fn status_is_written_before_the_objects_are_applied() {
 }
 
 #[tokio::test]
+async fn rejected_client_service_does_not_stop_the_other_objects() {
+    let taken = |path: &str| path.ends_with("/services/kv").then(|| Reply::Failure(422, "Invalid", "port".into()));
+    let (api, mut state) = (server(new_service(), taken), ServiceState::default());
+    run(&api, &mut state).await.expect_err("the Service is rejected");
+    assert!(writes(&api).iter().any(|(path, _)| path == STATEFUL_SET) && state.client_service_failed);
+}
+
+#[tokio::test]
+async fn stopped_service_reads_claims_without_labels() {
+    let mut store = built_service();
+    store.get_mut(RESOURCE).expect("the resource")["spec"]["replicas"] = json!(0);
+    let api = server(store, |_| None);
+    run(&api, &mut ServiceState::default()).await.expect("the reconcile succeeds");
+    assert!(api.requests().iter().any(|(line, _)| line.starts_with("GET ") && line.contains("/data-kv-2")));
+}
+
+#[tokio::test]
 async fn conflict_on_the_status_prevents_the_action() {
     let api = server(new_service(), |path| path.ends_with("/status").then_some(Reply::Conflict));
     let error = run(&api, &mut ServiceState::default()).await.expect_err("a conflict");

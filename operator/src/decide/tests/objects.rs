@@ -23,6 +23,19 @@ fn only_the_drifted_object_is_applied() {
 }
 
 #[test]
+fn rejected_client_service_does_not_stop_a_rollout() {
+    let service = with_genesis(example());
+    for (template, is_rolling) in [(N, false), (O, true)] {
+        let mut cluster = cluster(&service, &[(Leader, template), (Ready, template), (Ready, template)]);
+        let next = summary(&run(&service, &cluster));
+        cluster.objects.remove(&ObjectKey { kind: Kind::Service, name: "kv".into() });
+        assert_eq!(summary(&run(&service, &cluster)), "apply Service/kv");
+        cluster.history.client_service_failed = true;
+        assert_eq!(summary(&run(&service, &cluster)), if is_rolling { next.as_str() } else { "apply Service/kv" });
+    }
+}
+
+#[test]
 fn object_mutated_by_a_webhook_is_applied_only_once() {
     let service = with_genesis(example());
     let mut cluster = cluster(&service, &[(Leader, N), (Ready, N), (Ready, N)]);

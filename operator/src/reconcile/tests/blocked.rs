@@ -146,7 +146,7 @@ async fn healthy_pod_is_kept_if_its_replacement_would_be_rejected() {
     let full = "exceeded quota: team, requested: pods=1, used: pods=3, limited: pods=3";
     for (reply, is_evicted) in [
         (forbidden(NO_LIMITS), false),
-        (Reply::Failure(409, "AlreadyExists", String::new()), true),
+        (Reply::Failure(409, "AlreadyExists", r#"pods "webhook-2" already exists"#.into()), true),
         (forbidden(full), true),
     ] {
         let api = replying(format!("POST {PODS}?"), reply);
