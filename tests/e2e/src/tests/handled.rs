@@ -64,7 +64,7 @@ fn bare(object: &Value) -> Value {
     let mut object = object.clone();
     object["status"].take();
     for field in ["uid", "resourceVersion", "ownerReferences", "creationTimestamp", "generation"] {
-        object["metadata"][field].take();
+        object["metadata"].as_object_mut().expect("an object").remove(field);
     }
     if object["spec"]["clusterIP"].as_str().is_some_and(|address| address != "None") {
         (object["spec"]["clusterIP"], object["spec"]["clusterIPs"]) = (Value::Null, Value::Null);
