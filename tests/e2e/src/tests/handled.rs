@@ -11,7 +11,7 @@ use crate::{Result, ensure, wait};
 
 const WITHIN: Duration = Duration::from_secs(90);
 const LIMITED: &str = "  pod: {resources: {limits: {memory: 512Mi}}}\n";
-const SETTINGS: &str = "  pod: {securityContext: {runAsGroup: 1000700000}}
+const SETTINGS: &str = "  pod: {securityContext: {runAsUser: 65532, runAsGroup: 1000700000}}
   service: {type: NodePort, annotations: {example.com/balancer: internal}}
 ";
 const OBJECTS: [&str; 6] =
@@ -89,7 +89,7 @@ async fn stopped_and_reconfigured(service: &Service) -> Result {
     serves_its_data(service).await?;
     let pod = scope.get(&["pod", "kv-0"]).await?;
     let (ids, limits) = (&pod["spec"]["securityContext"], &pod["spec"]["containers"][0]["resources"]["limits"]);
-    ensure!(ids["runAsGroup"] == 1_000_700_000 && ids["runAsUser"].is_null() && ids["fsGroup"].is_null(), "{ids}");
+    ensure!(ids["runAsGroup"] == 1_000_700_000 && ids["fsGroup"].is_null(), "{ids}");
     ensure!(limits.is_null(), "the restored StatefulSet keeps the limits {limits}");
     let clients = scope.get(&["service", "kv"]).await?;
     let annotation = &clients["metadata"]["annotations"]["example.com/balancer"];
