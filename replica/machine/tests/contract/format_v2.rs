@@ -39,6 +39,13 @@ pub fn restore(chunks: impl IntoIterator<Item = Bytes>) -> Result<Executor, Rest
     restoring.finish()
 }
 
+/// Checks a command against its fixture, and checks that no prefix of it decodes.
+pub fn check_command(frozen: &Fixtures, name: &str, command: &Command) {
+    frozen.check(name, command, |command| command.encode().to_vec(), |bytes| Command::decode(bytes.into()).unwrap());
+    let bytes = command.encode();
+    assert!((0..bytes.len()).all(|length| Command::decode(&bytes[..length]).is_err()), "{name} is truncated");
+}
+
 #[test]
 fn v2_commands_decode() {
     let frozen = Fixtures::of("v2", "command");
@@ -49,14 +56,7 @@ fn v2_commands_decode() {
         ("upload-code", upload("the code").remove(1)),
         ("activate-code", activate("the code", 7)),
     ] {
-        frozen.check(
-            name,
-            &command,
-            |command| command.encode().to_vec(),
-            |bytes| Command::decode(bytes.into()).unwrap(),
-        );
-        let bytes = command.encode();
-        assert!((0..bytes.len()).all(|length| Command::decode(&bytes[..length]).is_err()), "{name} is truncated");
+        check_command(&frozen, name, &command);
     }
     frozen.finish();
 }

@@ -6,7 +6,7 @@ use lockstep_machine::{Executor, Sandbox};
 use lockstep_types::block::{decode_body, encode_body};
 use lockstep_types::{Capacity, Command, Digest, FailureCode, Height, Outcome, SessionId};
 
-use crate::format_v2::{check_damage, chunks, restore};
+use crate::format_v2::{check_command, check_damage, chunks, restore};
 use crate::quota::{RAISE, open_session, set_quota};
 use crate::script::*;
 
@@ -46,14 +46,7 @@ fn v3_commands_decode() {
         ("refuse-execute", Command::RefuseExecute { session, sequence: 5, acknowledged: 3 }),
         ("refuse-idempotent", refuse_key()),
     ] {
-        frozen.check(
-            name,
-            &command,
-            |command| command.encode().to_vec(),
-            |bytes| Command::decode(bytes.into()).unwrap(),
-        );
-        let bytes = command.encode();
-        assert!((0..bytes.len()).all(|length| Command::decode(&bytes[..length]).is_err()), "{name} is truncated");
+        check_command(&frozen, name, &command);
     }
     frozen.finish();
 }
