@@ -92,8 +92,8 @@ pub(crate) struct Caller {
     pub seat: Arc<Seat>,
 }
 
-/// The bytes that a connection may still read. Its last read may exceed them. At zero, reads are pending and wake
-/// nobody, so the owner must reset the limit and poll again.
+/// The bytes that a connection may still read. Its last read may exceed them. At zero, reads are pending without
+/// a waker, so the owner must reset the limit and poll again.
 #[derive(Clone)]
 pub(crate) struct ReadLimit(Arc<AtomicUsize>);
 

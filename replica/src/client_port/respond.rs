@@ -1,7 +1,7 @@
 //! Sends an HTTP/2 response.
 //!
 //! h2 buffers whatever it is given until the client's window and the socket allow sending it. A call therefore produces
-//! more of its response only when little is buffered, and its charges last until h2 has let go of the bytes. While
+//! more of its response only when little is buffered, and its charges last until h2 has released the bytes. While
 //! memory for clients is short, a call whose client does not read is cancelled.
 
 use std::future::poll_fn;

@@ -8,7 +8,7 @@ use tonic::Code;
 
 use crate::service::{Replica, Service, TOKEN, address, with_token};
 
-/// Restarts a replica at an address that is in nobody's `--peers`. Its advertised name leads to `stale`.
+/// Restarts a replica at an address that no replica has in `--peers`. Its advertised name leads to `stale`.
 fn relocate(replica: &mut Replica, stale: &TcpListener) {
     replica.ip = address();
     for (name, port) in

@@ -282,7 +282,7 @@ impl Requests {
         self.reads.on_decided(id, outcome, &mut self.pending, out);
     }
 
-    /// Ends reads that nobody waits for, as if they had expired.
+    /// Ends reads whose clients have disconnected, as if they had expired.
     pub fn on_abandoned(&mut self, reads: &[Token], out: &mut Outbox) {
         for &token in reads {
             if matches!(self.pending.operation(token), Some(Operation::Read(_) | Operation::Barrier)) {
