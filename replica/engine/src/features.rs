@@ -12,8 +12,7 @@ use crate::consensus::ConsensusView;
 /// The feature levels that the members support.
 #[derive(Debug, Default)]
 pub(crate) struct Features {
-    /// The level that each peer announced when it last connected. A peer that has not connected supports only the base
-    /// level, as far as this replica knows.
+    /// The level that each peer announced when it last connected.
     peers: BTreeMap<Slot, FeatureLevel>,
 }
 
@@ -29,12 +28,15 @@ impl Features {
 
     /// Returns whether a service at the `current` level has `level` or may be raised to it.
     pub fn allows(&self, level: FeatureLevel, current: FeatureLevel, consensus: &impl ConsensusView) -> bool {
-        level <= current || level <= self.common_level(consensus)
+        level <= current || level <= self.common_level(current, consensus)
     }
 
     /// Returns the highest level that every member supports, including standbys and members that are being removed.
-    pub fn common_level(&self, consensus: &impl ConsensusView) -> FeatureLevel {
-        let unknown = if planted!("silent-member-ignored") { FeatureLevel::LATEST } else { FeatureLevel::BASE };
+    pub fn common_level(&self, current: FeatureLevel, consensus: &impl ConsensusView) -> FeatureLevel {
+        // A peer that has not connected may run the oldest release that has the service's level. No release has level 2
+        // without level 3.
+        let oldest = if current == FeatureLevel::MACHINES { FeatureLevel::QUOTAS } else { current };
+        let unknown = if planted!("silent-member-ignored") { FeatureLevel::LATEST } else { oldest };
         let supported = |peer: &Slot| self.peers.get(peer).copied().unwrap_or(unknown);
         consensus.peers().iter().map(supported).fold(FeatureLevel::LATEST, FeatureLevel::min)
     }

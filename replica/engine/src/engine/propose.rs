@@ -70,7 +70,7 @@ impl<D: Disk, C: Consensus> Engine<D, C> {
         let current = self.execution.summary().level;
         let level = match plan.capacity {
             Some(_) => FeatureLevel::QUOTAS,
-            None => self.requests.level_to_raise(current, || self.features.common_level(&self.consensus)),
+            None => self.requests.level_to_raise(current, || self.features.common_level(current, &self.consensus)),
         };
         let mut commands = Vec::new();
         let mut add = |command: Command| commands.push(command.encode());

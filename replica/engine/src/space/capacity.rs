@@ -15,7 +15,7 @@ const TABLE_BYTES_MIN: u64 = 8 * MIB;
 /// The fixed limit of the idempotency keys and of the cached replies. A capacity above it has no effect.
 const TABLE_BYTES_MAX: u64 = 64 * MIB;
 /// The factor by which the state is assumed to grow faster than the log. Small keys cause the most growth.
-const GROWTH_PER_LOG_BYTE: u64 = 8;
+pub(super) const GROWTH_PER_LOG_BYTE: u64 = 8;
 
 /// What one replica can hold.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -53,6 +53,11 @@ impl ReplicaCapacity {
         let tables = state.stats.key_bytes.max(state.stats.reply_bytes);
         state.stats.state_bytes + GROWTH_PER_LOG_BYTE * pending_bytes >= self.state_bytes / 2
             || (self.table_bytes < TABLE_BYTES_MAX && tables >= self.table_bytes / 2)
+    }
+
+    /// Returns the first quota of a state of this size.
+    pub(super) fn first_quota_bytes(self, state_bytes: u64) -> u64 {
+        self.to_log(None, state_bytes, true, false).quota_bytes()
     }
 
     /// Returns the capacity that the log should have, given the one that it has and the size of the state.

@@ -4,6 +4,7 @@
 //! [`SpaceReport`] and sends it to its peers. The leader acts on the voters' reports:
 //!
 //! - It logs the smallest capacity as the automatic quota, once the state approaches it.
+//! - It enforces that quota itself while a member may not support quotas.
 //! - It requests a snapshot when that would free space on a tight disk.
 //! - It holds writes back while a disk has no space for them, and refuses them if that lasts.
 //! - It continues without a voter whose disk stays full while a quorum has ample space.
@@ -16,11 +17,13 @@
 //! | `disk` | The division of the local disk's free space |
 //! | `recent` | The blocks that a report does not reflect yet |
 //! | `screen` | The commands that may use the reserve |
+//! | `unlogged` | The quota of a service whose feature level cannot be raised |
 
 mod capacity;
 mod disk;
 mod recent;
 mod screen;
+mod unlogged;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -33,6 +36,7 @@ pub(crate) use disk::Storage;
 use disk::{Assessment, DiskBudget};
 use recent::RecentBlocks;
 pub(crate) use screen::{Screened, screen};
+use unlogged::UnloggedQuota;
 
 use crate::consensus::ConsensusView;
 use crate::execution::Summary;
@@ -78,7 +82,7 @@ pub struct SpaceReport {
 /// The size of the state against its quota, and the space on this replica's volume.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Usage {
-    /// The quota, whether it is logged already or will be in time. `None` if a member does not support quotas.
+    /// The quota, whether it is logged already or will be in time. `None` before the first measurement.
     pub quota_bytes: Option<u64>,
     /// True if the quota is in the replicated state.
     pub is_quota_logged: bool,
@@ -136,6 +140,7 @@ pub(crate) struct Space {
     /// The voters whose full disks do not limit the service's writes.
     left_behind: BTreeSet<Slot>,
     recent: RecentBlocks,
+    unlogged: UnloggedQuota,
     /// The last capacity that this replica proposed, with the height of its block.
     proposed: Option<(Height, Capacity)>,
     /// The height of the last snapshot command that this replica proposed for a report.
@@ -153,6 +158,7 @@ impl Space {
             reports: BTreeMap::new(),
             left_behind: BTreeSet::new(),
             recent: RecentBlocks::default(),
+            unlogged: UnloggedQuota::default(),
             proposed: None,
             snapshot_height: Height::ZERO,
             has_news: false,
@@ -241,8 +247,9 @@ impl Space {
                 has_space &= report.writable_bytes > self.recent.bytes_above(report.head);
             }
         }
+        let unlogged = self.unlogged_admission(state, &supports_quotas, consensus);
         let admission = match level {
-            DiskLevel::Normal if has_space => Admission::Open,
+            DiskLevel::Normal if has_space => unlogged.unwrap_or(Admission::Open),
             DiskLevel::Normal => Admission::Hold,
             _ if !supports_quotas() => Admission::Refuse(Refusals::Unsupported),
             DiskLevel::Low => Admission::Refuse(Refusals::Logged),
@@ -262,6 +269,19 @@ impl Space {
             .map(|smallest| smallest.to_log(logged, state.stats.state_bytes, self.knows_all(consensus), disk_low))
             .filter(|capacity| Some(*capacity) != logged && supports_quotas());
         Plan { admission, capacity, snapshot }
+    }
+
+    /// Returns the decision of the quota that the leader enforces itself, or `None` if it need not enforce one.
+    fn unlogged_admission(
+        &mut self,
+        state: &Summary,
+        supports_quotas: impl Fn() -> bool,
+        consensus: &impl ConsensusView,
+    ) -> Option<Admission> {
+        let smallest = self.smallest()?;
+        self.unlogged.observe(state, consensus.chain().head().height);
+        let admission = self.unlogged.admission(smallest, state, self.recent.bytes_above(state.applied));
+        (admission != Admission::Open && !supports_quotas()).then_some(admission)
     }
 
     /// Records the block that followed from a plan.
@@ -284,10 +304,12 @@ impl Space {
     }
 
     pub fn usage(&self, state: &Summary, supports_quotas: bool) -> Usage {
-        let first =
-            |smallest: ReplicaCapacity| smallest.to_log(None, state.stats.state_bytes, true, false).quota_bytes();
+        let unlogged = |smallest: ReplicaCapacity| match supports_quotas {
+            true => smallest.first_quota_bytes(state.stats.state_bytes),
+            false => self.unlogged.bytes(smallest, state),
+        };
         Usage {
-            quota_bytes: state.quota.bytes().or(self.smallest().filter(|_| supports_quotas).map(first)),
+            quota_bytes: state.quota.bytes().or(self.smallest().map(unlogged)),
             is_quota_logged: state.quota.bytes().is_some(),
             quota_automatic: state.quota.explicit.is_none(),
             capacity_bytes: self.own.map(|(_, report)| report.capacity.state_bytes),

@@ -112,11 +112,58 @@ fn smallest_voter_sets_the_quota_once_the_state_approaches_it() {
 #[test]
 fn upgraded_service_above_its_capacity_can_still_grow() {
     let mut group = group_of(FeatureLevel::MACHINES);
-    measure(&mut group, SMALL, 100);
-    assert_eq!((fill(&mut group, 0..24), group.status(1).usage.quota_bytes), (24, None));
+    assert_eq!(fill(&mut group, 0..23), 23);
+    measure_all(&mut group, SMALL, 100);
+    assert_eq!(ask(&mut group, Command::Plain { body: put(23) }), replied(&KvReply::Written { version: 1 }));
     announce(&mut group, FeatureLevel::LATEST);
     measure(&mut group, SMALL, 100);
     assert_eq!(fill(&mut group, 24..32), 5, "the state may grow by a quarter");
+}
+
+/// Restarts two members and leaves the third down. Returns the leader, which has never heard from the third.
+fn restart_without_third(group: &mut Group) -> u32 {
+    (1..=3).for_each(|number| group.down(number));
+    (1..=2).for_each(|number| group.up(number));
+    group.until("there is a leader", |group| group.leader().is_some());
+    for (at, peer) in [(1, 2), (2, 1)] {
+        group.deliver(at, Event::PeerConnected(slot(peer), FeatureLevel::LATEST));
+        group.deliver(at, Event::Measured(SMALL));
+    }
+    group.run_for_ms(100);
+    group.leader().unwrap()
+}
+
+#[test]
+fn leader_enforces_the_quota_itself_while_a_member_is_silent() {
+    let mut group = group_of(FeatureLevel::LATEST);
+    let leader = restart_without_third(&mut group);
+    let tokens: Vec<_> = (0..30).map(|key| group.send(leader, plain(put(key)))).collect();
+    group.until("all are answered", |group| tokens.iter().all(|token| group.answers.contains_key(token)));
+    let status = group.status(leader);
+    assert_eq!(status.machine.keys, 22, "the last block of two puts crosses the quota");
+    assert_eq!((status.feature_level, status.usage.quota_bytes), (FeatureLevel::BASE, Some(MIB)));
+
+    assert_eq!(group.ask(3 - leader, plain(put(30))), Answer::Refused(Refusal::Overloaded));
+    (0..2).for_each(|key| assert_eq!(group.ask(leader, plain(delete(key))), replied(&KvReply::Deleted)));
+    assert_eq!(group.ask(leader, plain(put(30))), replied(&KvReply::Written { version: 1 }));
+}
+
+#[test]
+fn state_above_its_capacity_can_grow_by_a_quarter_while_a_member_is_silent() {
+    let mut group = group_of(FeatureLevel::BASE);
+    fill(&mut group, 0..22);
+    let leader = restart_without_third(&mut group);
+    let answers = (22..32).map(|key| group.ask(leader, plain(put(key))));
+    assert_eq!(answers.filter(|answer| *answer != Answer::Refused(Refusal::Overloaded)).count(), 6);
+}
+
+#[test]
+fn silent_member_does_not_keep_the_quota_out_of_the_log_at_level_2() {
+    let mut group = group_of(FeatureLevel::LATEST);
+    ask(&mut group, Command::Idempotent { key: "key".into(), body: put(0) });
+    let leader = restart_without_third(&mut group);
+    (1..20).for_each(|key| _ = group.ask(leader, plain(put(key))));
+    assert_eq!(group.ask(leader, plain(put(20))), failed(FailureCode::QuotaExceeded));
 }
 
 #[test]
