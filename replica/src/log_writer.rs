@@ -152,8 +152,13 @@ fn wait_for_segment<D: Disk>(
     );
     loop {
         match queue.recv_timeout(DISK_FULL_RETRY) {
-            // A compaction that keeps the last written segment does not depend on the waiting batch.
-            Ok(Work::Compact(compaction)) if compaction.first_kept() < segment => compact_log(writer, &compaction),
+            Ok(Work::Compact(compaction)) => {
+                // Only the last written segment must stay until the waiting batch is durable.
+                compact_log(writer, &compaction.keeping(segment - 1));
+                if compaction.first_kept() >= segment {
+                    deferred.push_back(Work::Compact(compaction));
+                }
+            }
             Ok(work) => deferred.push_back(work),
             Err(RecvTimeoutError::Timeout) => writer.flush_marker().unwrap_or_else(|error| stop(&error)),
             Err(RecvTimeoutError::Disconnected) => return false,
@@ -200,3 +205,6 @@ fn stop(error: &CommitError) -> ! {
     eprintln!("lockstep replica: {error}");
     std::process::exit(1);
 }
+
+#[cfg(test)]
+mod tests;

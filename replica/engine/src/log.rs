@@ -23,7 +23,8 @@
 //! The *base* is the block after which the log starts: the genesis, or the block of a snapshot. Once a durable snapshot
 //! covers a prefix of the log, [`Log::compact_through`] advances the base. The segments below the first remaining block
 //! are then handed to the writer, which recycles or deletes them. After a snapshot is installed, the old segments stay
-//! until the base record is durable, because a restart before that point still needs them.
+//! until the base record is durable, because a restart before that point still needs them. Likewise, a replaced block
+//! stays until its replacement is durable.
 //!
 //! # Opening and recovery
 //!
@@ -33,6 +34,7 @@
 //! and [`reservation`] covers the case in which the latest metadata is lost too. See `docs/protocol.md#storage`.
 
 mod base;
+mod compaction;
 mod error;
 mod metadata;
 mod records;
@@ -54,6 +56,7 @@ use crate::damage::Damage;
 use crate::rollback::{PeerRecords, Watermark};
 pub use base::BaseKind;
 use base::{Candidate, replay_record};
+use compaction::Replaced;
 pub use error::{LogError, ReadError};
 use metadata::BatchMetadata;
 use records::{commands, encode, record_round, record_size};
@@ -100,6 +103,8 @@ pub struct Log<D: Disk> {
     compaction: Option<Compaction>,
     /// The latest base record. Until it is durable, a restart needs the segments before it.
     base_record: RecordSeq,
+    /// The blocks whose replacements are not durable yet.
+    replaced: Option<Replaced>,
     /// The metadata of the latest batch.
     metadata: BatchMetadata,
     /// True if, when the log was opened, its last batch already covered the hard state of the recovery target.
@@ -225,6 +230,7 @@ impl<D: Disk> Log<D> {
             durable: RecordSeq::ZERO,
             compaction: None,
             base_record: RecordSeq::ZERO,
+            replaced: None,
             metadata,
             covered_at_open,
             queued: RecordSeq::ZERO,
@@ -277,6 +283,7 @@ impl<D: Disk> Log<D> {
             Record::Block(block) => {
                 let index = self.index(block.height());
                 assert!(index <= self.locations.len(), "block {block} leaves a gap above {}", self.locations.len());
+                self.keep_replaced(index, seq);
                 self.locations.truncate(index);
                 self.locations.push_back(None);
                 self.bodies.split_off(&block.height());
@@ -370,6 +377,7 @@ impl<D: Disk> Log<D> {
         assert!(seq == batch, "batch {batch} was written, {seq} is being synced");
         self.durable = last;
         self.durable_watermark = watermark;
+        self.release_replaced();
         last
     }
 
@@ -441,19 +449,8 @@ impl<D: Disk> Log<D> {
         self.schedule_compaction();
     }
 
-    /// Selects the segments below the first remaining block for compaction. Hard state records in them are not needed,
-    /// because every batch repeats the hard state.
-    fn schedule_compaction(&mut self) {
-        let first = match self.locations.front() {
-            Some(Some(location)) => location.segment(),
-            // No remaining block has been written yet.
-            Some(None) | None => u64::MAX,
-        };
-        self.compaction = self.wal.compact_below(first).or(self.compaction.take());
-    }
-
     /// Takes the pending compaction, once the latest base record is durable. The host must run it after the batches
-    /// that were prepared before this call.
+    /// that were prepared before this call, except for the part below the segment that the writer is using.
     pub fn next_compaction(&mut self) -> Option<Compaction> {
         let allowed = self.is_base_durable() || lockstep_types::planted!("log-cut-early");
         if allowed { self.compaction.take() } else { None }

@@ -23,7 +23,7 @@ pub struct Output {
     pub send: Vec<Outgoing>,
     /// A batch for the log's writer. At most one batch is in flight at a time.
     pub write: Option<Prepared>,
-    /// Log segments to delete once all earlier batches are committed.
+    /// Log segments to delete once all earlier batches are committed. Those below the writer's segment need not wait.
     pub compaction: Option<Compaction>,
     /// The number of client commands in the batch in flight, for metrics.
     pub write_commands: usize,

@@ -190,8 +190,8 @@ impl<D: Disk> Wal<D> {
     /// none. The segment of the last prepared batch, which holds the latest metadata, is always kept.
     ///
     /// The caller must not read from the selected segments again. It must pass the result to [`Writer::compact`] after
-    /// committing all batches prepared so far. This call does no I/O, so until the writer has finished, a restart may
-    /// still find some or all of the segments.
+    /// committing all batches prepared so far, or limit it with [`Compaction::keeping`]. This call does no I/O, so until
+    /// the writer has finished, a restart may still find some or all of the segments.
     pub fn compact_below(&mut self, segment: u64) -> Option<Compaction> {
         let below = segment.min(self.last_segment?);
         if below <= self.first_segment {
@@ -259,6 +259,11 @@ impl Compaction {
     /// Returns the number of the lowest segment to keep.
     pub fn first_kept(&self) -> u64 {
         self.below
+    }
+
+    /// Returns the part of this compaction that keeps `segment`.
+    pub fn keeping(&self, segment: u64) -> Compaction {
+        Compaction { below: self.below.min(segment) }
     }
 }
 

@@ -129,6 +129,26 @@ fn planted_log_cut_early_is_seen() {
 }
 
 #[test]
+fn compaction_keeps_replaced_blocks_until_their_replacement_is_durable() {
+    let mut disk = Disk { folder: TempDir::new().expect("the temporary directory is usable"), seq: RecordSeq::ZERO };
+    let (mut log, _) = disk.open(None).expect("the log opens");
+    let mut writer = log.writer();
+    grow(&mut disk, &mut log, &mut writer, &[1; 60]);
+    let base = log.block(Height::new(20)).expect("the block is readable").reference();
+    let replaced = log.segment_of(base.height.next()).expect("the block is written");
+    disk.push(&mut log, Record::Block(block(2, base)));
+    let waiting = log.next_batch(&Default::default(), || true).expect("a block is queued");
+    let replacement = log.segment_of(base.height.next()).expect("the block is in a batch");
+    assert!(replaced < replacement);
+
+    log.compact_through(base.height);
+    assert_eq!(log.next_compaction().map(|compaction| compaction.first_kept()), Some(replaced));
+    writer.commit(&waiting).expect("the commit succeeds");
+    log.written(waiting.seq());
+    assert_eq!(log.next_compaction().map(|compaction| compaction.first_kept()), Some(replacement));
+}
+
+#[test]
 fn interrupted_installation_over_stale_suffix_is_not_a_gap() {
     let mut disk = Disk { folder: TempDir::new().expect("the temporary directory is usable"), seq: RecordSeq::ZERO };
     let (mut log, _) = disk.open(None).expect("the log opens");
