@@ -5,6 +5,7 @@
 //! observed epoch.
 
 mod objects;
+mod restored;
 
 use std::fmt::Debug;
 

@@ -29,6 +29,10 @@ pub const REPLACING: &str = "lockstep.dev/replacing";
 pub const STORAGE: &str = "lockstep.dev/storage";
 /// The StatefulSet annotation that the operator changes to make Kubernetes retry a missing pod.
 pub const RETRIED_AT: &str = "lockstep.dev/retried-at";
+/// The annotation of the client Service that lists the keys of `spec.service.labels`, separated by commas.
+pub const APPLIED_LABELS: &str = "lockstep.dev/applied-labels";
+/// The same for `spec.service.annotations`. A restored Service has no other record of what came from the resource.
+pub const APPLIED_ANNOTATIONS: &str = "lockstep.dev/applied-annotations";
 /// The claim annotations that keep Argo CD from pruning it. With label tracking, Argo CD takes a claim for its own if
 /// the application has the resource's name, because both use the label `app.kubernetes.io/instance`.
 pub const NO_PRUNING: [(&str, &str); 2] = [

@@ -1,11 +1,10 @@
 //! The writes to a service's objects other than server-side apply: adoption, and prompting or deleting the StatefulSet.
 
 use k8s_openapi::api::apps::v1::StatefulSet;
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::{FieldsV1, ManagedFieldsEntry, ObjectMeta};
 use kube::api::{Api, DynamicObject, Patch, PatchParams};
 use serde_json::{Value, json};
 
-use super::{Executor, delete, only_if};
+use super::{Executor, delete, only_if, restored};
 use crate::error::Error;
 use crate::object::{Kind, MANAGER, Object, RETRIED_AT};
 use crate::report;
@@ -17,7 +16,7 @@ impl Executor<'_> {
         let others = metadata.owner_references.iter().flatten().filter(|owner| owner.uid != self.service.owner.uid);
         let owners: Vec<_> = others.chain([&self.service.owner]).collect();
         let mut patch = json!({"resourceVersion": metadata.resource_version, "ownerReferences": owners});
-        if let Some(managers) = take_over_spec(metadata).filter(|_| key.kind == Kind::StatefulSet) {
+        if let Some(managers) = restored::take_over_settings(object, &self.service.name) {
             patch["managedFields"] = json!(managers);
         }
         let api: Api<DynamicObject> =
@@ -49,29 +48,4 @@ impl Executor<'_> {
 
 fn by_operator() -> PatchParams {
     PatchParams { field_manager: Some(MANAGER.to_owned()), ..Default::default() }
-}
-
-/// Returns managed fields in which the operator has applied the spec, or `None` if that is already so.
-///
-/// The program that restored an object manages all its fields. Server-side apply could then never remove one, so a
-/// limit or a node selector would stay in the pod template after it was removed from the resource.
-fn take_over_spec(metadata: &ObjectMeta) -> Option<Vec<ManagedFieldsEntry>> {
-    let mut entries = metadata.managed_fields.clone()?;
-    let is_ours =
-        |it: &ManagedFieldsEntry| it.manager.as_deref() == Some(MANAGER) && it.operation.as_deref() == Some("Apply");
-    if entries.iter().any(is_ours) {
-        return None;
-    }
-    // The creator is the manager with the most fields in the spec.
-    let spec_size = |it: &ManagedFieldsEntry| Some(it.fields_v1.as_ref()?.0.get("f:spec")?.to_string().len());
-    let creator = entries.iter_mut().max_by_key(|entry| spec_size(entry))?;
-    let spec = creator.fields_v1.as_mut()?.0.as_object_mut()?.remove("f:spec")?;
-    let ours = ManagedFieldsEntry {
-        manager: Some(MANAGER.to_owned()),
-        operation: Some("Apply".to_owned()),
-        fields_v1: Some(FieldsV1(json!({ "f:spec": spec }))),
-        ..creator.clone()
-    };
-    entries.push(ours);
-    Some(entries)
 }

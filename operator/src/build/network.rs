@@ -5,6 +5,7 @@ use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 
 use super::metadata::{meta, selector};
 use super::pod::{CLIENT_PORT, PEER_PORT};
+use crate::object::{APPLIED_ANNOTATIONS, APPLIED_LABELS};
 use crate::validate::Service;
 
 /// Builds the headless Service that gives each replica a stable DNS name. It includes pods that are not ready, because
@@ -32,6 +33,14 @@ pub fn clients(service: &Service) -> KubernetesService {
     let mut metadata = meta(service, service.name.clone());
     metadata.labels.get_or_insert_default().extend(settings.labels.unwrap_or_default());
     metadata.annotations = settings.annotations;
+    for (record, map) in
+        [(APPLIED_LABELS, &service.network.labels), (APPLIED_ANNOTATIONS, &service.network.annotations)]
+    {
+        let keys: Vec<&str> = map.iter().flatten().map(|(key, _)| key.as_str()).collect();
+        if !keys.is_empty() {
+            metadata.annotations.get_or_insert_default().insert(record.to_owned(), keys.join(","));
+        }
+    }
     let port = port("client", CLIENT_PORT, settings.app_protocol.as_deref().unwrap_or("kubernetes.io/h2c"));
     KubernetesService {
         metadata,
