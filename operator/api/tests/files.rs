@@ -80,12 +80,17 @@ fn likely_mistakes_are_warnings() {
         (with("pod: {resources: {limits: {memory: 512m}}}"), "line 7: spec.pod.resources.limits.memory is 512m, "),
         (
             KV.replace("name: kv", "name: kv\n  lables: {}"),
-            "line 6: unknown field metadata.lables; did you mean labels?",
+            "line 6: unknown field metadata.lables, so the Kubernetes API server will reject this file; correct or \
+             remove the field; did you mean labels?",
         ),
-        (with("logLevel: off"), "line 7: spec.logLevel is not a string, so Kubernetes rejects it; write \"off\" with"),
+        (
+            with("logLevel: off"),
+            "line 7: spec.logLevel is not a string, so the Kubernetes API server will reject this file; write \"off\"",
+        ),
         (
             with("pod: {labels: {é: 1.10}}"),
-            "line 7: spec.pod.labels.é is not a string, so Kubernetes rejects it; write \"1.10\"",
+            "line 7: spec.pod.labels.é is not a string, so the Kubernetes API server will reject this file; write \
+             \"1.10\"",
         ),
     ] {
         let warnings = resource::parse_file(&file, None).expect(&file).warnings;

@@ -11,6 +11,9 @@ use super::yaml::{Node, Yaml, spelling};
 use crate::quantity::Amount;
 use crate::validate::schema;
 
+/// The consequence of a mistake that is only a warning here.
+const REJECTED: &str = "the Kubernetes API server will reject this file";
+
 /// The result of a check. Each message names a field, and its line if the file has the field.
 #[derive(Default)]
 pub(super) struct Findings {
@@ -101,7 +104,7 @@ impl Checker<'_> {
     /// Takes a number or a boolean for a string. The schema cannot allow that, because kubectl would already have
     /// turned 1.10 into 1.1 and `off` into false.
     fn unquoted(&mut self, spelling: String, schema: &Value, field: &Field) -> Value {
-        self.warn(field, &format!("is not a string, so Kubernetes rejects it; write {spelling:?} with the quotes"));
+        self.warn(field, &format!("is not a string, so {REJECTED}; write {spelling:?} with the quotes"));
         self.scalar(spelling.into(), schema, field)
     }
 
@@ -165,11 +168,14 @@ impl Checker<'_> {
     fn unknown(&mut self, name: &str, known: &Map<String, Value>, field: &Field) {
         let names: Vec<&str> = known.keys().map(String::as_str).collect();
         let suggestion = suggestion(name, &names).map(|name| format!("did you mean {name}? ")).unwrap_or_default();
-        let message = format!("unknown field {}; {suggestion}valid fields: {}", field.path, names.join(", "));
+        let (path, advice) = (&field.path, format!("{suggestion}valid fields: {}", names.join(", ")));
         // A newer Kubernetes may have more metadata fields than this release knows.
-        let is_metadata = field.path.starts_with("metadata.");
-        let list = if is_metadata { &mut self.findings.warnings } else { &mut self.findings.errors };
-        list.push(field.locate(&message));
+        if path.starts_with("metadata.") {
+            let message = format!("unknown field {path}, so {REJECTED}; correct or remove the field; {advice}");
+            self.findings.warnings.push(field.locate(&message));
+        } else {
+            self.findings.errors.push(field.locate(&format!("unknown field {path}; {advice}")));
+        }
     }
 }
 
