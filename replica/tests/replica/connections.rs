@@ -1,7 +1,7 @@
 //! Tests of the limits on connections and open files. A replica at its limit keeps its log, its peers and its probes.
 
 use lockstep_client::{Client, ClientOptions};
-use lockstep_wire::{ConnectionLimitSource, ConnectionsStatus, v1};
+use lockstep_wire::{ConnectionLimitSource, ConnectionsStatus, Role, v1};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -96,19 +96,38 @@ async fn replica_at_its_limit_serves_probes_and_sends_clients_elsewhere() {
     kv.put(put(Vec::new())).await.expect("the replica serves new clients again");
 }
 
+/// Fills the leader's peer port with idle connections. Returns them if the leader displaced one, while the follower's
+/// stream to the leader stayed open.
+async fn displace_beside_stream(leader: &Replica, follower: &Replica) -> Option<Vec<TcpStream>> {
+    let refused = || metric(leader, "lockstep_peer_streams_refused_total");
+    let lost = || follower.log().matches("peer stream lost").count();
+    let (refused_before, lost_before) = (refused().await, lost());
+    // A forwarded write shows that the stream is open.
+    follower.put("key", "before").await.ok()?;
+    let mut held = idle_connections(PREFACE, leader.peer_address(), 100).await;
+    let _ = held[0].read_to_end(&mut Vec::new()).await;
+    follower.put("key", "after").await.ok()?;
+    let still_leads = leader.status().await?.role == Role::Leader;
+    (still_leads && refused().await > refused_before && lost() == lost_before).then_some(held)
+}
+
 #[tokio::test]
 async fn idle_connections_to_the_peer_port_displace_only_each_other() {
     let mut service = start(3, |replica| replica.option("--election-ms=5000")).await;
-    let leader = service.leader().await;
-    let follower = (leader + 1) % 3;
-    let lost_before = service.replicas[follower].log().matches("peer stream lost").count();
-    let mut held = idle_connections(PREFACE, service.replicas[leader].peer_address(), 100).await;
-    let _ = held[0].read_to_end(&mut Vec::new()).await;
-    assert!(metric(&service.replicas[leader], "lockstep_peer_streams_refused_total").await > 0.0);
-    assert_eq!(service.replicas[follower].log().matches("peer stream lost").count(), lost_before);
+    // A stall of the machine can make a keepalive ping close the stream, but displacement would close it every time.
+    let (follower, _held) = eventually("a peer stream outlasts the idle connections", || async {
+        let mut roles = Vec::new();
+        for replica in &service.replicas {
+            roles.push(replica.status().await?.role);
+        }
+        let leader = roles.iter().position(|role| *role == Role::Leader)?;
+        let follower = (leader + 1) % 3;
+        Some((follower, displace_beside_stream(&service.replicas[leader], &service.replicas[follower]).await?))
+    })
+    .await;
 
     service.replicas[follower].kill();
     service.replicas[follower].start();
-    service.leader().await;
-    service.replicas[follower].put("key", "value").await.expect("the follower reaches the leader");
+    let follower = &service.replicas[follower];
+    eventually("the follower reaches the leader", || async { follower.put("key", "value").await.ok() }).await;
 }
