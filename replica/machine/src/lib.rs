@@ -69,5 +69,5 @@ pub use machine::{Code, Context, Instance, MachineError, STACK_BYTES, StateMachi
 pub use sandbox::Sandbox;
 pub use snapshot::{CHUNK_BYTES_MAX, ChunkSizes, Chunks, Frozen, RestoreError, Restoring};
 pub use store::{Change, FrozenStore, Store, first_difference};
-pub use system::{MachineView, Retention, TICK_MAX, TIMER_RETRY_MS, TIMERS_MAX};
+pub use system::{CLIENT_KEYS_MAX, MachineView, Retention, TICK_MAX, TIMER_RETRY_MS, TIMERS_MAX};
 pub use transaction::Transaction;

@@ -17,6 +17,9 @@ use crate::membership::Change;
 /// The maximum size of an encoded header.
 pub const HEADER_BYTES_MAX: usize = 2 + 16 + 8 + 12 + 8 + 32 + 32 + 8 + Change::BYTES_MAX;
 
+/// The first byte of a body entry that holds signed requests. Only the Byzantine model has such entries.
+pub const FRAME_TAG: u8 = 0x80;
+
 /// The metadata of a block, including its position in the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct BlockHeader {
@@ -34,8 +37,9 @@ pub struct BlockHeader {
     pub body: Digest,
     /// The block's timestamp. Never lower than the parent's.
     pub log_time: LogTime,
-    /// A membership change, which applies above this height. A block with a change has no commands. The change is part
-    /// of the header so that the membership can be derived without reading bodies.
+    /// A membership change, which applies above this height. The change is part of the header so that the membership
+    /// can be derived without reading bodies. Its block has no commands, except for the admin's signed request for it in
+    /// the Byzantine model.
     pub change: Option<Change>,
 }
 
@@ -164,6 +168,19 @@ impl Block {
         [Bytes::from(self.0.header.encode()), self.0.body.clone()]
     }
 
+    /// Appends the encoded block with its length.
+    pub fn write<'a>(&self, out: &'a mut Writer) -> &'a mut Writer {
+        out.nested(|out| _ = out.raw(&self.0.header.encode()).raw(&self.0.body))
+    }
+
+    /// Reads what [`Block::write`] wrote.
+    ///
+    /// # Errors
+    /// See [`Block::decode`].
+    pub fn read(reader: &mut Reader) -> Result<Self, DecodeError> {
+        Block::decode(reader.bytes("block")?)
+    }
+
     /// Decodes a block and verifies its body against its header.
     ///
     /// # Errors
@@ -177,7 +194,7 @@ impl Block {
             return Err(DecodeError::OutOfRange { what: "block body digest" });
         }
         let commands = decode_body(&*body)?;
-        if header.change.is_some() && !commands.is_empty() {
+        if header.change.is_some() && !matches!(commands[..], [] | [[FRAME_TAG, ..]]) {
             return Err(DecodeError::OutOfRange { what: "body of a block with a change" });
         }
         Ok(Block(Arc::new(Parts { header, hash: Digest::of(&header.encode()), body })))

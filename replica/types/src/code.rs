@@ -156,6 +156,41 @@ pub struct Deployment {
 }
 
 impl Deployment {
+    /// Appends the canonical encoding.
+    pub fn write<'a>(&self, out: &'a mut Writer) -> &'a mut Writer {
+        let Deployment { version, active, limits, previous, staged, failed } = self;
+        limits.write(out.u64(*version));
+        for upload in [active, previous] {
+            out.option(upload.as_ref(), |upload, out| upload.write(out));
+        }
+        out.option(staged.as_ref(), |staged, out| staged.upload.write(out).u32(staged.received));
+        out.option(failed.as_ref(), |failed, out| failed.failure.write(failed.limits.write(out.raw(&failed.id.0))))
+    }
+
+    /// Reads the canonical encoding.
+    ///
+    /// # Errors
+    /// The input is malformed.
+    pub fn read(reader: &mut Reader) -> Result<Self, DecodeError> {
+        let read_staged = |reader: &mut Reader| {
+            let staged = StagedCode { upload: CodeUpload::read(reader)?, received: reader.u32("received code")? };
+            let fits = staged.received <= staged.upload.size;
+            fits.then_some(staged).ok_or(DecodeError::OutOfRange { what: "received code" })
+        };
+        let read_failed = |reader: &mut Reader| {
+            let (id, limits) = (CodeId::read(reader)?, CodeLimits::read(reader)?);
+            Ok(FailedMigration { id, limits, failure: Failure::read(reader)? })
+        };
+        Ok(Deployment {
+            version: reader.u64("code version")?,
+            limits: CodeLimits::read(reader)?,
+            active: reader.option(CodeUpload::read)?,
+            previous: reader.option(CodeUpload::read)?,
+            staged: reader.option(read_staged)?,
+            failed: reader.option(read_failed)?,
+        })
+    }
+
     /// Returns the code with this id, if the service holds all of it.
     pub fn stored(&self, id: CodeId) -> Option<CodeUpload> {
         let staged = self.staged.filter(StagedCode::is_complete).map(|staged| staged.upload);

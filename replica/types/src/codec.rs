@@ -116,6 +116,20 @@ impl Writer {
         self
     }
 
+    /// Appends a flag, and then the value if there is one.
+    pub fn option<T>(&mut self, value: Option<T>, write: impl FnOnce(T, &mut Self) -> &mut Self) -> &mut Self {
+        match value {
+            None => self.u8(0),
+            Some(value) => write(value, self.u8(1)),
+        }
+    }
+
+    /// Appends a count and then the items.
+    pub fn list<T>(&mut self, items: &[T], write: impl for<'a> Fn(&T, &'a mut Self) -> &'a mut Self) -> &mut Self {
+        self.u32(u32::try_from(items.len()).expect("lists are bounded far below 4 billion items"));
+        items.iter().fold(self, |out, item| write(item, out))
+    }
+
     /// Appends a height.
     pub fn height(&mut self, value: Height) -> &mut Self {
         self.u64(value.get())
@@ -171,7 +185,8 @@ impl<B: ByteString> Reader<B> {
         Ok(self.0.take_off(count))
     }
 
-    fn array<const N: usize>(&mut self, what: &'static str) -> Result<[u8; N], DecodeError> {
+    /// Reads `N` bytes.
+    pub fn array<const N: usize>(&mut self, what: &'static str) -> Result<[u8; N], DecodeError> {
         let array = *self.0.first_chunk().ok_or(DecodeError::Truncated { what })?;
         self.0.advance(N);
         Ok(array)
@@ -201,6 +216,35 @@ impl<B: ByteString> Reader<B> {
     pub fn bytes(&mut self, what: &'static str) -> Result<B, DecodeError> {
         let count = self.u32(what)?;
         self.raw(count as usize, what)
+    }
+
+    /// Reads a byte that must be 0 or 1.
+    pub fn flag(&mut self, what: &'static str) -> Result<bool, DecodeError> {
+        match self.u8(what)? {
+            tag @ (0 | 1) => Ok(tag == 1),
+            tag => Err(DecodeError::UnknownTag { what, tag }),
+        }
+    }
+
+    /// Reads what [`Writer::option`] wrote.
+    pub fn option<T>(
+        &mut self,
+        read: impl FnOnce(&mut Self) -> Result<T, DecodeError>,
+    ) -> Result<Option<T>, DecodeError> {
+        self.flag("option")?.then(|| read(self)).transpose()
+    }
+
+    /// Reads what [`Writer::list`] wrote, if it has at most `max` items.
+    pub fn list<T>(
+        &mut self,
+        max: usize,
+        what: &'static str,
+        mut read: impl FnMut(&mut Self) -> Result<T, DecodeError>,
+    ) -> Result<Vec<T>, DecodeError> {
+        match self.u32(what)? as usize {
+            count if count <= max => (0..count).map(|_| read(self)).collect(),
+            _ => Err(DecodeError::OutOfRange { what }),
+        }
     }
 
     /// Reads a format version and checks that it is between 1 and [`FORMAT_VERSION`]. Accepting any other version would

@@ -4,21 +4,25 @@ use alloc::collections::BTreeSet;
 use alloc::string::String;
 use alloc::vec::Vec;
 use core::fmt;
+use core::ops::RangeInclusive;
 
 use bytes::Bytes;
 use thiserror::Error;
 
 use crate::codec::{DecodeError, Reader, Writer};
 use crate::ids::{ReplicaId, ServiceId};
-use crate::limits::FORMAT_VERSION;
+use crate::limits::{BYZANTINE_VOTERS_MAX, FORMAT_VERSION, VOTERS_MAX};
 use crate::membership::Configuration;
 
 /// The kind of failures that a service tolerates.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[non_exhaustive]
 pub enum FaultModel {
     /// Up to f of 2f+1 voters may crash. Replicas never send false information.
     #[default]
     Crash,
+    /// Up to f of 3f+1 voters may behave arbitrarily.
+    Byzantine,
 }
 
 impl FaultModel {
@@ -26,25 +30,52 @@ impl FaultModel {
     pub fn tolerated(self, voters: usize) -> usize {
         match self {
             FaultModel::Crash => voters.saturating_sub(1) / 2,
+            FaultModel::Byzantine => voters.saturating_sub(1) / 3,
         }
     }
 
-    /// Returns the size of a quorum among `voters` replicas. Any two quorums intersect.
+    /// Returns the size of a quorum among `voters` replicas. Any two quorums have a correct voter in common.
     pub fn quorum(self, voters: usize) -> usize {
         match self {
             FaultModel::Crash => voters / 2 + 1,
+            FaultModel::Byzantine => 2 * voters / 3 + 1,
+        }
+    }
+
+    /// Returns the numbers of voters with which a service can start.
+    pub fn sizes(self) -> &'static [usize] {
+        match self {
+            FaultModel::Crash => &[1, 3, 5, 7],
+            FaultModel::Byzantine => &[4, 7, 10],
+        }
+    }
+
+    /// Returns the numbers of voters that a service can have, including those in the middle of a change.
+    pub fn voter_range(self) -> RangeInclusive<usize> {
+        match self {
+            FaultModel::Crash => 1..=VOTERS_MAX,
+            FaultModel::Byzantine => 4..=BYZANTINE_VOTERS_MAX,
+        }
+    }
+
+    fn describe_sizes(self) -> &'static str {
+        match self {
+            FaultModel::Crash => "1, 3, 5 or 7",
+            FaultModel::Byzantine => "4, 7 or 10",
         }
     }
 
     pub(crate) fn tag(self) -> u8 {
         match self {
             FaultModel::Crash => 1,
+            FaultModel::Byzantine => 2,
         }
     }
 
     pub(crate) fn from_tag(tag: u8) -> Result<Self, DecodeError> {
         match tag {
             1 => Ok(FaultModel::Crash),
+            2 => Ok(FaultModel::Byzantine),
             tag => Err(DecodeError::UnknownTag { what: "fault model", tag }),
         }
     }
@@ -54,6 +85,7 @@ impl fmt::Display for FaultModel {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             FaultModel::Crash => f.write_str("Crash"),
+            FaultModel::Byzantine => f.write_str("Byzantine"),
         }
     }
 }
@@ -62,7 +94,7 @@ impl fmt::Display for FaultModel {
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum GenesisError {
     /// The number of voters does not fit the fault model.
-    #[error("fault model {model} requires 1, 3, 5 or 7 voters, not {voters}")]
+    #[error("fault model {model} requires {} voters, not {voters}", model.describe_sizes())]
     Voters {
         /// The fault model.
         model: FaultModel,
@@ -102,7 +134,7 @@ pub enum GenesisError {
 /// (counterexample "unrecorded-genesis").
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Genesis {
-    /// The identity of the service.
+    /// The identity of the service. In the Byzantine model, it is derived from the admin key and the other fields.
     pub service: ServiceId,
     /// The kind of failures that the service tolerates.
     pub fault_model: FaultModel,
@@ -139,9 +171,8 @@ impl Genesis {
     /// See [`GenesisError`].
     pub fn validate(&self) -> Result<(), GenesisError> {
         let voters = self.voters.len();
-        match self.fault_model {
-            FaultModel::Crash if matches!(voters, 1 | 3 | 5 | 7) => {}
-            FaultModel::Crash => return Err(GenesisError::Voters { model: self.fault_model, voters }),
+        if !self.fault_model.sizes().contains(&voters) {
+            return Err(GenesisError::Voters { model: self.fault_model, voters });
         }
         let mut seen = BTreeSet::new();
         for replica in &self.voters {

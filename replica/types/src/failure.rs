@@ -73,6 +73,10 @@ failure_codes! {
         "the write would take the state above its quota; delete data, or raise the quota (see `lockstep quota`)";
     DiskFull = 19, "disk_full",
         "a replica is low on disk space, so the service accepts only deletes; delete data, or grow the volumes";
+    NotAuthorized = 20, "not_authorized", "the key that signed the request is not authorized for it";
+    Superseded = 21, "superseded", "the service has executed this admin request or a later one; sign the request again";
+    ChangeRefused = 22, "change_refused", "the membership change does not apply to the current members";
+    TooManyKeys = 23, "too_many_keys", "the service has 1,024 client keys; revoke one first";
 }
 
 impl FailureCode {

@@ -22,6 +22,9 @@ pub const SESSION_WINDOW: u64 = 64;
 /// The maximum number of voters. A service has at most seven, and needs spare capacity while voters are replaced.
 pub const VOTERS_MAX: usize = 9;
 
+/// The same limit for the Byzantine model, in which a service has at most ten voters.
+pub const BYZANTINE_VOTERS_MAX: usize = 12;
+
 /// The maximum number of standbys, which is enough to prepare a replacement for every voter.
 pub const STANDBYS_MAX: usize = 9;
 

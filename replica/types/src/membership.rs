@@ -14,7 +14,7 @@ use thiserror::Error;
 use crate::codec::{DecodeError, Reader, Writer};
 use crate::config::FaultModel;
 use crate::ids::{Epoch, ReplicaId, Slot};
-use crate::limits::{FORMAT_VERSION, STANDBYS_MAX, VOTERS_MAX};
+use crate::limits::{BYZANTINE_VOTERS_MAX, FORMAT_VERSION, STANDBYS_MAX, VOTERS_MAX};
 
 /// A membership change. It adds or removes at most one voter, so the quorums before and after it intersect. Replacing a
 /// voter takes three changes: add, promote and remove (counterexample "swapped-voter").
@@ -129,14 +129,14 @@ pub enum ChangeError {
         /// The slot.
         slot: Slot,
     },
-    /// The change would remove the only voter.
-    #[error("{slot} is the last voter")]
+    /// The change would remove the only voter, or leave a Byzantine service with fewer than four.
+    #[error("{slot} is the last voter, or one of the last four of a Byzantine service")]
     LastVoter {
         /// The voter.
         slot: Slot,
     },
-    /// The change would exceed [`VOTERS_MAX`].
-    #[error("a service can have at most {} voters", VOTERS_MAX)]
+    /// The change would exceed [`VOTERS_MAX`] or [`BYZANTINE_VOTERS_MAX`].
+    #[error("a service can have at most {VOTERS_MAX} voters, or {BYZANTINE_VOTERS_MAX} in the Byzantine model")]
     TooManyVoters,
     /// The change would exceed [`STANDBYS_MAX`].
     #[error("a service can have at most {} standbys", STANDBYS_MAX)]
@@ -232,6 +232,11 @@ impl Configuration {
         self.fault_model.tolerated(self.voters.len())
     }
 
+    /// Returns the number of voters that may send false information. Any larger group includes a correct voter.
+    pub fn liars_max(&self) -> usize {
+        if self.fault_model == FaultModel::Byzantine { self.tolerated() } else { 0 }
+    }
+
     /// Returns true if `slots` contains a quorum. Duplicates and non-voters are ignored.
     pub fn is_quorum(&self, slots: impl IntoIterator<Item = Slot>) -> bool {
         let voting: BTreeSet<Slot> = slots.into_iter().filter(|slot| self.voters.contains_key(slot)).collect();
@@ -243,11 +248,11 @@ impl Configuration {
     pub fn reached_by_quorum<T: Ord + Default + Copy>(&self, reached: impl Fn(Slot) -> Option<T>) -> T {
         // Empty unless the planted bug is enabled.
         let miscounted = self.standbys.keys().filter(|_| crate::planted!("standby-counted"));
-        let mut values = [T::default(); VOTERS_MAX];
+        let mut values = [T::default(); BYZANTINE_VOTERS_MAX];
         for (value, slot) in values.iter_mut().zip(self.voters.keys().chain(miscounted)) {
             *value = reached(*slot).unwrap_or_default();
         }
-        values[..VOTERS_MAX.min(self.voters.len() + self.standbys.len())].sort_unstable_by(|a, b| b.cmp(a));
+        values[..BYZANTINE_VOTERS_MAX.min(self.voters.len() + self.standbys.len())].sort_unstable_by(|a, b| b.cmp(a));
         values[self.quorum() - 1]
     }
 
@@ -290,13 +295,13 @@ impl Configuration {
             Change::Promote { slot } => {
                 let replica =
                     Arc::make_mut(&mut next.standbys).remove(&slot).ok_or_else(|| self.not_a_standby(slot))?;
-                if self.voters.len() >= VOTERS_MAX {
+                if self.voters.len() >= *self.fault_model.voter_range().end() {
                     return Err(ChangeError::TooManyVoters);
                 }
                 Arc::make_mut(&mut next.voters).insert(slot, replica);
             }
             Change::Remove { slot } => {
-                if self.voters.len() == 1 && self.voters.contains_key(&slot) {
+                if self.voters.len() == *self.fault_model.voter_range().start() && self.voters.contains_key(&slot) {
                     return Err(ChangeError::LastVoter { slot });
                 }
                 let replica = Arc::make_mut(&mut next.voters)
@@ -362,7 +367,7 @@ impl Configuration {
             };
         }
         reader.finish("configuration")?;
-        if !(1..=VOTERS_MAX).contains(&voters.len()) {
+        if !fault_model.voter_range().contains(&voters.len()) {
             return Err(DecodeError::OutOfRange { what: "number of voters" });
         }
         if standbys.len() > STANDBYS_MAX {

@@ -106,6 +106,32 @@ pub const BUGS: &[Bug] = &[
     bug("busy-leader-fenced", "a slow task makes the leader step down", "protocol rule: execution"),
     bug("shrinking-refused", "a state above its quota refuses deletes too", "protocol rule: quota"),
     bug("quota-not-restored", "restoring a snapshot drops the explicit quota", "protocol rule: quota"),
+    // Byzantine model: signatures and certificates.
+    bug("ballot-unverified", "a ballot's signature is not verified", "protocol rule: signatures"),
+    bug("service-unsigned", "a signature does not cover the service id", "protocol rule: signatures"),
+    bug("proposed-frames-unverified", "a voter does not verify the frames of a block", "protocol rule: frames"),
+    bug("signer-counted-twice", "a certificate may repeat a signer", "protocol rule: certificates"),
+    bug("removed-key-counted", "a removed member still counts as a voter", "protocol rule: certificates"),
+    bug("prevotes-decide", "a quorum of prevotes is accepted as a decision", "protocol rule: certificates"),
+    bug("certificate-for-other-block", "a certificate need not name its block", "protocol rule: certificates"),
+    bug("one-statement-suffices", "a receipt needs fewer than f+1 statements", "protocol rule: receipts"),
+    bug("path-unchecked", "a receipt's replies are not checked against its root", "protocol rule: receipts"),
+    // Byzantine model: persistence and progress.
+    bug("ballot-unsynced", "a ballot is sent before it is durable", "protocol rule: journal"),
+    bug("journal-ignored", "a restart forgets the ballots of the current height", "protocol rule: journal"),
+    bug("lock-forgotten", "a restart keeps the ballots but not the lock", "protocol rule: journal"),
+    bug("journal-compacted", "log compaction discards the journal", "protocol rule: journal"),
+    bug("signs-after-damage", "a replica signs at a height whose journal it lost", "protocol rule: journal"),
+    bug("never-resends", "lost votes are not sent again", "protocol rule: retransmission"),
+    bug("proposer-never-changes", "every round has the same proposer", "protocol rule: leader"),
+    bug("censorship-ignored", "voters accept blocks that omit an overdue frame", "protocol rule: leader"),
+    bug("any-timestamp", "voters accept a block with any timestamp", "protocol rule: leader"),
+    // Byzantine model: authority.
+    bug("any-key-authorized", "a frame of an unknown key is executed", "protocol rule: frames"),
+    bug("admin-frame-replayed", "an admin frame is executed again", "protocol rule: frames"),
+    bug("change-unauthorized", "any key can change the membership", "protocol rule: frames"),
+    bug("snapshot-of-one-peer", "a snapshot is installed on one peer's word", "protocol rule: catch-up"),
+    bug("liar-halts", "one peer's false digest halts a replica", "protocol rule: divergence"),
 ];
 
 /// The index of the enabled bug. A value beyond the list enables none.

@@ -12,13 +12,18 @@ const LAYERS: &[(&str, &[&str])] = &[
     ("lockstep-telemetry", &[]),
     ("lockstep-guests", &[]),
     ("lockstep-consensus", &["lockstep-types"]),
-    ("lockstep-machine", &["lockstep-types"]),
+    ("lockstep-proof", &["lockstep-types"]),
+    ("lockstep-bft", &["lockstep-consensus", "lockstep-proof", "lockstep-types"]),
+    ("lockstep-machine", &["lockstep-proof", "lockstep-types"]),
     ("lockstep-wasm", &["lockstep-machine", "lockstep-types"]),
     ("lockstep-project", &["lockstep-wasm"]),
     ("lockstep-tester", &["lockstep-machine", "lockstep-types"]),
     ("lockstep-session", &["lockstep-types"]),
     ("lockstep-wire", &["lockstep-types"]),
-    ("lockstep-engine", &["lockstep-consensus", "lockstep-machine", "lockstep-types", "lockstep-wal"]),
+    (
+        "lockstep-engine",
+        &["lockstep-bft", "lockstep-consensus", "lockstep-machine", "lockstep-proof", "lockstep-types", "lockstep-wal"],
+    ),
     (
         "lockstep-replica",
         &[
@@ -86,7 +91,8 @@ const LAYERS: &[(&str, &[&str])] = &[
 ];
 
 /// The external dependencies of the pure crates. None of them uses a clock, a socket, a thread or hash ordering.
-const PURE: [(&str, &[&str]); 3] = [
+const PURE: [(&str, &[&str]); 4] = [
+    ("lockstep-bft", &["arc-malachitebft-core-driver", "arc-malachitebft-core-types", "bytes", "thiserror"]),
     ("lockstep-types", &["blake3", "bytes", "thiserror"]),
     ("lockstep-consensus", &["bytes"]),
     ("lockstep-session", &["bytes", "thiserror"]),

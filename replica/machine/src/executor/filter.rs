@@ -8,52 +8,63 @@ use super::Executor;
 use super::run::{Activation, Work};
 use crate::sessions::{Position, Verdict};
 
+pub(super) const MALFORMED: Verdict = Verdict::Decided(Outcome::Invalid { reason: Invalid::Malformed });
+
 impl Executor {
     /// Passes one command through the session table, and adds it to the batch if it must be executed.
     pub(super) fn filter<'a>(&mut self, at: Position, command: &'a [u8], batch: &mut Batch<'a>) -> Verdict {
-        const MALFORMED: Verdict = Verdict::Decided(Outcome::Invalid { reason: Invalid::Malformed });
         // An older release cannot decode such a command, and all replicas must compute the same outcome.
         if required_level(command) > self.system.level() {
             return MALFORMED;
         }
-        match Command::decode(command) {
-            Ok(Command::OpenSession { nonce }) => Verdict::Decided(self.sessions.open(at, nonce)),
-            Ok(Command::CloseSession { session }) => Verdict::Decided(self.sessions.close(at, session)),
-            Ok(Command::Execute { session, sequence, acknowledged, body }) => {
+        Command::decode(command).map_or(MALFORMED, |command| self.filter_decoded(at, command, batch))
+    }
+
+    #[inline]
+    pub(super) fn filter_decoded<'a>(
+        &mut self,
+        at: Position,
+        command: Command<&'a [u8]>,
+        batch: &mut Batch<'a>,
+    ) -> Verdict {
+        match command {
+            Command::OpenSession { nonce } => Verdict::Decided(self.sessions.open(at, nonce)),
+            Command::CloseSession { session } => Verdict::Decided(self.sessions.close(at, session)),
+            Command::Execute { session, sequence, acknowledged, body } => {
                 match self.sessions.execute(at, session, sequence, acknowledged, batch.work.len()) {
                     Verdict::Execute => batch.push(Work::Request(body), Some((session, sequence))),
                     verdict => verdict,
                 }
             }
-            Ok(Command::Resolve { session, sequence }) => self.sessions.resolve(at, session, sequence),
-            Ok(Command::Plain { body }) => batch.push(Work::Request(body), None),
-            Ok(Command::Idempotent { key, body }) => batch.push(Work::Idempotent { key, request: body }, None),
-            Ok(Command::Snapshot) => Verdict::Decided(Outcome::SnapshotPoint { height: at.height }),
-            Ok(Command::SetFeatureLevel { level }) if level > self.system.level() => {
+            Command::Resolve { session, sequence } => self.sessions.resolve(at, session, sequence),
+            Command::Plain { body } => batch.push(Work::Request(body), None),
+            Command::Idempotent { key, body } => batch.push(Work::Idempotent { key, request: body }, None),
+            Command::Snapshot => Verdict::Decided(Outcome::SnapshotPoint { height: at.height }),
+            Command::SetFeatureLevel { level } if level > self.system.level() => {
                 self.system.registers.level = level;
                 // The snapshot has the new format, which keeps an older release from starting on this data.
                 Verdict::Decided(Outcome::SnapshotPoint { height: at.height })
             }
-            Ok(Command::SetFeatureLevel { .. }) => Verdict::Decided(Outcome::Replied { reply: Bytes::new() }),
-            Ok(Command::Tick { elapsed }) if at.index == 0 => batch.push(Work::Tick { elapsed }, None),
-            Ok(Command::UploadCode { upload, offset, bytes }) => {
+            Command::SetFeatureLevel { .. } => Verdict::Decided(Outcome::Replied { reply: Bytes::new() }),
+            Command::Tick { elapsed } if at.index == 0 => batch.push(Work::Tick { elapsed }, None),
+            Command::UploadCode { upload, offset, bytes } => {
                 batch.push(Work::Upload { upload: Box::new(upload), offset, bytes }, None)
             }
-            Ok(Command::ActivateCode { id, limits, expected_version }) => {
+            Command::ActivateCode { id, limits, expected_version } => {
                 batch.push(Work::Activate(Box::new(Activation { id, limits, expected_version })), None)
             }
-            Ok(Command::SetQuota { bytes }) => batch.push(Work::SetQuota(bytes), None),
-            Ok(Command::SetCapacity { capacity }) => batch.push(Work::SetCapacity(Box::new(capacity)), None),
-            Ok(Command::RefuseExecute { session, sequence, acknowledged }) => {
+            Command::SetQuota { bytes } => batch.push(Work::SetQuota(bytes), None),
+            Command::SetCapacity { capacity } => batch.push(Work::SetCapacity(Box::new(capacity)), None),
+            Command::RefuseExecute { session, sequence, acknowledged } => {
                 match self.sessions.execute(at, session, sequence, acknowledged, batch.work.len()) {
                     Verdict::Execute => batch.push(Work::Refused, Some((session, sequence))),
                     verdict => verdict,
                 }
             }
-            Ok(Command::RefuseIdempotent { key, request }) => {
+            Command::RefuseIdempotent { key, request } => {
                 batch.push(Work::RefusedIdempotent { key, request: Box::new(request) }, None)
             }
-            Ok(Command::Tick { .. }) | Err(_) => MALFORMED,
+            Command::Tick { .. } => MALFORMED,
         }
     }
 }
@@ -66,7 +77,7 @@ pub(super) struct Batch<'a> {
 }
 
 impl<'a> Batch<'a> {
-    fn push(&mut self, work: Work<'a>, owner: Option<(SessionId, u64)>) -> Verdict {
+    pub fn push(&mut self, work: Work<'a>, owner: Option<(SessionId, u64)>) -> Verdict {
         self.work.push(work);
         self.owners.push(owner);
         Verdict::Execute

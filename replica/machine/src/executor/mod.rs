@@ -4,6 +4,7 @@ mod digest;
 mod filter;
 mod reader;
 mod run;
+mod signed;
 #[cfg(test)]
 mod tests;
 
@@ -15,8 +16,8 @@ use lockstep_types::block::HEADER_BYTES_MAX;
 use lockstep_types::command::changes_execution;
 use lockstep_types::limits::REQUEST_BYTES_MAX;
 use lockstep_types::{
-    BlockHeader, Command, Digest, Failure, FailureCode, FeatureLevel, Genesis, Height, MachineStatus, Outcome, Quota,
-    SessionId, planted,
+    BlockHeader, Command, Digest, Failure, FailureCode, FaultModel, FeatureLevel, Genesis, Height, MachineStatus,
+    Outcome, Quota, SessionId, planted,
 };
 
 use filter::{Batch, merge_outcomes};
@@ -71,7 +72,7 @@ pub(crate) struct Counters {
 /// The result of applying a block.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Applied {
-    /// The outcome of each command, in order.
+    /// The outcome of each command, in order. In the Byzantine model, each request of a frame has one.
     pub outcomes: Vec<Outcome>,
     /// The number of retries and resolves that were answered from the session table or by an idempotency key.
     pub answered_from_table: u32,
@@ -131,7 +132,10 @@ impl Executor {
 
     /// Creates the state before the first block, with any state machine.
     pub fn with_machine(genesis: &Genesis, machine: Arc<dyn StateMachine>) -> Self {
-        let registers = Registers { level: machine.initial_level(), ..Registers::default() };
+        // No release without quotas can run a Byzantine service, so it needs no leader to raise its level.
+        let is_byzantine = genesis.fault_model == FaultModel::Byzantine;
+        let level = if is_byzantine { FeatureLevel::QUOTAS } else { machine.initial_level() };
+        let registers = Registers { level, ..Registers::default() };
         Executor {
             origin: Origin::from(genesis),
             store: Store::default(),
@@ -206,7 +210,11 @@ impl Executor {
         commands: &[impl AsRef<[u8]>],
     ) -> Result<Applied, Unavailable> {
         assert!(header.height == self.applied.next(), "block {} applied after {}", header.height, self.applied);
+        if let Some(admin) = self.origin.admin {
+            return self.apply_signed(admin, header, hash, commands);
+        }
         let instances = self.instances_for(commands)?;
+        self.system.store.begin();
 
         // Filter the commands through the session table.
         let mut batch = Batch { work: Vec::with_capacity(commands.len()), owners: Vec::with_capacity(commands.len()) };
@@ -216,8 +224,19 @@ impl Executor {
                 self.filter(Position { height: header.height, index }, command.as_ref(), &mut batch)
             })
             .collect();
+        Ok(self.finish_block(header, hash, instances, batch, verdicts, commands))
+    }
 
-        // Execute the remaining ones.
+    /// Executes the commands that have passed the session table, and completes the block.
+    fn finish_block(
+        &mut self,
+        header: &BlockHeader,
+        hash: Digest,
+        instances: Instances,
+        batch: Batch<'_>,
+        verdicts: Vec<Verdict>,
+        commands: &[impl AsRef<[u8]>],
+    ) -> Applied {
         let (results, tally) = self.execute(header, hash, instances, &batch.work);
 
         // Cache the results, then evict. Evicting earlier would change how later commands of this block are filtered.
@@ -234,7 +253,7 @@ impl Executor {
         self.applied = header.height;
         let snapshot_point = self.count_toward_snapshot(commands, &outcomes, tally.steps);
         let Tally { steps, failed_timers, .. } = tally;
-        Ok(Applied { outcomes, answered_from_table, executed, evicted, snapshot_point, steps, failed_timers })
+        Applied { outcomes, answered_from_table, executed, evicted, snapshot_point, steps, failed_timers }
     }
 
     /// Creates the instances that a block may need.
@@ -295,7 +314,6 @@ impl Executor {
         let block_seed = Digest::of_parts(&[b"lockstep seed", hash.as_bytes()]);
         let context = Context { height: header.height, log_time: header.log_time, block_seed, ..self.context() };
         self.store.begin();
-        self.system.store.begin();
         let mut run = Run {
             instances,
             runs_code: self.machine.runs_code(),

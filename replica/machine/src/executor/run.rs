@@ -3,6 +3,7 @@
 use std::num::NonZeroU64;
 
 use bytes::Bytes;
+use lockstep_proof::{Encoding, encode_machine_status};
 use lockstep_types::{Capacity, CodeId, CodeLimits, CodeUpload, Digest, Failure, FailureCode, Outcome, planted};
 use smallvec::SmallVec;
 
@@ -42,6 +43,12 @@ pub(super) enum Work<'a> {
         key: &'a [u8],
         request: Box<Digest>,
     },
+    /// A read that is ordered through the log.
+    Query(&'a [u8]),
+    /// A read of the events above a sequence number.
+    Events(u64),
+    MachineStatus,
+    ClientKeys,
 }
 
 impl<'a> Work<'a> {
@@ -115,6 +122,10 @@ impl Run<'_> {
                     done(Ok(()))
                 }
                 Work::Tick { elapsed } => self.tick(*elapsed),
+                Work::Query(request) => self.read(|run| run.query(request)),
+                Work::Events(after) => self.read(|run| Ok(run.system.event_page(*after).encode())),
+                Work::MachineStatus => self.read(|run| Ok(encode_machine_status(&run.system.status()))),
+                Work::ClientKeys => self.read(|run| Ok(run.system.client_keys().flat_map(|key| key.0).collect())),
                 Work::Upload { .. } | Work::Activate(_) if !self.runs_code => {
                     done(Err(FailureCode::Unsupported.into()))
                 }
@@ -129,6 +140,21 @@ impl Run<'_> {
         self.call(Transaction::WRITE_BYTES_MAX, self.state_bytes(), |instance, context, transaction| {
             instance.apply(context, request, transaction)
         })
+    }
+
+    /// Serves a read within the block's budget.
+    fn read(&mut self, read: impl FnOnce(&mut Self) -> Result<Bytes, Failure>) -> Outcome {
+        let outcome = if self.is_full() { Err(FailureCode::Busy.into()) } else { bounded(read(self)) }.into();
+        self.tally.bytes += outcome_bytes(&outcome);
+        outcome
+    }
+
+    fn query(&mut self, request: &[u8]) -> Result<Bytes, Failure> {
+        let instance = self.instances.active.as_deref_mut().ok_or(FailureCode::NoCode)?;
+        let steps = instance.steps();
+        let result = instance.query(&self.context, request, self.transaction.store());
+        self.tally.steps = self.tally.steps.saturating_add(instance.steps().saturating_sub(steps));
+        result
     }
 
     /// Executes a request at most once for its key. `request` is `None` if the leader has refused it.

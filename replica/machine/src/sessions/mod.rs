@@ -89,6 +89,11 @@ impl Sessions {
         Outcome::SessionOpened { session }
     }
 
+    /// Returns the nonce with which a live session was opened.
+    pub fn nonce(&self, session: SessionId) -> Option<&[u8; 16]> {
+        self.live.get(&session).map(|live| &live.nonce)
+    }
+
     /// Closes a session. Closing one that has already ended succeeds too.
     pub fn close(&mut self, at: Position, session: SessionId) -> Outcome {
         match self.remove(session) {

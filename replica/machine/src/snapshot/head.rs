@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use lockstep_proof::AdminPin;
 use lockstep_types::codec::{Reader, Writer};
 use lockstep_types::{DecodeError, Digest, FeatureLevel, Genesis, Height, ServiceId};
 
@@ -32,6 +33,8 @@ pub(crate) struct Origin {
     pub sessions_max: u32,
     pub reply_bytes_max: u64,
     pub snapshot_bytes: u64,
+    /// Set in the Byzantine model. A snapshot does not store it, because the service id covers it.
+    pub admin: Option<AdminPin>,
 }
 
 impl From<&Genesis> for Origin {
@@ -42,6 +45,7 @@ impl From<&Genesis> for Origin {
             sessions_max: genesis.sessions_max,
             reply_bytes_max: genesis.reply_bytes_max,
             snapshot_bytes: genesis.snapshot_bytes,
+            admin: AdminPin::of(genesis),
         }
     }
 }

@@ -3,6 +3,7 @@
 use std::ops::Bound;
 
 use bytes::Bytes;
+use lockstep_proof::EventPage;
 use lockstep_types::{MachineEvent, planted};
 
 use super::{System, key, split_number};
@@ -13,6 +14,8 @@ pub(super) const EVENTS: u8 = b'e';
 
 /// The approximate memory that an event needs in addition to its content.
 const EVENT_OVERHEAD: u64 = 192;
+/// The size at which a page of events is full.
+const PAGE_BYTES: u64 = 256 << 10;
 
 impl System {
     pub(super) fn append_event(&mut self, topic: &str, payload: &[u8]) {
@@ -32,6 +35,21 @@ impl System {
             self.totals.events -= 1;
             self.totals.event_bytes -= bytes;
             self.store.delete(&oldest);
+        }
+    }
+
+    /// Returns the next events above `after`, up to a page.
+    pub fn event_page(&self, after: u64) -> EventPage {
+        let (view, mut bytes) = (self.view(), 0);
+        let fits = |event: &MachineEvent| {
+            let fits = bytes < PAGE_BYTES;
+            bytes += event_bytes(&event.payload);
+            fits
+        };
+        EventPage {
+            compacted: view.status.compacted_event,
+            last: view.status.last_event,
+            events: view.events_after(after).into_iter().flatten().take_while(fits).collect(),
         }
     }
 

@@ -6,6 +6,8 @@
 //!
 //! | Module | Key | Value |
 //! |---|---|---|
+//! | `client_keys` | `a`, public key | The key's number |
+//! | `client_keys` | `b` | The last admin sequence number, and the last key number |
 //! | `code` | `c`, code id, offset | A chunk of packed code |
 //! | `events` | `e`, sequence number | Topic and payload |
 //! | `idempotency` | `k`, key | Digest of the request, and its outcome |
@@ -16,6 +18,7 @@
 //! All of this state is empty at [`FeatureLevel::BASE`]. A snapshot is checked entry by entry, but not across tables,
 //! so the code here tolerates a missing counterpart.
 
+mod client_keys;
 mod code;
 mod events;
 mod idempotency;
@@ -28,6 +31,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use lockstep_types::{Failure, FeatureLevel, MachineEvent, MachineStatus};
 
+pub use client_keys::CLIENT_KEYS_MAX;
 pub(crate) use idempotency::Recall;
 pub(crate) use registers::Registers;
 pub use timers::{TICK_MAX, TIMER_RETRY_MS, TIMERS_MAX};
@@ -106,6 +110,8 @@ impl System {
     /// Validates and inserts an entry from a snapshot.
     pub fn restore(&mut self, key: Arc<[u8]>, value: Bytes) -> Result<(), &'static str> {
         match key.split_first() {
+            Some((&client_keys::KEYS, rest)) => client_keys::check_key(rest, &value)?,
+            Some((&client_keys::COUNTERS, rest)) => client_keys::check_counters(rest, &value)?,
             Some((&code::CHUNKS, rest)) => code::check(rest)?,
             Some((&events::EVENTS, rest)) => self.restore_event(rest, &value)?,
             Some((&idempotency::BY_KEY, rest)) => self.restore_key(rest, &value)?,

@@ -3,10 +3,7 @@
 use std::num::NonZeroU64;
 
 use lockstep_types::codec::{Reader, Writer};
-use lockstep_types::{
-    Capacity, CodeId, CodeLimits, CodeUpload, DecodeError, Deployment, FailedMigration, Failure, FeatureLevel, LogTime,
-    Quota, StagedCode,
-};
+use lockstep_types::{Capacity, DecodeError, Deployment, FeatureLevel, LogTime, Quota};
 
 use crate::snapshot::COUNT_MAX;
 
@@ -32,18 +29,10 @@ impl Registers {
     pub fn write(&self, out: &mut Writer) {
         let Registers { level, log_time, clock, last_event, last_key, deployment, quota } = self;
         out.u16(level.get()).u64(log_time.as_millis()).u64(*clock).u64(*last_event).u64(*last_key);
-        let Deployment { version, active, limits, previous, staged, failed } = deployment;
-        limits.write(out.u64(*version));
-        for upload in [active, previous] {
-            write_option(out, upload.as_ref(), |upload, out| upload.write(out));
-        }
-        write_option(out, staged.as_ref(), |staged, out| staged.upload.write(out).u32(staged.received));
-        write_option(out, failed.as_ref(), |failed, out| {
-            failed.failure.write(failed.limits.write(out.raw(&failed.id.0)))
-        });
+        deployment.write(out);
         if *level >= FeatureLevel::QUOTAS {
             out.u64(quota.explicit.map_or(0, NonZeroU64::get));
-            write_option(out, quota.capacity.as_ref(), |capacity, out| capacity.write(out));
+            out.option(quota.capacity, |capacity, out| capacity.write(out));
         }
     }
 
@@ -58,61 +47,24 @@ impl Registers {
             clock: count(reader, "service clock")?,
             last_event: count(reader, "last event")?,
             last_key: count(reader, "last idempotency key")?,
-            deployment: Deployment {
-                version: count(reader, "code version")?,
-                limits: CodeLimits::read(reader)?,
-                active: read_option(reader, CodeUpload::read)?,
-                previous: read_option(reader, CodeUpload::read)?,
-                staged: read_option(reader, read_staged)?,
-                failed: read_option(reader, read_failed)?,
-            },
+            deployment: read_deployment(reader)?,
             quota: if level >= FeatureLevel::QUOTAS { read_quota(reader)? } else { Quota::default() },
         })
     }
 }
 
 fn read_quota(reader: &mut Reader) -> Result<Quota, DecodeError> {
-    Ok(Quota { explicit: NonZeroU64::new(reader.u64("quota")?), capacity: read_option(reader, Capacity::read)? })
+    Ok(Quota { explicit: NonZeroU64::new(reader.u64("quota")?), capacity: reader.option(Capacity::read)? })
 }
 
-fn read_staged(reader: &mut Reader) -> Result<StagedCode, DecodeError> {
-    let staged = StagedCode { upload: CodeUpload::read(reader)?, received: reader.u32("received code")? };
-    (staged.received <= staged.upload.size).then_some(staged).ok_or(DecodeError::OutOfRange { what: "received code" })
-}
-
-fn read_failed(reader: &mut Reader) -> Result<FailedMigration, DecodeError> {
-    Ok(FailedMigration {
-        id: CodeId::read(reader)?,
-        limits: CodeLimits::read(reader)?,
-        failure: Failure::read(reader)?,
-    })
+fn read_deployment(reader: &mut Reader) -> Result<Deployment, DecodeError> {
+    let deployment = Deployment::read(reader)?;
+    (deployment.version <= COUNT_MAX).then_some(deployment).ok_or(DecodeError::OutOfRange { what: "code version" })
 }
 
 fn count(reader: &mut Reader, what: &'static str) -> Result<u64, DecodeError> {
     match reader.u64(what)? {
         count @ 0..=COUNT_MAX => Ok(count),
         _ => Err(DecodeError::OutOfRange { what }),
-    }
-}
-
-fn write_option<T>(
-    out: &mut Writer,
-    value: Option<&T>,
-    write: impl for<'a> FnOnce(&T, &'a mut Writer) -> &'a mut Writer,
-) {
-    match value {
-        None => out.u8(0),
-        Some(value) => write(value, out.u8(1)),
-    };
-}
-
-fn read_option<T>(
-    reader: &mut Reader,
-    read: impl FnOnce(&mut Reader) -> Result<T, DecodeError>,
-) -> Result<Option<T>, DecodeError> {
-    match reader.u8("option")? {
-        0 => Ok(None),
-        1 => read(reader).map(Some),
-        tag => Err(DecodeError::UnknownTag { what: "option", tag }),
     }
 }

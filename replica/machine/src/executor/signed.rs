@@ -1,0 +1,170 @@
+//! Applies the blocks of the Byzantine model, whose requests come in signed frames.
+//!
+//! Consensus has verified the signatures. Whether a key may make a request depends on the replicated state, so it is
+//! decided here. A proposer may be faulty, so nothing in a block but its timestamp and its snapshot marker has an effect
+//! without an authorized signature.
+
+use bytes::Bytes;
+use lockstep_proof::{AdminPin, FrameParts, PublicKey, Request};
+use lockstep_types::{BlockHeader, Command, Digest, Failure, FailureCode, LogTime, Outcome, SessionId, planted};
+
+use super::filter::{Batch, MALFORMED};
+use super::run::Work;
+use super::{Applied, Executor};
+use crate::machine::Unavailable;
+use crate::sessions::{Position, Verdict};
+
+/// The key number of the admin, who is also a client.
+const ADMIN: u32 = 0;
+
+/// What the signer of a frame may do.
+struct Authority {
+    /// The number of the key, if it is authorized.
+    client: Option<u32>,
+    /// Whether the frame's admin requests are executed.
+    admin: Result<(), Failure>,
+}
+
+impl Executor {
+    /// Returns true if the service has the Byzantine fault model, so that its blocks consist of frames.
+    pub fn is_byzantine(&self) -> bool {
+        self.origin.admin.is_some()
+    }
+
+    /// Returns the authorized client keys of a Byzantine service.
+    pub fn client_keys(&self) -> impl Iterator<Item = PublicKey> {
+        self.system.client_keys()
+    }
+
+    /// Returns the number of the last admin frame that was executed. The client keys change only together with it.
+    pub fn admin_sequence(&self) -> u64 {
+        self.system.admin_sequence()
+    }
+
+    pub(super) fn apply_signed(
+        &mut self,
+        admin: AdminPin,
+        header: &BlockHeader,
+        hash: Digest,
+        entries: &[impl AsRef<[u8]>],
+    ) -> Result<Applied, Unavailable> {
+        let frames: Vec<_> = entries.iter().filter_map(|entry| FrameParts::parse(entry.as_ref()).ok()).collect();
+        // Only the admin can make the replicas wait for code.
+        let of_admin = frames.iter().filter(|frame| admin.matches(&frame.signature.signer));
+        let requests = of_admin.flat_map(|frame| frame.requests.iter().copied());
+        let activations: Vec<&[u8]> =
+            requests.filter(|request| matches!(Command::decode(*request), Ok(Command::ActivateCode { .. }))).collect();
+        let instances = self.instances_for(&activations)?;
+        self.system.store.begin();
+
+        let mut batch = Batch { work: Vec::new(), owners: Vec::new() };
+        let mut verdicts = vec![batch.push(Work::Tick { elapsed: self.elapsed_until(header.log_time) }, None)];
+        for frame in &frames {
+            let authority = self.authorize(admin, frame);
+            for request in &frame.requests {
+                let at = Position { height: header.height, index: verdicts.len() as u32 };
+                verdicts.push(match Request::decode(*request) {
+                    Ok(request) => self.filter_signed(at, request, &authority, header, &mut batch),
+                    Err(_) => MALFORMED,
+                });
+            }
+        }
+        if entries.last().is_some_and(|last| Command::decode(last.as_ref()) == Ok(Command::Snapshot)) {
+            verdicts.push(Verdict::Decided(Outcome::SnapshotPoint { height: header.height }));
+        }
+        let mut applied = self.finish_block(header, hash, instances, batch, verdicts, entries);
+        // The tick is not a request.
+        applied.outcomes.remove(0);
+        Ok(applied)
+    }
+
+    /// Returns the microseconds by which a block advances the service clock. They come from its timestamp, which the
+    /// voters have compared with their own clocks.
+    fn elapsed_until(&self, log_time: LogTime) -> u64 {
+        match self.system.registers.log_time.as_millis() {
+            0 => 0,
+            previous => log_time.as_millis().saturating_sub(previous).saturating_mul(1000),
+        }
+    }
+
+    /// Determines what the signer of a frame may do, and consumes its admin sequence number.
+    fn authorize(&mut self, admin: AdminPin, frame: &FrameParts<&[u8]>) -> Authority {
+        let signer = &frame.signature.signer;
+        if !admin.matches(signer) {
+            let client = self.system.client_key_number(signer).or(planted!("any-key-authorized").then_some(u32::MAX));
+            return Authority { client, admin: Err(FailureCode::NotAuthorized.into()) };
+        }
+        let last = self.system.admin_sequence();
+        let admin = if frame.admin_sequence > last || planted!("admin-frame-replayed") {
+            self.system.set_admin_sequence(frame.admin_sequence);
+            Ok(())
+        } else {
+            Err(Failure { code: FailureCode::Superseded, detail: last.to_string().into() })
+        };
+        Authority { client: Some(ADMIN), admin }
+    }
+
+    fn filter_signed<'a>(
+        &mut self,
+        at: Position,
+        request: Request<&'a [u8]>,
+        authority: &Authority,
+        header: &BlockHeader,
+        batch: &mut Batch<'a>,
+    ) -> Verdict {
+        let Some(client) = authority.client else { return decided(Err(FailureCode::NotAuthorized)) };
+        // Consensus has already made the change, whatever its sequence number.
+        if matches!(request, Request::ChangeMembers { .. }) && header.change.is_some() {
+            return decided(Ok(()));
+        }
+        if let (true, Err(failure)) = (request.needs_admin(), &authority.admin) {
+            return Verdict::Decided(Outcome::Failed { failure: failure.clone() });
+        }
+        let owner = client.to_be_bytes();
+        if session_of(&request).and_then(|id| self.sessions.nonce(id)).is_some_and(|nonce| !nonce.starts_with(&owner)) {
+            return decided(Err(FailureCode::NotAuthorized));
+        }
+        let needs_admin = request.needs_admin();
+        match request {
+            // The nonce records the owner, so that no client can use or guess the session of another.
+            Request::Command(Command::OpenSession { mut nonce }) => {
+                nonce[..owner.len()].copy_from_slice(&owner);
+                Verdict::Decided(self.sessions.open(at, nonce))
+            }
+            Request::Command(
+                command @ (Command::CloseSession { .. } | Command::Execute { .. } | Command::Resolve { .. }),
+            ) => self.filter_decoded(at, command, batch),
+            Request::Command(command) if needs_admin => self.filter_decoded(at, command, batch),
+            Request::Command(_) => MALFORMED,
+            Request::Keyed { session, sequence, acknowledged, key, body } => {
+                match self.sessions.execute(at, session, sequence, acknowledged, batch.work.len()) {
+                    Verdict::Execute => batch.push(Work::Idempotent { key, request: body }, Some((session, sequence))),
+                    verdict => verdict,
+                }
+            }
+            Request::Query(body) => batch.push(Work::Query(body), None),
+            Request::Events(after) => batch.push(Work::Events(after), None),
+            Request::MachineStatus => batch.push(Work::MachineStatus, None),
+            Request::ClientKeys => batch.push(Work::ClientKeys, None),
+            Request::AddClientKey(key) => decided(self.system.add_client_key(&key)),
+            Request::RevokeClientKey(key) => {
+                self.system.revoke_client_key(&key);
+                decided(Ok(()))
+            }
+            Request::ChangeMembers { .. } => decided(Err(FailureCode::ChangeRefused)),
+        }
+    }
+}
+
+fn session_of(request: &Request<&[u8]>) -> Option<SessionId> {
+    use Command::{CloseSession, Execute, Resolve};
+    match request {
+        Request::Command(CloseSession { session } | Execute { session, .. } | Resolve { session, .. })
+        | Request::Keyed { session, .. } => Some(*session),
+        _ => None,
+    }
+}
+
+fn decided(result: Result<(), FailureCode>) -> Verdict {
+    Verdict::Decided(result.map(|()| Bytes::new()).map_err(Failure::from).into())
+}

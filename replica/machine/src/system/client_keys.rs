@@ -1,0 +1,71 @@
+//! The client keys that may sign requests in the Byzantine model, and the number of the last admin request.
+
+use std::ops::Bound;
+
+use lockstep_proof::PublicKey;
+use lockstep_types::FailureCode;
+
+use super::{System, key, split_number};
+
+pub(super) const KEYS: u8 = b'a';
+pub(super) const COUNTERS: u8 = b'b';
+
+/// The maximum number of authorized client keys.
+pub const CLIENT_KEYS_MAX: usize = 1024;
+
+impl System {
+    /// Returns the number of an authorized key. Numbers start at 1 and are never reused.
+    pub fn client_key_number(&self, client: &PublicKey) -> Option<u32> {
+        self.store.get(&key(KEYS, &[&client.0]))?.first_chunk().copied().map(u32::from_be_bytes)
+    }
+
+    pub fn client_keys(&self) -> impl Iterator<Item = PublicKey> {
+        let entries = self.store.range(Bound::Included(&[KEYS]), Bound::Excluded(&[KEYS + 1]));
+        entries.filter_map(|(key, _)| key.last_chunk().copied().map(PublicKey))
+    }
+
+    pub fn add_client_key(&mut self, client: &PublicKey) -> Result<(), FailureCode> {
+        if self.client_key_number(client).is_some() {
+            return Ok(());
+        }
+        let (sequence, last) = self.counters();
+        let number = last.checked_add(1).filter(|_| self.client_keys().count() < CLIENT_KEYS_MAX);
+        let number = number.ok_or(FailureCode::TooManyKeys)?;
+        self.store.put(&key(KEYS, &[&client.0]), number.to_be_bytes().into());
+        self.set_counters(sequence, number);
+        Ok(())
+    }
+
+    pub fn revoke_client_key(&mut self, client: &PublicKey) {
+        self.store.delete(&key(KEYS, &[&client.0]));
+    }
+
+    pub fn admin_sequence(&self) -> u64 {
+        self.counters().0
+    }
+
+    pub fn set_admin_sequence(&mut self, sequence: u64) {
+        self.set_counters(sequence, self.counters().1);
+    }
+
+    fn counters(&self) -> (u64, u32) {
+        self.store.get(&[COUNTERS]).and_then(|value| decode_counters(value)).unwrap_or_default()
+    }
+
+    fn set_counters(&mut self, sequence: u64, last_key: u32) {
+        self.store.put(&[COUNTERS], [&sequence.to_be_bytes()[..], &last_key.to_be_bytes()].concat());
+    }
+}
+
+fn decode_counters(value: &[u8]) -> Option<(u64, u32)> {
+    let (sequence, last_key) = split_number(value)?;
+    Some((sequence, u32::from_be_bytes(last_key.try_into().ok()?)))
+}
+
+pub(super) fn check_key(client: &[u8], number: &[u8]) -> Result<(), &'static str> {
+    if (client.len(), number.len()) == (32, 4) { Ok(()) } else { Err("malformed client key") }
+}
+
+pub(super) fn check_counters(rest: &[u8], value: &[u8]) -> Result<(), &'static str> {
+    if rest.is_empty() && decode_counters(value).is_some() { Ok(()) } else { Err("malformed admin counters") }
+}

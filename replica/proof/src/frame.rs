@@ -1,0 +1,200 @@
+//! Frames, in which clients sign their requests, and the block bodies that carry them.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use lockstep_types::block::{FRAME_TAG, decode_body, encode_body};
+use lockstep_types::codec::{ByteString, Reader, Writer};
+use lockstep_types::limits::{BLOCK_COMMANDS_MAX, REQUEST_BYTES_MAX};
+use lockstep_types::{Change, Command, DecodeError, Digest, Epoch, ServiceId, planted};
+
+use crate::signature::signed_digest;
+use crate::{Check, Encoding, PublicKey, Request, Signature, Signed, Signer};
+
+/// The maximum size of an encoded frame. It fits the largest request.
+pub const FRAME_BYTES_MAX: usize = REQUEST_BYTES_MAX + (4 << 10);
+/// The maximum number of requests in a frame.
+pub const FRAME_REQUESTS_MAX: usize = 256;
+
+/// The offset of the signed content, which follows the tag and the signature.
+const CONTENT_OFFSET: usize = 1 + 64;
+
+/// The fields of a frame, without its digest.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct FrameParts<B = Bytes> {
+    /// The client's signature.
+    pub signature: Signature,
+    /// Orders the frames that contain admin requests. The service executes such a frame only if its number is above
+    /// that of the last one, so nobody can replay it. Other frames have the number 0.
+    pub admin_sequence: u64,
+    /// The encoded [`Request`]s.
+    pub requests: Vec<B>,
+}
+
+impl<B: ByteString> FrameParts<B> {
+    /// Splits an encoded frame without copying or hashing it.
+    ///
+    /// # Errors
+    /// The input is malformed, has no request or exceeds a limit.
+    pub fn parse(bytes: B) -> Result<Self, DecodeError> {
+        if bytes.len() > FRAME_BYTES_MAX {
+            return Err(DecodeError::OutOfRange { what: "frame size" });
+        }
+        let mut reader = Reader::new(bytes);
+        match reader.u8("frame")? {
+            FRAME_TAG => {}
+            tag => return Err(DecodeError::UnknownTag { what: "frame", tag }),
+        }
+        let signature = Signature { bytes: reader.array("signature")?, signer: PublicKey(reader.array("client key")?) };
+        reader.array::<16>("frame nonce")?;
+        let admin_sequence = reader.u64("admin sequence")?;
+        let requests = reader.list(FRAME_REQUESTS_MAX, "number of requests", |reader| reader.bytes("request"))?;
+        if requests.is_empty() {
+            return Err(DecodeError::OutOfRange { what: "number of requests" });
+        }
+        reader.finish("frame").map(|()| FrameParts { signature, admin_sequence, requests })
+    }
+}
+
+/// Requests that a client has signed together. Blocks carry frames unchanged, so a replica cannot invent a request.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Frame {
+    id: Digest,
+    parts: FrameParts,
+    bytes: Bytes,
+}
+
+impl Frame {
+    /// The size of a frame apart from its requests, each of which also has a length of 4 bytes.
+    pub const OVERHEAD: usize = CONTENT_OFFSET + 32 + 16 + 8 + 4;
+
+    /// Signs encoded requests. `nonce` must be unpredictable, because it shows that a receipt is newer than the frame.
+    ///
+    /// # Errors
+    /// There is no request, or the frame would exceed [`FRAME_BYTES_MAX`] or [`FRAME_REQUESTS_MAX`].
+    pub fn sign(
+        service: ServiceId,
+        signer: &dyn Signer,
+        nonce: [u8; 16],
+        admin_sequence: u64,
+        requests: &[Bytes],
+    ) -> Result<Self, DecodeError> {
+        let size = Self::OVERHEAD + requests.iter().map(|request| 4 + request.len()).sum::<usize>();
+        let mut out = Writer::with_capacity(size);
+        out.u8(FRAME_TAG).raw(&[0; 64]).raw(&signer.public_key().0).raw(&nonce).u64(admin_sequence);
+        out.list(requests, |request, out| out.bytes(request));
+        let mut bytes = out.finish();
+        let id = Digest::of(&bytes[CONTENT_OFFSET..]);
+        bytes[1..CONTENT_OFFSET].copy_from_slice(&signer.sign(&frame_digest(service, id)).bytes);
+        let bytes = Bytes::from(bytes);
+        Ok(Frame { id, parts: FrameParts::parse(bytes.clone())?, bytes })
+    }
+
+    /// Decodes a frame. It does not decode the requests: a malformed one gets its own outcome.
+    ///
+    /// # Errors
+    /// See [`FrameParts::parse`].
+    pub fn from_bytes(bytes: Bytes) -> Result<Self, DecodeError> {
+        let parts = FrameParts::parse(bytes.clone())?;
+        Ok(Frame { id: Digest::of(&bytes[CONTENT_OFFSET..]), parts, bytes })
+    }
+
+    /// Returns the digest of everything but the signature.
+    pub fn id(&self) -> Digest {
+        self.id
+    }
+
+    /// Returns the client's key.
+    pub fn signer(&self) -> PublicKey {
+        self.parts.signature.signer
+    }
+
+    /// Returns the encoded requests.
+    pub fn requests(&self) -> &[Bytes] {
+        &self.parts.requests
+    }
+
+    /// Returns the encoded frame.
+    pub fn as_bytes(&self) -> &Bytes {
+        &self.bytes
+    }
+
+    /// Returns the membership change and the epoch that it is for, if that is the frame's only request.
+    pub fn membership_change(&self) -> Option<(Change, Epoch)> {
+        match self.requests() {
+            [request] => match Request::decode(&**request) {
+                Ok(Request::ChangeMembers { change, epoch }) => Some((change, epoch)),
+                _ => None,
+            },
+            _ => None,
+        }
+    }
+}
+
+fn frame_digest(service: ServiceId, id: Digest) -> Digest {
+    signed_digest("lockstep frame", service, id.as_bytes())
+}
+
+impl Signed for Frame {
+    fn collect_checks(&self, service: ServiceId, checks: &mut Vec<Check>) {
+        checks.push(Check { digest: frame_digest(service, self.id), signature: self.parts.signature });
+    }
+}
+
+impl Encoding for Frame {
+    fn write<'a>(&self, out: &'a mut Writer) -> &'a mut Writer {
+        out.bytes(&self.bytes)
+    }
+
+    fn read(reader: &mut Reader) -> Result<Self, DecodeError> {
+        Frame::from_bytes(reader.bytes("frame")?)
+    }
+}
+
+/// The body of a block in the Byzantine model.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Body {
+    /// Distinct frames with at most [`BLOCK_COMMANDS_MAX`] requests in total.
+    pub frames: Vec<Frame>,
+    /// Makes the block a snapshot point. This is the only thing that a proposer can add without a client's signature.
+    pub snapshot: bool,
+}
+
+impl Body {
+    /// Returns the encoding for [`Block::new`](lockstep_types::Block::new).
+    pub fn to_bytes(&self) -> Bytes {
+        let frames = self.frames.iter().map(|frame| frame.bytes.clone());
+        encode_body(&frames.chain(self.snapshot.then(|| Command::Snapshot.encode())).collect::<Vec<_>>())
+    }
+
+    /// Decodes the body of a block.
+    ///
+    /// # Errors
+    /// An entry is not a frame, a frame is repeated, or there are too many requests.
+    pub fn from_bytes(body: &Bytes) -> Result<Self, DecodeError> {
+        let mut entries = decode_body(body.clone())?;
+        let snapshot = entries.pop_if(|last| Command::decode(&**last) == Ok(Command::Snapshot)).is_some();
+        let frames = entries.into_iter().map(Frame::from_bytes).collect::<Result<_, _>>()?;
+        let body = Body { frames, snapshot };
+        if body.frames.iter().map(Frame::id).collect::<BTreeSet<_>>().len() < body.frames.len() {
+            return Err(DecodeError::OutOfRange { what: "repeated frame" });
+        }
+        if body.requests() > BLOCK_COMMANDS_MAX {
+            return Err(DecodeError::OutOfRange { what: "number of requests in a block" });
+        }
+        Ok(body)
+    }
+
+    /// Returns the number of requests.
+    pub fn requests(&self) -> usize {
+        self.frames.iter().map(|frame| frame.requests().len()).sum()
+    }
+}
+
+impl Signed for Body {
+    fn collect_checks(&self, service: ServiceId, checks: &mut Vec<Check>) {
+        if !planted!("proposed-frames-unverified") {
+            self.frames.iter().for_each(|frame| frame.collect_checks(service, checks));
+        }
+    }
+}
