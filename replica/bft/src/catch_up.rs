@@ -1,0 +1,182 @@
+//! Catching up with peers that are ahead.
+//!
+//! A certificate proves a block and a membership change, so a replica takes them from any peer. A snapshot has no
+//! certificate. The host installs one only if f+1 voters of the newest proven epoch announce it.
+
+use lockstep_consensus::{Chain, Moment};
+use lockstep_proof::{CertifiedBlock, EpochChange, ProofError, Verified};
+use lockstep_types::{BlockRef, Configuration, Height, LogTime, Slot};
+
+use crate::journal::Note;
+use crate::peers::Peer;
+use crate::{EPOCHS_MAX, Fault, Message, Record, Replica, Status};
+
+/// The microseconds between two replies with blocks to one peer. It bounds the reads that a faulty peer can cause.
+const SERVE_PAUSE: u64 = 10_000;
+
+/// The state of this replica's requests for blocks.
+#[derive(Debug, Default)]
+pub(crate) struct CatchUp {
+    /// The time from which blocks are requested. A peer that is just ahead is normal, so the first request waits.
+    due_at: Option<Moment>,
+    /// The peer that has been asked, and when.
+    request: Option<(Slot, Moment)>,
+}
+
+impl CatchUp {
+    pub fn on_progress(&mut self) {
+        self.due_at = None;
+    }
+}
+
+impl Replica {
+    pub(crate) fn on_status(&mut self, from: Slot, status: Status) {
+        let Some(peer) = self.peers.get_mut(from) else { return };
+        let is_new = peer.status.replace(status).is_none();
+        let changes = self.history.changes_from(status.epoch);
+        if !changes.is_empty() && self.now >= peer.epochs_at {
+            peer.epochs_at = self.now.plus(self.options.timeout);
+            self.send(from, Message::Epochs(changes[..changes.len().min(EPOCHS_MAX)].to_vec()));
+        }
+        // The peer has connected, and may have restarted.
+        if is_new {
+            self.resend(from);
+            let evidence: Vec<_> = self.evidence().map(|evidence| Message::Evidence(Box::new(*evidence))).collect();
+            evidence.into_iter().for_each(|message| self.send(from, message));
+        }
+    }
+
+    /// Learns of a membership change that the host has obtained. A replica needs that if it knows none of the current
+    /// members, because it accepts messages only from members.
+    ///
+    /// # Errors
+    /// The change does not continue the known history.
+    pub fn learn_epoch(&mut self, now: Moment, change: &Verified<EpochChange>) -> Result<(), ProofError> {
+        self.now = now;
+        self.extend_history(change)
+    }
+
+    pub(crate) fn extend_history(&mut self, change: &EpochChange) -> Result<(), ProofError> {
+        if self.history.extend(change)? {
+            self.persist_note(Note::Epoch(change.clone()));
+            // A member that this change removes is still a peer, and should learn of it.
+            self.broadcast(Message::Epochs(vec![change.clone()]));
+            self.update_peers();
+        }
+        Ok(())
+    }
+
+    pub(crate) fn on_epochs(&mut self, changes: &[EpochChange]) -> Result<(), Fault> {
+        for change in changes {
+            match self.extend_history(change) {
+                Ok(()) => {}
+                // The earlier changes follow the next status.
+                Err(ProofError::Epoch { .. }) => break,
+                Err(_) => return Err(Fault::BadCertificate),
+            }
+        }
+        Ok(())
+    }
+
+    pub(crate) fn on_blocks(&mut self, from: Slot, blocks: Vec<CertifiedBlock>) -> Result<(), Fault> {
+        let (before, request) = (self.voting.height, self.catch_up.request.take_if(|(peer, _)| *peer == from));
+        let is_useful = blocks.last().is_some_and(|last| last.block.height().plus(1) >= before);
+        let result = blocks.into_iter().try_for_each(|decided| self.on_block(decided));
+        if let Some(((_, asked_at), peer)) = request.zip(self.peers.get_mut(from)) {
+            let gained = self.voting.height.above(before);
+            peer.fetch_cost = self.now.since(asked_at) / gained.max(1);
+            if result.is_err() || !is_useful {
+                peer.avoided_until = self.now.plus(self.options.timeout);
+            }
+            self.catch_up.due_at = (gained > 1).then_some(self.now);
+        }
+        result
+    }
+
+    fn on_block(&mut self, decided: CertifiedBlock) -> Result<(), Fault> {
+        let CertifiedBlock { block, certificate } = &decided;
+        if block.height() != self.voting.height || self.writes.is_backlogged() {
+            return Ok(());
+        }
+        certificate.check_decides(block.header(), self.chain.newest()).map_err(|_| Fault::BadCertificate)?;
+        // The certificate overrides every other rule. This fails only if more than f voters are faulty.
+        self.check_header(block.header())?;
+        certificate.votes().for_each(|signed| self.compare(self.me, signed));
+        self.commit(decided);
+        Ok(())
+    }
+
+    /// Returns the fastest peer that claims to have the next block and has not just failed to deliver.
+    fn best_source(&self) -> Option<Slot> {
+        let head = self.chain.head().height;
+        let has_block = |(slot, peer): &(Slot, &Peer)| {
+            let status = self.peers.live(*slot, self.now);
+            self.now >= peer.avoided_until && status.is_some_and(|status| status.base <= head && status.head > head)
+        };
+        self.peers.iter().filter(has_block).min_by_key(|(_, peer)| peer.fetch_cost).map(|(slot, _)| slot)
+    }
+
+    /// Requests blocks if a peer is ahead, and passes on the requests of peers that are behind.
+    pub(crate) fn poll_catch_up(&mut self) {
+        let (now, timeout) = (self.now, self.options.timeout);
+        if let Some((slot, _)) = self.catch_up.request.take_if(|(_, asked_at)| now.since(*asked_at) >= timeout)
+            && let Some(peer) = self.peers.get_mut(slot)
+        {
+            (peer.fetch_cost, peer.avoided_until) = (timeout, now.plus(timeout));
+        }
+        match self.best_source().filter(|_| self.catch_up.request.is_none() && !self.writes.is_backlogged()) {
+            Some(source) if now >= *self.catch_up.due_at.get_or_insert(now.plus(self.options.heartbeat / 4)) => {
+                (self.catch_up.request, self.catch_up.due_at) = (Some((source, now)), None);
+                self.send(source, Message::Fetch(self.chain.head().height));
+            }
+            Some(_) => {}
+            None => self.catch_up.due_at = None,
+        }
+        for (slot, peer) in self.peers.iter_mut().filter(|(_, peer)| now >= peer.blocks_at) {
+            if let Some(after) = peer.requested.take() {
+                peer.blocks_at = now.plus(SERVE_PAUSE);
+                self.out.serve.push((slot, after));
+            }
+        }
+    }
+
+    pub(crate) fn catch_up_deadline(&self) -> Option<Moment> {
+        let serving = self.peers.iter().filter(|(_, peer)| peer.requested.is_some()).map(|(_, peer)| peer.blocks_at);
+        let reply = self.catch_up.request.map(|(_, asked_at)| asked_at.plus(self.options.timeout));
+        serving.chain(reply).chain(self.catch_up.due_at).min()
+    }
+
+    /// Returns true if this replica is behind and cannot expect to get its next block from a log.
+    pub fn needs_snapshot(&self) -> bool {
+        let (configuration, head) = (self.config(), self.chain.head().height);
+        let voters = || self.peers.live_voters(configuration, self.now);
+        let compacted = voters().filter(|status| status.base > head).count();
+        let is_behind = voters().filter(|status| status.head > head).count() > configuration.liars_max();
+        // A voter of the genesis may have been removed and compromised since, so a new member waits for its own epoch.
+        let is_member = configuration.member(self.me).is_some();
+        is_member
+            && (compacted > configuration.liars_max() || (is_behind && compacted > 0 && self.best_source().is_none()))
+    }
+
+    /// Moves the chain onto a snapshot that the host has installed, unless the chain has reached it in the meantime.
+    pub fn on_installed(&mut self, now: Moment, block: BlockRef, log_time: LogTime, configuration: Configuration) {
+        self.now = now;
+        if block.height > self.chain.head().height {
+            self.chain = Chain::above(block, log_time, configuration);
+            self.persist(Record::Base(block));
+            self.on_leader_changed();
+            self.start_height();
+            self.checkpoint();
+            self.settle();
+        }
+    }
+
+    /// Drops the blocks up to `height` from the chain. The host must not delete their records before all records that
+    /// this call emits are durable.
+    pub fn compact(&mut self, now: Moment, height: Height) {
+        assert!(height <= self.writes.durable_height, "compaction at {height} exceeds the durable height");
+        self.now = now;
+        self.chain.compact(height);
+        self.checkpoint();
+    }
+}

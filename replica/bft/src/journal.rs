@@ -1,0 +1,293 @@
+//! What a replica persists, and how it starts from that again.
+//!
+//! The driver is deterministic, so its state is the sequence of its inputs. The *journal* records those of the current
+//! height. They are written only when the replica signs a ballot, together with that ballot and the blocks that they
+//! name, and the ballot leaves the replica once all of this is durable. A restart replays the journal, which restores the
+//! round and the lock. As a second defence, the replica never signs a step for which the journal has a ballot.
+//!
+//! The journal, the membership changes and the evidence are *notes* in the write-ahead log. Before the host compacts the
+//! log, the replica writes all of them again.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use bytes::Bytes;
+use lockstep_consensus::{Moment, RecordSeq};
+use lockstep_proof::{Ballot, Body, Certificate, Encoding, EpochChange, Evidence, SignedBallot, Step};
+use lockstep_types::codec::{Reader, Writer};
+use lockstep_types::{Block, DecodeError, Epoch, Height, planted};
+
+use crate::voting::Candidate;
+use crate::{Record, Replica};
+
+/// The size of the unwritten blocks at which a replica stops following the others.
+const BACKLOG_BYTES_MAX: usize = 64 << 20;
+/// The approximate memory of a queued record, apart from its block.
+const RECORD_BYTES: usize = 512;
+
+/// One entry of the journal.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Entry {
+    /// A ballot was counted.
+    Counted(SignedBallot),
+    /// A polka was accepted.
+    Polka(Certificate),
+    /// A step of a round timed out.
+    Timeout(u32, Step),
+    /// This replica signed a ballot. It is counted later, when it is durable.
+    Signed(SignedBallot),
+}
+
+/// The content of a [`Record::Note`].
+#[derive(Clone, Debug)]
+pub(crate) enum Note {
+    /// An entry with its height and its index. Writing it again has no effect.
+    Entry(Height, u32, Entry),
+    Epoch(EpochChange),
+    Evidence(Evidence),
+}
+
+impl Encoding for Note {
+    fn write<'a>(&self, out: &'a mut Writer) -> &'a mut Writer {
+        match self {
+            Note::Entry(height, index, entry) => {
+                out.u8(1).height(*height).u32(*index);
+                match entry {
+                    Entry::Counted(signed) => signed.write(out.u8(1)),
+                    Entry::Polka(polka) => polka.write(out.u8(2)),
+                    Entry::Timeout(round, step) => step.write(out.u8(3).u32(*round)),
+                    Entry::Signed(signed) => signed.write(out.u8(4)),
+                }
+            }
+            Note::Epoch(change) => change.write(out.u8(2)),
+            Note::Evidence(evidence) => evidence.write(out.u8(3)),
+        }
+    }
+
+    fn read(reader: &mut Reader) -> Result<Self, DecodeError> {
+        Ok(match reader.u8("note")? {
+            1 => {
+                let (height, index) = (reader.height("journal height")?, reader.u32("journal index")?);
+                let entry = match reader.u8("journal entry")? {
+                    1 => Entry::Counted(SignedBallot::read(reader)?),
+                    2 => Entry::Polka(Certificate::read(reader)?),
+                    3 => Entry::Timeout(reader.u32("round")?, Step::read(reader)?),
+                    4 => Entry::Signed(SignedBallot::read(reader)?),
+                    tag => return Err(DecodeError::UnknownTag { what: "journal entry", tag }),
+                };
+                Note::Entry(height, index, entry)
+            }
+            2 => Note::Epoch(EpochChange::read(reader)?),
+            3 => Note::Evidence(Evidence::read(reader)?),
+            tag => return Err(DecodeError::UnknownTag { what: "note", tag }),
+        })
+    }
+}
+
+/// The state that the host reads from the write-ahead log at startup, apart from the chain.
+#[derive(Debug, Default)]
+pub struct Recovered {
+    /// The highest height that has a journal, and its entries by index.
+    journal: (Height, BTreeMap<u32, Entry>),
+    pub(crate) epochs: BTreeMap<Epoch, EpochChange>,
+    pub(crate) evidence: Vec<Evidence>,
+    /// The candidates that no commit record has followed.
+    pub candidates: Vec<Block>,
+    /// Set if the log lost records: the last block that it had held, or `None` if that is lost too.
+    pub damage: Option<Option<Height>>,
+}
+
+impl Recovered {
+    /// Replays a [`Record::Note`].
+    ///
+    /// # Errors
+    /// The note is malformed.
+    pub fn note(&mut self, bytes: Bytes) -> Result<(), DecodeError> {
+        match Note::decode(bytes)? {
+            Note::Entry(height, index, entry) => {
+                if height > self.journal.0 {
+                    self.journal = (height, BTreeMap::new());
+                }
+                if height == self.journal.0 {
+                    self.journal.1.insert(index, entry);
+                }
+            }
+            Note::Epoch(change) => drop(self.epochs.insert(change.header.epoch, change)),
+            Note::Evidence(evidence) => self.evidence.push(evidence),
+        }
+        Ok(())
+    }
+}
+
+/// The journal of the current height.
+#[derive(Debug, Default)]
+pub(crate) struct Journal {
+    entries: Vec<Entry>,
+    /// The number of entries that have been handed to the host.
+    written: usize,
+    /// This replica's ballots, each with the record that makes it durable.
+    own: BTreeMap<(u32, Step), (SignedBallot, RecordSeq)>,
+}
+
+impl Journal {
+    pub fn push(&mut self, entry: Entry) {
+        self.entries.push(entry);
+    }
+
+    /// Returns the ballot that this replica has signed for a step.
+    pub fn own(&self, round: u32, step: Step) -> Option<&SignedBallot> {
+        self.own.get(&(round, step)).map(|(signed, _)| signed)
+    }
+
+    /// Iterates over the ballots whose records are above `after` and at most `upto`.
+    pub fn own_between(&self, after: RecordSeq, upto: RecordSeq) -> impl Iterator<Item = SignedBallot> {
+        self.own.values().filter(move |(_, seq)| after < *seq && *seq <= upto).map(|(signed, _)| *signed)
+    }
+
+    /// Returns true if `signed` is a ballot of this replica that must not leave it yet.
+    pub fn withholds(&self, signed: &SignedBallot, durable: RecordSeq) -> bool {
+        self.own
+            .get(&(signed.ballot.round, signed.ballot.step))
+            .is_some_and(|(own, seq)| own == signed && *seq > durable)
+    }
+}
+
+/// The records that the host has not made durable yet.
+#[derive(Debug, Default)]
+pub(crate) struct WriteQueue {
+    last: RecordSeq,
+    pub durable: RecordSeq,
+    pending: VecDeque<PendingRecord>,
+    bytes: usize,
+    /// The height of the last durable commit or base record.
+    pub durable_height: Height,
+}
+
+#[derive(Debug)]
+struct PendingRecord {
+    seq: RecordSeq,
+    queued_at: Moment,
+    bytes: usize,
+    decides: Option<Height>,
+}
+
+impl WriteQueue {
+    pub fn new(durable_height: Height) -> Self {
+        WriteQueue { durable_height, ..WriteQueue::default() }
+    }
+
+    pub fn on_durable(&mut self, seq: RecordSeq) {
+        self.durable = seq;
+        while let Some(record) = self.pending.pop_front_if(|record| record.seq <= seq) {
+            self.bytes -= record.bytes;
+            self.durable_height = record.decides.unwrap_or(self.durable_height);
+        }
+    }
+
+    /// Returns the time at which the oldest pending record was queued.
+    pub fn oldest(&self) -> Option<Moment> {
+        self.pending.front().map(|record| record.queued_at)
+    }
+
+    pub fn is_backlogged(&self) -> bool {
+        self.bytes > BACKLOG_BYTES_MAX
+    }
+}
+
+impl Replica {
+    pub(crate) fn persist(&mut self, record: Record) -> RecordSeq {
+        let (body, decides) = match &record {
+            Record::Candidate(block) => (block.body().len(), None),
+            Record::Commit(decided) => (0, Some(decided.block.height())),
+            Record::Base(block) => (0, Some(block.height)),
+            Record::Note(_) => (0, None),
+        };
+        let (seq, bytes) = (self.writes.last.next(), RECORD_BYTES + body);
+        self.writes.pending.push_back(PendingRecord { seq, queued_at: self.now, bytes, decides });
+        (self.writes.last, self.writes.bytes) = (seq, self.writes.bytes + bytes);
+        self.out.persist.push((seq, record));
+        seq
+    }
+
+    pub(crate) fn persist_note(&mut self, note: Note) {
+        self.persist(Record::Note(note.encode()));
+    }
+
+    /// Signs a ballot and starts to make it durable. Returns `None` if this replica may not sign it.
+    pub(crate) fn sign(&mut self, ballot: Ballot) -> Option<SignedBallot> {
+        let is_signed = self.voting.journal.own(ballot.round, ballot.step).is_some();
+        if is_signed || !self.may_sign() {
+            return None;
+        }
+        let signed = ballot.sign(self.service, &*self.signer);
+        self.voting.journal.push(Entry::Signed(signed));
+        self.write_journal();
+        self.voting.journal.own.insert((ballot.round, ballot.step), (signed, self.writes.last));
+        if planted!("ballot-unsynced") {
+            self.publish(signed);
+        }
+        Some(signed)
+    }
+
+    /// Writes the candidates and the entries that are new since the last call.
+    fn write_journal(&mut self) {
+        let unwritten = self.voting.candidates.values_mut().filter(|candidate| !candidate.is_written);
+        let blocks: Vec<Block> = unwritten.map(Candidate::mark_written).collect();
+        for block in blocks {
+            self.persist(Record::Candidate(block));
+        }
+        let (height, journal) = (self.voting.height, &mut self.voting.journal);
+        let first = std::mem::replace(&mut journal.written, journal.entries.len());
+        for (index, entry) in (first as u32..).zip(journal.entries[first..].to_vec()) {
+            self.persist_note(Note::Entry(height, index, entry));
+        }
+    }
+
+    /// Writes everything again that a restart needs from records that are about to be compacted.
+    pub(crate) fn checkpoint(&mut self) {
+        let epochs = self.history.changes_from(Epoch::FIRST).iter().cloned().map(Note::Epoch);
+        let notes: Vec<Note> = epochs.chain(self.evidence.values().copied().map(Note::Evidence)).collect();
+        notes.into_iter().for_each(|note| self.persist_note(note));
+        self.voting.candidates.values_mut().for_each(|candidate| candidate.is_written = false);
+        if std::mem::take(&mut self.voting.journal.written) > 0 && !planted!("journal-compacted") {
+            self.write_journal();
+        }
+    }
+
+    /// Brings the driver back into the state in which it last signed a ballot.
+    pub(crate) fn replay(&mut self, recovered: Recovered) {
+        let Recovered { journal: (height, entries), candidates, .. } = recovered;
+        for block in candidates {
+            if block.height() == self.voting.height
+                && let Ok(body) = Body::from_bytes(block.body())
+            {
+                self.voting.candidates.insert(block.hash(), Candidate { block, body, is_written: true });
+            }
+        }
+        if height < self.voting.height || planted!("journal-ignored") {
+            return;
+        }
+        // Only damage to the log leaves a journal above the chain, or one with a gap.
+        if height > self.voting.height || !entries.keys().copied().eq(0..entries.len() as u32) {
+            self.silent_through = self.silent_through.max(height);
+            return;
+        }
+        let entries: Vec<Entry> = entries.into_values().collect();
+        let own: Vec<SignedBallot> = entries
+            .iter()
+            .filter_map(|entry| if let Entry::Signed(signed) = entry { Some(*signed) } else { None })
+            .collect();
+        self.voting.journal = Journal {
+            written: entries.len(),
+            own: own
+                .iter()
+                .map(|signed| ((signed.ballot.round, signed.ballot.step), (*signed, RecordSeq::ZERO)))
+                .collect(),
+            entries: entries.clone(),
+        };
+        // What the driver asks for in the meantime waits, so that nothing new comes between the replayed inputs.
+        for entry in entries.iter().filter(|_| !planted!("lock-forgotten")) {
+            self.drive(entry);
+        }
+        own.into_iter().for_each(|signed| self.count(self.me, signed));
+    }
+}

@@ -1,0 +1,279 @@
+//! The frames that wait for a block, and the detection of a leader that leaves them out.
+//!
+//! A replica sends each new frame to the leader only. If the frame stays pending, the replica *relays* it to all voters.
+//! Only then does it expect a block, so a frame that the leader never got cannot depose it. Any admitted frame can go
+//! into a block, whatever the state of its session, so a bad client cannot depose a correct leader either.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use lockstep_consensus::Moment;
+use lockstep_proof::{Body, Frame};
+use lockstep_types::limits::BLOCK_COMMANDS_MAX;
+use lockstep_types::{Block, Digest, Height, Slot};
+
+use crate::{Fault, Message, Replica};
+
+/// The memory for the frames of this replica's clients. A peer gets twice as much, because it also relays for others.
+const SHARE_BYTES: usize = 8 << 20;
+/// The approximate memory of a pending frame and of each of its requests, apart from their content.
+const FRAME_OVERHEAD: usize = 512;
+const REQUEST_OVERHEAD: usize = 32;
+/// The number of included frames that are remembered, so that a late relay does not add them again.
+const RECENT_MAX: usize = 16_384;
+/// The bytes of a body that are not frames: their count, and the snapshot marker.
+const BODY_OVERHEAD: usize = 9;
+
+// These times are in units of the propose timeout.
+/// A relayed frame is overdue after this time, if a block had space for it.
+const OVERDUE: u64 = 2;
+/// It is overdue after this time in any case, because a leader can fill its blocks with other frames.
+const OVERDUE_WHEN_FULL: u64 = 20;
+/// A frame is dropped after this time. Its client has long since sent a new one.
+const EXPIRY: u64 = 30;
+
+/// The reason why a replica does not take a frame. It is only a hint for the client.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum NotAdmitted {
+    /// The frame's key is not authorized, as far as this replica knows.
+    Unauthorized,
+    /// The replica has too many pending frames, or the frame does not fit into a block.
+    Overloaded,
+}
+
+#[derive(Debug)]
+struct Pending {
+    frame: Frame,
+    source: Slot,
+    arrived_at: Moment,
+    /// The last proposer to which this replica sent the frame, and when.
+    sent: Option<(Slot, Moment)>,
+    relayed_at: Option<Moment>,
+}
+
+/// The pending frames in the order of their arrival, which keeps the requests of a session in order.
+#[derive(Debug)]
+pub(crate) struct Mempool {
+    /// The propose timeout.
+    timeout: u64,
+    queue: BTreeMap<u64, Pending>,
+    positions: BTreeMap<Digest, u64>,
+    next_position: u64,
+    /// The memory that the frames from each source use.
+    shares: BTreeMap<Slot, usize>,
+    /// The height that last included each recent frame, and the same entries in order.
+    included: BTreeMap<Digest, Height>,
+    included_order: VecDeque<(Digest, Height)>,
+    /// The time since which the current leader has led. It is not blamed for its predecessors.
+    pub leader_since: Moment,
+    /// The position of the first frame that has not been sent to `sent_to`.
+    unsent: u64,
+    sent_to: Option<Slot>,
+    /// The time of the next search for frames to relay, to repeat or to drop.
+    scan_at: Moment,
+}
+
+fn memory(frame: &Frame) -> usize {
+    FRAME_OVERHEAD + frame.as_bytes().len() + REQUEST_OVERHEAD * frame.requests().len()
+}
+
+impl Mempool {
+    pub fn new(now: Moment, timeout: u64) -> Self {
+        Mempool {
+            timeout,
+            queue: BTreeMap::new(),
+            positions: BTreeMap::new(),
+            next_position: 0,
+            shares: BTreeMap::new(),
+            included: BTreeMap::new(),
+            included_order: VecDeque::new(),
+            leader_since: now,
+            unsent: 0,
+            sent_to: None,
+            scan_at: now,
+        }
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.queue.is_empty()
+    }
+
+    pub fn bytes(&self) -> usize {
+        self.shares.values().sum()
+    }
+
+    /// Frames are relayed in order, so only the first one matters.
+    pub fn has_relayed(&self) -> bool {
+        self.queue.values().next().is_some_and(|pending| pending.relayed_at.is_some())
+    }
+
+    pub fn deadline(&self) -> Option<Moment> {
+        (!self.is_empty()).then_some(self.scan_at)
+    }
+
+    fn insert(&mut self, now: Moment, source: Slot, frame: Frame, share_max: usize) -> Result<(), NotAdmitted> {
+        if self.positions.contains_key(&frame.id()) {
+            return Ok(());
+        }
+        let share = self.shares.entry(source).or_default();
+        if *share + memory(&frame) > share_max {
+            return Err(NotAdmitted::Overloaded);
+        }
+        *share += memory(&frame);
+        self.positions.insert(frame.id(), self.next_position);
+        self.queue.insert(self.next_position, Pending { frame, source, arrived_at: now, sent: None, relayed_at: None });
+        self.next_position += 1;
+        Ok(())
+    }
+
+    fn remove(&mut self, id: Digest) {
+        if let Some(pending) = self.positions.remove(&id).and_then(|position| self.queue.remove(&position)) {
+            *self.shares.entry(pending.source).or_default() -= memory(&pending.frame);
+        }
+    }
+
+    /// Drops the frames that `keep` rejects.
+    pub fn retain(&mut self, keep: impl Fn(&Frame) -> bool) {
+        let frames = self.queue.values().map(|pending| &pending.frame);
+        let ids: Vec<Digest> = frames.filter(|frame| !keep(frame)).map(Frame::id).collect();
+        ids.into_iter().for_each(|id| self.remove(id));
+    }
+
+    pub fn on_decided(&mut self, height: Height, body: &Body) {
+        for id in body.frames.iter().map(Frame::id) {
+            self.remove(id);
+            self.included.insert(id, height);
+            self.included_order.push_back((id, height));
+        }
+        for (id, height) in self.included_order.drain(..self.included_order.len().saturating_sub(RECENT_MAX)) {
+            if self.included.get(&id) == Some(&height) {
+                self.included.remove(&id);
+            }
+        }
+    }
+
+    /// Returns the oldest frames that fit into a block. A frame that `stands_alone` gets a block of its own.
+    pub fn select(&self, block_bytes: usize, stands_alone: impl Fn(&Frame) -> bool) -> Vec<Frame> {
+        let (mut frames, mut bytes, mut requests) = (Vec::new(), BODY_OVERHEAD, 0);
+        for Pending { frame, .. } in self.queue.values() {
+            (bytes, requests) = (bytes + 4 + frame.as_bytes().len(), requests + frame.requests().len());
+            if stands_alone(frame) {
+                return if frames.is_empty() { vec![frame.clone()] } else { frames };
+            }
+            // One entry is left for the snapshot marker.
+            if bytes > block_bytes || requests > BLOCK_COMMANDS_MAX || frames.len() + 1 == BLOCK_COMMANDS_MAX {
+                break;
+            }
+            frames.push(frame.clone());
+        }
+        frames
+    }
+
+    /// Returns true if a correct leader may have had no space for another frame.
+    pub fn is_full_block(&self, block: &Block, body: &Body, block_bytes: usize) -> bool {
+        block.body().len() > block_bytes / 4 || body.requests() > BLOCK_COMMANDS_MAX / 2
+    }
+
+    /// Returns true if a new block omits the oldest frame although that is overdue.
+    pub fn is_censored(&self, now: Moment, body: &Body, is_full: bool) -> bool {
+        let patience = self.timeout.saturating_mul(if is_full { OVERDUE_WHEN_FULL } else { OVERDUE });
+        self.queue.values().next().is_some_and(|Pending { frame, relayed_at, .. }| {
+            relayed_at.is_some_and(|at| now.since(at.max(self.leader_since)) > patience)
+                && body.frames.iter().all(|included| included.id() != frame.id())
+        })
+    }
+
+    /// Returns the frames that `proposer` has not been sent yet.
+    fn take_unsent(&mut self, now: Moment, proposer: Slot) -> Vec<Frame> {
+        if self.sent_to.replace(proposer) != Some(proposer) {
+            self.unsent = 0;
+        }
+        let first = std::mem::replace(&mut self.unsent, self.next_position);
+        let unsent = self.queue.range_mut(first..).map(|(_, pending)| pending);
+        let mark = |pending: &mut Pending| {
+            pending.sent = Some((proposer, now));
+            (pending.source != proposer).then(|| pending.frame.clone())
+        };
+        unsent.filter_map(mark).collect()
+    }
+
+    /// Drops expired frames. Returns the frames to relay to all voters, and those to send to the proposer again.
+    fn scan(&mut self, now: Moment, decided_at: Moment) -> (Vec<Frame>, Vec<Frame>) {
+        let timeout = self.timeout;
+        self.scan_at = now.plus(timeout / 8);
+        let is_expired = |pending: &&Pending| now.since(pending.arrived_at) > timeout.saturating_mul(EXPIRY);
+        let expired: BTreeSet<Digest> = self.queue.values().take_while(is_expired).map(|it| it.frame.id()).collect();
+        expired.into_iter().for_each(|id| self.remove(id));
+
+        let (mut relay, mut repeat) = (Vec::new(), Vec::new());
+        for pending in self.queue.values_mut() {
+            // While blocks are being decided, a frame is probably just queued behind others.
+            let is_stuck = now.since(pending.arrived_at.max(decided_at)) >= timeout / 4;
+            if pending.relayed_at.is_none() && (is_stuck || now.since(pending.arrived_at) >= timeout) {
+                pending.relayed_at = Some(now);
+                relay.push(pending.frame.clone());
+            } else if let Some((_, sent_at)) = &mut pending.sent
+                && pending.relayed_at.is_some_and(|at| now.since(at.max(*sent_at)) >= timeout)
+            {
+                *sent_at = now;
+                repeat.push(pending.frame.clone());
+            }
+        }
+        (relay, repeat)
+    }
+}
+
+impl Replica {
+    pub(crate) fn admit(&mut self, source: Slot, frame: Frame) -> Result<(), NotAdmitted> {
+        if !self.client_keys.contains(&frame.signer()) && !self.admin.matches(&frame.signer()) {
+            return Err(NotAdmitted::Unauthorized);
+        }
+        if BODY_OVERHEAD + 4 + frame.as_bytes().len() > self.options.block_bytes {
+            return Err(NotAdmitted::Overloaded);
+        }
+        let share_max = if source == self.me { SHARE_BYTES } else { 2 * SHARE_BYTES };
+        self.mempool.insert(self.now, source, frame, share_max)
+    }
+
+    /// Handles frames that were pending on a peer whose head was `head`.
+    pub(crate) fn on_frames(&mut self, from: Slot, head: Height, frames: Vec<Frame>) -> Result<(), Fault> {
+        let mut result = Ok(());
+        for frame in frames {
+            let is_known = self.mempool.positions.contains_key(&frame.id())
+                || self.mempool.included.get(&frame.id()).is_some_and(|height| *height > head);
+            // A frame that was decoded from a message would keep the whole message in memory.
+            let copy = || Frame::from_bytes(frame.as_bytes().to_vec().into()).expect("the frame was decoded before");
+            // A correct peer may know of a new key before this replica does.
+            if !is_known && self.admit(from, copy()) == Err(NotAdmitted::Overloaded) {
+                result = Err(Fault::Flood);
+            }
+        }
+        result
+    }
+
+    /// Sends new frames to the proposer, and relays those that have been pending for a while.
+    pub(crate) fn spread_frames(&mut self) {
+        let proposer = self.proposer(self.voting.round());
+        let mut for_proposer = self.mempool.take_unsent(self.now, proposer);
+        if self.mempool.deadline().is_some_and(|at| self.now >= at) {
+            let (relay, repeat) = self.mempool.scan(self.now, self.demand.decided_at);
+            self.send_frames(self.chain.newest().voters().keys().copied().collect(), relay);
+            for_proposer.splice(..0, repeat);
+        }
+        self.send_frames(vec![proposer], for_proposer);
+    }
+
+    /// Sends frames in messages that are no larger than a block.
+    fn send_frames(&mut self, mut to: Vec<Slot>, mut frames: Vec<Frame>) {
+        to.retain(|peer| *peer != self.me);
+        while !frames.is_empty() && !to.is_empty() {
+            let mut bytes = 0;
+            let fits = |frame: &&Frame| {
+                bytes += FRAME_OVERHEAD + frame.as_bytes().len();
+                bytes <= self.options.block_bytes
+            };
+            let rest = frames.split_off(frames.iter().take_while(fits).count().max(1));
+            let frames = std::mem::replace(&mut frames, rest);
+            self.out.send.push((to.clone(), Message::Frames { head: self.chain.head().height, frames }));
+        }
+    }
+}

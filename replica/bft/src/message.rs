@@ -1,0 +1,228 @@
+//! The messages between replicas, their encoding, and the verification of their signatures.
+
+use std::fmt;
+
+use bytes::Bytes;
+use lockstep_proof::{
+    Body, Certificate, CertifiedBlock, Check, Encoding, EpochChange, Evidence, Frame, Signed, SignedBallot,
+    SignedStatement, Step, Verified, Verifier, verify_all,
+};
+use lockstep_types::codec::{Reader, Writer};
+use lockstep_types::limits::{BLOCK_COMMANDS_MAX, BYZANTINE_VOTERS_MAX};
+use lockstep_types::{Block, DecodeError, Epoch, Height, ServiceId};
+
+use crate::Fault;
+
+/// The maximum number of blocks in a [`Message::Blocks`].
+pub const BLOCKS_MAX: usize = 256;
+/// The maximum number of changes in a [`Message::Epochs`].
+pub const EPOCHS_MAX: usize = 256;
+/// The maximum number of ballots in a message: the prevotes and precommits of one round.
+const BALLOTS_MAX: usize = 2 * BYZANTINE_VOTERS_MAX;
+
+/// A message between two replicas. The transport authenticates its sender, who need not be the signer.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Message {
+    /// A proposal with its block.
+    Proposal(Box<Proposal>),
+    /// Ballots of one height and round. A proposal among them only serves to expose a proposer that signed two.
+    Ballots(Vec<SignedBallot>),
+    /// A quorum of prevotes for a block.
+    Polka(Certificate),
+    /// Clients' frames that wait for a block.
+    Frames {
+        /// The sender's last decided height. A frame that a later block included is no longer pending.
+        head: Height,
+        /// The frames, oldest first.
+        frames: Vec<Frame>,
+    },
+    /// The sender's progress. It is sent periodically, and only guides requests whose replies are verified.
+    Status(Status),
+    /// Requests the decided blocks above a height.
+    Fetch(Height),
+    /// Consecutive decided blocks.
+    Blocks(Vec<CertifiedBlock>),
+    /// Consecutive membership changes, for a peer whose status shows that it lacks them.
+    Epochs(Vec<EpochChange>),
+    /// Proof that a member is faulty.
+    Evidence(Box<Evidence>),
+    /// The result of executing a block. Consensus does not use it.
+    Statement(Box<SignedStatement>),
+}
+
+/// A proposal with everything that a voter needs to prevote on it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Proposal {
+    /// The proposer's ballot, which names `block`.
+    pub signed: SignedBallot,
+    /// The block.
+    pub block: Block,
+    /// The decoded body of the block.
+    pub body: Body,
+    /// The prevotes of the ballot's valid round, if it has one.
+    pub polka: Option<Certificate>,
+}
+
+/// What a replica says about itself.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Status {
+    /// The last decided height.
+    pub head: Height,
+    /// The height up to which the log is compacted.
+    pub base: Height,
+    /// The newest epoch that the sender can prove.
+    pub epoch: Epoch,
+    /// The sender will not propose, so nobody needs to wait for it.
+    pub declines: bool,
+    /// The sender may not vote until more blocks are decided, and asks an idle leader for one.
+    pub wants_block: bool,
+}
+
+impl Message {
+    /// Returns the height that a proposal or a vote is about.
+    pub(crate) fn voting_height(&self) -> Option<Height> {
+        match self {
+            Message::Proposal(proposal) => Some(proposal.signed.ballot.height),
+            Message::Ballots(ballots) => ballots.first().map(|signed| signed.ballot.height),
+            Message::Polka(polka) => Some(polka.ballot.height),
+            _ => None,
+        }
+    }
+}
+
+/// Decodes messages and verifies their signatures in one batch. A bad message does not affect the others.
+pub fn verify_messages(
+    service: ServiceId,
+    verifier: &dyn Verifier,
+    encoded: impl IntoIterator<Item = Bytes>,
+) -> Vec<Result<Verified<Message>, Fault>> {
+    let mut messages = Vec::new();
+    let decoded: Vec<bool> =
+        encoded.into_iter().map(|bytes| Message::decode(bytes).map(|message| messages.push(message)).is_ok()).collect();
+    let mut verified = verify_all(service, verifier, messages).into_iter();
+    let result = |is_decoded| match is_decoded {
+        true => verified.next().expect("each message has a result").map_err(|_| Fault::BadSignature),
+        false => Err(Fault::Malformed),
+    };
+    decoded.into_iter().map(result).collect()
+}
+
+impl Signed for Message {
+    fn collect_checks(&self, service: ServiceId, checks: &mut Vec<Check>) {
+        let mut add = |signed: &dyn Signed| signed.collect_checks(service, checks);
+        match self {
+            Message::Proposal(proposal) => {
+                add(&proposal.signed);
+                add(&proposal.body);
+                proposal.polka.iter().for_each(|polka| add(polka));
+            }
+            Message::Ballots(ballots) => ballots.iter().for_each(|ballot| add(ballot)),
+            Message::Polka(polka) => add(polka),
+            Message::Frames { frames, .. } => frames.iter().for_each(|frame| add(frame)),
+            Message::Blocks(blocks) => blocks.iter().for_each(|block| add(block)),
+            Message::Epochs(changes) => changes.iter().for_each(|change| add(change)),
+            Message::Evidence(evidence) => add(&**evidence),
+            Message::Statement(statement) => add(&**statement),
+            Message::Status(_) | Message::Fetch(_) => {}
+        }
+    }
+}
+
+impl Encoding for Message {
+    fn write<'a>(&self, out: &'a mut Writer) -> &'a mut Writer {
+        match self {
+            Message::Proposal(proposal) => {
+                proposal.signed.write(out.u8(1)).option(proposal.polka.as_ref(), |polka, out| polka.write(out));
+                proposal.block.write(out)
+            }
+            Message::Ballots(ballots) => out.u8(2).list(ballots, SignedBallot::write),
+            Message::Polka(polka) => polka.write(out.u8(3)),
+            Message::Frames { head, frames } => out.u8(4).height(*head).list(frames, Frame::write),
+            Message::Status(Status { head, base, epoch, declines, wants_block }) => {
+                out.u8(5).height(*head).height(*base).u64(epoch.get()).u8((*declines).into()).u8((*wants_block).into())
+            }
+            Message::Fetch(after) => out.u8(6).height(*after),
+            Message::Blocks(blocks) => out.u8(7).list(blocks, CertifiedBlock::write),
+            Message::Epochs(changes) => out.u8(8).list(changes, EpochChange::write),
+            Message::Evidence(evidence) => evidence.write(out.u8(9)),
+            Message::Statement(statement) => statement.write(out.u8(10)),
+        }
+    }
+
+    fn read(reader: &mut Reader) -> Result<Self, DecodeError> {
+        Ok(match reader.u8("message")? {
+            1 => Message::Proposal(Box::new(read_proposal(reader)?)),
+            2 => Message::Ballots(read_ballots(reader)?),
+            3 => Message::Polka(read_polka(reader)?),
+            4 => Message::Frames {
+                head: reader.height("head")?,
+                frames: reader.list(BLOCK_COMMANDS_MAX, "number of frames", Frame::read)?,
+            },
+            5 => Message::Status(Status {
+                head: reader.height("head")?,
+                base: reader.height("base")?,
+                epoch: reader.epoch("epoch")?,
+                declines: reader.flag("status flag")?,
+                wants_block: reader.flag("status flag")?,
+            }),
+            6 => Message::Fetch(reader.height("height")?),
+            7 => Message::Blocks(reader.list(BLOCKS_MAX, "number of blocks", CertifiedBlock::read)?),
+            8 => Message::Epochs(reader.list(EPOCHS_MAX, "number of epochs", EpochChange::read)?),
+            9 => Message::Evidence(Box::new(Evidence::read(reader)?)),
+            10 => Message::Statement(Box::new(SignedStatement::read(reader)?)),
+            tag => return Err(DecodeError::UnknownTag { what: "message", tag }),
+        })
+    }
+}
+
+fn read_proposal(reader: &mut Reader) -> Result<Proposal, DecodeError> {
+    let (signed, polka, block) = (SignedBallot::read(reader)?, reader.option(read_polka)?, Block::read(reader)?);
+    let ballot = signed.ballot;
+    let justifies = |polka: &Certificate| (polka.ballot.height, polka.ballot.block) == (ballot.height, ballot.block);
+    let is_consistent = (ballot.step, ballot.height, ballot.block)
+        == (Step::Propose, block.height(), Some(block.hash()))
+        && polka.as_ref().map(|polka| polka.ballot.round) == ballot.valid_round
+        && polka.as_ref().is_none_or(justifies);
+    if !is_consistent {
+        return Err(DecodeError::OutOfRange { what: "proposal" });
+    }
+    Ok(Proposal { signed, body: Body::from_bytes(block.body())?, block, polka })
+}
+
+fn read_ballots(reader: &mut Reader) -> Result<Vec<SignedBallot>, DecodeError> {
+    let ballots = reader.list(BALLOTS_MAX, "number of ballots", SignedBallot::read)?;
+    let rounds =
+        ballots.chunk_by(|a, b| (a.ballot.height, a.ballot.round) == (b.ballot.height, b.ballot.round)).count();
+    (rounds == 1).then_some(ballots).ok_or(DecodeError::OutOfRange { what: "round of the ballots" })
+}
+
+fn read_polka(reader: &mut Reader) -> Result<Certificate, DecodeError> {
+    let polka = Certificate::read(reader)?;
+    (polka.ballot.step == Step::Prevote).then_some(polka).ok_or(DecodeError::OutOfRange { what: "step of a polka" })
+}
+
+impl fmt::Display for Message {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Message::Proposal(proposal) => {
+                write!(f, "{} frames={}", proposal.signed.ballot, proposal.body.frames.len())
+            }
+            Message::Ballots(ballots) => ballots.iter().enumerate().try_for_each(|(index, signed)| {
+                write!(f, "{}{} by {:.4}", if index > 0 { ", " } else { "" }, signed.ballot, signed.signature.signer)
+            }),
+            Message::Polka(polka) => write!(f, "polka of {}", polka.ballot),
+            Message::Frames { head, frames } => write!(f, "frames head={head} count={}", frames.len()),
+            Message::Status(Status { head, base, epoch, declines, wants_block }) => {
+                write!(f, "status head={head} base={base} epoch={epoch} declines={declines} wants-block={wants_block}")
+            }
+            Message::Fetch(after) => write!(f, "fetch after={after}"),
+            Message::Blocks(blocks) => match blocks.first() {
+                Some(first) => write!(f, "blocks {}+{}", first.block.height(), blocks.len()),
+                None => f.write_str("no blocks"),
+            },
+            Message::Epochs(changes) => write!(f, "epochs count={}", changes.len()),
+            Message::Evidence(evidence) => write!(f, "evidence: {evidence}"),
+            Message::Statement(signed) => write!(f, "statement height={}", signed.statement.height),
+        }
+    }
+}

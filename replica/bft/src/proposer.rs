@@ -1,0 +1,174 @@
+//! The stable leader: who proposes, what it puts into a block, and what a voter demands of that block.
+//!
+//! A block's view names its builder, and counts the changes of builder. The builder of one block proposes first at the
+//! next height, so a working leader stays. This depends only on the decided block, because replicas may decide it in
+//! different rounds.
+//!
+//! *Validity* is the same on every replica. A voter may also *object* to a new block for local reasons, such as its own
+//! clock. It then prevotes nil, and still follows a quorum that accepts the block.
+
+use lockstep_consensus::{Chain, Moment};
+use lockstep_proof::{Ballot, Body, Frame, Step};
+use lockstep_types::{Block, BlockHeader, Change, Digest, Height, LogTime, Slot, View, planted};
+
+use crate::{Fault, Replica};
+
+/// The milliseconds by which the timestamp of a block in round 0 may differ from a voter's clock. The tolerance doubles
+/// with each round, so that replicas with skewed clocks still agree eventually.
+const CLOCK_TOLERANCE_MS: u64 = 2_000;
+/// The number of rounds after which the tolerance stops growing, at about 9 hours.
+const CLOCK_DOUBLINGS_MAX: u32 = 14;
+/// The microseconds that a leader leaves between two snapshot markers. Voters insist on half of that.
+const SNAPSHOT_PAUSE: u64 = 10_000_000;
+/// The number of decided blocks that may wait for execution before the service stops deciding more.
+const BACKLOG_MAX: u64 = 2;
+
+/// The reasons for a block, apart from clients' frames.
+#[derive(Debug, Default)]
+pub(crate) struct Demand {
+    /// The time at which the last block was decided, or the replica started.
+    pub decided_at: Moment,
+    /// The microseconds after the last block at which the state machine needs another one for a timer.
+    pub tick_after: Option<u64>,
+    /// A replica needs a new snapshot.
+    pub snapshot: bool,
+    snapshot_at: Option<Moment>,
+}
+
+impl Demand {
+    pub fn new(now: Moment) -> Self {
+        Demand { decided_at: now, ..Demand::default() }
+    }
+
+    pub fn on_decided(&mut self, now: Moment, body: &Body) {
+        (self.decided_at, self.tick_after) = (now, None);
+        if body.snapshot {
+            (self.snapshot, self.snapshot_at) = (false, Some(now));
+        }
+    }
+
+    pub fn tick_at(&self) -> Option<Moment> {
+        self.tick_after.map(|pause| self.decided_at.plus(pause))
+    }
+
+    fn allows_snapshot(&self, now: Moment, pause: u64) -> bool {
+        self.snapshot_at.is_none_or(|last| now.since(last) >= pause)
+    }
+}
+
+/// Returns the proposer of a round at the height above `chain`.
+pub(crate) fn proposer(chain: &Chain, round: u32) -> Slot {
+    let (voters, builder) = (chain.newest().voters(), chain.head().view.leader);
+    // If the builder was removed, this is the position of its successor.
+    let first = voters.range(..builder).count();
+    let turns = if planted!("proposer-never-changes") { 0 } else { round as usize % voters.len() };
+    *voters.keys().nth((first + turns) % voters.len()).expect("the index is below the length")
+}
+
+/// Returns the view of a block that `builder` builds on a parent of view `parent`.
+fn view_after(parent: View, builder: Slot) -> View {
+    View::new(parent.round + u64::from(builder != parent.leader), builder)
+}
+
+impl Replica {
+    pub(crate) fn proposer(&self, round: u32) -> Slot {
+        proposer(&self.chain, round)
+    }
+
+    /// Returns true if execution lags. The leader then waits, and the others do not hold that against it.
+    pub(crate) fn is_busy(&self) -> bool {
+        self.chain.head().height.above(self.applied) >= BACKLOG_MAX
+    }
+
+    /// Returns true if every replica expects a block, even one without frames.
+    pub(crate) fn is_block_due(&self) -> bool {
+        self.voting.height == Height::new(1) || self.demand.tick_at().is_some_and(|at| self.now >= at)
+    }
+
+    /// Proposes a new block if it is this replica's turn and there is a reason for one.
+    pub(crate) fn build_block(&mut self) {
+        let round = self.voting.round();
+        let is_turn = self.voting.builds_in == Some(round) && self.voting.driver.awaits_proposal();
+        if !is_turn || self.voting.journal.own(round, Step::Propose).is_some() || self.declines() {
+            return;
+        }
+        let Some(wall) = self.wall() else { return };
+        let snapshot = self.demand.snapshot && self.demand.allows_snapshot(self.now, SNAPSHOT_PAUSE);
+        let is_requested =
+            self.peers.wants_block(self.now) && self.now.since(self.demand.decided_at) >= self.options.timeout;
+        let has_reason = !self.mempool.is_empty() || self.is_block_due() || snapshot || is_requested;
+        // A later round ends the height in any case, so that the replicas can be idle again.
+        if round == 0 && (self.is_busy() || !has_reason) {
+            return;
+        }
+        let frames = self.mempool.select(self.options.block_bytes, |frame| self.change_in(frame).is_some());
+        let change = frames.first().and_then(|frame| self.change_in(frame));
+        let body = Body { frames, snapshot: snapshot && change.is_none() };
+        let parent = self.chain.head();
+        let header = BlockHeader {
+            service: self.service,
+            epoch: self.chain.newest().epoch(),
+            view: view_after(parent.view, self.me),
+            height: self.voting.height,
+            parent: parent.hash,
+            body: Digest::ZERO,
+            log_time: wall.max(self.chain.log_time()),
+            change,
+        };
+        let block = Block::new(header, body.to_bytes());
+        let ballot = Ballot::vote(header.height, round, Step::Propose, Some(block.hash()));
+        self.add_candidate(block, body);
+        self.propose(ballot);
+    }
+
+    /// Returns the membership change that a frame makes, if the admin has signed it for the current epoch.
+    fn change_in(&self, frame: &Frame) -> Option<Change> {
+        let (change, epoch) = frame.membership_change()?;
+        let configuration = self.chain.newest();
+        let is_authorized = self.admin.matches(&frame.signer()) || planted!("change-unauthorized");
+        (is_authorized && epoch == configuration.epoch() && configuration.apply(&change).is_ok()).then_some(change)
+    }
+
+    /// Checks that a header extends the chain.
+    pub(crate) fn check_header(&self, header: &BlockHeader) -> Result<(), Fault> {
+        let (parent, builder) = (self.chain.head(), header.view.leader);
+        let is_valid = (header.service, header.height, header.parent)
+            == (self.service, self.voting.height, parent.hash)
+            && self.chain.admits(header)
+            && self.chain.newest().voter(builder).is_some()
+            && header.view == view_after(parent.view, builder)
+            && header.log_time >= self.chain.log_time();
+        is_valid.then_some(()).ok_or(Fault::InvalidBlock)
+    }
+
+    /// Checks that a proposed block is valid. It changes the membership exactly if one of its frames asks for that.
+    pub(crate) fn check_block(&self, block: &Block, body: &Body) -> Result<(), Fault> {
+        self.check_header(block.header())?;
+        let requested = body.frames.iter().find_map(|frame| self.change_in(frame));
+        let is_valid = block.header().change == requested && block.body().len() <= self.options.block_bytes;
+        is_valid.then_some(()).ok_or(Fault::InvalidBlock)
+    }
+
+    /// Returns this voter's objection to a block that `proposer` has built for `round`, if it has one.
+    pub(crate) fn judge_new_block(&self, proposer: Slot, round: u32, block: &Block, body: &Body) -> Result<(), Fault> {
+        let header = block.header();
+        let is_hasty = body.snapshot && !self.demand.allows_snapshot(self.now, SNAPSHOT_PAUSE / 2);
+        if header.view.leader != proposer || is_hasty || !self.is_timely(header.log_time, round) {
+            return Err(Fault::UnacceptableBlock);
+        }
+        let is_full = header.change.is_some() || self.mempool.is_full_block(block, body, self.options.block_bytes);
+        if self.mempool.is_censored(self.now, body, is_full) && !planted!("censorship-ignored") {
+            return Err(Fault::Censorship);
+        }
+        Ok(())
+    }
+
+    fn is_timely(&self, log_time: LogTime, round: u32) -> bool {
+        let Some(wall) = self.wall().filter(|_| !planted!("any-timestamp")) else { return true };
+        // Log time never decreases, so it stands still while it is ahead of the clocks.
+        let expected = wall.max(self.chain.log_time()).as_millis();
+        let tolerance = CLOCK_TOLERANCE_MS << round.min(CLOCK_DOUBLINGS_MAX);
+        let latest = wall.as_millis().saturating_add(tolerance).max(expected);
+        (expected.saturating_sub(tolerance)..=latest).contains(&log_time.as_millis())
+    }
+}

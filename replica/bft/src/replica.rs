@@ -1,0 +1,302 @@
+//! The state of one replica, and the events that its host passes to it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use lockstep_consensus::{Chain, Moment, RecordSeq};
+use lockstep_proof::{AdminPin, Evidence, Frame, History, PublicKey, Signer, Verified};
+use lockstep_types::limits::BLOCK_BYTES_MAX;
+use lockstep_types::{Genesis, Height, LogTime, ReplicaId, ServiceId, Slot, planted};
+
+use crate::ballots::Ballots;
+use crate::catch_up::CatchUp;
+use crate::journal::WriteQueue;
+use crate::mempool::Mempool;
+use crate::peers::Peers;
+use crate::proposer::{self, Demand};
+use crate::voting::Voting;
+use crate::{Effects, Fault, Message, NotAdmitted, Recovered, Status};
+
+/// The timeouts and limits of a replica. Times are in microseconds.
+#[derive(Clone, Copy, Debug)]
+pub struct Options {
+    /// The interval between two status messages.
+    pub heartbeat: u64,
+    /// The time that a voter waits for a proposal in round 0, and the silence after which a peer counts as gone.
+    pub timeout: u64,
+    /// The maximum size of a block body. It must be the same on all replicas.
+    pub block_bytes: usize,
+}
+
+impl Default for Options {
+    fn default() -> Self {
+        Options { heartbeat: 100_000, timeout: 500_000, block_bytes: BLOCK_BYTES_MAX }
+    }
+}
+
+/// The consensus state of one member of a Byzantine service. Its chain holds only decided blocks.
+#[derive(Debug)]
+pub struct Replica {
+    pub(crate) service: ServiceId,
+    pub(crate) admin: AdminPin,
+    pub(crate) me: Slot,
+    pub(crate) key: PublicKey,
+    pub(crate) signer: Arc<dyn Signer>,
+    pub(crate) options: Options,
+
+    /// The time of the event that is being handled.
+    pub(crate) now: Moment,
+    pub(crate) started_at: Moment,
+    /// The last reading of the wall clock, and when it was taken.
+    clock: Option<(Moment, LogTime)>,
+    status_at: Moment,
+
+    pub(crate) chain: Chain,
+    /// The proven configurations, which may be newer than the chain's.
+    pub(crate) history: History,
+    pub(crate) voting: Voting,
+    /// The ballots of the previous height, against which late ones are compared.
+    pub(crate) previous: Ballots,
+    pub(crate) evidence: BTreeMap<ReplicaId, Evidence>,
+    pub(crate) mempool: Mempool,
+    pub(crate) demand: Demand,
+    pub(crate) peers: Peers,
+    pub(crate) catch_up: CatchUp,
+    pub(crate) writes: WriteQueue,
+
+    /// The highest height at which this replica may have signed ballots that it no longer has.
+    pub(crate) silent_through: Height,
+    /// Damage to the log has made that height unknown.
+    pub(crate) has_lost_height: bool,
+    pub(crate) client_keys: BTreeSet<PublicKey>,
+    pub(crate) applied: Height,
+    is_fenced: bool,
+    /// This replica declines to lead until another one has taken over.
+    is_handing_over: bool,
+
+    pub(crate) out: Effects,
+}
+
+impl Replica {
+    /// Starts a replica from its durable state.
+    ///
+    /// # Panics
+    /// If the genesis is not Byzantine.
+    pub fn start(
+        genesis: &Genesis,
+        me: Slot,
+        signer: Arc<dyn Signer>,
+        options: Options,
+        chain: Chain,
+        recovered: Recovered,
+        now: Moment,
+    ) -> Self {
+        let mut history = History::new(genesis);
+        // After damage to the log, the changes may have a gap. Peers supply the rest.
+        let _ = recovered.epochs.values().try_for_each(|change| history.extend(change).map(drop));
+        let head = chain.head().height;
+        let damage = recovered.damage.filter(|_| !planted!("signs-after-damage"));
+        let mut replica = Replica {
+            service: genesis.service,
+            admin: AdminPin::of(genesis).expect("the genesis is Byzantine"),
+            me,
+            key: signer.public_key(),
+            signer,
+            options,
+            now,
+            started_at: now,
+            clock: None,
+            status_at: now,
+            voting: Voting::new(now, head.next(), chain.newest(), me, proposer::proposer(&chain, 0)),
+            chain,
+            history,
+            previous: Ballots::default(),
+            evidence: recovered.evidence.iter().map(|evidence| (evidence.offender(), *evidence)).collect(),
+            mempool: Mempool::new(now, options.timeout),
+            demand: Demand::new(now),
+            peers: Peers::new(options.timeout),
+            catch_up: CatchUp::default(),
+            writes: WriteQueue::new(head),
+            silent_through: damage.flatten().map_or(Height::ZERO, Height::next),
+            has_lost_height: damage == Some(None),
+            client_keys: BTreeSet::new(),
+            applied: Height::ZERO,
+            is_fenced: false,
+            is_handing_over: false,
+            out: Effects::default(),
+        };
+        replica.update_peers();
+        replica.replay(recovered);
+        replica.settle();
+        replica
+    }
+
+    /// Takes the work that has accumulated for the host.
+    pub fn take_effects(&mut self) -> Effects {
+        std::mem::take(&mut self.out)
+    }
+
+    /// Runs timers, spreads frames and proposes. The host calls this after each batch of events, and at the
+    /// [deadline](Self::deadline).
+    pub fn poll(&mut self, now: Moment, wall: LogTime) {
+        (self.now, self.clock) = (now, Some((now, wall)));
+        self.estimate_lost_height();
+        loop {
+            self.build_block();
+            self.settle();
+            if !self.expire_timer() {
+                break;
+            }
+            self.settle();
+        }
+        self.spread_frames();
+        self.resend_if_due();
+        self.poll_catch_up();
+        if now >= self.status_at {
+            self.status_at = now.plus(self.options.heartbeat);
+            self.broadcast(Message::Status(Status {
+                head: self.chain.head().height,
+                base: self.chain.base().height,
+                epoch: self.history.newest().epoch(),
+                declines: self.declines(),
+                wants_block: self.is_recovering(),
+            }));
+        }
+    }
+
+    /// Returns the latest time for the next poll.
+    pub fn deadline(&self) -> Moment {
+        let timers = [self.pacemaker_deadline(), self.mempool.deadline(), self.catch_up_deadline()];
+        timers.into_iter().flatten().fold(self.status_at, Moment::min)
+    }
+
+    /// Handles a message from a member. The transport must have checked that the sender has the key of slot `from`.
+    pub fn receive(&mut self, now: Moment, from: Slot, message: Verified<Message>) {
+        self.now = now;
+        let Some(peer) = self.peers.get_mut(from) else { return };
+        peer.heard_at = Some(now);
+        let message = message.into_inner();
+        let handled = match (message.voting_height(), message) {
+            (Some(height), message) => {
+                peer.status.iter_mut().for_each(|status| status.head = status.head.max(height.prev()));
+                self.on_voting_message(from, height, message)
+            }
+            (_, Message::Frames { head, frames }) => self.on_frames(from, head, frames),
+            (_, Message::Blocks(blocks)) => self.on_blocks(from, blocks),
+            (_, Message::Epochs(changes)) => self.on_epochs(&changes),
+            (_, message) => {
+                match message {
+                    Message::Fetch(after) => peer.requested = Some(after),
+                    Message::Status(status) => self.on_status(from, status),
+                    Message::Evidence(evidence) => self.add_evidence(*evidence),
+                    _ => {}
+                }
+                Ok(())
+            }
+        };
+        self.report(from, handled);
+        self.settle();
+    }
+
+    /// Accepts a client's frame for a future block.
+    ///
+    /// # Errors
+    /// See [`NotAdmitted`].
+    pub fn submit(&mut self, now: Moment, frame: Verified<Frame>) -> Result<(), NotAdmitted> {
+        self.now = now;
+        self.admit(self.me, frame.into_inner())
+    }
+
+    /// Notes that all records up to `seq` are durable, and sends the ballots that waited for them.
+    pub fn on_durable(&mut self, now: Moment, seq: RecordSeq) {
+        self.now = now;
+        let ballots: Vec<_> = self.voting.journal.own_between(self.writes.durable, seq).collect();
+        self.writes.on_durable(seq);
+        ballots.into_iter().for_each(|signed| self.publish(signed));
+        self.settle();
+    }
+
+    /// Notes that the connection from a member has closed. Nobody waits for its proposals until it is back.
+    pub fn on_disconnected(&mut self, slot: Slot) {
+        if let Some(peer) = self.peers.get_mut(slot) {
+            (peer.heard_at, peer.status) = (None, None);
+        }
+    }
+
+    /// Notes the last height that the host has executed.
+    pub fn on_applied(&mut self, height: Height) {
+        self.applied = height;
+    }
+
+    /// Sets the keys whose frames are admitted, apart from the admin key.
+    pub fn set_client_keys(&mut self, keys: BTreeSet<PublicKey>) {
+        let admin = self.admin;
+        self.mempool.retain(|frame| keys.contains(&frame.signer()) || admin.matches(&frame.signer()));
+        self.client_keys = keys;
+    }
+
+    /// Sets the microseconds after the last block at which the state machine needs another one for a timer.
+    pub fn set_tick(&mut self, pause: Option<u64>) {
+        self.demand.tick_after = pause;
+    }
+
+    /// Makes this replica's next block a snapshot point.
+    pub fn request_snapshot(&mut self) {
+        self.demand.snapshot = true;
+    }
+
+    /// Sets whether this replica cannot execute blocks. It then still votes, but declines to lead.
+    pub fn set_fenced(&mut self, is_fenced: bool) {
+        (self.is_fenced, self.status_at) = (is_fenced, self.now);
+    }
+
+    /// Makes a leader decline to propose, so that the next voter takes over.
+    pub fn hand_over(&mut self) {
+        if self.proposer(0) == self.me {
+            (self.is_handing_over, self.status_at) = (true, self.now);
+        }
+    }
+
+    pub(crate) fn on_leader_changed(&mut self) {
+        (self.is_handing_over, self.mempool.leader_since) = (false, self.now);
+    }
+
+    pub(crate) fn declines(&self) -> bool {
+        self.is_fenced || self.is_handing_over || !self.may_sign()
+    }
+
+    /// Returns true if this replica is a voter at the current height, and has all ballots that it signed there.
+    pub(crate) fn may_sign(&self) -> bool {
+        self.chain.newest().voter(self.me).is_some() && !self.is_recovering()
+    }
+
+    /// Replaces a height that was lost with an estimate, once a quorum of the other voters has reported. This replica has
+    /// voted at most one above the last decided height, and the correct voters that decided it are at most one below.
+    fn estimate_lost_height(&mut self) {
+        if self.has_lost_height && self.peers.live_voters(self.config(), self.now).count() >= self.config().quorum() {
+            self.silent_through = self.silent_through.max(self.network_head().plus(2));
+            self.has_lost_height = false;
+        }
+    }
+
+    pub(crate) fn wall(&self) -> Option<LogTime> {
+        self.clock.map(|(at, wall)| LogTime::from_millis(wall.as_millis().saturating_add(self.now.since(at) / 1000)))
+    }
+
+    pub(crate) fn update_peers(&mut self) {
+        let configuration = self.config().clone();
+        self.peers.update(self.me, &configuration);
+    }
+
+    pub(crate) fn send(&mut self, to: Slot, message: Message) {
+        self.out.send.push((vec![to], message));
+    }
+
+    pub(crate) fn broadcast(&mut self, message: Message) {
+        self.out.send.push((self.peers.slots(), message));
+    }
+
+    pub(crate) fn report(&mut self, from: Slot, handled: Result<(), Fault>) {
+        self.out.faults.extend(handled.err().map(|fault| (from, fault)));
+    }
+}

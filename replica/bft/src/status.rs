@@ -1,0 +1,125 @@
+//! Read-only queries of a replica.
+
+use lockstep_consensus::{Chain, Moment, RoleName, Standing};
+use lockstep_proof::{Evidence, History};
+use lockstep_types::{Configuration, Height, Slot};
+
+use crate::Replica;
+
+impl Replica {
+    /// Returns this replica's slot.
+    pub fn me(&self) -> Slot {
+        self.me
+    }
+
+    /// Returns the chain of decided blocks.
+    pub fn chain(&self) -> &Chain {
+        &self.chain
+    }
+
+    /// Returns the proven configurations.
+    pub fn history(&self) -> &History {
+        &self.history
+    }
+
+    /// Returns the newest known configuration. The chain of a replica that lags may have an older one.
+    pub fn config(&self) -> &Configuration {
+        std::cmp::max_by_key(self.chain.newest(), self.history.newest(), |configuration| configuration.epoch())
+    }
+
+    /// Returns the other members.
+    pub fn peers(&self) -> Vec<Slot> {
+        self.peers.slots()
+    }
+
+    /// Returns the round of the height that is being decided.
+    pub fn round(&self) -> u32 {
+        self.voting.round()
+    }
+
+    /// Returns the height up to which the chain is durable.
+    pub fn durable_height(&self) -> Height {
+        self.writes.durable_height
+    }
+
+    /// Returns the time at which the oldest record that is not durable yet was queued.
+    pub fn oldest_write(&self) -> Option<Moment> {
+        self.writes.oldest()
+    }
+
+    /// Iterates over the evidence, which includes that against removed members.
+    pub fn evidence(&self) -> impl Iterator<Item = &Evidence> {
+        self.evidence.values()
+    }
+
+    /// Returns the approximate memory of the pending frames and the deferred messages.
+    pub fn buffered_bytes(&self) -> usize {
+        self.mempool.bytes() + self.peers.deferred_bytes()
+    }
+
+    /// Returns true if this replica does not sign, because it may have lost ballots of the current height.
+    pub fn is_recovering(&self) -> bool {
+        self.has_lost_height || self.voting.height <= self.silent_through
+    }
+
+    /// Returns the membership state of this replica.
+    pub fn standing(&self) -> Standing {
+        if self.config().is_removed(self.me) {
+            Standing::Removed
+        } else if self.chain.newest().voter(self.me).is_some() {
+            Standing::Voter
+        } else if self.chain.newest().member(self.me).is_some() {
+            Standing::Standby
+        } else {
+            Standing::Joining
+        }
+    }
+
+    /// Returns the proposer of round 0, if that round is under way and a quorum is reachable.
+    pub fn leader(&self) -> Option<Slot> {
+        let proposer = self.proposer(0);
+        let is_reachable = proposer == self.me || self.peers.live(proposer, self.now).is_some();
+        let is_established = self.chain.head().height > Height::ZERO && self.voting.round() == 0;
+        (is_established && is_reachable && self.has_quorum()).then_some(proposer)
+    }
+
+    /// Returns the role for status reports. A replica is a candidate while the voters replace a leader.
+    pub fn role(&self) -> RoleName {
+        match self.leader() {
+            Some(leader) if leader == self.me => RoleName::Leader,
+            None if self.voting.round() > 0 && self.may_sign() => RoleName::Candidate,
+            _ => RoleName::Follower,
+        }
+    }
+
+    /// Returns the head that a member claims, and when it was last heard from, if that was recently.
+    pub fn progress(&self, member: Slot) -> Option<(Height, Moment)> {
+        if member == self.me {
+            return Some((self.chain.head().height, self.now));
+        }
+        Some((self.peers.live(member, self.now)?.head, self.peers.get(member)?.heard_at?))
+    }
+
+    /// Returns the highest head that f+1 live voters claim, or the local one if that is higher.
+    pub fn network_head(&self) -> Height {
+        let mut heads: Vec<Height> = self.peers.live_voters(self.config(), self.now).map(|it| it.head).collect();
+        heads.sort_unstable_by(|a, b| b.cmp(a));
+        heads.get(self.config().liars_max()).copied().unwrap_or_default().max(self.chain.head().height)
+    }
+
+    /// Returns true if this replica and its live peers include a quorum.
+    pub(crate) fn has_quorum(&self) -> bool {
+        let configuration = self.chain.newest();
+        let me = usize::from(configuration.voter(self.me).is_some());
+        me + self.peers.live_voters(configuration, self.now).count() >= configuration.quorum()
+    }
+
+    /// Returns true if a voter may be expected to propose. Just after startup, peers have not had time to connect.
+    pub(crate) fn is_willing(&self, voter: Slot) -> bool {
+        match self.peers.live(voter, self.now) {
+            _ if voter == self.me => !self.declines(),
+            Some(status) => !status.declines,
+            None => self.now.since(self.started_at) < self.options.timeout,
+        }
+    }
+}

@@ -1,0 +1,409 @@
+//! The voting on one height: checks proposals and votes, gives them to the driver, and acts on its outputs.
+//!
+//! A faulty peer can sign ballots for any round, so only those up to the next round reach the driver. Of later rounds,
+//! each voter's highest is kept until f+1 voters are in the same one. Messages for later heights wait in `peers`.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use lockstep_consensus::Moment;
+use lockstep_proof::{Ballot, Body, Certificate, CertifiedBlock, EpochChange, Evidence, SignedBallot, Step};
+use lockstep_types::{Block, Configuration, Digest, Height, Slot};
+
+use crate::ballots::Ballots;
+use crate::driver::{Driver, Output};
+use crate::journal::{Entry, Journal, Note};
+use crate::pacemaker::Timers;
+use crate::{Fault, Message, Proposal, Record, Replica};
+
+/// The state of the height above the head of the chain.
+#[derive(Debug)]
+pub(crate) struct Voting {
+    pub height: Height,
+    pub driver: Driver,
+    pub ballots: Ballots,
+    pub journal: Journal,
+    pub timers: Timers,
+    /// The proposed blocks that may still be needed.
+    pub candidates: BTreeMap<Digest, Candidate>,
+    /// The round in which the driver has asked for a new block.
+    pub builds_in: Option<u32>,
+    /// The outputs of the driver that have not been acted on.
+    outputs: VecDeque<Output>,
+    /// The proposals that the driver has received, by round.
+    proposals: BTreeMap<u32, Vec<SignedBallot>>,
+    /// Each peer's last proposal for a round that has not started here.
+    early_proposals: BTreeMap<Slot, Box<Proposal>>,
+    /// Each voter's votes in its highest round, if that is beyond the next one.
+    early_votes: BTreeMap<(Slot, Step), SignedBallot>,
+}
+
+/// A proposed block.
+#[derive(Debug)]
+pub(crate) struct Candidate {
+    pub block: Block,
+    pub body: Body,
+    pub is_written: bool,
+}
+
+impl Candidate {
+    pub fn mark_written(&mut self) -> Block {
+        self.is_written = true;
+        self.block.clone()
+    }
+}
+
+impl Voting {
+    /// Starts round 0.
+    pub fn new(now: Moment, height: Height, configuration: &Configuration, me: Slot, proposer: Slot) -> Self {
+        let mut driver = Driver::new(height, configuration, me);
+        Voting {
+            outputs: driver.start_round(0, proposer).into(),
+            height,
+            driver,
+            ballots: Ballots::default(),
+            journal: Journal::default(),
+            timers: Timers::new(now),
+            candidates: BTreeMap::new(),
+            builds_in: None,
+            proposals: BTreeMap::new(),
+            early_proposals: BTreeMap::new(),
+            early_votes: BTreeMap::new(),
+        }
+    }
+
+    pub fn round(&self) -> u32 {
+        self.driver.round()
+    }
+
+    /// Iterates over the proposals of a round that the driver has received.
+    pub fn proposals(&self, round: u32) -> impl Iterator<Item = &SignedBallot> {
+        self.proposals.get(&round).into_iter().flatten()
+    }
+}
+
+// Messages.
+impl Replica {
+    /// Handles a proposal or votes of any height.
+    pub(crate) fn on_voting_message(&mut self, from: Slot, height: Height, message: Message) -> Result<(), Fault> {
+        if height > self.voting.height || (height == self.voting.height && self.writes.is_backlogged()) {
+            return self.peers.defer(from, height, self.voting.height, message);
+        }
+        let is_current = height == self.voting.height;
+        match message {
+            Message::Proposal(proposal) if is_current => self.on_proposal(from, proposal),
+            Message::Ballots(ballots) if is_current => self.on_ballots(from, &ballots),
+            Message::Polka(polka) if is_current => self.on_polka(polka),
+            Message::Proposal(proposal) => {
+                self.compare(from, proposal.signed);
+                Ok(())
+            }
+            Message::Ballots(ballots) => {
+                ballots.into_iter().for_each(|signed| self.compare(from, signed));
+                Ok(())
+            }
+            _ => Ok(()),
+        }
+    }
+
+    fn on_proposal(&mut self, from: Slot, proposal: Box<Proposal>) -> Result<(), Fault> {
+        let (signed, round) = (proposal.signed, proposal.signed.ballot.round);
+        let proposer = self.check_signer(&signed)?;
+        self.compare(from, signed);
+        if round > self.voting.round() {
+            self.voting.early_proposals.insert(from, proposal);
+            return Ok(());
+        }
+        // Of an equivocating proposer's further blocks, only one that a quorum has prevoted for can matter.
+        let is_repeat = self.voting.proposals(round).any(|known| known.ballot.block == signed.ballot.block);
+        let is_wanted =
+            self.voting.proposals(round).next().is_none() || self.polka(round, signed.ballot.block).is_some();
+        if is_repeat || !is_wanted {
+            return Ok(());
+        }
+        let Proposal { block, body, polka, .. } = *proposal;
+        polka.map_or(Ok(()), |polka| self.on_polka(polka))?;
+        let validity = self.check_block(&block, &body);
+        let is_new = round == self.voting.round() && self.voting.driver.awaits_proposal();
+        if is_new && validity.is_err() {
+            self.feed(Entry::Timeout(round, Step::Propose));
+        }
+        validity?;
+        if is_new
+            && signed.ballot.valid_round.is_none()
+            && let Err(objection) = self.judge_new_block(proposer, round, &block, &body)
+        {
+            self.out.faults.push((proposer, objection));
+            self.feed(Entry::Timeout(round, Step::Propose));
+        }
+        self.add_candidate(block, body);
+        self.feed(Entry::Counted(signed));
+        Ok(())
+    }
+
+    pub(crate) fn add_candidate(&mut self, block: Block, body: Body) {
+        self.voting.candidates.entry(block.hash()).or_insert(Candidate { block, body, is_written: false });
+    }
+
+    fn on_ballots(&mut self, from: Slot, ballots: &[SignedBallot]) -> Result<(), Fault> {
+        let mut votes = Vec::with_capacity(ballots.len());
+        for signed in ballots {
+            votes.push((self.check_signer(signed)?, *signed));
+        }
+        ballots.iter().for_each(|signed| self.compare(from, *signed));
+        votes.retain(|(_, signed)| signed.ballot.step != Step::Propose);
+        let round = ballots[0].ballot.round;
+        if round > self.voting.round().saturating_add(1) {
+            let early = &mut self.voting.early_votes;
+            let stored = early.iter().filter(|(_, signed)| signed.ballot.round == round);
+            votes.extend(stored.map(|((voter, _), signed)| (*voter, *signed)));
+            if votes.iter().map(|(voter, _)| voter).collect::<BTreeSet<_>>().len() <= self.chain.newest().liars_max() {
+                for (voter, signed) in votes {
+                    let highest = early.entry((voter, signed.ballot.step)).or_insert(signed);
+                    *highest = if round > highest.ballot.round { signed } else { *highest };
+                }
+                return Ok(());
+            }
+        }
+        votes.into_iter().for_each(|(voter, signed)| self.count(voter, signed));
+        Ok(())
+    }
+
+    fn on_polka(&mut self, polka: Certificate) -> Result<(), Fault> {
+        polka.check_signers(self.chain.newest()).map_err(|_| Fault::BadCertificate)?;
+        if !self.voting.ballots.has_sent_polka(polka.ballot.round) {
+            polka.votes().for_each(|signed| self.compare(self.me, signed));
+            self.feed(Entry::Polka(polka));
+        }
+        Ok(())
+    }
+
+    /// Returns the slot of a ballot's signer, if it may sign that ballot at the current height.
+    fn check_signer(&self, signed: &SignedBallot) -> Result<Slot, Fault> {
+        let voter = signed.signature.signer.voter_in(self.chain.newest()).map_err(|_| Fault::WrongSigner)?;
+        let may_sign = signed.ballot.step != Step::Propose || voter == self.proposer(signed.ballot.round);
+        may_sign.then_some(voter).ok_or(Fault::WrongSigner)
+    }
+
+    /// Looks for signs of a faulty signer in a ballot of the current or the previous height.
+    pub(crate) fn compare(&mut self, from: Slot, signed: SignedBallot) {
+        let Ballot { height, round, step, block, .. } = signed.ballot;
+        let is_current = height == self.voting.height;
+        if is_current && signed.signature.signer == self.key && self.voting.journal.own(round, step) != Some(&signed) {
+            // This replica has lost its journal, for example because its volume was restored from a copy.
+            self.silent_through = self.silent_through.max(height);
+        }
+        let ballots = if is_current { &self.voting.ballots } else { &self.previous };
+        // A prevote for another block suggests two proposals. The peer has the other one.
+        let differs = |proposal: &SignedBallot| proposal.ballot.height == height && proposal.ballot.block != block;
+        let proposal = ballots.of_step(round, Step::Propose).map(|(_, proposal)| *proposal).find(differs);
+        let proposal = proposal.filter(|proposal| proposal.signature.signer != self.key);
+        if let Some(evidence) = ballots.conflict(signed) {
+            self.add_evidence(evidence);
+        }
+        if let Some(proposal) = proposal.filter(|_| step == Step::Prevote && block.is_some() && from != self.me) {
+            self.send(from, Message::Ballots(vec![proposal]));
+        }
+    }
+
+    /// Keeps and spreads the first evidence against each member.
+    pub(crate) fn add_evidence(&mut self, evidence: Evidence) {
+        let offender = evidence.offender();
+        if self.config().slot_of(offender).is_some() && !self.evidence.contains_key(&offender) {
+            self.evidence.insert(offender, evidence);
+            self.persist_note(Note::Evidence(evidence));
+            self.broadcast(Message::Evidence(Box::new(evidence)));
+        }
+    }
+}
+
+// The driver.
+impl Replica {
+    /// Gives a ballot to the driver, unless the voter already has one for that step.
+    pub(crate) fn count(&mut self, voter: Slot, signed: SignedBallot) {
+        if self.voting.ballots.get(signed.ballot.round, signed.ballot.step, voter).is_none() {
+            self.feed(Entry::Counted(signed));
+        }
+    }
+
+    /// Records an input in the journal and gives it to the driver.
+    pub(crate) fn feed(&mut self, entry: Entry) {
+        self.drive(&entry);
+        self.voting.journal.push(entry);
+    }
+
+    /// Gives an input to the driver and starts any round that it asks for. [`Self::settle`] handles the other outputs.
+    pub(crate) fn drive(&mut self, entry: &Entry) {
+        let (voting, configuration) = (&mut self.voting, self.chain.newest());
+        let voter = |signed: SignedBallot| {
+            signed.signature.signer.voter_in(configuration).expect("the signers of an entry were checked")
+        };
+        let mut outputs = match entry {
+            Entry::Counted(signed) => {
+                voting.ballots.insert(voter(*signed), *signed);
+                if signed.ballot.step == Step::Propose {
+                    voting.proposals.entry(signed.ballot.round).or_default().push(*signed);
+                }
+                voting.driver.count(voter(*signed), signed.ballot)
+            }
+            Entry::Polka(polka) => {
+                polka.votes().for_each(|signed| voting.ballots.insert(voter(signed), signed));
+                voting.ballots.insert_polka(polka.clone());
+                let block = polka.ballot.block.expect("a certificate has a block");
+                voting.driver.accept_polka(polka.ballot.round, block, polka.votes().map(voter))
+            }
+            Entry::Timeout(round, step) => voting.driver.time_out(*round, *step),
+            Entry::Signed(_) => Vec::new(),
+        };
+        while !outputs.is_empty() {
+            for output in std::mem::take(&mut outputs) {
+                match output {
+                    Output::NewRound(round) => {
+                        let proposer = self.proposer(round);
+                        (self.voting.timers, self.voting.builds_in) = (Timers::new(self.now), None);
+                        self.voting.outputs.retain(|output| matches!(output, Output::Sign(_) | Output::Decide(..)));
+                        self.voting.outputs.push_back(output);
+                        outputs.extend(self.voting.driver.start_round(round, proposer));
+                    }
+                    output => self.voting.outputs.push_back(output),
+                }
+            }
+        }
+    }
+
+    /// Acts on the driver's outputs, and continues with the deferred messages of each new height.
+    pub(crate) fn settle(&mut self) {
+        loop {
+            if let Some(output) = self.voting.outputs.pop_front() {
+                self.on_output(output);
+            } else if !self.writes.is_backlogged()
+                && let Some((from, height, message)) = self.peers.take_deferred(self.voting.height)
+            {
+                let handled = self.on_voting_message(from, height, message);
+                self.report(from, handled);
+            } else {
+                return;
+            }
+        }
+    }
+
+    fn on_output(&mut self, output: Output) {
+        match output {
+            Output::NewRound(round) => self.on_round_started(round),
+            Output::BuildBlock => self.voting.builds_in = Some(self.voting.round()),
+            Output::StartTimer(step) => self.start_timer(step),
+            Output::Sign(ballot) if ballot.step == Step::Propose => self.propose(ballot),
+            Output::Sign(ballot) => drop(self.sign(ballot)),
+            Output::Decide(round, hash) => {
+                let ballot = Ballot::vote(self.voting.height, round, Step::Precommit, Some(hash));
+                let certificate = self.voting.ballots.certificate(ballot, self.chain.newest());
+                if let Some((candidate, certificate)) = self.voting.candidates.get(&hash).zip(certificate) {
+                    self.commit(CertifiedBlock { block: candidate.block.clone(), certificate });
+                }
+            }
+        }
+    }
+
+    /// Drops the candidates of failed rounds, and handles the ballots that arrived before their round.
+    fn on_round_started(&mut self, round: u32) {
+        let (voting, configuration) = (&mut self.voting, self.chain.newest());
+        // Late precommits can still decide the block of an earlier round, unless too many voters have rejected it.
+        let may_be_decided = |ballot: &Ballot| {
+            let others =
+                voting.ballots.of_step(ballot.round, Step::Precommit).filter(|(_, it)| it.ballot.block != ballot.block);
+            others.count() + configuration.quorum() <= configuration.voters().len()
+        };
+        let proposed = voting.proposals.values().flatten().map(|signed| signed.ballot).filter(may_be_decided);
+        let valid = voting.driver.valid_block().map(|(_, block)| block);
+        let needed: BTreeSet<Digest> = proposed.filter_map(|ballot| ballot.block).chain(valid).collect();
+        voting.candidates.retain(|hash, _| needed.contains(hash));
+        let votes: Vec<_> = voting.early_votes.extract_if(.., |_, signed| signed.ballot.round <= round + 1).collect();
+        let proposals: Vec<_> =
+            voting.early_proposals.extract_if(.., |_, it| it.signed.ballot.round <= round).collect();
+        for (from, proposal) in proposals {
+            let handled = self.on_proposal(from, proposal);
+            self.report(from, handled);
+        }
+        votes.into_iter().for_each(|((voter, _), signed)| self.count(voter, signed));
+    }
+
+    /// Signs a proposal. The driver gets it at once, so that the proposer's prevote shares its sync.
+    pub(crate) fn propose(&mut self, ballot: Ballot) {
+        let has_block = ballot.block.is_some_and(|block| self.voting.candidates.contains_key(&block));
+        if has_block && let Some(signed) = self.sign(ballot) {
+            self.count(self.me, signed);
+        }
+    }
+
+    /// Sends a ballot of this replica that has become durable. Only now may its own vote count toward a quorum.
+    pub(crate) fn publish(&mut self, signed: SignedBallot) {
+        if signed.ballot.step == Step::Propose {
+            return self.proposal_message(signed).into_iter().for_each(|message| self.broadcast(message));
+        }
+        self.broadcast(Message::Ballots(vec![signed]));
+        // A faulty voter can show a polka to one replica only, whose lock would then block the following rounds.
+        if signed.ballot.step == Step::Precommit && signed.ballot.block.is_some() && signed.ballot.round > 1 {
+            self.valid_block_messages().into_iter().for_each(|message| self.broadcast(message));
+        }
+        self.count(self.me, signed);
+    }
+
+    /// Returns the quorum of prevotes for a block in a round, if there is one.
+    fn polka(&self, round: u32, block: Option<Digest>) -> Option<Certificate> {
+        let ballot = Ballot::vote(self.voting.height, round, Step::Prevote, block);
+        self.voting.ballots.certificate(ballot, self.chain.newest())
+    }
+
+    /// Returns the message for a proposal, if this replica has its block and may send it.
+    pub(crate) fn proposal_message(&self, signed: SignedBallot) -> Option<Message> {
+        let Candidate { block, body, .. } = self.voting.candidates.get(&signed.ballot.block?)?;
+        let polka = match signed.ballot.valid_round {
+            Some(round) => Some(self.polka(round, signed.ballot.block)?),
+            None => None,
+        };
+        let is_withheld = self.voting.journal.withholds(&signed, self.writes.durable);
+        (!is_withheld)
+            .then(|| Message::Proposal(Box::new(Proposal { signed, block: block.clone(), body: body.clone(), polka })))
+    }
+
+    /// Returns the polka and the proposal with which a peer in the same round can adopt this replica's valid block.
+    pub(crate) fn valid_block_messages(&self) -> Vec<Message> {
+        let Some((round, block)) = self.voting.driver.valid_block() else { return Vec::new() };
+        let proposal = self.voting.proposals(round).find(|signed| signed.ballot.block == Some(block));
+        let proposal =
+            proposal.filter(|_| round == self.voting.round()).and_then(|signed| self.proposal_message(*signed));
+        self.polka(round, Some(block)).map(Message::Polka).into_iter().chain(proposal).collect()
+    }
+
+    /// Appends a decided block to the chain and starts the next height.
+    pub(crate) fn commit(&mut self, decided: CertifiedBlock) {
+        let (header, hash) = (*decided.block.header(), decided.block.hash());
+        let candidate = self.voting.candidates.remove(&hash);
+        if !candidate.as_ref().is_some_and(|candidate| candidate.is_written) {
+            self.persist(Record::Candidate(decided.block.clone()));
+        }
+        let body = candidate.map_or_else(|| Body::from_bytes(decided.block.body()).unwrap_or_default(), |it| it.body);
+        let change = header.change.map(|_| EpochChange { header, certificate: decided.certificate.clone() });
+        // The change is written first, so that a log that has the block can also prove its epoch.
+        if let Some(change) = change {
+            // A replica whose history is incomplete gets the change from a peer later.
+            let _ = self.extend_history(&change);
+        }
+        self.persist(Record::Commit(decided));
+        if header.view != self.chain.head().view {
+            self.on_leader_changed();
+        }
+        self.chain.put(&header, hash);
+        self.mempool.on_decided(header.height, &body);
+        self.demand.on_decided(self.now, &body);
+        self.start_height();
+    }
+
+    /// Starts the voting on the height above the head.
+    pub(crate) fn start_height(&mut self) {
+        let (height, proposer) = (self.chain.head().height.next(), self.proposer(0));
+        let next = Voting::new(self.now, height, self.chain.newest(), self.me, proposer);
+        self.previous = std::mem::replace(&mut self.voting, next).ballots;
+        self.catch_up.on_progress();
+        self.update_peers();
+    }
+}
