@@ -306,6 +306,8 @@ impl<D: Disk> Core<D> {
             task,
             view,
             replies,
+            receipts: _,
+            faults: _,
             installed,
             rebuilt,
             applied,

@@ -7,8 +7,13 @@ use std::{env, fs};
 use prost::Message;
 
 const PROTO_DIR: &str = "proto";
-const PROTOS: [&str; 4] =
-    ["lockstep/v1/admin.proto", "lockstep/v1/client.proto", "lockstep/v1/machine.proto", "lockstep/v1/peer.proto"];
+const PROTOS: [&str; 5] = [
+    "lockstep/v1/admin.proto",
+    "lockstep/v1/byzantine.proto",
+    "lockstep/v1/client.proto",
+    "lockstep/v1/machine.proto",
+    "lockstep/v1/peer.proto",
+];
 
 fn main() -> Result<(), Box<dyn Error>> {
     println!("cargo::rerun-if-changed=build.rs");

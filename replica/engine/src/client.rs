@@ -78,3 +78,16 @@ pub enum Refusal {
         never_proposed: bool,
     },
 }
+
+/// The reason why a frame has no receipts. Nothing proves it, so the client must assume that the frame may be executed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum FrameRefusal {
+    /// The frame's key is not authorized, as far as this replica knows.
+    Unauthorized,
+    /// Too many frames are pending.
+    Overloaded,
+    /// This replica is not executing blocks, or the service has the crash model.
+    Unavailable,
+    /// The deadline passed.
+    Deadline,
+}

@@ -1,7 +1,7 @@
 //! One replica as a deterministic state machine, without threads, sockets or a clock.
 //!
-//! The [`Engine`] combines the consensus core (`lockstep-consensus`), the write-ahead log (`lockstep-wal`) and the
-//! replicated state (`lockstep-machine`). It enforces the ordering between them. Above all, a vote or an
+//! The [`Engine`] combines consensus (`lockstep-consensus` or `lockstep-bft`), the write-ahead log (`lockstep-wal`) and
+//! the replicated state (`lockstep-machine`). It enforces the ordering between them. Above all, a vote or an
 //! acknowledgement is sent only after the record that it depends on is durable. The replica binary and the simulator
 //! run this same code and differ only in the host around it.
 //!
@@ -28,6 +28,7 @@
 //! | Component | Responsibility |
 //! |---|---|
 //! | `requests` | Tracks client requests from arrival to reply: proposing, forwarding, reads |
+//! | `receipts` | In the Byzantine model: signs statements, and answers frames once f+1 statements match |
 //! | [`execution`] | Owns the replicated state and lends it to the tasks that apply blocks and answer reads |
 //! | `ticker`, `features` | Measure the service clock on the leader, and decide when it may raise the feature level |
 //! | [`snapshots`] | Takes, agrees on, serves and fetches snapshots, and decides how far to compact the log |
@@ -39,8 +40,8 @@
 //! | [`jobs`] | Performs slow disk work for the other components, off the consensus thread |
 //!
 //! The remaining modules define the data that crosses the engine's boundary ([`client`], [`message`], [`output`],
-//! [`status`], [`damage`]) and the files in the data directory ([`identity`], [`log`], [`snapshot_files`], [`fence`],
-//! [`sealed`]).
+//! [`status`], [`damage`]) and the files in the data directory ([`identity`], [`key`], [`log`], [`snapshot_files`],
+//! [`fence`], [`sealed`]).
 
 pub mod client;
 pub mod consensus;
@@ -52,10 +53,12 @@ mod features;
 pub mod fence;
 pub mod identity;
 pub mod jobs;
+pub mod key;
 pub mod log;
 pub mod message;
 pub mod output;
 mod planted;
+mod receipts;
 mod recovery;
 mod requests;
 pub mod rollback;
@@ -67,7 +70,7 @@ pub mod space;
 pub mod status;
 mod ticker;
 
-pub use client::{Answer, Operation, Refusal, Token};
+pub use client::{Answer, FrameRefusal, Operation, Refusal, Token};
 pub use damage::Damage;
 pub use divergence::{Cause, DivergenceCounters, DivergenceStatus, StateDoubt};
 pub use engine::{BatchLimits, Engine, EngineOptions, Event, StartError};
@@ -81,4 +84,4 @@ pub use scrubbing::ScrubbingCounters;
 pub use snapshot_files::SnapshotError;
 pub use snapshots::{SnapshotCounters, SnapshotOptions, SnapshotStatus};
 pub use space::{DiskLevel, ReplicaCapacity, Resources, SpaceReport, Usage};
-pub use status::{MemberStatus, MembershipStatus, Progress, Status};
+pub use status::{ByzantineStatus, MemberStatus, MembershipStatus, Progress, Status};

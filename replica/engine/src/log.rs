@@ -5,7 +5,7 @@
 //! The consensus core emits three kinds of [`Record`]: a block, a piece of hard state (a Timeout vote or a Lead
 //! record), and a base record, which says that an installed snapshot replaces the log up to some block. The WAL is
 //! append-only. To replace a suffix of the chain, the replica appends the new blocks, and on replay a block supersedes
-//! all earlier ones at its height or above.
+//! all earlier ones at its height or above. Byzantine consensus has its own kinds of records, which `certified` describes.
 //!
 //! # Group commit
 //!
@@ -34,6 +34,7 @@
 //! and [`reservation`] covers the case in which the latest metadata is lost too. See `docs/protocol.md#storage`.
 
 mod base;
+mod certified;
 mod compaction;
 mod error;
 mod metadata;
@@ -55,11 +56,12 @@ use lockstep_wal::{
 use crate::damage::Damage;
 use crate::rollback::{PeerRecords, Watermark};
 pub use base::BaseKind;
-use base::{Candidate, replay_record};
+use base::Candidate;
+use certified::Certified;
 use compaction::Replaced;
 pub use error::{LogError, ReadError};
 use metadata::BatchMetadata;
-use records::{commands, encode, record_round, record_size};
+use records::{Queued, commands, record_round};
 use recovery::RecoveryTarget;
 use reservation::{RoundReserver, Rounds};
 
@@ -90,8 +92,9 @@ pub struct Log<D: Disk> {
     /// The blocks held in memory, with their record numbers: those that are queued, being synced or about to be
     /// applied.
     bodies: BTreeMap<Height, (RecordSeq, Block)>,
+    certified: Certified,
     /// The records that wait for the next batch.
-    queue: Vec<(RecordSeq, Record)>,
+    queue: Vec<(RecordSeq, Queued)>,
     queued_bytes: usize,
     /// The batch being synced, its last record, and the watermark that the log reaches with it.
     syncing: Option<(BatchSeq, RecordSeq, Watermark)>,
@@ -146,10 +149,11 @@ impl<D: Disk> Log<D> {
         let mut candidates: Vec<Candidate> = bases.into_iter().map(Candidate::new).collect();
         let mut count = 0;
         let mut record_error = None;
+        let mut certified = Certified::default();
         let (wal, recovery) = Wal::open(disk, id, options, &mut |record: RecoveredRecord| {
             count += 1;
             if record_error.is_none()
-                && let Err(reason) = replay_record(&record, genesis, &mut candidates)
+                && let Err(reason) = certified.replay(&record, genesis, &mut candidates)
             {
                 record_error = Some(LogError::Record { record: count, reason });
             }
@@ -182,7 +186,7 @@ impl<D: Disk> Log<D> {
             gap = missing.map(|head| (base, head)).or(gap);
             missing.is_none()
         });
-        let Some(Candidate { mut recovered, locations, installed }) = chosen else {
+        let Some(Candidate { mut recovered, locations, commits, installed }) = chosen else {
             return Err(match gap {
                 Some((base, head)) => LogError::Gap { head, base },
                 None => LogError::MissingPrefix { file: lockstep_wal::segment_file(recovery.first_segment) },
@@ -203,6 +207,7 @@ impl<D: Disk> Log<D> {
                 BaseKind::Unreferenced
             }
         };
+        certified.finish_replay(commits, target);
         let target = target.filter(|_| !lockstep_types::planted!("votes-across-damage"));
         if let Some(target) = target {
             recovered.set_recovery_target(target.rank);
@@ -222,6 +227,7 @@ impl<D: Disk> Log<D> {
             repaired: recovery.repaired,
             locations,
             bodies: BTreeMap::new(),
+            certified,
             queue: Vec::new(),
             queued_bytes: 0,
             syncing: None,
@@ -288,11 +294,15 @@ impl<D: Disk> Log<D> {
                 self.locations.push_back(None);
                 self.bodies.split_off(&block.height());
                 self.bodies.insert(block.height(), (seq, block.clone()));
-                self.queued_bytes += block.body().len();
             }
             Record::Base(_) => self.base_record = seq,
             Record::HardState(_) => {}
         }
+        self.enqueue(seq, Queued::Record(record));
+    }
+
+    fn enqueue(&mut self, seq: RecordSeq, record: Queued) {
+        self.queued_bytes += record.block().map_or(0, |block| block.body().len());
         self.queue.push((seq, record));
         self.queued = seq;
     }
@@ -333,33 +343,39 @@ impl<D: Disk> Log<D> {
             .iter()
             .take_while(|(_, record)| {
                 let first = size == 0;
-                size += 256 + record_size(record);
+                size += 256 + record.size();
                 first || size <= BATCH_BYTES.min(self.wal.max_batch_bytes() as usize)
             })
             .count();
         let rest = self.queue.split_off(count);
         let batch = std::mem::replace(&mut self.queue, rest);
         let last = batch.last().expect("the queue is not empty").0;
-        let mut blocks = Vec::with_capacity(batch.len());
+        let mut contents = Vec::with_capacity(batch.len());
         let mut records = Vec::with_capacity(batch.len());
         self.syncing_commands = 0;
         for (_, record) in batch {
-            self.metadata.observe(&record);
-            blocks.push(match &record {
-                Record::Block(block) => Some(block.reference()),
-                Record::Base(_) | Record::HardState(_) => None,
-            });
-            if let Record::Block(block) = &record {
+            let mut decided = None;
+            match &record {
+                Queued::Record(record) => self.metadata.observe(record),
+                Queued::Commit(block, _) => {
+                    self.metadata.set_head(*block);
+                    decided = Some(block.height);
+                }
+                Queued::Candidate(_) | Queued::Note(_) => {}
+            }
+            if let Some(block) = record.block() {
                 self.syncing_commands += commands(block);
                 self.queued_bytes -= block.body().len();
             }
-            records.push(encode(record));
+            contents.push((record.block().map(Block::reference), decided));
+            records.push(record.encode());
         }
         let (prepared, locations) = self
             .wal
             .prepare(records, self.metadata.encode(rollback_state))
             .expect("startup checked that the largest block fits, and the batch size is limited above");
-        for (block, location) in blocks.into_iter().zip(locations) {
+        for ((block, decided), location) in contents.into_iter().zip(locations) {
+            self.locate_certified(block, decided, location);
             // A block that was replaced while queued is still written, but its height now belongs to another block.
             let Some(block) = block else { continue };
             if self.bodies.get(&block.height).is_some_and(|(_, body)| body.hash() == block.hash) {
@@ -378,6 +394,7 @@ impl<D: Disk> Log<D> {
         self.durable = last;
         self.durable_watermark = watermark;
         self.release_replaced();
+        self.certified.on_durable(last);
         last
     }
 
@@ -436,6 +453,7 @@ impl<D: Disk> Log<D> {
     pub fn compact_through(&mut self, height: Height) {
         let gone = usize::try_from(height.above(self.base)).expect("a log fits in memory").min(self.locations.len());
         self.locations.drain(..gone);
+        self.certified.compact(gone);
         self.base = self.base.max(height);
         self.bodies = self.bodies.split_off(&height.next());
         self.schedule_compaction();
@@ -443,6 +461,7 @@ impl<D: Disk> Log<D> {
 
     /// Replaces the whole log with an installed snapshot at `height`. The next block is at `height + 1`.
     pub fn start_above(&mut self, height: Height) {
+        self.certified.compact(self.locations.len());
         self.locations.clear();
         self.bodies.clear();
         self.base = height;

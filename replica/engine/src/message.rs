@@ -4,6 +4,7 @@ use std::fmt;
 
 use bytes::Bytes;
 use lockstep_consensus::Message;
+use lockstep_proof::Encoding;
 use lockstep_types::{Digest, Height, Outcome, ReplicaId, SnapshotRef};
 
 use crate::rollback::PeerRecord;
@@ -94,6 +95,20 @@ pub enum PeerMessage {
     },
     /// The sender's report on its memory and its disk. It is sent only to peers that support quotas.
     Space(SpaceReport),
+    /// An encoded [`lockstep_bft::Message`]. The receiving host verifies it and passes it in as
+    /// [`Event::Verified`](crate::Event::Verified).
+    Byzantine(Bytes),
+}
+
+impl PeerMessage {
+    /// Returns true if the receiver would act on the sender's word alone. The Byzantine model has no such messages.
+    pub(crate) fn trusts_sender(&self) -> bool {
+        use PeerMessage::{Chunk, Digests, FetchChunk, FetchWrites, Snapshots, Writes};
+        !matches!(
+            self,
+            Snapshots { .. } | FetchChunk { .. } | Chunk { .. } | Digests { .. } | FetchWrites { .. } | Writes { .. }
+        )
+    }
 }
 
 /// The result of a forwarded command.
@@ -113,6 +128,10 @@ impl fmt::Display for PeerMessage {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             PeerMessage::Consensus(message) => message.fmt(f),
+            PeerMessage::Byzantine(bytes) => match lockstep_bft::Message::decode(bytes.clone()) {
+                Ok(message) => message.fmt(f),
+                Err(error) => write!(f, "malformed Byzantine message: {error}"),
+            },
             PeerMessage::Forward { id, command } => write!(f, "Forward id={id} {}B", command.len()),
             PeerMessage::ForwardReply { id, result: ForwardResult::Outcome(outcome) } => {
                 write!(f, "ForwardReply id={id} {outcome}")

@@ -1,12 +1,14 @@
 //! The result of a poll, and the outbox in which it accumulates.
 
 use bytes::Bytes;
+use lockstep_bft::Fault;
 use lockstep_consensus::{Envelope, Moment, Reject};
 use lockstep_machine::{FailedTimer, MachineView};
+use lockstep_proof::{Encoding, Receipt};
 use lockstep_types::{BlockRef, Digest, Epoch, Height, SessionId, Slot, SnapshotRef};
 use lockstep_wal::{Compaction, Prepared};
 
-use crate::client::{Answer, Token};
+use crate::client::{Answer, FrameRefusal, Token};
 use crate::damage::Damage;
 use crate::execution::Task;
 use crate::jobs::Job;
@@ -36,6 +38,8 @@ pub struct Output {
     pub view: Option<Box<MachineView>>,
     /// Answers for clients.
     pub replies: Vec<(Token, Answer)>,
+    /// Answers to frames. Together, the receipts of a frame cover all of its requests in order.
+    pub receipts: Vec<(Token, Result<Vec<Receipt>, FrameRefusal>)>,
     /// A peer's snapshot that replaced the state.
     pub installed: Option<SnapshotRef>,
     /// The height to which the state was reset for a rebuild.
@@ -48,6 +52,8 @@ pub struct Output {
     pub damage: Vec<Damage>,
     /// Peer messages that consensus rejected, for metrics and logs.
     pub rejected: Vec<RejectedMessage>,
+    /// The same for Byzantine consensus.
+    pub faults: Vec<(Slot, Fault)>,
     /// Set if this replica's own data was rolled back. The host must retire the identity and drop the engine, which
     /// ignores all further events.
     pub retired: Option<Rollback>,
@@ -131,6 +137,20 @@ impl Outbox {
     #[inline]
     pub fn reply(&mut self, token: Token, answer: Answer) {
         self.output.replies.push((token, answer));
+    }
+
+    pub fn answer_frame(&mut self, token: Token, answer: Result<Vec<Receipt>, FrameRefusal>) {
+        self.output.receipts.push((token, answer));
+    }
+
+    /// Sends a message of Byzantine consensus. All recipients share one encoding.
+    pub fn send_byzantine(&mut self, recipients: &[Slot], message: &lockstep_bft::Message) {
+        let encoded = message.encode();
+        recipients.iter().for_each(|to| self.send(*to, PeerMessage::Byzantine(encoded.clone())));
+    }
+
+    pub fn report_fault(&mut self, from: Slot, fault: Fault) {
+        self.output.faults.push((from, fault));
     }
 
     pub fn start_job(&mut self, job: Job) {

@@ -1,6 +1,7 @@
 //! The status that a replica reports about itself.
 
 use lockstep_consensus::{RoleName, Standing};
+use lockstep_proof::Evidence;
 use lockstep_types::{Configuration, Digest, Epoch, FeatureLevel, Height, NotReadyCode, ReplicaId, Slot, View};
 
 use crate::divergence::{DivergenceCounters, DivergenceStatus};
@@ -63,6 +64,19 @@ pub struct Status {
     pub divergence: Option<DivergenceStatus>,
     /// Divergence counters.
     pub divergences: DivergenceCounters,
+    /// Set in the Byzantine model.
+    pub byzantine: Option<ByzantineStatus>,
+}
+
+/// The part of the status that only the Byzantine model has.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ByzantineStatus {
+    /// The round of the height that is being decided. It is 0 unless the voters are replacing a leader.
+    pub round: u32,
+    /// At most one piece of evidence for each member, including removed ones.
+    pub evidence: Vec<Evidence>,
+    /// The approximate memory of the pending frames and of the messages for later heights.
+    pub buffered_bytes: usize,
 }
 
 /// The part of the status that is cheap enough to read after every poll.
@@ -97,9 +111,9 @@ pub struct MemberStatus {
     pub replica: ReplicaId,
     /// True for a voter and false for a standby.
     pub votes: bool,
-    /// The height that the member has acknowledged. Set only on the leader.
+    /// The height that the member has acknowledged. In the crash model, it is set only on the leader.
     pub acknowledged: Option<Height>,
-    /// True if this replica is the leader and the member has responded recently.
+    /// True if `acknowledged` is set and the member has responded recently.
     pub connected: bool,
 }
 

@@ -36,6 +36,11 @@ impl Ticker {
 
     /// Returns the time of the next idle tick, given the microseconds that the next timer had left at the last tick.
     pub fn idle_tick_at(&self, next_timer: u64) -> Option<Moment> {
-        self.leading.map(|(_, since)| since.plus(next_timer.clamp(PAUSE_MIN, IDLE_INTERVAL)))
+        self.leading.map(|(_, since)| since.plus(idle_pause(next_timer)))
     }
+}
+
+/// Returns the microseconds from one block to the next idle tick, given the time that the next timer has left.
+pub(crate) fn idle_pause(next_timer: u64) -> u64 {
+    next_timer.clamp(PAUSE_MIN, IDLE_INTERVAL)
 }

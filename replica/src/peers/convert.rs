@@ -57,6 +57,7 @@ pub(crate) fn encode(outgoing: Outgoing) -> v1::PeerMessage {
             peer_message::Message::Writes(v1::Writes { height: height.get(), writes })
         }
         PeerMessage::Space(report) => peer_message::Message::Space(encode_space(report)),
+        PeerMessage::Byzantine(bytes) => peer_message::Message::Byzantine(bytes),
     };
     v1::PeerMessage { epoch: outgoing.epoch.get(), message: Some(message) }
 }
@@ -323,6 +324,7 @@ fn decode_message(message: peer_message::Message) -> Result<PeerMessage, WireErr
             });
         }
         peer_message::Message::Space(space) => return Ok(PeerMessage::Space(decode_space(space))),
+        peer_message::Message::Byzantine(bytes) => return Ok(PeerMessage::Byzantine(bytes)),
         peer_message::Message::FetchWrites(fetch) => {
             return Ok(PeerMessage::FetchWrites { height: Height::new(fetch.height) });
         }

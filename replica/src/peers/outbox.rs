@@ -213,6 +213,7 @@ fn size(message: &PeerMessage) -> usize {
             | PeerMessage::FetchChunk { .. }
             | PeerMessage::FetchWrites { .. }
             | PeerMessage::Space(_) => 0,
+            PeerMessage::Byzantine(bytes) => bytes.len(),
         }
 }
 

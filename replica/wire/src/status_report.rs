@@ -32,6 +32,8 @@ pub struct StatusReport {
     pub corruption: Option<Corruption>,
     /// The most recent failure of a timer handler, if one has failed since the replica started.
     pub timer_failure: Option<TimerFailure>,
+    /// Set if the replica was started for the Byzantine fault model.
+    pub byzantine: Option<v1::ByzantineStatus>,
 }
 
 impl StatusReport {
@@ -45,6 +47,7 @@ impl StatusReport {
             connections: None,
             corruption: None,
             timer_failure: None,
+            byzantine: None,
         }
     }
 }
@@ -60,6 +63,7 @@ impl From<StatusReport> for v1::StatusResponse {
             connections: report.connections.map(Into::into),
             corruption: report.corruption.map(Into::into),
             timer_failure: report.timer_failure.map(Into::into),
+            byzantine: report.byzantine,
             ..report.status.into()
         }
     }
@@ -77,6 +81,7 @@ impl TryFrom<v1::StatusResponse> for StatusReport {
         let machine = response.machine.take().map(MachineStatus::try_from).transpose()?;
         let usage = response.usage.take().map(Usage::from);
         Ok(StatusReport {
+            byzantine: response.byzantine.take(),
             status: response.try_into()?,
             not_ready_code,
             machine,

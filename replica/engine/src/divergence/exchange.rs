@@ -58,6 +58,10 @@ impl<C: ConsensusView> Voters for C {
     fn is_quorum(&self, slots: &BTreeSet<Slot>) -> bool {
         ConsensusView::is_quorum(self, slots)
     }
+
+    fn liars_max(&self) -> usize {
+        if lockstep_types::planted!("liar-halts") { 0 } else { self.config().liars_max() }
+    }
 }
 
 impl Exchange {

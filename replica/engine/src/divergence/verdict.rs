@@ -25,7 +25,7 @@ pub(super) struct Mismatch {
 /// The verdict on the local state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Verdict {
-    /// No voter is known to differ.
+    /// No correct voter is known to differ.
     Unopposed,
     /// A voter differs, but a quorum that includes this replica agrees or has agreed with the local state.
     Upheld,
@@ -39,6 +39,11 @@ pub(super) enum Verdict {
 pub(super) trait Voters {
     fn is_voter(&self, slot: Slot) -> bool;
     fn is_quorum(&self, slots: &BTreeSet<Slot>) -> bool;
+
+    /// The number of voters whose digests may be lies.
+    fn liars_max(&self) -> usize {
+        0
+    }
 }
 
 /// Returns whether a quorum that includes `me` has the local digest at `block` or above.
@@ -73,7 +78,7 @@ pub(super) fn verdict(
         .filter(|(slot, _)| voters.is_voter(**slot))
         .filter_map(|(slot, remote)| Some((*slot, find_mismatch(local, *slot, remote)?)))
         .collect();
-    if mismatches.is_empty() || planted!("difference-ignored") {
+    if mismatches.len() <= voters.liars_max() || planted!("difference-ignored") {
         return Verdict::Unopposed;
     }
     // Look for a height at which a quorum of the differing peers agree with each other. It is enough to try the ends of

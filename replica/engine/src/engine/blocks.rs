@@ -5,17 +5,21 @@ use lockstep_types::{Block, Height, block};
 use lockstep_wal::Disk;
 
 use super::Engine;
-use crate::consensus::Consensus;
+use crate::consensus::ConsensusView;
 use crate::log::ReadError;
 use crate::message::PeerMessage;
 
 /// The size at which a reply to a lagging peer is full. The last block may exceed it.
 const SERVE_BYTES: usize = 1 << 20;
 
-impl<D: Disk, C: Consensus> Engine<D, C> {
+impl<D: Disk> Engine<D> {
     /// Sends the blocks that lagging peers have requested.
     pub(super) fn serve_blocks(&mut self, now: Moment) -> Result<(), ReadError> {
         while let Some(Serve { to, after, upto, committed }) = self.to_serve.pop_front() {
+            if self.is_byzantine() {
+                self.serve_certified(now, to, after)?;
+                continue;
+            }
             if after < self.consensus.log_base() {
                 // The range was compacted after consensus accepted the request.
                 continue;
@@ -33,7 +37,7 @@ impl<D: Disk, C: Consensus> Engine<D, C> {
     /// An unreadable committed block only ends the reply early, because other replicas have it too. An unreadable
     /// uncommitted block is an error. This replica may hold the only copy, so no replica can build on it until a
     /// restart truncates it.
-    fn read_blocks(&mut self, now: Moment, after: Height, upto: Height) -> Result<Vec<Block>, ReadError> {
+    pub(super) fn read_blocks(&mut self, now: Moment, after: Height, upto: Height) -> Result<Vec<Block>, ReadError> {
         let last = upto.min(self.consensus.chain().head().height);
         let (mut blocks, mut bytes, mut height) = (Vec::new(), 0, after.next());
         while height <= last && bytes < SERVE_BYTES && blocks.len() < self.limits.serve {
@@ -56,7 +60,7 @@ impl<D: Disk, C: Consensus> Engine<D, C> {
 
     /// Handles a committed block that cannot be read. Once the damage is confirmed, the log is compacted past the block
     /// if possible, so that peers are offered a snapshot instead.
-    fn on_unreadable_block(&mut self, now: Moment, height: Height, error: &ReadError) {
+    pub(super) fn on_unreadable_block(&mut self, now: Moment, height: Height, error: &ReadError) {
         let confirmed = self.scrubber.on_unreadable_block(now, height, error, &self.log, &mut self.outbox);
         if confirmed
             && let Some(snapshot) = self.consensus.offered_snapshot()
@@ -78,6 +82,7 @@ impl<D: Disk, C: Consensus> Engine<D, C> {
     /// Makes `height` the new log base.
     pub(super) fn compact(&mut self, now: Moment, height: Height) {
         self.step(now, Input::Compact(height));
+        self.protect_checkpoint();
         self.log.compact_through(height);
         self.scrubber.on_log_compacted(height);
     }

@@ -1,12 +1,14 @@
 //! Routes events, peer messages and job results to the components that own them.
 
+use lockstep_bft::Fault;
 use lockstep_consensus::{Input, Moment};
+use lockstep_proof::{Frame, Verified};
 use lockstep_types::{Epoch, FeatureLevel, Slot};
 use lockstep_wal::{BatchSeq, Disk};
 
 use super::Engine;
 use crate::client::{Answer, Operation, Refusal, Token};
-use crate::consensus::Consensus;
+use crate::consensus::{Consensus, ConsensusView};
 use crate::execution::TaskDone;
 use crate::jobs::{FileError, Job, JobDone};
 use crate::message::PeerMessage;
@@ -26,6 +28,23 @@ pub enum Event {
         epoch: Epoch,
         /// The message.
         message: PeerMessage,
+    },
+    /// A peer sent a [`PeerMessage::Byzantine`], which the host has [verified](lockstep_bft::verify_messages).
+    Verified {
+        /// The sender. The transport has checked that it holds the key of the member in this slot.
+        from: Slot,
+        /// The message.
+        message: Verified<lockstep_bft::Message>,
+    },
+    /// A client of a Byzantine service sent a frame. It is answered exactly once, in
+    /// [`Output::receipts`](crate::Output::receipts).
+    Frame {
+        /// The identifier of the frame.
+        token: Token,
+        /// The frame.
+        frame: Box<Verified<Frame>>,
+        /// The time at which the client stops waiting.
+        deadline: Moment,
     },
     /// A client sent a request. It is answered exactly once, in [`Output::replies`](crate::Output::replies).
     Request {
@@ -56,7 +75,7 @@ pub enum Event {
     Measured(Resources),
 }
 
-impl<D: Disk, C: Consensus> Engine<D, C> {
+impl<D: Disk> Engine<D> {
     /// Processes one event. Events must be passed in the order in which they happened.
     pub fn handle(&mut self, now: Moment, event: Event) {
         if self.rollback.own_rollback().is_some() {
@@ -65,6 +84,11 @@ impl<D: Disk, C: Consensus> Engine<D, C> {
         match event {
             Event::Tick => _ = self.step(now, Input::Tick),
             Event::Peer { from, epoch, message } => self.on_peer_message(now, from, epoch, message),
+            Event::Verified { from, message } => self.on_verified(now, from, message),
+            Event::Frame { token, frame, deadline } => self.on_frame(now, token, *frame, deadline),
+            Event::Request { token, .. } if self.is_byzantine() => {
+                self.outbox.reply(token, Answer::Refused(Refusal::NoLeader { never_proposed: true }));
+            }
             Event::Request { token, operation: Operation::Read(_) | Operation::Barrier, .. }
                 if self.divergence.is_fenced() =>
             {
@@ -93,8 +117,13 @@ impl<D: Disk, C: Consensus> Engine<D, C> {
     }
 
     fn on_peer_message(&mut self, now: Moment, from: Slot, epoch: Epoch, message: PeerMessage) {
+        if self.is_byzantine() && message.trusts_sender() {
+            return self.outbox.report_fault(from, Fault::Malformed);
+        }
         let out = &mut self.outbox;
         match message {
+            // These count only as `Event::Verified`.
+            PeerMessage::Byzantine(_) => {}
             _ if self.rollback.distrusts(from) => {}
             PeerMessage::Consensus(message) => {
                 if let Some(reject) = self.step(now, Input::Receive { from, epoch, message }).rejected {

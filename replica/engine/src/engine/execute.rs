@@ -5,7 +5,7 @@ use lockstep_types::{Height, Outcome, planted};
 use lockstep_wal::Disk;
 
 use super::Engine;
-use crate::consensus::Consensus;
+use crate::consensus::ConsensusView;
 use crate::execution::{ExecutedBlock, Results, TaskDone, Work};
 use crate::log::ReadError;
 use crate::output::AppliedBlock;
@@ -17,7 +17,7 @@ const BACKGROUND_BLOCKS: usize = 16;
 /// The number of committed blocks that may wait in memory for a slow machine. The others are read from the disk again.
 const BACKLOG_IN_MEMORY: u64 = 32;
 
-impl<D: Disk, C: Consensus> Engine<D, C> {
+impl<D: Disk> Engine<D> {
     /// Applies committed blocks and answers reads, or starts a task that does one of the two. Returns whether more work
     /// could start at once.
     pub(super) fn poll_execution(&mut self, now: Moment) -> Result<bool, ReadError> {
@@ -133,7 +133,7 @@ impl<D: Disk, C: Consensus> Engine<D, C> {
         }
     }
 
-    fn on_block_executed(&mut self, ExecutedBlock { block, applied, digest, writes, frozen }: ExecutedBlock) {
+    fn on_block_executed(&mut self, ExecutedBlock { block, applied, digest, writes, frozen, replies }: ExecutedBlock) {
         let reference = block.reference();
         self.outbox.report_applied(AppliedBlock {
             block: reference,
@@ -154,11 +154,15 @@ impl<D: Disk, C: Consensus> Engine<D, C> {
             let requested = applied.outcomes.iter().any(|outcome| matches!(outcome, Outcome::SnapshotPoint { .. }));
             self.snapshots.on_snapshot_point(block.header(), reference, requested, self.consensus.chain(), &state);
         }
+        if let Some(((receipts, bft), replies)) = self.receipts.as_mut().zip(self.consensus.bft()).zip(replies) {
+            receipts.on_executed(replies.statement(&block, digest), *replies, bft, &mut self.outbox);
+        }
         self.requests.on_applied(reference, applied.outcomes, &mut self.outbox);
     }
 
-    /// Reports the executor's height and digest to consensus.
+    /// Reports the executor's height, digest and client keys to consensus.
     pub(super) fn step_applied(&mut self, now: Moment) {
+        self.update_client_keys();
         let summary = self.execution.summary();
         self.step(now, Input::Applied { height: summary.applied, digest: summary.digest });
     }

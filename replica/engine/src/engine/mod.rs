@@ -4,7 +4,7 @@
 //! than one of them. [`Engine::handle`] routes an event to its owner. [`Engine::poll`] runs each component's due work
 //! in a fixed order and returns what the host must do.
 //!
-//! A write passes through the engine like this:
+//! In the crash model, a write passes through the engine like this:
 //!
 //! 1. `handle` gives the request to the `requests` component. On the leader, that queues the command.
 //! 2. `poll` packs the queued commands into a block and steps consensus, which emits the block as a log record and as
@@ -18,6 +18,7 @@
 //! | `step` | The only place that steps consensus and applies its effects |
 //! | `events` | The routing of peer messages and job results |
 //! | `propose` | Packing commands into blocks, with ticks and feature levels |
+//! | `byzantine` | Frames, signed messages and the effects of Byzantine consensus, in place of `requests` and `propose` |
 //! | `resources` | Measurements of the memory and the disk |
 //! | `execute` | Applying blocks and answering reads |
 //! | `blocks` | Serving and compacting blocks |
@@ -25,6 +26,7 @@
 //! | `status` | Status and readiness |
 
 mod blocks;
+mod byzantine;
 mod events;
 mod execute;
 mod options;
@@ -41,7 +43,7 @@ use lockstep_consensus::{Input, Moment, Reject, Serve};
 use lockstep_types::{Change, Epoch, Height, LogTime, ReplicaId, Slot};
 use lockstep_wal::{Disk, Writer};
 
-use crate::consensus::{Consensus, CrashConsensus};
+use crate::consensus::{Consensus, ConsensusView, Protocol};
 use crate::divergence::Divergence;
 use crate::execution::Execution;
 use crate::features::Features;
@@ -49,6 +51,7 @@ use crate::jobs::Job;
 use crate::log::{Log, ReadError};
 use crate::message::PeerMessage;
 use crate::output::{NEVER, Outbox, Output};
+use crate::receipts::Receipts;
 use crate::recovery::LogRecovery;
 use crate::requests::Requests;
 use crate::rollback::{BootReport, Rollback, RollbackDetector};
@@ -63,14 +66,16 @@ pub use start::StartError;
 use step::HeldMessages;
 
 /// One replica of one service.
-pub struct Engine<D: Disk, C = CrashConsensus> {
-    consensus: C,
+pub struct Engine<D: Disk> {
+    consensus: Protocol,
     log: Log<D>,
     /// The log's writer, until the host takes it.
     writer: Option<Writer<D>>,
 
     execution: Execution,
     requests: Requests,
+    /// The counterpart of `requests` in the Byzantine model.
+    receipts: Option<Box<Receipts>>,
     snapshots: Snapshots,
     divergence: Divergence,
     scrubber: Scrubber,
@@ -91,13 +96,15 @@ pub struct Engine<D: Disk, C = CrashConsensus> {
     snapshots_unchecked: bool,
     /// The last value that consensus received in [`Input::Fence`].
     is_fenced: bool,
+    /// The admin sequence number of the state whose client keys Byzantine consensus has.
+    admin_sequence: u64,
 
     limits: BatchLimits,
     /// The number of blocks by which a follower may lag and still be ready.
     ready_lag_max: u64,
 }
 
-impl<D: Disk, C: Consensus> Engine<D, C> {
+impl<D: Disk> Engine<D> {
     /// Runs all due work and returns what the host must do about the events since the last poll.
     ///
     /// # Errors
@@ -115,23 +122,32 @@ impl<D: Disk, C: Consensus> Engine<D, C> {
         }
 
         // 2. Requests are dispatched before blocks are proposed, so that they make it into this poll's block.
-        if let Some(read) = self.requests.poll(now, &self.consensus, &mut self.outbox) {
-            self.step(now, Input::Read(read));
+        if self.is_byzantine() {
+            self.poll_byzantine(now, wall);
+        } else {
+            if let Some(read) = self.requests.poll(now, &self.consensus, &mut self.outbox) {
+                self.step(now, Input::Read(read));
+            }
+            self.propose(now, wall);
         }
-        self.propose(now, wall);
 
         // 3. Digests from peers are evaluated before anything is applied, because applying a block sends replies.
         self.poll_divergence(now);
 
         // 4. Blocks are applied, and reads that waited for them are answered.
-        let more_to_execute = self.poll_execution(now)?;
+        let applied = self.execution.applied();
+        let mut more_to_execute = self.poll_execution(now)?;
+        // Byzantine consensus may have waited for these blocks, or need a timer because of them.
+        more_to_execute |= self.is_byzantine() && self.execution.applied() != applied;
 
         // 5. Background work. Blocks are served before the snapshot phase can compact them. The scrubber then chooses
         //    among the files that remain.
         self.serve_blocks(now)?;
         self.poll_snapshots(now);
         self.scrubber.poll(now, &self.log, &self.snapshots, &mut self.outbox);
-        self.poll_rollback(now);
+        if !self.is_byzantine() {
+            self.poll_rollback(now);
+        }
         if self.recovery.poll(now, self.consensus.is_recovering(), &self.log, &mut self.outbox) {
             self.snapshots.drop_set_aside();
         }
@@ -147,7 +163,8 @@ impl<D: Disk, C: Consensus> Engine<D, C> {
     /// [`Engine::membership`] reports it as committed and settled.
     ///
     /// # Errors
-    /// This replica is not the leader, the current epoch is not `expected`, or the change is not possible now.
+    /// This replica is not the leader, the current epoch is not `expected`, or the change is not possible now. In the
+    /// Byzantine model this always fails, because a change needs a frame from the admin.
     pub fn change(&mut self, now: Moment, change: Change, expected: Epoch) -> Result<Height, Reject> {
         let suspects = self.divergence.suspects(self.consensus.me());
         let stepped = self.step(now, Input::Change { change, expected, suspects });
@@ -160,8 +177,11 @@ impl<D: Disk, C: Consensus> Engine<D, C> {
     /// Checks a peer's boot report. The host must call this before it passes in any message from that process.
     ///
     /// # Errors
-    /// The peer's data was rolled back. The host must refuse the connection.
+    /// The peer's data was rolled back. The host must refuse the connection. The Byzantine model tolerates such a peer.
     pub fn admit_peer(&mut self, now: Moment, replica: ReplicaId, report: BootReport) -> Result<(), Rollback> {
+        if self.is_byzantine() {
+            return Ok(());
+        }
         let (admitted, distrusted) = self.rollback.admit(now, replica, report, &self.consensus);
         self.discard_votes(now, distrusted);
         admitted
@@ -204,6 +224,7 @@ impl<D: Disk, C: Consensus> Engine<D, C> {
     fn deadline(&self) -> Moment {
         // The end of a running task causes a poll, and the divergence component waits for it.
         let divergence = if self.execution.is_busy() { NEVER } else { self.divergence.deadline() };
+        let of_model = self.receipts.as_ref().map_or_else(|| self.rollback.deadline(), |receipts| receipts.deadline());
         self.consensus
             .deadline()
             .min(self.requests.deadline())
@@ -211,7 +232,7 @@ impl<D: Disk, C: Consensus> Engine<D, C> {
             .min(divergence)
             .min(self.execution.deadline())
             .min(self.idle_tick_at().unwrap_or(NEVER))
-            .min(self.rollback.deadline())
+            .min(of_model)
             .min(self.scrubber.deadline())
     }
 }

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use lockstep_machine::{ChunkSizes, StateMachine};
+use lockstep_proof::Signer;
 use lockstep_types::limits::BLOCK_BYTES_MAX;
 
 use crate::snapshots::SnapshotOptions;
@@ -29,6 +30,8 @@ pub struct EngineOptions {
     pub scrub_pause: u64,
     /// The state machine. `None` selects the built-in machine that the genesis names.
     pub machine: Option<Arc<dyn StateMachine>>,
+    /// The replica's [key](crate::key). The Byzantine model needs it.
+    pub signer: Option<Arc<dyn Signer>>,
 }
 
 impl Default for EngineOptions {
@@ -43,6 +46,7 @@ impl Default for EngineOptions {
             digest_interval: 200_000,
             scrub_pause: 3_600_000_000,
             machine: None,
+            signer: None,
         }
     }
 }

@@ -6,14 +6,14 @@ use lockstep_types::{Command, FeatureLevel, LogTime, planted};
 use lockstep_wal::Disk;
 
 use super::Engine;
-use crate::consensus::Consensus;
+use crate::consensus::{Consensus, ConsensusView};
 use crate::space::{Admission, Plan, screen};
 
 /// The number of committed blocks that may wait for a background task before the leader stops proposing. Commands then
 /// collect into fewer and larger blocks, and the log cannot run away from a slow machine.
 const BACKLOG_MAX: u64 = 2;
 
-impl<D: Disk, C: Consensus> Engine<D, C> {
+impl<D: Disk> Engine<D> {
     /// Proposes the queued commands as far as the replication window and the disks allow. It also proposes a block if
     /// a timer or the space component needs one.
     pub(super) fn propose(&mut self, now: Moment, wall: LogTime) {

@@ -5,15 +5,18 @@ use lockstep_types::{FeatureLevel, Height};
 use lockstep_wal::Disk;
 
 use super::Engine;
-use crate::consensus::Consensus;
+use crate::consensus::ConsensusView;
 use crate::message::PeerMessage;
 use crate::space::{Resources, Storage, Usage};
 
-impl<D: Disk, C: Consensus> Engine<D, C> {
+impl<D: Disk> Engine<D> {
     pub(super) fn on_measured(&mut self, now: Moment, resources: Resources) {
         let (storage, state, is_halted) = (self.storage(), self.execution.summary(), self.divergence.is_halted());
         let (report, is_tight) = self.space.on_measured(now, resources, &storage, state, is_halted, &self.consensus);
         self.snapshots.set_disk_tight(is_tight);
+        if self.is_byzantine() {
+            return;
+        }
         // An older release closes the stream on a message that it does not know.
         for peer in self.consensus.peers() {
             if self.features.supports(peer, FeatureLevel::QUOTAS) {
@@ -24,7 +27,9 @@ impl<D: Disk, C: Consensus> Engine<D, C> {
 
     pub(super) fn usage(&self) -> Usage {
         let state = self.execution.summary();
-        self.space.usage(state, self.features.allows(FeatureLevel::QUOTAS, state.level, &self.consensus))
+        let usage = self.space.usage(state, self.features.allows(FeatureLevel::QUOTAS, state.level, &self.consensus));
+        // The automatic quota rests on the leader's word, so the Byzantine model has only the explicit one.
+        if self.is_byzantine() { Usage { quota_bytes: state.quota.bytes(), ..usage } } else { usage }
     }
 
     fn storage(&self) -> Storage {

@@ -10,13 +10,13 @@ use std::sync::Arc;
 use lockstep_consensus::{Input, Moment, Recovered};
 use lockstep_machine::{Executor, MachineError, by_name};
 use lockstep_types::block::HEADER_BYTES_MAX;
-use lockstep_types::{BlockRef, Genesis, ReplicaId};
+use lockstep_types::{BlockRef, FaultModel, Genesis, ReplicaId};
 use lockstep_wal::{Disk, RECORD_OVERHEAD};
 use thiserror::Error;
 
 use super::step::HeldMessages;
 use super::{Engine, EngineOptions};
-use crate::consensus::{Consensus, ConsensusView, CrashConsensus};
+use crate::consensus::{ByzantineConsensus, Consensus, ConsensusView, CrashConsensus, Protocol};
 use crate::damage::Damage;
 use crate::divergence::Divergence;
 use crate::execution::Execution;
@@ -26,6 +26,7 @@ use crate::identity::{Identity, IdentityError};
 use crate::log::recovery::{self, RecoveryError, RecoveryTarget};
 use crate::log::{Log, LogError, reservation, wal_id};
 use crate::output::Outbox;
+use crate::receipts::Receipts;
 use crate::recovery::LogRecovery;
 use crate::requests::Requests;
 use crate::rollback::{BootReport, PeerRecords, RollbackDetector};
@@ -46,6 +47,15 @@ pub enum StartError {
     /// The replica has no genesis or no slot.
     #[error("replica {replica} is not a member of a service yet")]
     NotMember {
+        /// The replica.
+        replica: ReplicaId,
+    },
+    /// The service is Byzantine, and the replica does not have the key that its id names.
+    #[error(
+        "replica {replica} belongs to a Byzantine service, but it was started without its key; \
+         start it with --fault-model byzantine, or give it an empty directory so that it joins as a new replica"
+    )]
+    NoKey {
         /// The replica.
         replica: ReplicaId,
     },
@@ -92,6 +102,11 @@ impl<D: Disk> Engine<D> {
             return Err(StartError::NotMember { replica: identity.replica });
         };
         identity.check_not_retired()?;
+        let signer = options.signer.filter(|signer| signer.public_key().replica_id() == identity.replica);
+        let signer = match genesis.fault_model {
+            FaultModel::Byzantine => Some(signer.ok_or(StartError::NoKey { replica: identity.replica })?),
+            _ => None,
+        };
 
         let machine = options.machine.map_or_else(|| by_name(&genesis.machine), Ok)?;
         let spec = MachineSpec { genesis: genesis.clone(), machine, chunk_sizes: options.chunks };
@@ -110,7 +125,18 @@ impl<D: Disk> Engine<D> {
         let offer = snapshots.on_log_opened(base, log.base_kind());
 
         let (election_timeout, window) = (options.consensus.election, options.consensus.window);
-        let consensus = CrashConsensus::start(genesis.service, me, options.consensus, recovered, now);
+        let head = recovered.chain().head().height;
+        let receipts = signer.clone().map(|signer| Box::new(Receipts::new(genesis.service, signer, head)));
+        let consensus = match signer {
+            Some(signer) => {
+                let (bft_options, chain) =
+                    (bft_options(&options.consensus, options.block_bytes), recovered.chain().clone());
+                let replica =
+                    lockstep_bft::Replica::start(genesis, me, signer, bft_options, chain, log.take_notes(), now);
+                Protocol::Byzantine(ByzantineConsensus::new(replica, options.consensus.slow_disk))
+            }
+            None => Protocol::Crash(CrashConsensus::start(genesis.service, me, options.consensus, recovered, now)),
+        };
         let reservation = log.initial_reservation(is_recovering || consensus.is_dispensable());
         reservation.store(&*disk).map_err(|source| {
             LogError::from(RecoveryError::Disk { action: "write", file: reservation::FILE, source })
@@ -127,6 +153,7 @@ impl<D: Disk> Engine<D> {
         let execution = Execution::new(now, executor);
         let mut engine = Engine {
             requests: Requests::new(identity.boot, options.block_bytes),
+            receipts,
             snapshots,
             divergence,
             scrubber: Scrubber::new(now, options.scrub_pause),
@@ -145,6 +172,7 @@ impl<D: Disk> Engine<D> {
             apply_deferred: false,
             snapshots_unchecked: false,
             is_fenced: false,
+            admin_sequence: 0,
             limits: options.batch_limits,
             ready_lag_max: 2 * window,
         };
@@ -158,6 +186,12 @@ impl<D: Disk> Engine<D> {
         engine.perform(now, action);
         Ok(engine)
     }
+}
+
+/// Derives the options of Byzantine consensus. Every replica sends heartbeats there, so they are half as frequent.
+fn bft_options(options: &lockstep_consensus::Options, block_bytes: usize) -> lockstep_bft::Options {
+    let heartbeat = options.heartbeat.saturating_mul(2).min(options.election / 4);
+    lockstep_bft::Options { heartbeat, timeout: options.election, block_bytes }
 }
 
 /// Checks that the largest block fits into one log batch.

@@ -11,17 +11,20 @@ use lockstep_machine::Executor;
 use lockstep_wal::Disk;
 
 use super::Engine;
-use crate::consensus::Consensus;
+use crate::consensus::ConsensusView;
 use crate::divergence::{Action, LoadPurpose};
 use crate::snapshot_files::SnapshotError;
 use crate::snapshot_files::manifest::{Manifest, Snapshot};
 use crate::snapshots::Audience;
 
-impl<D: Disk, C: Consensus> Engine<D, C> {
+impl<D: Disk> Engine<D> {
     /// Runs the due work of the snapshot component.
     pub(super) fn poll_snapshots(&mut self, now: Moment) {
         let health = self.divergence.health();
 
+        if self.needs_vouched_snapshot() {
+            self.snapshots.fetch_vouched(&self.consensus);
+        }
         if self.snapshots.is_announcement_due(now) {
             if self.wants_snapshots(now) {
                 self.propose_snapshot(now);
@@ -59,6 +62,7 @@ impl<D: Disk, C: Consensus> Engine<D, C> {
 
     pub(super) fn announce_snapshots(&mut self, now: Moment, audience: Audience) {
         let (health, wanted) = (self.divergence.health(), self.wants_snapshots(now));
+        let wanted = wanted || (self.needs_vouched_snapshot() && !self.snapshots.is_fetching());
         self.snapshots.announce(now, audience, wanted, health, &self.consensus, &mut self.outbox);
     }
 
@@ -66,7 +70,10 @@ impl<D: Disk, C: Consensus> Engine<D, C> {
     /// reach the next snapshot point.
     pub(super) fn propose_snapshot(&mut self, now: Moment) {
         if self.consensus.is_leader() && !self.divergence.is_halted() && self.snapshots.admit_proposal(now) {
-            self.requests.queue_snapshot_command();
+            match self.consensus.bft_mut() {
+                Some(bft) => bft.request_snapshot(),
+                None => self.requests.queue_snapshot_command(),
+            }
         }
     }
 
@@ -136,6 +143,7 @@ impl<D: Disk, C: Consensus> Engine<D, C> {
             self.log.start_above(block.height);
         }
         self.step(now, Input::Installed { snapshot, log_time, configuration });
+        self.protect_checkpoint();
         self.step_applied(now);
         if replaces_state {
             self.restart_comparison(now);

@@ -5,13 +5,13 @@ use lockstep_types::{Epoch, Height, NotReadyCode, ReplicaId, Slot};
 use lockstep_wal::{Disk, TornTail};
 
 use super::Engine;
-use crate::consensus::{Consensus, Diagnostics};
+use crate::consensus::{Consensus, ConsensusView, Diagnostics};
 use crate::divergence::DivergenceStatus;
 use crate::rollback::{BootReport, PeerRecord, Watermark};
 use crate::snapshots::SnapshotStatus;
-use crate::status::{MemberStatus, MembershipStatus, Progress, Status};
+use crate::status::{ByzantineStatus, MemberStatus, MembershipStatus, Progress, Status};
 
-impl<D: Disk, C: Consensus> Engine<D, C> {
+impl<D: Disk> Engine<D> {
     /// Returns the full status of this replica.
     pub fn status(&self, now: Moment) -> Status {
         let Progress { role, view, head, committed, applied, digest, divergences, snapshots: _, scrubbing: _ } =
@@ -35,7 +35,7 @@ impl<D: Disk, C: Consensus> Engine<D, C> {
             standing: diagnostics.standing,
             not_ready,
             not_ready_code,
-            requests: self.requests.pending_count(),
+            requests: self.receipts.as_ref().map_or(self.requests.pending_count(), |receipts| receipts.waiting()),
             queued_bytes: self.log.queued_bytes(),
             log_bytes: self.log.bytes(),
             machine: self.execution.summary().stats,
@@ -45,6 +45,11 @@ impl<D: Disk, C: Consensus> Engine<D, C> {
             snapshots: self.snapshot_status(),
             divergence: self.divergence.status(),
             divergences,
+            byzantine: self.consensus.bft().map(|bft| ByzantineStatus {
+                round: bft.round(),
+                evidence: bft.evidence().copied().collect(),
+                buffered_bytes: bft.buffered_bytes(),
+            }),
         }
     }
 
@@ -164,6 +169,7 @@ impl<D: Disk, C: Consensus> Engine<D, C> {
         let view = self.consensus.view();
         if self.consensus.is_recovering() {
             let until = match view.is_nobodys() {
+                _ if self.is_byzantine() => "the others have decided a block without it",
                 true => "a quorum of the other replicas has started a new view",
                 false => "it has fetched the blocks that it had acknowledged",
             };

@@ -10,7 +10,7 @@ use lockstep_types::{BlockRef, planted};
 use lockstep_wal::{BatchSeq, Disk};
 
 use super::Engine;
-use crate::consensus::Consensus;
+use crate::consensus::{Consensus, ConsensusView};
 
 /// The effects of a step that concern only its caller.
 pub(super) struct Stepped {
@@ -20,13 +20,14 @@ pub(super) struct Stepped {
     pub rejected: Option<Reject>,
 }
 
-impl<D: Disk, C: Consensus> Engine<D, C> {
+impl<D: Disk> Engine<D> {
     /// Gives one input to consensus and applies the effects. Nothing else calls [`Consensus::step`].
     pub(super) fn step(&mut self, now: Moment, input: Input) -> Stepped {
         // `committed` reports only that the commit pointer moved. Blocks are applied later, in bounded batches, and
         // again from a lower height after a rebuild, so `poll_execution` reads the current pointer instead.
         let Effects { send, persist, send_after, serve, install, proposed, committed: _, reads, rejected } =
             self.consensus.step(now, input);
+        self.apply_byzantine_effects();
         self.outbox.set_epoch(self.consensus.config().epoch());
 
         for envelope in send {

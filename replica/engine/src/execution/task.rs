@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use lockstep_machine::{Applied, Executor, Frozen, Unavailable};
+use lockstep_proof::{Body, Replies};
 use lockstep_types::{Block, Digest, Outcome, block};
 
 use crate::client::{Answer, Token};
@@ -59,6 +60,8 @@ pub(crate) struct ExecutedBlock {
     pub writes: Bytes,
     /// The state, if the block is a snapshot point.
     pub frozen: Option<Box<Frozen>>,
+    /// The Merkle tree of the replies, in the Byzantine model.
+    pub replies: Option<Box<Replies>>,
 }
 
 impl Task {
@@ -92,6 +95,10 @@ fn apply(executor: &mut Executor, blocks: Vec<Block>, executed: &mut Vec<Execute
             digest: executor.digest(),
             writes: Bytes::copy_from_slice(&writes[..writes.len().min(KEPT_WRITE_BYTES)]),
             frozen: applied.snapshot_point.then(|| Box::new(executor.freeze())),
+            replies: executor.is_byzantine().then(|| {
+                let body = Body::from_bytes(block.body()).unwrap_or_default();
+                Box::new(Replies::new(&body.frames, &applied.outcomes))
+            }),
             applied,
             block,
         });

@@ -11,7 +11,7 @@ use lockstep_types::codec::Reader;
 use lockstep_types::{Block, BlockRef, DecodeError, Genesis, View};
 use lockstep_wal::{Location, RecoveredRecord};
 
-use super::records::{BASE, BLOCK, LEAD, TIMEOUT};
+use super::records::{BASE, BLOCK, LEAD, TIMEOUT, read_reference};
 
 /// The relation between a log and its base.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -32,18 +32,22 @@ pub(super) struct Candidate {
     /// True if the log has a base record for this base.
     pub installed: bool,
     pub locations: VecDeque<Option<Location>>,
+    /// The locations of the blocks' commit records, in the Byzantine model.
+    pub commits: VecDeque<Option<Location>>,
 }
 
 impl Candidate {
     pub fn new(base: Recovered) -> Self {
-        Candidate { recovered: base, installed: false, locations: VecDeque::new() }
+        Candidate { recovered: base, installed: false, locations: VecDeque::new(), commits: VecDeque::new() }
     }
 
-    fn replay_block(&mut self, block: &Block, location: Location) {
+    pub fn replay_block(&mut self, block: &Block, location: Location, commit: Option<Location>) {
         if self.recovered.block(block.header(), block.hash()) {
             let below = block.height().above(self.recovered.chain().base().height) - 1;
             self.locations.truncate(usize::try_from(below).expect("a log fits in memory"));
+            self.commits.truncate(self.locations.len());
             self.locations.push_back(Some(location));
+            self.commits.extend(commit.map(Some));
         }
     }
 
@@ -72,7 +76,7 @@ pub(super) fn replay_record(
             if block.header().service != genesis.service {
                 return Err(format!("block {block} belongs to service {}", block.header().service));
             }
-            candidates.iter_mut().for_each(|candidate| candidate.replay_block(&block, record.location));
+            candidates.iter_mut().for_each(|candidate| candidate.replay_block(&block, record.location, None));
         }
         kind @ (TIMEOUT | LEAD) => {
             let view = view()?;
@@ -93,8 +97,7 @@ pub(super) fn replay_record(
 
 fn read_base(payload: Bytes) -> Result<BlockRef, DecodeError> {
     let mut reader = Reader::new(payload);
-    let (view, height) = (reader.view("base")?, reader.height("base")?);
-    let block = BlockRef { view, height, hash: reader.digest("base")? };
+    let block = read_reference(&mut reader)?;
     reader.finish("base")?;
     Ok(block)
 }

@@ -2,25 +2,64 @@
 
 use bytes::Bytes;
 use lockstep_consensus::{HardState, Record};
-use lockstep_types::Block;
 use lockstep_types::codec::{Reader, Writer};
+use lockstep_types::{Block, BlockRef, DecodeError, View};
 
 // The record kinds, as stored on disk.
 pub(super) const BLOCK: u8 = 1;
 pub(super) const TIMEOUT: u8 = 2;
 pub(super) const LEAD: u8 = 3;
 pub(super) const BASE: u8 = 4;
+pub(super) const CANDIDATE: u8 = 5;
+pub(super) const COMMIT: u8 = 6;
+pub(super) const NOTE: u8 = 7;
+
+/// A record that waits for its batch.
+#[derive(Debug)]
+pub(super) enum Queued {
+    /// A record of the crash model, or a base record.
+    Record(Record),
+    /// A block that Byzantine consensus may decide.
+    Candidate(Block),
+    /// The decision for a candidate, with its encoded certificate.
+    Commit(BlockRef, Bytes),
+    Note(Bytes),
+}
+
+impl Queued {
+    /// Returns the block whose body the record contains.
+    pub fn block(&self) -> Option<&Block> {
+        match self {
+            Queued::Record(Record::Block(block)) | Queued::Candidate(block) => Some(block),
+            _ => None,
+        }
+    }
+
+    /// Returns the size of the part that has no small bound.
+    pub fn size(&self) -> usize {
+        match self {
+            Queued::Commit(_, bytes) | Queued::Note(bytes) => bytes.len(),
+            _ => self.block().map_or(0, |block| block.body().len()),
+        }
+    }
+
+    pub fn encode(self) -> lockstep_wal::Record {
+        let (kind, payload) = match self {
+            Queued::Record(Record::Block(block)) => (BLOCK, block.encode_parts().to_vec()),
+            Queued::Record(Record::Base(block)) => (BASE, vec![encode_reference(block)]),
+            Queued::Record(Record::HardState(HardState::Timeout(view))) => (TIMEOUT, vec![encode_view(view)]),
+            Queued::Record(Record::HardState(HardState::Lead(view))) => (LEAD, vec![encode_view(view)]),
+            Queued::Candidate(block) => (CANDIDATE, block.encode_parts().to_vec()),
+            Queued::Commit(block, certificate) => (COMMIT, vec![encode_reference(block), certificate]),
+            Queued::Note(note) => (NOTE, vec![note]),
+        };
+        lockstep_wal::Record { kind, payload }
+    }
+}
 
 /// Returns the number of commands in a block, which is the first field of its body.
 pub(super) fn commands(block: &Block) -> usize {
     Reader::new(block.body().clone()).u32("command count").map_or(0, |count| count as usize)
-}
-
-pub(super) fn record_size(record: &Record) -> usize {
-    match record {
-        Record::Block(block) => block.body().len(),
-        Record::Base(_) | Record::HardState(_) => 0,
-    }
 }
 
 pub(super) fn record_round(record: &Record) -> u64 {
@@ -31,22 +70,18 @@ pub(super) fn record_round(record: &Record) -> u64 {
     }
 }
 
-pub(super) fn encode(record: Record) -> lockstep_wal::Record {
-    match record {
-        Record::Block(block) => lockstep_wal::Record { kind: BLOCK, payload: block.encode_parts().to_vec() },
-        Record::Base(block) => {
-            let mut out = Writer::default();
-            out.view(block.view).height(block.height).raw(block.hash.as_bytes());
-            lockstep_wal::Record { kind: BASE, payload: vec![Bytes::from(out.finish())] }
-        }
-        Record::HardState(hard_state) => {
-            let (kind, view) = match hard_state {
-                HardState::Timeout(view) => (TIMEOUT, view),
-                HardState::Lead(view) => (LEAD, view),
-            };
-            let mut out = Writer::default();
-            out.view(view);
-            lockstep_wal::Record { kind, payload: vec![Bytes::from(out.finish())] }
-        }
-    }
+fn encode_view(view: View) -> Bytes {
+    let mut out = Writer::default();
+    out.view(view);
+    out.finish().into()
+}
+
+fn encode_reference(block: BlockRef) -> Bytes {
+    let mut out = Writer::default();
+    out.view(block.view).height(block.height).raw(block.hash.as_bytes());
+    out.finish().into()
+}
+
+pub(super) fn read_reference(reader: &mut Reader) -> Result<BlockRef, DecodeError> {
+    Ok(BlockRef { view: reader.view("base")?, height: reader.height("base")?, hash: reader.digest("base")? })
 }

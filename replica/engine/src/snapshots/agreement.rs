@@ -7,7 +7,7 @@ use lockstep_types::{Digest, Height, Slot, SnapshotRef};
 
 use crate::consensus::ConsensusView;
 
-/// The maximum number of snapshots whose supporters are remembered.
+/// The maximum number of snapshots that are remembered for each peer. One peer cannot displace those of another.
 const HISTORY_MAX: usize = 256;
 /// The initial and the maximum microseconds between two snapshot commands.
 const PROPOSAL_PAUSE: u64 = 10_000_000;
@@ -40,9 +40,9 @@ impl Announcements {
         for snapshot in snapshots.iter().filter(|snapshot| snapshot.block.height >= log_base) {
             self.history.entry(*snapshot).or_default().insert(from);
         }
-        while self.history.len() > HISTORY_MAX {
-            self.history.pop_first();
-        }
+        let supported = self.history.values_mut().rev().filter(|supporters| supporters.contains(&from));
+        supported.skip(HISTORY_MAX).for_each(|supporters| _ = supporters.remove(&from));
+        self.history.retain(|_, supporters| !supporters.is_empty());
         self.latest.insert(from, snapshots);
     }
 

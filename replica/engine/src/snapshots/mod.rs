@@ -45,7 +45,7 @@ use std::collections::BTreeSet;
 use std::fmt::Display;
 
 use lockstep_consensus::Moment;
-use lockstep_types::{Height, Slot, SnapshotRef};
+use lockstep_types::{Height, Slot, SnapshotRef, planted};
 
 use crate::consensus::ConsensusView;
 use crate::damage::Damage;
@@ -284,6 +284,20 @@ impl Snapshots {
             && let Some(from) = holders.first()
         {
             self.fetch(*from, snapshot);
+        }
+    }
+
+    /// Starts to fetch the newest snapshot above the chain that f+1 voters have announced, so that a correct one vouches
+    /// for it. Does nothing if a fetch is running or backing off.
+    pub fn fetch_vouched(&mut self, consensus: &impl ConsensusView) {
+        let liars_max = if planted!("snapshot-of-one-peer") { 0 } else { consensus.config().liars_max() };
+        let above = |snapshot: &SnapshotRef| snapshot.block.height > consensus.chain().head().height;
+        let source = self.announcements.known().rev().take_while(above).find_map(|snapshot| {
+            let voters = self.announcements.supporters(snapshot).filter(|slot| consensus.is_voter(*slot)).count();
+            self.announcements.holders(snapshot).next().zip(Some(snapshot)).filter(|_| voters > liars_max)
+        });
+        if let Some((from, snapshot)) = source.filter(|_| self.fetcher.is_idle()) {
+            self.fetch(from, snapshot);
         }
     }
 

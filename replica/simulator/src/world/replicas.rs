@@ -322,6 +322,7 @@ impl World {
             digest_interval: self.plan.compare,
             scrub_pause: 6 * self.plan.second,
             machine: Some(self.new_machine(replica)),
+            signer: None,
         };
         Engine::start(disk, &identity, options, self.local(replica))
     }

@@ -4,16 +4,20 @@
 //! and carries out the [`Effects`] that come back. Components cannot step it. They see only the read-only
 //! [`ConsensusView`], and they return to the engine any input that they want delivered.
 //!
-//! [`CrashConsensus`] implements the interface with the crash-tolerant protocol of `lockstep-consensus`. Apart from
-//! creating it at startup, the engine does not depend on that type.
-//!
-//! The interface hides how blocks are decided. It does not hide the fault model: request forwarding, read indexes and
-//! rollback detection each trust a single peer, which is sound only if peers do not lie.
+//! [`Protocol`] is one of the two implementations, as the genesis selects. They share the inputs about disks, snapshots,
+//! execution and connections. Requests take a different path in each: the crash model forwards commands and read indexes
+//! on a single peer's word, and the Byzantine model orders signed frames (`engine/byzantine.rs`).
+
+mod byzantine;
+mod crash;
 
 use std::collections::BTreeSet;
 
-use lockstep_consensus::{Chain, Effects, Input, Membership, Moment, Options, Recovered, Replica, RoleName, Standing};
-use lockstep_types::{BlockRef, Configuration, Epoch, Height, ServiceId, Slot, SnapshotRef, View};
+use lockstep_consensus::{Chain, Effects, Input, Membership, Moment, RoleName, Standing};
+use lockstep_types::{BlockRef, Configuration, Epoch, Height, Slot, SnapshotRef, View};
+
+pub use byzantine::ByzantineConsensus;
+pub use crash::CrashConsensus;
 
 /// The consensus state that components may read.
 pub trait ConsensusView {
@@ -53,7 +57,8 @@ pub trait ConsensusView {
     /// Returns whether `slots` are a quorum of every configuration from the last committed one on.
     fn is_quorum(&self, slots: &BTreeSet<Slot>) -> bool;
 
-    /// On the leader, the height that `member` has acknowledged and whether it has responded recently.
+    /// The height that `member` has acknowledged and whether it has responded recently. In the crash model, only the
+    /// leader knows this.
     fn acknowledged(&self, member: Slot, now: Moment) -> Option<(Height, bool)>;
 
     /// The newest view change vote received from `member`: the view, and the last block that it had acknowledged.
@@ -110,113 +115,75 @@ pub struct Diagnostics {
     pub disk_stall: Option<u64>,
 }
 
-/// The crash-tolerant protocol of `lockstep-consensus`.
+/// The protocol of a service's fault model.
 #[derive(Debug)]
-pub struct CrashConsensus {
-    replica: Replica,
-    election_timeout: u64,
+#[expect(clippy::large_enum_variant, reason = "a process has one")]
+pub enum Protocol {
+    /// The crash model.
+    Crash(CrashConsensus),
+    /// The Byzantine model.
+    Byzantine(ByzantineConsensus),
 }
 
-impl CrashConsensus {
-    pub(crate) fn start(service: ServiceId, me: Slot, options: Options, recovered: Recovered, now: Moment) -> Self {
-        let election_timeout = options.election;
-        CrashConsensus { replica: Replica::start(service, me, options, recovered, now), election_timeout }
+impl Protocol {
+    /// Returns the Byzantine replica, unless the service has the crash model.
+    pub(crate) fn bft(&self) -> Option<&lockstep_bft::Replica> {
+        if let Protocol::Byzantine(consensus) = self { Some(&consensus.replica) } else { None }
+    }
+
+    pub(crate) fn bft_mut(&mut self) -> Option<&mut lockstep_bft::Replica> {
+        if let Protocol::Byzantine(consensus) = self { Some(&mut consensus.replica) } else { None }
     }
 }
 
-impl ConsensusView for CrashConsensus {
-    fn me(&self) -> Slot {
-        self.replica.me()
-    }
-
-    fn role(&self) -> RoleName {
-        self.replica.role()
-    }
-
-    #[inline]
-    fn leader(&self, now: Moment) -> Option<Slot> {
-        match self.replica.leader_heard() {
-            Some((contact, _)) if now.since(contact) > self.election_timeout => None,
-            Some(_) | None => self.replica.leader(),
+/// Implements methods that call the same method of the selected protocol.
+macro_rules! delegate {
+    ($(fn $name:ident(&self $(, $argument:ident: $type:ty)*) -> $result:ty;)*) => {$(
+        #[inline]
+        fn $name(&self $(, $argument: $type)*) -> $result {
+            match self {
+                Protocol::Crash(consensus) => consensus.$name($($argument),*),
+                Protocol::Byzantine(consensus) => consensus.$name($($argument),*),
+            }
         }
-    }
+    )*};
+}
 
-    fn can_propose(&self) -> bool {
-        self.replica.can_propose()
-    }
-
-    fn chain(&self) -> &Chain {
-        self.replica.chain()
-    }
-
-    fn committed(&self) -> BlockRef {
-        self.replica.committed()
-    }
-
-    fn durable_height(&self) -> Height {
-        self.replica.durable_height()
-    }
-
-    fn offered_snapshot(&self) -> Option<SnapshotRef> {
-        self.replica.offered()
-    }
-
-    fn membership(&self) -> Membership<'_> {
-        self.replica.membership()
-    }
-
-    fn peers(&self) -> BTreeSet<Slot> {
-        self.replica.peers()
-    }
-
-    fn is_voter(&self, slot: Slot) -> bool {
-        self.replica.is_counted(slot)
-    }
-
-    fn is_quorum(&self, slots: &BTreeSet<Slot>) -> bool {
-        self.replica.is_quorum(slots)
-    }
-
-    fn acknowledged(&self, member: Slot, now: Moment) -> Option<(Height, bool)> {
-        self.replica.acknowledged(member, now)
-    }
-
-    fn last_vote(&self, member: Slot) -> Option<(View, BlockRef)> {
-        self.replica.last_vote(member)
+impl ConsensusView for Protocol {
+    delegate! {
+        fn me(&self) -> Slot;
+        fn role(&self) -> RoleName;
+        fn leader(&self, now: Moment) -> Option<Slot>;
+        fn can_propose(&self) -> bool;
+        fn chain(&self) -> &Chain;
+        fn committed(&self) -> BlockRef;
+        fn durable_height(&self) -> Height;
+        fn offered_snapshot(&self) -> Option<SnapshotRef>;
+        fn membership(&self) -> Membership<'_>;
+        fn peers(&self) -> BTreeSet<Slot>;
+        fn is_voter(&self, slot: Slot) -> bool;
+        fn is_quorum(&self, slots: &BTreeSet<Slot>) -> bool;
+        fn acknowledged(&self, member: Slot, now: Moment) -> Option<(Height, bool)>;
+        fn last_vote(&self, member: Slot) -> Option<(View, BlockRef)>;
+        fn config(&self) -> &Configuration;
     }
 }
 
-impl Consensus for CrashConsensus {
+impl Consensus for Protocol {
     #[inline]
     fn step(&mut self, now: Moment, input: Input) -> Effects {
-        self.replica.step(now, input)
-    }
-
-    fn deadline(&self) -> Moment {
-        self.replica.deadline()
-    }
-
-    fn accepts(&self, from: Slot, epoch: Epoch) -> bool {
-        self.replica.accepts_from(from, epoch)
-    }
-
-    fn view(&self) -> View {
-        self.replica.view()
-    }
-
-    fn is_recovering(&self) -> bool {
-        self.replica.recovery_target().is_some()
-    }
-
-    fn is_dispensable(&self) -> bool {
-        self.replica.is_dispensable()
-    }
-
-    fn diagnostics(&self, now: Moment) -> Diagnostics {
-        Diagnostics {
-            standing: self.replica.standing(),
-            leader_contact: self.replica.leader_heard(),
-            disk_stall: self.replica.disk_hangs_for(now),
+        match self {
+            Protocol::Crash(consensus) => consensus.step(now, input),
+            Protocol::Byzantine(consensus) => consensus.step(now, input),
         }
+    }
+
+    delegate! {
+        fn deadline(&self) -> Moment;
+        fn accepts(&self, from: Slot, epoch: Epoch) -> bool;
+        fn view(&self) -> View;
+        fn is_recovering(&self) -> bool;
+        fn is_dispensable(&self) -> bool;
+        fn diagnostics(&self, now: Moment) -> Diagnostics;
     }
 }

@@ -1,0 +1,156 @@
+//! The consensus interface over the Byzantine protocol.
+
+use std::collections::BTreeSet;
+
+use lockstep_bft::Replica;
+use lockstep_consensus::{Chain, Effects, Input, Membership, Moment, Reject, RoleName};
+use lockstep_types::{BlockRef, Configuration, Epoch, Height, Slot, SnapshotRef, View};
+
+use super::{Consensus, ConsensusView, Diagnostics};
+
+/// The Byzantine protocol of `lockstep-bft`. Its effects accumulate in the replica, from which the engine takes them.
+#[derive(Debug)]
+pub struct ByzantineConsensus {
+    pub(super) replica: Replica,
+    offer: Option<SnapshotRef>,
+    /// The microseconds after which a pending write counts as hung.
+    slow_disk: u64,
+}
+
+impl ByzantineConsensus {
+    pub(crate) fn new(replica: Replica, slow_disk: u64) -> Self {
+        ByzantineConsensus { replica, offer: None, slow_disk }
+    }
+}
+
+impl ConsensusView for ByzantineConsensus {
+    fn me(&self) -> Slot {
+        self.replica.me()
+    }
+
+    fn role(&self) -> RoleName {
+        self.replica.role()
+    }
+
+    fn leader(&self, _: Moment) -> Option<Slot> {
+        self.replica.leader()
+    }
+
+    fn can_propose(&self) -> bool {
+        false
+    }
+
+    fn chain(&self) -> &Chain {
+        self.replica.chain()
+    }
+
+    fn committed(&self) -> BlockRef {
+        self.replica.chain().head()
+    }
+
+    fn durable_height(&self) -> Height {
+        self.replica.durable_height()
+    }
+
+    fn offered_snapshot(&self) -> Option<SnapshotRef> {
+        self.offer
+    }
+
+    fn membership(&self) -> Membership<'_> {
+        let last_change = self.replica.history().changes_from(Epoch::FIRST).last();
+        let height = last_change.map_or(Height::ZERO, |change| change.header.height);
+        // A certificate is final, so no later decision needs the vote of a removed member.
+        Membership { configuration: self.config(), height: height.max(self.chain().newest_since()), settled: true }
+    }
+
+    fn peers(&self) -> BTreeSet<Slot> {
+        self.replica.peers().into_iter().collect()
+    }
+
+    fn is_voter(&self, slot: Slot) -> bool {
+        self.config().voter(slot).is_some()
+    }
+
+    fn is_quorum(&self, slots: &BTreeSet<Slot>) -> bool {
+        self.config().is_quorum(slots.iter().copied())
+    }
+
+    fn acknowledged(&self, member: Slot, _: Moment) -> Option<(Height, bool)> {
+        self.replica.progress(member).map(|(head, _)| (head, true))
+    }
+
+    fn last_vote(&self, _: Slot) -> Option<(View, BlockRef)> {
+        None
+    }
+
+    fn config(&self) -> &Configuration {
+        self.replica.config()
+    }
+}
+
+impl Consensus for ByzantineConsensus {
+    fn step(&mut self, now: Moment, input: Input) -> Effects {
+        let replica = &mut self.replica;
+        match input {
+            Input::Durable(seq) => replica.on_durable(now, seq),
+            Input::Applied { height, .. } => replica.on_applied(height),
+            Input::Offer(offer) => self.offer = offer,
+            Input::Installed { snapshot, log_time, configuration } => {
+                replica.on_installed(now, snapshot.block, log_time, configuration);
+            }
+            Input::Fence(is_fenced) => replica.set_fenced(is_fenced),
+            Input::Disconnected(peer) => replica.on_disconnected(peer),
+            Input::Compact(height) => replica.compact(now, height),
+            // The order of the proposers is fixed, so the target cannot be chosen.
+            Input::HandOver { .. } => replica.hand_over(),
+            // Each poll runs the timers, and checks whether a snapshot is still needed.
+            Input::Tick | Input::InstallFailed => {}
+            // These would act on one replica's word.
+            Input::Receive { .. }
+            | Input::Propose { .. }
+            | Input::Change { .. }
+            | Input::Read(_)
+            | Input::RolledBack(_) => {
+                return Effects { rejected: Some(Reject::NotAVoter), ..Effects::default() };
+            }
+        }
+        Effects::default()
+    }
+
+    fn deadline(&self) -> Moment {
+        self.replica.deadline()
+    }
+
+    fn accepts(&self, from: Slot, _: Epoch) -> bool {
+        from != self.me() && self.config().member(from).is_some()
+    }
+
+    fn view(&self) -> View {
+        self.committed().view
+    }
+
+    fn is_recovering(&self) -> bool {
+        self.replica.is_recovering()
+    }
+
+    fn is_dispensable(&self) -> bool {
+        true
+    }
+
+    fn diagnostics(&self, now: Moment) -> Diagnostics {
+        let leader = self.replica.leader().filter(|leader| *leader != self.me());
+        // A faulty leader could claim any head.
+        let head = BlockRef { height: self.replica.network_head(), ..self.committed() };
+        Diagnostics {
+            standing: self.replica.standing(),
+            leader_contact: leader
+                .and_then(|leader| self.replica.progress(leader))
+                .map(|(_, heard_at)| (heard_at, head)),
+            disk_stall: self
+                .replica
+                .oldest_write()
+                .map(|since| now.since(since))
+                .filter(|wait| *wait >= self.slow_disk),
+        }
+    }
+}

@@ -1,0 +1,119 @@
+//! The consensus interface over the crash-tolerant protocol.
+
+use std::collections::BTreeSet;
+
+use lockstep_consensus::{Chain, Effects, Input, Membership, Moment, Options, Recovered, Replica, RoleName};
+use lockstep_types::{BlockRef, Epoch, Height, ServiceId, Slot, SnapshotRef, View};
+
+use super::{Consensus, ConsensusView, Diagnostics};
+
+/// The crash-tolerant protocol of `lockstep-consensus`.
+#[derive(Debug)]
+pub struct CrashConsensus {
+    replica: Replica,
+    election_timeout: u64,
+}
+
+impl CrashConsensus {
+    pub(crate) fn start(service: ServiceId, me: Slot, options: Options, recovered: Recovered, now: Moment) -> Self {
+        let election_timeout = options.election;
+        CrashConsensus { replica: Replica::start(service, me, options, recovered, now), election_timeout }
+    }
+}
+
+impl ConsensusView for CrashConsensus {
+    fn me(&self) -> Slot {
+        self.replica.me()
+    }
+
+    fn role(&self) -> RoleName {
+        self.replica.role()
+    }
+
+    #[inline]
+    fn leader(&self, now: Moment) -> Option<Slot> {
+        match self.replica.leader_heard() {
+            Some((contact, _)) if now.since(contact) > self.election_timeout => None,
+            Some(_) | None => self.replica.leader(),
+        }
+    }
+
+    fn can_propose(&self) -> bool {
+        self.replica.can_propose()
+    }
+
+    fn chain(&self) -> &Chain {
+        self.replica.chain()
+    }
+
+    fn committed(&self) -> BlockRef {
+        self.replica.committed()
+    }
+
+    fn durable_height(&self) -> Height {
+        self.replica.durable_height()
+    }
+
+    fn offered_snapshot(&self) -> Option<SnapshotRef> {
+        self.replica.offered()
+    }
+
+    fn membership(&self) -> Membership<'_> {
+        self.replica.membership()
+    }
+
+    fn peers(&self) -> BTreeSet<Slot> {
+        self.replica.peers()
+    }
+
+    fn is_voter(&self, slot: Slot) -> bool {
+        self.replica.is_counted(slot)
+    }
+
+    fn is_quorum(&self, slots: &BTreeSet<Slot>) -> bool {
+        self.replica.is_quorum(slots)
+    }
+
+    fn acknowledged(&self, member: Slot, now: Moment) -> Option<(Height, bool)> {
+        self.replica.acknowledged(member, now)
+    }
+
+    fn last_vote(&self, member: Slot) -> Option<(View, BlockRef)> {
+        self.replica.last_vote(member)
+    }
+}
+
+impl Consensus for CrashConsensus {
+    #[inline]
+    fn step(&mut self, now: Moment, input: Input) -> Effects {
+        self.replica.step(now, input)
+    }
+
+    fn deadline(&self) -> Moment {
+        self.replica.deadline()
+    }
+
+    fn accepts(&self, from: Slot, epoch: Epoch) -> bool {
+        self.replica.accepts_from(from, epoch)
+    }
+
+    fn view(&self) -> View {
+        self.replica.view()
+    }
+
+    fn is_recovering(&self) -> bool {
+        self.replica.recovery_target().is_some()
+    }
+
+    fn is_dispensable(&self) -> bool {
+        self.replica.is_dispensable()
+    }
+
+    fn diagnostics(&self, now: Moment) -> Diagnostics {
+        Diagnostics {
+            standing: self.replica.standing(),
+            leader_contact: self.replica.leader_heard(),
+            disk_stall: self.replica.disk_hangs_for(now),
+        }
+    }
+}

@@ -1,0 +1,146 @@
+//! The records of Byzantine consensus.
+//!
+//! A voter writes a proposed block as a *candidate* before it votes. A later *commit* record holds the certificate and
+//! puts that candidate on the chain, so each body is written once. *Notes* hold the state that only consensus reads.
+//! Consensus repeats the notes and the undecided candidates before each compaction.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use bytes::Bytes;
+use lockstep_consensus::{Record, RecordSeq};
+use lockstep_proof::{Certificate, CertifiedBlock, Encoding};
+use lockstep_types::codec::Reader;
+use lockstep_types::{Block, BlockRef, DecodeError, Digest, FaultModel, Genesis, Height};
+use lockstep_wal::{Disk, Location, RecoveredRecord};
+
+use super::base::{Candidate, replay_record};
+use super::records::{CANDIDATE, COMMIT, NOTE, Queued, read_reference};
+use super::{Log, ReadError};
+use crate::rollback::Watermark;
+
+/// The part of the log's index that only the Byzantine model uses.
+#[derive(Debug, Default)]
+pub(super) struct Certified {
+    /// The location of each undecided candidate. `None` while it is queued.
+    candidates: BTreeMap<Digest, Option<Location>>,
+    /// The location of the commit record of each block above the base. `None` while it is queued.
+    commits: VecDeque<Option<Location>>,
+    /// The certificates that are not durable yet, with their records.
+    unsynced: VecDeque<(RecordSeq, Height, Certificate)>,
+    /// What startup has read for consensus.
+    recovered: lockstep_bft::Recovered,
+}
+
+impl Certified {
+    /// Applies a record of either fault model to every possible base.
+    pub fn replay(
+        &mut self,
+        record: &RecoveredRecord,
+        genesis: &Genesis,
+        bases: &mut [Candidate],
+    ) -> Result<(), String> {
+        let replayed = match record.kind {
+            _ if genesis.fault_model != FaultModel::Byzantine => return replay_record(record, genesis, bases),
+            CANDIDATE => Block::decode(record.payload.clone()).map(|block| {
+                self.candidates.insert(block.hash(), Some(record.location));
+                self.recovered.candidates.push(block);
+            }),
+            COMMIT => {
+                read_commit(record.payload.clone()).map(|(block, _)| self.replay_commit(block, record.location, bases))
+            }
+            NOTE => self.recovered.note(record.payload.clone()),
+            _ => return replay_record(record, genesis, bases),
+        };
+        replayed.map_err(|error| error.to_string())
+    }
+
+    fn replay_commit(&mut self, decided: BlockRef, commit: Location, bases: &mut [Candidate]) {
+        let location = std::mem::take(&mut self.candidates).remove(&decided.hash).flatten();
+        let block = self.recovered.candidates.drain(..).find(|block| block.hash() == decided.hash);
+        for base in bases {
+            match block.as_ref().zip(location) {
+                Some((block, location)) => base.replay_block(block, location, Some(commit)),
+                // The candidate was in a compacted segment, so only a base at or above the block can be used.
+                None => base.recovered.base(decided),
+            }
+        }
+    }
+
+    /// Adopts the commit records of the chosen base. `target` is what a damaged log had held.
+    pub fn finish_replay(&mut self, commits: VecDeque<Option<Location>>, target: Option<Watermark>) {
+        self.commits = commits;
+        // A view without a leader stands in for metadata that was lost.
+        self.recovered.damage =
+            target.map(|Watermark { rank: (view, height), .. }| (!view.is_nobodys()).then_some(height));
+    }
+
+    pub fn on_durable(&mut self, durable: RecordSeq) {
+        while self.unsynced.pop_front_if(|(seq, ..)| *seq <= durable).is_some() {}
+    }
+
+    /// Drops the entries of the lowest `blocks` blocks.
+    pub fn compact(&mut self, blocks: usize) {
+        self.commits.drain(..blocks.min(self.commits.len()));
+    }
+}
+
+fn read_commit(payload: Bytes) -> Result<(BlockRef, Certificate), DecodeError> {
+    let mut reader = Reader::new(payload);
+    let commit = (read_reference(&mut reader)?, Certificate::read(&mut reader)?);
+    reader.finish("commit record").map(|()| commit)
+}
+
+impl<D: Disk> Log<D> {
+    /// Takes what the log held for Byzantine consensus when it was opened.
+    pub(crate) fn take_notes(&mut self) -> lockstep_bft::Recovered {
+        std::mem::take(&mut self.certified.recovered)
+    }
+
+    /// Queues a record of Byzantine consensus.
+    pub(crate) fn push_byzantine(&mut self, seq: RecordSeq, record: lockstep_bft::Record) {
+        match record {
+            lockstep_bft::Record::Candidate(block) => {
+                self.certified.candidates.insert(block.hash(), None);
+                self.enqueue(seq, Queued::Candidate(block));
+            }
+            lockstep_bft::Record::Commit(CertifiedBlock { block, certificate }) => {
+                assert!(self.index(block.height()) == self.locations.len(), "block {block} does not extend the log");
+                let candidate = std::mem::take(&mut self.certified.candidates).remove(&block.hash());
+                self.locations.push_back(candidate.expect("a block is written before it is decided"));
+                self.certified.commits.push_back(None);
+                self.reserver.observe(block.view().round);
+                self.enqueue(seq, Queued::Commit(block.reference(), certificate.encode()));
+                self.certified.unsynced.push_back((seq, block.height(), certificate));
+                self.bodies.insert(block.height(), (seq, block));
+            }
+            lockstep_bft::Record::Base(block) => self.push(seq, Record::Base(block)),
+            lockstep_bft::Record::Note(note) => self.enqueue(seq, Queued::Note(note)),
+        }
+    }
+
+    /// Notes the location of a record that holds the body of `block`, or that has `decided` a height.
+    pub(super) fn locate_certified(&mut self, block: Option<BlockRef>, decided: Option<Height>, location: Location) {
+        if let Some(candidate) = block.and_then(|block| self.certified.candidates.get_mut(&block.hash)) {
+            *candidate = Some(location);
+        }
+        if let Some(height) = decided.filter(|height| *height > self.base) {
+            let index = self.index(height);
+            self.certified.commits[index] = Some(location);
+        }
+    }
+
+    /// Makes the next compaction wait until all records that are queued now are durable.
+    pub(crate) fn hold_compaction(&mut self) {
+        self.base_record = self.queued;
+    }
+
+    /// Returns the certificate of the block at `height`.
+    pub(crate) fn certificate(&self, height: Height) -> Result<Certificate, ReadError> {
+        if let Some((.., certificate)) = self.certified.unsynced.iter().find(|(_, decided, _)| *decided == height) {
+            return Ok(certificate.clone());
+        }
+        let location = self.certified.commits[self.index(height)].expect("a durable commit record has a location");
+        let commit = read_commit(self.reader.read(location)?);
+        commit.map(|(_, certificate)| certificate).map_err(|source| ReadError::Block { height, source })
+    }
+}

@@ -1,0 +1,150 @@
+//! Signs a statement about each executed block, and answers a client's frame once f+1 statements match.
+//!
+//! Statements are not repeated. If too many are lost, the client sends its requests again in a new frame.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use lockstep_bft::{Fault, Message, Replica};
+use lockstep_consensus::Moment;
+use lockstep_proof::{Replies, Signature, SignedStatement, Signer, Statement};
+use lockstep_types::{Configuration, Digest, Height, ServiceId, Slot};
+
+use crate::client::{FrameRefusal, Token};
+use crate::output::{NEVER, Outbox};
+
+/// The number of heights for which statements are useful. It bounds those kept for each peer, and the blocks that wait.
+const WINDOW: usize = 128;
+/// Microseconds between two searches for clients whose deadline has passed.
+const SCAN_INTERVAL: u64 = 100_000;
+
+/// An executed block with a frame for which a client waits.
+#[derive(Debug)]
+struct Unproven {
+    statement: Statement,
+    replies: Replies,
+    /// The configuration of the block's epoch.
+    configuration: Configuration,
+    own: Option<Signature>,
+}
+
+/// The receipts component.
+#[derive(Debug)]
+pub(crate) struct Receipts {
+    service: ServiceId,
+    signer: Arc<dyn Signer>,
+    /// The last executed height, or the head at startup. Nobody waits for the blocks that a restart executes again.
+    executed: Height,
+    /// The clients and their deadlines, by frame.
+    waiting: BTreeMap<(Digest, Token), Moment>,
+    unproven: BTreeMap<Height, Unproven>,
+    /// Each peer's statements about unproven blocks and about those that are not executed here yet.
+    statements: BTreeMap<Slot, BTreeMap<Height, SignedStatement>>,
+    scan_at: Moment,
+}
+
+impl Receipts {
+    pub fn new(service: ServiceId, signer: Arc<dyn Signer>, head: Height) -> Self {
+        let (waiting, unproven, statements) = Default::default();
+        Receipts { service, signer, executed: head, waiting, unproven, statements, scan_at: NEVER }
+    }
+
+    pub fn waiting(&self) -> usize {
+        self.waiting.len()
+    }
+
+    pub fn deadline(&self) -> Moment {
+        self.scan_at
+    }
+
+    /// Remembers that a client waits for a frame.
+    pub fn wait(&mut self, now: Moment, frame: Digest, token: Token, deadline: Moment) {
+        self.waiting.insert((frame, token), deadline);
+        self.scan_at = self.scan_at.min(now.plus(SCAN_INTERVAL));
+    }
+
+    pub fn poll(&mut self, now: Moment, out: &mut Outbox) {
+        if now < self.scan_at {
+            return;
+        }
+        for ((_, token), _) in self.waiting.extract_if(.., |_, deadline| now >= *deadline) {
+            out.answer_frame(token, Err(FrameRefusal::Deadline));
+        }
+        let waiting = &self.waiting;
+        self.unproven.retain(|_, block| is_awaited(waiting, &block.replies));
+        self.scan_at = if self.waiting.is_empty() { NEVER } else { now.plus(SCAN_INTERVAL) };
+    }
+
+    pub fn on_executed(&mut self, statement: Statement, replies: Replies, bft: &Replica, out: &mut Outbox) {
+        let height = statement.height;
+        if height <= self.executed {
+            return;
+        }
+        self.executed = height;
+        let configuration = bft.chain().configuration_above(height.prev());
+        let signs = configuration.voter(bft.me()).is_some() && bft.network_head().above(height) < WINDOW as u64;
+        let own = signs.then(|| statement.sign(self.service, &*self.signer));
+        if let Some(own) = own {
+            out.send_byzantine(&bft.peers(), &Message::Statement(Box::new(own)));
+        }
+        if is_awaited(&self.waiting, &replies) {
+            let (configuration, own) = (configuration.clone(), own.map(|own| own.signature));
+            self.unproven.insert(height, Unproven { statement, replies, configuration, own });
+            self.prove(height, out);
+        }
+        if self.unproven.len() > WINDOW {
+            self.unproven.pop_first();
+        }
+        let lowest = self.unproven.keys().next().copied().unwrap_or(height.next());
+        self.statements.retain(|_, statements| {
+            *statements = statements.split_off(&lowest);
+            !statements.is_empty()
+        });
+    }
+
+    pub fn on_statement(&mut self, from: Slot, signed: SignedStatement, bft: &Replica, out: &mut Outbox) {
+        let height = signed.statement.height;
+        match bft.config().member(from) {
+            None => return,
+            Some(member) if member != signed.signature.signer.replica_id() => {
+                return out.report_fault(from, Fault::WrongSigner);
+            }
+            Some(_) if height <= self.executed && !self.unproven.contains_key(&height) => return,
+            Some(_) => {}
+        }
+        let statements = self.statements.entry(from).or_default();
+        statements.insert(height, signed);
+        if statements.len() > WINDOW {
+            statements.pop_first();
+        }
+        self.prove(height, out);
+    }
+
+    /// Answers the clients of a block, if enough voters have signed the same statement as this replica.
+    fn prove(&mut self, height: Height, out: &mut Outbox) {
+        let Some(Unproven { statement, replies, configuration, own }) = self.unproven.get(&height) else { return };
+        let of_voters = self.statements.iter().filter(|(slot, _)| configuration.voter(**slot).is_some());
+        let matching = of_voters.filter_map(|(_, signed)| signed.get(&height)).filter(|it| it.statement == *statement);
+        let needed = configuration.liars_max() + 1;
+        let mut signatures: Vec<Signature> =
+            own.iter().copied().chain(matching.map(|it| it.signature)).take(needed).collect();
+        if signatures.len() < needed {
+            return;
+        }
+        signatures.sort_unstable_by_key(|signature| signature.signer);
+        for (index, frame) in replies.frames().enumerate() {
+            for ((_, token), _) in self.waiting.extract_if(clients_of(frame), |_, _| true) {
+                out.answer_frame(token, Ok(replies.receipts(index, *statement, &signatures)));
+            }
+        }
+        self.unproven.remove(&height);
+    }
+}
+
+fn clients_of(frame: Digest) -> std::ops::RangeInclusive<(Digest, Token)> {
+    (frame, Token(0))..=(frame, Token(u64::MAX))
+}
+
+fn is_awaited(waiting: &BTreeMap<(Digest, Token), Moment>, replies: &Replies) -> bool {
+    replies.frames().any(|frame| waiting.range(clients_of(frame)).next().is_some())
+}
