@@ -1236,7 +1236,9 @@ spec:
               quota:
                 description: |-
                   The size above which the state cannot grow, such as 2Gi. Reads and deletes still work above it. By default it is
-                  derived from the replicas' memory limit and volumes. A change takes effect without a restart.
+                  derived from the replicas' memory limit and volumes. A change takes effect without a restart. Removing the field
+                  restores the automatic quota. The field, or its absence, overrides `lockstep quota set`: the operator applies it
+                  continuously, and `lockstep dev` at each start.
                 maxLength: 32
                 nullable: true
                 x-kubernetes-int-or-string: true

@@ -2,6 +2,7 @@
 
 use std::ffi::OsString;
 
+use clap::error::{ContextKind, Error};
 use clap::{Arg, Command};
 
 /// The `kv` commands that also work without `kv`.
@@ -29,6 +30,19 @@ pub fn normalize(root: &Command, arguments: impl IntoIterator<Item = OsString>) 
         line.extend(rest.next());
     }
     line.into_iter().chain(options).chain(rest).collect()
+}
+
+/// Corrects the usage line of an error, in which clap lists options from the environment as if they were required.
+pub fn with_typed_usage(mut error: Error, root: Command, line: &[OsString]) -> Error {
+    let typed = without_environment(root).try_get_matches_from(line).err().filter(|typed| typed.kind() == error.kind());
+    if let Some(usage) = typed.as_ref().and_then(|typed| typed.get(ContextKind::Usage)) {
+        error.insert(ContextKind::Usage, usage.clone());
+    }
+    error
+}
+
+fn without_environment(command: Command) -> Command {
+    command.mut_args(|option| option.env(None)).mut_subcommands(without_environment)
 }
 
 /// Returns the number of words that an option and its value take, or `None` if no command has such an option.

@@ -40,7 +40,9 @@ pub struct Cli {
 impl Cli {
     /// Parses the arguments of this process. Exits after a usage error, `--help` or `--version`.
     pub fn from_command_line() -> Self {
-        Cli::parse_from(crate::arguments::normalize(&Cli::command(), std::env::args_os()))
+        let line = crate::arguments::normalize(&Cli::command(), std::env::args_os());
+        Cli::try_parse_from(&line)
+            .unwrap_or_else(|error| crate::arguments::with_typed_usage(error, Cli::command(), &line).exit())
     }
 }
 
@@ -296,7 +298,8 @@ fn advise_through(program: &str, message: &str) -> String {
 ///
 /// # Errors
 /// Returns the command's error.
-pub async fn execute(command: Command) -> Result<(), CliError> {
+pub async fn execute(mut command: Command) -> Result<(), CliError> {
+    default_to_dev_token(&mut command).await;
     match command {
         Command::Machine(args) => machine::run(args).await,
         Command::Call(args) => call::call(args).await,
@@ -315,6 +318,18 @@ pub async fn execute(command: Command) -> Result<(), CliError> {
         Command::Dev(args) => dev::run(args).await,
         Command::Completion(args) => completion::run(&args, Cli::command()),
         Command::Replica(_) => unreachable!("`run` starts replicas outside the runtime"),
+    }
+}
+
+/// Gives an admin command that has no token that of its service, if `lockstep dev` runs it from the current directory.
+async fn default_to_dev_token(command: &mut Command) {
+    if !command.token_mut().is_some_and(|token| token.is_unset()) {
+        return;
+    }
+    let Some(service) = command.service_mut() else { return };
+    let file = dev::token_file(service).await;
+    if let Some(token) = command.token_mut() {
+        token.admin_token_file = file;
     }
 }
 

@@ -83,8 +83,8 @@ impl ServiceOptions {
 /// Options that supply the admin token. The replica has options of the same names.
 #[derive(Clone, Debug, Args)]
 pub struct TokenOptions {
-    /// File that holds the service's admin token. `lockstep dev` writes it to .lockstep/NAME/admin-token. The operator
-    /// stores it in the Secret NAME-admin, under the key token.
+    /// File that holds the service's admin token. Not needed in the directory from which `lockstep dev` runs, which
+    /// writes it to .lockstep/NAME/admin-token. The operator stores it in the Secret NAME-admin, under the key token.
     #[arg(long, env = "LOCKSTEP_ADMIN_TOKEN_FILE", value_name = "FILE", value_parser = path)]
     pub admin_token_file: Option<PathBuf>,
 
@@ -94,6 +94,12 @@ pub struct TokenOptions {
 }
 
 impl TokenOptions {
+    /// Returns `true` if neither option has a value. An empty environment variable counts as unset.
+    pub(crate) fn is_unset(&self) -> bool {
+        self.admin_token_file.as_ref().is_none_or(|file| file.as_os_str().is_empty())
+            && self.admin_token.as_ref().is_none_or(String::is_empty)
+    }
+
     /// Returns the admin token.
     ///
     /// # Errors

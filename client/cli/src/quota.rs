@@ -34,8 +34,8 @@ enum QuotaCommand {
     /// back to a release without quotas.
     #[command(after_help = "\
 Examples (with `lockstep dev` running):
-  lockstep quota set 512Mi --admin-token-file .lockstep/kv/admin-token
-  lockstep quota set auto --admin-token-file .lockstep/kv/admin-token")]
+  lockstep quota set 512Mi
+  lockstep quota set auto")]
     Set {
         /// A size such as 512Mi or 2Gi, or `auto` to derive the quota from the replicas' memory limits and volumes.
         #[arg(value_name = "SIZE", value_parser = setting)]
@@ -132,6 +132,13 @@ pub(crate) fn describe(usage: &Usage) -> String {
     format!("state {state} of {} ({percent}%, {origin} quota)", size(quota))
 }
 
+/// Describes a quota that is clearly above the capacity of a replica.
+pub(crate) fn overcommitment(rows: &[Row]) -> Option<String> {
+    let (quota, capacity) = (newest_usage(rows)?.quota_bytes?, smallest_capacity(rows)?);
+    (quota > capacity.saturating_add(capacity / 16))
+        .then(|| format!("the quota is above the {} that the replicas' memory and volumes hold safely", size(capacity)))
+}
+
 /// Returns a line for each problem with the quota or a disk.
 pub(crate) fn warnings(rows: &[Row]) -> Vec<String> {
     let mut lines = Vec::new();
@@ -142,10 +149,7 @@ pub(crate) fn warnings(rows: &[Row]) -> Vec<String> {
                 "the state is {position} its quota, which limits its growth; delete data, or raise the quota"
             ));
         }
-        let capacity = smallest_capacity(rows).filter(|capacity| usage.quota_bytes > Some(*capacity + *capacity / 16));
-        lines.extend(capacity.map(|capacity| {
-            format!("the quota is above the {} that the replicas' memory and volumes hold safely", size(capacity))
-        }));
+        lines.extend(overcommitment(rows));
     }
     for (row, usage) in rows.iter().filter_map(|row| Some((row, row.usage.filter(|usage| usage.disk_low)?))) {
         let (free, total) = (size(usage.disk_free_bytes), size(usage.disk_total_bytes));

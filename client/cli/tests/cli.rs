@@ -52,6 +52,14 @@ fn empty_variable_counts_as_unset() {
 }
 
 #[test]
+fn usage_line_omits_options_from_the_environment() {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_lockstep"));
+    let output = command.args(["kv", "put"]).env("LOCKSTEP_ENDPOINTS", "127.0.0.1:1").output().unwrap();
+    assert_eq!(output.status.code(), Some(2));
+    assert!(stderr(&output).contains("Usage: lockstep kv put <KEY>"), "{output:?}");
+}
+
+#[test]
 fn empty_token_file_is_a_usage_error() {
     let file = tempfile::NamedTempFile::new().unwrap();
     let output = lockstep(&["snapshot", "--admin-token-file", file.path().to_str().unwrap()]);

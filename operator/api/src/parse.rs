@@ -41,7 +41,7 @@ pub fn parse_resource(yaml: &str) -> Result<resource::ReplicatedService, Vec<Str
 }
 
 /// Parses a `ReplicatedService` in a YAML file and validates it. The file may have several documents and lists, and
-/// objects of other kinds are ignored. `name` selects a service, which is necessary if the file has several.
+/// objects of other API groups are ignored. `name` selects a service, which is necessary if there are several.
 ///
 /// # Errors
 /// One message for each problem: invalid YAML, no single service, a field that is unknown, missing or of the wrong
@@ -50,7 +50,9 @@ pub fn parse_file(yaml: &str, name: Option<&str>) -> Result<Parsed, Vec<String>>
     // Files that were concatenated have a byte order mark on later lines too.
     let yaml = yaml.trim_start_matches('\u{feff}').replace("\n\u{feff}", "\n");
     let objects = yaml::objects(&yaml).map_err(|error| vec![error])?;
-    let object = select(&objects, name).map_err(|error| vec![error])?;
+    // For a single object, the error of `select` says the same.
+    let skipped: Vec<String> = objects.iter().filter(|_| objects.len() > 1).filter_map(describe_unknown_type).collect();
+    let object = select(&objects, name).map_err(|error| [vec![error], skipped.clone()].concat())?;
     let (value, findings) = structure::check(&yaml, object);
     if !findings.errors.is_empty() {
         return Err(findings.errors);
@@ -60,7 +62,20 @@ pub fn parse_file(yaml: &str, name: Option<&str>) -> Result<Parsed, Vec<String>>
     }
     let service = serde_json::from_value(value).map_err(|error| vec![format!("not a ReplicatedService: {error}")])?;
     validate_resource(&service)?;
-    Ok(Parsed { service, warnings: findings.warnings })
+    Ok(Parsed { service, warnings: [skipped, findings.warnings].concat() })
+}
+
+/// Describes an object of Lockstep's API group whose kind or version does not exist.
+fn describe_unknown_type(object: &Node) -> Option<String> {
+    let (api_version, kind) = (object.value.text("apiVersion")?, object.value.text("kind").unwrap_or_default());
+    let (group, version) = api_version.split_once('/').unwrap_or((api_version, ""));
+    (group == GROUP && (version, kind) != (VERSION, KIND)).then(|| {
+        format!(
+            "line {}: skipped an object with apiVersion {api_version:?} and kind {kind:?}, which the API server \
+             rejects; use apiVersion {GROUP}/{VERSION} and kind {KIND}",
+            object.referenced.line()
+        )
+    })
 }
 
 /// Returns the service that has this name, or the only service.

@@ -43,6 +43,17 @@ fn one_of_several_services_is_selected_by_name() {
 }
 
 #[test]
+fn unknown_type_in_the_api_group_is_reported() {
+    for (version, kind) in [("v1alpha1", "ReplicatedServce"), ("v2", "ReplicatedService")] {
+        let file = format!("{OTHER}---\napiVersion: lockstep.dev/{version}\nkind: {kind}\n---\n{KV}");
+        let warnings = resource::parse_file(&file, None).expect("one service").warnings;
+        let start = format!("line 6: skipped an object with apiVersion \"lockstep.dev/{version}\" and kind {kind:?}");
+        assert!(warnings.len() == 1 && warnings[0].starts_with(&start), "{warnings:?}");
+        assert_eq!(resource::parse_file(&file, Some("other")).expect_err("no such service")[1..], warnings);
+    }
+}
+
+#[test]
 fn error_names_its_line_in_the_whole_file() {
     let errors = resource::parse(&format!("{OTHER}---\n{}", KV.replace("1Gi", "[1Gi]"))).expect_err("a list");
     assert_eq!(errors, ["line 17: spec.storage.size is a list, but a quantity is expected"]);

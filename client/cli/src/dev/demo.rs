@@ -165,10 +165,9 @@ fn conclude(report: &Report, kills: u32) -> Result<(), CliError> {
         );
         Ok(())
     } else {
-        print_line!(
-            "FAIL: {acknowledged} writes acknowledged, {kills} leaders killed: {}",
-            report.mismatches.join("; ")
-        );
-        Err(CliError::failed("a write was lost or duplicated"))
+        print_line!("FAIL: {acknowledged} writes acknowledged, {kills} leaders killed: {}", report.failure());
+        let cause =
+            if report.mismatches.is_empty() { "no write was executed" } else { "a write was lost or duplicated" };
+        Err(CliError::failed(cause))
     }
 }

@@ -57,7 +57,7 @@ use ports::Ports;
 
 pub use process::Signals;
 pub use resource::read_service;
-pub use running::{LocalReplica, RunningService, SERVICES_DIR, service_of};
+pub use running::{LocalReplica, RunningService, SERVICES_DIR, service_of, token_file};
 
 /// The timeout for the replicas to start, and again for them to elect a leader.
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(30);

@@ -3,6 +3,7 @@
 use std::num::NonZeroU64;
 use std::time::Duration;
 
+use lockstep_client::{AdminClient, AdminError};
 use tokio::time::{Instant, sleep};
 
 use super::console::print_line;
@@ -12,15 +13,12 @@ use super::fleet::{Fleet, StopReason};
 const TIMEOUT: Duration = Duration::from_secs(5);
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
-/// Sets the quota through the replica `leader`. Without `bytes`, a quota from `lockstep quota set` stays in force.
+/// Sets the quota through the replica `leader`. Without `bytes`, the service returns to the automatic quota.
 pub async fn apply(fleet: &mut Fleet, leader: usize, bytes: Option<NonZeroU64>) -> Result<(), StopReason> {
-    if bytes.is_none() {
-        return Ok(());
-    }
     let (admin, deadline) = (fleet.replicas[leader].admin.clone().with_timeout(TIMEOUT), Instant::now() + TIMEOUT);
     let attempts = async {
         loop {
-            match admin.set_quota(bytes).await {
+            match reconcile(&admin, bytes).await {
                 Err(_) if Instant::now() < deadline => sleep(RETRY_PAUSE).await,
                 result => return result,
             }
@@ -28,6 +26,18 @@ pub async fn apply(fleet: &mut Fleet, leader: usize, bytes: Option<NonZeroU64>) 
     };
     if let Err(error) = fleet.supervise_until(attempts).await? {
         print_line!("spec.quota was not applied: {error}; try again with `lockstep quota set`");
+    }
+    Ok(())
+}
+
+async fn reconcile(admin: &AdminClient, bytes: Option<NonZeroU64>) -> Result<(), AdminError> {
+    // A needless change would raise the feature level, which rules out a return to an older release.
+    if bytes.is_none() && admin.status_report().await?.usage.is_none_or(|usage| usage.quota_automatic) {
+        return Ok(());
+    }
+    admin.set_quota(bytes).await?;
+    if bytes.is_none() {
+        print_line!("the quota is automatic again, because the resource has no spec.quota");
     }
     Ok(())
 }

@@ -8,6 +8,8 @@ use lockstep_types::{CodeId, Genesis, ReplicaId, ServiceId};
 use super::directory::{GENESIS, LOCK, TOKEN, WANTED_CODE};
 use super::ports::Ports;
 use super::unhex;
+use crate::options::ServiceOptions;
+use crate::survey::survey_service;
 
 /// The default parent of all service directories.
 pub const SERVICES_DIR: &str = ".lockstep";
@@ -56,6 +58,14 @@ impl RunningService {
         let wanted_code = fs::read_to_string(directory.join(WANTED_CODE)).ok().and_then(|text| text.parse().ok());
         Some(RunningService { token: directory.join(TOKEN), replicas, wanted_code })
     }
+}
+
+/// Returns the admin token file of the service at the endpoints, if it is running from the current directory.
+pub async fn token_file(service: &ServiceOptions) -> Option<PathBuf> {
+    let services = Some(Path::new(SERVICES_DIR)).filter(|services| services.is_dir())?;
+    let rows = survey_service(service).await.ok()?;
+    let id = rows.iter().find_map(|row| row.status()?.service)?;
+    RunningService::find(services, id).map(|running| running.token)
 }
 
 /// Returns the base port if a service is running from the directory.

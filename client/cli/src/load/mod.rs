@@ -120,18 +120,28 @@ pub struct Report {
     pub elapsed_ms: u64,
     /// The total growth of all keys' versions.
     pub versions: u64,
-    /// Set if every key's version matches its acknowledged and resolved writes.
+    /// Set if every key's version matches its acknowledged and resolved writes, unless every write failed.
     pub verified: bool,
     /// One message for each key whose version does not match.
     pub mismatches: Vec<String>,
 }
 
 impl Report {
+    /// Returns the reason why the run is not verified.
+    pub fn failure(&self) -> String {
+        match (self.mismatches.is_empty(), &self.last_error) {
+            (false, _) => self.mismatches.join("; "),
+            (true, Some(error)) => format!("no write was executed: {error}"),
+            (true, None) => "no write was executed: every write timed out".to_owned(),
+        }
+    }
+
     /// Formats the report as text.
     fn text(&self) -> String {
-        let verdict = match self.verified {
-            true => "verified: each write was executed exactly once".to_owned(),
-            false => format!("not verified: {}", self.mismatches.join("; ")),
+        let verdict = match (self.verified, self.versions) {
+            (true, 0) => "nothing to verify: no write was sent".to_owned(),
+            (true, _) => "verified: each write was executed exactly once".to_owned(),
+            (false, _) => format!("not verified: {}", self.failure()),
         };
         let per_second = self.acknowledged as f64 * 1e3 / self.elapsed_ms.max(1) as f64;
         let seconds = self.elapsed_ms as f64 / 1e3;
@@ -156,7 +166,7 @@ impl Report {
 /// Runs the load and prints the report.
 ///
 /// # Errors
-/// Fails if the versions do not match or cannot be read.
+/// Fails if every write failed, or the versions do not match or cannot be read.
 pub async fn run(args: LoadArgs) -> Result<(), CliError> {
     let client = args.service.client()?;
     require_key_value(&args.service, "load", Access::Read).await?;
@@ -191,7 +201,7 @@ pub async fn run(args: LoadArgs) -> Result<(), CliError> {
     args.output.output.print(report.text().as_bytes(), &report)?;
     match report.verified {
         true => Ok(()),
-        false => Err(CliError::Failed(format!("not verified: {}", report.mismatches.join("; ")))),
+        false => Err(CliError::Failed(format!("not verified: {}", report.failure()))),
     }
 }
 

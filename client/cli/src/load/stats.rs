@@ -114,6 +114,8 @@ impl Stats {
         let (executed, cancelled, unknown) =
             (sum(|key| key.executed), sum(|key| key.cancelled), sum(|key| key.unknown));
         let ended = counts.ended.unwrap_or_else(Instant::now);
+        let versions = after.iter().sum::<u64>().saturating_sub(before.iter().sum());
+        let all_failed = versions == 0 && counts.errors + unknown > 0;
         Report {
             acknowledged: sum(|key| key.acknowledged),
             unknown,
@@ -127,8 +129,8 @@ impl Stats {
             p99_ms: hundredths(counts.latencies.quantile(0.99)),
             max_ms: counts.latencies.max(),
             elapsed_ms: millis(ended - counts.started),
-            versions: after.iter().sum::<u64>().saturating_sub(before.iter().sum()),
-            verified: mismatches.is_empty(),
+            versions,
+            verified: mismatches.is_empty() && !all_failed,
             mismatches,
         }
     }
@@ -243,8 +245,18 @@ mod tests {
     fn unresolved_write_allows_either_outcome() {
         let stats = Stats::new(2);
         stats.unknown(0);
-        assert!(stats.report(&options(), &[0, 0], &[0, 0]).verified);
-        assert!(stats.report(&options(), &[0, 0], &[1, 0]).verified);
-        assert!(!stats.report(&options(), &[0, 0], &[2, 0]).verified);
+        stats.acknowledged(1, Duration::from_millis(1));
+        assert!(stats.report(&options(), &[0, 0], &[0, 1]).verified);
+        assert!(stats.report(&options(), &[0, 0], &[1, 1]).verified);
+        assert!(!stats.report(&options(), &[0, 0], &[2, 1]).verified);
+    }
+
+    #[test]
+    fn run_without_an_executed_write_claims_no_success() {
+        let stats = Stats::new(2);
+        let text = || stats.report(&options(), &[3, 0], &[3, 0]).text();
+        assert!(text().ends_with("\nnothing to verify: no write was sent"), "{}", text());
+        stats.unknown(0);
+        assert!(text().ends_with("\nnot verified: no write was executed: every write timed out"), "{}", text());
     }
 }

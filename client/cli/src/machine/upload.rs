@@ -1,6 +1,6 @@
 //! `lockstep machine upload` and `lockstep machine activate`.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use clap::Args;
 use lockstep_client::Deployment;
@@ -11,7 +11,6 @@ use super::deploy::Deployer;
 use super::file::{self, Target};
 use super::{Access, Operator, project, require_wasm};
 use crate::CliError;
-use crate::dev::{RunningService, SERVICES_DIR};
 use crate::options::{ServiceOptions, TokenOptions};
 use crate::output::Output;
 use crate::progress::{self, ProgressBar};
@@ -67,7 +66,7 @@ impl DeployOptions {
     async fn connect(&self, command: &str) -> Result<(Deployer, Deployment), CliError> {
         require_wasm(&self.service, command, Access::Write).await?;
         let rows = survey::survey_service(&self.service).await?;
-        let token = self.token(&rows)?;
+        let token = self.token.token()?;
         let leader = survey::leader(&rows).map(|(row, _)| &row.address);
         let mut reachable: Vec<&Row> = rows.iter().filter(|row| row.response.is_ok()).collect();
         reachable.sort_by_key(|row| Some(&row.address) != leader);
@@ -75,18 +74,6 @@ impl DeployOptions {
         let admins = admins.collect::<Result<_, _>>().map_err(CliError::failed)?;
         let deployment = survey::machine(&rows).map(|machine| machine.deployment.clone()).unwrap_or_default();
         Ok((Deployer { admins, timeout: self.service.timeout }, deployment))
-    }
-
-    /// Returns the given token, or else that of the service if `lockstep dev` runs it from the current directory.
-    fn token(&self, rows: &[Row]) -> Result<String, CliError> {
-        let service = rows.iter().find_map(|row| row.status()?.service);
-        let local = service.and_then(|service| RunningService::find(Path::new(SERVICES_DIR), service));
-        match (&self.token, local) {
-            (TokenOptions { admin_token_file: None, admin_token: None }, Some(local)) => {
-                TokenOptions { admin_token_file: Some(local.token), admin_token: None }.token()
-            }
-            (given, _) => given.token(),
-        }
     }
 
     fn target(&self, id: CodeId, deployment: &Deployment) -> Target {

@@ -59,6 +59,8 @@ pub enum Reason {
     DiskFull,
     /// The state is near its quota, or above it.
     QuotaNearlyFull,
+    /// The quota is above what a replica's memory and volume hold.
+    QuotaAboveCapacity,
     /// A replica refuses new connections.
     ConnectionLimit,
     /// An image cannot be pulled.

@@ -4,6 +4,7 @@ use lockstep_client::{ConnectionLimitSource, Usage};
 
 use super::context::Context;
 use super::finding::{Finding, Reason, Severity};
+use crate::quota::{newest_usage, overcommitment};
 use crate::survey::Row;
 use crate::text::one_line;
 
@@ -11,7 +12,7 @@ use crate::text::one_line;
 pub fn findings(rows: &[Row], context: &Context) -> Vec<Finding> {
     let checks = [disk, connections, corruption];
     let of_replicas = rows.iter().flat_map(|row| checks.iter().filter_map(move |check| check(row, context)));
-    of_replicas.chain(quota(rows, context)).collect()
+    of_replicas.chain(quota(rows, context)).chain(capacity(rows, context)).collect()
 }
 
 fn disk(row: &Row, context: &Context) -> Option<Finding> {
@@ -25,8 +26,7 @@ fn disk(row: &Row, context: &Context) -> Option<Finding> {
 }
 
 fn quota(rows: &[Row], context: &Context) -> Option<Finding> {
-    let known = rows.iter().filter_map(|row| Some((row.status()?.applied, row.usage?)));
-    let usage = known.max_by_key(|(applied, _)| *applied).map(|(_, usage)| usage).filter(Usage::is_nearly_full)?;
+    let usage = newest_usage(rows).filter(Usage::is_nearly_full)?;
     let message = format!(
         "the state uses {}% of its quota ({} of {} bytes); writes that would exceed the quota are refused",
         usage.quota_percent()?,
@@ -43,6 +43,19 @@ fn quota(rows: &[Row], context: &Context) -> Option<Finding> {
         (false, false) => "delete data, or raise the quota with `lockstep quota set SIZE`",
     };
     Some(Finding::new(Severity::Wrong, Reason::QuotaNearlyFull, &context.service, message, next))
+}
+
+fn capacity(rows: &[Row], context: &Context) -> Option<Finding> {
+    let message = overcommitment(rows)?;
+    let next = match (context.has_operator, newest_usage(rows)?.quota_automatic) {
+        (true, true) => "raise the memory limit in spec.pod.resources and spec.storage.size",
+        (true, false) => {
+            "lower or remove spec.quota, or raise the memory limit in spec.pod.resources and spec.storage.size"
+        }
+        (false, true) => "give the replicas more memory and disk",
+        (false, false) => "lower the quota with `lockstep quota set auto`, or give the replicas more memory and disk",
+    };
+    Some(Finding::new(Severity::Wrong, Reason::QuotaAboveCapacity, &context.service, message, next))
 }
 
 fn connections(row: &Row, context: &Context) -> Option<Finding> {
@@ -107,6 +120,19 @@ mod tests {
         assert_eq!(with(899).findings, []);
         let finding = first(&with(950), Severity::Wrong, Reason::QuotaNearlyFull);
         assert!(finding.message.contains("95% of its quota") && finding.next.contains("spec.quota"), "{finding:?}");
+    }
+
+    #[test]
+    fn quota_above_the_capacity_is_a_problem() {
+        let with = |quota_bytes| {
+            diagnose(false, |row| {
+                let usage = row.usage.get_or_insert_default();
+                (usage.quota_bytes, usage.capacity_bytes) = (Some(quota_bytes), Some(1 << 30));
+            })
+        };
+        assert_eq!(with(1 << 30).findings, []);
+        let finding = first(&with(1 << 50), Severity::Wrong, Reason::QuotaAboveCapacity);
+        assert!(finding.message.contains("1.0 GiB") && finding.next.contains("quota set auto"), "{finding:?}");
     }
 
     #[test]

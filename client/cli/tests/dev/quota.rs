@@ -2,12 +2,13 @@
 
 use std::fs;
 
+use rustix::process::Signal;
 use tempfile::TempDir;
 
 use crate::support::*;
 
 #[test]
-fn quota_of_the_resource_is_applied_and_can_be_changed() {
+fn quota_of_the_resource_is_applied_and_can_be_changed_and_removed() {
     let (dir, base) = (TempDir::new().unwrap(), ports());
     let (file, example) = (dir.path().join("quota.yaml"), fs::read_to_string(example()).unwrap());
     fs::write(&file, example.replace("replicas: 3", "replicas: 1\n  quota: 1Mi")).unwrap();
@@ -29,4 +30,28 @@ fn quota_of_the_resource_is_applied_and_can_be_changed() {
     assert_eq!(quota(&["quota", "set", "2Mi"], false), 2 << 20);
     put(base, "last", &value);
     quota(&["quota", "set", "auto"], true);
+
+    // In the directory of `lockstep dev`, admin commands find the token.
+    let beside_dev = |args: &[&str]| {
+        let mut command = crate::program();
+        command.args(args).args(["--endpoints", &endpoint, "--timeout", "1m"]).current_dir(dir.path());
+        command.env("LOCKSTEP_ADMIN_TOKEN_FILE", "").env_remove("LOCKSTEP_ADMIN_TOKEN").output().unwrap()
+    };
+    for args in [&["snapshot"][..], &["quota", "set", "1Mi"]] {
+        let output = beside_dev(args);
+        assert!(output.status.success(), "{output:?}");
+    }
+
+    let load = beside_dev(&["load", "--count", "2"]);
+    let text = String::from_utf8(load.stdout).unwrap();
+    assert_eq!(load.status.code(), Some(1), "{text}");
+    let verdict = text.lines().last().unwrap();
+    assert!(verdict.starts_with("not verified: no write was executed: ") && verdict.contains("quota"), "{text}");
+
+    dev.signal(Signal::TERM);
+    dev.exit_code();
+    fs::write(&file, example.replace("replicas: 3", "replicas: 1")).unwrap();
+    let mut dev = Dev::start_of(&file, &dir, base);
+    dev.wait_for("ready after");
+    quota(&["quota"], true);
 }
