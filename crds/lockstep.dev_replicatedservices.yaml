@@ -57,9 +57,10 @@ spec:
                 default: Crash
                 description: |-
                   The kind of failure that the service tolerates. Crash: f of 2f+1 replicas may stop, but none is malicious.
-                  Immutable.
+                  Byzantine: f of 3f+1 replicas may behave arbitrarily, and clients sign their requests. Immutable.
                 enum:
                 - Crash
+                - Byzantine
                 type: string
                 x-kubernetes-validations:
                 - message: "faultModel cannot change: it is part of the genesis; create a new service"
@@ -1238,7 +1239,8 @@ spec:
                   The size above which the state cannot grow, such as 2Gi. Reads and deletes still work above it. By default it is
                   derived from the replicas' memory limit and volumes. A change takes effect without a restart. Removing the field
                   restores the automatic quota. The field, or its absence, overrides `lockstep quota set`: the operator applies it
-                  continuously, and `lockstep dev` at each start.
+                  continuously, and `lockstep dev` at each start. A Byzantine service has no automatic quota, so its state is
+                  unlimited without this field.
                 maxLength: 32
                 nullable: true
                 x-kubernetes-int-or-string: true
@@ -1247,14 +1249,12 @@ spec:
                   rule: "(self != string(self) || isQuantity(self)) && !(self == string(self) ? quantity(self) : quantity('0').add(self)).isLessThan(quantity('1Mi')) && !(self == string(self) ? quantity(self) : quantity('0').add(self)).isGreaterThan(quantity('1Pi'))"
               replicas:
                 description: |-
-                  The number of voting replicas: 1, 3, 5 or 7. A service of 2f+1 replicas tolerates f failures. It can be changed,
-                  also with kubectl scale; replicas are added or removed one at a time. A removed replica can never rejoin, so its
-                  volume claim is deleted. 0 stops the service: its pods are deleted, and its members and volumes are kept.
+                  The number of voting replicas: 1, 3, 5 or 7 in the Crash fault model, and 4, 7 or 10 in the Byzantine one. It
+                  can be changed, also with kubectl scale; replicas are added or removed one at a time. A removed replica can never
+                  rejoin, so its volume claim is deleted. 0 stops the service: its pods are deleted, and its members and volumes
+                  are kept.
                 format: int32
                 type: integer
-                x-kubernetes-validations:
-                - message: "replicas must be 1, 3, 5 or 7: an even number tolerates no more failures than the odd number below it; 0 stops the service"
-                  rule: self in [0, 1, 3, 5, 7]
               service:
                 description: Settings for the Service that clients connect to.
                 nullable: true
@@ -1831,6 +1831,12 @@ spec:
           rule: self.metadata.name.matches('^[a-z]([-a-z0-9]*[a-z0-9])?$')
         - message: "status.genesis is immutable once recorded: delete the resource to start a new service"
           rule: "!has(oldSelf.status) || !has(oldSelf.status.genesis) || (has(self.status) && has(self.status.genesis) && self.status.genesis == oldSelf.status.genesis)"
+        - fieldPath: .spec.replicas
+          message: "replicas must be 1, 3, 5 or 7: an even number tolerates no more failures than the odd number below it; 0 stops the service"
+          rule: self.spec.faultModel != 'Crash' || self.spec.replicas in [0, 1, 3, 5, 7]
+        - fieldPath: .spec.replicas
+          message: "replicas must be 4, 7 or 10 with faultModel Byzantine: it takes 3f+1 replicas to tolerate f faulty ones; 0 stops the service"
+          rule: self.spec.faultModel != 'Byzantine' || self.spec.replicas in [0, 4, 7, 10]
         - message: "spec.storage.size cannot shrink: set it to at least its previous value, or to status.volumeSize"
           rule: "!(self.spec.storage.size != string(self.spec.storage.size) || isQuantity(self.spec.storage.size)) || !(oldSelf.spec.storage.size != string(oldSelf.spec.storage.size) || isQuantity(oldSelf.spec.storage.size)) || !(self.spec.storage.size == string(self.spec.storage.size) ? quantity(self.spec.storage.size) : quantity('0').add(self.spec.storage.size)).isLessThan((oldSelf.spec.storage.size == string(oldSelf.spec.storage.size) ? quantity(oldSelf.spec.storage.size) : quantity('0').add(oldSelf.spec.storage.size))) || (has(self.status) && has(self.status.unprovisioned) && self.status.unprovisioned) || (has(self.status) && has(self.status.volumeSize) && isQuantity(self.status.volumeSize) && !(self.spec.storage.size == string(self.spec.storage.size) ? quantity(self.spec.storage.size) : quantity('0').add(self.spec.storage.size)).isLessThan(quantity(self.status.volumeSize)))"
         - fieldPath: .spec.storage

@@ -181,7 +181,8 @@ pub fn validate(resource: &ReplicatedService, defaults: &Defaults) -> Result<Ser
         generation: meta.generation,
         replicas,
         fault_model: match spec.fault_model {
-            lockstep_api::FaultModel::Crash => FaultModel::Crash,
+            lockstep_api::resource::FaultModel::Byzantine => FaultModel::Byzantine,
+            _ => FaultModel::Crash,
         },
         machine: spec.state_machine.builtin.clone(),
         code: code.map_err(|wrong| Invalid::Spec(vec![wrong]))?,

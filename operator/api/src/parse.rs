@@ -23,11 +23,15 @@ pub struct Parsed {
 /// Like [`resource::parse`], for the type of release 0.1.0.
 ///
 /// # Errors
-/// As for [`resource::parse`]. A WebAssembly state machine is also an error, because the result could not hold it.
+/// As for [`resource::parse`]. A WebAssembly state machine and the Byzantine fault model are also errors, because the
+/// result could not hold them.
 pub fn parse(yaml: &str) -> Result<ReplicatedService, Vec<String>> {
     let service = parse_resource(yaml)?;
     if service.spec.state_machine.wasm.is_some() {
         return Err(vec!["this program does not support spec.stateMachine.wasm".to_owned()]);
+    }
+    if service.spec.fault_model != resource::FaultModel::Crash {
+        return Err(vec![format!("this program does not support faultModel {}", service.spec.fault_model)]);
     }
     serde_json::to_value(service).and_then(serde_json::from_value).map_err(|error| vec![error.to_string()])
 }
@@ -176,7 +180,7 @@ mod tests {
     fn unknown_enum_value_lists_the_valid_ones() {
         assert_eq!(
             errors_after("faultModel: Crash", "faultModel: crash"),
-            ["line 8: spec.faultModel must be Crash (case-sensitive), not \"crash\""]
+            ["line 8: spec.faultModel must be Crash or Byzantine (case-sensitive), not \"crash\""]
         );
         assert_eq!(
             errors_after("size: 1Gi", "size: 1Gi\n    onDelete: Retain"),

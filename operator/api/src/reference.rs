@@ -169,7 +169,7 @@ mod tests {
     fn rules_and_defaults_are_listed() {
         let text = markdown();
         assert!(text.contains("- replicas must be 1, 3, 5 or 7: an even number tolerates"), "{text}");
-        assert!(text.contains("One of `\"Crash\"`, default `\"Crash\"`."), "{text}");
+        assert!(text.contains("One of `\"Crash\"`, `\"Byzantine\"`, default `\"Crash\"`."), "{text}");
         assert!(text.contains("(on updates)"));
     }
 }

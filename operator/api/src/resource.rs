@@ -1,8 +1,10 @@
 //! The `ReplicatedService` with all fields of this release. New programs should use this module.
 //!
 //! The CRD is generated from these types. They are non-exhaustive, so a later release can add fields to them. The
-//! types at the crate's root are those of release 0.1.0: they decode every resource, but omit the newer fields.
+//! types at the crate's root are those of release 0.1.0: they decode every resource of the crash model, but omit the
+//! newer fields.
 
+mod fault_model;
 mod pod;
 mod service;
 mod spec;
@@ -11,6 +13,7 @@ mod wasm;
 
 pub use crate::parse::{Parsed, parse_file, parse_resource as parse};
 pub use crate::validate::{validate_resource as validate, validate_resource_update as validate_update};
+pub use fault_model::{ADMIN_KEY_ENTRY, FaultModel, GENESIS_ENTRY, admin_key_secret};
 pub use pod::{PodSettings, SecurityContext};
 pub use service::ServiceSettings;
 pub use spec::{ReplicatedService, Spec, StateMachine};

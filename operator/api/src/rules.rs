@@ -58,12 +58,25 @@ pub const GENESIS_ONCE: Rule = (
     "status.genesis is immutable once recorded: delete the resource to start a new service",
 );
 
-/// Requires `spec.replicas` to be odd and at most 7, or 0.
+/// Requires `spec.replicas` to be odd and at most 7, or 0, in the crash model. The rule applies to the whole object
+/// because it reads `spec.faultModel`.
 pub const REPLICAS_ODD: Rule = (
-    "self in [0, 1, 3, 5, 7]",
+    "self.spec.faultModel != 'Crash' || self.spec.replicas in [0, 1, 3, 5, 7]",
     "replicas must be 1, 3, 5 or 7: an even number tolerates no more failures than the odd number below it; \
      0 stops the service",
 );
+/// Requires `spec.replicas` to be 3f+1 and at most 10, or 0, in the Byzantine model.
+pub const REPLICAS_BYZANTINE: Rule = (
+    "self.spec.faultModel != 'Byzantine' || self.spec.replicas in [0, 4, 7, 10]",
+    "replicas must be 4, 7 or 10 with faultModel Byzantine: it takes 3f+1 replicas to tolerate f faulty ones; \
+     0 stops the service",
+);
+
+/// Returns a rule on the whole object whose message refers to `spec.replicas`.
+pub(crate) fn on_replicas(rule: Rule) -> kube::core::Rule {
+    kube::core::Rule::from(rule).field_path(".spec.replicas")
+}
+
 /// Makes `spec.faultModel` immutable.
 pub const FAULT_MODEL_FIXED: Rule =
     ("self == oldSelf", "faultModel cannot change: it is part of the genesis; create a new service");

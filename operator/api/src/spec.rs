@@ -76,6 +76,8 @@ use crate::{resource, rules, schema};
     validation = rules::NAME_LENGTH,
     validation = rules::NAME_DNS,
     validation = rules::GENESIS_ONCE,
+    validation = rules::on_replicas(rules::REPLICAS_ODD),
+    validation = rules::on_replicas(rules::REPLICAS_BYZANTINE),
     validation = rules::SIZE_GROWS,
     validation = rules::storage_class_fixed()
 )]

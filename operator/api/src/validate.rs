@@ -153,8 +153,22 @@ mod tests {
 
     #[test]
     fn unknown_fault_model_is_rejected() {
-        let errors = errors_after(&[("Crash", "Byzantine")]);
-        assert!(errors[0].contains("Byzantine") && errors[0].contains("Crash"), "{errors:?}");
+        let errors = errors_after(&[("Crash", "Lazy")]);
+        assert!(errors[0].contains("Lazy") && errors[0].contains("Crash"), "{errors:?}");
+    }
+
+    #[test]
+    fn byzantine_service_has_its_own_sizes_and_keeps_its_model() {
+        let sized = |size: i32| yaml(&[("Crash", "Byzantine"), ("replicas: 3", &format!("replicas: {size}"))]);
+        for size in [-1, 1, 3, 5, 13] {
+            let expected = format!("spec.replicas: {}", rules::REPLICAS_BYZANTINE.1);
+            assert_eq!(resource::parse(&sized(size)), Err(vec![expected]));
+        }
+        let [_, _, seven, _] = [0, 4, 7, 10].map(|size| resource::parse(&sized(size)).expect("a valid size"));
+        let crash = resource::parse(&yaml(&[("replicas: 3", "replicas: 7")])).expect("valid");
+        let expected = format!("spec.faultModel: {}", rules::FAULT_MODEL_FIXED.1);
+        assert_eq!(resource::validate_update(&seven, &crash), Err(vec![expected]));
+        assert_eq!(parse(&sized(4)), Err(vec!["this program does not support faultModel Byzantine".to_owned()]));
     }
 
     #[test]

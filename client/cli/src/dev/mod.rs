@@ -239,7 +239,8 @@ async fn serve_code(
 
 fn new_genesis(service: &ReplicatedService, statuses: &[ReplicaStatus]) -> Result<Genesis, CliError> {
     let fault_model = match service.spec.fault_model {
-        lockstep_api::FaultModel::Crash => FaultModel::Crash,
+        lockstep_api::resource::FaultModel::Byzantine => FaultModel::Byzantine,
+        _ => FaultModel::Crash,
     };
     Ok(Genesis {
         service: ServiceId::from_bytes(rand::random()),

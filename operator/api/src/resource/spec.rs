@@ -5,9 +5,9 @@ use std::num::NonZeroU64;
 use kube::{CustomResource, KubeSchema};
 use serde::{Deserialize, Serialize};
 
-use super::{PodSettings, ServiceSettings, Status, Wasm};
+use super::{FaultModel, PodSettings, ServiceSettings, Status, Wasm};
 use crate::quantity::Amount;
-use crate::spec::{FaultModel, ImagePullPolicy, Snapshots, Storage};
+use crate::spec::{ImagePullPolicy, Snapshots, Storage};
 use crate::{rules, schema};
 
 /// The desired state of the service.
@@ -69,20 +69,22 @@ use crate::{rules, schema};
     validation = rules::NAME_LENGTH,
     validation = rules::NAME_DNS,
     validation = rules::GENESIS_ONCE,
+    validation = rules::on_replicas(rules::REPLICAS_ODD),
+    validation = rules::on_replicas(rules::REPLICAS_BYZANTINE),
     validation = rules::SIZE_GROWS,
     validation = rules::storage_class_fixed()
 )]
 #[serde(rename_all = "camelCase")]
 #[non_exhaustive]
 pub struct Spec {
-    /// The number of voting replicas: 1, 3, 5 or 7. A service of 2f+1 replicas tolerates f failures. It can be changed,
-    /// also with kubectl scale; replicas are added or removed one at a time. A removed replica can never rejoin, so its
-    /// volume claim is deleted. 0 stops the service: its pods are deleted, and its members and volumes are kept.
-    #[x_kube(validation = rules::REPLICAS_ODD)]
+    /// The number of voting replicas: 1, 3, 5 or 7 in the Crash fault model, and 4, 7 or 10 in the Byzantine one. It
+    /// can be changed, also with kubectl scale; replicas are added or removed one at a time. A removed replica can never
+    /// rejoin, so its volume claim is deleted. 0 stops the service: its pods are deleted, and its members and volumes
+    /// are kept.
     pub replicas: i32,
 
     /// The kind of failure that the service tolerates. Crash: f of 2f+1 replicas may stop, but none is malicious.
-    /// Immutable.
+    /// Byzantine: f of 3f+1 replicas may behave arbitrarily, and clients sign their requests. Immutable.
     #[serde(default)]
     #[x_kube(validation = rules::FAULT_MODEL_FIXED)]
     pub fault_model: FaultModel,
@@ -102,7 +104,8 @@ pub struct Spec {
     /// The size above which the state cannot grow, such as 2Gi. Reads and deletes still work above it. By default it is
     /// derived from the replicas' memory limit and volumes. A change takes effect without a restart. Removing the field
     /// restores the automatic quota. The field, or its absence, overrides `lockstep quota set`: the operator applies it
-    /// continuously, and `lockstep dev` at each start.
+    /// continuously, and `lockstep dev` at each start. A Byzantine service has no automatic quota, so its state is
+    /// unlimited without this field.
     #[serde(default, deserialize_with = "schema::optional_size", skip_serializing_if = "Option::is_none")]
     #[schemars(with = "schema::Size")]
     #[x_kube(validation = rules::QUOTA_QUANTITY)]

@@ -17,6 +17,7 @@ pub async fn run(scope: &Scope) -> Result {
     let long = "n".repeat(rules::NAME_MAX + 1);
     for (what, manifest, rule) in [
         ("an even number of replicas", with("replicas: 3", "replicas: 4"), rules::REPLICAS_ODD.1),
+        ("three Byzantine replicas", with("Crash", "Byzantine"), rules::REPLICAS_BYZANTINE.1),
         ("an unknown machine", with("KeyValue", "Blockchain"), rules::MACHINE_KNOWN.1),
         ("no machine", with("builtin: KeyValue", ""), rules::MACHINE_CHOSEN.1),
         ("two machines", wasm("").replace("wasm:", "builtin: KeyValue, wasm:"), rules::MACHINE_SINGLE.1),
@@ -57,7 +58,7 @@ pub async fn run(scope: &Scope) -> Result {
         ("smaller storage in bytes", with("100Mi", "104857599"), rules::SIZE_GROWS.1),
         ("another storage class", with("100Mi", "100Mi, storageClassName: other"), rules::STORAGE_CLASS_FIXED.1),
         ("an even number later", with("replicas: 3", "replicas: 2"), rules::REPLICAS_ODD.1),
-        ("another fault model", with("Crash", "Byzantine"), "supported values: \"Crash\""),
+        ("another fault model", with("Crash", "Byzantine"), rules::FAULT_MODEL_FIXED.1),
         ("other snapshots", manifest("kv", 3, "  snapshots: {everyBytes: 1Mi}"), rules::EVERY_BYTES_FIXED.1),
         ("code in place of a built-in machine", wasm(""), rules::MACHINE_FIXED.1),
         ("another machine", with("KeyValue", "Other"), rules::MACHINE_FIXED.1),
