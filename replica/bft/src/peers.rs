@@ -22,6 +22,8 @@ pub(crate) struct Peer {
     pub status: Option<Status>,
     /// The time of the last message, unless the connection has closed since.
     pub heard_at: Option<Moment>,
+    /// Whether a connection from the peer has closed since startup.
+    pub has_disconnected: bool,
     /// The microseconds per block that the peer's last reply to a fetch took.
     pub fetch_cost: u64,
     /// The time until which the peer is not asked for blocks, because it failed to deliver.

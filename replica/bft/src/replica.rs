@@ -219,7 +219,7 @@ impl Replica {
     /// Notes that the connection from a member has closed. Nobody waits for its proposals until it is back.
     pub fn on_disconnected(&mut self, slot: Slot) {
         if let Some(peer) = self.peers.get_mut(slot) {
-            (peer.heard_at, peer.status) = (None, None);
+            (peer.heard_at, peer.status, peer.has_disconnected) = (None, None, true);
         }
     }
 

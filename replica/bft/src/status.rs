@@ -119,6 +119,7 @@ impl Replica {
         match self.peers.live(voter, self.now) {
             _ if voter == self.me => !self.declines(),
             Some(status) => !status.declines,
+            None if self.peers.get(voter).is_some_and(|peer| peer.has_disconnected) => false,
             None => self.now.since(self.started_at) < self.options.timeout,
         }
     }

@@ -17,6 +17,9 @@ use crate::consensus::ConsensusView;
 use crate::log::ReadError;
 use crate::ticker;
 
+/// The number of blocks by which the execution of a healthy replica follows the decisions of a busy service.
+const NORMAL_LAG: u64 = 2;
+
 impl<D: Disk> Engine<D> {
     /// Returns true if the service has the Byzantine fault model.
     pub fn is_byzantine(&self) -> bool {
@@ -78,15 +81,13 @@ impl<D: Disk> Engine<D> {
         else {
             return self.outbox.answer_frame(token, Err(FrameRefusal::Unavailable));
         };
-        let id = frame.id();
+        let (id, lag) = (frame.id(), bft.network_head().above(self.execution.applied()));
         match bft.submit(now, frame) {
             Ok(()) => receipts.wait(now, id, token, deadline),
             Err(refusal) => {
                 let refusal = match refusal {
                     // A replica that lags may not have seen the key yet.
-                    NotAdmitted::Unauthorized if bft.network_head() > self.execution.applied() => {
-                        FrameRefusal::Unavailable
-                    }
+                    NotAdmitted::Unauthorized if lag > NORMAL_LAG => FrameRefusal::Unavailable,
                     NotAdmitted::Unauthorized => FrameRefusal::Unauthorized,
                     NotAdmitted::Overloaded => FrameRefusal::Overloaded,
                 };

@@ -2,6 +2,7 @@
 
 mod background;
 mod backlog;
+mod byzantine;
 mod corruption;
 mod divergence;
 mod divergence_without_quorum;

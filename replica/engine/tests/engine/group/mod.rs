@@ -1,6 +1,7 @@
 //! A test harness that runs a group of engines on real directories. It has no threads and a simulated clock: each
 //! [`Group::turn`] advances all engines by one millisecond.
 
+pub mod byzantine;
 pub mod divergence;
 pub mod machine;
 pub mod volume;
@@ -73,6 +74,7 @@ pub struct Group {
     pub now: Moment,
     pub tokens: u64,
     pub answers: BTreeMap<Token, Answer>,
+    pub byzantine: byzantine::Observed,
     /// The number of messages with execution digests sent so far.
     pub sent_digests: usize,
     /// The pairs of replicas that cannot reach each other, in either direction.
@@ -147,7 +149,18 @@ impl Group {
             .collect();
         let now = Moment::from_micros(1_000_000);
         let (answers, partitions) = (BTreeMap::new(), BTreeSet::new());
-        Group { _root: root, genesis, options, hosts, now, tokens: 0, answers, sent_digests: 0, partitions }
+        Group {
+            _root: root,
+            genesis,
+            options,
+            hosts,
+            now,
+            tokens: 0,
+            answers,
+            byzantine: Default::default(),
+            sent_digests: 0,
+            partitions,
+        }
     }
 
     pub fn up(&mut self, number: u32) {
@@ -159,9 +172,15 @@ impl Group {
         let host = self.hosts.get_mut(&slot(number)).unwrap();
         let disk =
             Arc::new(Volume { inner: FileDisk::open(&host.folder).unwrap(), condition: Arc::clone(&host.condition) });
-        let mut identity = Identity::start(&*disk, [number as u8; 16])?;
-        identity.adopt(self.genesis.clone(), &*disk)?;
-        let options = EngineOptions { machine: Some(Arc::clone(&host.machine)), ..self.options.clone() };
+        let signer = (self.genesis.fault_model == FaultModel::Byzantine).then(|| byzantine::signer(number));
+        let id = signer.as_ref().map_or([number as u8; 16], |signer| *signer.public_key().replica_id().as_bytes());
+        let mut identity = Identity::start(&*disk, id)?;
+        if signer.is_some() {
+            identity.join(self.genesis.clone(), slot(number), &*disk)?;
+        } else {
+            identity.adopt(self.genesis.clone(), &*disk)?;
+        }
+        let options = EngineOptions { machine: Some(Arc::clone(&host.machine)), signer, ..self.options.clone() };
         let mut engine = Engine::start(Arc::clone(&disk), &identity, options, self.now)?;
         let writer = engine.take_writer();
         let (me, report) = (identity.replica, engine.boot_report());
@@ -228,6 +247,8 @@ impl Group {
             let output = up.engine.poll(self.now, wall).unwrap();
             sent.extend(output.send.into_iter().map(|outgoing| (*from, outgoing.to, outgoing.epoch, outgoing.message)));
             self.answers.extend(output.replies);
+            self.byzantine.receipts.extend(output.receipts);
+            self.byzantine.faults.extend(output.faults);
             host.retired = host.retired.or(output.retired);
             up.damage.extend(output.damage);
             up.writes.extend(output.write);
@@ -269,7 +290,11 @@ impl Group {
             self.sent_digests += usize::from(matches!(message, PeerMessage::Digests { .. }));
             let partitioned = self.partitions.contains(&(from, to)) || self.partitions.contains(&(to, from));
             if let Some(up) = self.hosts.get_mut(&to).and_then(|host| host.up.as_mut()).filter(|_| !partitioned) {
-                up.engine.handle(self.now, Event::Peer { from, epoch, message });
+                let event = match message {
+                    PeerMessage::Byzantine(bytes) => self.byzantine.verify(self.genesis.service, from, bytes),
+                    message => Some(Event::Peer { from, epoch, message }),
+                };
+                event.into_iter().for_each(|event| up.engine.handle(self.now, event));
             }
         }
     }

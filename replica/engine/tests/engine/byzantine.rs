@@ -1,0 +1,214 @@
+//! The Byzantine fault model on real directories. The simulator covers the faulty behaviours at random.
+
+use std::fs;
+
+use bytes::Bytes;
+use lockstep_bft::{Fault, Message};
+use lockstep_engine::{EngineOptions, Event, FrameRefusal, PeerMessage, key};
+use lockstep_proof::{Ballot, Request, SecretKey, Signer, Step, decode_client_keys};
+use lockstep_types::{Change, Command, Digest, Epoch, FailureCode, Height, Invalid, Outcome};
+use lockstep_wal::FileDisk;
+
+use crate::group::byzantine::{ADMIN, put, signer};
+use crate::group::{Group, slot};
+
+const DONE: Outcome = Outcome::Replied { reply: Bytes::new() };
+
+fn start() -> Group {
+    let wal = lockstep_wal::Options { segment_bytes: 256 << 10 };
+    Group::byzantine(EngineOptions { wal, block_bytes: 32 << 10, ..EngineOptions::default() })
+}
+
+fn failure(outcome: Result<Outcome, FrameRefusal>) -> FailureCode {
+    match outcome {
+        Ok(Outcome::Failed { failure }) => failure.code,
+        other => panic!("{other:?}"),
+    }
+}
+
+fn run(group: &mut Group, milliseconds: u32) {
+    (0..milliseconds).for_each(|_| group.turn());
+}
+
+#[test]
+fn every_replica_returns_receipts_and_an_idle_service_decides_nothing() {
+    let mut group = start();
+    let mut session = group.open_session(1, ADMIN);
+    (1..=4).for_each(|at| group.signed_puts(at, &mut session, 1));
+    assert_eq!(group.version(3), 4);
+    run(&mut group, 50);
+    let head = group.status(1).head;
+    run(&mut group, 2_000);
+    assert!((1..=4).all(|number| group.status(number).head == head && group.status(number).leader == Some(slot(1))));
+    assert_eq!(group.byzantine.faults, []);
+}
+
+#[test]
+fn next_voter_takes_over_and_stays() {
+    let mut group = start();
+    let mut session = group.open_session(3, ADMIN);
+    group.down(1);
+    (2..=4).for_each(|number| group.deliver(number, Event::PeerDisconnected(slot(1))));
+    let began = group.now;
+    group.signed_puts(3, &mut session, 1);
+    assert!(group.now.since(began) < 100_000, "a closed connection needs no timeout");
+    group.up(1);
+    group.signed_puts(3, &mut session, 2);
+    group.until_ready(&[1, 2, 3, 4]);
+    assert_eq!((group.leader(), group.version(1)), (Some(2), 3));
+
+    group.deliver(2, Event::HandOver(None));
+    group.until("r3 leads", |group| group.leader() == Some(3));
+}
+
+#[test]
+fn locked_block_survives_a_restart_of_all_replicas() {
+    let mut group = start();
+    let mut session = group.open_session(1, ADMIN);
+    run(&mut group, 50);
+    let head = group.status(1).head;
+    group.byzantine.drops = Some(
+        |message| matches!(message, Message::Ballots(it) if it.iter().any(|it| it.ballot.step == Step::Precommit)),
+    );
+    let frame = group.frame(ADMIN, &[session.next(put())]);
+    group.submit(1, &frame);
+    run(&mut group, 50);
+    assert_eq!(group.status(1).head, head);
+    // No replica has the frame any more, except in the block on which it is locked.
+    (1..=4).for_each(|number| group.down(number));
+    group.byzantine.drops = None;
+    (2..=4).for_each(|number| group.up(number));
+    assert_eq!(group.version(2), 1);
+}
+
+#[test]
+fn lagging_replica_installs_a_snapshot_and_votes_again() {
+    let mut group = start();
+    let mut session = group.open_session(1, ADMIN);
+    group.down(4);
+    run(&mut group, 600);
+    group.signed_puts(2, &mut session, 40);
+    group.until("the logs are compacted", |group| {
+        (1..=3).all(|it| group.status(it).snapshots.log_begins_above.get() > 9)
+    });
+    (1..=3).for_each(|number| group.down(number));
+    (1..=4).for_each(|number| group.up(number));
+    group.until_ready(&[1, 2, 3, 4]);
+    group.down(2);
+    assert_eq!(group.version(4), 40);
+    assert_eq!(group.status(4).snapshots.counters.installed, 1);
+}
+
+#[test]
+fn voter_is_replaced_and_the_history_outlives_compaction() {
+    let mut group = start();
+    let mut session = group.open_session(2, ADMIN);
+    assert_eq!(failure(Ok(group.signed_change(2, Change::Remove { slot: slot(1) }))), FailureCode::ChangeRefused);
+    assert_eq!(group.signed_change(2, Change::AddStandby { replica: signer(5).public_key().replica_id() }), DONE);
+    group.up(5);
+    assert_eq!(group.signed_change(2, Change::Promote { slot: slot(5) }), DONE);
+    assert_eq!(group.signed_change(2, Change::Remove { slot: slot(1) }), DONE);
+    group.down(1);
+    group.signed_puts(2, &mut session, 40);
+    (2..=5).for_each(|number| group.down(number));
+    (3..=5).for_each(|number| group.up(number));
+    assert!(group.status(3).snapshots.log_begins_above > Height::new(9));
+    assert_eq!(group.history(3).newest().epoch(), Epoch::new(4));
+    assert_eq!(group.version(5), 40);
+}
+
+#[test]
+fn keys_are_limited_to_their_own_rights_and_sessions() {
+    let mut group = start();
+    let (client, read) = (signer(50).public_key(), Request::ClientKeys);
+    assert_eq!(group.signed(1, 50, read.clone()), Err(FrameRefusal::Unauthorized));
+    let add = group.frame(ADMIN, &[Request::AddClientKey(client)]);
+    let token = group.submit(1, &add);
+    assert_eq!(group.outcomes(1, token), Ok(vec![DONE]));
+    let Ok(Outcome::Replied { reply }) = group.signed(1, 50, read.clone()) else { panic!() };
+    assert_eq!(decode_client_keys(&reply), Ok(vec![client]));
+
+    let mut of_admin = group.open_session(1, ADMIN);
+    let removal = Request::ChangeMembers { change: Change::Remove { slot: slot(4) }, epoch: Epoch::FIRST };
+    for request in [of_admin.next(put()), Request::AddClientKey(signer(51).public_key()), removal] {
+        assert_eq!(failure(group.signed(1, 50, request)), FailureCode::NotAuthorized);
+    }
+    // A replay would execute it again.
+    let plain = Request::Command(Command::Plain { body: put().encode() });
+    assert_eq!(group.signed(1, 50, plain), Ok(Outcome::Invalid { reason: Invalid::Malformed }));
+
+    assert_eq!(group.signed(1, ADMIN, Request::RevokeClientKey(client)), Ok(DONE));
+    let token = group.submit(1, &add);
+    assert_eq!(failure(group.outcomes(1, token).map(|mut it| it.remove(0))), FailureCode::Superseded);
+    assert_eq!(group.signed(1, 50, read), Err(FrameRefusal::Unauthorized));
+    assert_eq!(group.version(1), 0);
+}
+
+#[test]
+fn evidence_reaches_every_replica_and_survives_a_restart() {
+    let mut group = start();
+    let height = group.status(2).head.next();
+    for block in [None, Some(Digest::ZERO)] {
+        let signed = Ballot::vote(height, 0, Step::Prevote, block).sign(group.genesis.service, &*signer(4));
+        group.inject(4, 2, Message::Ballots(vec![signed]));
+    }
+    group.down(4);
+    run(&mut group, 20);
+    (1..=3).for_each(|number| group.down(number));
+    for number in 1..=3 {
+        group.up(number);
+        let evidence = group.status(number).byzantine.unwrap().evidence;
+        assert_eq!(evidence.iter().map(|it| it.offender()).collect::<Vec<_>>(), [group.genesis.voters[3]]);
+    }
+}
+
+#[test]
+fn one_peer_cannot_forward_a_command_or_halt_a_replica() {
+    let mut group = start();
+    let command = Command::Plain { body: put().encode() }.encode();
+    let (first, digests) = (Height::new(1), vec![Digest::ZERO; 64]);
+    let lies = PeerMessage::Digests { generation: u64::MAX, first, digests, acknowledged: (0, Height::ZERO) };
+    for message in [PeerMessage::Forward { id: 1, command }, lies] {
+        group.deliver(1, Event::Peer { from: slot(4), epoch: Epoch::FIRST, message });
+    }
+    let outsider = Ballot::vote(group.status(1).head.next(), 0, Step::Prevote, None);
+    group.inject(4, 1, Message::Ballots(vec![outsider.sign(group.genesis.service, &*signer(9))]));
+    assert_eq!(group.version(1), 0);
+    assert_eq!(group.status(1).divergences.halts, 0);
+    assert_eq!(group.byzantine.faults, [(slot(4), Fault::Malformed), (slot(4), Fault::WrongSigner)]);
+}
+
+#[test]
+fn replica_that_lost_its_log_signs_only_at_later_heights() {
+    let mut group = start();
+    let mut session = group.open_session(1, ADMIN);
+    group.signed_puts(1, &mut session, 2);
+    group.down(3);
+    for file in fs::read_dir(group.folder(3)).unwrap().map(Result::unwrap) {
+        if lockstep_wal::is_segment(file.file_name().to_str().unwrap()) {
+            fs::remove_file(file.path()).unwrap();
+        }
+    }
+    let (head, key) = (group.status(1).head, signer(3).public_key());
+    group.byzantine.ballots.clear();
+    group.up(3);
+    assert!(group.status(3).not_ready.is_some());
+    // The idle leader proposes empty blocks for it.
+    group.until_ready(&[3]);
+    group.down(2);
+    assert_eq!(group.version(3), 2);
+    let lowest = group.byzantine.ballots.keys().filter(|it| it.0 == key).map(|it| it.1).min();
+    assert!(lowest > Some(head.next()), "{lowest:?} after {head}");
+}
+
+#[test]
+fn key_is_created_once_and_never_replaced() {
+    let folder = tempfile::tempdir().unwrap();
+    let disk = FileDisk::open(folder.path()).unwrap();
+    let created = key::load_or_create(&disk, SecretKey::generate()).unwrap();
+    lockstep_engine::Identity::start(&disk, *created.public_key().replica_id().as_bytes()).unwrap();
+    fs::write(folder.path().join(key::FILE), "damaged").unwrap();
+    assert_eq!(key::load_or_create(&disk, SecretKey::generate()).unwrap(), created);
+    key::destroy(&disk).unwrap();
+    assert!(matches!(key::load_or_create(&disk, SecretKey::generate()), Err(key::KeyError::Unavailable)));
+}
