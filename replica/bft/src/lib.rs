@@ -29,7 +29,7 @@
 //! any thread, passes it to [`Replica::receive`], calls [`Replica::poll`] and carries out the [`Effects`]. A message that
 //! no correct replica would send is reported as a [`Fault`] and changes nothing.
 //!
-//! `docs/protocol.md#the-byzantine-model` specifies the protocol.
+//! `docs/protocol-byzantine.md` specifies the protocol.
 
 mod ballots;
 mod catch_up;

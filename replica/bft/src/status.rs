@@ -78,7 +78,11 @@ impl Replica {
     /// Returns the proposer of round 0, if that round is under way and a quorum is reachable.
     pub fn leader(&self) -> Option<Slot> {
         let proposer = self.proposer(0);
-        let is_reachable = proposer == self.me || self.peers.live(proposer, self.now).is_some();
+        let is_reachable = match proposer == self.me {
+            // A former leader that returns has not seen the blocks of its successor yet.
+            true => self.network_head() <= self.voting.height,
+            false => self.peers.live(proposer, self.now).is_some(),
+        };
         let is_established = self.chain.head().height > Height::ZERO && self.voting.round() == 0;
         (is_established && is_reachable && self.has_quorum()).then_some(proposer)
     }
