@@ -19,8 +19,16 @@ const SERVE_PAUSE: u64 = 10_000;
 pub(crate) struct CatchUp {
     /// The time from which blocks are requested. A peer that is just ahead is normal, so the first request waits.
     due_at: Option<Moment>,
-    /// The peer that has been asked, and when.
-    request: Option<(Slot, Moment)>,
+    request: Option<Request>,
+}
+
+/// A request that has not been answered yet.
+#[derive(Clone, Copy, Debug)]
+struct Request {
+    peer: Slot,
+    sent_at: Moment,
+    /// The local head at that time.
+    after: Height,
 }
 
 impl CatchUp {
@@ -53,7 +61,17 @@ impl Replica {
     /// The change does not continue the known history.
     pub fn learn_epoch(&mut self, now: Moment, change: &Verified<EpochChange>) -> Result<(), ProofError> {
         self.now = now;
-        self.extend_history(change)
+        self.extend_history(change)?;
+        self.settle();
+        Ok(())
+    }
+
+    /// Returns the candidate that a known membership change has decided. The votes for it may never arrive: a faulty voter
+    /// can complete the certificate alone, and a voter that the change removes is no longer heard.
+    pub(crate) fn decided_by_history(&self) -> Option<CertifiedBlock> {
+        let EpochChange { header, certificate } = self.history.changes_from(self.chain.newest().epoch()).first()?;
+        let block = &self.voting.candidates.get(&certificate.ballot.block?)?.block;
+        (block.header() == header).then(|| CertifiedBlock { block: block.clone(), certificate: certificate.clone() })
     }
 
     pub(crate) fn extend_history(&mut self, change: &EpochChange) -> Result<(), ProofError> {
@@ -79,16 +97,17 @@ impl Replica {
     }
 
     pub(crate) fn on_blocks(&mut self, from: Slot, blocks: Vec<CertifiedBlock>) -> Result<(), Fault> {
-        let (before, request) = (self.voting.height, self.catch_up.request.take_if(|(peer, _)| *peer == from));
-        let is_useful = blocks.last().is_some_and(|last| last.block.height().plus(1) >= before);
+        let (before, request) = (self.voting.height, self.catch_up.request.take_if(|request| request.peer == from));
+        let last = blocks.last().map(|last| last.block.height());
         let result = blocks.into_iter().try_for_each(|decided| self.on_block(decided));
-        if let Some(((_, asked_at), peer)) = request.zip(self.peers.get_mut(from)) {
-            let gained = self.voting.height.above(before);
-            peer.fetch_cost = self.now.since(asked_at) / gained.max(1);
-            if result.is_err() || !is_useful {
-                peer.avoided_until = self.now.plus(self.options.timeout);
+        if let Some((request, peer)) = request.zip(self.peers.get_mut(from)) {
+            // The voting may have decided some of the blocks in the meantime.
+            let delivered = last.unwrap_or_default().min(self.chain.head().height).above(request.after);
+            match self.now.since(request.sent_at).checked_div(delivered).filter(|_| result.is_ok()) {
+                Some(cost) => peer.fetch_cost = cost + 1,
+                None => peer.avoid(self.now, self.options.timeout),
             }
-            self.catch_up.due_at = (gained > 1).then_some(self.now);
+            self.catch_up.due_at = (self.voting.height.above(before) > 1).then_some(self.now);
         }
         result
     }
@@ -119,15 +138,18 @@ impl Replica {
     /// Requests blocks if a peer is ahead, and passes on the requests of peers that are behind.
     pub(crate) fn poll_catch_up(&mut self) {
         let (now, timeout) = (self.now, self.options.timeout);
-        if let Some((slot, _)) = self.catch_up.request.take_if(|(_, asked_at)| now.since(*asked_at) >= timeout)
-            && let Some(peer) = self.peers.get_mut(slot)
+        if let Some(request) = self.catch_up.request.take_if(|request| now.since(request.sent_at) >= timeout)
+            && let Some(peer) = self.peers.get_mut(request.peer)
         {
-            (peer.fetch_cost, peer.avoided_until) = (timeout, now.plus(timeout));
+            peer.avoid(now, timeout);
         }
         match self.best_source().filter(|_| self.catch_up.request.is_none() && !self.writes.is_backlogged()) {
             Some(source) if now >= *self.catch_up.due_at.get_or_insert(now.plus(self.options.heartbeat / 4)) => {
-                (self.catch_up.request, self.catch_up.due_at) = (Some((source, now)), None);
-                self.send(source, Message::Fetch(self.chain.head().height));
+                let after = self.chain.head().height;
+                self.catch_up = CatchUp { request: Some(Request { peer: source, sent_at: now, after }), due_at: None };
+                // Every peer gets another chance eventually, so that one that trickles blocks does not stay the best.
+                self.peers.iter_mut().for_each(|(_, peer)| peer.fetch_cost -= peer.fetch_cost.div_ceil(4));
+                self.send(source, Message::Fetch(after));
             }
             Some(_) => {}
             None => self.catch_up.due_at = None,
@@ -142,7 +164,7 @@ impl Replica {
 
     pub(crate) fn catch_up_deadline(&self) -> Option<Moment> {
         let serving = self.peers.iter().filter(|(_, peer)| peer.requested.is_some()).map(|(_, peer)| peer.blocks_at);
-        let reply = self.catch_up.request.map(|(_, asked_at)| asked_at.plus(self.options.timeout));
+        let reply = self.catch_up.request.map(|request| request.sent_at.plus(self.options.timeout));
         serving.chain(reply).chain(self.catch_up.due_at).min()
     }
 

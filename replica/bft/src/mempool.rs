@@ -173,13 +173,15 @@ impl Mempool {
         block.body().len() > block_bytes / 4 || body.requests() > BLOCK_COMMANDS_MAX / 2
     }
 
-    /// Returns true if a new block omits the oldest frame although that is overdue.
+    /// Returns true if a new block omits a frame that is overdue.
     pub fn is_censored(&self, now: Moment, body: &Body, is_full: bool) -> bool {
         let patience = self.timeout.saturating_mul(if is_full { OVERDUE_WHEN_FULL } else { OVERDUE });
-        self.queue.values().next().is_some_and(|Pending { frame, relayed_at, .. }| {
-            relayed_at.is_some_and(|at| now.since(at.max(self.leader_since)) > patience)
-                && body.frames.iter().all(|included| included.id() != frame.id())
-        })
+        let is_overdue =
+            |pending: &&Pending| pending.relayed_at.is_some_and(|at| now.since(at.max(self.leader_since)) > patience);
+        let mut overdue: BTreeSet<Digest> =
+            self.queue.values().take_while(is_overdue).map(|it| it.frame.id()).collect();
+        body.frames.iter().for_each(|frame| _ = overdue.remove(&frame.id()));
+        !overdue.is_empty()
     }
 
     /// Returns the frames that `proposer` has not been sent yet.

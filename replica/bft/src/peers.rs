@@ -37,6 +37,13 @@ pub(crate) struct Peer {
     deferred_bytes: usize,
 }
 
+impl Peer {
+    /// Notes that the peer has failed to deliver blocks.
+    pub fn avoid(&mut self, now: Moment, timeout: u64) {
+        (self.fetch_cost, self.avoided_until) = (timeout, now.plus(timeout));
+    }
+}
+
 /// The other members.
 #[derive(Debug)]
 pub(crate) struct Peers {

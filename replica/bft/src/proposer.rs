@@ -20,8 +20,10 @@ const CLOCK_TOLERANCE_MS: u64 = 2_000;
 const CLOCK_DOUBLINGS_MAX: u32 = 14;
 /// The microseconds that a leader leaves between two snapshot markers. Voters insist on half of that.
 const SNAPSHOT_PAUSE: u64 = 10_000_000;
-/// The number of decided blocks that may wait for execution before the service stops deciding more.
+/// The number of decided blocks that may wait for execution before the leader stops proposing.
 const BACKLOG_MAX: u64 = 2;
+/// The number at which a replica stops voting, so that a faulty leader cannot outrun execution either.
+const VOTING_BACKLOG_MAX: u64 = 8;
 
 /// The reasons for a block, apart from clients' frames.
 #[derive(Debug, Default)]
@@ -78,6 +80,13 @@ impl Replica {
     /// Returns true if execution lags. The leader then waits, and the others do not hold that against it.
     pub(crate) fn is_busy(&self) -> bool {
         self.chain.head().height.above(self.applied) >= BACKLOG_MAX
+    }
+
+    /// Returns true if this replica postpones voting until its disk or its execution has caught up. A fenced replica
+    /// executes nothing, but its vote may be needed.
+    pub(crate) fn is_overloaded(&self) -> bool {
+        let backlog = self.chain.head().height.above(self.applied);
+        self.writes.is_backlogged() || (backlog >= VOTING_BACKLOG_MAX && !self.is_fenced)
     }
 
     /// Returns true if every replica expects a block, even one without frames.
@@ -157,7 +166,8 @@ impl Replica {
             return Err(Fault::UnacceptableBlock);
         }
         let is_full = header.change.is_some() || self.mempool.is_full_block(block, body, self.options.block_bytes);
-        if self.mempool.is_censored(self.now, body, is_full) && !planted!("censorship-ignored") {
+        // Under overload, no block may satisfy all voters. A successor that censors is deposed at a later height.
+        if round == 0 && self.mempool.is_censored(self.now, body, is_full) && !planted!("censorship-ignored") {
             return Err(Fault::Censorship);
         }
         Ok(())

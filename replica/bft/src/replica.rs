@@ -70,7 +70,7 @@ pub struct Replica {
     pub(crate) has_lost_height: bool,
     pub(crate) client_keys: BTreeSet<PublicKey>,
     pub(crate) applied: Height,
-    is_fenced: bool,
+    pub(crate) is_fenced: bool,
     /// This replica declines to lead until another one has taken over.
     is_handing_over: bool,
 
@@ -270,12 +270,18 @@ impl Replica {
         self.chain.newest().voter(self.me).is_some() && !self.is_recovering()
     }
 
-    /// Replaces a height that was lost with an estimate, once a quorum of the other voters has reported. This replica has
-    /// voted at most one above the last decided height, and the correct voters that decided it are at most one below.
+    /// Replaces a height that was lost with an upper bound, once a quorum of the other voters has reported. This replica
+    /// has voted at most one above its last decided height. One correct voter in any quorum voted for that block, and so
+    /// is at most one below it.
     fn estimate_lost_height(&mut self) {
-        if self.has_lost_height && self.peers.live_voters(self.config(), self.now).count() >= self.config().quorum() {
-            self.silent_through = self.silent_through.max(self.network_head().plus(2));
-            self.has_lost_height = false;
+        if !self.has_lost_height {
+            return;
+        }
+        let mut heads: Vec<Height> = self.peers.live_voters(self.config(), self.now).map(|it| it.head).collect();
+        heads.sort_unstable();
+        if let Some(highest) = heads.get(self.config().quorum() - 1) {
+            let highest = self.chain.head().height.max(*highest);
+            (self.silent_through, self.has_lost_height) = (self.silent_through.max(highest.plus(2)), false);
         }
     }
 

@@ -85,7 +85,7 @@ impl Voting {
 impl Replica {
     /// Handles a proposal or votes of any height.
     pub(crate) fn on_voting_message(&mut self, from: Slot, height: Height, message: Message) -> Result<(), Fault> {
-        if height > self.voting.height || (height == self.voting.height && self.writes.is_backlogged()) {
+        if height > self.voting.height || (height == self.voting.height && self.is_overloaded()) {
             return self.peers.defer(from, height, self.voting.height, message);
         }
         let is_current = height == self.voting.height;
@@ -275,7 +275,9 @@ impl Replica {
         loop {
             if let Some(output) = self.voting.outputs.pop_front() {
                 self.on_output(output);
-            } else if !self.writes.is_backlogged()
+            } else if let Some(decided) = self.decided_by_history() {
+                self.commit(decided);
+            } else if !self.is_overloaded()
                 && let Some((from, height, message)) = self.peers.take_deferred(self.voting.height)
             {
                 let handled = self.on_voting_message(from, height, message);

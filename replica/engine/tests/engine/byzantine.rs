@@ -3,9 +3,10 @@
 use std::fs;
 
 use bytes::Bytes;
-use lockstep_bft::{Fault, Message};
+use lockstep_bft::{Fault, Message, Status};
 use lockstep_engine::{EngineOptions, Event, FrameRefusal, PeerMessage, key};
-use lockstep_proof::{Ballot, Request, SecretKey, Signer, Step, decode_client_keys};
+use lockstep_proof::{Ballot, Certificate, EpochChange, Request, SecretKey, Signer, Step, decode_client_keys};
+use lockstep_types::kv::KvRequest;
 use lockstep_types::{Change, Command, Digest, Epoch, FailureCode, Height, Invalid, Outcome};
 use lockstep_wal::FileDisk;
 
@@ -24,6 +25,10 @@ fn failure(outcome: Result<Outcome, FrameRefusal>) -> FailureCode {
         Ok(Outcome::Failed { failure }) => failure.code,
         other => panic!("{other:?}"),
     }
+}
+
+fn has_precommit(message: &Message) -> bool {
+    matches!(message, Message::Ballots(ballots) if ballots.iter().any(|it| it.ballot.step == Step::Precommit))
 }
 
 fn run(group: &mut Group, milliseconds: u32) {
@@ -67,9 +72,7 @@ fn locked_block_survives_a_restart_of_all_replicas() {
     let mut session = group.open_session(1, ADMIN);
     run(&mut group, 50);
     let head = group.status(1).head;
-    group.byzantine.drops = Some(
-        |message| matches!(message, Message::Ballots(it) if it.iter().any(|it| it.ballot.step == Step::Precommit)),
-    );
+    group.byzantine.drops = Some(has_precommit);
     let frame = group.frame(ADMIN, &[session.next(put())]);
     group.submit(1, &frame);
     run(&mut group, 50);
@@ -211,4 +214,60 @@ fn key_is_created_once_and_never_replaced() {
     assert_eq!(key::load_or_create(&disk, SecretKey::generate()).unwrap(), created);
     key::destroy(&disk).unwrap();
     assert!(matches!(key::load_or_create(&disk, SecretKey::generate()), Err(key::KeyError::Unavailable)));
+}
+
+#[test]
+fn certificate_of_a_change_decides_its_block() {
+    let mut group = start();
+    run(&mut group, 50);
+    group.byzantine.drops = Some(has_precommit);
+    let change = Change::AddStandby { replica: signer(5).public_key().replica_id() };
+    let frame = group.frame(ADMIN, &[Request::ChangeMembers { change, epoch: Epoch::FIRST }]);
+    let token = group.submit(1, &frame);
+    run(&mut group, 50);
+    // A faulty voter that has seen the precommits announces the new epoch, but serves no block.
+    let header = *group.byzantine.proposed.as_ref().unwrap().header();
+    let ballot = Ballot::vote(header.height, 0, Step::Precommit, Some(Digest::of(&header.encode())));
+    let signatures = (2..=4).map(|number| ballot.sign(group.genesis.service, &*signer(number)).signature).collect();
+    let certificate = Certificate::assemble(ballot, signatures, &group.genesis.configuration()).unwrap();
+    group.inject(4, 1, Message::Epochs(vec![EpochChange { header, certificate }]));
+    group.down(4);
+    assert_eq!(group.outcomes(1, token), Ok(vec![DONE]));
+}
+
+#[test]
+fn peer_that_serves_only_known_blocks_is_not_asked_again_at_once() {
+    let mut group = start();
+    let mut session = group.open_session(2, ADMIN);
+    run(&mut group, 50);
+    let (now, head) = (group.now, group.status(4).head);
+    let engine = &mut group.hosts.get_mut(&slot(4)).unwrap().up.as_mut().unwrap().engine;
+    let known = engine.certified_blocks(now, head.prev()).unwrap();
+    group.down(4);
+    group.signed_puts(2, &mut session, 3);
+    group.down(1);
+    group.up(4);
+    let status = Status { head: Height::new(1_000), epoch: Epoch::FIRST, ..Status::default() };
+    for _ in 0..400 {
+        group.inject(1, 4, Message::Status(status));
+        group.turn();
+        group.inject(1, 4, Message::Blocks(known.clone()));
+    }
+    assert!(group.status(4).head > head);
+}
+
+#[test]
+fn retries_of_a_large_reply_do_not_multiply_it_without_bound() {
+    let mut group = Group::byzantine(EngineOptions::default());
+    let mut session = group.open_session(1, ADMIN);
+    let write = session.next(KvRequest::Put { key: "k".into(), value: vec![7; 1_000_000].into() });
+    group.signed(1, ADMIN, write).unwrap();
+    let read = session.next(KvRequest::Get { key: "k".into() });
+    // The first frame repeats a request within its block, and the second finds its reply in the session.
+    for _ in 0..2 {
+        let frame = group.frame(ADMIN, &vec![read.clone(); 24]);
+        let token = group.submit(1, &frame);
+        let outcomes = group.outcomes(1, token).unwrap();
+        assert!(matches!(outcomes[0], Outcome::Replied { .. }) && matches!(outcomes[23], Outcome::OverWindow { .. }));
+    }
 }

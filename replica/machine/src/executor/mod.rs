@@ -234,7 +234,7 @@ impl Executor {
         hash: Digest,
         instances: Instances,
         batch: Batch<'_>,
-        verdicts: Vec<Verdict>,
+        mut verdicts: Vec<Verdict>,
         commands: &[impl AsRef<[u8]>],
     ) -> Applied {
         let (results, tally) = self.execute(header, hash, instances, &batch.work);
@@ -245,6 +245,9 @@ impl Executor {
         self.sessions.record(&executed, owned.map(|(_, result)| result));
         let evicted = self.sessions.evict(self.quota().table_bytes());
 
+        if self.is_byzantine() {
+            signed::limit_duplicates(&mut verdicts, &results);
+        }
         let (outcomes, cached) = merge_outcomes(verdicts, results);
         let answered_from_table = cached + tally.recalled;
         self.counters.answered_from_table += u64::from(answered_from_table);

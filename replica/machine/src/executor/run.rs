@@ -321,7 +321,7 @@ fn done(result: Result<(), Failure>) -> Outcome {
     result.map(|()| Bytes::new()).into()
 }
 
-fn outcome_bytes(outcome: &Outcome) -> usize {
+pub(super) fn outcome_bytes(outcome: &Outcome) -> usize {
     match outcome {
         Outcome::Replied { reply: bytes } | Outcome::Failed { failure: Failure { detail: bytes, .. } } => bytes.len(),
         _ => 0,

@@ -6,16 +6,22 @@
 
 use bytes::Bytes;
 use lockstep_proof::{AdminPin, FrameParts, PublicKey, Request};
+use lockstep_types::limits::SESSION_WINDOW;
 use lockstep_types::{BlockHeader, Command, Digest, Failure, FailureCode, LogTime, Outcome, SessionId, planted};
 
 use super::filter::{Batch, MALFORMED};
-use super::run::Work;
+use super::run::{Work, outcome_bytes};
 use super::{Applied, Executor};
 use crate::machine::Unavailable;
 use crate::sessions::{Position, Verdict};
 
 /// The key number of the admin, who is also a client.
 const ADMIN: u32 = 0;
+/// The size of the replies that a block repeats from the session table, and again of those that it repeats from itself.
+/// Without a limit, retries of one large reply could fill the memory of every replica.
+const REPEATED_BYTES_MAX: usize = 16 << 20;
+/// The outcome of the requests beyond that limit. It makes a client send them again.
+const RETRY: Outcome = Outcome::OverWindow { limit: SESSION_WINDOW };
 
 /// What the signer of a frame may do.
 struct Authority {
@@ -59,14 +65,22 @@ impl Executor {
 
         let mut batch = Batch { work: Vec::new(), owners: Vec::new() };
         let mut verdicts = vec![batch.push(Work::Tick { elapsed: self.elapsed_until(header.log_time) }, None)];
+        let mut recalled_bytes = 0;
         for frame in &frames {
             let authority = self.authorize(admin, frame);
             for request in &frame.requests {
                 let at = Position { height: header.height, index: verdicts.len() as u32 };
-                verdicts.push(match Request::decode(*request) {
+                let verdict = match Request::decode(*request) {
+                    Ok(request) if recalled_bytes > REPEATED_BYTES_MAX && session_of(&request).is_some() => {
+                        Verdict::Decided(RETRY)
+                    }
                     Ok(request) => self.filter_signed(at, request, &authority, header, &mut batch),
                     Err(_) => MALFORMED,
-                });
+                };
+                if let Verdict::Cached(outcome) = &verdict {
+                    recalled_bytes += outcome_bytes(outcome);
+                }
+                verdicts.push(verdict);
             }
         }
         if entries.last().is_some_and(|last| Command::decode(last.as_ref()) == Ok(Command::Snapshot)) {
@@ -152,6 +166,18 @@ impl Executor {
                 decided(Ok(()))
             }
             Request::ChangeMembers { .. } => decided(Err(FailureCode::ChangeRefused)),
+        }
+    }
+}
+
+/// Replaces the verdicts of the duplicates within a block whose replies exceed [`REPEATED_BYTES_MAX`].
+pub(super) fn limit_duplicates(verdicts: &mut [Verdict], results: &[Outcome]) {
+    let mut bytes = 0;
+    for verdict in verdicts {
+        let Some(index) = verdict.batch_index() else { continue };
+        bytes += outcome_bytes(&results[index]);
+        if bytes > REPEATED_BYTES_MAX {
+            *verdict = Verdict::Decided(RETRY);
         }
     }
 }

@@ -10,7 +10,7 @@ use lockstep_proof::{
     AdminPin, Ballot, Ed25519, Encoding, Frame, History, PublicKey, Receipt, Request, SecretKey, Signer, Step, verify,
 };
 use lockstep_types::kv::{KvReply, KvRequest};
-use lockstep_types::{Change, Command, Height, Outcome, ServiceId, SessionId, Slot};
+use lockstep_types::{Block, Change, Command, Height, Outcome, ServiceId, SessionId, Slot};
 
 use super::{Group, slot};
 
@@ -24,6 +24,8 @@ pub struct Observed {
     pub faults: Vec<(Slot, Fault)>,
     /// Every ballot that a replica has sent.
     pub ballots: HashMap<(PublicKey, Height, u32, Step), Ballot>,
+    /// The last proposed block.
+    pub proposed: Option<Block>,
     /// Messages for which this returns true are lost.
     pub drops: Option<fn(&Message) -> bool>,
     verifier: Ed25519,
@@ -34,7 +36,10 @@ impl Observed {
     pub fn verify(&mut self, service: ServiceId, from: Slot, bytes: Bytes) -> Option<Event> {
         let message = verify_messages(service, &self.verifier, [bytes]).remove(0).unwrap();
         let ballots = match &*message {
-            Message::Proposal(proposal) => vec![proposal.signed],
+            Message::Proposal(proposal) => {
+                self.proposed = Some(proposal.block.clone());
+                vec![proposal.signed]
+            }
             Message::Ballots(ballots) => ballots.clone(),
             _ => Vec::new(),
         };
