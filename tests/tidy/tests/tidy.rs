@@ -38,11 +38,18 @@ const LAYERS: &[(&str, &[&str])] = &[
         ],
     ),
     (
+        "lockstep-faulty",
+        &["lockstep-bft", "lockstep-consensus", "lockstep-engine", "lockstep-proof", "lockstep-types", "lockstep-wal"],
+    ),
+    (
         "lockstep-simulator",
         &[
+            "lockstep-bft",
             "lockstep-consensus",
             "lockstep-engine",
+            "lockstep-faulty",
             "lockstep-machine",
+            "lockstep-proof",
             "lockstep-session",
             "lockstep-tally",
             "lockstep-types",

@@ -1,0 +1,65 @@
+//! Serves corrupt chunks, announces and serves a forged snapshot, and sends false execution digests.
+
+use bytes::Bytes;
+use lockstep_engine::Event;
+use lockstep_engine::snapshot_files::manifest::Manifest;
+use lockstep_types::{Digest, SnapshotRef};
+
+use super::*;
+
+#[derive(Default)]
+pub(super) struct WrongSnapshot {
+    /// The digest of the engine's newest manifest.
+    real: Option<Digest>,
+    /// An altered copy of a manifest. Its chunks are those of the original.
+    forged: Option<(SnapshotRef, Bytes)>,
+}
+
+impl WrongSnapshot {
+    fn forge(&mut self, real: &Bytes) {
+        let Ok(mut manifest) = Manifest::decode(real.clone()) else { return };
+        // The highest hash makes this snapshot sort above the real one.
+        manifest.block.hash = Digest::from_bytes([0xff; 32]);
+        self.forged = Some((manifest.reference(), manifest.encode()));
+    }
+}
+
+impl Behaviour for WrongSnapshot {
+    fn on_receive_other(&mut self, context: &mut Context, from: Slot, message: &PeerMessage) -> bool {
+        let (PeerMessage::FetchChunk { digest }, Some((snapshot, bytes))) = (message, &self.forged) else {
+            return true;
+        };
+        if *digest == snapshot.manifest {
+            context.send_other(from, PeerMessage::Chunk { digest: *digest, bytes: Some(bytes.clone()) });
+        }
+        *digest != snapshot.manifest
+    }
+
+    fn on_send_other(&mut self, context: &mut Context, to: Slot, message: &PeerMessage) -> bool {
+        let mut message = message.clone();
+        match &mut message {
+            PeerMessage::Snapshots { kept, .. } => {
+                if let Some(digest) = kept.last().map(|newest| newest.manifest)
+                    && self.real.replace(digest) != Some(digest)
+                {
+                    // The engine's reply to this request reveals the manifest.
+                    let (epoch, message) = (context.configuration.epoch(), PeerMessage::FetchChunk { digest });
+                    context.injected.push(Event::Peer { from: to, epoch, message });
+                }
+                kept.splice(..0, self.forged.iter().map(|(snapshot, _)| *snapshot));
+            }
+            PeerMessage::Chunk { digest, bytes: Some(bytes) } => {
+                if self.real == Some(*digest) {
+                    self.forge(bytes);
+                }
+                if context.percent(50) {
+                    *bytes = bytes.iter().map(|byte| byte ^ 1).collect();
+                }
+            }
+            PeerMessage::Digests { digests, .. } => digests.fill_with(|| context.random_digest()),
+            _ => {}
+        }
+        context.send_other(to, message);
+        false
+    }
+}
