@@ -7,9 +7,9 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use lockstep_consensus::Moment;
-use lockstep_proof::{Body, Frame};
+use lockstep_proof::{Body, Frame, PublicKey, Request};
 use lockstep_types::limits::BLOCK_COMMANDS_MAX;
-use lockstep_types::{Block, Digest, Height, Slot};
+use lockstep_types::{Block, Capacity, Digest, Height, Slot};
 
 use crate::{Fault, Message, Replica};
 
@@ -22,6 +22,9 @@ const REQUEST_OVERHEAD: usize = 32;
 const RECENT_MAX: usize = 16_384;
 /// The bytes of a body that are not frames: their count, and the snapshot marker.
 const BODY_OVERHEAD: usize = 9;
+
+/// The number of blocks by which a replica may lag and still know whether its last capacity report is outdated.
+const REPORT_LAG_MAX: u64 = 8;
 
 // These times are in units of the propose timeout.
 /// A relayed frame is overdue after this time, if a block had space for it.
@@ -131,13 +134,6 @@ impl Mempool {
         }
     }
 
-    /// Drops the frames that `keep` rejects.
-    pub fn retain(&mut self, keep: impl Fn(&Frame) -> bool) {
-        let frames = self.queue.values().map(|pending| &pending.frame);
-        let ids: Vec<Digest> = frames.filter(|frame| !keep(frame)).map(Frame::id).collect();
-        ids.into_iter().for_each(|id| self.remove(id));
-    }
-
     pub fn on_decided(&mut self, height: Height, body: &Body) {
         for id in body.frames.iter().map(Frame::id) {
             self.remove(id);
@@ -225,8 +221,33 @@ impl Mempool {
 }
 
 impl Replica {
+    fn is_authorized(&self, key: &PublicKey) -> bool {
+        self.client_keys.contains(key) || self.admin.matches(key) || self.config().slot_of(key.replica_id()).is_some()
+    }
+
+    /// Sets the keys whose frames are admitted, apart from those of the admin and the members.
+    pub fn set_client_keys(&mut self, keys: BTreeSet<PublicKey>) {
+        self.client_keys = keys;
+        let frames = self.mempool.queue.values().map(|pending| &pending.frame);
+        let revoked: Vec<Digest> = frames.filter(|frame| !self.is_authorized(&frame.signer())).map(Frame::id).collect();
+        revoked.into_iter().for_each(|id| self.mempool.remove(id));
+    }
+
+    /// Submits this replica's capacity, unless it has just done so or lags. The host repeats this until it is executed.
+    pub fn report_capacity(&mut self, now: Moment, capacity: Capacity) {
+        self.now = now;
+        if now < self.report_at || self.leader().is_none() || self.network_head().above(self.applied) > REPORT_LAG_MAX {
+            return;
+        }
+        self.report_at = now.plus(self.options.timeout.saturating_mul(2));
+        // A report is executed above this height, so the next one has a higher number, even after a restart.
+        let (sequence, request) = (self.voting.height.get(), Request::ReportCapacity(capacity).encode());
+        let frame = Frame::sign(self.service, &*self.signer, [0; 16], sequence, &[request]).expect("a report is small");
+        let _ = self.admit(self.me, frame);
+    }
+
     pub(crate) fn admit(&mut self, source: Slot, frame: Frame) -> Result<(), NotAdmitted> {
-        if !self.client_keys.contains(&frame.signer()) && !self.admin.matches(&frame.signer()) {
+        if !self.is_authorized(&frame.signer()) {
             return Err(NotAdmitted::Unauthorized);
         }
         if BODY_OVERHEAD + 4 + frame.as_bytes().len() > self.options.block_bytes {

@@ -50,6 +50,8 @@ pub struct Replica {
     /// The last reading of the wall clock, and when it was taken.
     clock: Option<(Moment, LogTime)>,
     status_at: Moment,
+    /// The earliest time for the next capacity report.
+    pub(crate) report_at: Moment,
 
     pub(crate) chain: Chain,
     /// The proven configurations, which may be newer than the chain's.
@@ -107,6 +109,7 @@ impl Replica {
             started_at: now,
             clock: None,
             status_at: now,
+            report_at: now,
             voting: Voting::new(now, head.next(), chain.newest(), me, proposer::proposer(&chain, 0)),
             chain,
             history,
@@ -226,13 +229,6 @@ impl Replica {
     /// Notes the last height that the host has executed.
     pub fn on_applied(&mut self, height: Height) {
         self.applied = height;
-    }
-
-    /// Sets the keys whose frames are admitted, apart from the admin key.
-    pub fn set_client_keys(&mut self, keys: BTreeSet<PublicKey>) {
-        let admin = self.admin;
-        self.mempool.retain(|frame| keys.contains(&frame.signer()) || admin.matches(&frame.signer()));
-        self.client_keys = keys;
     }
 
     /// Sets the microseconds after the last block at which the state machine needs another one for a timer.

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use lockstep_types::codec::{ByteString, Reader, Writer};
 use lockstep_types::limits::{IDEMPOTENCY_KEY_BYTES_MAX, REQUEST_BYTES_MAX};
 use lockstep_types::{
-    Change, Command, DecodeError, Deployment, Epoch, FeatureLevel, MachineEvent, MachineStatus, SessionId,
+    Capacity, Change, Command, DecodeError, Deployment, Epoch, FeatureLevel, MachineEvent, MachineStatus, SessionId,
 };
 
 use crate::{Encoding, PublicKey};
@@ -18,6 +18,7 @@ const CLIENT_KEYS: u8 = 68;
 const ADD_CLIENT_KEY: u8 = 69;
 const REVOKE_CLIENT_KEY: u8 = 70;
 const CHANGE_MEMBERS: u8 = 71;
+const REPORT_CAPACITY: u8 = 72;
 
 /// One request in a frame. A faulty replica can put a frame into the log again, so no request has an effect twice.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -57,6 +58,8 @@ pub enum Request<B = Bytes> {
         /// The current epoch. The change is refused in any other.
         epoch: Epoch,
     },
+    /// States what a member can hold, for the automatic quota. It is the only request that a replica's key may sign.
+    ReportCapacity(Capacity),
 }
 
 impl Request {
@@ -76,6 +79,7 @@ impl Request {
             Request::AddClientKey(key) => out.u8(ADD_CLIENT_KEY).raw(&key.0),
             Request::RevokeClientKey(key) => out.u8(REVOKE_CLIENT_KEY).raw(&key.0),
             Request::ChangeMembers { change, epoch } => out.u8(CHANGE_MEMBERS).u64(epoch.get()).bytes(&change.encode()),
+            Request::ReportCapacity(capacity) => capacity.write(out.u8(REPORT_CAPACITY)),
         };
         out.finish().into()
     }
@@ -114,6 +118,7 @@ impl<B: ByteString> Request<B> {
                 epoch: reader.epoch("epoch")?,
                 change: Change::decode(Bytes::copy_from_slice(&reader.bytes("change")?))?,
             },
+            REPORT_CAPACITY => Request::ReportCapacity(Capacity::read(&mut reader)?),
             tag => return Err(DecodeError::UnknownTag { what: "request", tag }),
         };
         reader.finish("request").map(|()| request)

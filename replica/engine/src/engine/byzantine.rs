@@ -8,7 +8,7 @@
 use lockstep_bft::{BLOCKS_MAX, Effects, Message, NotAdmitted};
 use lockstep_consensus::{Moment, Serve};
 use lockstep_proof::{CertifiedBlock, EpochChange, Frame, History, ProofError, Verified};
-use lockstep_types::{Height, LogTime, Slot};
+use lockstep_types::{Capacity, Height, LogTime, Slot};
 use lockstep_wal::Disk;
 
 use super::Engine;
@@ -19,6 +19,15 @@ use crate::ticker;
 
 /// The number of blocks by which the execution of a healthy replica follows the decisions of a busy service.
 const NORMAL_LAG: u64 = 2;
+
+/// What the engine remembers of a Byzantine service's state, because a task may have the state itself.
+#[derive(Debug, Default)]
+pub(super) struct SignedState {
+    /// The admin sequence number of the state whose client keys consensus has.
+    admin_sequence: u64,
+    /// This replica's last executed capacity report.
+    pub capacity: Option<Capacity>,
+}
 
 impl<D: Disk> Engine<D> {
     /// Returns true if the service has the Byzantine fault model.
@@ -115,11 +124,12 @@ impl<D: Disk> Engine<D> {
         self.apply_byzantine_effects();
     }
 
-    /// Tells consensus which keys the state authorizes, if that may have changed.
-    pub(super) fn update_client_keys(&mut self) {
+    /// Reads the [`SignedState`], and tells consensus which keys are authorized if that may have changed.
+    pub(super) fn update_signed_state(&mut self) {
         if let Some((bft, executor)) = self.consensus.bft_mut().zip(self.execution.executor()) {
+            self.signed_state.capacity = bft.config().member(bft.me()).and_then(|me| executor.capacity_report(me));
             let sequence = executor.admin_sequence();
-            if std::mem::replace(&mut self.admin_sequence, sequence) != sequence {
+            if std::mem::replace(&mut self.signed_state.admin_sequence, sequence) != sequence {
                 bft.set_client_keys(executor.client_keys().collect());
             }
         }

@@ -162,7 +162,7 @@ impl<D: Disk> Engine<D> {
 
     /// Reports the executor's height, digest and client keys to consensus.
     pub(super) fn step_applied(&mut self, now: Moment) {
-        self.update_client_keys();
+        self.update_signed_state();
         let summary = self.execution.summary();
         self.step(now, Input::Applied { height: summary.applied, digest: summary.digest });
     }

@@ -60,6 +60,7 @@ use crate::snapshots::Snapshots;
 use crate::space::Space;
 use crate::ticker::Ticker;
 
+use byzantine::SignedState;
 pub use events::Event;
 pub use options::{BatchLimits, EngineOptions};
 pub use start::StartError;
@@ -96,8 +97,7 @@ pub struct Engine<D: Disk> {
     snapshots_unchecked: bool,
     /// The last value that consensus received in [`Input::Fence`].
     is_fenced: bool,
-    /// The admin sequence number of the state whose client keys Byzantine consensus has.
-    admin_sequence: u64,
+    signed_state: SignedState,
 
     limits: BatchLimits,
     /// The number of blocks by which a follower may lag and still be ready.

@@ -14,7 +14,11 @@ impl<D: Disk> Engine<D> {
         let (storage, state, is_halted) = (self.storage(), self.execution.summary(), self.divergence.is_halted());
         let (report, is_tight) = self.space.on_measured(now, resources, &storage, state, is_halted, &self.consensus);
         self.snapshots.set_disk_tight(is_tight);
-        if self.is_byzantine() {
+        if let Some(bft) = self.consensus.bft_mut() {
+            let capacity = report.to_signed(self.signed_state.capacity);
+            if Some(capacity) != self.signed_state.capacity {
+                bft.report_capacity(now, capacity);
+            }
             return;
         }
         // An older release closes the stream on a message that it does not know.
@@ -27,9 +31,7 @@ impl<D: Disk> Engine<D> {
 
     pub(super) fn usage(&self) -> Usage {
         let state = self.execution.summary();
-        let usage = self.space.usage(state, self.features.allows(FeatureLevel::QUOTAS, state.level, &self.consensus));
-        // The automatic quota rests on the leader's word, so the Byzantine model has only the explicit one.
-        if self.is_byzantine() { Usage { quota_bytes: state.quota.bytes(), ..usage } } else { usage }
+        self.space.usage(state, self.features.allows(FeatureLevel::QUOTAS, state.level, &self.consensus))
     }
 
     fn storage(&self) -> Storage {

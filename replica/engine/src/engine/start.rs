@@ -14,6 +14,7 @@ use lockstep_types::{BlockRef, FaultModel, Genesis, ReplicaId};
 use lockstep_wal::{Disk, RECORD_OVERHEAD};
 use thiserror::Error;
 
+use super::byzantine::SignedState;
 use super::step::HeldMessages;
 use super::{Engine, EngineOptions};
 use crate::consensus::{ByzantineConsensus, Consensus, ConsensusView, CrashConsensus, Protocol};
@@ -172,7 +173,7 @@ impl<D: Disk> Engine<D> {
             apply_deferred: false,
             snapshots_unchecked: false,
             is_fenced: false,
-            admin_sequence: 0,
+            signed_state: SignedState::default(),
             limits: options.batch_limits,
             ready_lag_max: 2 * window,
         };

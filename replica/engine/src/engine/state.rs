@@ -54,10 +54,12 @@ impl<D: Disk> Engine<D> {
         self.snapshots.report_damage(&mut self.outbox);
     }
 
-    /// Returns whether new snapshots are needed to replace damaged files. A halted replica takes no snapshots and does
+    /// Returns whether new snapshots are needed to replace damaged files or to free space. A halted replica takes no snapshots and does
     /// not compact its log, so they would not help it.
     fn wants_snapshots(&self, now: Moment) -> bool {
-        !self.divergence.is_halted() && self.scrubber.wants_snapshots(now, &self.log, &self.snapshots)
+        // In the crash model, the space report carries this wish.
+        let needs_space = self.is_byzantine() && self.space.wants_snapshot();
+        !self.divergence.is_halted() && (needs_space || self.scrubber.wants_snapshots(now, &self.log, &self.snapshots))
     }
 
     pub(super) fn announce_snapshots(&mut self, now: Moment, audience: Audience) {

@@ -9,7 +9,8 @@
 //! - It holds writes back while a disk has no space for them, and refuses them if that lasts.
 //! - It continues without a voter whose disk stays full while a quorum has ample space.
 //!
-//! Without measurements the component does nothing.
+//! Without measurements the component does nothing. In the Byzantine model nobody may act on a peer's report, so each
+//! member signs its own capacity into the log instead.
 //!
 //! | Module | Contents |
 //! |---|---|
@@ -77,6 +78,13 @@ pub struct SpaceReport {
     pub level: DiskLevel,
     /// Set to the applied height if a new snapshot would free space that the replica needs.
     pub wants_snapshot: Option<Height>,
+}
+
+impl SpaceReport {
+    /// Returns the capacity that a member of a Byzantine service should sign, given the one that it has signed before.
+    pub(crate) fn to_signed(self, signed: Option<Capacity>) -> Capacity {
+        self.capacity.to_log(signed, 0, true, self.level > DiskLevel::Normal)
+    }
 }
 
 /// The size of the state against its quota, and the space on this replica's volume.
@@ -221,6 +229,11 @@ impl Space {
     fn others_are_a_quorum(&self, now: Moment, consensus: &impl ConsensusView) -> bool {
         let others = self.fresh_reports(now).map(|(slot, _)| slot).filter(|slot| !self.left_behind.contains(slot));
         consensus.is_quorum(&others.collect())
+    }
+
+    /// Returns whether a new snapshot would free space that this replica needs.
+    pub fn wants_snapshot(&self) -> bool {
+        self.own.is_some_and(|(_, report)| report.wants_snapshot.is_some())
     }
 
     /// Returns whether the leader should make a plan even if it has nothing else to propose.

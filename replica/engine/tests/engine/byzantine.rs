@@ -4,7 +4,7 @@ use std::fs;
 
 use bytes::Bytes;
 use lockstep_bft::{Fault, Message, Status};
-use lockstep_engine::{EngineOptions, Event, FrameRefusal, PeerMessage, key};
+use lockstep_engine::{EngineOptions, Event, FrameRefusal, PeerMessage, Resources, key};
 use lockstep_proof::{Ballot, Certificate, EpochChange, Request, SecretKey, Signer, Step, decode_client_keys};
 use lockstep_types::kv::KvRequest;
 use lockstep_types::{Change, Command, Digest, Epoch, FailureCode, Height, Invalid, Outcome};
@@ -270,4 +270,25 @@ fn retries_of_a_large_reply_do_not_multiply_it_without_bound() {
         let outcomes = group.outcomes(1, token).unwrap();
         assert!(matches!(outcomes[0], Outcome::Replied { .. }) && matches!(outcomes[23], Outcome::OverWindow { .. }));
     }
+}
+
+#[test]
+fn automatic_quota_ignores_the_smallest_and_the_largest_voter() {
+    let mut group = start();
+    let mut session = group.open_session(1, ADMIN);
+    let measure = |group: &mut Group, number: u32, mib: u64, expected: u64| {
+        let resources = Resources { memory_bytes: Some(mib << 20), disk_free_bytes: u64::MAX, ..Resources::default() };
+        run(group, 1_100);
+        group.deliver(number, Event::Measured(resources));
+        run(group, 50);
+        let usage = group.status(2).usage;
+        assert_eq!(usage.quota_bytes.filter(|_| usage.is_quota_logged), Some(expected << 20).filter(|_| expected > 0));
+    };
+    measure(&mut group, 1, 332, 0);
+    measure(&mut group, 4, 1, 0);
+    measure(&mut group, 2, 632, 100);
+    measure(&mut group, 3, 632, 100);
+    measure(&mut group, 4, 1 << 20, 200);
+    // A replica's key authorizes nothing else.
+    assert_eq!(failure(group.signed(1, 4, session.next(put()))), FailureCode::NotAuthorized);
 }

@@ -210,8 +210,8 @@ impl Executor {
         commands: &[impl AsRef<[u8]>],
     ) -> Result<Applied, Unavailable> {
         assert!(header.height == self.applied.next(), "block {} applied after {}", header.height, self.applied);
-        if let Some(admin) = self.origin.admin {
-            return self.apply_signed(admin, header, hash, commands);
+        if let Some((admin, first)) = self.origin.byzantine.clone() {
+            return self.apply_signed(admin, &first, header, hash, commands);
         }
         let instances = self.instances_for(commands)?;
         self.system.store.begin();

@@ -7,7 +7,10 @@
 use bytes::Bytes;
 use lockstep_proof::{AdminPin, FrameParts, PublicKey, Request};
 use lockstep_types::limits::SESSION_WINDOW;
-use lockstep_types::{BlockHeader, Command, Digest, Failure, FailureCode, LogTime, Outcome, SessionId, planted};
+use lockstep_types::{
+    BlockHeader, Capacity, Command, Configuration, Digest, Failure, FailureCode, LogTime, Outcome, ReplicaId,
+    SessionId, planted,
+};
 
 use super::filter::{Batch, MALFORMED};
 use super::run::{Work, outcome_bytes};
@@ -34,7 +37,7 @@ struct Authority {
 impl Executor {
     /// Returns true if the service has the Byzantine fault model, so that its blocks consist of frames.
     pub fn is_byzantine(&self) -> bool {
-        self.origin.admin.is_some()
+        self.origin.byzantine.is_some()
     }
 
     /// Returns the authorized client keys of a Byzantine service.
@@ -47,9 +50,15 @@ impl Executor {
         self.system.admin_sequence()
     }
 
+    /// Returns the last capacity that a member of a Byzantine service has reported.
+    pub fn capacity_report(&self, replica: ReplicaId) -> Option<Capacity> {
+        self.system.capacity_report(replica).map(|(_, capacity)| capacity)
+    }
+
     pub(super) fn apply_signed(
         &mut self,
         admin: AdminPin,
+        first: &Configuration,
         header: &BlockHeader,
         hash: Digest,
         entries: &[impl AsRef<[u8]>],
@@ -65,6 +74,9 @@ impl Executor {
 
         let mut batch = Batch { work: Vec::new(), owners: Vec::new() };
         let mut verdicts = vec![batch.push(Work::Tick { elapsed: self.elapsed_until(header.log_time) }, None)];
+        if let Some(change) = &header.change {
+            self.system.change_members(first, change);
+        }
         let mut recalled_bytes = 0;
         for frame in &frames {
             let authority = self.authorize(admin, frame);
@@ -73,6 +85,11 @@ impl Executor {
                 let verdict = match Request::decode(*request) {
                     Ok(request) if recalled_bytes > REPEATED_BYTES_MAX && session_of(&request).is_some() => {
                         Verdict::Decided(RETRY)
+                    }
+                    Ok(Request::ReportCapacity(report)) => {
+                        let (replica, sequence) = (frame.signature.signer.replica_id(), frame.admin_sequence);
+                        let is_member = self.system.report_capacity(first, replica, sequence, report);
+                        decided(is_member.then_some(()).ok_or(FailureCode::NotAuthorized))
                     }
                     Ok(request) => self.filter_signed(at, request, &authority, header, &mut batch),
                     Err(_) => MALFORMED,
@@ -149,7 +166,7 @@ impl Executor {
                 command @ (Command::CloseSession { .. } | Command::Execute { .. } | Command::Resolve { .. }),
             ) => self.filter_decoded(at, command, batch),
             Request::Command(command) if needs_admin => self.filter_decoded(at, command, batch),
-            Request::Command(_) => MALFORMED,
+            Request::Command(_) | Request::ReportCapacity(_) => MALFORMED,
             Request::Keyed { session, sequence, acknowledged, key, body } => {
                 match self.sessions.execute(at, session, sequence, acknowledged, batch.work.len()) {
                     Verdict::Execute => batch.push(Work::Idempotent { key, request: body }, Some((session, sequence))),

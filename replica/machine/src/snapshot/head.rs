@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use lockstep_proof::AdminPin;
 use lockstep_types::codec::{Reader, Writer};
-use lockstep_types::{DecodeError, Digest, FeatureLevel, Genesis, Height, ServiceId};
+use lockstep_types::{Configuration, DecodeError, Digest, FeatureLevel, Genesis, Height, ServiceId};
 
 use super::error::Fault;
 use super::{COUNT_MAX, FORMAT};
@@ -33,8 +33,9 @@ pub(crate) struct Origin {
     pub sessions_max: u32,
     pub reply_bytes_max: u64,
     pub snapshot_bytes: u64,
-    /// Set in the Byzantine model. A snapshot does not store it, because the service id covers it.
-    pub admin: Option<AdminPin>,
+    /// The admin key and the first members of a Byzantine service. A snapshot does not store them, because the service
+    /// id covers them.
+    pub byzantine: Option<(AdminPin, Configuration)>,
 }
 
 impl From<&Genesis> for Origin {
@@ -45,7 +46,7 @@ impl From<&Genesis> for Origin {
             sessions_max: genesis.sessions_max,
             reply_bytes_max: genesis.reply_bytes_max,
             snapshot_bytes: genesis.snapshot_bytes,
-            admin: AdminPin::of(genesis),
+            byzantine: AdminPin::of(genesis).map(|admin| (admin, genesis.configuration())),
         }
     }
 }

@@ -6,6 +6,8 @@
 //!
 //! | Module | Key | Value |
 //! |---|---|---|
+//! | `capacity` | `m` | The members, once they have changed |
+//! | `capacity` | `r`, replica id | The sequence number and content of its last report |
 //! | `client_keys` | `a`, public key | The key's number |
 //! | `client_keys` | `b` | The last admin sequence number, and the last key number |
 //! | `code` | `c`, code id, offset | A chunk of packed code |
@@ -18,6 +20,7 @@
 //! All of this state is empty at [`FeatureLevel::BASE`]. A snapshot is checked entry by entry, but not across tables,
 //! so the code here tolerates a missing counterpart.
 
+mod capacity;
 mod client_keys;
 mod code;
 mod events;
@@ -110,6 +113,8 @@ impl System {
     /// Validates and inserts an entry from a snapshot.
     pub fn restore(&mut self, key: Arc<[u8]>, value: Bytes) -> Result<(), &'static str> {
         match key.split_first() {
+            Some((&capacity::MEMBERS, rest)) => capacity::check_members(rest, &value)?,
+            Some((&capacity::REPORTS, rest)) => capacity::check_report(rest, &value)?,
             Some((&client_keys::KEYS, rest)) => client_keys::check_key(rest, &value)?,
             Some((&client_keys::COUNTERS, rest)) => client_keys::check_counters(rest, &value)?,
             Some((&code::CHUNKS, rest)) => code::check(rest)?,
