@@ -13,6 +13,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use lockstep_consensus::RoleName;
 use lockstep_engine::{self as engine, Cause, DivergenceStatus, IdentityError, SnapshotStatus};
+use lockstep_proof::Encoding;
 use lockstep_types::{Genesis, Height, NotReadyCode, Slot};
 use lockstep_wire::convert::{id_bytes, optional_replica_id};
 use lockstep_wire::{
@@ -42,16 +43,30 @@ pub(crate) struct AdminService {
 
 impl AdminService {
     async fn authorize(&self, metadata: &MetadataMap) -> Result<(), Status> {
-        let metadata = metadata.get("authorization").and_then(|value| value.to_str().ok());
-        let token = metadata.and_then(|value| value.strip_prefix("Bearer ")).unwrap_or_default();
-        match self.process.token.matches(token).await {
-            Ok(true) => Ok(()),
-            Ok(false) if token.is_empty() => Err(Status::unauthenticated(
-                "this call needs the service's admin token in the metadata key authorization, as `Bearer TOKEN`",
-            )),
-            Ok(false) => Err(Status::unauthenticated("invalid admin token")),
-            Err(reason) => Err(Status::unauthenticated(reason)),
+        self.process.token.authorize(metadata).await
+    }
+
+    /// Authorizes a call that changes the replicated state. Replicas can read the token, so the Byzantine model takes
+    /// such a request only in a signed frame.
+    async fn authorize_command(&self, metadata: &MetadataMap) -> Result<(), Status> {
+        if self.process.args.is_byzantine() {
+            return Err(clients::not_executed(Status::invalid_argument(clients::UNSIGNED_ADMIN_CALL)));
         }
+        self.authorize(metadata).await
+    }
+
+    /// Decodes a genesis, and checks that it has the fault model for which this replica was started.
+    fn checked_genesis(&self, bytes: Bytes) -> Result<Genesis, Status> {
+        let genesis = decode_genesis(bytes)?;
+        if genesis.fault_model == self.process.args.fault_model {
+            return Ok(genesis);
+        }
+        let (theirs, ours) =
+            if self.process.args.is_byzantine() { ("crash", "byzantine") } else { ("byzantine", "crash") };
+        Err(Status::failed_precondition(format!(
+            "the genesis has the fault model {theirs}, but this replica runs with --fault-model {ours}; \
+             start it on an empty data directory with --fault-model {theirs}"
+        )))
     }
 
     /// Returns the running replica, if its service runs uploaded code.
@@ -82,6 +97,7 @@ impl AdminService {
             return StatusReport::new(base, Some(NotReadyCode::NotBootstrapped));
         };
         let (code, reason) = match &process.startup_identity.retired {
+            _ if process.key.is_destroyed() => (NotReadyCode::Removed, "was permanently removed from the service"),
             None => (NotReadyCode::Starting, "is starting and still loading its data"),
             Some(_) => (NotReadyCode::Retired, "is retired because its data was rolled back"),
         };
@@ -99,6 +115,10 @@ impl AdminService {
     async fn status_of(&self, running: &Running, base: ReplicaStatus) -> StatusReport {
         let status = running.core.fresh_status().await;
         let usage = quota::usage(&status);
+        let byzantine = status.byzantine.as_ref().map(|byzantine| v1::ByzantineStatus {
+            round: byzantine.round,
+            evidence: byzantine.evidence.iter().map(Encoding::encode).collect(),
+        });
         let (code, not_ready) = if self.process.stage() > Stage::Up {
             (Some(NotReadyCode::Stopping), Some("is shutting down".to_owned()))
         } else {
@@ -146,6 +166,7 @@ impl AdminService {
         };
         let mut report = StatusReport::new(status, code);
         report.usage = Some(usage);
+        report.byzantine = byzantine;
         report.timer_failure = running.core.timer_failure.get();
         report.machine = running.core.view().map(|view| view.status().clone());
         report
@@ -159,6 +180,8 @@ impl AdminService {
             Status::invalid_argument(format!("replica {replica} is not a voter of service {service}"))
         };
         let slot = target.map(|target| config.slot_of(target).ok_or_else(|| not_a_voter(target))).transpose()?;
+        // In the Byzantine model, the voters lead in a fixed order.
+        let slot = slot.filter(|_| !self.process.args.is_byzantine());
         let status = running.core.fresh_status().await;
         // The new leader may have joined through a membership change that this replica has not seen yet.
         let done = |leader| match running.peers.locate(leader).map(|leader| leader.replica) {
@@ -217,12 +240,15 @@ impl v1::admin_server::Admin for AdminService {
         let mut report = self.current_status().await;
         report.connections = Some(self.process.connections.status());
         report.corruption = self.process.metrics.corruption();
+        if self.process.args.is_byzantine() {
+            report.byzantine.get_or_insert_default();
+        }
         Ok(Response::new(report.into()))
     }
 
     async fn genesis(&self, request: Request<v1::GenesisRequest>) -> Result<Response<v1::GenesisResponse>, Status> {
         self.authorize(request.metadata()).await?;
-        let genesis = decode_genesis(request.into_inner().genesis)?;
+        let genesis = self.checked_genesis(request.into_inner().genesis)?;
         match self.process.adopt(genesis).await {
             Ok(created) => Ok(Response::new(v1::GenesisResponse { created })),
             Err(error) => Err(refused(&error)),
@@ -240,7 +266,7 @@ impl v1::admin_server::Admin for AdminService {
     async fn join(&self, request: Request<v1::JoinRequest>) -> Result<Response<v1::JoinResponse>, Status> {
         self.authorize(request.metadata()).await?;
         let v1::JoinRequest { genesis, slot } = request.into_inner();
-        let genesis = decode_genesis(genesis)?;
+        let genesis = self.checked_genesis(genesis)?;
         match self.process.join(genesis, Slot::new(slot)).await {
             Ok(created) => Ok(Response::new(v1::JoinResponse { created })),
             Err(error) => Err(refused(&error)),
@@ -251,7 +277,7 @@ impl v1::admin_server::Admin for AdminService {
         &self,
         request: Request<v1::ChangeMembersRequest>,
     ) -> Result<Response<v1::ChangeMembersResponse>, Status> {
-        self.authorize(request.metadata()).await?;
+        self.authorize_command(request.metadata()).await?;
         let Some(running) = self.process.running() else {
             return Err(Status::unavailable(format!("{}; ask the leader", self.process.not_running_reason())));
         };
@@ -271,13 +297,13 @@ impl v1::admin_server::Admin for AdminService {
         &self,
         request: Request<v1::TakeSnapshotRequest>,
     ) -> Result<Response<v1::TakeSnapshotResponse>, Status> {
-        self.authorize(request.metadata()).await?;
+        self.authorize_command(request.metadata()).await?;
         let height = clients::snapshot_point(&self.process, SNAPSHOT_POINT_TIMEOUT).await?;
         Ok(Response::new(v1::TakeSnapshotResponse { height: height.get() }))
     }
 
     async fn set_quota(&self, request: Request<v1::SetQuotaRequest>) -> Result<Response<v1::SetQuotaResponse>, Status> {
-        self.authorize(request.metadata()).await?;
+        self.authorize_command(request.metadata()).await?;
         quota::set(&self.process, request.into_inner()).await.map(Response::new)
     }
 
@@ -286,7 +312,7 @@ impl v1::admin_server::Admin for AdminService {
         request: Request<Streaming<v1::UploadCodeRequest>>,
     ) -> Result<Response<v1::UploadCodeResponse>, Status> {
         let (metadata, _, parts) = request.into_parts();
-        self.authorize(&metadata).await?;
+        self.authorize_command(&metadata).await?;
         self.running_code()?;
         upload::upload(&self.process, parts).await?;
         Ok(Response::new(v1::UploadCodeResponse {}))
@@ -296,7 +322,7 @@ impl v1::admin_server::Admin for AdminService {
         &self,
         request: Request<v1::ActivateCodeRequest>,
     ) -> Result<Response<v1::ActivateCodeResponse>, Status> {
-        self.authorize(request.metadata()).await?;
+        self.authorize_command(request.metadata()).await?;
         activate::activate(&self.process, self.running_code()?, request.into_inner()).await.map(Response::new)
     }
 }

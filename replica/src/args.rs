@@ -5,6 +5,8 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 
 use clap::ValueEnum;
+use clap::builder::{PossibleValuesParser, TypedValueParser};
+use lockstep_types::FaultModel;
 use lockstep_wire::limits;
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::filter::LevelFilter;
@@ -25,6 +27,18 @@ pub struct Args {
     /// Directory for the log, snapshots and identity. An empty directory creates a new replica
     #[arg(long, env = "LOCKSTEP_DATA_DIR", value_name = "DIR")]
     pub data_dir: PathBuf,
+
+    /// Fault model of the service. A Byzantine replica creates a signing key in its data directory and uses TLS with
+    /// its peers. The model cannot change after the first start
+    #[arg(
+        long,
+        env = "LOCKSTEP_FAULT_MODEL",
+        value_name = "MODEL",
+        default_value = "crash",
+        ignore_case = true,
+        value_parser = PossibleValuesParser::new(["crash", "byzantine"]).map(fault_model)
+    )]
+    pub fault_model: FaultModel,
 
     /// Address on which to serve clients (gRPC and HTTP), admin calls, health checks and gRPC reflection. In all
     /// three listen addresses, 0.0.0.0 and [::] both mean all IPv4 and IPv6 addresses
@@ -127,6 +141,11 @@ pub struct Args {
     /// Exit when this process is not the replica's parent any more
     #[arg(long, hide = true, value_name = "PID")]
     pub parent_pid: Option<i32>,
+
+    /// Faulty behaviours of this Byzantine replica, for tests
+    #[cfg(feature = "faulty")]
+    #[arg(long, env = "LOCKSTEP_FAULTY", value_name = "NAME,...")]
+    pub faulty: Option<String>,
 }
 
 /// The format of log lines.
@@ -139,6 +158,10 @@ pub enum LogFormat {
     Json,
 }
 
+fn fault_model(name: String) -> FaultModel {
+    if name.eq_ignore_ascii_case("byzantine") { FaultModel::Byzantine } else { FaultModel::Crash }
+}
+
 fn any(port: u16) -> SocketAddr {
     SocketAddr::from((Ipv4Addr::UNSPECIFIED, port))
 }
@@ -147,6 +170,7 @@ impl Default for Args {
     fn default() -> Self {
         Args {
             data_dir: PathBuf::new(),
+            fault_model: FaultModel::Crash,
             client_listen: any(limits::CLIENT_PORT),
             peer_listen: any(limits::PEER_PORT),
             metrics_listen: any(limits::METRICS_PORT),
@@ -169,6 +193,8 @@ impl Default for Args {
             retain_bytes: 256 << 20,
             shutdown_delay_ms: None,
             parent_pid: None,
+            #[cfg(feature = "faulty")]
+            faulty: None,
         }
     }
 }
@@ -224,6 +250,10 @@ impl Args {
             None if bound.ip().is_unspecified() => String::new(),
             None => bound.to_string(),
         }
+    }
+
+    pub(crate) fn is_byzantine(&self) -> bool {
+        self.fault_model == FaultModel::Byzantine
     }
 
     /// Returns the election timeout.

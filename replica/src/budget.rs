@@ -62,6 +62,11 @@ impl Account {
         Account(Arc::new(Budgets { own: Budget::new(ALLOWANCE_BYTES), shared: Arc::clone(shared) }))
     }
 
+    /// Returns a number that no other open connection has.
+    pub fn id(&self) -> usize {
+        Arc::as_ptr(&self.0).addr()
+    }
+
     /// Returns a charge of no bytes.
     pub fn empty_charge(&self) -> Charge {
         Charge { account: self.clone(), own: 0, shared: 0 }

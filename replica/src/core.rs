@@ -8,7 +8,11 @@
 //! The loop also publishes the engine's [`Status`], which health checks, metrics and admin calls read, and the state
 //! machine's events and code ([`machine`]).
 
+mod byzantine;
 mod callers;
+#[cfg_attr(feature = "faulty", path = "core/faulty.rs")]
+mod conduct;
+mod frames;
 mod machine;
 mod queues;
 mod rate_limit;
@@ -31,7 +35,11 @@ use lockstep_wal::{Disk, FileDisk};
 use tokio::runtime::Handle;
 use tokio::sync::{mpsc, watch};
 
+use byzantine::FaultLog;
 use callers::Callers;
+pub(crate) use conduct::Conduct;
+use frames::FrameCallers;
+pub(crate) use frames::{ClientFrame, FrameAnswer, FrameReplyTo, FrameSink};
 use machine::MachineMonitor;
 pub(crate) use queues::{ClientRequest, Control, CoreHandle, PeerProcess, ReplyTo, Sink};
 use queues::{EventBatch, FromPeer, PeerBatch, Queues};
@@ -66,6 +74,7 @@ impl Drop for ExitOnPanic {
 /// The inputs for starting the core loop.
 pub(crate) struct CoreParts {
     pub engine: Engine<FileDisk>,
+    pub conduct: Conduct,
     /// Whether the state machine runs on the core thread, and so needs no execution thread.
     pub runs_inline: bool,
     pub disk: Arc<FileDisk>,
@@ -113,6 +122,7 @@ pub(crate) fn runtime() -> io::Result<Handle> {
 pub(crate) fn start(parts: CoreParts, runtime: &Handle) -> io::Result<(CoreHandle, Threads)> {
     let CoreParts {
         mut engine,
+        conduct,
         runs_inline,
         disk,
         clock,
@@ -141,9 +151,11 @@ pub(crate) fn start(parts: CoreParts, runtime: &Handle) -> io::Result<(CoreHandl
     let (jobs, snapshots) = job_runner::start(disk, handle.control.clone())?;
     let tasks = (!runs_inline).then(|| task_runner::start(handle.control.clone(), Arc::clone(&metrics))).transpose()?;
     let core = Core {
+        frames: FrameCallers::new(client_limits.pending_bytes, response_budget.clone(), Arc::clone(&metrics)),
         callers: Callers::new(client_limits.pending_bytes, response_budget, Arc::clone(&metrics)),
         recovering: engine.is_recovering(),
         engine,
+        conduct,
         clock,
         peers,
         metrics,
@@ -159,6 +171,7 @@ pub(crate) fn start(parts: CoreParts, runtime: &Handle) -> io::Result<(CoreHandl
         wake_at: clock.now(),
         trace: Trace::default(),
         rejections: RejectionLog::default(),
+        faults: FaultLog::default(),
     };
     runtime.spawn(async move {
         let _guard = ExitOnPanic;
@@ -174,6 +187,7 @@ pub(crate) fn start(parts: CoreParts, runtime: &Handle) -> io::Result<(CoreHandl
 /// The state of the core loop.
 struct Core<D: Disk> {
     engine: Engine<D>,
+    conduct: Conduct,
     clock: Clock,
     peers: Arc<Peers>,
     metrics: Arc<Metrics>,
@@ -186,6 +200,7 @@ struct Core<D: Disk> {
     tasks: Option<std::sync::mpsc::Sender<Task>>,
     machine: MachineMonitor,
     callers: Callers,
+    frames: FrameCallers,
     /// The engine's membership epochs when `peers` was last updated.
     epochs: (Epoch, Epoch, bool),
     retire: mpsc::UnboundedSender<String>,
@@ -195,6 +210,7 @@ struct Core<D: Disk> {
     recovering: bool,
     trace: Trace,
     rejections: RejectionLog,
+    faults: FaultLog,
 }
 
 impl<D: Disk> Core<D> {
@@ -215,20 +231,16 @@ impl<D: Disk> Core<D> {
             }
             queues.drain(&mut events);
             let now = self.clock.now();
-            if self.handle_events(now, &mut events).is_break() {
+            if self.handle_events(now, &mut events)?.is_break() {
                 return Ok(());
             }
             if let Some(reads) = self.callers.abandoned_reads(now) {
                 self.engine.handle(now, Event::Abandoned(reads));
             }
-            let output = self.engine.poll(now, Clock::wall())?;
+            let output = self.conduct.poll(&mut self.engine, now, Clock::wall())?;
             self.perform(now, output);
             let leader_changed = self.engine.leader(now) != self.publish.borrow().leader;
-            let members_changed = self.engine.epochs() != self.epochs;
-            if members_changed {
-                self.epochs = self.engine.epochs();
-                self.peers.update(&self.engine.membership());
-            }
+            let members_changed = self.update_peers();
             let divergence_changed = self.engine.divergence() != self.publish.borrow().divergence;
             if leader_changed || members_changed || divergence_changed || now.since(self.published) >= publish {
                 self.publish_status(now);
@@ -237,8 +249,21 @@ impl<D: Disk> Core<D> {
         }
     }
 
+    /// Copies the engine's membership to the peer table. Returns whether it has changed.
+    fn update_peers(&mut self) -> bool {
+        let has_changed = self.engine.epochs() != self.epochs;
+        if has_changed {
+            self.epochs = self.engine.epochs();
+            self.peers.update(&self.engine.membership());
+        }
+        if let Some((byzantine, history)) = self.peers.byzantine().zip(self.engine.history()) {
+            byzantine.update_history(history);
+        }
+        has_changed
+    }
+
     /// Passes a batch of events to the engine. Returns `Break` if the loop must stop.
-    fn handle_events(&mut self, now: Moment, events: &mut EventBatch) -> ControlFlow<()> {
+    fn handle_events(&mut self, now: Moment, events: &mut EventBatch) -> Result<ControlFlow<()>, ReadError> {
         let traced = trace::is_on();
         for control in events.control.drain(..) {
             match control {
@@ -256,8 +281,13 @@ impl<D: Disk> Core<D> {
                     }
                     let _ = reply.send(admitted);
                 }
-                Control::Status(reply) => drop(reply.send(self.engine.status(now))),
-                Control::Stop => return ControlFlow::Break(()),
+                Control::Status(reply) => drop(reply.send(self.conduct.status(&self.engine, now))),
+                Control::Epochs(changes, reply) => {
+                    self.learn_epochs(now, &changes);
+                    let _ = reply.send(());
+                }
+                Control::Blocks(after, reply) => drop(reply.send(self.read_blocks(now, after)?)),
+                Control::Stop => return Ok(ControlFlow::Break(())),
             }
         }
         for event in events.peers.drain(..) {
@@ -271,6 +301,7 @@ impl<D: Disk> Core<D> {
                     }
                     drop(share);
                 }
+                FromPeer::Verified(batch) => self.handle_verified(now, batch),
                 FromPeer::Disconnected(from) => self.engine.handle(now, Event::PeerDisconnected(from)),
             }
         }
@@ -289,10 +320,15 @@ impl<D: Disk> Core<D> {
                     self.engine.handle(now, Event::Request { token, operation, deadline });
                 }
             }
+            for frame in batch.frames {
+                if let Some(event) = self.frames.admit(now, self.callers.next_token(), frame) {
+                    self.conduct.handle(&mut self.engine, now, event);
+                }
+            }
             drop(batch.share);
         }
         self.metrics.observe_arrivals(commands, reads);
-        ControlFlow::Continue(())
+        Ok(ControlFlow::Continue(()))
     }
 
     /// Performs the I/O that the engine requested.
@@ -306,8 +342,8 @@ impl<D: Disk> Core<D> {
             task,
             view,
             replies,
-            receipts: _,
-            faults: _,
+            receipts,
+            faults,
             installed,
             rebuilt,
             applied,
@@ -331,6 +367,7 @@ impl<D: Disk> Core<D> {
             self.metrics.observe_rejection(&rejected.reject);
             self.rejections.record(now, rejected);
         }
+        faults.into_iter().for_each(|(peer, fault)| self.record_fault(now, peer, fault));
         if let Some(snapshot) = installed {
             tracing::info!(%snapshot, "installed a snapshot from a peer");
         }
@@ -382,6 +419,7 @@ impl<D: Disk> Core<D> {
             self.machine.publish(*view);
         }
         self.callers.answer(now, replies, &mut self.trace);
+        self.frames.answer(now, receipts);
     }
 
     /// Publishes the engine's status, updates the metrics and logs what changed since the last update.
@@ -412,6 +450,7 @@ impl<D: Disk> Core<D> {
             tracing::info!("log recovery finished");
         }
         usage::log_changes(&self.publish.borrow(), &status);
+        byzantine::log_evidence(&self.publish.borrow(), &status);
         self.machine.observe_stall(status.stall.as_deref());
         self.metrics.observe_status(&status);
         self.published = now;

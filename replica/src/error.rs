@@ -4,6 +4,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
+use lockstep_engine::key::KeyError;
 use lockstep_engine::log::ReadError;
 use lockstep_engine::{IdentityError, StartError};
 use thiserror::Error;
@@ -62,6 +63,9 @@ pub enum RunError {
     /// The identity in the data directory is unusable.
     #[error(transparent)]
     Identity(#[from] IdentityError),
+    /// The signing key in the data directory is unusable.
+    #[error(transparent)]
+    Key(#[from] KeyError),
     /// The engine cannot open the log or the state machine.
     #[error(transparent)]
     Start(#[from] StartError),

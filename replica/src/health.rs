@@ -20,14 +20,16 @@ use crate::process::{Process, Stage};
 
 /// The gRPC services of the client port, and the condition under which each is serving.
 pub(crate) const SERVICES: [(&str, Condition); 7] = [
-    ("lockstep.v1.Client", Condition::Ready),
+    ("lockstep.v1.Client", Condition::ReadyUnsigned),
     ("lockstep.v1.KeyValue", Condition::ReadyKeyValue),
-    ("lockstep.v1.Machine", Condition::Ready),
+    ("lockstep.v1.Machine", Condition::ReadyUnsigned),
     ("lockstep.v1.Admin", Condition::Live),
     ("grpc.health.v1.Health", Condition::Live),
     ("grpc.reflection.v1.ServerReflection", Condition::Live),
     ("grpc.reflection.v1alpha.ServerReflection", Condition::Live),
 ];
+/// The service that reflection lists only on a Byzantine replica.
+pub(crate) const BYZANTINE_SERVICE: (&str, Condition) = ("lockstep.v1.Byzantine", Condition::ReadyByzantine);
 /// The names for probes. The empty name stands for the server as a whole.
 const PROBES: [(&str, Condition); 3] =
     [("lockstep.live", Condition::Live), ("lockstep.ready", Condition::Ready), ("", Condition::Ready)];
@@ -45,8 +47,12 @@ const LIVE_TIMEOUT: Duration = Duration::from_secs(10);
 pub(crate) enum Condition {
     Live,
     Ready,
-    /// The replica is ready and runs the key-value store.
+    /// The replica is ready and has the crash model.
+    ReadyUnsigned,
+    /// It also runs the key-value store.
     ReadyKeyValue,
+    /// The replica is ready and has the Byzantine model.
+    ReadyByzantine,
 }
 
 /// The implementation of `grpc.health.v1.Health`.
@@ -102,7 +108,11 @@ impl Health for HealthService {
 }
 
 fn condition(service: &str) -> Option<Condition> {
-    PROBES.into_iter().chain(SERVICES).find_map(|(name, condition)| (name == service).then_some(condition))
+    PROBES
+        .into_iter()
+        .chain(SERVICES)
+        .chain([BYZANTINE_SERVICE])
+        .find_map(|(name, condition)| (name == service).then_some(condition))
 }
 
 fn status(process: &Process, condition: Option<Condition>, [live, ready]: [bool; 2]) -> ServingStatus {
@@ -110,6 +120,9 @@ fn status(process: &Process, condition: Option<Condition>, [live, ready]: [bool;
         None => return ServingStatus::ServiceUnknown,
         Some(Condition::Live) => live,
         Some(Condition::Ready) => ready,
+        Some(Condition::ReadyByzantine) => ready && process.args.is_byzantine(),
+        Some(Condition::ReadyUnsigned | Condition::ReadyKeyValue) if process.args.is_byzantine() => false,
+        Some(Condition::ReadyUnsigned) => ready,
         Some(Condition::ReadyKeyValue) => ready && process.running().is_some_and(|running| running.wasm.is_none()),
     };
     if is_serving { ServingStatus::Serving } else { ServingStatus::NotServing }

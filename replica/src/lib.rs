@@ -20,6 +20,7 @@
 //! - The *snapshots* thread runs the engine's slow disk jobs.
 //! - The *resources* thread measures the memory limit and the volume.
 //! - The *execution* thread runs a WebAssembly state machine. A child process compiles its code.
+//! - In the Byzantine model, the *verify* thread checks the signatures of clients, and a pool checks those of peers.
 //!
 //! Other threads reach the engine only through channels. If the core thread or a worker thread panics, the process
 //! exits.
@@ -33,17 +34,18 @@
 //! | `servers`, `client_port` | The client, peer and metrics servers |
 //! | `signals` | Termination signals and parent process monitoring |
 //! | `data_dir` | Detection of a removed or replaced data directory |
+//! | `key` | The signing key of a Byzantine replica |
 //! | `core` | The event loop that drives the engine |
 //! | `log_writer` | The thread that makes log batches durable |
 //! | `job_runner` | The thread that runs snapshot and other disk jobs |
 //! | `resources` | The thread that measures the memory limit and the volume, and releases freed memory |
 //! | `machine`, `task_runner` | The service's state machine, and the thread that runs it |
 //! | `peers` | Streams to and from the other replicas |
-//! | `clients` | Client streams, unary calls, event streams and the HTTP API |
+//! | `clients` | Client streams, unary calls, event streams, signed frames and the HTTP API |
 //! | `admin` | Status, bootstrap, leadership transfer, membership changes, snapshots and code |
 //! | `health`, `metrics` | Kubernetes probes and Prometheus metrics |
 //! | `trace` | Debug logging of individual requests |
-//! | `listen` | TCP listeners with connection limits |
+//! | `listen`, `transport` | TCP listeners with connection limits, and TLS between peers |
 //! | `messages` | The framing and decompression of gRPC requests |
 //! | `client_limits`, `budget` | The clients' share of memory and file descriptors, and its accounting |
 //!
@@ -66,6 +68,7 @@ mod data_dir;
 mod error;
 mod health;
 mod job_runner;
+mod key;
 mod listen;
 mod log_writer;
 mod machine;
@@ -79,6 +82,7 @@ mod shutdown;
 mod signals;
 mod task_runner;
 mod trace;
+mod transport;
 
 use std::process::ExitCode;
 

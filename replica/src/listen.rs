@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::Stream;
+use lockstep_proof::PublicKey;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::yield_now;
@@ -90,6 +91,8 @@ pub(crate) struct Connection {
 pub(crate) struct Caller {
     pub address: SocketAddr,
     pub seat: Arc<Seat>,
+    /// The key that the caller has proved to the [transport](crate::transport).
+    pub key: Option<PublicKey>,
 }
 
 /// The bytes that a connection may still read. Its last read may exceed them. At zero, reads are pending without
@@ -114,7 +117,7 @@ impl Connection {
             tracing::debug!(%error, "failed to set TCP_NODELAY");
         }
         // A dual-stack socket reports an IPv4 caller in IPv6 notation.
-        let caller = Caller { address: SocketAddr::new(address.ip().to_canonical(), address.port()), seat };
+        let caller = Caller { address: SocketAddr::new(address.ip().to_canonical(), address.port()), seat, key: None };
         let preface = Some((Box::pin(sleep(PREFACE_TIMEOUT)), PREFACE_BYTES));
         Connection { stream, caller, peeked: Bytes::new(), preface, blocked: None, since_yield: 0, read_limit: None }
     }

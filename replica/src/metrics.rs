@@ -1,6 +1,7 @@
 //! The replica's Prometheus metrics. [`names`] registers their names and help texts, and [`serve`] serves them in the
 //! OpenMetrics text format.
 
+mod byzantine;
 mod corruption;
 mod machine;
 mod names;
@@ -23,6 +24,7 @@ use prometheus_client::registry::Registry;
 
 pub(crate) use serve::{QueuedBytes, routes};
 
+use byzantine::ByzantineMetrics;
 use corruption::LastFinding;
 use machine::MachineMetrics;
 use serve::Volume;
@@ -99,6 +101,7 @@ pub(crate) struct Metrics {
     pub client_streams: Gauge,
     pub machine: MachineMetrics,
     usage: UsageMetrics,
+    pub byzantine: ByzantineMetrics,
 }
 
 #[derive(Debug, Default)]
@@ -252,6 +255,7 @@ impl Metrics {
             client_streams: Gauge::default(),
             machine: MachineMetrics::new(seconds()),
             usage: UsageMetrics::default(),
+            byzantine: ByzantineMetrics::default(),
         };
         metrics.register();
         // Export these series at zero from the start, so that Prometheus sees the first event as an increase.
@@ -287,6 +291,7 @@ impl Metrics {
         self.lag.set(signed(status.leader_head.map_or(0, |head| head.above(status.applied))));
         self.observe_membership(status);
         self.usage.observe_status(status);
+        self.byzantine.observe_status(status);
         self.sessions.set(signed(status.machine.sessions as u64));
         self.reply_bytes.set(signed(status.machine.reply_bytes));
         self.keys.set(signed(status.machine.keys as u64));
@@ -447,6 +452,7 @@ mod tests {
             metrics.role.get_or_create(&RoleLabel { role: RoleValue(role) }).set(0);
         }
         metrics.observe_at_scrape(false, QueuedBytes::default(), None);
+        metrics.byzantine.observe_fault(Slot::new(2), lockstep_bft::Fault::BadSignature);
         lockstep_telemetry::assert_matches_golden(&metrics.page(), "replica");
     }
 }

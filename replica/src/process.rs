@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use lockstep_engine::{Engine, EngineOptions, Identity, IdentityError, Status};
 use lockstep_machine::KeyValueWithFaults;
+use lockstep_proof::Signer;
 use lockstep_types::{Genesis, Slot};
 use lockstep_wal::FileDisk;
 use lockstep_wasm::WasmMachine;
@@ -27,14 +28,17 @@ use crate::args::Args;
 use crate::budget::Budget;
 use crate::client_limits::{ClientLimits, raise_file_limit};
 use crate::client_port::ConnectionLimit;
+use crate::clients::FrameVerifier;
 use crate::clock::Clock;
-use crate::core::{self, Control, CoreHandle, CoreParts, ExitOnPanic, ResponseBudget, Threads};
+use crate::core::{self, Conduct, Control, CoreHandle, CoreParts, ExitOnPanic, ResponseBudget, Threads};
 use crate::data_dir;
 use crate::error::RunError;
+use crate::key::{self, OwnKey};
 use crate::metrics::Metrics;
 use crate::peers::{Addresses, Peers};
 use crate::servers::Servers;
 use crate::signals::{Signals, exit_with_parent};
+use crate::transport::Transport;
 use crate::{listen, machine, shutdown};
 
 /// The interval at which a leadership transfer checks for connected peers.
@@ -48,6 +52,9 @@ pub(crate) struct Process {
     pub client_address: String,
     pub token: AdminToken,
     disk: Arc<FileDisk>,
+    pub key: OwnKey,
+    /// The transport of peer connections.
+    pub transport: Transport,
     /// The current identity. It is locked while the replica adopts a genesis or starts its engine.
     identity: Mutex<Identity>,
     /// The identity at startup. Its replica id and boot count never change.
@@ -70,6 +77,8 @@ pub(crate) struct Process {
     pub response_budget: ResponseBudget,
     /// The permit to receive an upload of code. There is only one, because an upload is held in memory.
     pub uploads: Arc<Semaphore>,
+    /// The permit to read blocks for a client.
+    pub block_reads: Semaphore,
     /// The permits for event streams.
     pub watchers: Arc<Semaphore>,
 }
@@ -81,6 +90,8 @@ pub(crate) struct Running {
     pub genesis: Genesis,
     /// The host of uploaded code, unless the service runs a built-in machine.
     pub wasm: Option<WasmMachine>,
+    /// Set in the Byzantine model.
+    pub frame_verifier: Option<FrameVerifier>,
     threads: std::sync::Mutex<Option<Threads>>,
 }
 
@@ -112,13 +123,8 @@ pub(crate) async fn run(args: Args) -> Result<(), RunError> {
     let peers = peers.await.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()))?;
     let metrics_listener = listen::bind("metrics", args.metrics_listen, "--metrics-listen").await?;
 
-    let dir = args.data_dir.clone();
-    let (disk, startup_identity) = blocking(move || {
-        let disk = Arc::new(FileDisk::open(&dir)?);
-        let identity = Identity::start(&*disk, rand::random())?;
-        Ok::<_, RunError>((disk, identity))
-    })
-    .await?;
+    let (dir, fault_model) = (args.data_dir.clone(), args.fault_model);
+    let (disk, key, startup_identity) = blocking(move || key::open(&dir, fault_model)).await?;
 
     let bound = clients.local_addr().map_err(system("read the address of the client port"))?;
     tracing::info!(
@@ -139,6 +145,8 @@ pub(crate) async fn run(args: Args) -> Result<(), RunError> {
         client_address: args.client_address(bound),
         token,
         disk,
+        transport: key.get().map_or(Transport::Plain, |key| Transport::with_key(key)),
+        key,
         identity: Mutex::new(startup_identity.clone()),
         startup_identity,
         running: OnceLock::new(),
@@ -151,10 +159,14 @@ pub(crate) async fn run(args: Args) -> Result<(), RunError> {
         request_budget: Arc::new(Budget::new(client_limits.request_bytes)),
         response_budget: ResponseBudget::new(client_limits.response_bytes),
         uploads: Arc::new(Semaphore::new(1)),
+        block_reads: Semaphore::new(1),
         watchers: Arc::new(Semaphore::new(args.max_watchers.into())),
         args,
     });
     let servers = Servers::start(&process, clients, peers, metrics_listener);
+    if process.key.get().is_some() {
+        tokio::spawn(key::destroy_when_removed(Arc::clone(&process), Arc::clone(&process.disk)));
+    }
 
     let starting = Arc::clone(&process);
     tokio::spawn(async move {
@@ -165,6 +177,7 @@ pub(crate) async fn run(args: Args) -> Result<(), RunError> {
         }
         match &identity.genesis {
             None => tracing::info!("waiting for a genesis"),
+            Some(_) if starting.key.is_destroyed() => tracing::warn!("replica was removed from its service"),
             Some(_) => starting.fail_on_error(starting.start_engine(&identity).await).await,
         }
     });
@@ -196,6 +209,7 @@ impl Process {
     /// Explains to a caller why [`Self::running`] is `None`.
     pub fn not_running_reason(&self) -> &'static str {
         match (&self.startup_identity.retired, &self.startup_identity.genesis) {
+            _ if self.key.is_destroyed() => "this replica was permanently removed from its service",
             (Some(_), _) => "this replica is retired because its data was rolled back",
             (None, Some(_)) => "this replica is starting and still loading its data",
             (None, None) => "this replica has no genesis yet",
@@ -271,7 +285,7 @@ impl Process {
             let (result, next) = blocking(move || (update(&mut next, &disk), next)).await;
             *identity = next;
             let created = result?;
-            if process.running().is_none() {
+            if process.running().is_none() && !process.key.is_destroyed() {
                 process.fail_on_error(process.start_engine(&identity).await).await;
             }
             Ok(created)
@@ -307,12 +321,13 @@ impl Process {
         let snapshots = self.args.snapshots();
         let (machine, wasm) = machine::create(&genesis)?;
         let (runs_inline, machine) = (machine.runs_inline(), Some(machine));
-        let options =
-            EngineOptions { consensus: self.args.consensus(), wal, snapshots, machine, ..EngineOptions::default() };
+        let (consensus, signer) = (self.args.consensus(), self.key.get().map(|key| Arc::clone(key) as Arc<dyn Signer>));
+        let options = EngineOptions { consensus, wal, snapshots, machine, signer, ..EngineOptions::default() };
         let (disk, copy, clock) = (Arc::clone(&self.disk), identity.clone(), self.clock);
         let (metrics, max_queued_bytes) = (Arc::clone(&self.metrics), self.args.max_queued_bytes);
         let (retire, own_genesis, runtime) = (self.retiring.clone(), genesis.clone(), self.core_runtime.clone());
         let (client_limits, response_budget) = (self.client_limits, self.response_budget.clone());
+        let conduct = Conduct::of(self, identity)?;
         let (peers, core, threads) = blocking(move || {
             let _guard = ExitOnPanic;
             KeyValueWithFaults::name_this_process(slot.to_string());
@@ -335,11 +350,13 @@ impl Process {
             }
             let me = (copy.replica, slot, engine.boot_report());
             let first = own_genesis.configuration();
-            let peers = Arc::new(Peers::new(own_genesis.service, me, first, addresses, Arc::clone(&metrics)));
+            let peers = Peers::new(own_genesis.service, me, first, addresses, Arc::clone(&metrics));
+            let peers = Arc::new(peers.with_history(engine.history()));
             peers.raise_level(status.feature_level);
             let others = Arc::clone(&peers);
             let parts = CoreParts {
                 engine,
+                conduct,
                 runs_inline,
                 disk,
                 clock,
@@ -355,9 +372,12 @@ impl Process {
         })
         .await?;
         let threads = std::sync::Mutex::new(Some(threads));
+        let frame_verifier =
+            peers.byzantine().map(|it| FrameVerifier::start(genesis.service, Arc::clone(&it.verifier)));
+        let frame_verifier = frame_verifier.transpose().map_err(system("start a thread"))?;
         self.metrics.set_identity(genesis.service, slot, identity.replica);
         // The identity lock prevents a concurrent start, so this cannot fail.
-        let _ = self.running.set(Running { core, peers, genesis, wasm, threads });
+        let _ = self.running.set(Running { core, peers, genesis, wasm, frame_verifier, threads });
         self.started.send_replace(true);
         Ok(())
     }

@@ -8,6 +8,7 @@ use std::time::Duration;
 use lockstep_wire::limits;
 use lockstep_wire::v1::peer_server::PeerServer;
 use tokio::net::TcpListener;
+use tokio::runtime::Handle;
 use tokio::time::timeout;
 use tonic::body::Body;
 use tonic::codegen::{BoxFuture, Service, http};
@@ -58,7 +59,7 @@ impl Servers {
         });
         Servers {
             clients: tokio::spawn(client_port::serve(Arc::clone(process), clients)),
-            peers: process.core_runtime.spawn(serve_peers(Arc::clone(process), peers)),
+            peers: process.core_runtime.spawn(serve_peers(Arc::clone(process), peers, Handle::current())),
         }
     }
 
@@ -80,8 +81,10 @@ impl Servers {
     }
 }
 
-async fn serve_peers(process: Arc<Process>, listener: TcpListener) {
+async fn serve_peers(process: Arc<Process>, listener: TcpListener, main_runtime: Handle) {
     let seats = Seats::new(process.client_limits.peer_connections, process.metrics.peer_refused.clone());
+    let refused = process.metrics.peer_refused.clone();
+    let connections = process.transport.incoming(listen::connections(listener, seats), main_runtime, refused);
     let peer = PeerServer::new(PeerService { process: Arc::clone(&process) })
         .max_decoding_message_size(limits::FRAME_BYTES_MAX)
         .max_encoding_message_size(limits::FRAME_BYTES_MAX);
@@ -91,7 +94,7 @@ async fn serve_peers(process: Arc<Process>, listener: TcpListener) {
         .initial_connection_window_size(limits::CONNECTION_WINDOW_BYTES)
         .http2_keepalive_interval(Some(PEER_PING_INTERVAL))
         .http2_keepalive_timeout(Some(PEER_PING_TIMEOUT))
-        .serve_with_incoming_shutdown(PeerPort(peer), listen::connections(listener, seats), process.stopped())
+        .serve_with_incoming_shutdown(PeerPort(peer), connections, process.stopped())
         .await;
     if let Err(error) = served {
         tracing::error!(%error, "peer server failed");

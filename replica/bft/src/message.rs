@@ -19,6 +19,8 @@ pub const BLOCKS_MAX: usize = 256;
 pub const EPOCHS_MAX: usize = 256;
 /// The maximum number of ballots in a message: the prevotes and precommits of one round.
 const BALLOTS_MAX: usize = 2 * BYZANTINE_VOTERS_MAX;
+/// The first byte of a [`Message::Frames`].
+const FRAMES_TAG: u8 = 4;
 
 /// A message between two replicas. The transport authenticates its sender, who need not be the signer.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -79,6 +81,11 @@ pub struct Status {
 }
 
 impl Message {
+    /// Returns true if `encoded` is a [`Message::Frames`]. A transport may let other messages overtake those.
+    pub fn carries_frames(encoded: &[u8]) -> bool {
+        encoded.first() == Some(&FRAMES_TAG)
+    }
+
     /// Returns the height that a proposal or a vote is about.
     pub(crate) fn voting_height(&self) -> Option<Height> {
         match self {
@@ -137,7 +144,7 @@ impl Encoding for Message {
             }
             Message::Ballots(ballots) => out.u8(2).list(ballots, SignedBallot::write),
             Message::Polka(polka) => polka.write(out.u8(3)),
-            Message::Frames { head, frames } => out.u8(4).height(*head).list(frames, Frame::write),
+            Message::Frames { head, frames } => out.u8(FRAMES_TAG).height(*head).list(frames, Frame::write),
             Message::Status(Status { head, base, epoch, declines, wants_block }) => {
                 out.u8(5).height(*head).height(*base).u64(epoch.get()).u8((*declines).into()).u8((*wants_block).into())
             }
@@ -154,7 +161,7 @@ impl Encoding for Message {
             1 => Message::Proposal(Box::new(read_proposal(reader)?)),
             2 => Message::Ballots(read_ballots(reader)?),
             3 => Message::Polka(read_polka(reader)?),
-            4 => Message::Frames {
+            FRAMES_TAG => Message::Frames {
                 head: reader.height("head")?,
                 frames: reader.list(BLOCK_COMMANDS_MAX, "number of frames", Frame::read)?,
             },

@@ -3,6 +3,8 @@
 use std::path::PathBuf;
 
 use lockstep_types::Digest;
+use tonic::Status;
+use tonic::metadata::MetadataMap;
 
 use crate::args::Args;
 use crate::error::RunError;
@@ -26,8 +28,22 @@ impl AdminToken {
         }
     }
 
+    /// Checks the token in the metadata of a call.
+    pub async fn authorize(&self, metadata: &MetadataMap) -> Result<(), Status> {
+        let metadata = metadata.get("authorization").and_then(|value| value.to_str().ok());
+        let token = metadata.and_then(|value| value.strip_prefix("Bearer ")).unwrap_or_default();
+        match self.matches(token).await {
+            Ok(true) => Ok(()),
+            Ok(false) if token.is_empty() => Err(Status::unauthenticated(
+                "this call needs the service's admin token in the metadata key authorization, as `Bearer TOKEN`",
+            )),
+            Ok(false) => Err(Status::unauthenticated("invalid admin token")),
+            Err(reason) => Err(Status::unauthenticated(reason)),
+        }
+    }
+
     /// Compares `given` with the admin token in constant time. Fails if the token is not configured or unreadable.
-    pub async fn matches(&self, given: &str) -> Result<bool, String> {
+    async fn matches(&self, given: &str) -> Result<bool, String> {
         let expected = match self {
             AdminToken::None => {
                 return Err("this replica has no admin token; start it with --admin-token-file".to_owned());

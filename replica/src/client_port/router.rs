@@ -9,9 +9,11 @@ use std::sync::Arc;
 
 use lockstep_wire::limits;
 use lockstep_wire::v1::admin_server::AdminServer;
+use lockstep_wire::v1::byzantine_server::ByzantineServer;
 use lockstep_wire::v1::client_server::ClientServer;
 use lockstep_wire::v1::key_value_server::KeyValueServer;
 use lockstep_wire::v1::machine_server::MachineServer;
+use tonic::Status;
 use tonic::body::Body;
 use tonic::codegen::Service;
 use tonic::codegen::http::{HeaderValue, Request, Response};
@@ -20,7 +22,10 @@ use tonic_health::pb::health_server::HealthServer;
 
 use crate::admin::{AdminService, UPLOAD_MESSAGE_BYTES_MAX};
 use crate::budget::Account;
-use crate::clients::{CallTimeout, ClientService, HttpApi, KeyValueService, MachineService, not_executed};
+use crate::clients::{
+    ByzantineService, CallTimeout, ClientService, HttpApi, KeyValueService, MachineService, UNSIGNED_REQUEST,
+    not_executed,
+};
 use crate::health::{self, HealthService};
 use crate::messages::{self, Messages};
 use crate::process::Process;
@@ -28,6 +33,8 @@ use crate::process::Process;
 /// The size limit of a health or reflection request, which holds only a name. Reflection echoes each request and keeps
 /// a buffer as large as the largest one.
 const PROBE_BYTES_MAX: usize = 1 << 10;
+/// The size of the fields around a signed frame, rounded up.
+const SUBMIT_FIELDS_BYTES: usize = 1 << 10;
 
 /// The server of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -38,6 +45,8 @@ pub(super) enum Target {
     Client,
     Exchange,
     Locate,
+    Submit,
+    Byzantine,
     Admin,
     Upload,
     Health,
@@ -61,6 +70,8 @@ impl Target {
             ("lockstep.v1.Client", "Exchange") => Target::Exchange,
             ("lockstep.v1.Client", "Locate") => Target::Locate,
             ("lockstep.v1.Client", _) => Target::Client,
+            ("lockstep.v1.Byzantine", "Submit") => Target::Submit,
+            ("lockstep.v1.Byzantine", _) => Target::Byzantine,
             ("lockstep.v1.Admin", "UploadCode") => Target::Upload,
             ("lockstep.v1.Admin", _) => Target::Admin,
             ("grpc.health.v1.Health", _) => Target::Health,
@@ -71,8 +82,12 @@ impl Target {
     /// Returns whether the request is served even at the connection limit.
     pub fn is_for_operators(self) -> bool {
         match self {
-            Target::Locate | Target::Admin | Target::Upload | Target::Health | Target::Other => true,
-            Target::KeyValue | Target::Machine | Target::Watch | Target::Client | Target::Exchange => false,
+            Target::Locate | Target::Byzantine | Target::Admin | Target::Upload | Target::Health | Target::Other => {
+                true
+            }
+            Target::KeyValue | Target::Machine | Target::Watch | Target::Client | Target::Exchange | Target::Submit => {
+                false
+            }
             Target::Http { is_status } => is_status,
         }
     }
@@ -81,8 +96,8 @@ impl Target {
     pub fn overhead(self) -> usize {
         match self {
             Target::KeyValue | Target::Machine | Target::Client | Target::Locate => 6 << 10,
-            Target::Admin => 8 << 10,
-            Target::Watch | Target::Exchange | Target::Upload | Target::Http { .. } => 16 << 10,
+            Target::Admin | Target::Byzantine => 8 << 10,
+            Target::Watch | Target::Exchange | Target::Submit | Target::Upload | Target::Http { .. } => 16 << 10,
             Target::Health => 24 << 10,
             Target::Other => 96 << 10,
         }
@@ -92,7 +107,8 @@ impl Target {
         match self {
             Target::Admin => 2 * limits::GENESIS_BYTES_MAX,
             Target::Upload => UPLOAD_MESSAGE_BYTES_MAX,
-            Target::Health | Target::Other => PROBE_BYTES_MAX,
+            Target::Submit => lockstep_proof::FRAME_BYTES_MAX + SUBMIT_FIELDS_BYTES,
+            Target::Byzantine | Target::Health | Target::Other => PROBE_BYTES_MAX,
             _ => limits::FRAME_BYTES_MAX,
         }
     }
@@ -107,6 +123,8 @@ pub(super) struct Router {
     client: ClientServer<ClientService>,
     key_value: KeyValueServer<KeyValueService>,
     machine: MachineServer<MachineService>,
+    frames: ByzantineService,
+    byzantine: ByzantineServer<ByzantineService>,
     admin: AdminServer<AdminService>,
     health: HealthServer<HealthService>,
     reflection: Routes,
@@ -114,6 +132,7 @@ pub(super) struct Router {
 
 impl Router {
     pub fn new(process: &Arc<Process>) -> Self {
+        let reflection = reflection(process.args.is_byzantine());
         let process = || Arc::clone(process);
         let streams = Arc::new(ClientService::new(process()));
         let most = limits::FRAME_BYTES_MAX;
@@ -124,9 +143,11 @@ impl Router {
             client: ClientServer::from_arc(Arc::clone(&streams)).max_decoding_message_size(most),
             key_value: KeyValueServer::new(KeyValueService { process: process() }).max_decoding_message_size(most),
             machine: MachineServer::new(MachineService { process: process() }).max_decoding_message_size(most),
+            frames: ByzantineService { process: process() },
+            byzantine: ByzantineServer::new(ByzantineService { process: process() }),
             admin: AdminServer::new(AdminService { process: process() }),
             health: HealthServer::new(HealthService::start(process())),
-            reflection: reflection(),
+            reflection,
             streams,
         }
     }
@@ -163,6 +184,11 @@ impl Router {
             Err(status) => return Ok(not_executed(status).into_http()),
         };
         match target {
+            // Clients do not retry this code.
+            Target::KeyValue | Target::Machine | Target::Watch | Target::Client if self.process.args.is_byzantine() => {
+                return Ok(not_executed(Status::invalid_argument(UNSIGNED_REQUEST)).into_http());
+            }
+            Target::Submit => return Ok(self.frames.serve_submit(messages, account)),
             Target::Exchange => return Ok(self.streams.stream(request.headers(), messages, account)),
             Target::Watch => return Ok(Box::pin(self.watches.serve_watch(messages)).await),
             _ => {}
@@ -174,6 +200,7 @@ impl Router {
             Target::KeyValue => self.key_value.clone().call(request),
             Target::Machine => self.machine.clone().call(request),
             Target::Client | Target::Locate => self.client.clone().call(request),
+            Target::Byzantine => self.byzantine.clone().call(request),
             Target::Admin | Target::Upload => self.admin.clone().call(request),
             Target::Health => self.health.clone().call(request),
             _ => {
@@ -189,7 +216,7 @@ impl Router {
 }
 
 /// Returns both versions of server reflection. Many clients, including Python's, know only `v1alpha`.
-fn reflection() -> Routes {
+fn reflection(is_byzantine: bool) -> Routes {
     let builder = || {
         let builder = tonic_reflection::server::Builder::configure()
             .include_reflection_service(false)
@@ -197,7 +224,8 @@ fn reflection() -> Routes {
             .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
             .register_encoded_file_descriptor_set(tonic_reflection::pb::v1::FILE_DESCRIPTOR_SET)
             .register_encoded_file_descriptor_set(tonic_reflection::pb::v1alpha::FILE_DESCRIPTOR_SET);
-        health::SERVICES.into_iter().fold(builder, |builder, (name, _)| builder.with_service_name(name))
+        let services = health::SERVICES.into_iter().chain(is_byzantine.then_some(health::BYZANTINE_SERVICE));
+        services.fold(builder, |builder, (name, _)| builder.with_service_name(name))
     };
     let valid = "the generated descriptors are valid";
     Routes::new(builder().build_v1().expect(valid)).add_service(builder().build_v1alpha().expect(valid)).prepare()

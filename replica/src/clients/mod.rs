@@ -1,8 +1,10 @@
-//! The client API: gRPC streams, unary calls, event streams and HTTP.
+//! The client API: gRPC streams, unary calls, event streams and HTTP. A [`byzantine`] service takes only
+//! signed frames.
 //!
 //! Each request is validated, given a deadline and queued for the core thread. The response or refusal is returned
 //! under the id that the client chose.
 
+mod byzantine;
 mod call;
 mod call_timeout;
 mod failures;
@@ -33,6 +35,7 @@ use tonic::codegen::http;
 use tonic::metadata::MetadataMap;
 use tonic::{Request, Response, Status, Streaming};
 
+pub(crate) use byzantine::{ByzantineService, FrameVerifier, UNSIGNED_ADMIN_CALL, UNSIGNED_REQUEST};
 pub(crate) use call_timeout::CallTimeout;
 pub(crate) use http_api::HttpApi;
 pub(crate) use key_value::KeyValueService;

@@ -39,6 +39,17 @@ impl Slots {
         if used + count == 0 { Err(Exhausted) } else { Ok(count) }
     }
 
+    /// Takes `count` slots or none, and returns which. After false, the caller must wait for [`Self::released`].
+    ///
+    /// # Errors
+    /// As for [`Self::take`].
+    pub fn take_all(&self, count: usize) -> Result<bool, Exhausted> {
+        let mut charge = self.lock();
+        let used = charge.bytes() / SLOT_BYTES;
+        let fits = used + count <= self.limit && charge.resize((used + count) * SLOT_BYTES).is_ok();
+        if fits || used > 0 { Ok(fits) } else { Err(Exhausted) }
+    }
+
     pub fn release(&self, count: usize) {
         if count > 0 {
             let mut charge = self.lock();

@@ -58,10 +58,10 @@ pub(super) fn serve(
 }
 
 /// Counts a stream in a gauge until it is dropped.
-struct OpenStream(Gauge);
+pub(super) struct OpenStream(Gauge);
 
 impl OpenStream {
-    fn new(gauge: &Gauge) -> Self {
+    pub fn new(gauge: &Gauge) -> Self {
         gauge.inc();
         OpenStream(gauge.clone())
     }
@@ -135,6 +135,10 @@ impl Reader {
             }
             free -= 1;
             let id = request.id;
+            if self.process.args.is_byzantine() {
+                self.answer(id, clients::byzantine::answer_unsigned(&request));
+                continue;
+            }
             match clients::prepare(&self.process, request) {
                 Prepared::Submit { operation, timeout } => {
                     bytes += clients::bytes_of(&operation);

@@ -9,14 +9,18 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use lockstep_bft::Fault;
 use lockstep_consensus::{Moment, Reject};
-use lockstep_engine::{Answer, BootReport, JobDone, Operation, PeerMessage, Rollback, Status, TaskDone};
+use lockstep_engine::{Answer, BootReport, Event, JobDone, Operation, PeerMessage, Rollback, Status, TaskDone};
 use lockstep_machine::MachineView;
+use lockstep_proof::{EpochChange, Verified};
 use lockstep_types::{Change, Epoch, FeatureLevel, Height, NotReadyCode, ReplicaId, Slot};
 use lockstep_wal::BatchSeq;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot, watch};
 use tokio::time::Sleep;
 
+use super::byzantine::BlockPage;
+use super::frames::ClientFrame;
 use super::response_budget::ResponseBudget;
 use crate::metrics::QueuedBytes;
 
@@ -45,6 +49,10 @@ pub(crate) enum Control {
     CheckPeer(PeerProcess, oneshot::Sender<Result<(), Rollback>>),
     /// Return the engine's current status.
     Status(oneshot::Sender<Status>),
+    /// Learn these membership changes of a Byzantine service.
+    Epochs(Vec<Verified<EpochChange>>, oneshot::Sender<()>),
+    /// Read the certified blocks above this height.
+    Blocks(Height, oneshot::Sender<BlockPage>),
     /// Stop the core loop.
     Stop,
 }
@@ -63,6 +71,8 @@ pub(crate) struct PeerProcess {
 pub(crate) enum FromPeer {
     /// The peer sent messages.
     Messages(PeerBatch),
+    /// A peer of a Byzantine service sent messages.
+    Verified(VerifiedBatch),
     /// The peer's last incoming stream ended.
     Disconnected(Slot),
 }
@@ -75,21 +85,37 @@ pub(crate) struct PeerBatch {
     pub share: OwnedSemaphorePermit,
 }
 
+/// The messages of a Byzantine peer after the verification of their signatures.
+pub(crate) struct VerifiedBatch {
+    pub from: Slot,
+    pub events: Vec<Result<Event, Fault>>,
+    /// The batch's shares of the queue's byte limit and of the sender's own limit.
+    _shares: [OwnedSemaphorePermit; 2],
+}
+
 impl FromPeer {
     /// Returns the event's cost, in messages.
     fn messages(&self) -> usize {
         match self {
             FromPeer::Messages(batch) => batch.messages.len(),
+            FromPeer::Verified(batch) => batch.events.len(),
             FromPeer::Disconnected(_) => 1,
         }
     }
 }
 
-/// The requests of one client frame.
+/// The requests or the signed frames that a client stream has received together.
 pub(crate) struct ClientBatch {
     pub requests: Vec<ClientRequest>,
+    pub frames: Vec<ClientFrame>,
     /// The frame's share of the queue's byte limit.
     pub share: OwnedSemaphorePermit,
+}
+
+impl ClientBatch {
+    fn count(&self) -> usize {
+        self.requests.len() + self.frames.len()
+    }
 }
 
 /// A client request that is queued for the engine.
@@ -165,6 +191,21 @@ impl CoreHandle {
         self.peers.send(FromPeer::Messages(PeerBatch { from, messages, share })).await.map_err(|_| CoreStopped)
     }
 
+    /// Queues a Byzantine peer's messages. `turn` is released once the engine has handled them.
+    pub async fn verified(
+        &self,
+        from: Slot,
+        events: Vec<Result<Event, Fault>>,
+        bytes: usize,
+        turn: OwnedSemaphorePermit,
+    ) -> Result<(), CoreStopped> {
+        let shares = [share(&self.peer_bytes, bytes).await?, turn];
+        self.peers
+            .send(FromPeer::Verified(VerifiedBatch { from, events, _shares: shares }))
+            .await
+            .map_err(|_| CoreStopped)
+    }
+
     /// Queues a peer's disconnect behind the messages that the peer sent.
     pub async fn peer_disconnected(&self, from: Slot) -> Result<(), CoreStopped> {
         self.peers.send(FromPeer::Disconnected(from)).await.map_err(|_| CoreStopped)
@@ -174,7 +215,14 @@ impl CoreHandle {
     pub async fn requests(&self, requests: Vec<ClientRequest>, bytes: usize) -> Result<(), CoreStopped> {
         // A frame can be larger than the whole limit.
         let share = share(&self.client_bytes, bytes.min(self.limits.clients)).await?;
-        self.clients.send(ClientBatch { requests, share }).await.map_err(|_| CoreStopped)
+        self.clients.send(ClientBatch { requests, frames: Vec::new(), share }).await.map_err(|_| CoreStopped)
+    }
+
+    /// Queues signed frames. Waits while the queue is full.
+    pub async fn frames(&self, frames: Vec<ClientFrame>) -> Result<(), CoreStopped> {
+        let bytes: usize = frames.iter().map(|submitted| submitted.frame.as_bytes().len()).sum();
+        let share = share(&self.client_bytes, bytes.min(self.limits.clients)).await?;
+        self.clients.send(ClientBatch { requests: Vec::new(), frames, share }).await.map_err(|_| CoreStopped)
     }
 
     /// Returns the bytes that are currently queued.
@@ -204,8 +252,22 @@ impl CoreHandle {
 
     /// Checks a peer's boot report. The inner error means that the peer was rolled back and must be refused.
     pub async fn check_peer(&self, peer: PeerProcess) -> Result<Result<(), Rollback>, CoreStopped> {
+        self.ask(|reply| Control::CheckPeer(peer, reply)).await
+    }
+
+    /// Passes in membership changes, and waits until the peer table has them.
+    pub async fn learn_epochs(&self, changes: Vec<Verified<EpochChange>>) -> Result<(), CoreStopped> {
+        self.ask(|reply| Control::Epochs(changes, reply)).await
+    }
+
+    /// Reads about a megabyte of the certified blocks above a height.
+    pub async fn blocks(&self, after: Height) -> Result<BlockPage, CoreStopped> {
+        self.ask(|reply| Control::Blocks(after, reply)).await
+    }
+
+    async fn ask<T>(&self, question: impl FnOnce(oneshot::Sender<T>) -> Control) -> Result<T, CoreStopped> {
         let (reply, answer) = oneshot::channel();
-        self.control.send(Control::CheckPeer(peer, reply)).map_err(|_| CoreStopped)?;
+        self.control.send(question(reply)).map_err(|_| CoreStopped)?;
         answer.await.map_err(|_| CoreStopped)
     }
 
@@ -296,11 +358,11 @@ impl Queues {
             messages += event.messages();
             events.peers.push(event);
         }
-        let mut requests: usize = events.clients.iter().map(|batch| batch.requests.len()).sum();
+        let mut requests: usize = events.clients.iter().map(ClientBatch::count).sum();
         while requests < BATCH_REQUESTS_MAX
             && let Ok(batch) = self.clients.try_recv()
         {
-            requests += batch.requests.len();
+            requests += batch.count();
             events.clients.push(batch);
         }
     }

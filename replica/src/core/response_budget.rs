@@ -64,7 +64,8 @@ impl ResponseBudget {
         self.used.load(Ordering::Relaxed) >= self.limit / 2
     }
 
-    fn try_charge(&self, reply: Bytes) -> Option<Bytes> {
+    /// Charges bytes, unless they do not fit.
+    pub(super) fn try_charge(&self, reply: Bytes) -> Option<Bytes> {
         // Only the core thread calls this, so two replies cannot both pass the check for the same free space.
         let fits = reply.len() <= SMALL_REPLY_BYTES || self.used.load(Ordering::Relaxed) + reply.len() <= self.limit;
         fits.then(|| self.charge(reply))

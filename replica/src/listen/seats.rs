@@ -41,6 +41,11 @@ impl Seat {
         self.pinned.load(Ordering::Relaxed)
     }
 
+    /// Returns whether the connection has closed or was displaced.
+    pub fn has_ended(&self) -> bool {
+        self.ended.load(Ordering::Relaxed)
+    }
+
     /// Replaces the permit. `None` frees the seat.
     pub fn hold(&self, permit: Option<OwnedSemaphorePermit>) {
         if permit.is_none() {
@@ -74,7 +79,7 @@ impl Seats {
 
     /// Returns a seat for a new connection, or `None` if all seats are pinned.
     pub async fn take(&mut self) -> Option<Arc<Seat>> {
-        self.taken.retain(|seat| !seat.is_pinned() && !seat.ended.load(Ordering::Relaxed));
+        self.taken.retain(|seat| !seat.is_pinned() && !seat.has_ended());
         if self.permits.available_permits() == 0 {
             self.closed.inc();
             let oldest = self.taken.pop_front()?;

@@ -8,6 +8,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use lockstep_proof::PublicKey;
 use lockstep_types::Slot;
 use lockstep_wire::{limits, v1};
 use tokio::sync::mpsc;
@@ -18,9 +19,11 @@ use tonic::{Code, Status};
 
 use crate::core::PeerProcess;
 use crate::peers::dns::{self, Listed};
+use crate::peers::hello_limit::HELLO_BYTES_MAX;
 use crate::peers::outbox::Drain;
-use crate::peers::{HelloError, Peers, Remote, convert, hints};
+use crate::peers::{HelloError, Peers, Remote, convert, epochs, hints};
 use crate::process::Process;
+use crate::transport::Transport;
 
 /// The initial delay between connection attempts.
 const BACKOFF_MIN: Duration = Duration::from_millis(50);
@@ -40,6 +43,8 @@ const HINT_LIFETIME: Duration = Duration::from_secs(35);
 const PING_INTERVAL: Duration = Duration::from_secs(1);
 /// The timeout of keepalive pings.
 const PING_TIMEOUT: Duration = Duration::from_secs(2);
+/// The length at which a peer's error message is truncated.
+const ERROR_CHARS_MAX: usize = 1024;
 
 /// Maintains streams to all addresses that the names in `--peers` resolve to, until the process stops.
 pub(crate) fn dial_all(process: &Arc<Process>, peers: &Arc<Peers>) {
@@ -73,7 +78,7 @@ pub(super) fn dial_hint(process: &Arc<Process>, peers: &Arc<Peers>, address: Soc
 enum Source {
     /// A name in `--peers` resolved to it.
     Name(SocketAddr, Listed),
-    /// A member advertised it. [`Peers::advertiser_of`] returns the last member that did.
+    /// A member advertised it. [`Peers::advertisers_of`] returns the members that may still have it.
     Advertised,
     /// It is one of the [`hints`].
     Hint { until: Instant },
@@ -84,7 +89,7 @@ impl Source {
     fn is_current(&self, peers: &Peers, at: &str) -> bool {
         match self {
             Source::Name(address, listed) => listed.borrow().contains(address),
-            Source::Advertised => peers.advertiser_of(at).is_some_and(|slot| peers.may_be_member(slot)),
+            Source::Advertised => !peers.advertisers_of(at).is_empty(),
             Source::Hint { until } => Instant::now() < *until,
         }
     }
@@ -94,7 +99,7 @@ impl Source {
         match self {
             // Only a Hello can tell which replica has the address now.
             Source::Name(..) | Source::Hint { .. } => false,
-            Source::Advertised => peers.advertiser_of(at).is_some_and(|slot| peers.is_connected(slot)),
+            Source::Advertised => peers.advertisers_of(at).into_iter().all(|slot| peers.is_connected(slot)),
         }
     }
 }
@@ -131,7 +136,8 @@ async fn maintain(process: &Process, peers: &Peers, address: &str, mut source: S
     let mut pause = BACKOFF_MIN;
     let mut last_error = String::new();
     let mut accused_before = false;
-    loop {
+    let is_byzantine = peers.byzantine().is_some();
+    while !peers.has_lost_key() {
         if !source.is_current(peers, address) {
             tracing::info!(%address, "stopped dialling an obsolete peer address");
             peers.release_address(address);
@@ -148,8 +154,8 @@ async fn maintain(process: &Process, peers: &Peers, address: &str, mut source: S
         let dialled = Instant::now();
         let ended = stream(process, peers, address).await;
         // `DataLoss` means that the peer detected a rollback of this replica. Retiring is irreversible, and one flipped
-        // bit can turn another code into this one, so require it twice in a row.
-        let accused = matches!(&ended, StreamEnd::Failed(status) if status.code() == Code::DataLoss);
+        // bit can turn another code into this one, so require it twice in a row. A Byzantine peer may be lying.
+        let accused = !is_byzantine && matches!(&ended, StreamEnd::Failed(status) if status.code() == Code::DataLoss);
         let confirmed = accused_before && accused;
         accused_before = accused;
         if let (Source::Hint { until }, StreamEnd::Lost(_)) = (&mut source, &ended) {
@@ -158,6 +164,8 @@ async fn maintain(process: &Process, peers: &Peers, address: &str, mut source: S
         match ended {
             // A DNS cache may still resolve a member's name to the IP address that this replica has taken over.
             StreamEnd::Myself if matches!(source, Source::Advertised) => {}
+            // A faulty replica can relay the connection back, and its address may pass to a correct one later.
+            StreamEnd::Myself if is_byzantine => sleep(DUPLICATE_PAUSE).await,
             // The address stays claimed, so it is never dialled again.
             StreamEnd::Myself => return,
             StreamEnd::Duplicate(_) if matches!(source, Source::Hint { .. }) => return peers.release_address(address),
@@ -206,7 +214,7 @@ async fn stream(process: &Process, peers: &Peers, address: &str) -> StreamEnd {
             let Some(drain) = outbox.connect(report.boot) else { return StreamEnd::Duplicate(slot) };
             tracing::info!(peer = %slot, %address, "peer stream established");
             peers.record_reached(slot, address);
-            StreamEnd::Lost(pump(&drain, frames, hellos, || peers.check_level(&peer)).await)
+            StreamEnd::Lost(pump(&drain, frames, hellos, || peers.check_peer(&peer)).await)
         }
         Err(status) => StreamEnd::Failed(status),
     }
@@ -222,8 +230,11 @@ struct Opened {
     hellos: Hellos,
 }
 
-/// Opens a connection to a peer port.
-pub(super) async fn connect(address: &str) -> Result<v1::peer_client::PeerClient<Channel>, Status> {
+/// Opens a connection to a peer port. Returns the client and the key that the peer has proved.
+pub(super) async fn connect(
+    transport: &Transport,
+    address: &str,
+) -> Result<(v1::peer_client::PeerClient<Channel>, Option<PublicKey>), Status> {
     let endpoint = Endpoint::from_shared(format!("http://{address}"))
         .map_err(|error| Status::invalid_argument(format!("invalid address {address}: {error}")))?
         .connect_timeout(CONNECT_TIMEOUT)
@@ -234,14 +245,17 @@ pub(super) async fn connect(address: &str) -> Result<v1::peer_client::PeerClient
         .initial_stream_window_size(limits::STREAM_WINDOW_BYTES)
         .initial_connection_window_size(limits::CONNECTION_WINDOW_BYTES);
     // Each attempt resolves the name again, because a rescheduled pod has a new address.
-    let channel = endpoint.connect().await.map_err(|error| Status::from_error(Box::new(error)))?;
-    Ok(v1::peer_client::PeerClient::new(channel)
-        .max_decoding_message_size(limits::FRAME_BYTES_MAX)
-        .max_encoding_message_size(limits::FRAME_BYTES_MAX))
+    let (channel, key) = transport.connect(endpoint).await?;
+    let client = v1::peer_client::PeerClient::new(channel)
+        .max_decoding_message_size(HELLO_BYTES_MAX as usize)
+        .max_encoding_message_size(limits::FRAME_BYTES_MAX);
+    Ok((client, key))
 }
 
 async fn open(process: &Process, peers: &Peers, address: &str) -> Result<Opened, Status> {
-    let mut client = connect(address).await?;
+    let running = process.running().ok_or_else(|| Status::unavailable("this replica is starting"))?;
+    let (mut client, key) = connect(&process.transport, address).await?;
+    epochs::sync(running, &mut client).await?;
     let (frames, stream) = mpsc::channel(1);
     let direct_address = hints::direct_address(&process.args, address).map(|own| own.to_string()).unwrap_or_default();
     frames
@@ -260,8 +274,7 @@ async fn open(process: &Process, peers: &Peers, address: &str) -> Result<Opened,
         Ok::<_, Status>((hello, hellos))
     };
     let (hello, hellos) = timeout(HELLO_TIMEOUT, exchange).await.map_err(late)??;
-    let core = &process.running().ok_or_else(|| Status::unavailable("this replica is starting"))?.core;
-    let remote = match peers.admit(&hello, core).await {
+    let remote = match peers.admit(&hello, key, &running.core).await {
         // The peer was rolled back, so this must not become `DataLoss` and retire this replica. The peer learns of it
         // when it connects.
         Err(error @ HelloError::RolledBack { .. }) => return Err(Status::failed_precondition(error.to_string())),
@@ -311,5 +324,6 @@ fn describe(status: &Status) -> String {
         text = cause.to_string();
         source = cause.source();
     }
-    text
+    // The peer chooses the message.
+    text.chars().filter(|character| !character.is_control()).take(ERROR_CHARS_MAX).collect()
 }

@@ -1,5 +1,4 @@
-//! The size limit of the first message on a peer stream, which arrives before the peer is identified. A peer that this
-//! Hello identifies as a member is trusted.
+//! The size limit of the first message on a peer stream, which arrives before the peer is identified.
 
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
@@ -12,7 +11,7 @@ use tonic::body::Body;
 use crate::messages::PREFIX_BYTES;
 
 /// The size limit of a peer's first message.
-const HELLO_BYTES_MAX: u32 = 64 << 10;
+pub(super) const HELLO_BYTES_MAX: u32 = 64 << 10;
 
 /// A request body that fails if its first message is too large.
 pub(crate) struct HelloLimit {

@@ -10,10 +10,15 @@
 //!
 //! The protocol version in a Hello is the service's feature level. A release that does not support the level therefore
 //! refuses the stream, even if it predates feature levels.
+//!
+//! In the Byzantine model the streams run over TLS, and a Hello counts only with the member's key ([`byzantine`]). The
+//! two sides first exchange the membership changes that either lacks ([`epochs`]).
 
+mod byzantine;
 pub(crate) mod convert;
 mod dial;
 mod dns;
+mod epochs;
 mod hello_limit;
 mod hints;
 mod members;
@@ -27,15 +32,17 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use lockstep_engine::{BootReport, MembershipStatus, Outgoing, Rollback};
+use lockstep_proof::{History, PublicKey};
 use lockstep_types::{Configuration, Epoch, FeatureLevel, ReplicaId, ServiceId, Slot};
 use lockstep_wire::{Leader, convert as wire, v1};
 use thiserror::Error;
 
+pub(crate) use byzantine::ByzantinePeers;
 pub(crate) use dial::{dial_all, dial_back};
 pub(crate) use hello_limit::HelloLimit;
 pub(crate) use hints::suggest;
 pub(crate) use outbox::Outbox;
-pub(crate) use prepare::{Readiness, ask_to_prepare, prepare_here};
+pub(crate) use prepare::{Readiness, ask_to_prepare, prepare_here, serve as serve_prepare};
 pub(crate) use serve::PeerService;
 
 use crate::core::{CoreHandle, PeerProcess};
@@ -66,6 +73,7 @@ pub(crate) struct Peers {
     advertised: Mutex<BTreeMap<String, Slot>>,
     /// The address at which an outgoing stream last reached each member.
     reached: Mutex<BTreeMap<Slot, String>>,
+    byzantine: Option<ByzantinePeers>,
 }
 
 /// The addresses that this replica advertises. An empty string means none.
@@ -112,6 +120,17 @@ pub(crate) enum HelloError {
          writes; give it an empty data directory, never a restored or cloned one"
     )]
     RolledBack { replica: ReplicaId, rollback: Rollback },
+    #[error("the peer claims to be replica {replica}, but it does not have that replica's key")]
+    WrongKey { replica: ReplicaId },
+    #[error(
+        "replica {replica} claims to be {claimed}, but it is {slot}; \
+         give it an empty data directory, so that it joins as a new replica"
+    )]
+    WrongSlot { replica: ReplicaId, claimed: Slot, slot: Slot },
+    #[error("replica {replica} advertises an invalid address; check its --advertise-client and --advertise-peer")]
+    InvalidAddress { replica: ReplicaId },
+    #[error("{slot} {reason}")]
+    OverShare { slot: Slot, reason: &'static str },
     #[error("the replica is shutting down")]
     Stopping,
     #[error("malformed Hello: {0}")]
@@ -121,14 +140,18 @@ pub(crate) enum HelloError {
 impl From<HelloError> for tonic::Status {
     fn from(error: HelloError) -> Self {
         match error {
-            HelloError::Malformed(_) => tonic::Status::invalid_argument(error.to_string()),
+            HelloError::Malformed(_) | HelloError::InvalidAddress { .. } => {
+                tonic::Status::invalid_argument(error.to_string())
+            }
             // This is the only code that makes the receiver retire.
             HelloError::RolledBack { .. } => tonic::Status::data_loss(error.to_string()),
-            HelloError::Stopping => tonic::Status::unavailable(error.to_string()),
+            HelloError::Stopping | HelloError::OverShare { .. } => tonic::Status::unavailable(error.to_string()),
             HelloError::Newer { .. }
             | HelloError::Older { .. }
             | HelloError::OtherService { .. }
             | HelloError::NotMember { .. }
+            | HelloError::WrongKey { .. }
+            | HelloError::WrongSlot { .. }
             | HelloError::Removed { .. } => tonic::Status::failed_precondition(error.to_string()),
         }
     }
@@ -168,7 +191,22 @@ impl Peers {
             dialled: Mutex::default(),
             advertised: Mutex::default(),
             reached: Mutex::default(),
+            byzantine: None,
         }
+    }
+
+    /// Applies the rules of the Byzantine model if the engine has a history.
+    pub fn with_history(self, history: Option<&History>) -> Self {
+        Peers { byzantine: history.map(|history| ByzantinePeers::new(self.service, history.clone())), ..self }
+    }
+
+    pub fn byzantine(&self) -> Option<&ByzantinePeers> {
+        self.byzantine.as_ref()
+    }
+
+    /// Returns whether a certified change has removed this replica, which must then stop using its key.
+    pub fn has_lost_key(&self) -> bool {
+        self.byzantine.is_some() && lock(&self.members).newest().removed().values().any(|removed| *removed == self.me)
     }
 
     /// Applies a new membership and drops the queues and addresses of removed members.
@@ -260,12 +298,19 @@ impl Peers {
 
     /// Records that a member advertised this address. An existing dialling task for the address now serves that member.
     pub fn record_advertised(&self, slot: Slot, address: &str) {
-        lock(&self.advertised).insert(address.to_owned(), slot);
+        if self.byzantine.is_none() {
+            lock(&self.advertised).insert(address.to_owned(), slot);
+        }
     }
 
-    /// Returns the member that last advertised this address.
-    pub fn advertiser_of(&self, address: &str) -> Option<Slot> {
-        lock(&self.advertised).get(address).copied()
+    /// Returns the members that may have this address. In the crash model, that is the last one that advertised it.
+    pub fn advertisers_of(&self, address: &str) -> Vec<Slot> {
+        let mut slots = match &self.byzantine {
+            Some(byzantine) => byzantine.advertisers_of(address),
+            None => lock(&self.advertised).get(address).copied().into_iter().collect(),
+        };
+        slots.retain(|slot| self.may_be_member(*slot));
+        slots
     }
 
     /// Records the address of an outgoing stream to this member.
@@ -288,9 +333,13 @@ impl Peers {
         FeatureLevel::new(self.level.load(Ordering::Relaxed))
     }
 
-    /// Checks that a peer supports the service's feature level. Open streams repeat this check for each frame.
-    pub fn check_level(&self, peer: &PeerProcess) -> Result<(), HelloError> {
-        let (level, PeerProcess { replica, supported, .. }) = (self.level(), *peer);
+    /// Checks that a peer supports the service's feature level and, in the Byzantine model, has not been removed. Open
+    /// streams repeat this check for each frame.
+    pub fn check_peer(&self, peer: &PeerProcess) -> Result<(), HelloError> {
+        let (level, PeerProcess { slot, replica, supported, .. }) = (self.level(), *peer);
+        if self.byzantine.is_some() && lock(&self.members).newest().is_removed(slot) {
+            return Err(HelloError::Removed { replica, slot, service: self.service });
+        }
         if supported < level { Err(HelloError::Older { replica, supported, level }) } else { Ok(()) }
     }
 
@@ -327,22 +376,38 @@ impl Peers {
         if replica == self.me {
             return Ok(Remote::Myself);
         }
-        let (theirs, epoch) = (Slot::new(hello.slot), Epoch::new(hello.epoch));
-        let slot = lock(&self.members).slot_of(self.service, replica, theirs, epoch)?;
+        // A Byzantine peer has to prove a newer epoch before its Hello.
+        let epoch = if self.byzantine.is_some() { Epoch::FIRST } else { Epoch::new(hello.epoch) };
+        let claimed = Slot::new(hello.slot);
+        let slot = lock(&self.members).slot_of(self.service, replica, claimed, epoch)?;
+        if self.byzantine.is_some() && slot != claimed {
+            return Err(HelloError::WrongSlot { replica, claimed, slot });
+        }
         let holds = convert::decode_mark("holds", hello.holds)?;
         let report = BootReport { boot: hello.boot, nonce: hello.start, at_boot: holds };
         let supported = FeatureLevel::new(u16::try_from(hello.supported_level).unwrap_or(u16::MAX));
         let peer = PeerProcess { slot, replica, report, supported: supported.max(FeatureLevel::BASE) };
-        self.check_level(&peer)?;
+        self.check_peer(&peer)?;
         Ok(Remote::Member(peer))
     }
 
-    /// Validates a Hello, has the engine check its boot report for a rollback, and records the sender's details.
-    pub async fn admit(&self, hello: &v1::PeerHello, core: &CoreHandle) -> Result<Remote, HelloError> {
+    /// Validates a Hello and records the sender's details. `key` is the key that the sender has proved.
+    pub async fn admit(
+        &self,
+        hello: &v1::PeerHello,
+        key: Option<PublicKey>,
+        core: &CoreHandle,
+    ) -> Result<Remote, HelloError> {
+        if self.byzantine.is_some() {
+            byzantine::authenticate(hello, key)?;
+        }
         let remote = self.identify(hello)?;
         if let Remote::Member(peer @ PeerProcess { slot, replica, report, .. }) = remote {
-            let result = core.check_peer(peer).await.map_err(|_| HelloError::Stopping)?;
-            result.map_err(|rollback| HelloError::RolledBack { replica, rollback })?;
+            // The boot report and the feature level are the sender's word, so only the crash model acts on them.
+            if self.byzantine.is_none() {
+                let result = core.check_peer(peer).await.map_err(|_| HelloError::Stopping)?;
+                result.map_err(|rollback| HelloError::RolledBack { replica, rollback })?;
+            }
             let info = PeerInfo { boot: report.boot, client_address: hello.client_address.clone() };
             lock(&self.info).insert(slot, info);
         }

@@ -38,7 +38,7 @@ struct Queue {
     boot: u64,
     last_stream: u64,
     messages: VecDeque<Outgoing>,
-    /// Forwarded requests. They have a lower priority, because an acknowledgement stuck behind many large requests
+    /// Forwarded requests and frames. They have a lower priority, because an acknowledgement stuck behind many large requests
     /// could arrive late enough to cause a view change.
     forwards: VecDeque<Outgoing>,
     bytes: usize,
@@ -81,6 +81,9 @@ impl Outbox {
         queue.bytes += size;
         match &outgoing.message {
             PeerMessage::Forward { .. } => queue.forwards.push_back(outgoing),
+            PeerMessage::Byzantine(bytes) if lockstep_bft::Message::carries_frames(bytes) => {
+                queue.forwards.push_back(outgoing);
+            }
             _ => queue.messages.push_back(outgoing),
         }
         let first = queue.len() == 1;

@@ -13,6 +13,7 @@ use tonic::Status;
 
 use crate::peers::{Peers, dial};
 use crate::process::{Process, Running};
+use crate::transport::Transport;
 
 /// The time within which a member must answer. It only reports its progress, so it does not need longer.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
@@ -41,7 +42,7 @@ pub(crate) fn prepare_here(running: &Running, id: CodeId, limits: CodeLimits) ->
     }
 }
 
-/// Makes another member compile stored code, and returns its progress.
+/// Makes another member compile stored code, and returns its progress. Only the crash model does this.
 pub(crate) async fn ask_to_prepare(
     peers: &Peers,
     (slot, replica): (Slot, ReplicaId),
@@ -54,7 +55,7 @@ pub(crate) async fn ask_to_prepare(
         sha256: code_id_bytes(id),
         limits: Some(limits.into()),
     };
-    let call = async { dial::connect(&address).await?.prepare_code(request).await };
+    let call = async { dial::connect(&Transport::Plain, &address).await?.0.prepare_code(request).await };
     let response = match timeout(ANSWER_TIMEOUT, call).await.unwrap_or(Err(Status::deadline_exceeded("timed out"))) {
         Ok(response) => response.into_inner(),
         Err(status) => {
@@ -71,7 +72,7 @@ pub(crate) async fn ask_to_prepare(
     }
 }
 
-pub(super) fn serve(process: &Process, request: v1::PrepareCodeRequest) -> Result<v1::PrepareCodeResponse, Status> {
+pub(crate) fn serve(process: &Process, request: v1::PrepareCodeRequest) -> Result<v1::PrepareCodeResponse, Status> {
     let running = process.running().ok_or_else(|| Status::unavailable(process.not_running_reason()))?;
     let (expected, me) = (replica_id("replica_id", &request.replica_id)?, process.startup_identity.replica);
     if expected != me {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::Stream;
-use lockstep_wire::v1;
+use lockstep_wire::{WireError, limits, v1};
 use prost::Message as _;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
@@ -14,8 +14,8 @@ use tonic::{Request, Response, Status, Streaming};
 
 use crate::core::{CoreHandle, PeerProcess};
 use crate::listen::Caller;
-use crate::peers::{Peers, Remote, convert, dial_back, hints, prepare};
-use crate::process::Process;
+use crate::peers::{HelloError, Peers, Remote, convert, dial_back, epochs, hints, prepare};
+use crate::process::{Process, Running};
 
 /// The timeout for the caller's Hello.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
@@ -33,8 +33,7 @@ impl v1::peer_server::Peer for PeerService {
         &self,
         request: Request<Streaming<v1::PeerFrame>>,
     ) -> Result<Response<Self::ExchangeStream>, Status> {
-        let caller = request.extensions().get::<Caller>().cloned();
-        let Caller { address: caller, seat } = caller.ok_or_else(|| Status::internal("the caller is unknown"))?;
+        let caller = caller_of(&request)?;
         let mut frames = request.into_inner();
         let Some(running) = self.process.running() else {
             return Err(Status::unavailable(self.process.not_running_reason()));
@@ -43,12 +42,10 @@ impl v1::peer_server::Peer for PeerService {
         let Ok(Ok(Some(v1::PeerFrame { hello: Some(hello), messages }))) = first else {
             return Err(Status::invalid_argument("the first frame must be a Hello and arrive within five seconds"));
         };
-        let peer = match running.peers.admit(&hello, &running.core).await {
-            Ok(Remote::Member(peer)) => Some(peer),
-            // This replica dialled itself. The dialling side learns that from the reply.
-            Ok(Remote::Myself) => None,
+        let peer = match admit(running, &caller, &hello).await {
+            Ok(peer) => peer,
             Err(error) => {
-                tracing::warn!(address = %caller, %error, "refused an incoming peer stream");
+                tracing::warn!(address = %caller.address, %error, "refused an incoming peer stream");
                 self.process.metrics.peer_refused.inc();
                 return Err(error.into());
             }
@@ -56,8 +53,8 @@ impl v1::peer_server::Peer for PeerService {
         let (answers, stream) = mpsc::channel(1);
         answers.try_send(Ok(running.peers.hello())).expect("a new channel has capacity");
         if let Some(peer @ PeerProcess { slot: from, .. }) = peer {
-            tracing::debug!(peer = %from, address = %caller, "accepted an incoming peer stream");
-            seat.pin();
+            tracing::debug!(peer = %from, address = %caller.address, "accepted an incoming peer stream");
+            caller.seat.pin();
             hints::follow(&self.process, &running.peers, &peer, &hello.direct_address);
             dial_back(&self.process, &running.peers, from, &hello.peer_address);
             let receiver = Receiver { peer, core: running.core.clone(), peers: Arc::clone(&running.peers) };
@@ -87,6 +84,25 @@ impl v1::peer_server::Peer for PeerService {
     ) -> Result<Response<v1::PrepareCodeResponse>, Status> {
         prepare::serve(&self.process, request.into_inner()).map(Response::new)
     }
+
+    async fn sync_epochs(&self, request: Request<v1::EpochPage>) -> Result<Response<v1::EpochPage>, Status> {
+        let key = caller_of(&request)?.key;
+        epochs::serve(&self.process, key, request.into_inner()).await.map(Response::new)
+    }
+}
+
+fn caller_of<T>(request: &Request<T>) -> Result<Caller, Status> {
+    request.extensions().get::<Caller>().cloned().ok_or_else(|| Status::internal("the caller is unknown"))
+}
+
+/// Returns the member that sent a Hello, or `None` if this replica dialled itself. The dialling side learns that from
+/// the reply.
+async fn admit(running: &Running, caller: &Caller, hello: &v1::PeerHello) -> Result<Option<PeerProcess>, HelloError> {
+    let Remote::Member(peer) = running.peers.admit(hello, caller.key, &running.core).await? else { return Ok(None) };
+    if let Some(byzantine) = running.peers.byzantine() {
+        byzantine.admit_stream(peer.slot, &caller.seat, hello)?;
+    }
+    Ok(Some(peer))
 }
 
 /// The receiving side of one accepted stream.
@@ -131,7 +147,11 @@ impl Receiver {
         if self.peers.is_superseded(self.peer.slot, self.peer.report.boot) {
             return Err(Status::aborted("a newer process of the same replica has connected"));
         }
-        self.peers.check_level(&self.peer)?;
+        self.peers.check_peer(&self.peer)?;
+        let (limit, actual) = (limits::FRAME_PEER_MESSAGES_MAX, messages.len());
+        if actual > limit && self.peers.byzantine().is_some() {
+            return Err(WireError::TooMany { field: "messages", limit, actual }.into());
+        }
         let bytes = messages.iter().map(v1::PeerMessage::encoded_len).sum();
         let decoded = messages.into_iter().map(convert::decode).collect::<Result<Vec<_>, _>>().map_err(|error| {
             let replica = self.peer.replica;
@@ -139,6 +159,13 @@ impl Receiver {
             Status::invalid_argument(format!("malformed message: {error}; closing the stream"))
         })?;
         let stopped = |_| Status::unavailable("the replica is shutting down");
-        self.core.peers(self.peer.slot, decoded, bytes).await.map_err(stopped)
+        let from = self.peer.slot;
+        let Some(byzantine) = self.peers.byzantine() else {
+            return self.core.peers(from, decoded, bytes).await.map_err(stopped);
+        };
+        // The stream is not read in the meantime, which keeps its messages and its disconnect in order.
+        let turn = byzantine.turn(from).await;
+        let events = byzantine.verify(from, decoded).await;
+        self.core.verified(from, events, bytes, turn).await.map_err(stopped)
     }
 }

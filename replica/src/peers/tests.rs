@@ -110,7 +110,7 @@ fn removed_member_is_not_dialled() {
 #[test]
 fn advertised_address_moves_to_new_member() {
     let peers = peers();
-    let is_dialled = || peers.advertiser_of("host:1").is_some_and(|slot| peers.may_be_member(slot));
+    let is_dialled = || !peers.advertisers_of("host:1").is_empty();
     peers.record_advertised(Slot::new(2), "host:1");
     assert!(is_dialled());
     changed(&peers, &[Change::Remove { slot: Slot::new(2) }]);
@@ -169,7 +169,7 @@ fn old_release_is_refused_once_the_level_is_raised() {
     peers.raise_level(FeatureLevel::MACHINES);
     peers.raise_level(FeatureLevel::BASE);
     assert!(matches!(peers.identify(&old), Err(HelloError::Older { .. })));
-    assert!(peers.check_level(&peer).is_err(), "an open stream must be closed too");
+    assert!(peers.check_peer(&peer).is_err(), "an open stream must be closed too");
     assert_eq!(peers.hello().protocol_version, 2, "the old release must refuse this replica too");
     assert!(peers.identify(&hello_of(2)).is_ok());
 }

@@ -10,6 +10,7 @@
 //! | [`addresses`] | Replicas that move to new IP addresses |
 //! | [`members`] | Adding, replacing and removing members under write load |
 //! | [`peers`] | Admission of peer streams and handling of bad peer messages |
+//! | [`byzantine`] | Signed frames, receipts, keys and membership in the Byzantine model |
 //! | [`attacks`] | Clients and peers that try to exhaust memory, connections or CPU time |
 //! | [`limits`] | Oversized, excessive and malformed input |
 //! | [`observability`] | Request ids in logs, and the metrics port |
@@ -27,12 +28,13 @@
 //! | [`corrupt_snapshots`] | Corrupt snapshots after log compaction |
 //! | [`format_v2`] | The frozen data directory of a WebAssembly service |
 //!
-//! [`service`], [`probe`], [`http2`] and [`bystander`] are helpers.
+//! [`service`], [`probe`], [`signing`], [`http2`] and [`bystander`] are helpers.
 
 mod addresses;
 mod admin;
 mod attacks;
 mod bystander;
+mod byzantine;
 mod client_memory;
 mod code;
 mod connections;
@@ -54,6 +56,7 @@ mod quota;
 mod service;
 mod serving;
 mod shutdown;
+mod signing;
 mod snapshots;
 mod startup;
 mod threads;

@@ -213,6 +213,10 @@ impl Peer for FalseAccuser {
     ) -> Result<Response<v1::PrepareCodeResponse>, Status> {
         Err(Status::unimplemented("this peer only accuses"))
     }
+
+    async fn sync_epochs(&self, _: Request<v1::EpochPage>) -> Result<Response<v1::EpochPage>, Status> {
+        Err(Status::unimplemented("this peer only accuses"))
+    }
 }
 
 #[tokio::test]

@@ -356,7 +356,8 @@ impl Service {
         self.bootstrap_with(|_| {}).await;
     }
 
-    async fn bootstrap_with(&mut self, change: impl FnOnce(&mut Genesis)) {
+    /// Like [`Self::bootstrap`], with a modified genesis.
+    pub async fn bootstrap_with(&mut self, change: impl FnOnce(&mut Genesis)) {
         let mut voters = Vec::new();
         for replica in &self.replicas {
             voters.push(replica.up().await.replica);

@@ -2,9 +2,9 @@
 //! on Linux.
 
 use std::collections::HashMap;
-use std::fs::{self, File, OpenOptions, TryLockError};
+use std::fs::{self, File, OpenOptions, Permissions, TryLockError};
 use std::io::{self, IoSlice, Read, Write};
-use std::os::unix::fs::{FileExt, MetadataExt};
+use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -18,6 +18,8 @@ use crate::error::DiskError;
 const LOCK: &str = "LOCK";
 /// The suffix of incomplete files. They are removed at the next start.
 const TEMPORARY: &str = ".tmp";
+/// The permissions of a file that only its owner may read.
+const PRIVATE_MODE: u32 = 0o600;
 /// The maximum number of slices in one `pwritev` on Linux.
 const IOV_MAX: usize = 1024;
 /// The size of each write when a file is zero-filled.
@@ -41,6 +43,8 @@ pub struct FileDisk {
     last_bad_block: Mutex<Option<Instant>>,
     /// True until [`FileDisk::started`] is called. Until then no peer or client is waiting for this process.
     starting: AtomicBool,
+    /// The names of the files that are created with [`PRIVATE_MODE`].
+    private: Vec<String>,
 }
 
 impl FileDisk {
@@ -72,7 +76,17 @@ impl FileDisk {
             lock,
             last_bad_block: Mutex::default(),
             starting: AtomicBool::new(true),
+            private: Vec::new(),
         })
+    }
+
+    /// Lets only the owner read the file `name`, whether it exists already or is created later.
+    pub fn make_private(&mut self, name: &str) -> io::Result<()> {
+        self.private.push(name.to_owned());
+        match fs::set_permissions(self.path(name), Permissions::from_mode(PRIVATE_MODE)) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+            result => result,
+        }
     }
 
     /// Returns the path of the directory.
@@ -134,7 +148,9 @@ impl FileDisk {
     fn create_atomically(&self, name: &str, fill: impl FnOnce(&mut File) -> io::Result<()>) -> io::Result<()> {
         let path = self.path(name);
         let temporary = self.path(&format!("{name}{TEMPORARY}"));
-        let result = File::create(&temporary).and_then(|mut file| {
+        let mode = if self.private.iter().any(|private| private == name) { PRIVATE_MODE } else { 0o666 };
+        let created = OpenOptions::new().write(true).create(true).truncate(true).mode(mode).open(&temporary);
+        let result = created.and_then(|mut file| {
             fill(&mut file)?;
             file.sync_all()
         });

@@ -7,6 +7,7 @@ use std::marker::PhantomData;
 
 use bytes::{Buf, BufMut, Bytes};
 use prost::Message;
+use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field};
 use tonic::Status;
 use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 
@@ -15,6 +16,13 @@ use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 const TAG: u8 = 15 << 3 | 5;
 /// The size of the tag and the checksum.
 const SEAL_BYTES: usize = 5;
+/// The maximum number of fields in a frame, in its messages and in their payloads. An empty field takes two bytes on the
+/// wire but up to a few hundred once decoded.
+const FIELDS_MAX: usize = 1 << 16;
+/// The number of the field `PeerFrame.messages`.
+const MESSAGES_FIELD: u32 = 2;
+/// The number of the field `PeerMessage.byzantine`, the only payload that is not a protocol buffer.
+const BYZANTINE_FIELD: u32 = 24;
 
 /// The codec of the `Peer` service.
 #[derive(Debug)]
@@ -90,7 +98,32 @@ fn open<U: Message + Default>(mut bytes: Bytes) -> Result<U, Status> {
     if (seal.get_u8(), seal.get_u32_le()) != (TAG, crc32fast::hash(&bytes)) {
         return Err(damaged());
     }
+    // A field takes at least two bytes, so shorter messages need no counting.
+    if bytes.len() > 2 * FIELDS_MAX && count_fields(&bytes, 0) > FIELDS_MAX {
+        return Err(Status::invalid_argument(format!("the peer message has more than {FIELDS_MAX} fields")));
+    }
     U::decode(bytes).map_err(|error| Status::invalid_argument(format!("malformed peer message: {error}")))
+}
+
+/// Counts the fields of a frame (`depth` 0), of a message (1) or of its payload (2). It stops at the first malformed
+/// field, where decoding fails too, and just above [`FIELDS_MAX`].
+fn count_fields(mut bytes: &[u8], depth: u8) -> usize {
+    let mut count = 0;
+    while count <= FIELDS_MAX
+        && !bytes.is_empty()
+        && let Ok((number, kind)) = decode_key(&mut bytes)
+    {
+        let mut content = bytes;
+        if skip_field(kind, number, &mut bytes, DecodeContext::default()).is_err() {
+            break;
+        }
+        count += 1;
+        let is_nested = (depth == 0 && number == MESSAGES_FIELD) || (depth == 1 && number != BYZANTINE_FIELD);
+        if is_nested && kind == WireType::LengthDelimited && decode_varint(&mut content).is_ok() {
+            count += count_fields(&content[..content.len() - bytes.len()], depth + 1);
+        }
+    }
+    count
 }
 
 #[cfg(test)]
@@ -113,6 +146,22 @@ mod tests {
         let (frame, bytes) = sealed();
         assert_eq!(v1::PeerFrame::decode(&bytes[..]).expect("the checksum is an unknown field"), frame);
         assert_eq!(open::<v1::PeerFrame>(bytes.into()).expect("the message is intact"), frame);
+    }
+
+    #[test]
+    fn frame_of_empty_fields_is_rejected_before_decoding() {
+        use v1::peer_message::Message::{Byzantine, Snapshots};
+        let message = |payload| v1::PeerMessage { epoch: 0, message: Some(payload) };
+        let kept = vec![v1::SnapshotRef::default(); FIELDS_MAX + 1];
+        for (messages, is_accepted) in [
+            (vec![v1::PeerMessage::default(); FIELDS_MAX + 1], false),
+            (vec![message(Snapshots(v1::Snapshots { kept, ..Default::default() }))], false),
+            (vec![message(Byzantine([8, 1].repeat(2 * FIELDS_MAX).into()))], true),
+        ] {
+            let mut bytes = Vec::new();
+            seal(&v1::PeerFrame { hello: None, messages }, &mut bytes);
+            assert_eq!(open::<v1::PeerFrame>(bytes.into()).is_ok(), is_accepted);
+        }
     }
 
     #[test]

@@ -27,9 +27,12 @@ const LAYERS: &[(&str, &[&str])] = &[
     (
         "lockstep-replica",
         &[
+            "lockstep-bft",
             "lockstep-consensus",
             "lockstep-engine",
+            "lockstep-faulty",
             "lockstep-machine",
+            "lockstep-proof",
             "lockstep-telemetry",
             "lockstep-types",
             "lockstep-wal",

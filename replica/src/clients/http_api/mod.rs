@@ -99,6 +99,9 @@ impl HttpApi {
             return Ok(response);
         }
         match route {
+            Route::Call | Route::Query | Route::Events if self.process.args.is_byzantine() => {
+                Err(ApiError::new(StatusCode::FORBIDDEN, "signature_required", clients::UNSIGNED_REQUEST))
+            }
             Route::Call | Route::Query => self.execute(route, request, body, account).await,
             Route::Events => events::serve(&self.process, request).await,
             Route::Status => self.status(),

@@ -1,0 +1,126 @@
+//! The clients of a Byzantine service that wait for receipts, and the delivery of those receipts to the main thread.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use lockstep_consensus::Moment;
+use lockstep_engine::{Event, FrameRefusal, Token};
+use lockstep_proof::{Encoding, Frame, Receipt, Verified};
+use lockstep_wire::v1::submit_response::Hint;
+use tokio::sync::{OwnedSemaphorePermit, mpsc};
+
+use super::{ResponseBudget, SMALL_REPLY_BYTES};
+use crate::metrics::Metrics;
+
+/// The memory of a pending frame, apart from its bytes.
+const FRAME_OVERHEAD: usize = 512;
+
+/// A client's frame that is queued for the engine.
+pub(crate) struct ClientFrame {
+    pub frame: Box<Verified<Frame>>,
+    pub deadline: Moment,
+    pub reply: FrameReplyTo,
+}
+
+/// The destination of a frame's receipts.
+pub(crate) struct FrameReplyTo {
+    pub sink: Arc<FrameSink>,
+    /// The id that the client chose.
+    pub id: u64,
+    /// The stream's slots that the frame occupies.
+    pub slots: usize,
+    /// The frame's part of its stream's limit on pending bytes.
+    pub _share: OwnedSemaphorePermit,
+}
+
+/// The response channel of one stream of frames.
+pub(crate) struct FrameSink {
+    pub answers: mpsc::UnboundedSender<FrameAnswer>,
+    /// The stream's budget for unread responses.
+    pub response_budget: ResponseBudget,
+}
+
+/// The encoded receipts of a frame, or the reason why it has none.
+pub(crate) struct FrameAnswer {
+    pub id: u64,
+    pub slots: usize,
+    pub result: Result<Vec<Bytes>, Hint>,
+}
+
+/// The clients that are waiting for receipts.
+pub(super) struct FrameCallers {
+    waiting: HashMap<Token, Caller>,
+    /// The size of the frames that the engine holds, and its limit.
+    pending_bytes: usize,
+    pending_bytes_max: usize,
+    response_budget: ResponseBudget,
+    metrics: Arc<Metrics>,
+}
+
+struct Caller {
+    reply: FrameReplyTo,
+    since: Moment,
+    /// The frame's part of [`FrameCallers::pending_bytes`].
+    bytes: usize,
+}
+
+impl FrameCallers {
+    pub fn new(pending_bytes_max: usize, response_budget: ResponseBudget, metrics: Arc<Metrics>) -> Self {
+        FrameCallers { waiting: HashMap::new(), pending_bytes: 0, pending_bytes_max, response_budget, metrics }
+    }
+
+    /// Registers a frame and returns its event. Returns `None` if the frame has been refused.
+    pub fn admit(&mut self, now: Moment, token: Token, submitted: ClientFrame) -> Option<Event> {
+        let ClientFrame { frame, deadline, reply } = submitted;
+        self.metrics.observe_arrivals(frame.requests().len() as u64, 0);
+        let bytes = FRAME_OVERHEAD + frame.as_bytes().len();
+        if self.pending_bytes + bytes > self.pending_bytes_max {
+            self.send(reply, Err(Hint::Overloaded));
+            return None;
+        }
+        self.pending_bytes += bytes;
+        self.waiting.insert(token, Caller { reply, since: now, bytes });
+        Some(Event::Frame { token, frame, deadline })
+    }
+
+    /// Delivers the engine's answers.
+    pub fn answer(&mut self, now: Moment, answers: Vec<(Token, Result<Vec<Receipt>, FrameRefusal>)>) {
+        for (token, answer) in answers {
+            let Caller { reply, since, bytes } = self.waiting.remove(&token).expect("the engine answers a frame once");
+            self.pending_bytes -= bytes;
+            let result = answer.map_err(hint).and_then(|receipts| {
+                self.metrics.observe_receipts(&receipts, Duration::from_micros(now.since(since)));
+                receipts.iter().map(|receipt| self.encode(&reply.sink, receipt).ok_or(Hint::Overloaded)).collect()
+            });
+            self.send(reply, result);
+        }
+    }
+
+    /// Encodes a receipt, unless it exceeds a budget for unread responses. The frame's slots cover a small one.
+    fn encode(&self, sink: &FrameSink, receipt: &Receipt) -> Option<Bytes> {
+        let encoded = receipt.encode();
+        if encoded.len() <= (receipt.replies.len() + 1) * SMALL_REPLY_BYTES {
+            return Some(encoded);
+        }
+        self.response_budget.try_charge(sink.response_budget.try_charge(encoded)?)
+    }
+
+    fn send(&self, FrameReplyTo { sink, id, slots, _share }: FrameReplyTo, result: Result<Vec<Bytes>, Hint>) {
+        if let Err(hint) = result {
+            self.metrics.observe_hint(hint);
+        }
+        // The client may have disconnected.
+        let _ = sink.answers.send(FrameAnswer { id, slots, result });
+    }
+}
+
+fn hint(refusal: FrameRefusal) -> Hint {
+    match refusal {
+        FrameRefusal::Unauthorized => Hint::Unauthorized,
+        FrameRefusal::Overloaded => Hint::Overloaded,
+        FrameRefusal::Unavailable => Hint::Unavailable,
+        FrameRefusal::Deadline => Hint::Deadline,
+    }
+}
