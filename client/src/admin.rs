@@ -48,7 +48,7 @@ const COMPILATION_POLL_INTERVAL: Duration = Duration::from_millis(100);
 #[derive(Clone, Debug)]
 pub struct AdminClient {
     address: String,
-    channel: Channel,
+    pub(crate) channel: Channel,
     token: Option<MetadataValue<Ascii>>,
     timeout: Option<Duration>,
 }
@@ -329,7 +329,7 @@ impl AdminClient {
     }
 
     /// Builds a request that carries the admin token. Only calls that need the token send it.
-    fn authorized<T>(&self, message: T) -> Request<T> {
+    pub(crate) fn authorized<T>(&self, message: T) -> Request<T> {
         let mut request = Request::new(message);
         if let Some(token) = &self.token {
             request.metadata_mut().insert("authorization", token.clone());
@@ -337,7 +337,7 @@ impl AdminClient {
         request
     }
 
-    async fn call<T>(
+    pub(crate) async fn call<T>(
         &self,
         default: Duration,
         call: impl Future<Output = Result<Response<T>, Status>>,
@@ -366,7 +366,7 @@ impl AdminClient {
         }
     }
 
-    fn other(&self, reason: String) -> AdminError {
+    pub(crate) fn other(&self, reason: String) -> AdminError {
         AdminError::Other { address: self.address.clone(), reason }
     }
 }

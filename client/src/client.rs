@@ -12,6 +12,7 @@ use tokio::sync::{mpsc, oneshot};
 
 use crate::driver::{Call, Driver, Reply};
 use crate::rotation::Replicas;
+use crate::signed::Signing;
 use crate::{ClientError, Kv, Machine, Routes, endpoint};
 
 /// How long a resolve waits beyond its own timeout. The session completes concurrent resolves of one ticket together,
@@ -62,6 +63,8 @@ pub struct Client {
     calls: mpsc::UnboundedSender<Call>,
     tickets: Arc<AtomicU64>,
     timeout: Duration,
+    /// Set if the service has the Byzantine fault model.
+    pub(crate) signing: Option<Arc<Signing>>,
 }
 
 /// The result of resolving a request whose outcome was unknown.
@@ -82,6 +85,10 @@ impl Client {
     /// # Errors
     /// There is no endpoint, or an endpoint is not `host:port`.
     pub fn connect(options: ClientOptions) -> Result<Self, ClientError> {
+        Self::start(options, None)
+    }
+
+    pub(crate) fn start(options: ClientOptions, signing: Option<Arc<Signing>>) -> Result<Self, ClientError> {
         if options.endpoints.is_empty() {
             return Err(ClientError::NoEndpoint);
         }
@@ -90,10 +97,10 @@ impl Client {
                 .map_err(|reason| ClientError::Endpoint { endpoint: endpoint.clone(), reason })?;
         }
         let (calls, receiver) = mpsc::unbounded_channel();
-        tokio::spawn(Driver::new(&options, receiver).run());
+        tokio::spawn(Driver::new(&options, signing.clone(), receiver).run());
         // Start at a random ticket, so that another client's ticket does not match a request of this one.
         let first = rand::random::<u64>() >> 1;
-        Ok(Client { calls, tickets: Arc::new(AtomicU64::new(first)), timeout: options.timeout })
+        Ok(Client { calls, tickets: Arc::new(AtomicU64::new(first)), timeout: options.timeout, signing })
     }
 
     /// Returns a clone whose calls use this timeout.
@@ -221,7 +228,7 @@ pub(crate) fn check_size(body: &Bytes) -> Result<(), ClientError> {
 }
 
 pub(crate) fn outcome_of(ticket: Ticket, reply: Reply, waited: Duration) -> Result<Bytes, ClientError> {
-    let Reply { outcome, tried, request } = reply;
+    let Reply { outcome, tried, request, .. } = reply;
     let reason = match outcome {
         Outcome::Committed { reply } => return Ok(reply),
         Outcome::Rejected { reason: Rejection::NeverProposed } => {
@@ -243,6 +250,7 @@ pub(crate) fn outcome_of(ticket: Ticket, reply: Reply, waited: Duration) -> Resu
         UnknownReason::Evicted => "the service evicted the session while the request was in flight",
         UnknownReason::Forgotten => "the client has no record of this request",
         UnknownReason::Closed => "the client was closed while the request was in flight",
+        UnknownReason::Unauthorized => "the client's key lost its authorization while the request was in flight",
     };
     Err(ClientError::Lost { ticket, reason: reason.to_owned() })
 }

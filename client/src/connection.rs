@@ -1,13 +1,16 @@
 //! A connection to one replica: it connects, checks the replica's service, then exchanges frames until the stream ends.
 
+mod signed;
+
 use std::net::SocketAddr;
 use std::time::Duration;
 
 use lockstep_session::Target;
+use lockstep_session::signed::Response;
 use lockstep_types::ServiceId;
 use lockstep_wire::v1::client_client::ClientClient;
 use lockstep_wire::{WireError, convert, limits, v1};
-use tokio::sync::mpsc;
+use tokio::sync::{OwnedSemaphorePermit, mpsc};
 use tokio::task::AbortHandle;
 use tokio_stream::wrappers::UnboundedReceiverStream;
 use tonic::metadata::MetadataValue;
@@ -28,6 +31,9 @@ pub(crate) enum Event {
     Located { target: Target, located: Located },
     /// A frame of responses arrived.
     Answers { target: Target, responses: Vec<v1::Response> },
+    /// A replica of a Byzantine service responded. `status` describes a hint, and `permit` bounds the number of queued
+    /// responses.
+    Signed { target: Target, response: Response, status: Option<&'static str>, permit: Option<OwnedSemaphorePermit> },
     /// The connection ended or could not be established. This is its last event.
     Down { target: Target, reason: String },
     /// A name lookup finished.
@@ -37,8 +43,15 @@ pub(crate) enum Event {
 /// An open connection.
 #[derive(Debug)]
 pub(crate) struct Link {
-    frames: mpsc::UnboundedSender<v1::ClientFrame>,
+    outbound: Outbound,
     pub(crate) channel: Channel,
+}
+
+/// The queue of a connection's stream.
+#[derive(Debug)]
+enum Outbound {
+    Plain(mpsc::UnboundedSender<v1::ClientFrame>),
+    Signed(mpsc::Sender<v1::SubmitRequest>),
 }
 
 /// The service, leader and voters that a replica reported.
@@ -53,6 +66,7 @@ pub(crate) struct Located {
 impl Link {
     /// Queues requests in as few frames as the size limits allow.
     pub(crate) fn send(&self, requests: Vec<v1::Request>) {
+        let Outbound::Plain(frames) = &self.outbound else { return };
         let mut frame = v1::ClientFrame::default();
         let mut bytes = 0;
         for request in requests {
@@ -60,13 +74,13 @@ impl Link {
             let full = bytes + size > limits::FRAME_BYTES_TARGET || frame.requests.len() == limits::FRAME_REQUESTS_MAX;
             if full && !frame.requests.is_empty() {
                 // If the channel is closed, the driver receives `Event::Down`.
-                let _ = self.frames.send(std::mem::take(&mut frame));
+                let _ = frames.send(std::mem::take(&mut frame));
                 bytes = 0;
             }
             bytes += size;
             frame.requests.push(request);
         }
-        let _ = self.frames.send(frame);
+        let _ = frames.send(frame);
     }
 
     /// Starts a `Locate` call, whose result arrives as [`Event::Located`].
@@ -101,10 +115,11 @@ pub(crate) fn start(
     target: Target,
     address: SocketAddr,
     service: Option<ServiceId>,
+    is_signed: bool,
     events: mpsc::UnboundedSender<Event>,
 ) -> AbortHandle {
     let task = tokio::spawn(async move {
-        let reason = match run(target, address, service, &events).await {
+        let reason = match run(target, address, service, is_signed, &events).await {
             Ok(()) => "the replica closed the connection".to_owned(),
             Err(reason) => reason,
         };
@@ -117,6 +132,7 @@ async fn run(
     target: Target,
     address: SocketAddr,
     service: Option<ServiceId>,
+    is_signed: bool,
     events: &mpsc::UnboundedSender<Event>,
 ) -> Result<(), String> {
     let endpoint = endpoint::endpoint(&address.to_string())?;
@@ -135,9 +151,12 @@ async fn run(
     {
         return Err(format!("it serves service {found}, not {wanted}"));
     }
+    if is_signed {
+        return signed::exchange(target, channel, located, events).await;
+    }
 
     let (frames, outbound) = mpsc::unbounded_channel();
-    let link = Link { frames, channel };
+    let link = Link { outbound: Outbound::Plain(frames), channel };
     let _ = events.send(Event::Up { target, link, located });
     let mut request = Request::new(UnboundedReceiverStream::new(outbound));
     request.metadata_mut().insert(limits::ACCEPT_FAILURES, MetadataValue::from_static("true"));

@@ -3,10 +3,14 @@
 //! The driver owns the session and the connection pool. It takes calls and events in batches, so that concurrent
 //! requests share a frame.
 
+mod signed;
+
 use std::collections::HashMap;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use lockstep_session::signed::{Proof, SignedSession, Submission};
 use lockstep_session::{
     Action, Answer, AttemptId, Input, Micros, Operation, Options, Outcome, Refusal, RefusalKind, Session, Target,
     Ticket, UnknownReason,
@@ -21,6 +25,7 @@ use crate::ClientOptions;
 use crate::connection::{Event, Located};
 use crate::pool::Pool;
 use crate::rotation::Replicas;
+use crate::signed::Signing;
 
 /// The maximum number of calls or events per batch.
 const BATCH: usize = 1024;
@@ -32,11 +37,37 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// A message from a client handle to the driver.
 #[derive(Debug)]
 pub(crate) enum Call {
-    Execute { ticket: Ticket, body: Bytes, deadline: Instant, reply: oneshot::Sender<Reply> },
-    Read { ticket: Ticket, body: Bytes, deadline: Instant, reply: oneshot::Sender<Reply> },
-    Resolve { ticket: Ticket, deadline: Instant, reply: oneshot::Sender<Reply> },
-    Replicas { reply: oneshot::Sender<Replicas> },
-    Close { deadline: Instant, reply: oneshot::Sender<()> },
+    Execute {
+        ticket: Ticket,
+        body: Bytes,
+        deadline: Instant,
+        reply: oneshot::Sender<Reply>,
+    },
+    Read {
+        ticket: Ticket,
+        body: Bytes,
+        deadline: Instant,
+        reply: oneshot::Sender<Reply>,
+    },
+    Signed {
+        ticket: Ticket,
+        submission: Box<Submission>,
+        needs_proof: bool,
+        deadline: Instant,
+        reply: oneshot::Sender<Reply>,
+    },
+    Resolve {
+        ticket: Ticket,
+        deadline: Instant,
+        reply: oneshot::Sender<Reply>,
+    },
+    Replicas {
+        reply: oneshot::Sender<Replicas>,
+    },
+    Close {
+        deadline: Instant,
+        reply: oneshot::Sender<()>,
+    },
 }
 
 /// The result of a call.
@@ -47,11 +78,28 @@ pub(crate) struct Reply {
     pub(crate) tried: String,
     /// The id under which replicas log the request, if its outcome is unknown.
     pub(crate) request: Option<RequestId>,
+    /// The proof of the outcome, if the call asked for it.
+    pub(crate) proof: Option<Box<Proof>>,
+}
+
+/// The session for the service's fault model.
+enum Protocol {
+    Plain(Box<Session>),
+    Signed(Box<SignedSession>, Arc<Signing>),
+}
+
+impl Protocol {
+    fn session(&self) -> &Session {
+        match self {
+            Protocol::Plain(session) => session,
+            Protocol::Signed(signed, _) => signed.session(),
+        }
+    }
 }
 
 /// The state of the background task.
 pub(crate) struct Driver {
-    session: Session,
+    protocol: Protocol,
     started: Instant,
     wake_at: Option<Instant>,
     pool: Pool,
@@ -68,14 +116,23 @@ pub(crate) struct Driver {
 }
 
 impl Driver {
-    pub(crate) fn new(options: &ClientOptions, calls: mpsc::UnboundedReceiver<Call>) -> Self {
+    pub(crate) fn new(
+        options: &ClientOptions,
+        signing: Option<Arc<Signing>>,
+        calls: mpsc::UnboundedReceiver<Call>,
+    ) -> Self {
         let now = Instant::now();
         let (sender, events) = mpsc::unbounded_channel();
+        let pool = Pool::new(options, signing.is_some(), sender, now);
+        let session = Options::new(rand::random());
         Driver {
-            session: Session::new(Options::new(rand::random())),
+            protocol: match signing {
+                None => Protocol::Plain(Box::new(Session::new(session))),
+                Some(signing) => Protocol::Signed(Box::new(signing.session(session)), signing),
+            },
             started: now,
             wake_at: None,
-            pool: Pool::new(options, sender, now),
+            pool,
             calls,
             events,
             waiting: HashMap::new(),
@@ -114,6 +171,9 @@ impl Driver {
             for event in events.drain(..) {
                 self.on_event(event);
             }
+            if !calls.is_empty() && matches!(self.protocol, Protocol::Signed(..)) {
+                self.gather(&mut calls).await;
+            }
             for call in calls.drain(..) {
                 self.on_call(call);
             }
@@ -122,6 +182,7 @@ impl Driver {
                 self.step(Input::Tick);
             }
             self.pool.flush();
+            self.with_signed(SignedSession::flush);
         }
         self.calls.close();
         while let Ok(call) = self.calls.try_recv() {
@@ -147,6 +208,11 @@ impl Driver {
                 self.waiting.insert(ticket, reply);
                 let deadline = self.micros(deadline);
                 self.step(Input::SubmitRead { ticket, body, deadline });
+            }
+            Call::Signed { ticket, submission, needs_proof, deadline, reply } => {
+                self.waiting.insert(ticket, reply);
+                let deadline = self.micros(deadline);
+                self.with_signed(|session, now| session.submit(now, ticket, *submission, deadline, needs_proof));
             }
             Call::Resolve { ticket, deadline, reply } => {
                 self.resolving.entry(ticket).or_default().push(reply);
@@ -189,6 +255,7 @@ impl Driver {
                     self.pool.locate(*other);
                 }
             }
+            Event::Signed { target, response, status, permit: _permit } => self.on_response(target, response, status),
             Event::Answers { target, responses } => {
                 self.active = true;
                 for response in responses {
@@ -202,8 +269,11 @@ impl Driver {
 
     /// Switches to the leader if it is connected. Otherwise the current replica forwards the requests.
     fn on_located(&mut self, target: Target, located: &Located) {
+        if let Protocol::Signed(..) = self.protocol {
+            return self.pool.suggested(target, located, Instant::now());
+        }
         // A newly connected replica may have older information than the current target.
-        let trusted = self.session.target().is_none_or(|current| current == target);
+        let trusted = self.protocol.session().target().is_none_or(|current| current == target);
         self.pool.located(located, trusted, Instant::now());
         if let Some(leader) = self.pool.leader().filter(|leader| trusted || *leader == target) {
             self.step(Input::Prefer { target: leader });
@@ -213,7 +283,7 @@ impl Driver {
     fn locate(&mut self, now: Instant) {
         self.active = false;
         self.locate_at = now + LOCATE_INTERVAL;
-        if let Some(target) = self.session.target() {
+        if let Some(target) = self.protocol.session().target() {
             self.pool.locate(target);
         }
     }
@@ -258,8 +328,11 @@ impl Driver {
 
     fn step(&mut self, input: Input) {
         let now = self.micros(Instant::now());
+        let Protocol::Plain(session) = &mut self.protocol else {
+            return self.with_signed(|session, now| session.step(now, input));
+        };
         let (mut unsent, mut forgotten) = (Vec::new(), Vec::new());
-        for action in self.session.step(now, input) {
+        for action in session.step(now, input) {
             match action {
                 Action::Send { target, id, timeout, operation } => {
                     let request = self.request(id, timeout, operation);
@@ -267,7 +340,7 @@ impl Driver {
                         unsent.push((target, id));
                     }
                 }
-                Action::Complete { ticket, outcome } => forgotten.extend(self.complete(ticket, outcome)),
+                Action::Complete { ticket, outcome } => forgotten.extend(self.complete(ticket, outcome, None)),
                 Action::WakeAt(at) => self.wake_at = Some(self.started + Duration::from_micros(at)),
                 Action::Closed => self.closed = true,
             }
@@ -289,26 +362,32 @@ impl Driver {
         v1::Request {
             id: id.0,
             service_id: self.pool.service().map(|id| convert::id_bytes(id.as_bytes())).unwrap_or_default(),
-            timeout_ms: u32::try_from(timeout / 1000).unwrap_or(u32::MAX).clamp(1, limits::TIMEOUT_MS_MAX),
+            timeout_ms: timeout_ms(timeout),
             operation: Some(operation.try_into().expect("a session sends only client commands")),
         }
     }
 
     /// Delivers an outcome to its callers. Returns the ticket if the outcome is unknown and every caller has gone, so
     /// that the session can discard it.
-    fn complete(&mut self, ticket: Ticket, outcome: Outcome) -> Option<Ticket> {
+    fn complete(&mut self, ticket: Ticket, outcome: Outcome, mut proof: Option<Box<Proof>>) -> Option<Ticket> {
         let tried = match outcome {
             Outcome::Committed { .. } => String::new(),
             Outcome::Rejected { .. } | Outcome::Unknown { .. } => self.pool.tried(),
         };
         let resolvable = matches!(outcome, Outcome::Unknown { reason: UnknownReason::Unconfirmed });
-        let request = if resolvable { self.session.request_id(ticket) } else { None };
+        let request = if resolvable { self.protocol.session().request_id(ticket) } else { None };
         let resolvers = self.resolving.remove(&ticket);
         // A caller of `resolve` holds the ticket and may ask again, even if it has stopped waiting.
         let mut delivered = resolvers.is_some();
         for waiting in resolvers.into_iter().flatten().chain(self.waiting.remove(&ticket)) {
-            delivered |= waiting.send(Reply { outcome: outcome.clone(), tried: tried.clone(), request }).is_ok();
+            delivered |= waiting
+                .send(Reply { outcome: outcome.clone(), tried: tried.clone(), request, proof: proof.take() })
+                .is_ok();
         }
         (resolvable && !delivered).then_some(ticket)
     }
+}
+
+fn timeout_ms(timeout: Micros) -> u32 {
+    u32::try_from(timeout / 1000).unwrap_or(u32::MAX).clamp(1, limits::TIMEOUT_MS_MAX)
 }

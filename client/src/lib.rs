@@ -5,6 +5,9 @@
 //! [`ClientError::is_certain`]. [`Machine`] calls, queries and watches your own state machine. [`Kv`] has typed calls
 //! for the built-in key-value state machine. [`AdminClient`] makes admin calls to a single replica.
 //!
+//! For a service with the Byzantine fault model, create the client with [`Client::connect_signed`]. It signs its
+//! requests, and accepts an answer only with a valid receipt.
+//!
 //! ```no_run
 //! # async fn example() -> Result<(), lockstep_client::ClientError> {
 //! use lockstep_client::{Client, ClientOptions};
@@ -31,6 +34,7 @@ mod machine;
 mod pool;
 mod rotation;
 mod routes;
+mod signed;
 
 pub use admin::{
     ACTIVATE_CODE_TIMEOUT, ADMIN_TIMEOUT, Activation, AdminClient, HAND_OVER_TIMEOUT, Health, Located,
@@ -39,6 +43,7 @@ pub use admin::{
 pub use client::{Client, ClientOptions, Resolution, TIMEOUT};
 pub use error::{AdminError, ClientError};
 pub use kv::{CasOutcome, Kv};
+pub use lockstep_proof as proof;
 pub use lockstep_session::Ticket;
 pub use lockstep_types::kv::{
     Compare, Entry, Expected, KvOperation, OperationReply, Page, SCAN_ENTRIES_MAX, Scan, Transaction, TransactionReply,
@@ -54,4 +59,8 @@ pub use lockstep_wire::{
 };
 pub use machine::{Machine, MachineError, Watch, WatchError, WatchOptions};
 pub use routes::{Routes, Way};
+pub use signed::{
+    Blocks, Credentials, CredentialsError, Proven, ReceiptError, SavedReceipt, SignedAdmin, SignedAdminError,
+    SigningOptions, genesis_from_json, genesis_to_json,
+};
 pub use tonic::Code;

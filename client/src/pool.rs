@@ -4,6 +4,8 @@
 //! to each, so that a failover never waits for one. Connections are made in the background, so an unreachable address
 //! delays no call.
 
+mod signed;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 use std::net::SocketAddr;
@@ -59,6 +61,8 @@ enum State {
 struct Name {
     /// True if the application configured the name, false if a replica reported it.
     configured: bool,
+    /// The peer that reported the name, in the Byzantine model.
+    reporter: Option<Target>,
     addresses: Vec<SocketAddr>,
     error: Option<String>,
     looking_up: bool,
@@ -72,6 +76,8 @@ pub(crate) struct Pool {
     peers: BTreeMap<Target, Peer>,
     next_target: u32,
     service: Option<ServiceId>,
+    /// True if the service has the Byzantine fault model.
+    is_signed: bool,
     /// The leader's address, as last reported.
     leader: String,
     routes: Routes,
@@ -79,12 +85,18 @@ pub(crate) struct Pool {
 }
 
 impl Pool {
-    pub(crate) fn new(options: &ClientOptions, events: mpsc::UnboundedSender<Event>, now: Instant) -> Self {
+    pub(crate) fn new(
+        options: &ClientOptions,
+        is_signed: bool,
+        events: mpsc::UnboundedSender<Event>,
+        now: Instant,
+    ) -> Self {
         let mut pool = Pool {
             names: BTreeMap::new(),
             peers: BTreeMap::new(),
             next_target: 0,
             service: options.service_id,
+            is_signed,
             leader: String::new(),
             routes: options.routes.clone(),
             events,
@@ -116,10 +128,13 @@ impl Pool {
         peers.sort_by_key(|(target, _)| Some(**target) != leader);
         let connected = peers.into_iter().filter_map(|(_, Peer { address, state, .. })| {
             let State::Up { link, .. } = state else { return None };
-            let name = self.routes.address_of(*address).map_or_else(|| address.to_string(), str::to_owned);
-            Some(Replica { name, address: *address, channel: link.channel.clone() })
+            Some(Replica { name: self.name_of(*address), address: *address, channel: link.channel.clone() })
         });
         Replicas { connected: connected.collect(), service: self.service, tried: self.tried() }
+    }
+
+    fn name_of(&self, address: SocketAddr) -> String {
+        self.routes.address_of(address).map_or_else(|| address.to_string(), str::to_owned)
     }
 
     /// Returns the leader, if it is known and connected.
@@ -244,6 +259,9 @@ impl Pool {
             Ok(addresses) => {
                 entry.error = None;
                 entry.addresses = addresses;
+                if entry.reporter.is_some() {
+                    entry.addresses.truncate(signed::ADDRESSES_PER_NAME_MAX);
+                }
             }
             Err(error) => entry.error = Some(error),
         }
@@ -284,7 +302,8 @@ impl Pool {
         if name.is_empty() || self.names.contains_key(name) {
             return;
         }
-        let entry = Name { configured, addresses: Vec::new(), error: None, looking_up: false, lookup_at: now };
+        let entry =
+            Name { configured, reporter: None, addresses: Vec::new(), error: None, looking_up: false, lookup_at: now };
         self.names.insert(name.to_owned(), entry);
     }
 
@@ -303,7 +322,8 @@ impl Pool {
         for (target, peer) in &mut self.peers {
             if let State::Down { retry_at } = peer.state {
                 if retry_at <= now {
-                    let task = connection::start(*target, peer.address, self.service, self.events.clone());
+                    let task =
+                        connection::start(*target, peer.address, self.service, self.is_signed, self.events.clone());
                     peer.state = State::Connecting { task };
                 } else {
                     due_at(retry_at);
@@ -391,7 +411,7 @@ mod tests {
         let options = ClientOptions { routes, ..ClientOptions::new(["kv-0.invalid:1", "127.0.0.1:2"]) };
         let now = Instant::now();
         // There is no Tokio runtime here, so a real lookup would panic.
-        Pool::new(&options, events, now).maintain(now);
+        Pool::new(&options, false, events, now).maintain(now);
         let mut found = BTreeMap::new();
         while let Ok(Event::Resolved { name, addresses }) = received.try_recv() {
             found.insert(name, addresses);

@@ -117,7 +117,7 @@ impl Session {
                 // A sequence number that was acknowledged before this attempt cannot be missing. If it is, the service
                 // has lost this session's state.
                 if expected <= attempt.acknowledged {
-                    self.session_lost(out);
+                    self.session_lost(UnknownReason::Evicted, out);
                 } else {
                     self.retry_later(now, attempt, latest);
                 }
@@ -131,7 +131,7 @@ impl Session {
             }
             LogOutcome::Evicted => {
                 self.release_attempt(attempt, true);
-                self.session_lost(out);
+                self.session_lost(UnknownReason::Evicted, out);
             }
             LogOutcome::Invalid { reason } => self.invalid(now, attempt, latest, reason.to_string(), out),
             LogOutcome::SessionOpened { .. } | LogOutcome::SessionClosed | LogOutcome::SnapshotPoint { .. } => {
@@ -158,7 +158,7 @@ impl Session {
                 self.read_done(ticket, outcome, out);
             }
             Subject::Sequence(_) if attempt.incarnation != self.incarnation => {}
-            Subject::Sequence(_) if !attempt.executes => self.session_lost(out),
+            Subject::Sequence(_) if !attempt.executes => self.session_lost(UnknownReason::Evicted, out),
             Subject::Sequence(sequence) => {
                 self.release_attempt(attempt, false);
                 let Some(write) = self.window.writes.get_mut(&sequence) else { return };
@@ -199,7 +199,7 @@ impl Session {
         out.push(Action::Closed);
     }
 
-    fn read_done(&mut self, ticket: Ticket, outcome: Outcome, out: &mut Vec<Action>) {
+    pub(crate) fn read_done(&mut self, ticket: Ticket, outcome: Outcome, out: &mut Vec<Action>) {
         let Some(read) = self.reads.remove(&ticket) else { return };
         self.deadlines.remove(&(read.deadline, ticket));
         self.tickets.remove(&ticket);
@@ -239,7 +239,7 @@ impl Session {
 
     /// Handles the loss of the session. Requests that may have reached a log remain unknown permanently. The others are
     /// queued for the next session.
-    fn session_lost(&mut self, out: &mut Vec<Action>) {
+    pub(crate) fn session_lost(&mut self, reason: UnknownReason, out: &mut Vec<Action>) {
         let window = std::mem::replace(&mut self.window, Window::new());
         self.incarnation += 1;
         self.lifecycle = Lifecycle::None;
@@ -250,7 +250,7 @@ impl Session {
         for write in window.writes.into_values() {
             let unproposed = write.is_unproposed() || lockstep_types::planted!("eviction-reissued");
             let (ticket, phase) = (write.request.ticket, write.phase);
-            let unknown = Outcome::Unknown { reason: UnknownReason::Evicted };
+            let unknown = Outcome::Unknown { reason };
             match phase {
                 Phase::Executing if unproposed => {
                     self.tickets.insert(ticket, TicketState::Waiting { order: write.request.order });

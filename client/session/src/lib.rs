@@ -19,6 +19,9 @@
 //! - An unknown outcome does not block the session. A logged [`Command::Resolve`] executes in the background and either
 //!   returns the request's reply or cancels the request. [`Input::Resolve`] asks for that result.
 //!
+//! A service with the Byzantine fault model needs [`signed::SignedSession`], a layer around `Session` that signs
+//! requests and verifies receipts. It does no I/O either, and takes any signature scheme, so the simulator can run it.
+//!
 //! | Module | Contents |
 //! |---|---|
 //! | `session` | The state machine, its deadlines and shutdown |
@@ -26,12 +29,14 @@
 //! | `answers` | Handling the replicas' answers |
 //! | `router` | Choosing a replica, and backoff |
 //! | `window` | The sliding window of sequence numbers |
+//! | [`signed`] | Frames, receipts and failover in the Byzantine model |
 
 mod answers;
 mod random;
 mod router;
 mod sending;
 mod session;
+pub mod signed;
 mod window;
 
 use std::fmt;
@@ -260,6 +265,9 @@ pub enum UnknownReason {
     Forgotten,
     /// The session was closed while the request was in flight. The outcome remains unknown permanently.
     Closed,
+    /// The client's key lost its authorization while the request was in flight. The outcome remains unknown
+    /// permanently.
+    Unauthorized,
 }
 
 impl UnknownReason {
@@ -267,7 +275,9 @@ impl UnknownReason {
     pub fn is_resolvable(self) -> bool {
         match self {
             UnknownReason::Unconfirmed => true,
-            UnknownReason::Evicted | UnknownReason::Forgotten | UnknownReason::Closed => false,
+            UnknownReason::Evicted | UnknownReason::Forgotten | UnknownReason::Closed | UnknownReason::Unauthorized => {
+                false
+            }
         }
     }
 }

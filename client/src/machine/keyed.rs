@@ -1,9 +1,12 @@
-//! Calls with an idempotency key. The key makes every retry safe, so these calls need no session.
+//! Calls with an idempotency key. The key makes every retry safe, so these calls need no session. In the Byzantine
+//! model they do use it, because a replica could otherwise replay a call after the service has forgotten its key.
 
 use std::error::Error as _;
 use std::time::Duration;
 
 use bytes::Bytes;
+use lockstep_session::signed::Submission;
+use lockstep_session::{Outcome, Rejection, UnknownReason};
 use lockstep_types::limits::IDEMPOTENCY_KEY_BYTES_MAX;
 use lockstep_types::{Failure, FailureCode};
 use lockstep_wire::v1::machine_client::MachineClient;
@@ -12,7 +15,7 @@ use tonic::metadata::AsciiMetadataValue;
 use tonic::{Code, Request, Status};
 
 use super::{MachineError, Retry};
-use crate::client::check_size;
+use crate::client::{check_size, outcome_of};
 use crate::connection::describe_status;
 use crate::rotation::{Replica, Rotation};
 use crate::{Client, ClientError};
@@ -23,6 +26,9 @@ const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(1);
 pub(super) async fn call(client: &Client, key: &str, body: Bytes) -> Result<Bytes, MachineError> {
     check_size(&body)?;
     let key = metadata_value(key)?;
+    if client.signing.is_some() {
+        return call_signed(client, Bytes::copy_from_slice(key.as_bytes()), body).await;
+    }
     let (mut retry, mut rotation) = (Retry::within(client.timeout()), Rotation::default());
     let mut timeout = ATTEMPT_TIMEOUT;
     // Once an attempt may have reached a log, only a result that the service recorded under the key settles the call. A
@@ -71,6 +77,46 @@ pub(super) async fn call(client: &Client, key: &str, body: Bytes) -> Result<Byte
     } else {
         ClientError::NeverSent { waited, tried }.into()
     })
+}
+
+async fn call_signed(client: &Client, key: Bytes, body: Bytes) -> Result<Bytes, MachineError> {
+    let mut retry = Retry::within(client.timeout());
+    // After an eviction, only a result that the service recorded under the key settles the call.
+    let mut uncertain = false;
+    loop {
+        let submission = Submission::Write { body: body.clone(), key: Some(key.clone()) };
+        let (ticket, reply) = match client.submit(submission, retry.deadline.into_std(), false).await {
+            Err(_) if uncertain => {
+                return Err(unconfirmed(client, &retry, "nothing more (the client is closed)".to_owned()));
+            }
+            submitted => submitted?,
+        };
+        let (is_retried, failure) = match &reply.outcome {
+            Outcome::Committed { reply } => return Ok(reply.clone()),
+            Outcome::Rejected { reason: Rejection::Failed { failure } } => match failure.code {
+                FailureCode::Busy => (true, Some(failure.clone())),
+                FailureCode::NoCode | FailureCode::NotAuthorized => (false, Some(failure.clone())),
+                _ => return Err(MachineError::Failed(failure.clone())),
+            },
+            Outcome::Rejected { .. } => (false, None),
+            Outcome::Unknown { reason } => {
+                uncertain = true;
+                (*reason == UnknownReason::Evicted, None)
+            }
+        };
+        if is_retried && retry.pause().await {
+            continue;
+        }
+        return match failure {
+            _ if uncertain => Err(unconfirmed(client, &retry, reply.tried)),
+            Some(failure) => Err(MachineError::Failed(failure)),
+            None => Ok(outcome_of(ticket, reply, client.timeout())?),
+        };
+    }
+}
+
+fn unconfirmed(client: &Client, retry: &Retry, tried: String) -> MachineError {
+    MachineError::Unconfirmed { waited: client.timeout().saturating_sub(retry.remaining()), tried }
 }
 
 fn metadata_value(key: &str) -> Result<AsciiMetadataValue, ClientError> {

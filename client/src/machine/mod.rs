@@ -2,6 +2,7 @@
 
 mod error;
 mod keyed;
+mod polling;
 mod watch;
 
 use std::time::Duration;

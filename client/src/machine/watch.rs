@@ -13,6 +13,7 @@ use tonic::{Code, Status, Streaming};
 use tracing::debug;
 
 use super::Retry;
+use super::polling::Poller;
 use crate::connection::describe_status;
 use crate::rotation::{Replica, Rotation};
 use crate::{Client, endpoint};
@@ -92,13 +93,20 @@ pub struct Watch {
     received: VecDeque<MachineEvent>,
     stream: Option<(Replica, Streaming<v1::WatchResponse>)>,
     rotation: Rotation,
+    /// Takes the place of the stream in the Byzantine model.
+    poller: Option<Poller>,
 }
 
 impl Watch {
     pub(super) async fn start(client: Client, options: WatchOptions) -> Result<Self, WatchError> {
-        let mut watch =
-            Watch { client, options, received: VecDeque::new(), stream: None, rotation: Rotation::default() };
-        watch.connect(&mut Retry::within(watch.client.timeout())).await?;
+        let (received, rotation) = (VecDeque::new(), Rotation::default());
+        let mut watch = Watch { client, options, received, stream: None, rotation, poller: None };
+        if watch.client.signing.is_some() {
+            let (poller, position) = Poller::start(&watch.client, watch.options.after).await?;
+            (watch.poller, watch.options.after) = (Some(poller), Some(position));
+        } else {
+            watch.connect(&mut Retry::within(watch.client.timeout())).await?;
+        }
         Ok(watch)
     }
 
@@ -116,6 +124,13 @@ impl Watch {
         loop {
             if let Some(event) = self.received.pop_front() {
                 return Ok(event);
+            }
+            if let Some(poller) = &mut self.poller {
+                for event in poller.next_page(&self.client, self.options.after.unwrap_or(0)).await? {
+                    self.options.after = Some(event.sequence);
+                    self.received.extend(event.topic.starts_with(&self.options.topic_prefix).then_some(event));
+                }
+                continue;
             }
             let Some((replica, stream)) = &mut self.stream else {
                 let mut retry = Retry::within(self.client.timeout());

@@ -18,7 +18,7 @@ const LAYERS: &[(&str, &[&str])] = &[
     ("lockstep-wasm", &["lockstep-machine", "lockstep-types"]),
     ("lockstep-project", &["lockstep-wasm"]),
     ("lockstep-tester", &["lockstep-machine", "lockstep-types"]),
-    ("lockstep-session", &["lockstep-types"]),
+    ("lockstep-session", &["lockstep-proof", "lockstep-types"]),
     ("lockstep-wire", &["lockstep-types"]),
     (
         "lockstep-engine",
@@ -59,7 +59,7 @@ const LAYERS: &[(&str, &[&str])] = &[
             "lockstep-wal",
         ],
     ),
-    ("lockstep-client", &["lockstep-session", "lockstep-types", "lockstep-wire"]),
+    ("lockstep-client", &["lockstep-proof", "lockstep-session", "lockstep-types", "lockstep-wire"]),
     ("lockstep-operator", &["lockstep-api", "lockstep-client", "lockstep-telemetry", "lockstep-types"]),
     (
         "lockstep",

@@ -1,0 +1,146 @@
+//! Packs the session's attempts into signed frames.
+
+use bytes::Bytes;
+use lockstep_proof::{FRAME_BYTES_MAX, FRAME_REQUESTS_MAX, Frame, Request};
+use lockstep_types::{Command, Digest, Epoch};
+
+use super::{FrameNumber, SignedAction, SignedSession};
+use crate::session::{Closing, Subject};
+use crate::{AttemptId, Input, Micros, Operation, Target, Ticket};
+
+/// An attempt that is not signed yet.
+#[derive(Debug)]
+pub(super) struct Queued {
+    pub id: AttemptId,
+    pub target: Target,
+    timeout: Micros,
+    /// The encoded [`Request`].
+    request: Bytes,
+    /// The ticket of an admin request or of one that needs a proof. Such a request is alone in its frame.
+    alone: Option<Ticket>,
+}
+
+/// A frame that waits for receipts.
+#[derive(Debug)]
+pub(super) struct Sent {
+    pub target: Target,
+    pub frame: Frame,
+    /// The attempt of each request.
+    pub attempts: Vec<AttemptId>,
+    /// The number of requests that have a receipt.
+    pub answered: usize,
+    /// The newest epoch that was known at the time of signing. The frame cannot be executed in an earlier one.
+    pub epoch: Epoch,
+    pub admin_sequence: u64,
+    /// See [`Queued::alone`].
+    pub alone: Option<Ticket>,
+    pub sent_at: Micros,
+}
+
+impl SignedSession {
+    /// Signs the pending attempts, in as few frames as possible.
+    pub fn flush(&mut self, now: Micros) -> Vec<SignedAction> {
+        if self.session.closing == Closing::Ended {
+            self.queued.clear();
+        }
+        if !self.queued.is_empty() {
+            self.leave_slow_replica(now);
+            self.drop_superseded(now);
+            let mut queued = std::mem::take(&mut self.queued);
+            let mut rest = &queued[..];
+            while !rest.is_empty() {
+                let (frame, later) = rest.split_at(self.frame_length(rest));
+                self.sign(now, frame);
+                rest = later;
+            }
+            queued.clear();
+            self.queued = queued;
+            self.forget_useless_frames();
+        }
+        std::mem::take(&mut self.out)
+    }
+
+    pub(super) fn queue(&mut self, target: Target, id: AttemptId, timeout: Micros, operation: Operation) {
+        let ticket = if self.extras.is_empty() { None } else { self.ticket_of(id) };
+        let extra = ticket.and_then(|ticket| self.extras.get(&ticket));
+        let request = match (operation, extra.and_then(|extra| extra.key.clone())) {
+            (Operation::Command(Command::Execute { session, sequence, acknowledged, body }), Some(key)) => {
+                Request::Keyed { session, sequence, acknowledged, key, body }.encode()
+            }
+            (Operation::Command(command), _) => command.encode(),
+            (Operation::Read { body }, _) => body,
+        };
+        let alone = ticket.filter(|_| extra.is_some_and(|extra| extra.needs_proof || extra.admin_sequence > 0));
+        self.queued.push(Queued { id, target, timeout, request, alone });
+    }
+
+    fn ticket_of(&self, id: AttemptId) -> Option<Ticket> {
+        match self.session.attempts.get(&id)?.subject {
+            Subject::Read(ticket) => Some(ticket),
+            Subject::Sequence(sequence) => Some(self.session.window.writes.get(&sequence)?.request.ticket),
+            Subject::Open | Subject::Close => None,
+        }
+    }
+
+    /// Drops the attempts that the session has replaced or given up since it made them. The remaining ones all have the
+    /// current target.
+    fn drop_superseded(&mut self, now: Micros) {
+        loop {
+            let current = &self.session.current;
+            let ids: Vec<_> = self.queued.extract_if(.., |it| !current.contains(&it.id)).map(|it| it.id).collect();
+            if ids.is_empty() {
+                return;
+            }
+            self.advance(now, Input::Unsent { ids });
+        }
+    }
+
+    /// Returns how many of the first attempts share a frame.
+    fn frame_length(&self, queued: &[Queued]) -> usize {
+        let (mut bytes, bytes_max) = (Frame::OVERHEAD, self.options.frame_bytes.min(FRAME_BYTES_MAX));
+        let fits = |next: &&Queued| {
+            bytes += 4 + next.request.len();
+            bytes <= bytes_max && next.alone.is_none()
+        };
+        queued.iter().take(self.options.frame_requests_max.min(FRAME_REQUESTS_MAX)).take_while(fits).count().max(1)
+    }
+
+    fn sign(&mut self, now: Micros, queued: &[Queued]) {
+        let Queued { target, alone, .. } = queued[0];
+        let number = FrameNumber(self.next_frame);
+        self.next_frame += 1;
+        let admin_sequence = alone.and_then(|ticket| self.extras.get_mut(&ticket)).map_or(0, |extra| {
+            extra.is_signed = true;
+            extra.admin_sequence
+        });
+        let nonce = Digest::of_parts(&[b"lockstep frame nonce", &self.options.secret, &number.0.to_be_bytes()]);
+        let nonce = *nonce.as_bytes().first_chunk().expect("a digest has 32 bytes");
+        let requests: Vec<Bytes> = queued.iter().map(|queued| queued.request.clone()).collect();
+        let frame = Frame::sign(self.service, &*self.signer, nonce, admin_sequence, &requests)
+            .expect("the size of each request was checked when it was submitted");
+
+        let attempts: Vec<AttemptId> = queued.iter().map(|queued| queued.id).collect();
+        // Whatever a replica says about the frame, it can execute it at any later time.
+        for attempt in attempts.iter().filter_map(|id| self.session.attempts.get(id)) {
+            if let Subject::Sequence(sequence) = attempt.subject
+                && let Some(write) = self.session.window.writes.get_mut(&sequence)
+            {
+                write.maybe_proposed = true;
+            }
+        }
+        let timeout = queued.iter().map(|queued| queued.timeout).fold(self.options.session.attempt_timeout, u64::max);
+        self.out.push(SignedAction::Send { target, number, timeout, frame: frame.clone() });
+        self.pace.sent(target, number);
+        let epoch = self.history.newest().epoch();
+        self.sent
+            .insert(number, Sent { target, frame, attempts, answered: 0, epoch, admin_sequence, alone, sent_at: now });
+    }
+
+    /// Bounds the memory for frames that a replica never answers. The slack keeps the search rare.
+    fn forget_useless_frames(&mut self) {
+        let attempts = &self.session.attempts;
+        if self.sent.len() > 2 * attempts.len() + 16 {
+            self.sent.retain(|_, sent| sent.attempts.iter().any(|id| attempts.contains_key(id)));
+        }
+    }
+}

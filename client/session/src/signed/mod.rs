@@ -1,0 +1,404 @@
+//! A session with a Byzantine service: signed frames go out, and only valid receipts count as answers.
+//!
+//! The caller passes in events with [`SignedSession::step`], [`submit`](SignedSession::submit) and
+//! [`receive`](SignedSession::receive). After each batch of events it calls [`flush`](SignedSession::flush), which signs
+//! the pending requests together. All four return [`SignedAction`]s.
+//!
+//! # What a receipt proves
+//!
+//! A faulty replica can execute any frame that it has seen, later and more than once, and show the receipt of any one
+//! execution. So a receipt proves only that *some* execution had this outcome after the frame was signed.
+//!
+//! | Outcome | Conclusion |
+//! |---|---|
+//! | A reply, a failure or `Cancelled` for a write | Final, because the session table repeats it for every execution |
+//! | `Gap`, `OverWindow` | None. The write is sent again with the same sequence number |
+//! | `Invalid` for a write | None. A resolve determines the outcome |
+//! | `Evicted`, `AlreadyAcknowledged`, `not_authorized` | An earlier execution may have succeeded: the outcome is unknown |
+//! | A reply to a read | Linearizable, because the execution lies between the call and its return |
+//! | `superseded` | Every frame with that admin sequence number is spent. The request is signed with a higher one |
+//!
+//! A write counts as proposed from the moment at which it is signed. Hints change only the choice of the replica.
+//! Claims of leadership are ignored, because every replica accepts frames.
+//!
+//! | Module | Contents |
+//! |---|---|
+//! | `frames` | Packing attempts into frames |
+//! | `receipts` | Verifying receipts, and following the membership |
+//! | `outcomes` | Turning proven outcomes and hints into answers for the session |
+//! | `pace` | Leaving a slow replica |
+
+mod frames;
+mod outcomes;
+mod pace;
+mod receipts;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use lockstep_proof::{
+    AdminPin, EpochChange, FRAME_REQUESTS_MAX, Frame, History, ProofError, Receipt, Request, Signature, Signer,
+    Statement, Verifier,
+};
+use lockstep_types::limits::{IDEMPOTENCY_KEY_BYTES_MAX, REQUEST_BYTES_MAX};
+use lockstep_types::{DecodeError, Epoch, FailureCode, Genesis, ServiceId};
+use thiserror::Error;
+
+use self::frames::{Queued, Sent};
+use self::pace::Pace;
+use self::receipts::Postponed;
+use crate::{Action, Input, Micros, Options, Outcome, Rejection, Session, Target, Ticket, UnknownReason};
+
+/// Identifies one transmission of a frame. Unique within a session.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct FrameNumber(pub u64);
+
+/// The tuning parameters of a [`SignedSession`].
+#[derive(Clone, Debug)]
+pub struct SignedOptions {
+    /// The options of the inner session.
+    pub session: Options,
+    /// The seed of the frames' nonces. It must be secret and independent of the session's seed, which replicas learn.
+    pub secret: [u8; 32],
+    /// The maximum number of requests in a frame.
+    pub frame_requests_max: usize,
+    /// The size above which a frame takes no further request.
+    pub frame_bytes: usize,
+    /// The latency above which the session looks for a faster replica.
+    pub slow: Micros,
+}
+
+impl SignedOptions {
+    /// Returns the default options.
+    pub fn new(session: Options, secret: [u8; 32]) -> Self {
+        SignedOptions { session, secret, frame_requests_max: FRAME_REQUESTS_MAX, frame_bytes: 256 << 10, slow: 100_000 }
+    }
+}
+
+/// A request of the application.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Submission {
+    /// A request to the state machine that is executed exactly once.
+    Write {
+        /// The request.
+        body: Bytes,
+        /// Its idempotency key, if any.
+        key: Option<Bytes>,
+    },
+    /// A request that changes nothing, such as [`Request::Query`].
+    Read(Request),
+    /// An admin request. It may be executed more than once before it completes, so it must be idempotent. Its outcome is
+    /// [`UnknownReason::Forgotten`] if it is not confirmed in time.
+    Admin {
+        /// The request.
+        request: Request,
+        /// The lowest admin sequence number to use: the wall clock in microseconds.
+        sequence: u64,
+    },
+}
+
+/// A message from a replica. Nothing in it is trusted.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Response {
+    /// An encoded [`Receipt`] for a frame.
+    Receipt(FrameNumber, Bytes),
+    /// The reason why the replica returns no receipt for a frame.
+    Hint(FrameNumber, Hint),
+    /// The encoded [`EpochChange`]s that answer [`SignedAction::FetchEpochs`].
+    Epochs(Vec<Bytes>),
+}
+
+/// A class of hints that are handled in the same way.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Hint {
+    /// The replica is overloaded or not ready, or its deadline has passed.
+    Unavailable,
+    /// The replica calls the frame invalid, or belongs to another service.
+    Foreign,
+    /// The replica does not know the client's key.
+    Unauthorized,
+}
+
+/// An effect that the caller must carry out.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum SignedAction {
+    /// Send a frame. Frames must be sent in the order of the actions.
+    Send {
+        /// The destination.
+        target: Target,
+        /// The number under which to report the responses.
+        number: FrameNumber,
+        /// How long a receipt remains useful.
+        timeout: Micros,
+        /// The frame.
+        frame: Frame,
+    },
+    /// Ask a replica for the membership changes from `epoch` on, and report them as [`Response::Epochs`]. A failure
+    /// needs no report.
+    FetchEpochs {
+        /// The replica.
+        target: Target,
+        /// The newest known epoch.
+        epoch: Epoch,
+    },
+    /// Report a request's outcome to the application.
+    Complete {
+        /// The request.
+        ticket: Ticket,
+        /// The outcome.
+        outcome: Outcome,
+        /// The proof of a reply or a failure, if the submission asked for it.
+        proof: Option<Box<Proof>>,
+    },
+    /// A replica sent an invalid receipt. The session has already moved on.
+    Invalid {
+        /// The replica.
+        target: Target,
+        /// What is wrong with the receipt.
+        error: InvalidReceipt,
+    },
+    /// See [`Action::WakeAt`].
+    WakeAt(Micros),
+    /// See [`Action::Closed`].
+    Closed,
+}
+
+/// Everything that is needed to verify one reply from the genesis.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Proof {
+    /// The encoded [`Request`], which was alone in its frame.
+    pub request: Bytes,
+    /// The receipt.
+    pub receipt: Receipt,
+    /// The membership changes from the genesis to the receipt's epoch.
+    pub changes: Vec<EpochChange>,
+}
+
+/// The reason why a session refuses a receipt.
+#[derive(Clone, Debug, PartialEq, Eq, Error)]
+pub enum InvalidReceipt {
+    /// The receipt or a membership change does not decode.
+    #[error("it is malformed: {0}")]
+    Malformed(#[from] DecodeError),
+    /// The signatures or the Merkle path are wrong.
+    #[error(transparent)]
+    Proof(#[from] ProofError),
+    /// The receipt is for another frame, or not for the frame's next requests.
+    #[error("it answers other requests")]
+    OtherRequests,
+    /// The replica does not prove the epoch that its receipt names.
+    #[error("it names epoch {}, but the replica does not have the membership changes that lead there", .0.get())]
+    UnprovenEpoch(Epoch),
+}
+
+/// The parts of a submission that the inner session does not know.
+#[derive(Debug, Default)]
+struct Extra {
+    key: Option<Bytes>,
+    /// The number with which an admin request is signed, and otherwise 0. All attempts share it, so that none of them
+    /// can be executed after one has been.
+    admin_sequence: u64,
+    is_signed: bool,
+    needs_proof: bool,
+    proof: Option<Box<Proof>>,
+}
+
+/// A [`Session`] with a Byzantine service. It gives the same guarantees while at most f voters are faulty.
+pub struct SignedSession {
+    session: Session,
+    options: SignedOptions,
+    service: ServiceId,
+    signer: Arc<dyn Signer>,
+    verifier: Arc<dyn Verifier + Send + Sync>,
+    is_admin: bool,
+    history: History,
+    targets: Vec<Target>,
+    is_connecting: bool,
+    extras: BTreeMap<Ticket, Extra>,
+    /// The attempts that wait for the next flush.
+    queued: Vec<Queued>,
+    sent: BTreeMap<FrameNumber, Sent>,
+    next_frame: u64,
+    /// The highest admin sequence number that this session has used or heard of.
+    admin_sequence: u64,
+    /// The last statement whose signatures were verified. The receipts of one block arrive together.
+    verified: Option<(Statement, Vec<Signature>)>,
+    postponed: BTreeMap<Target, Postponed>,
+    /// The replicas that have called the key unauthorized since the last valid receipt.
+    doubters: BTreeSet<Target>,
+    pace: Pace,
+    out: Vec<SignedAction>,
+}
+
+impl SignedSession {
+    /// Creates a session that trusts only `genesis`.
+    pub fn new(
+        genesis: &Genesis,
+        signer: Arc<dyn Signer>,
+        verifier: Arc<dyn Verifier + Send + Sync>,
+        options: SignedOptions,
+    ) -> Self {
+        SignedSession {
+            session: Session::new(options.session.clone()),
+            options,
+            service: genesis.service,
+            is_admin: AdminPin::of(genesis).is_some_and(|admin| admin.matches(&signer.public_key())),
+            signer,
+            verifier,
+            history: History::new(genesis),
+            targets: Vec::new(),
+            is_connecting: false,
+            extras: BTreeMap::new(),
+            queued: Vec::new(),
+            sent: BTreeMap::new(),
+            next_frame: 1,
+            admin_sequence: 0,
+            verified: None,
+            postponed: BTreeMap::new(),
+            doubters: BTreeSet::new(),
+            pace: Pace::default(),
+            out: Vec::new(),
+        }
+    }
+
+    /// Returns the inner session.
+    pub fn session(&self) -> &Session {
+        &self.session
+    }
+
+    /// Returns the membership changes that the session has verified.
+    pub fn history(&self) -> &History {
+        &self.history
+    }
+
+    /// States whether the caller is still trying endpoints for the first time. Until it has finished, the targets are
+    /// not all of the endpoints.
+    pub fn set_connecting(&mut self, is_connecting: bool) {
+        self.is_connecting = is_connecting;
+    }
+
+    /// Handles an input of a plain session. It ignores the inputs that would rest on a replica's word:
+    /// [`Input::Prefer`], [`Input::Answered`], and reports of unsent attempts.
+    pub fn step(&mut self, now: Micros, input: Input) -> Vec<SignedAction> {
+        match input {
+            Input::Submit { ticket, body, deadline } => {
+                return self.submit(now, ticket, Submission::Write { body, key: None }, deadline, false);
+            }
+            Input::SubmitRead { ticket, body, deadline } => {
+                return self.submit(now, ticket, Submission::Read(Request::Query(body)), deadline, false);
+            }
+            Input::Prefer { .. } | Input::Answered { .. } | Input::Unsent { .. } => {}
+            Input::Targets(targets) => {
+                self.targets.clone_from(&targets);
+                self.advance(now, Input::Targets(targets));
+            }
+            Input::Disconnected { target, .. } => {
+                self.sent.retain(|_, sent| sent.target != target);
+                self.postponed.remove(&target);
+                let unsent = self.queued.extract_if(.., |queued| queued.target == target).map(|it| it.id).collect();
+                self.advance(now, Input::Disconnected { target, unsent });
+            }
+            Input::Resolve { .. } | Input::Forget { .. } | Input::Close { .. } | Input::Tick => {
+                self.advance(now, input)
+            }
+        }
+        std::mem::take(&mut self.out)
+    }
+
+    /// Submits a request, which completes by `deadline`. A request that `needs_proof` gets a frame of its own, so that
+    /// its receipt reveals no other reply.
+    pub fn submit(
+        &mut self,
+        now: Micros,
+        ticket: Ticket,
+        submission: Submission,
+        deadline: Micros,
+        needs_proof: bool,
+    ) -> Vec<SignedAction> {
+        if let Err(reason) = self.check(&submission) {
+            return vec![SignedAction::Complete { ticket, outcome: Outcome::Rejected { reason }, proof: None }];
+        }
+        let mut extra = Extra { needs_proof, ..Extra::default() };
+        let input = match submission {
+            Submission::Write { body, key } => {
+                extra.key = key;
+                Input::Submit { ticket, body, deadline }
+            }
+            Submission::Read(request) => Input::SubmitRead { ticket, body: request.encode(), deadline },
+            // The inner session retries a read without a sequence number, which is what an admin request needs.
+            Submission::Admin { request, sequence } => {
+                self.admin_sequence = sequence.max(self.admin_sequence.saturating_add(1));
+                extra.admin_sequence = self.admin_sequence;
+                Input::SubmitRead { ticket, body: request.encode(), deadline }
+            }
+        };
+        if extra.needs_proof || extra.key.is_some() || extra.admin_sequence > 0 {
+            self.extras.insert(ticket, extra);
+        }
+        self.advance(now, input);
+        std::mem::take(&mut self.out)
+    }
+
+    /// Handles a message from `target`.
+    pub fn receive(&mut self, now: Micros, target: Target, response: Response) -> Vec<SignedAction> {
+        match response {
+            Response::Receipt(number, receipt) => self.on_receipt(now, target, number, receipt),
+            Response::Hint(number, hint) => self.on_hint(now, target, number, hint),
+            Response::Epochs(changes) => self.on_epochs(now, target, changes),
+        }
+        std::mem::take(&mut self.out)
+    }
+
+    /// Refuses what would not fit into a frame, and what the key may not do.
+    fn check(&self, submission: &Submission) -> Result<(), Rejection> {
+        let invalid = |reason| Err(Rejection::Invalid { reason });
+        let bytes = match submission {
+            Submission::Write { key: Some(key), .. } if !(1..=IDEMPOTENCY_KEY_BYTES_MAX).contains(&key.len()) => {
+                return invalid(format!("an idempotency key has 1 to {IDEMPOTENCY_KEY_BYTES_MAX} bytes"));
+            }
+            Submission::Admin { .. } if !self.is_admin => return Err(not_authorized()),
+            Submission::Write { body, .. } | Submission::Read(Request::Query(body)) => body.len(),
+            Submission::Read(request) | Submission::Admin { request, .. } => request.encode().len(),
+        };
+        match bytes {
+            0..=REQUEST_BYTES_MAX => Ok(()),
+            _ => invalid(format!("the request has {bytes} bytes; the limit is {REQUEST_BYTES_MAX}")),
+        }
+    }
+
+    /// Steps the inner session.
+    fn advance(&mut self, now: Micros, input: Input) {
+        let actions = self.session.step(now, input);
+        self.carry_out(actions);
+    }
+
+    fn carry_out(&mut self, actions: Vec<Action>) {
+        for action in actions {
+            match action {
+                Action::Send { target, id, timeout, operation } => self.queue(target, id, timeout, operation),
+                Action::Complete { ticket, mut outcome } => {
+                    let extra = self.extras.remove(&ticket).unwrap_or_default();
+                    let is_unanswered = matches!(outcome, Outcome::Rejected { reason: Rejection::Unanswered });
+                    if is_unanswered && extra.admin_sequence > 0 && extra.is_signed {
+                        outcome = Outcome::Unknown { reason: UnknownReason::Forgotten };
+                    }
+                    self.out.push(SignedAction::Complete { ticket, outcome, proof: extra.proof });
+                }
+                Action::WakeAt(at) => self.out.push(SignedAction::WakeAt(at)),
+                Action::Closed => self.out.push(SignedAction::Closed),
+            }
+        }
+    }
+}
+
+impl fmt::Debug for SignedSession {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("SignedSession").field("session", &self.session).finish_non_exhaustive()
+    }
+}
+
+fn not_authorized() -> Rejection {
+    Rejection::Failed { failure: FailureCode::NotAuthorized.into() }
+}

@@ -1,0 +1,152 @@
+//! Turns proven outcomes and hints into the answers that are safe to give to the inner session.
+
+use bytes::Bytes;
+use lockstep_proof::Receipt;
+use lockstep_types::{Epoch, Failure, FailureCode, Outcome as LogOutcome};
+
+use super::{FrameNumber, Hint, Proof, SignedSession, not_authorized};
+use crate::session::{Closing, Subject, complete};
+use crate::{Answer, AttemptId, Input, Micros, Outcome, Refusal, RefusalKind, Target, Ticket, UnknownReason};
+
+impl SignedSession {
+    /// Answers the attempts that a valid receipt covers.
+    pub(super) fn on_proven(&mut self, now: Micros, number: FrameNumber, receipt: Receipt) {
+        let mut sent = self.sent.remove(&number).expect("the receipt was checked against its frame");
+        self.doubters.clear();
+        if sent.answered == 0 {
+            self.pace.answered(now, number, now - sent.sent_at);
+        }
+        let proof = sent.alone.map(|ticket| (ticket, self.proof(sent.frame.requests()[0].clone(), &receipt)));
+        for reply in receipt.replies {
+            let id = sent.attempts[sent.answered];
+            sent.answered += 1;
+            let Some(answer) = self.answer(id, sent.admin_sequence, reply.outcome) else { continue };
+            if let (Some((ticket, proof)), Answer::Outcome(LogOutcome::Replied { .. } | LogOutcome::Failed { .. })) =
+                (&proof, &answer)
+                && let Some(extra) = self.extras.get_mut(ticket).filter(|extra| extra.needs_proof)
+            {
+                extra.proof = Some(Box::new(proof.clone()));
+            }
+            self.advance(now, Input::Answered { id, answer });
+        }
+        if sent.answered < sent.attempts.len() {
+            self.sent.insert(number, sent);
+        }
+    }
+
+    fn proof(&self, request: Bytes, receipt: &Receipt) -> Proof {
+        let changes = self.history.changes_from(Epoch::FIRST).iter();
+        let changes = changes.take_while(|change| change.header.epoch < receipt.statement.epoch).cloned().collect();
+        Proof { request, receipt: receipt.clone(), changes }
+    }
+
+    /// Returns the answer that an outcome justifies, or `None` if the session does not wait for the attempt any more.
+    fn answer(&mut self, id: AttemptId, admin_sequence: u64, outcome: LogOutcome) -> Option<Answer> {
+        let subject = self.session.attempts.get(&id).filter(|_| self.session.closing != Closing::Ended)?.subject;
+        let failure = match &outcome {
+            LogOutcome::Failed { failure } => Some(failure.code),
+            _ => None,
+        };
+        Some(match (subject, failure) {
+            (Subject::Read(ticket), _) if admin_sequence > 0 => self.admin_answer(ticket, admin_sequence, outcome),
+            (Subject::Read(_), Some(FailureCode::Busy)) => refused(RefusalKind::Overloaded),
+            (Subject::Read(_), _) => read_answer(outcome),
+            // The session table does not record this failure, so another execution may have had another outcome.
+            (Subject::Sequence(_), Some(FailureCode::NotAuthorized)) => {
+                self.lose_session();
+                refused(RefusalKind::Unavailable)
+            }
+            (Subject::Open, Some(FailureCode::NotAuthorized)) => {
+                self.reject_unsent_writes();
+                refused(RefusalKind::Unavailable)
+            }
+            (Subject::Open | Subject::Sequence(_) | Subject::Close, _) => Answer::Outcome(outcome),
+        })
+    }
+
+    fn admin_answer(&mut self, ticket: Ticket, signed_with: u64, outcome: LogOutcome) -> Answer {
+        // Only a receipt for the request's highest number shows that none of its frames can be executed later.
+        let Some(extra) = self.extras.get_mut(&ticket).filter(|extra| extra.admin_sequence == signed_with) else {
+            return refused(RefusalKind::Unavailable);
+        };
+        match outcome {
+            LogOutcome::Failed { failure: Failure { code: FailureCode::Superseded, detail } } => {
+                let last = str::from_utf8(&detail).ok().and_then(|last| last.parse().ok()).unwrap_or(0);
+                self.admin_sequence = self.admin_sequence.max(last).saturating_add(1);
+                extra.admin_sequence = self.admin_sequence;
+                // A faulty replica could execute every frame twice, and always show the second receipt.
+                refused(RefusalKind::Unavailable)
+            }
+            LogOutcome::SnapshotPoint { .. } => Answer::Outcome(LogOutcome::Replied { reply: Bytes::new() }),
+            outcome => read_answer(outcome),
+        }
+    }
+
+    pub(super) fn on_hint(&mut self, now: Micros, target: Target, number: FrameNumber, hint: Hint) {
+        if self.sent.get(&number).is_none_or(|sent| sent.target != target) {
+            return;
+        }
+        let kind = if hint == Hint::Unavailable { RefusalKind::Unavailable } else { RefusalKind::Foreign };
+        self.refuse_frame(now, number, kind);
+        // The admin key cannot be revoked.
+        if hint == Hint::Unauthorized && !self.is_admin && self.session.closing != Closing::Ended {
+            self.doubters.insert(target);
+            let are_all = !self.is_connecting && self.targets.iter().all(|target| self.doubters.contains(target));
+            if are_all || self.doubters.len() > self.history.newest().liars_max() {
+                self.give_up(now);
+            }
+        }
+    }
+
+    /// Ends the unanswered attempts of a frame. If they are the latest ones, the session moves to another replica.
+    pub(super) fn refuse_frame(&mut self, now: Micros, number: FrameNumber, kind: RefusalKind) {
+        let Some(sent) = self.sent.remove(&number) else { return };
+        for &id in &sent.attempts[sent.answered..] {
+            self.advance(now, Input::Answered { id, answer: refused(kind) });
+        }
+    }
+
+    /// Completes every request, because the key is not authorized. Later requests ask the replicas again.
+    fn give_up(&mut self, now: Micros) {
+        self.doubters.clear();
+        self.lose_session();
+        self.reject_unsent_writes();
+        let mut actions = Vec::new();
+        for ticket in self.session.reads.keys().copied().collect::<Vec<_>>() {
+            self.session.read_done(ticket, Outcome::Rejected { reason: not_authorized() }, &mut actions);
+        }
+        self.carry_out(actions);
+        self.session.router.answered();
+        self.advance(now, Input::Tick);
+    }
+
+    /// Gives up the session, which a key cannot use after a revocation even if it is authorized again.
+    fn lose_session(&mut self) {
+        let mut actions = Vec::new();
+        // A late receipt for the old nonce must not be taken for the next session.
+        self.session.drop_subject(Subject::Open);
+        self.session.session_lost(UnknownReason::Unauthorized, &mut actions);
+        self.carry_out(actions);
+    }
+
+    fn reject_unsent_writes(&mut self) {
+        let mut actions = Vec::new();
+        for request in std::mem::take(&mut self.session.waiting).into_values() {
+            self.session.deadlines.remove(&(request.deadline, request.ticket));
+            self.session.tickets.remove(&request.ticket);
+            complete(&mut actions, request.ticket, Outcome::Rejected { reason: not_authorized() });
+        }
+        self.carry_out(actions);
+    }
+}
+
+fn read_answer(outcome: LogOutcome) -> Answer {
+    match outcome {
+        LogOutcome::Invalid { reason } => Answer::Invalid { reason: reason.to_string() },
+        outcome => Answer::Outcome(outcome),
+    }
+}
+
+fn refused(kind: RefusalKind) -> Answer {
+    Answer::Refused(Refusal { kind, never_proposed: false, leader: None })
+}

@@ -1,0 +1,86 @@
+//! The stream of frames and receipts on a connection to a replica of a Byzantine service.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use lockstep_proof::{FRAME_BYTES_MAX, RECEIPT_BYTES_TARGET};
+use lockstep_session::Target;
+use lockstep_session::signed::{FrameNumber, Hint, Response};
+use lockstep_types::Epoch;
+use lockstep_wire::v1;
+use lockstep_wire::v1::byzantine_client::ByzantineClient;
+use lockstep_wire::v1::submit_response::{Hint as WireHint, Result as WireResult};
+use tokio::sync::{Semaphore, mpsc};
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::transport::Channel;
+
+use super::{Event, Link, Located, Outbound, describe_status};
+
+/// The number of frames that may wait for a replica to read them.
+const QUEUED_FRAMES_MAX: usize = 1024;
+/// The number of one replica's responses that may wait for the driver.
+const QUEUED_RESPONSES_MAX: usize = 64;
+/// The maximum size of a response. A reply is at most a little larger than a frame.
+const RESPONSE_BYTES_MAX: usize = FRAME_BYTES_MAX + 2 * RECEIPT_BYTES_TARGET;
+/// The timeout of a `GetEpochs` call.
+const EPOCHS_TIMEOUT: Duration = Duration::from_secs(5);
+
+impl Link {
+    /// Queues a frame. If the replica has stopped reading, the frame is dropped and its requests time out.
+    pub(crate) fn submit(&self, request: v1::SubmitRequest) {
+        if let Outbound::Signed(frames) = &self.outbound {
+            let _ = frames.try_send(request);
+        }
+    }
+
+    /// Starts a `GetEpochs` call, whose result arrives as [`Event::Signed`].
+    pub(crate) fn fetch_epochs(&self, target: Target, epoch: Epoch, events: mpsc::UnboundedSender<Event>) {
+        let mut client = ByzantineClient::new(self.channel.clone()).max_decoding_message_size(RESPONSE_BYTES_MAX);
+        tokio::spawn(async move {
+            let call = client.get_epochs(v1::GetEpochsRequest { epoch: epoch.get() });
+            if let Ok(Ok(response)) = tokio::time::timeout(EPOCHS_TIMEOUT, call).await {
+                let response = Response::Epochs(response.into_inner().changes);
+                let _ = events.send(Event::Signed { target, response, status: None, permit: None });
+            }
+        });
+    }
+}
+
+/// Reports the connection as established, and passes on its responses until the stream ends.
+pub(super) async fn exchange(
+    target: Target,
+    channel: Channel,
+    located: Located,
+    events: &mpsc::UnboundedSender<Event>,
+) -> Result<(), String> {
+    let mut client = ByzantineClient::new(channel.clone()).max_decoding_message_size(RESPONSE_BYTES_MAX);
+    let (frames, outbound) = mpsc::channel(QUEUED_FRAMES_MAX);
+    let _ = events.send(Event::Up { target, link: Link { outbound: Outbound::Signed(frames), channel }, located });
+    let response = client.submit(ReceiverStream::new(outbound)).await;
+    let mut inbound = response.map_err(|status| describe_status(&status))?.into_inner();
+    let permits = Arc::new(Semaphore::new(QUEUED_RESPONSES_MAX));
+    while let Some(message) = inbound.message().await.map_err(|status| describe_status(&status))? {
+        let number = FrameNumber(message.id);
+        let (response, status) = match message.result {
+            Some(WireResult::Receipt(receipt)) => (Response::Receipt(number, receipt), None),
+            Some(WireResult::Hint(hint)) => hint_response(number, WireHint::try_from(hint).unwrap_or_default()),
+            None => hint_response(number, WireHint::Unspecified),
+        };
+        let permit = Arc::clone(&permits).acquire_owned().await.ok();
+        let _ = events.send(Event::Signed { target, response, status, permit });
+    }
+    Ok(())
+}
+
+fn hint_response(number: FrameNumber, hint: WireHint) -> (Response, Option<&'static str>) {
+    let (hint, status) = match hint {
+        WireHint::Invalid => (Hint::Foreign, "it reports an invalid frame or signature"),
+        WireHint::WrongService => (Hint::Foreign, "it serves another service"),
+        WireHint::Unauthorized => (Hint::Unauthorized, "it reports that the client's key is not authorized"),
+        WireHint::Overloaded => (Hint::Unavailable, "it is overloaded"),
+        WireHint::Unavailable => (Hint::Unavailable, "it is starting, stopping or not executing blocks"),
+        WireHint::Deadline => (Hint::Unavailable, "it obtained no receipt in time"),
+        WireHint::Unspecified => (Hint::Unavailable, "it refused without a known reason"),
+    };
+    (Response::Hint(number, hint), Some(status))
+}

@@ -1,0 +1,68 @@
+//! The driver's part in the Byzantine model: it carries out the actions of the [`SignedSession`].
+
+use std::time::{Duration, Instant};
+
+use lockstep_session::signed::{Hint, Response, SignedAction, SignedSession};
+use lockstep_session::{Input, Micros, Target};
+use lockstep_wire::{convert, v1};
+use tracing::warn;
+
+use super::{BATCH, Call, Driver, Protocol, timeout_ms};
+
+impl Driver {
+    /// Lets the other callers that the last receipt has woken submit their next requests. Every replica verifies each
+    /// frame, so a frame for each caller would cost far more than this pause.
+    pub(super) async fn gather(&mut self, calls: &mut Vec<Call>) {
+        tokio::task::yield_now().await;
+        calls.extend(std::iter::from_fn(|| self.calls.try_recv().ok()).take(BATCH));
+    }
+
+    pub(super) fn on_response(&mut self, target: Target, response: Response, status: Option<&str>) {
+        self.active = true;
+        match status {
+            Some(status) => self.pool.record_status(target, status),
+            None => self.pool.answered(target),
+        }
+        if let (Protocol::Signed(session, _), Response::Hint(_, Hint::Unauthorized)) = (&mut self.protocol, &response) {
+            session.set_connecting(self.pool.is_connecting());
+        }
+        self.with_signed(|session, now| session.receive(now, target, response));
+    }
+
+    /// Calls the signed session and carries out its actions. It does nothing in the crash model.
+    pub(super) fn with_signed(&mut self, call: impl FnOnce(&mut SignedSession, Micros) -> Vec<SignedAction>) {
+        let now = self.micros(Instant::now());
+        let Protocol::Signed(session, _) = &mut self.protocol else { return };
+        let mut forgotten = Vec::new();
+        for action in call(session, now) {
+            match action {
+                SignedAction::Send { target, number, timeout, frame } => {
+                    let service_id = self.pool.service().map(|id| convert::id_bytes(id.as_bytes())).unwrap_or_default();
+                    let (timeout_ms, frame) = (timeout_ms(timeout), frame.as_bytes().clone());
+                    self.pool.submit(target, v1::SubmitRequest { id: number.0, service_id, timeout_ms, frame });
+                }
+                SignedAction::FetchEpochs { target, epoch } => self.pool.fetch_epochs(target, epoch),
+                SignedAction::Complete { ticket, outcome, proof } => {
+                    forgotten.extend(self.complete(ticket, outcome, proof));
+                }
+                SignedAction::Invalid { target, error } => self.on_invalid_receipt(target, &error.to_string()),
+                SignedAction::WakeAt(at) => self.wake_at = Some(self.started + Duration::from_micros(at)),
+                SignedAction::Closed => self.closed = true,
+            }
+        }
+        for ticket in forgotten {
+            self.step(Input::Forget { ticket });
+        }
+    }
+
+    fn on_invalid_receipt(&mut self, target: Target, error: &str) {
+        self.pool.record_status(target, &format!("invalid receipt: {error}"));
+        if let (Protocol::Signed(_, signing), Some(endpoint)) = (&self.protocol, self.pool.name(target)) {
+            let count = signing.count_invalid_receipt(&endpoint);
+            // A faulty replica must not be able to flood the log.
+            if count.is_power_of_two() {
+                warn!(endpoint, error, count, "invalid receipt");
+            }
+        }
+    }
+}

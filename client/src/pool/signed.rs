@@ -1,0 +1,74 @@
+//! The pool's part in the Byzantine model, in which the addresses that a replica reports are only suggestions.
+
+use std::time::Instant;
+
+use lockstep_session::Target;
+use lockstep_types::Epoch;
+use lockstep_types::limits::BYZANTINE_VOTERS_MAX;
+use lockstep_wire::v1;
+
+use super::{Peer, Pool, State};
+use crate::connection::{Link, Located};
+
+/// The number of addresses that are used of a reported name: one for each IP version.
+pub(super) const ADDRESSES_PER_NAME_MAX: usize = 2;
+
+impl Pool {
+    /// Records the voters that a replica reported.
+    ///
+    /// A replica can withdraw only its own suggestions, and only while they are not connected. Only the configured
+    /// endpoints may suggest any, because a faulty replica could otherwise multiply its share through its own aliases.
+    pub(crate) fn suggested(&mut self, reporter: Target, located: &Located, now: Instant) {
+        let Some(peer) = self.peers.get(&reporter) else { return };
+        if !self.names.values().any(|name| name.configured && name.addresses.contains(&peer.address)) {
+            return;
+        }
+        let is_withdrawn = |name: &String, owner: Target| {
+            (owner == reporter || !self.peers.contains_key(&owner))
+                && !located.voters.contains(name)
+                && self.connected_at(name).is_none()
+        };
+        let withdrawn = self.names.iter().filter(|(name, it)| it.reporter.is_some_and(|by| is_withdrawn(name, by)));
+        for name in withdrawn.map(|(name, _)| name.clone()).collect::<Vec<_>>() {
+            self.names.remove(&name);
+        }
+        let owned = self.names.values().filter(|name| name.reporter == Some(reporter)).count();
+        let new = located.voters.iter().filter(|name| !self.names.contains_key(*name));
+        for name in new.take(BYZANTINE_VOTERS_MAX.saturating_sub(owned)).collect::<Vec<_>>() {
+            self.add_name(name, false, now);
+            self.names.entry(name.clone()).and_modify(|name| name.reporter = Some(reporter));
+        }
+    }
+
+    /// Returns true while a name or an address is being tried for the first time.
+    pub(crate) fn is_connecting(&self) -> bool {
+        self.names.values().any(|name| name.addresses.is_empty() && name.error.is_none())
+            || self.peers.values().any(|peer| peer.failures == 0 && !matches!(peer.state, State::Up { .. }))
+    }
+
+    /// Returns the address of a peer, as the application knows it.
+    pub(crate) fn name(&self, target: Target) -> Option<String> {
+        self.peers.get(&target).map(|peer| self.name_of(peer.address))
+    }
+
+    /// Sends a frame, if the peer is connected.
+    pub(crate) fn submit(&self, target: Target, request: v1::SubmitRequest) {
+        if let Some(link) = self.link(target) {
+            link.submit(request);
+        }
+    }
+
+    /// Asks a peer for the membership changes from `epoch` on.
+    pub(crate) fn fetch_epochs(&self, target: Target, epoch: Epoch) {
+        if let Some(link) = self.link(target) {
+            link.fetch_epochs(target, epoch, self.events.clone());
+        }
+    }
+
+    fn link(&self, target: Target) -> Option<&Link> {
+        match self.peers.get(&target) {
+            Some(Peer { state: State::Up { link, .. }, .. }) => Some(link),
+            _ => None,
+        }
+    }
+}

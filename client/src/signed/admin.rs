@@ -1,0 +1,276 @@
+//! The admin calls of a Byzantine service, which are signed requests with receipts.
+
+use std::num::NonZeroU64;
+use std::time::{Duration, Instant, SystemTime};
+
+use bytes::Bytes;
+use lockstep_proof::{History, PublicKey, Request, decode_client_keys, decode_machine_status};
+use lockstep_session::signed::{Proof, Submission};
+use lockstep_session::{Outcome, Rejection};
+use lockstep_types::limits::{CODE_CHUNK_BYTES, PACKED_CODE_BYTES_MAX};
+use lockstep_types::{
+    Change, CodeId, CodeLimits, Command, Epoch, Failure, FailureCode, Genesis, Height, MachineStatus, Slot,
+};
+use lockstep_wire::Membership;
+use thiserror::Error;
+
+use crate::client::outcome_of;
+use crate::{ACTIVATE_CODE_TIMEOUT, Activation, Client, ClientError};
+
+/// The reason why a call of [`SignedAdmin`] failed.
+#[derive(Clone, Debug, PartialEq, Eq, Error)]
+#[non_exhaustive]
+pub enum SignedAdminError {
+    /// The service failed the request. The code is `NotAuthorized` if the client's key is not the admin key.
+    #[error(transparent)]
+    Failed(Failure),
+    /// The request is not valid, or not in the service's current state.
+    #[error("{reason}")]
+    #[non_exhaustive]
+    Refused {
+        /// The explanation.
+        reason: String,
+    },
+    /// The request may have been executed. It may also be executed later, until another admin request is. It is safe
+    /// to repeat the call.
+    #[error(
+        "no replica confirmed the admin request within {waited:?}; it may or may not have been executed; \
+         tried {tried}; it is safe to repeat it"
+    )]
+    #[non_exhaustive]
+    Unconfirmed {
+        /// How long the call waited.
+        waited: Duration,
+        /// Each endpoint and its last response or error.
+        tried: String,
+    },
+    /// The client obtained no result.
+    #[error(transparent)]
+    Client(#[from] ClientError),
+}
+
+/// The admin calls of a service with the Byzantine fault model, obtained from [`Client::signed_admin`].
+///
+/// Every result is verified, and every call is safe to repeat. The calls that change something need the admin key. They
+/// use the client's timeout for each request that they send.
+#[derive(Clone, Debug)]
+pub struct SignedAdmin {
+    client: Client,
+    genesis: Genesis,
+}
+
+impl SignedAdmin {
+    pub(super) fn new(client: Client, genesis: Genesis) -> Self {
+        SignedAdmin { client, genesis }
+    }
+
+    /// Authorizes a client key.
+    ///
+    /// # Errors
+    /// See [`SignedAdminError`].
+    pub async fn add_client_key(&self, key: PublicKey) -> Result<(), SignedAdminError> {
+        self.execute(Request::AddClientKey(key)).await.map(drop)
+    }
+
+    /// Revokes a client key, and ends the use of its sessions. It succeeds if the key is not authorized.
+    ///
+    /// # Errors
+    /// See [`SignedAdminError`].
+    pub async fn revoke_client_key(&self, key: PublicKey) -> Result<(), SignedAdminError> {
+        self.execute(Request::RevokeClientKey(key)).await.map(drop)
+    }
+
+    /// Returns the authorized client keys, without the admin key.
+    ///
+    /// # Errors
+    /// See [`SignedAdminError`].
+    pub async fn client_keys(&self) -> Result<Vec<PublicKey>, SignedAdminError> {
+        Ok(self.client.inspect(Request::ClientKeys, |reply| decode_client_keys(&reply)).await?)
+    }
+
+    /// Returns the state machine's code, events and timers.
+    ///
+    /// # Errors
+    /// See [`SignedAdminError`].
+    pub async fn machine_status(&self) -> Result<MachineStatus, SignedAdminError> {
+        Ok(self.client.inspect(Request::MachineStatus, decode_machine_status).await?)
+    }
+
+    /// Returns the current members.
+    ///
+    /// # Errors
+    /// See [`SignedAdminError`].
+    pub async fn membership(&self) -> Result<Membership, SignedAdminError> {
+        let (_, receipt) = self.client.prove(Submission::Read(Request::MachineStatus)).await?;
+        Ok(self.membership_in(&receipt.0))
+    }
+
+    /// Changes the membership. Returns the new membership and the slot of the replica that the change concerns.
+    ///
+    /// `expected` is the epoch on which the caller based the change. A change that is already in effect succeeds.
+    /// Nobody but the caller checks that a standby has caught up before it is promoted.
+    ///
+    /// # Errors
+    /// [`SignedAdminError::Refused`] if the change is not allowed, or the epoch is not `expected`.
+    pub async fn change_members(
+        &self,
+        change: Change,
+        expected: Epoch,
+    ) -> Result<(Membership, Slot), SignedAdminError> {
+        let before = self.membership().await?;
+        // A signed change for a future epoch would stay valid, so the change is checked before it is signed.
+        let after = match before.configuration.apply(&change) {
+            _ if before.configuration.holds(&change) => before,
+            Err(error) => return Err(refused(format!("the membership change is not allowed: {error}"))),
+            Ok(_) if before.configuration.epoch() != expected => before,
+            Ok(configuration) => match self
+                .send(Request::ChangeMembers { change, epoch: expected }, self.client.timeout())
+                .await?
+            {
+                (Ok(()), proof) => Membership { configuration, height: proof.receipt.statement.height, settled: true },
+                // The receipt may be that of a repetition.
+                (Err(failure), proof) if proof.receipt.statement.epoch == expected => {
+                    return Err(SignedAdminError::Failed(failure));
+                }
+                (Err(_), proof) => self.membership_in(&proof),
+            },
+        };
+        let slot = match change {
+            Change::AddStandby { replica } => after.configuration.slot_of(replica),
+            Change::Promote { slot } | Change::Remove { slot } => Some(slot),
+        };
+        match slot.filter(|_| after.configuration.holds(&change)) {
+            Some(slot) => Ok((after, slot)),
+            None => {
+                let (found, expected) = (after.configuration.epoch().get(), expected.get());
+                Err(refused(format!(
+                    "the membership change is for epoch {expected}, but the service is in epoch {found}"
+                )))
+            }
+        }
+    }
+
+    /// Sets the state quota in bytes, or removes it if `bytes` is `None`.
+    ///
+    /// # Errors
+    /// See [`SignedAdminError`].
+    pub async fn set_quota(&self, bytes: Option<NonZeroU64>) -> Result<(), SignedAdminError> {
+        self.execute(Request::Command(Command::SetQuota { bytes })).await.map(drop)
+    }
+
+    /// Makes every replica take a snapshot at a new height, and returns that height.
+    ///
+    /// # Errors
+    /// See [`SignedAdminError`].
+    pub async fn take_snapshot(&self) -> Result<Height, SignedAdminError> {
+        self.execute(Request::Command(Command::Snapshot)).await
+    }
+
+    /// Stores a state machine's code in the log, without activating it. `file` is a WebAssembly component of at most
+    /// 16 MiB, which may be compressed with gzip, and `id` is the SHA-256 of its uncompressed form.
+    ///
+    /// No replica checks the file. The caller must have checked that it is a valid machine with this hash, because the
+    /// service stops at the activation of code that its replicas cannot compile.
+    ///
+    /// # Errors
+    /// See [`SignedAdminError`]. The failure is `Conflict` if another upload interfered.
+    pub async fn upload_code(&self, id: CodeId, file: Bytes) -> Result<(), SignedAdminError> {
+        if !(1..=PACKED_CODE_BYTES_MAX).contains(&file.len()) {
+            let bytes = file.len();
+            return Err(refused(format!(
+                "the code has {bytes} bytes; it must have 1 to {PACKED_CODE_BYTES_MAX} after gzip"
+            )));
+        }
+        let is_stored = async || self.machine_status().await.map(|status| status.deployment.stored(id).is_some());
+        if is_stored().await? {
+            return Ok(());
+        }
+        for chunk in Command::upload(id, &file, CODE_CHUNK_BYTES).collect::<Vec<_>>() {
+            self.execute(Request::Command(chunk)).await?;
+        }
+        if is_stored().await? { Ok(()) } else { Err(SignedAdminError::Failed(FailureCode::Conflict.into())) }
+    }
+
+    /// Activates stored code with these limits. The service executes nothing while its replicas compile the code, so
+    /// the call waits for at least [`ACTIVATE_CODE_TIMEOUT`]. Repeat it if it returns [`Activation::Compiling`].
+    ///
+    /// # Errors
+    /// See [`SignedAdminError`]. The failure is `Conflict` if other code was activated in the meantime.
+    pub async fn activate_code(&self, id: CodeId, limits: CodeLimits) -> Result<Activation, SignedAdminError> {
+        if !limits.is_valid() {
+            let (steps, memory) = (CodeLimits::STEPS, CodeLimits::MEMORY_BYTES);
+            return Err(refused(format!("the limits must be within {steps:?} steps and {memory:?} bytes of memory")));
+        }
+        let message = format!("the service does not have the code with the SHA-256 {id}; upload it");
+        let deployment = self.machine_status().await?.deployment;
+        if deployment.active.is_some_and(|active| active.id == id) && deployment.limits == limits {
+            return Ok(Activation::Active);
+        }
+        if deployment.stored(id).is_none() {
+            return Ok(Activation::NotStored { message });
+        }
+        let request = Request::Command(Command::ActivateCode { id, limits, expected_version: deployment.version });
+        let Err(failure) = self.send(request, self.client.timeout().max(ACTIVATE_CODE_TIMEOUT)).await?.0 else {
+            // Without a snapshot, every restart would compile the replaced code again. A failure only costs that time.
+            let _ = self.take_snapshot().await;
+            return Ok(Activation::Active);
+        };
+        match failure.code {
+            FailureCode::NoCode => Ok(Activation::NotStored { message }),
+            FailureCode::Busy => {
+                Ok(Activation::Compiling { message: "the service is busy; repeat the call".to_owned() })
+            }
+            FailureCode::Conflict | FailureCode::Unsupported => Err(SignedAdminError::Failed(failure)),
+            _ => Ok(Activation::MigrationFailed {
+                message: format!("the migration failed and was rolled back: {failure}"),
+            }),
+        }
+    }
+
+    /// Executes an admin request, and returns the height of its block.
+    async fn execute(&self, request: Request) -> Result<Height, SignedAdminError> {
+        let (result, proof) = self.send(request, self.client.timeout()).await?;
+        result.map(|()| proof.receipt.statement.height).map_err(SignedAdminError::Failed)
+    }
+
+    /// Returns the result that the service computed for an admin request, and its proof.
+    async fn send(
+        &self,
+        request: Request,
+        timeout: Duration,
+    ) -> Result<(Result<(), Failure>, Box<Proof>), SignedAdminError> {
+        let micros = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_micros();
+        let submission = Submission::Admin { request, sequence: u64::try_from(micros).unwrap_or(0) };
+        let (ticket, mut reply) = self.client.submit(submission, Instant::now() + timeout, true).await?;
+        match (&reply.outcome, reply.proof.take()) {
+            (Outcome::Rejected { reason: Rejection::Failed { failure } }, Some(proof)) => {
+                Ok((Err(failure.clone()), proof))
+            }
+            (Outcome::Rejected { reason: Rejection::Failed { failure } }, None) => {
+                Err(SignedAdminError::Failed(failure.clone()))
+            }
+            (Outcome::Rejected { reason: Rejection::Unanswered }, _) => {
+                Err(ClientError::NeverSent { waited: timeout, tried: reply.tried }.into())
+            }
+            (Outcome::Unknown { .. }, _) => Err(SignedAdminError::Unconfirmed { waited: timeout, tried: reply.tried }),
+            (_, proof) => {
+                outcome_of(ticket, reply, timeout)?;
+                Ok((Ok(()), proof.expect("the session proves every reply for which it is asked")))
+            }
+        }
+    }
+
+    /// Returns the members in the epoch of a proof that the session has verified.
+    fn membership_in(&self, proof: &Proof) -> Membership {
+        let mut history = History::new(&self.genesis);
+        for change in &proof.changes {
+            history.extend(change).expect("the session extended its history with the same changes");
+        }
+        let height = proof.changes.last().map_or(Height::ZERO, |change| change.header.height);
+        Membership { configuration: history.newest().clone(), height, settled: true }
+    }
+}
+
+fn refused(reason: String) -> SignedAdminError {
+    SignedAdminError::Refused { reason }
+}

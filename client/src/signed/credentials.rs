@@ -1,0 +1,188 @@
+//! The genesis that a client trusts and the key with which it signs, and their files.
+
+use std::fs::{self, DirBuilder, File};
+use std::io::{self, Write};
+use std::path::{Path, PathBuf};
+
+use lockstep_proof::{AdminPin, KeyError, SecretKey, Signer};
+use lockstep_types::{FaultModel, Genesis, ReplicaId, ServiceId};
+use serde::{Deserialize, Serialize};
+use tempfile::NamedTempFile;
+use thiserror::Error;
+
+/// The reason why credentials cannot be read or saved. It never quotes the key.
+#[derive(Debug, Error)]
+#[non_exhaustive]
+pub enum CredentialsError {
+    /// A file cannot be read or written.
+    #[error("failed to {action} {}: {error}", path.display())]
+    #[non_exhaustive]
+    Io {
+        /// `read` or `write`.
+        action: &'static str,
+        /// The file or directory.
+        path: PathBuf,
+        /// The cause.
+        error: io::Error,
+    },
+    /// The genesis is malformed.
+    #[error("invalid genesis: {0}")]
+    Genesis(String),
+    /// The key is malformed.
+    #[error("invalid key: {0}")]
+    Key(KeyError),
+    /// Saving would destroy another key.
+    #[error("{} already holds another key; choose another directory", .0.display())]
+    OtherKey(PathBuf),
+}
+
+/// What a client needs to use a service with the Byzantine fault model. Its `Debug` output does not show the secret.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Credentials {
+    genesis: Genesis,
+    key: SecretKey,
+}
+
+impl Credentials {
+    /// The name of the genesis in a credentials directory or Secret.
+    pub const GENESIS_FILE: &'static str = "genesis.json";
+    /// The name of the key in a credentials directory or Secret.
+    pub const KEY_FILE: &'static str = "key.pem";
+
+    /// Combines a genesis from a trusted source with the admin key or an authorized client key.
+    pub fn new(genesis: Genesis, key: SecretKey) -> Self {
+        Credentials { genesis, key }
+    }
+
+    /// Parses the content of the two files.
+    ///
+    /// # Errors
+    /// One of them is malformed.
+    pub fn from_files(genesis_json: &[u8], key_pem: &[u8]) -> Result<Self, CredentialsError> {
+        Ok(Credentials { genesis: genesis_from_json(genesis_json)?, key: parse_key(key_pem)? })
+    }
+
+    /// Reads a credentials directory.
+    ///
+    /// # Errors
+    /// A file is missing, unreadable or malformed.
+    pub fn load(directory: impl AsRef<Path>) -> Result<Self, CredentialsError> {
+        let read = |name| {
+            let path = directory.as_ref().join(name);
+            fs::read(&path).map_err(|error| CredentialsError::Io { action: "read", path, error })
+        };
+        Self::from_files(&read(Self::GENESIS_FILE)?, &read(Self::KEY_FILE)?)
+    }
+
+    /// Writes a credentials directory durably, and creates it if necessary. Only the owner can read the files.
+    ///
+    /// # Errors
+    /// The directory cannot be written, or it holds another key.
+    pub fn save(&self, directory: impl AsRef<Path>) -> Result<(), CredentialsError> {
+        let directory = directory.as_ref();
+        let failed = |path: &Path, error| CredentialsError::Io { action: "write", path: path.to_owned(), error };
+        let mut builder = DirBuilder::new();
+        #[cfg(unix)]
+        std::os::unix::fs::DirBuilderExt::mode(&mut builder, 0o700);
+        builder.recursive(true).create(directory).map_err(|error| failed(directory, error))?;
+
+        let path = directory.join(Self::KEY_FILE);
+        match stage(directory, &self.key.to_pem()).and_then(|file| Ok(file.persist_noclobber(&path)?)) {
+            Ok(_) => {}
+            Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(failed(&path, error)),
+            Err(_) if fs::read(&path).is_ok_and(|pem| parse_key(&pem).is_ok_and(|key| key == self.key)) => {}
+            Err(_) => return Err(CredentialsError::OtherKey(path)),
+        }
+        let path = directory.join(Self::GENESIS_FILE);
+        let saved = stage(directory, &genesis_to_json(&self.genesis)).and_then(|file| Ok(file.persist(&path)?));
+        saved.and_then(|_| File::open(directory)?.sync_all()).map_err(|error| failed(&path, error))
+    }
+
+    /// Returns the genesis, from which the client verifies every answer.
+    pub fn genesis(&self) -> &Genesis {
+        &self.genesis
+    }
+
+    /// Returns the secret key.
+    pub fn key(&self) -> &SecretKey {
+        &self.key
+    }
+
+    /// Returns true if the key is the service's admin key.
+    pub fn is_admin(&self) -> bool {
+        AdminPin::of(&self.genesis).is_some_and(|admin| admin.matches(&self.key.public_key()))
+    }
+}
+
+/// Writes a temporary file with the mode 0600.
+fn stage(directory: &Path, content: &str) -> io::Result<NamedTempFile> {
+    let mut file = NamedTempFile::new_in(directory)?;
+    file.write_all(content.as_bytes())?;
+    file.as_file().sync_all().map(|()| file)
+}
+
+fn parse_key(pem: &[u8]) -> Result<SecretKey, CredentialsError> {
+    SecretKey::from_pem(&String::from_utf8_lossy(pem)).map_err(CredentialsError::Key)
+}
+
+/// The content of `genesis.json`.
+#[derive(Deserialize, Serialize)]
+#[serde(deny_unknown_fields, rename_all = "camelCase", expecting = "an object with the fields of a genesis")]
+struct GenesisFile {
+    service_id: String,
+    fault_model: String,
+    voters: Vec<String>,
+    state_machine: String,
+    sessions_max: u32,
+    reply_bytes_max: u64,
+    snapshot_bytes: u64,
+}
+
+/// Returns the content of `genesis.json`.
+pub fn genesis_to_json(genesis: &Genesis) -> String {
+    let Genesis { service, fault_model, voters, machine, sessions_max, reply_bytes_max, snapshot_bytes } = genesis;
+    to_json(&GenesisFile {
+        service_id: service.to_string(),
+        fault_model: fault_model.to_string(),
+        voters: voters.iter().map(ToString::to_string).collect(),
+        state_machine: machine.clone(),
+        sessions_max: *sessions_max,
+        reply_bytes_max: *reply_bytes_max,
+        snapshot_bytes: *snapshot_bytes,
+    })
+}
+
+/// Parses the content of `genesis.json`.
+///
+/// # Errors
+/// It is malformed, or no service can start from it.
+pub fn genesis_from_json(json: impl AsRef<[u8]>) -> Result<Genesis, CredentialsError> {
+    let invalid = |reason: &str| CredentialsError::Genesis(reason.to_owned());
+    let file: GenesisFile = from_json(json.as_ref()).map_err(CredentialsError::Genesis)?;
+    let mut models = [FaultModel::Crash, FaultModel::Byzantine].into_iter();
+    let voters: Option<Vec<ReplicaId>> = file.voters.iter().map(|voter| ReplicaId::parse(voter)).collect();
+    let genesis = Genesis {
+        service: ServiceId::parse(&file.service_id)
+            .ok_or_else(|| invalid("serviceId must be 32 hexadecimal digits"))?,
+        fault_model: models
+            .find(|model| model.to_string() == file.fault_model)
+            .ok_or_else(|| invalid("faultModel must be Crash or Byzantine"))?,
+        voters: voters.ok_or_else(|| invalid("each of the voters must be 32 hexadecimal digits"))?,
+        machine: file.state_machine,
+        sessions_max: file.sessions_max,
+        reply_bytes_max: file.reply_bytes_max,
+        snapshot_bytes: file.snapshot_bytes,
+    };
+    genesis.validate().map(|()| genesis).map_err(|error| invalid(&error.to_string()))
+}
+
+pub(super) fn to_json(value: &impl Serialize) -> String {
+    serde_json::to_string_pretty(value).expect("strings and numbers can be serialized") + "\n"
+}
+
+/// Parses JSON that may start with a byte order mark. The error may quote the input, so it escapes control characters.
+pub(super) fn from_json<T: for<'a> Deserialize<'a>>(json: &[u8]) -> Result<T, String> {
+    let escape = |c: char| if c.is_control() { c.escape_default().to_string() } else { c.to_string() };
+    serde_json::from_slice(json.strip_prefix("\u{feff}".as_bytes()).unwrap_or(json))
+        .map_err(|error| error.to_string().chars().map(escape).collect())
+}

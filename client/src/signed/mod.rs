@@ -1,0 +1,173 @@
+//! The calls of a client whose service has the Byzantine fault model.
+
+mod admin;
+mod chain;
+mod credentials;
+mod receipt;
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError};
+use std::time::Instant;
+
+use bytes::Bytes;
+use lockstep_proof::{Ed25519, Request};
+use lockstep_session::signed::{SignedOptions, SignedSession, Submission};
+use lockstep_session::{Options, Ticket};
+use lockstep_types::{DecodeError, FaultModel};
+
+pub use self::admin::{SignedAdmin, SignedAdminError};
+pub use self::chain::Blocks;
+pub use self::credentials::{Credentials, CredentialsError, genesis_from_json, genesis_to_json};
+pub use self::receipt::{Proven, ReceiptError, SavedReceipt};
+use crate::client::outcome_of;
+use crate::driver::{Call, Reply};
+use crate::{Client, ClientError, ClientOptions};
+
+/// The clients of a process get the same statements, and the verifier remembers valid signatures.
+static VERIFIER: LazyLock<Arc<Ed25519>> = LazyLock::new(Arc::default);
+
+/// The options of [`Client::connect_signed_with`].
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct SigningOptions {
+    /// Signs each request alone. By default, concurrent requests share a signature. This option exists to measure the
+    /// cost of signatures.
+    pub sign_each_request: bool,
+}
+
+impl SigningOptions {
+    /// Sets [`sign_each_request`](Self::sign_each_request).
+    #[must_use]
+    pub fn with_sign_each_request(mut self, sign_each_request: bool) -> Self {
+        self.sign_each_request = sign_each_request;
+        self
+    }
+}
+
+/// The state that the handles and the driver of a signing client share.
+#[derive(Debug)]
+pub(crate) struct Signing {
+    credentials: Credentials,
+    options: SigningOptions,
+    invalid_receipts: Mutex<BTreeMap<String, u64>>,
+}
+
+impl Signing {
+    pub(crate) fn session(&self, session: Options) -> SignedSession {
+        let mut options = SignedOptions::new(session, rand::random());
+        if self.options.sign_each_request {
+            options.frame_requests_max = 1;
+        }
+        let (signer, verifier) = (Arc::new(self.credentials.key().clone()), Arc::<Ed25519>::clone(&VERIFIER));
+        SignedSession::new(self.credentials.genesis(), signer, verifier, options)
+    }
+
+    /// Counts an invalid receipt, and returns the endpoint's new count.
+    pub(crate) fn count_invalid_receipt(&self, endpoint: &str) -> u64 {
+        *self.invalid_receipts().entry(endpoint.to_owned()).and_modify(|count| *count += 1).or_insert(1)
+    }
+
+    fn invalid_receipts(&self) -> MutexGuard<'_, BTreeMap<String, u64>> {
+        self.invalid_receipts.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Client {
+    /// Creates a client of a service with the Byzantine fault model. It signs its requests with the key in
+    /// `credentials`, and accepts only answers that it can verify from their genesis. Must be called within a Tokio
+    /// runtime.
+    ///
+    /// Give it the addresses of more than f replicas, or a name that resolves to them. A faulty replica can hide the
+    /// others from a client that knows no other address.
+    ///
+    /// # Errors
+    /// As for [`Client::connect`]. [`ClientError::Rejected`] if the genesis has the crash fault model, or belongs to
+    /// another service than [`ClientOptions::service_id`].
+    pub fn connect_signed(options: ClientOptions, credentials: Credentials) -> Result<Self, ClientError> {
+        Self::connect_signed_with(options, credentials, SigningOptions::default())
+    }
+
+    /// Like [`Client::connect_signed`], with further options.
+    ///
+    /// # Errors
+    /// See [`Client::connect_signed`].
+    pub fn connect_signed_with(
+        mut options: ClientOptions,
+        credentials: Credentials,
+        signing: SigningOptions,
+    ) -> Result<Self, ClientError> {
+        let service = credentials.genesis().service;
+        if credentials.genesis().fault_model != FaultModel::Byzantine {
+            let reason =
+                format!("service {service} does not have the Byzantine fault model; connect without credentials");
+            return Err(ClientError::Rejected { reason });
+        }
+        if let Some(wanted) = options.service_id.replace(service).filter(|wanted| *wanted != service) {
+            return Err(ClientError::Rejected {
+                reason: format!("the credentials are for service {service}, not {wanted}"),
+            });
+        }
+        let signing = Signing { credentials, options: signing, invalid_receipts: Mutex::default() };
+        Client::start(options, Some(Arc::new(signing)))
+    }
+
+    /// Returns the signed admin calls, or `None` if the client has no credentials.
+    pub fn signed_admin(&self) -> Option<SignedAdmin> {
+        self.signing.as_ref().map(|signing| SignedAdmin::new(self.clone(), signing.credentials.genesis().clone()))
+    }
+
+    /// Returns the number of invalid receipts from each endpoint that has sent any. A correct replica sends none.
+    pub fn invalid_receipts(&self) -> BTreeMap<String, u64> {
+        self.signing.as_ref().map(|signing| signing.invalid_receipts().clone()).unwrap_or_default()
+    }
+
+    /// Like [`Client::execute`], but also returns the proof of the reply. The request gets a signature of its own.
+    ///
+    /// # Errors
+    /// See [`ClientError`]. A client without credentials rejects the request.
+    pub async fn execute_with_receipt(&self, body: Bytes) -> Result<(Bytes, SavedReceipt), ClientError> {
+        self.prove(Submission::Write { body, key: None }).await
+    }
+
+    /// Like [`Client::read`], but also returns the proof of the reply.
+    ///
+    /// # Errors
+    /// See [`ClientError`]. A client without credentials rejects the request.
+    pub async fn read_with_receipt(&self, body: Bytes) -> Result<(Bytes, SavedReceipt), ClientError> {
+        self.prove(Submission::Read(Request::Query(body))).await
+    }
+
+    async fn prove(&self, submission: Submission) -> Result<(Bytes, SavedReceipt), ClientError> {
+        let (ticket, mut reply) = self.submit(submission, Instant::now() + self.timeout(), true).await?;
+        let proof = reply.proof.take();
+        let reply = outcome_of(ticket, reply, self.timeout())?;
+        Ok((reply, SavedReceipt(proof.expect("the session proves every reply for which it is asked"))))
+    }
+
+    /// Reads the state that the service keeps beside the machine's store.
+    pub(crate) async fn inspect<T>(
+        &self,
+        request: Request,
+        decode: fn(Bytes) -> Result<T, DecodeError>,
+    ) -> Result<T, ClientError> {
+        let (ticket, reply) = self.submit(Submission::Read(request), Instant::now() + self.timeout(), false).await?;
+        decode(outcome_of(ticket, reply, self.timeout())?)
+            .map_err(|error| ClientError::Reply { reason: error.to_string() })
+    }
+
+    pub(crate) async fn submit(
+        &self,
+        submission: Submission,
+        deadline: Instant,
+        needs_proof: bool,
+    ) -> Result<(Ticket, Reply), ClientError> {
+        if self.signing.is_none() {
+            let reason = "receipts need a service with the Byzantine fault model, and a client with credentials";
+            return Err(ClientError::Rejected { reason: reason.to_owned() });
+        }
+        let (ticket, submission) = (self.ticket(), Box::new(submission));
+        let reply =
+            self.send(ticket, |reply| Call::Signed { ticket, submission, needs_proof, deadline, reply }).await?;
+        Ok((ticket, reply))
+    }
+}

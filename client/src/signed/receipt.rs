@@ -1,0 +1,138 @@
+//! A receipt that is saved together with everything that is needed to verify it offline.
+
+use bytes::Bytes;
+use lockstep_proof::{Ed25519, Encoding, EpochChange, History, ProofError, Receipt, Request, verify};
+use lockstep_session::signed::Proof;
+use lockstep_types::{Configuration, DecodeError, Digest, Epoch, Genesis, Height, Outcome, ReplicaId, ServiceId};
+use serde::{Deserialize, Serialize};
+use thiserror::Error;
+
+use super::credentials::{from_json, to_json};
+
+/// The version of the JSON format.
+const VERSION: u32 = 1;
+
+/// The proof of one reply: the request, its receipt, and the membership changes since the genesis.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SavedReceipt(pub(super) Box<Proof>);
+
+/// What a valid [`SavedReceipt`] proves: the service executed this request with this outcome.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Proven {
+    /// The service.
+    pub service: ServiceId,
+    /// The request.
+    pub request: Request,
+    /// Its outcome.
+    pub outcome: Outcome,
+    /// The epoch of the block.
+    pub epoch: Epoch,
+    /// The height of the block that returned the outcome. If a write was retried, an earlier block may have executed it.
+    pub height: Height,
+    /// The hash of that block.
+    pub block: Digest,
+    /// The voters that signed the receipt.
+    pub signers: Vec<ReplicaId>,
+    /// The members in the block's epoch.
+    pub configuration: Configuration,
+}
+
+/// The reason why a saved receipt proves nothing.
+#[derive(Clone, Debug, PartialEq, Eq, Error)]
+#[non_exhaustive]
+pub enum ReceiptError {
+    /// The receipt cannot be parsed.
+    #[error("the receipt is malformed: {0}")]
+    Malformed(String),
+    /// A membership change is invalid.
+    #[error("the membership change that ends epoch {} is invalid: {error}", epoch.get())]
+    #[non_exhaustive]
+    Change {
+        /// The epoch that the change should end.
+        epoch: Epoch,
+        /// The cause.
+        error: ProofError,
+    },
+    /// The signatures or the Merkle path are invalid.
+    #[error("the receipt is invalid: {0}")]
+    Invalid(ProofError),
+    /// The receipt does not answer the saved request.
+    #[error("the receipt is invalid: it answers another request")]
+    OtherRequest,
+}
+
+/// The JSON form. It holds the canonical encodings in hexadecimal, and no field that the signatures do not cover.
+#[derive(Deserialize, Serialize)]
+#[serde(deny_unknown_fields, rename_all = "camelCase", expecting = "an object with the fields of a receipt")]
+struct ReceiptFile {
+    version: u32,
+    request: String,
+    receipt: String,
+    epoch_changes: Vec<String>,
+}
+
+impl SavedReceipt {
+    /// Returns the receipt as JSON. It contains the request and the reply.
+    pub fn to_json(&self) -> String {
+        let Proof { request, receipt, changes } = &*self.0;
+        let epoch_changes = changes.iter().map(|change| hex::encode(change.encode())).collect();
+        let (request, receipt) = (hex::encode(request), hex::encode(receipt.encode()));
+        to_json(&ReceiptFile { version: VERSION, request, receipt, epoch_changes })
+    }
+
+    /// Parses the result of [`to_json`](Self::to_json). It does not verify the receipt.
+    ///
+    /// # Errors
+    /// The input is malformed.
+    pub fn from_json(json: impl AsRef<[u8]>) -> Result<Self, ReceiptError> {
+        let file: ReceiptFile = from_json(json.as_ref()).map_err(ReceiptError::Malformed)?;
+        if file.version != VERSION {
+            let reason = format!("it has version {}, but this release reads version {VERSION}", file.version);
+            return Err(ReceiptError::Malformed(reason));
+        }
+        let changes = file.epoch_changes.iter().map(|change| decode("epochChanges", change, EpochChange::decode));
+        Ok(SavedReceipt(Box::new(Proof {
+            request: decode("request", &file.request, Ok)?,
+            receipt: decode("receipt", &file.receipt, Receipt::decode)?,
+            changes: changes.collect::<Result<_, _>>()?,
+        })))
+    }
+
+    /// Verifies the receipt from the genesis alone, without contacting the service.
+    ///
+    /// # Errors
+    /// The receipt was altered, or it belongs to another service.
+    pub fn verify(&self, genesis: &Genesis) -> Result<Proven, ReceiptError> {
+        let Proof { request, receipt, changes } = &*self.0;
+        let (service, verifier, mut history) = (genesis.service, Ed25519::default(), History::new(genesis));
+        for change in changes {
+            let epoch = history.newest().epoch();
+            let extended = verify(service, &verifier, change.clone()).and_then(|change| history.extend(&change));
+            if !extended.map_err(|error| ReceiptError::Change { epoch, error })? {
+                let error = ProofError::Epoch { found: change.header.epoch, expected: epoch };
+                return Err(ReceiptError::Change { epoch, error });
+            }
+        }
+        let verified = verify(service, &verifier, receipt.clone());
+        verified.and_then(|receipt| receipt.check(history.newest())).map_err(ReceiptError::Invalid)?;
+        let digest = Digest::of(request);
+        let reply = receipt.replies.iter().find(|reply| reply.request == digest).ok_or(ReceiptError::OtherRequest)?;
+        Ok(Proven {
+            service,
+            request: Request::decode(request.clone()).map_err(|error| ReceiptError::Malformed(error.to_string()))?,
+            outcome: reply.outcome.clone(),
+            epoch: receipt.statement.epoch,
+            height: receipt.statement.height,
+            block: receipt.statement.block,
+            signers: receipt.signatures.iter().map(|signature| signature.signer.replica_id()).collect(),
+            configuration: history.newest().clone(),
+        })
+    }
+}
+
+fn decode<T>(field: &str, digits: &str, decode: fn(Bytes) -> Result<T, DecodeError>) -> Result<T, ReceiptError> {
+    let malformed = |reason: String| ReceiptError::Malformed(format!("{field}: {reason}"));
+    let bytes = hex::decode(digits).map_err(|_| malformed("expected pairs of hexadecimal digits".to_owned()))?;
+    decode(bytes.into()).map_err(|error| malformed(error.to_string()))
+}
