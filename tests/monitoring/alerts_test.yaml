@@ -109,6 +109,23 @@ tests:
           - { labels: '{alertname="LockstepVolumeFillingUp"}', value: 1 }
           - { labels: '{alertname="LockstepWalSlow"}', value: 1 }
 
+  - name: one replica can neither hide nor invent evidence
+    interval: 30s
+    input_series:
+      - { series: 'lockstep_byzantine_faulty_members{namespace="apps",service="caught",pod="caught-0"}', values: "1x10" }
+      - { series: 'lockstep_byzantine_faulty_members{namespace="apps",service="caught",pod="caught-1"}', values: "1x10" }
+      - { series: 'lockstep_byzantine_faulty_members{namespace="apps",service="caught",pod="caught-2"}', values: "1x10" }
+      - { series: 'lockstep_byzantine_faulty_members{namespace="apps",service="caught",pod="caught-3"}', values: "0x10" }
+      - { series: 'lockstep_byzantine_faulty_members{namespace="apps",service="well",pod="well-0"}', values: "0x10" }
+      - { series: 'lockstep_byzantine_faulty_members{namespace="apps",service="well",pod="well-1"}', values: "0x10" }
+      - { series: 'lockstep_byzantine_faulty_members{namespace="apps",service="well",pod="well-2"}', values: "0x10" }
+      - { series: 'lockstep_byzantine_faulty_members{namespace="apps",service="well",pod="well-3"}', values: "9x10" }
+    promql_expr_test:
+      - expr: 'count by (alertname, service) (ALERTS{alertstate="firing"})'
+        eval_time: 3m
+        exp_samples:
+          - { labels: '{alertname="LockstepFaultyReplica",service="caught"}', value: 1 }
+
   - name: each sign of divergence fires on its own
     interval: 30s
     input_series:

@@ -90,6 +90,18 @@ groups:
             The state of pod {{ $labels.pod }} differs from that of a quorum, or is unreadable. The replica serves no
             reads until it has rebuilt its state, which has taken more than one minute.
           runbook_url: docs/runbooks.md#lockstepreplicafenced
+      - alert: LockstepFaultyReplica
+        # The replicas pass evidence on. The median keeps a faulty replica's own metrics from raising or hiding it.
+        expr: quantile by (namespace, service) (0.5, lockstep_byzantine_faulty_members{namespace=~".*"}) >= 1
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "Service {{ $labels.namespace }}/{{ $labels.service }} has a provably faulty replica"
+          description: >-
+            A member of {{ $labels.namespace }}/{{ $labels.service }} signed two conflicting votes or proposals. It is
+            compromised or broken, or someone else has its key. Replace it.
+          runbook_url: docs/runbooks.md#lockstepfaultyreplica
       - alert: LockstepDiverged
         # A replica that disagrees with a quorum is fenced immediately and counts no divergence. One that finds a fence
         # or an unreadable state at startup counts only a rebuild. increase() misses events before a process's first

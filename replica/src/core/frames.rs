@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use lockstep_consensus::Moment;
 use lockstep_engine::{Event, FrameRefusal, Token};
-use lockstep_proof::{Encoding, Frame, Receipt, Verified};
+use lockstep_proof::{Encoding, Frame, PublicKey, Receipt, Verified};
 use lockstep_wire::v1::submit_response::Hint;
 use tokio::sync::{OwnedSemaphorePermit, mpsc};
 
@@ -16,6 +16,10 @@ use crate::metrics::Metrics;
 
 /// The memory of a pending frame, apart from its bytes.
 const FRAME_OVERHEAD: usize = 512;
+/// The memory of each request in a pending frame, apart from its bytes.
+const REQUEST_OVERHEAD: usize = 32;
+/// The pending bytes of one client key. It is half of what consensus takes, so one client cannot keep the others out.
+const KEY_BYTES_MAX: usize = 4 << 20;
 
 /// A client's frame that is queued for the engine.
 pub(crate) struct ClientFrame {
@@ -55,12 +59,15 @@ pub(super) struct FrameCallers {
     /// The size of the frames that the engine holds, and its limit.
     pending_bytes: usize,
     pending_bytes_max: usize,
+    /// The part of `pending_bytes` that each key has signed.
+    key_bytes: HashMap<PublicKey, usize>,
     response_budget: ResponseBudget,
     metrics: Arc<Metrics>,
 }
 
 struct Caller {
     reply: FrameReplyTo,
+    key: PublicKey,
     since: Moment,
     /// The frame's part of [`FrameCallers::pending_bytes`].
     bytes: usize,
@@ -68,28 +75,39 @@ struct Caller {
 
 impl FrameCallers {
     pub fn new(pending_bytes_max: usize, response_budget: ResponseBudget, metrics: Arc<Metrics>) -> Self {
-        FrameCallers { waiting: HashMap::new(), pending_bytes: 0, pending_bytes_max, response_budget, metrics }
+        let (waiting, key_bytes) = Default::default();
+        FrameCallers { waiting, pending_bytes: 0, pending_bytes_max, key_bytes, response_budget, metrics }
     }
 
     /// Registers a frame and returns its event. Returns `None` if the frame has been refused.
     pub fn admit(&mut self, now: Moment, token: Token, submitted: ClientFrame) -> Option<Event> {
         let ClientFrame { frame, deadline, reply } = submitted;
         self.metrics.observe_arrivals(frame.requests().len() as u64, 0);
-        let bytes = FRAME_OVERHEAD + frame.as_bytes().len();
-        if self.pending_bytes + bytes > self.pending_bytes_max {
+        let bytes = FRAME_OVERHEAD + frame.as_bytes().len() + REQUEST_OVERHEAD * frame.requests().len();
+        let key = frame.signer();
+        let key_bytes = self.key_bytes.get(&key).unwrap_or(&0) + bytes;
+        let exceeds_share = key_bytes > KEY_BYTES_MAX.min(self.pending_bytes_max / 2);
+        if exceeds_share || self.pending_bytes + bytes > self.pending_bytes_max {
             self.send(reply, Err(Hint::Overloaded));
             return None;
         }
         self.pending_bytes += bytes;
-        self.waiting.insert(token, Caller { reply, since: now, bytes });
+        self.key_bytes.insert(key, key_bytes);
+        self.waiting.insert(token, Caller { reply, key, since: now, bytes });
         Some(Event::Frame { token, frame, deadline })
     }
 
     /// Delivers the engine's answers.
     pub fn answer(&mut self, now: Moment, answers: Vec<(Token, Result<Vec<Receipt>, FrameRefusal>)>) {
         for (token, answer) in answers {
-            let Caller { reply, since, bytes } = self.waiting.remove(&token).expect("the engine answers a frame once");
+            let Caller { reply, key, since, bytes } =
+                self.waiting.remove(&token).expect("the engine answers a frame once");
             self.pending_bytes -= bytes;
+            let key_bytes = self.key_bytes.get_mut(&key).expect("the frame was charged to its key");
+            *key_bytes -= bytes;
+            if *key_bytes == 0 {
+                self.key_bytes.remove(&key);
+            }
             let result = answer.map_err(hint).and_then(|receipts| {
                 self.metrics.observe_receipts(&receipts, Duration::from_micros(now.since(since)));
                 receipts.iter().map(|receipt| self.encode(&reply.sink, receipt).ok_or(Hint::Overloaded)).collect()
@@ -122,5 +140,34 @@ fn hint(refusal: FrameRefusal) -> Hint {
         FrameRefusal::Overloaded => Hint::Overloaded,
         FrameRefusal::Unavailable => Hint::Unavailable,
         FrameRefusal::Deadline => Hint::Deadline,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use lockstep_proof::{Ed25519, SecretKey, verify};
+    use lockstep_types::ServiceId;
+    use tokio::sync::Semaphore;
+
+    use super::*;
+
+    #[test]
+    fn one_key_cannot_fill_the_pending_budget() {
+        let (service, now, budget) = (ServiceId::from_bytes([1; 16]), Moment::default(), ResponseBudget::new(0));
+        let mut callers = FrameCallers::new(10_000, budget.clone(), Arc::new(Metrics::new()));
+        let (answers, mut answered) = mpsc::unbounded_channel();
+        let sink = Arc::new(FrameSink { answers, response_budget: budget });
+        let admit = |callers: &mut FrameCallers, id: u64, key: u8| {
+            let frame = Frame::sign(service, &SecretKey::from_seed([key; 32]), [0; 16], 0, &[vec![0; 3000].into()]);
+            let frame = Box::new(verify(service, &Ed25519::default(), frame.unwrap()).unwrap());
+            let share = Arc::new(Semaphore::new(1)).try_acquire_owned().unwrap();
+            let reply = FrameReplyTo { sink: Arc::clone(&sink), id, slots: 2, _share: share };
+            callers.admit(now, Token(id), ClientFrame { frame, deadline: now, reply }).is_some()
+        };
+        let admitted = [(0, 1), (1, 1), (2, 2), (3, 3)].map(|(id, key)| admit(&mut callers, id, key));
+        assert_eq!(admitted, [true, false, true, false]);
+        assert_eq!(answered.try_recv().unwrap().result, Err(Hint::Overloaded));
+        callers.answer(now, vec![(Token(0), Err(FrameRefusal::Deadline))]);
+        assert!(admit(&mut callers, 4, 1));
     }
 }

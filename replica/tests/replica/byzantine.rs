@@ -5,14 +5,21 @@ use std::os::unix::fs::PermissionsExt;
 use bytes::Bytes;
 use lockstep_client::{Client, ClientOptions};
 use lockstep_proof::{AdminPin, CertifiedBlock, Encoding, Request, SecretKey, Signer};
-use lockstep_types::{Change, NotReadyCode, Slot};
+use lockstep_types::limits::CODE_CHUNK_BYTES;
+use lockstep_types::{Change, CodeLimits, Command, Genesis, NotReadyCode, Outcome, Slot};
+use lockstep_wasm::Module;
+use lockstep_wire::machine::code_id_bytes;
 use lockstep_wire::v1::byzantine_client::ByzantineClient;
+use lockstep_wire::v1::prepare_code_response::State;
 use lockstep_wire::v1::submit_response::Hint;
-use lockstep_wire::v1::{GetBlocksRequest, JoinRequest, TakeSnapshotRequest};
+use lockstep_wire::v1::{GetBlocksRequest, HandOverRequest, JoinRequest, PrepareCodeRequest, TakeSnapshotRequest};
 use rustix::process::Signal;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
 use tonic::Code;
+use tonic_health::pb::health_check_response::ServingStatus;
 
-use crate::admin::metrics;
+use crate::admin::{health, metrics};
 use crate::service::{Replica, Service, TIMEOUT, TOKEN, eventually, genesis, offer, with_token};
 use crate::signing::{self, SigningClient, admin_key};
 
@@ -30,6 +37,16 @@ async fn change(client: &SigningClient, replica: &Replica, change: Change) -> Sl
         history.newest().members().map(|(slot, _)| slot).max().filter(|_| history.newest().holds(&change))
     })
     .await
+}
+
+/// Returns the head and the body of the response to an empty POST request.
+async fn http_post(replica: &Replica, path: &str) -> (String, String) {
+    let mut stream = TcpStream::connect(replica.client_address()).await.expect("the replica is up");
+    stream.write_all(format!("POST {path} HTTP/1.0\r\n\r\n").as_bytes()).await.expect("the port is open");
+    let mut response = String::new();
+    stream.read_to_string(&mut response).await.expect("a response");
+    let (head, body) = response.split_once("\r\n\r\n").expect("a complete response");
+    (head.to_owned(), body.to_owned())
 }
 
 async fn logs(replica: &Replica, text: &str) {
@@ -55,6 +72,15 @@ async fn writes_have_receipts_across_failures_and_restarts() {
     service.replicas.iter_mut().for_each(Replica::start);
     assert_eq!(client.get(&service.replicas[0], "key").await, "second");
     service.digests_agree().await;
+
+    let leader = service.leader().await;
+    let replica = &service.replicas[leader];
+    let successor =
+        replica.admin().hand_over(with_token(HandOverRequest::default(), TOKEN)).await.expect("a successor");
+    assert_ne!(successor.into_inner().leader_id[..], client.genesis.voters[leader].as_bytes()[..]);
+    let serves = || async { (health(replica, "lockstep.v1.Byzantine").await == ServingStatus::Serving).then_some(()) };
+    eventually("the signed API is serving", serves).await;
+    assert_eq!(health(replica, "lockstep.v1.KeyValue").await, ServingStatus::NotServing);
 
     let leader = service.leader().await;
     let leader = &mut service.replicas[leader];
@@ -113,6 +139,8 @@ async fn unsigned_calls_and_other_fault_model_are_refused() {
     assert!(unary.code() == Code::InvalidArgument && unary.message().contains("lockstep gateway"), "{unary}");
     let admin = replica.admin().take_snapshot(with_token(TakeSnapshotRequest {}, TOKEN)).await.expect_err("no key");
     assert!(admin.message().contains("--credentials"), "{admin}");
+    let (head, body) = http_post(replica, "/v1/call").await;
+    assert!(head.contains(" 403 ") && body.contains("signature_required"), "{head} {body}");
     let library = Client::connect(ClientOptions::new([replica.client_address()]).with_timeout(TIMEOUT)).unwrap();
     for error in [library.kv().put("key", "value").await.unwrap_err(), library.kv().get("key").await.unwrap_err()] {
         assert!(error.to_string().contains("--credentials"), "{error}");
@@ -161,4 +189,31 @@ async fn new_member_joins_and_removed_member_destroys_its_key() {
     // The quorum now needs the new member.
     service.replicas[1].kill();
     client.put(&service.replicas[0], "key", "after").await;
+}
+
+#[tokio::test]
+async fn code_is_compiled_before_its_signed_activation() {
+    let mut service = Service::stopped(4);
+    service.replicas.iter_mut().for_each(signing::start);
+    let wasm = |genesis: &Genesis| Genesis { machine: Genesis::WASM.to_owned(), ..genesis.clone() };
+    service.bootstrap_with(|genesis| *genesis = AdminPin::seal(wasm(genesis), &admin_key().public_key())).await;
+    let (client, first) = (SigningClient::of(&service), &service.replicas[0]);
+    let module = Module::from_file(&lockstep_guests::probe(1)).expect("a valid component");
+    let (id, limits) = (module.id(), CodeLimits::default());
+    for chunk in Command::upload(id, &module.packed(), CODE_CHUNK_BYTES) {
+        client.call(first, Request::Command(chunk)).await;
+    }
+    let request = PrepareCodeRequest { sha256: code_id_bytes(id), ..PrepareCodeRequest::default() };
+    let compile = async |replica: &Replica| {
+        eventually("the code is compiled", || async {
+            let response = ByzantineClient::new(replica.channel()).prepare_code(request.clone()).await.ok()?;
+            (response.into_inner().state() == State::Ready).then_some(())
+        })
+        .await;
+    };
+    futures::future::join_all(service.replicas.iter().map(compile)).await;
+    client.call(first, Request::Command(Command::ActivateCode { id, limits, expected_version: 0 })).await;
+    let Outcome::Replied { reply } = client.call(first, Request::MachineStatus).await else { panic!("no status") };
+    let status = lockstep_proof::decode_machine_status(reply).expect("a status");
+    assert_eq!(status.deployment.active.map(|code| code.id), Some(id));
 }

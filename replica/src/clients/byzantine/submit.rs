@@ -119,7 +119,8 @@ impl Reader {
 
     async fn verify(&self, requests: &[SubmitRequest]) -> Vec<Result<Verified<Frame>, Hint>> {
         let refuse_all = |hint: Hint| requests.iter().map(|_| Err(hint)).collect();
-        let Some(running) = self.process.running() else { return refuse_all(Hint::Unavailable) };
+        let running = self.process.running().filter(|running| !running.peers.has_lost_key());
+        let Some(running) = running else { return refuse_all(Hint::Unavailable) };
         let Some(verifier) = &running.frame_verifier else { return refuse_all(Hint::WrongService) };
         let is_ours = |request: &SubmitRequest| request.service_id[..] == running.genesis.service.as_bytes()[..];
         // An empty frame costs nothing, and keeps the results in line with the requests.
