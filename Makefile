@@ -5,10 +5,10 @@ SECONDS ?= 60
 PROFILE = release
 PLANTED_DIR = $(or $(CARGO_TARGET_DIR),target)/planted
 
-.PHONY: help test test-fast test-long image dist kind kind-down crds scripts mutants simulate campaign torture instructions cluster cluster-down e2e bench bench-machines bench-failover fmt exhaustive bench-operator fuzz planted
+.PHONY: help test test-fast test-long image dist kind kind-down crds scripts mutants simulate campaign torture instructions cluster cluster-down e2e bench bench-machines bench-byzantine bench-failover fmt exhaustive bench-operator fuzz planted
 
 help: ## lists the targets
-	@awk -F ':.*## ' '/^[a-z0-9-]+:.*## / { printf "make %-14s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
+	@awk -F ':.*## ' '/^[a-z0-9-]+:.*## / { printf "make %-15s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
 
 test: ## format, lints, unit tests, simulator, charts, SDKs, and the main scenarios on a real Kubernetes
 	@tests/run all
@@ -79,12 +79,16 @@ cluster-down: ## removes that cluster
 e2e: ## runs all end-to-end scenarios
 	@tests/e2e/run
 
-bench: ## compares Lockstep with etcd, runs bench-machines, and updates docs/performance.md; QUICK=1 is a smoke test
+bench: ## compares Lockstep with etcd, runs bench-machines and bench-byzantine, and updates docs/performance.md; QUICK=1 is a smoke test
 	@QUICK=$(QUICK) tests/bench/run
 	@QUICK=$(QUICK) tests/bench/machines
+	@QUICK=$(QUICK) tests/bench/byzantine
 
 bench-machines: ## compares WebAssembly machines with the built-in one, and that with the released version
 	@QUICK=$(QUICK) tests/bench/machines
+
+bench-byzantine: ## compares four Byzantine replicas with four CometBFT validators, and measures 100 leader kills
+	@QUICK=$(QUICK) tests/bench/byzantine
 
 bench-failover: ## measures 500 leader kills and updates docs/performance.md; QUICK=1 measures 10
 	@QUICK=$(QUICK) tests/bench/run failover

@@ -3,7 +3,8 @@
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
-use lockstep_client::{AdminClient, AdminError};
+use lockstep_client::proof::{AdminPin, SecretKey, Signer as _};
+use lockstep_client::{AdminClient, AdminError, Credentials};
 use lockstep_types::{FaultModel, Genesis, ServiceId};
 
 use crate::BenchError;
@@ -24,8 +25,33 @@ pub async fn send_genesis(
     service: ServiceId,
     machine: &str,
     snapshot_bytes: u64,
-    mut check: impl FnMut() -> Result<(), BenchError>,
+    check: impl FnMut() -> Result<(), BenchError>,
 ) -> Result<(), BenchError> {
+    let adapt = |genesis| Genesis { service, machine: machine.to_owned(), snapshot_bytes, ..genesis };
+    send(clients, token, adapt, check).await.map(drop)
+}
+
+/// Bootstraps a Byzantine key-value service with a new admin key, and returns the admin's credentials.
+///
+/// # Errors
+/// See [`send_genesis`].
+pub async fn send_byzantine_genesis(
+    clients: &[SocketAddr],
+    token: &str,
+    check: impl FnMut() -> Result<(), BenchError>,
+) -> Result<Credentials, BenchError> {
+    let key = SecretKey::generate();
+    let genesis = send(clients, token, |genesis| AdminPin::seal(genesis, &key.public_key()), check).await?;
+    Ok(Credentials::new(genesis, key))
+}
+
+/// Sends the replicas the genesis that `adapt` makes from one with their identities and the default settings.
+async fn send(
+    clients: &[SocketAddr],
+    token: &str,
+    adapt: impl FnOnce(Genesis) -> Genesis,
+    mut check: impl FnMut() -> Result<(), BenchError>,
+) -> Result<Genesis, BenchError> {
     let failed = |error: AdminError| BenchError::Failed(error.to_string());
     let mut admins = Vec::new();
     for client in clients {
@@ -44,17 +70,17 @@ pub async fn send_genesis(
         };
         voters.push(status.replica);
     }
-    let genesis = Genesis {
-        service,
+    let genesis = adapt(Genesis {
+        service: ServiceId::from_bytes([0; 16]),
         fault_model: FaultModel::Crash,
         voters,
-        machine: machine.to_owned(),
+        machine: Genesis::MACHINES[0].to_owned(),
         sessions_max: Genesis::SESSIONS_MAX,
         reply_bytes_max: Genesis::REPLY_BYTES_MAX,
-        snapshot_bytes,
-    };
+        snapshot_bytes: Genesis::SNAPSHOT_BYTES,
+    });
     for admin in &admins {
         admin.genesis(&genesis).await.map_err(failed)?;
     }
-    Ok(())
+    Ok(genesis)
 }

@@ -1,14 +1,13 @@
 //! Measures the write outage after a leader crash.
 //!
-//! A client writes continuously to three local replicas, and the leader is repeatedly killed with SIGKILL. The version
+//! A client writes continuously to local replicas, and the leader is repeatedly killed with SIGKILL. The version
 //! in each acknowledgement is checked, which detects lost and duplicated writes.
 
-use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use lockstep_client::{Client, ClientOptions};
+use lockstep_client::Client;
 use tokio::runtime::Runtime;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::task::JoinSet;
@@ -45,10 +44,9 @@ struct Writers {
     tasks: JoinSet<Result<u64, BenchError>>,
 }
 
-/// Kills the leader `kills` times and measures each outage.
+/// Starts a service, kills its leader `kills` times and measures each outage.
 pub(crate) fn measure(
-    program: &Path,
-    folder: &Path,
+    start: impl FnOnce(&Runtime) -> Result<System, BenchError>,
     kills: u32,
     interrupted: &AtomicBool,
 ) -> Result<Failovers, BenchError> {
@@ -57,7 +55,7 @@ pub(crate) fn measure(
         .enable_all()
         .build()
         .map_err(|error| BenchError::Failed(format!("failed to start threads: {error}")))?;
-    let mut system = System::lockstep(program, folder, &runtime, interrupted)?;
+    let mut system = start(&runtime)?;
     let mut writers = Writers::start(&runtime, &system)?;
     let mut results = Failovers::default();
     for kill in 1..=kills {
@@ -83,8 +81,7 @@ pub(crate) fn measure(
 impl Writers {
     fn start(runtime: &Runtime, system: &System) -> Result<Self, BenchError> {
         let _inside = runtime.enter();
-        let options = ClientOptions::new(system.clients().map(|address| address.to_string()));
-        let client = Client::connect(options).map_err(|error| BenchError::Failed(error.to_string()))?;
+        let client = system.connect(runtime, lockstep_client::TIMEOUT)?;
         let (sender, acknowledged) = unbounded_channel();
         let (count, stop) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicBool::new(false)));
         let mut tasks = JoinSet::new();
@@ -181,35 +178,41 @@ async fn write(
 
 impl Failovers {
     /// Returns this percentile of the gaps.
-    fn percentile(&self, percent: usize) -> Duration {
+    pub(crate) fn percentile(&self, percent: usize) -> Duration {
         self.gaps[rank(self.gaps.len(), percent)]
     }
 
-    /// Returns the Markdown report.
+    /// Returns the Markdown report of the crash model.
     pub(crate) fn text(&self, conditions: &[String]) -> String {
         let mut text: String = conditions.iter().map(|condition| format!("- {condition}\n")).collect();
-        let Failovers { gaps, acknowledged, unknown } = self;
-        text += &format!(
-            "- {} leaders killed by SIGKILL while {WRITERS} writers had one write each in flight: {acknowledged} \
-             writes acknowledged, {unknown} unknown, 0 lost, 0 duplicated.\n\n",
-            gaps.len()
-        );
-        text += "| write outage after the leader is killed | p50 | p90 | p99 | max |\n|---|---|---|---|---|\n";
-        let cells = [50, 90, 99, 100].map(|percent| format!("{} ms", self.percentile(percent).as_millis()));
-        text += &format!("| Lockstep | {} |\n\n", cells.join(" | "));
+        text += &self.outages();
+        text.push('\n');
         for (percent, goal) in GOALS {
             let met = if self.percentile(percent) <= goal { "met" } else { "**missed**" };
             text += &format!("Goal: p{percent} at most {} ms: {met}.\n", goal.as_millis());
         }
         text
     }
+
+    /// Returns a list item with the counts, and the table of the outages.
+    pub(crate) fn outages(&self) -> String {
+        let Failovers { gaps, acknowledged, unknown } = self;
+        let mut text = format!(
+            "- {} leaders killed by SIGKILL while {WRITERS} writers had one write each in flight: {acknowledged} \
+             writes acknowledged, {unknown} unknown, 0 lost, 0 duplicated.\n\n",
+            gaps.len()
+        );
+        text += "| write outage after the leader is killed | p50 | p90 | p99 | max |\n|---|---|---|---|---|\n";
+        let cells = [50, 90, 99, 100].map(|percent| format!("{} ms", self.percentile(percent).as_millis()));
+        text + &format!("| Lockstep | {} |\n", cells.join(" | "))
+    }
 }
 
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
     use super::*;
 
-    fn of(millis: impl IntoIterator<Item = u64>) -> Failovers {
+    pub(crate) fn of(millis: impl IntoIterator<Item = u64>) -> Failovers {
         Failovers { gaps: millis.into_iter().map(Duration::from_millis).collect(), acknowledged: 7, unknown: 1 }
     }
 

@@ -248,7 +248,7 @@ fn wait(channels: &[Box<dyn Channel>], ready: &mut [bool]) -> Result<(), BenchEr
 }
 
 /// Returns this thread's CPU time.
-fn cpu() -> Duration {
+pub(crate) fn cpu() -> Duration {
     let time = clock_gettime(ClockId::ThreadCPUTime);
     Duration::new(time.tv_sec as u64, time.tv_nsec as u32)
 }

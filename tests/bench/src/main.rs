@@ -12,10 +12,12 @@
 //! | [`floor`], [`grpc_floor`] | Lower bounds on latency on this machine |
 //! | [`failover`] | The write outage after the leader is killed |
 //! | [`machines`] | WebAssembly machines against the built-in one, and that against the released version |
+//! | [`byzantine`] | The Byzantine model against CometBFT |
 //! | [`readback`] | Verifying written data through real clients |
 //! | [`samples`], [`report`] | Medians, goals and tables |
 
 mod api;
+mod byzantine;
 mod failover;
 mod floor;
 mod generator;
@@ -48,6 +50,7 @@ use crate::floor::Floor;
 use crate::grpc_floor::GrpcFloor;
 use crate::report::Part;
 use crate::rounds::{Bench, Plan};
+use crate::systems::System;
 use crate::workload::KEYS;
 
 /// Compare Lockstep with etcd on this machine. `make bench` builds both and runs this program.
@@ -59,10 +62,14 @@ struct Cli {
     replica: PathBuf,
 
     /// The etcd binary
-    #[arg(long, value_name = "FILE", required_unless_present_any = ["kills", "machines"])]
+    #[arg(long, value_name = "FILE", required_unless_present_any = ["kills", "machines", "cometbft"])]
     etcd: Option<PathBuf>,
 
-    /// Measure failover instead: kill the leader this many times and time each outage
+    /// Measure the Byzantine model instead, against the validator built from tests/bench/go/cometbft
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["etcd", "machines", "only", "summary"])]
+    cometbft: Option<PathBuf>,
+
+    /// Measure failover instead: kill the leader this many times and time each outage [default with --cometbft: 100]
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u32).range(1..))]
     kills: Option<u32>,
 
@@ -141,16 +148,18 @@ fn run(cli: &Cli) -> Result<(), BenchError> {
     let folder =
         tempfile::Builder::new().prefix("run-").tempdir_in(&cli.dir).map_err(failed("create a directory in"))?;
     let interrupted = process::watch_signals()?;
-    let (part, text) = match (cli.kills, &cli.etcd, cli.machines.as_ref().zip(cli.released.as_ref())) {
-        (Some(kills), ..) => {
-            let found = failover::measure(&cli.replica, folder.path(), kills, &interrupted)?;
+    let (part, text) = match (&cli.cometbft, cli.kills, &cli.etcd, cli.machines.as_ref().zip(cli.released.as_ref())) {
+        (Some(cometbft), ..) => (Part::Byzantine, compare_with_cometbft(cli, cometbft, folder.path(), &interrupted)?),
+        (None, Some(kills), ..) => {
+            let start = |runtime: &_| System::lockstep(&cli.replica, folder.path(), runtime, &interrupted);
+            let found = failover::measure(start, kills, &interrupted)?;
             (Part::FailOver, found.text(&[machine_of(folder.path()), versions(&[&cli.replica])]))
         }
-        (None, Some(etcd), _) => (Part::Speed, compare_with_etcd(cli, etcd, folder.path(), &interrupted)?),
-        (None, None, Some((guests, released))) => {
+        (None, None, Some(etcd), _) => (Part::Speed, compare_with_etcd(cli, etcd, folder.path(), &interrupted)?),
+        (None, None, None, Some((guests, released))) => {
             (Part::Machines, compare_machines(cli, guests, released, folder.path(), &interrupted)?)
         }
-        (None, None, None) => unreachable!("clap requires --kills, --etcd or --machines"),
+        (None, None, None, None) => unreachable!("clap requires --cometbft, --kills, --etcd or --machines"),
     };
     print!("{text}");
     if let Some(file) = &cli.report {
@@ -199,6 +208,25 @@ fn compare_machines(
     };
     let conditions = [machine_of(folder), versions(&[&cli.replica]), plan.text()];
     Ok(machines::measure(&plan, folder, interrupted)?.text(&conditions))
+}
+
+/// Runs the comparison with CometBFT and returns its report.
+fn compare_with_cometbft(
+    cli: &Cli,
+    cometbft: &Path,
+    folder: &Path,
+    interrupted: &AtomicBool,
+) -> Result<String, BenchError> {
+    let plan = byzantine::Plan {
+        replica: &cli.replica,
+        cometbft,
+        rounds: cli.rounds,
+        kills: cli.kills.unwrap_or(100),
+        warm_up: Duration::from_secs_f64(cli.warm_up),
+        measured: Duration::from_secs_f64(cli.seconds),
+    };
+    let conditions = [machine_of(folder), versions(&[&cli.replica, cometbft]), plan.text()];
+    Ok(byzantine::measure(&plan, folder, interrupted)?.text(&conditions))
 }
 
 /// Describes the conditions of the measurement.

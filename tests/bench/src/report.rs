@@ -18,6 +18,8 @@ pub(crate) enum Part {
     FailOver,
     /// The WebAssembly machines, and the comparison with the released version.
     Machines,
+    /// The comparison of the Byzantine model with CometBFT.
+    Byzantine,
 }
 
 impl Part {
@@ -28,6 +30,7 @@ impl Part {
             Part::Summary => ("<!-- make bench, in short: begin -->", "<!-- make bench, in short: end -->"),
             Part::FailOver => ("<!-- make bench-failover: begin -->", "<!-- make bench-failover: end -->"),
             Part::Machines => ("<!-- make bench-machines: begin -->", "<!-- make bench-machines: end -->"),
+            Part::Byzantine => ("<!-- make bench-byzantine: begin -->", "<!-- make bench-byzantine: end -->"),
         }
     }
 }
@@ -136,15 +139,17 @@ fn heading(kind: Kind) -> &'static str {
 }
 
 fn goal_rows(samples: &Samples) -> Vec<Vec<String>> {
-    let row = |goal: Goal| {
-        let target = match goal.target {
-            Target::AtLeast(least) => format!("at least {least}"),
-            Target::AtMost(most) => format!("at most {most}"),
-        };
-        let met = if goal.is_met() { "met" } else { "**missed**" };
-        vec![goal.what, target, two_digits(goal.ratio), met.to_owned()]
+    goals(samples).into_iter().map(goal_row).collect()
+}
+
+/// Returns a goal's name, target, measured value and verdict.
+pub(crate) fn goal_row(goal: Goal) -> Vec<String> {
+    let target = match goal.target {
+        Target::AtLeast(least) => format!("at least {least}"),
+        Target::AtMost(most) => format!("at most {most}"),
     };
-    goals(samples).into_iter().map(row).collect()
+    let met = if goal.is_met() { "met" } else { "**missed**" };
+    vec![goal.what, target, two_digits(goal.ratio), met.to_owned()]
 }
 
 /// Returns a row for each concurrency level and each of Lockstep's two APIs, streaming first.
@@ -241,7 +246,7 @@ pub(crate) fn two_digits(spread: Spread) -> String {
 }
 
 /// Formats a rounded number with thousands separators.
-fn grouped(number: f64) -> String {
+pub(crate) fn grouped(number: f64) -> String {
     let digits = format!("{number:.0}");
     let mut out = String::new();
     for (index, digit) in digits.chars().enumerate() {
@@ -332,7 +337,7 @@ mod tests {
 
     #[test]
     fn text_outside_the_markers_is_kept() {
-        for part in [Part::Speed, Part::FailOver, Part::Machines] {
+        for part in [Part::Speed, Part::FailOver, Part::Machines, Part::Byzantine] {
             let (begin, end) = part.markers();
             let document = format!("above\n{begin}\nold\n{end}\nbelow\n");
             let once = placed(&document, part, "new\n").expect("the markers exist");

@@ -134,7 +134,7 @@ pub(crate) struct Goal {
     pub(crate) ratio: Spread,
 }
 
-/// A bound on the ratio of Lockstep's figure to etcd's.
+/// A bound on a goal's figure.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) enum Target {
     AtLeast(f64),

@@ -1,4 +1,4 @@
-//! The systems under test: three etcd members and three Lockstep replicas, both with durable writes.
+//! The systems under test: three etcd members, and three or four Lockstep replicas, all with durable writes.
 
 use std::fs;
 use std::net::SocketAddr;
@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
+use lockstep_client::{Client, ClientOptions, Credentials};
 use lockstep_types::{Genesis, ServiceId};
 use lockstep_wire::limits;
 use tokio::runtime::Runtime;
@@ -18,8 +19,10 @@ use crate::process::{Memory, Metrics, Process, loopback};
 const TIMEOUT: Duration = Duration::from_secs(60);
 /// The delay between two readiness checks.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// The number of members of each system.
+/// The number of members of etcd and of a service in the crash model.
 const MEMBERS: u8 = 3;
+/// The number of replicas of a Byzantine service.
+pub(crate) const BYZANTINE_MEMBERS: u8 = 4;
 /// etcd's storage quota. A few minutes of puts would fill its default of 2 GB with history.
 const ETCD_QUOTA: u64 = 8 << 30;
 
@@ -31,6 +34,8 @@ pub(crate) struct System {
     pub(crate) service: ServiceId,
     /// Lockstep's admin token.
     pub(crate) token: Option<String>,
+    /// The credentials of a Byzantine service.
+    credentials: Option<Credentials>,
 }
 
 struct Member {
@@ -92,7 +97,8 @@ impl System {
             let address = |port| SocketAddr::from((loopback(100 + number), port));
             members.push(Member { process: start.process()?, start, client: address(2379), metrics: address(2381) });
         }
-        let mut system = System { members, names: ETCD, service: ServiceId::from_bytes([0; 16]), token: None };
+        let mut system =
+            System { members, names: ETCD, service: ServiceId::from_bytes([0; 16]), token: None, credentials: None };
         system.wait(interrupted)?;
         Ok(system)
     }
@@ -116,14 +122,50 @@ impl System {
         runtime: &Runtime,
         interrupted: &AtomicBool,
     ) -> Result<Self, BenchError> {
+        let (mut system, token) = System::replicas(program, index * MEMBERS, MEMBERS, &[], folder)?;
+        let clients: Vec<SocketAddr> = system.clients().collect();
+        let (service, snapshot_bytes) = (system.service, Genesis::SNAPSHOT_BYTES);
+        runtime.block_on(bootstrap::send_genesis(&clients, &token, service, machine, snapshot_bytes, || {
+            system.check(interrupted)
+        }))?;
+        system.wait(interrupted)?;
+        Ok(system)
+    }
+
+    /// Starts a Byzantine key-value service with empty data directories under `folder`.
+    pub(crate) fn byzantine(
+        program: &Path,
+        folder: &Path,
+        runtime: &Runtime,
+        interrupted: &AtomicBool,
+    ) -> Result<Self, BenchError> {
+        let model = ["--fault-model=byzantine".to_owned()];
+        let (mut system, token) = System::replicas(program, 0, BYZANTINE_MEMBERS, &model, folder)?;
+        let clients: Vec<SocketAddr> = system.clients().collect();
+        let credentials =
+            runtime.block_on(bootstrap::send_byzantine_genesis(&clients, &token, || system.check(interrupted)))?;
+        system.service = credentials.genesis().service;
+        system.credentials = Some(credentials);
+        system.wait(interrupted)?;
+        Ok(system)
+    }
+
+    /// Starts replicas without a genesis, on the loopback addresses after `base`. Also returns their admin token.
+    fn replicas(
+        program: &Path,
+        base: u8,
+        count: u8,
+        more_options: &[String],
+        folder: &Path,
+    ) -> Result<(Self, String), BenchError> {
         let token = format!("{:032x}", rand::random::<u128>());
         let token_file = folder.join("admin-token");
         fs::write(&token_file, &token)
             .map_err(|error| BenchError::Failed(format!("failed to write the admin token: {error}")))?;
-        let address = |number: u8, port: u16| SocketAddr::from((loopback(index * MEMBERS + number), port));
-        let peers: Vec<String> = (1..=MEMBERS).map(|number| address(number, limits::PEER_PORT).to_string()).collect();
+        let address = |number: u8, port: u16| SocketAddr::from((loopback(base + number), port));
+        let peers: Vec<String> = (1..=count).map(|number| address(number, limits::PEER_PORT).to_string()).collect();
         let mut members = Vec::new();
-        for number in 1..=MEMBERS {
+        for number in 1..=count {
             let name = format!("r{number}");
             let (client, metrics) = (address(number, limits::CLIENT_PORT), address(number, limits::METRICS_PORT));
             let options = [
@@ -135,22 +177,23 @@ impl System {
                 format!("--admin-token-file={}", token_file.display()),
                 "--log-level=warn".to_owned(),
             ];
+            let options = [&options, more_options].concat();
             let start = Launch::new(format!("replica {name}"), program, &options, folder.join(format!("{name}.log")));
             members.push(Member { process: start.process()?, start, client, metrics });
         }
-        let mut system = System {
-            members,
-            names: LOCKSTEP,
-            service: ServiceId::from_bytes(rand::random()),
-            token: Some(token.clone()),
+        let service = ServiceId::from_bytes(rand::random());
+        Ok((System { members, names: LOCKSTEP, service, token: Some(token.clone()), credentials: None }, token))
+    }
+
+    /// Returns a client of Lockstep. That of a Byzantine service signs its requests and verifies each receipt.
+    pub(crate) fn connect(&self, runtime: &Runtime, timeout: Duration) -> Result<Client, BenchError> {
+        let _inside = runtime.enter();
+        let options = ClientOptions::new(self.clients().map(|address| address.to_string())).with_timeout(timeout);
+        let client = match &self.credentials {
+            Some(credentials) => Client::connect_signed(options, credentials.clone()),
+            None => Client::connect(options),
         };
-        let clients: Vec<SocketAddr> = system.clients().collect();
-        let (service, snapshot_bytes) = (system.service, Genesis::SNAPSHOT_BYTES);
-        runtime.block_on(bootstrap::send_genesis(&clients, &token, service, machine, snapshot_bytes, || {
-            system.check(interrupted)
-        }))?;
-        system.wait(interrupted)?;
-        Ok(system)
+        client.map_err(|error| BenchError::Failed(error.to_string()))
     }
 
     /// Waits until all members are ready and one is the leader.
@@ -201,6 +244,11 @@ impl System {
     /// Kills the member with this client address and waits for it to exit.
     pub(crate) fn kill(&mut self, client: SocketAddr) -> Result<(), BenchError> {
         self.member(client).process.kill()
+    }
+
+    /// Kills the member with this client address for good. Clients no longer get its address.
+    pub(crate) fn remove(&mut self, client: SocketAddr) {
+        self.members.retain(|member| member.client != client);
     }
 
     /// Restarts a member that was killed.

@@ -14,6 +14,7 @@ program_version() { # PROGRAM: the version of what it is
     helm) module=helm.sh/helm/v3 ;;
     kind) module=sigs.k8s.io/kind ;;
     etcd) module=go.etcd.io/etcd/server/v3 ;; # of tests/bench
+    cometbft) module=github.com/cometbft/cometbft ;; # of tests/bench
     actionlint) module=github.com/rhysd/actionlint ;; # of tests/packaging
     promtool) module=github.com/prometheus/prometheus ;; # of tests/monitoring
     porcupine) module=github.com/anishathalye/porcupine ;; # of tests/torture

@@ -227,6 +227,6 @@ impl Bench<'_> {
 }
 
 /// Returns the order of the rows in a round. It alternates, so that no row always follows the same one.
-fn order(round: u32, rows: usize) -> impl Iterator<Item = usize> {
+pub(crate) fn order(round: u32, rows: usize) -> impl Iterator<Item = usize> {
     (0..rows).map(move |index| if round.is_multiple_of(2) { rows - 1 - index } else { index })
 }
