@@ -20,6 +20,8 @@ const MESSAGES_MAX: usize = 1 << 16;
 const FRAME_BYTES: usize = 1 << 20;
 /// The target size of a frame of forwarded requests. It is small because consensus messages wait behind it.
 const FORWARDS_BYTES: usize = 64 << 10;
+/// The size from which a Byzantine message is compared with those in the queue.
+const LARGE_BYTES: usize = 64 << 10;
 
 /// The send queue for one peer.
 pub(crate) struct Outbox {
@@ -72,6 +74,9 @@ impl Outbox {
         let mut queue = self.lock();
         if queue.stream.is_none() {
             return false;
+        }
+        if queue.has_copy_of(&outgoing.message) {
+            return true;
         }
         if queue.len() >= MESSAGES_MAX || queue.bytes + size > BYTES_MAX {
             drop(queue);
@@ -153,6 +158,13 @@ impl Drain<'_> {
 impl Queue {
     fn len(&self) -> usize {
         self.messages.len() + self.forwards.len()
+    }
+
+    /// Returns whether a large Byzantine message is queued already. Consensus repeats proposals and frames on a timer,
+    /// so on a slow connection the copies would delay every later vote.
+    fn has_copy_of(&self, message: &PeerMessage) -> bool {
+        matches!(message, PeerMessage::Byzantine(bytes) if bytes.len() >= LARGE_BYTES)
+            && self.messages.iter().chain(&self.forwards).any(|queued| queued.message == *message)
     }
 
     fn clear(&mut self) {
@@ -274,6 +286,17 @@ mod tests {
             assert_eq!(frame.len(), 1, "a frame of requests is small");
             forwarded += 1;
         }
+    }
+
+    #[tokio::test]
+    async fn repeated_large_byzantine_message_is_queued_once() {
+        let outbox = Outbox::new(&Metrics::new());
+        let drain = outbox.connect(1).expect("no other stream");
+        let large = |byte| Outgoing { message: PeerMessage::Byzantine(vec![byte; LARGE_BYTES].into()), ..message(0) };
+        assert!([1, 2, 1].into_iter().all(|byte| outbox.push(large(byte))));
+        assert_eq!(drain.next().await.expect("connected").len(), 2);
+        outbox.push(large(1));
+        assert_eq!(drain.next().await.expect("connected").len(), 1);
     }
 
     #[tokio::test]
