@@ -12,7 +12,7 @@ use tokio::sync::{mpsc, oneshot};
 
 use crate::driver::{Call, Driver, Reply};
 use crate::rotation::Replicas;
-use crate::signed::Signing;
+use crate::signed::{Recording, Signing};
 use crate::{ClientError, Kv, Machine, Routes, endpoint};
 
 /// How long a resolve waits beyond its own timeout. The session completes concurrent resolves of one ticket together,
@@ -65,6 +65,8 @@ pub struct Client {
     timeout: Duration,
     /// Set if the service has the Byzantine fault model.
     pub(crate) signing: Option<Arc<Signing>>,
+    /// Set on a handle that keeps receipts.
+    pub(crate) recording: Option<Arc<Recording>>,
 }
 
 /// The result of resolving a request whose outcome was unknown.
@@ -100,7 +102,13 @@ impl Client {
         tokio::spawn(Driver::new(&options, signing.clone(), receiver).run());
         // Start at a random ticket, so that another client's ticket does not match a request of this one.
         let first = rand::random::<u64>() >> 1;
-        Ok(Client { calls, tickets: Arc::new(AtomicU64::new(first)), timeout: options.timeout, signing })
+        Ok(Client {
+            calls,
+            tickets: Arc::new(AtomicU64::new(first)),
+            timeout: options.timeout,
+            signing,
+            recording: None,
+        })
     }
 
     /// Returns a clone whose calls use this timeout.
@@ -202,8 +210,10 @@ impl Client {
         call: impl FnOnce(oneshot::Sender<Reply>) -> Call,
     ) -> Result<Reply, ClientError> {
         let (sender, reply) = oneshot::channel();
-        self.calls.send(call(sender)).map_err(|_| ClientError::Closed)?;
-        reply.await.map_err(|_| ClientError::Lost { ticket, reason: "the client's background task stopped".to_owned() })
+        let call = if self.recording.is_some() { Recording::with_proof(call(sender)) } else { call(sender) };
+        self.calls.send(call).map_err(|_| ClientError::Closed)?;
+        let reply = reply.await.inspect(|reply| self.recording.iter().for_each(|recording| recording.record(reply)));
+        reply.map_err(|_| ClientError::Lost { ticket, reason: "the client's background task stopped".to_owned() })
     }
 
     /// Returns the connected replicas, or `None` if the client is closed.

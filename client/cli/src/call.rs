@@ -16,6 +16,7 @@ use crate::error::describe_client_error;
 use crate::machine::{Access, failure_value, require_wasm};
 use crate::options::ServiceOptions;
 use crate::output::{Output, OutputOptions, print_raw};
+use crate::receipt::{PendingReceipt, ReceiptOption};
 use crate::text::{self, text_or_hex};
 use crate::{CliError, input};
 
@@ -41,6 +42,8 @@ pub struct RequestArgs {
     /// Send and print exactly the bytes of the request and the reply: keep a byte order mark, and add no newline.
     #[arg(long)]
     raw: bool,
+    #[command(flatten)]
+    receipt: ReceiptOption,
     #[command(flatten)]
     pub(crate) service: ServiceOptions,
     #[command(flatten)]
@@ -86,11 +89,12 @@ fn idempotency_key(key: &str) -> Result<String, String> {
 pub async fn call(CallArgs { request: args, idempotency_key }: CallArgs) -> Result<(), CliError> {
     let (body, client) = (args.read()?, args.service.client()?);
     require_wasm(&args.service, "call", Access::Write).await?;
+    let (client, receipt) = args.receipt.prepare(client)?;
     let result = match &idempotency_key {
         Some(key) => client.machine().call_with_key(key, body).await,
         None => client.machine().call(body).await,
     };
-    finish(client, &args, result).await
+    finish(client, receipt, &args, result).await
 }
 
 /// Sends a query and prints the reply.
@@ -100,15 +104,22 @@ pub async fn call(CallArgs { request: args, idempotency_key }: CallArgs) -> Resu
 pub async fn query(args: RequestArgs) -> Result<(), CliError> {
     let (body, client) = (args.read()?, args.service.client()?);
     require_wasm(&args.service, "query", Access::Read).await?;
+    let (client, receipt) = args.receipt.prepare(client)?;
     let result = client.machine().query(body).await;
-    finish(client, &args, result).await
+    finish(client, receipt, &args, result).await
 }
 
-async fn finish(client: Client, args: &RequestArgs, result: Result<Bytes, MachineError>) -> Result<(), CliError> {
+async fn finish(
+    client: Client,
+    receipt: PendingReceipt,
+    args: &RequestArgs,
+    result: Result<Bytes, MachineError>,
+) -> Result<(), CliError> {
     let printed = match result {
         Ok(reply) if args.raw => print_raw(&reply),
         result => print(args.output.output, result),
     };
+    let printed = receipt.save(&client).and(printed);
     // Closing only frees the session early, so it gets a short timeout.
     client.with_timeout(Duration::from_secs(1)).close().await;
     printed

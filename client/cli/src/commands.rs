@@ -5,10 +5,11 @@ use std::process::ExitCode;
 
 use clap::{CommandFactory, Parser, Subcommand};
 
+use crate::credentials::{self, Need};
 use crate::options::{ServiceOptions, TokenOptions};
 use crate::{
-    CliError, bench, bundle, call, completion, dev, kv, load, machine, members, quota, snapshot, status, transfer,
-    watch, why,
+    CliError, bench, bundle, call, chain, completion, dev, evidence, genesis, key, kv, load, machine, members, quota,
+    receipt, snapshot, status, transfer, watch, why,
 };
 
 /// Read, write and inspect a Lockstep service, or run one locally.
@@ -138,6 +139,25 @@ Examples (with `lockstep dev` running):
 Example:
   lockstep members list")]
     Members(members::MembersArgs),
+    /// Create, authorize and revoke the keys of a Byzantine service.
+    #[command(after_help = "Example:\n  lockstep key list")]
+    Key(key::KeyArgs),
+    /// Print the genesis file of a Byzantine service.
+    ///
+    /// It contains no secret. Anyone who has it can verify the service's receipts, blocks and evidence.
+    #[command(after_help = "Example:\n  lockstep genesis > genesis.json")]
+    Genesis(ServiceOptions),
+    /// Verify a saved reply of a Byzantine service.
+    ///
+    /// `kv`, `call` and `query` save one with --receipt.
+    #[command(after_help = "Example:\n  lockstep receipt verify receipt.json --genesis genesis.json")]
+    Receipt(receipt::ReceiptArgs),
+    /// Show, export and verify the blocks of a Byzantine service.
+    #[command(after_help = "Example:\n  lockstep chain show")]
+    Chain(chain::ChainArgs),
+    /// Export and verify the proof that a replica of a Byzantine service is faulty.
+    #[command(after_help = "Example:\n  lockstep evidence verify evidence.json --genesis genesis.json")]
+    Evidence(evidence::EvidenceArgs),
     /// Write continuously, then verify that each write was executed exactly once.
     ///
     /// Progress goes to standard error and the result to standard output. Exits with 1 if a write was lost or
@@ -221,7 +241,30 @@ impl Command {
             Command::Why(args) => Some(&mut args.service),
             Command::Bundle(args) => Some(&mut args.service),
             Command::Bench(args) => Some(&mut args.service),
-            Command::Dev(_) | Command::Completion(_) | Command::Replica(_) => None,
+            Command::Key(args) => args.service_mut(),
+            Command::Genesis(service) => Some(service),
+            Command::Chain(args) => args.service_mut(),
+            Command::Evidence(args) => args.service_mut(),
+            Command::Receipt(_) | Command::Dev(_) | Command::Completion(_) | Command::Replica(_) => None,
+        }
+    }
+
+    /// Returns what the command needs if it connects to a Byzantine service.
+    pub fn need(&mut self) -> Need {
+        let has_token = self.token_mut().is_some();
+        match self {
+            Command::Call(_)
+            | Command::Query(_)
+            | Command::Watch(_)
+            | Command::Kv(_)
+            | Command::Load(_)
+            | Command::Bench(_) => Need::ClientKey,
+            Command::Snapshot(_) | Command::Quota(_) | Command::Members(_) | Command::Machine(_) if has_token => {
+                Need::AdminKey
+            }
+            Command::Key(args) => args.need(),
+            Command::Genesis(_) | Command::Chain(_) => Need::Genesis,
+            _ => Need::Nothing,
         }
     }
 
@@ -233,11 +276,16 @@ impl Command {
             Command::Transfer(args) => Some(&mut args.token),
             Command::Members(args) => args.token_mut(),
             Command::Machine(args) => args.token_mut(),
+            Command::Chain(args) => args.token_mut(),
             Command::Call(_)
             | Command::Query(_)
             | Command::Watch(_)
             | Command::Kv(_)
             | Command::Status(_)
+            | Command::Key(_)
+            | Command::Genesis(_)
+            | Command::Receipt(_)
+            | Command::Evidence(_)
             | Command::Load(_)
             | Command::Why(_)
             | Command::Bundle(_)
@@ -299,6 +347,7 @@ fn advise_through(program: &str, message: &str) -> String {
 /// # Errors
 /// Returns the command's error.
 pub async fn execute(mut command: Command) -> Result<(), CliError> {
+    credentials::attach(&mut command).await?;
     default_to_dev_token(&mut command).await;
     match command {
         Command::Machine(args) => machine::run(args).await,
@@ -311,6 +360,11 @@ pub async fn execute(mut command: Command) -> Result<(), CliError> {
         Command::Quota(args) => quota::run(args).await,
         Command::Transfer(args) => transfer::run(args).await,
         Command::Members(args) => members::run(args).await,
+        Command::Key(args) => key::run(args).await,
+        Command::Genesis(service) => genesis::run(&service).await,
+        Command::Receipt(args) => receipt::run(&args),
+        Command::Chain(args) => chain::run(args).await,
+        Command::Evidence(args) => evidence::run(args).await,
         Command::Load(args) => load::run(args).await,
         Command::Why(args) => why::run(args).await,
         Command::Bundle(args) => bundle::run(args).await,

@@ -3,28 +3,36 @@
 //! [`Cli`] defines the commands and [`run`] executes one. Each command has its own module. Retries and failover are the
 //! job of `lockstep-client`. [`CliError`] defines the exit codes.
 
+mod agreement;
 mod arguments;
 mod bench;
 mod bundle;
 mod call;
+mod chain;
 mod commands;
 mod completion;
+mod credentials;
 mod dev;
 mod error;
+mod evidence;
 #[cfg(any(test, feature = "fixtures"))]
 pub mod fixtures;
+mod genesis;
 mod input;
+mod key;
 mod kv;
 mod latency;
 mod load;
 mod machine;
 mod members;
 mod names;
+mod new_file;
 mod options;
 mod output;
 pub mod plugin;
 mod progress;
 mod quota;
+mod receipt;
 mod replacement;
 mod replica_messages;
 mod shell;

@@ -1,11 +1,12 @@
 //! Options that several commands share, and their parsers.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
 use clap::Args;
 use jiff::fmt::friendly::SpanParser;
-use lockstep_client::{AdminClient, AdminError, Client, ClientError, ClientOptions, Routes};
+use lockstep_client::{AdminClient, AdminError, Client, ClientError, ClientOptions, Credentials, Routes, SignedAdmin};
 use lockstep_types::ServiceId;
 use regex::Regex;
 
@@ -40,6 +41,15 @@ pub struct ServiceOptions {
     #[arg(long, global = true, value_parser = service_id, value_name = "ID")]
     pub service_id: Option<ServiceId>,
 
+    /// Directory with the genesis.json and key.pem with which to sign requests to a Byzantine service. Defaults to the
+    /// admin's, if `lockstep dev` or the operator holds them.
+    #[arg(long = "credentials", global = true, env = "LOCKSTEP_CREDENTIALS", value_name = "DIR", value_parser = path)]
+    pub credentials_dir: Option<PathBuf>,
+
+    /// The credentials, once they are loaded. The kubectl plugin sets this field; it is not a flag.
+    #[arg(skip)]
+    pub credentials: Option<Arc<Credentials>>,
+
     /// Local routes to replicas that are not directly reachable. The kubectl plugin sets this field; it is not a flag.
     #[arg(skip)]
     pub routes: Routes,
@@ -58,17 +68,34 @@ impl ServiceOptions {
         if given.is_empty() { vec![DEFAULT_ENDPOINT.to_owned()] } else { given }
     }
 
-    /// Creates a client for the service.
+    /// Returns the credentials directory. An empty environment variable counts as unset.
+    pub fn credentials_dir(&self) -> Option<&Path> {
+        self.credentials_dir.as_deref().filter(|directory| !directory.as_os_str().is_empty())
+    }
+
+    /// Creates a client for the service. It signs its requests if there are credentials.
     ///
     /// # Errors
     /// Fails if an endpoint is not `host:port`.
     pub fn client(&self) -> Result<Client, ClientError> {
-        Client::connect(ClientOptions {
+        let options = ClientOptions {
             endpoints: self.endpoints(),
             service_id: self.service_id,
             timeout: self.timeout,
             routes: self.routes.clone(),
-        })
+        };
+        match &self.credentials {
+            Some(credentials) => Client::connect_signed(options, Credentials::clone(credentials)),
+            None => Client::connect(options),
+        }
+    }
+
+    /// Creates a client for the admin requests of a Byzantine service, if there are credentials.
+    ///
+    /// # Errors
+    /// Fails if an endpoint is not `host:port`.
+    pub fn signed_admin(&self) -> Result<Option<SignedAdmin>, ClientError> {
+        if self.credentials.is_some() { Ok(self.client()?.signed_admin()) } else { Ok(None) }
     }
 
     /// Creates an admin client for the replica at `address`.
@@ -217,6 +244,8 @@ mod tests {
             endpoints: endpoints.iter().map(|endpoint| (*endpoint).to_owned()).collect(),
             timeout: Duration::ZERO,
             service_id: None,
+            credentials_dir: None,
+            credentials: None,
             routes: Routes::default(),
         };
         assert_eq!(of(&["a:1", " b:2 ", ""]).endpoints(), ["a:1", "b:2"]);

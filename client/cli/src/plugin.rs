@@ -3,6 +3,7 @@
 //! The plugin is a separate package, so that installing `lockstep` does not compile a Kubernetes client.
 
 pub use crate::arguments::normalize;
+pub use crate::credentials::Need;
 pub use crate::machine::Operator;
 pub use crate::options::duration;
 pub use crate::output::has_colours;

@@ -7,10 +7,10 @@ use lockstep_api::quantity::Amount;
 use lockstep_client::{AdminError, Code, Usage};
 use serde_json::{Value, json};
 
-use crate::CliError;
 use crate::options::{ServiceOptions, TokenOptions};
 use crate::output::OutputOptions;
 use crate::survey::{self, Row};
+use crate::{CliError, agreement};
 
 /// The smallest explicit quota. A smaller one is most likely a size without its unit.
 const QUOTA_BYTES_MIN: u64 = 1 << 20;
@@ -80,8 +80,14 @@ fn setting(text: &str) -> Result<Setting, String> {
 pub async fn run(args: QuotaArgs) -> Result<(), CliError> {
     let mut rows = survey::survey_service(&args.service).await?;
     if let Some(QuotaCommand::Set { size: Setting(bytes), token }) = &args.command {
-        set(&args.service, &rows, &token.token()?, *bytes).await?;
+        match args.service.signed_admin()? {
+            Some(admin) => admin.set_quota(*bytes).await.map_err(CliError::failed)?,
+            None => set(&args.service, &rows, &token.token()?, *bytes).await?,
+        }
         rows = survey::survey_service(&args.service).await?;
+    }
+    if agreement::is_byzantine(&rows) {
+        agreement::require_membership(&rows)?;
     }
     let usage = newest_usage(&rows).ok_or_else(|| {
         CliError::failed("no replica reports the size of the state; they are starting, or run a release without quotas")
@@ -112,14 +118,21 @@ async fn set(service: &ServiceOptions, rows: &[Row], token: &str, bytes: Option<
     Err(CliError::Failed(format!("no replica confirmed the change; tried {}", tried.join(", "))))
 }
 
-/// Returns the usage according to the replica that has applied the most blocks.
+/// Returns the usage according to the replica that has applied the most blocks, or to f+1 replicas.
 pub(crate) fn newest_usage(rows: &[Row]) -> Option<Usage> {
+    if agreement::is_byzantine(rows) {
+        let quota = |usage: &Usage| (usage.quota_bytes, usage.quota_automatic);
+        return agreement::representative(rows, |row| row.usage.as_ref(), quota, |usage| usage.state_bytes).copied();
+    }
     let known = rows.iter().filter_map(|row| Some((row.status()?.applied, row.usage?)));
     known.max_by_key(|(applied, _)| *applied).map(|(_, usage)| usage)
 }
 
+/// Returns the smallest capacity, apart from those that faulty replicas may have understated.
 fn smallest_capacity(rows: &[Row]) -> Option<u64> {
-    rows.iter().filter_map(|row| row.usage?.capacity_bytes).min()
+    let mut capacities: Vec<u64> = rows.iter().filter_map(|row| row.usage?.capacity_bytes).collect();
+    capacities.sort_unstable();
+    capacities.get(agreement::liars_max(rows)).copied()
 }
 
 /// Describes the size of the state against its quota in one line.

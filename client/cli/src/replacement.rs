@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 
 use lockstep_types::Slot;
 
+use crate::dev::credentials_beside;
 use crate::shell::{absolute, quoted};
 
 /// The replacement of a replica by a new one at the same address.
@@ -27,17 +28,25 @@ impl Replacement<'_> {
     /// by `&&`, so the old voter is removed only after the new one was added.
     pub fn commands(&self) -> Vec<String> {
         let options = options(self.others, self.token);
-        let mut commands = Vec::new();
-        if let Some(data) = self.data {
-            let data = absolute(data);
-            commands.push(format!("mv {} {}", quoted(data.display()), quoted(backup_path(&data).display())));
-        }
+        let mut commands: Vec<String> = self.data.map(move_away).into_iter().collect();
         commands.push(format!("lockstep members add {} --voter{options}", self.address));
         commands.extend(self.old.map(|old| removal(old, self.others, self.token)));
         let last = commands.len() - 1;
         commands[..last].iter_mut().for_each(|command| command.push_str(" &&"));
         commands
     }
+
+    /// Like [`Self::commands`], with the single command of a Byzantine service. It waits for the old process to end.
+    pub fn single_command(&self) -> Option<String> {
+        let (old, address, options) = (self.old?, quoted(self.address), options(self.others, self.token));
+        let prefix = self.data.map(|data| format!("{} &&\n", move_away(data))).unwrap_or_default();
+        Some(format!("{prefix}lockstep members replace {old} --with {address}{options}"))
+    }
+}
+
+fn move_away(data: &Path) -> String {
+    let data = absolute(data);
+    format!("mv {} {}", quoted(data.display()), quoted(backup_path(&data).display()))
 }
 
 /// Returns the command that removes a replaced member.
@@ -46,8 +55,10 @@ pub fn removal(old: Slot, others: &[String], token: Option<&Path>) -> String {
 }
 
 fn options(others: &[String], token: Option<&Path>) -> String {
-    let token = token.map(|token| format!(" --admin-token-file {}", quoted(absolute(token).display())));
-    format!(" --endpoints {}{}", others.join(","), token.unwrap_or_default())
+    let option = |name: &str, path: &Path| format!(" {name} {}", quoted(absolute(path).display()));
+    let credentials = token.and_then(credentials_beside).map(|directory| option("--credentials", &directory));
+    let token = token.map(|token| option("--admin-token-file", token));
+    format!(" --endpoints {}{}{}", others.join(","), token.unwrap_or_default(), credentials.unwrap_or_default())
 }
 
 /// Returns an unused path next to `data`, ending in `.old` or `.old-N`.

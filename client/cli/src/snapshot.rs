@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep_until};
 use crate::options::{ServiceOptions, TokenOptions};
 use crate::output::OutputOptions;
 use crate::survey::{self, Row};
-use crate::{CliError, progress};
+use crate::{CliError, agreement, progress};
 
 /// The interval between polls of the replicas.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -36,18 +36,22 @@ pub struct SnapshotArgs {
 /// # Errors
 /// Fails if the token is missing, no replica accepts the request, or no quorum has the snapshot within the timeout.
 pub async fn run(args: SnapshotArgs) -> Result<(), CliError> {
-    let token = args.token.token()?;
+    let signed = args.service.signed_admin()?;
+    let token = if signed.is_some() { String::new() } else { args.token.token()? };
     let started = Instant::now();
     let deadline = started + args.service.timeout;
     let rows = survey::survey_service(&args.service).await?;
-    let height = request_snapshot(&args.service, &rows, &token, deadline).await?;
+    let height = match signed {
+        Some(admin) => admin.take_snapshot().await.map_err(CliError::failed)?,
+        None => request_snapshot(&args.service, &rows, &token, deadline).await?,
+    };
 
     let bar = progress::bar("replicas that have the snapshot", rows.len() as u64);
     let mut printed = !bar.is_hidden();
     loop {
         let rows = survey::survey(&args.service, STATUS_TIMEOUT).await?;
         bar.set_position(rows.iter().filter(|row| has_snapshot(row, height)).count() as u64);
-        if rows.iter().any(|row| is_agreed(row, height)) {
+        if rows.iter().filter(|row| is_agreed(row, height)).count() > agreement::liars_max(&rows) {
             drop(bar);
             // Poll again, because some replicas may have finished since they responded.
             let rows = survey::survey(&args.service, STATUS_TIMEOUT).await?;

@@ -1,12 +1,14 @@
 //! Fetches the status of every replica of a service.
 //!
 //! A survey starts at the given endpoints and then follows the member addresses that those replicas report, so a single
-//! endpoint is enough to find the whole service.
+//! endpoint is enough to find the whole service. For a Byzantine service, [`agreement`] then removes what only one
+//! replica claims.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use lockstep_client::proof::Evidence;
 use lockstep_client::{
     AdminClient, AdminError, ConnectionsStatus, Corruption, MachineStatus, Membership, NotReadyCode, ReplicaStatus,
     Role, Routes, TimerFailure, Usage, Way,
@@ -14,8 +16,9 @@ use lockstep_client::{
 use lockstep_types::{Genesis, ReplicaId, ServiceId, Slot};
 use tokio::task::JoinSet;
 
-use crate::CliError;
+use crate::agreement::{self, AddressReports};
 use crate::options::ServiceOptions;
+use crate::{CliError, evidence};
 
 /// The timeout for a status call. A live replica responds immediately.
 pub const STATUS_TIMEOUT: Duration = Duration::from_secs(3);
@@ -40,6 +43,10 @@ pub struct Row {
     pub corruption: Option<Corruption>,
     /// The most recent failure of a timer handler.
     pub timer_failure: Option<TimerFailure>,
+    /// Set if the replica was started for the Byzantine fault model.
+    pub byzantine: bool,
+    /// The evidence that the replica holds, as far as its signatures are valid.
+    pub evidence: Vec<Evidence>,
 }
 
 impl Row {
@@ -55,6 +62,8 @@ impl Row {
             connections: None,
             corruption: None,
             timer_failure: None,
+            byzantine: false,
+            evidence: Vec::new(),
         }
     }
 
@@ -77,6 +86,7 @@ impl Row {
 pub async fn survey(service: &ServiceOptions, timeout: Duration) -> Result<Vec<Row>, CliError> {
     let (mut addresses, mut rows) = resolve(service).await?;
     let mut advertised: BTreeMap<ReplicaId, String> = BTreeMap::new();
+    let mut reports = AddressReports::new();
     while !addresses.is_empty() {
         let mut requests: JoinSet<_> = std::mem::take(&mut addresses)
             .into_iter()
@@ -84,11 +94,18 @@ pub async fn survey(service: &ServiceOptions, timeout: Duration) -> Result<Vec<R
             .collect();
         while let Some(response) = requests.join_next().await {
             let (row, members) = response.map_err(CliError::failed)?;
+            for member in &members {
+                reports.entry(member.clone()).or_default().extend(row.replica);
+            }
             rows.push(row);
             advertised.extend(members);
         }
         // Query the members that have not been found yet. Compare IDs, because a replica can have several addresses.
-        let known: BTreeSet<ReplicaId> = rows.iter().filter_map(|row| row.replica).collect();
+        let mut known: BTreeSet<ReplicaId> = rows.iter().filter_map(|row| row.replica).collect();
+        if agreement::is_byzantine(&rows) {
+            // A replica may have claimed the ID of another.
+            (advertised, known) = (agreement::addresses(&rows, &reports), BTreeSet::new());
+        }
         let queried: BTreeSet<&String> = rows.iter().map(|row| &row.address).collect();
         let is_new =
             |(replica, address): &(&ReplicaId, &String)| !known.contains(*replica) && !queried.contains(*address);
@@ -96,6 +113,10 @@ pub async fn survey(service: &ServiceOptions, timeout: Duration) -> Result<Vec<R
     }
     for row in rows.iter_mut().filter(|row| row.replica.is_none()) {
         row.replica = advertised.iter().find(|(_, address)| **address == row.address).map(|(replica, _)| *replica);
+    }
+    if agreement::is_byzantine(&rows) {
+        agreement::drop_duplicates(&mut rows, &advertised);
+        agreement::reconcile(&mut rows);
     }
     dedup(&mut rows);
     let displaced = displaced(&rows, &advertised);
@@ -196,10 +217,10 @@ pub fn leader(rows: &[Row]) -> Option<(&Row, &ReplicaStatus)> {
 /// Fails if there is no leader.
 pub fn require_leader(rows: &[Row]) -> Result<(&Row, &ReplicaStatus), CliError> {
     leader(rows).ok_or_else(|| {
-        CliError::failed(
-            "there is no leader: a majority of the voters must be running and connected; run `lockstep why` for \
-             details",
-        )
+        let quorum = if agreement::is_byzantine(rows) { "more than two thirds" } else { "a majority" };
+        CliError::Failed(format!(
+            "there is no leader: {quorum} of the voters must be running and connected; run `lockstep why` for details"
+        ))
     })
 }
 
@@ -209,8 +230,11 @@ pub fn membership(rows: &[Row]) -> Option<&Membership> {
     known.max_by_key(|membership| (membership.configuration.epoch(), membership.settled))
 }
 
-/// Returns the state machine's status according to the replica that has applied the most blocks.
+/// Returns the state machine's status according to the replica that has applied the most blocks, or to f+1 replicas.
 pub fn machine(rows: &[Row]) -> Option<&MachineStatus> {
+    if agreement::is_byzantine(rows) {
+        return agreement::representative(rows, |row| row.machine.as_ref(), |it| &it.deployment, |it| it.last_event);
+    }
     let known = rows.iter().filter_map(|row| Some((row.status()?.applied, row.machine.as_ref()?)));
     known.max_by_key(|(applied, _)| *applied).map(|(_, machine)| machine)
 }
@@ -279,6 +303,8 @@ pub async fn query(routes: Routes, address: String, timeout: Duration) -> (Row, 
     let members = members.into_iter().filter(|member| !member.address.is_empty());
     let row = match response {
         Ok(report) => Row {
+            byzantine: report.byzantine.is_some(),
+            evidence: evidence::verified(report.status.service, &report.byzantine.unwrap_or_default().evidence),
             not_ready_code: report.not_ready_code,
             machine: report.machine,
             usage: report.usage,

@@ -3,11 +3,10 @@
 use clap::Args;
 use serde_json::json;
 
-use crate::CliError;
 use crate::names::{self, Named};
 use crate::options::{ServiceOptions, TokenOptions};
 use crate::output::OutputOptions;
-use crate::survey;
+use crate::{CliError, agreement, survey};
 
 /// Arguments of `transfer`.
 #[derive(Debug, Args)]
@@ -34,6 +33,9 @@ pub async fn run(args: TransferArgs) -> Result<(), CliError> {
     let (row, status) = survey::require_leader(&rows)?;
     let voters = names::voters(status, &rows);
     let target = args.replica.as_deref().map(|name| names::find("voter", name, &voters)).transpose()?;
+    if target.is_some() && agreement::is_byzantine(&rows) {
+        return Err(CliError::Usage("in a Byzantine service the next voter in turn leads; omit REPLICA".to_owned()));
+    }
     let client = args.service.admin(&row.address, Some(&token)).map_err(CliError::failed)?;
     let client = client.with_timeout(args.service.timeout);
     let leader = client.hand_over(target.map(|voter| voter.replica)).await.map_err(CliError::failed)?;

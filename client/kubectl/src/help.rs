@@ -31,8 +31,12 @@ fn adapt_one(command: Command) -> Command {
     command.mut_args(reject_if_managed).mut_subcommands(adapt_one)
 }
 
-/// Hides an option in [`MANAGED_OPTIONS`] and makes it fail with an explanation. Other options are unchanged.
+/// Hides an option in [`MANAGED_OPTIONS`] and makes it fail with an explanation.
 fn reject_if_managed(arg: Arg) -> Arg {
+    // The variable is meant for the service in LOCKSTEP_ENDPOINTS.
+    if arg.get_id() == "credentials_dir" {
+        return arg.env(Resettable::Reset);
+    }
     let Some((_, why)) = MANAGED_OPTIONS.iter().find(|(id, _)| arg.get_id() == id) else { return arg };
     let arg = arg.hide(true).env(Resettable::Reset).default_value(Resettable::Reset);
     let id = arg.get_id().to_string();

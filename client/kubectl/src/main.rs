@@ -1,7 +1,7 @@
 //! The `kubectl lockstep` plugin: runs the `lockstep` commands against a service on Kubernetes.
 //!
-//! The plugin finds the service through the user's kubeconfig, reads the admin token from its Secret, and reaches the
-//! replicas through port forwarding (see `k8s`). `help` adapts the command tree, and `list` implements the one command
+//! The plugin finds the service through the user's kubeconfig, reads the admin token and key from their Secrets, and
+//! reaches the replicas through port forwarding (see `k8s`). `help` adapts the command tree, and `list` implements the one command
 //! that only the plugin has. `why` and `bundle` extend those commands with the service's Kubernetes objects.
 
 mod bundle;
@@ -13,14 +13,15 @@ mod why;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::process::ExitCode;
+use std::sync::Arc;
 
 use clap::{FromArgMatches, Parser, Subcommand};
 use k8s_openapi::api::core::v1::Pod;
 use kube::api::ListParams;
 use kube::{Api, ResourceExt};
-use lockstep_api::resource::ReplicatedService;
+use lockstep_api::resource::{FaultModel, ReplicatedService};
 use lockstep_cli::plugin::why::{Context, Diagnosis, fetch_statuses};
-use lockstep_cli::plugin::{self, Operator, Row, has_colours};
+use lockstep_cli::plugin::{self, Need, Operator, Row, has_colours};
 use lockstep_cli::{Cli, CliError, Command, ServiceOptions};
 use lockstep_types::{ReplicaId, ServiceId};
 
@@ -69,10 +70,11 @@ fn main() -> ExitCode {
 }
 
 async fn run(Kubectl { cluster, command }: Kubectl) -> Result<(), CliError> {
-    let command = match command {
+    let mut command = match command {
         KubectlCommand::List(args) => return list(&cluster, &args).await,
         KubectlCommand::Service(command) => *command,
     };
+    let is_offline = command.service_mut().is_none();
     match command {
         Command::Dev(_) | Command::Completion(_) | Command::Replica(_) => {
             Err(CliError::Usage("this command runs locally; use `lockstep` instead of `kubectl lockstep`".to_owned()))
@@ -91,7 +93,12 @@ async fn run(Kubectl { cluster, command }: Kubectl) -> Result<(), CliError> {
             drop(spinner);
             plugin::bundle::print(args.output.output, &contents)
         }
-        Command::Machine(args) if args.is_local() => lockstep_cli::execute(Command::Machine(args)).await,
+        Command::Members(args) if args.is_replacement() => Err(CliError::Usage(
+            "the operator replaces a replica once you delete its volume claim and its pod; `lockstep why` prints the \
+             command for a faulty replica"
+                .to_owned(),
+        )),
+        command if is_offline => lockstep_cli::execute(command).await,
         command @ (Command::Call(_)
         | Command::Query(_)
         | Command::Watch(_)
@@ -102,6 +109,11 @@ async fn run(Kubectl { cluster, command }: Kubectl) -> Result<(), CliError> {
         | Command::Quota(_)
         | Command::Transfer(_)
         | Command::Members(_)
+        | Command::Key(_)
+        | Command::Genesis(_)
+        | Command::Receipt(_)
+        | Command::Chain(_)
+        | Command::Evidence(_)
         | Command::Load(_)
         | Command::Bench(_)) => forwarded(&cluster, command).await,
     }
@@ -133,6 +145,10 @@ async fn forwarded(cluster: &ClusterOptions, mut command: Command) -> Result<(),
     if let Some(token) = command.token_mut() {
         token.admin_token_file = None;
         token.admin_token = Some(access.token(&name).await?);
+    }
+    let needs_credentials = service.spec.fault_model == FaultModel::Byzantine && command.need() != Need::Nothing;
+    if let Some(options) = command.service_mut().filter(|it| needs_credentials && it.credentials_dir().is_none()) {
+        options.credentials = Some(Arc::new(access.credentials(&name).await?));
     }
     if service.spec.replicas == 0 {
         return Err(CliError::Failed(format!("service {name} is stopped; set spec.replicas to start it")));

@@ -4,6 +4,7 @@ mod admin;
 mod chain;
 mod credentials;
 mod receipt;
+mod recording;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError};
@@ -19,6 +20,7 @@ pub use self::admin::{SignedAdmin, SignedAdminError};
 pub use self::chain::Blocks;
 pub use self::credentials::{Credentials, CredentialsError, genesis_from_json, genesis_to_json};
 pub use self::receipt::{Proven, ReceiptError, SavedReceipt};
+pub(crate) use self::recording::Recording;
 use crate::client::outcome_of;
 use crate::driver::{Call, Reply};
 use crate::{Client, ClientError, ClientOptions};

@@ -32,6 +32,8 @@ pub struct Proven {
     pub height: Height,
     /// The hash of that block.
     pub block: Digest,
+    /// The execution digest after that block.
+    pub execution: Digest,
     /// The voters that signed the receipt.
     pub signers: Vec<ReplicaId>,
     /// The members in the block's epoch.
@@ -125,6 +127,7 @@ impl SavedReceipt {
             epoch: receipt.statement.epoch,
             height: receipt.statement.height,
             block: receipt.statement.block,
+            execution: receipt.statement.execution,
             signers: receipt.signatures.iter().map(|signature| signature.signer.replica_id()).collect(),
             configuration: history.newest().clone(),
         })

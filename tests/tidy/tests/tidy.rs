@@ -66,6 +66,7 @@ const LAYERS: &[(&str, &[&str])] = &[
         &[
             "lockstep-api",
             "lockstep-client",
+            "lockstep-machine",
             "lockstep-project",
             "lockstep-replica",
             "lockstep-tester",

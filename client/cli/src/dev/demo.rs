@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use lockstep_client::{Client, ClientOptions, ReplicaStatus, Role};
+use lockstep_client::{ReplicaStatus, Role, Routes};
 use tokio::sync::watch;
 use tokio::time::{interval, sleep};
 
@@ -27,8 +27,7 @@ const WRITERS: u32 = 16;
 /// # Errors
 /// Fails if a write was lost or duplicated, or the service did not recover.
 pub async fn run(fleet: &mut Fleet, kills: u32) -> Result<(), StopReason> {
-    let endpoints: Vec<String> = (0..fleet.len()).map(|index| fleet.ports().client(index).to_string()).collect();
-    let client = Client::connect(ClientOptions::new(endpoints)).map_err(CliError::from)?;
+    let client = fleet.client(Routes::default())?;
     let options = LoadOptions {
         keys: 64,
         prefix: "demo/".into(),

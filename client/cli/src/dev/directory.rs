@@ -1,7 +1,8 @@
 //! The directory in which `lockstep dev` keeps a service between runs.
 //!
 //! It holds `service.json`, `genesis`, `admin-token`, and `rN/` and `rN.log` for each replica. `LOCK` is locked while
-//! the service runs and contains its base port, which [`running`](super::running) reads for other commands.
+//! the service runs and contains its base port, which [`running`](super::running) reads for other commands. A
+//! Byzantine service also has `credentials/`, with the admin key.
 
 use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io::{self, Write};
@@ -17,6 +18,7 @@ pub(super) const LOCK: &str = "LOCK";
 const SERVICE: &str = "service.json";
 pub(super) const GENESIS: &str = "genesis";
 pub(super) const TOKEN: &str = "admin-token";
+pub(super) const CREDENTIALS: &str = "credentials";
 /// The hash of the code that the resource names. Only a WebAssembly service has this file.
 pub(super) const WANTED_CODE: &str = "wanted-code";
 
@@ -143,6 +145,10 @@ impl ServiceDir {
 
     pub fn token_file(&self) -> PathBuf {
         self.path.join(TOKEN)
+    }
+
+    pub fn credentials(&self) -> PathBuf {
+        self.path.join(CREDENTIALS)
     }
 
     pub fn token(&self) -> io::Result<String> {

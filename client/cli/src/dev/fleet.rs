@@ -12,8 +12,8 @@ use std::task::Poll;
 use std::time::{Duration, Instant};
 use std::{fs, io};
 
-use lockstep_api::resource::ReplicatedService;
-use lockstep_client::AdminClient;
+use lockstep_api::resource::{FaultModel, ReplicatedService};
+use lockstep_client::{AdminClient, Client, ClientOptions, Credentials, Routes, SignedAdmin};
 use lockstep_types::Slot;
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::process::Child;
@@ -61,6 +61,8 @@ pub struct Fleet {
     pub(super) ports: Ports,
     pub(super) directory: PathBuf,
     pub(super) token: PathBuf,
+    /// The admin credentials of a Byzantine service, once it has a genesis.
+    pub(super) credentials: Option<Credentials>,
     /// Set until the service first has a ready leader. During startup, exits are collected for the startup error
     /// instead of being printed one by one.
     pub(super) starting: bool,
@@ -69,7 +71,7 @@ pub struct Fleet {
 
 pub(super) struct Replica {
     pub(super) admin: AdminClient,
-    options: Vec<String>,
+    pub(super) options: Vec<String>,
     pub(super) data: PathBuf,
     pub(super) log: PathBuf,
     pub(super) process: Process,
@@ -145,6 +147,9 @@ impl Fleet {
                 "--shutdown-delay-ms=0".to_owned(),
                 format!("--parent-pid={}", std::process::id()),
             ];
+            if service.spec.fault_model == FaultModel::Byzantine {
+                options.push("--fault-model=byzantine".to_owned());
+            }
             if service.spec.state_machine.wasm.is_some() {
                 // `guest_log` reads the state machine's lines from the log.
                 options.push("--log-format=json".to_owned());
@@ -169,7 +174,7 @@ impl Fleet {
             });
         }
         let (directory, token) = (directory.path().to_owned(), directory.token_file());
-        let mut fleet = Fleet { replicas, ports, directory, token, starting: true, signals };
+        let mut fleet = Fleet { replicas, ports, directory, token, credentials: None, starting: true, signals };
         fleet.start_due()?;
         Ok(fleet)
     }
@@ -180,6 +185,21 @@ impl Fleet {
 
     pub fn ports(&self) -> Ports {
         self.ports
+    }
+
+    /// Creates a client for the service. It signs with the admin key if the service is Byzantine.
+    pub fn client(&self, routes: Routes) -> Result<Client, CliError> {
+        let endpoints = (0..self.len()).map(|index| self.ports.client(index).to_string());
+        let options = ClientOptions { routes, ..ClientOptions::new(endpoints) };
+        Ok(match self.credentials.clone() {
+            Some(credentials) => Client::connect_signed(options, credentials)?,
+            None => Client::connect(options)?,
+        })
+    }
+
+    /// Creates a client for admin requests if the service is Byzantine.
+    pub fn signed_admin(&self) -> Result<Option<SignedAdmin>, CliError> {
+        if self.credentials.is_some() { Ok(self.client(Routes::default())?.signed_admin()) } else { Ok(None) }
     }
 
     pub fn log(&self, index: usize) -> &Path {

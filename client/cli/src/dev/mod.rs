@@ -8,6 +8,7 @@
 //! |---|---|
 //! | [`resource`] | reads the resource file |
 //! | [`directory`] | the files that persist between runs |
+//! | [`credentials`] | the admin key of a Byzantine service |
 //! | [`running`] | lets other commands find a running service |
 //! | [`fleet`] | starts, restarts and stops the replica processes |
 //! | [`monitor`] | polls the replicas and prints what changes |
@@ -19,13 +20,16 @@
 //! | [`ports`] | assigns the ports |
 //! | [`console`] | prints to standard output |
 //! | [`demo`] | the `--demo` failover check |
+//! | [`twin`], [`forgery`] | the faulty replicas that `--demo` adds for a Byzantine service |
 
 mod code;
 mod console;
+mod credentials;
 mod demo;
 mod directory;
 mod faults;
 mod fleet;
+mod forgery;
 mod guest_log;
 mod monitor;
 mod ports;
@@ -33,6 +37,7 @@ mod process;
 mod quota;
 mod resource;
 mod running;
+mod twin;
 
 use std::num::NonZeroU64;
 use std::path::{Path, PathBuf};
@@ -57,7 +62,9 @@ use ports::Ports;
 
 pub use process::Signals;
 pub use resource::read_service;
-pub use running::{LocalReplica, RunningService, SERVICES_DIR, service_of, token_file};
+pub use running::{
+    LocalReplica, RunningService, SERVICES_DIR, credentials_beside, has_credentials, service_of, token_file,
+};
 
 /// The timeout for the replicas to start, and again for them to elect a leader.
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(30);
@@ -83,6 +90,9 @@ pub struct DevArgs {
     port_base: u16,
     /// Write continuously while killing the leader repeatedly, verify that no write was lost or duplicated, then exit.
     /// Overwrites the keys demo/0 to demo/63 and leaves them in place.
+    ///
+    /// For a Byzantine service, first shows how a replica that signs two blocks and one that forges a reply are caught.
+    /// The service keeps the evidence, and the key demo/balance.
     #[arg(long)]
     demo: bool,
     /// Number of times that --demo kills the leader.
@@ -100,9 +110,8 @@ pub async fn run(args: DevArgs) -> Result<(), CliError> {
     let name = service.metadata.name.clone().unwrap_or_default();
     let replicas = usize::try_from(service.spec.replicas).unwrap_or_default();
     if replicas == 0 {
-        return Err(CliError::Usage(
-            "spec.replicas is 0, so the service is stopped; set it to 1, 3, 5 or 7".to_owned(),
-        ));
+        let sizes = if fault_model(&service) == FaultModel::Byzantine { "4, 7 or 10" } else { "1, 3, 5 or 7" };
+        return Err(CliError::Usage(format!("spec.replicas is 0, so the service is stopped; set it to {sizes}")));
     }
     let quota = service.spec.quota_bytes().map_err(CliError::Usage)?;
     let ports = Ports::new(args.port_base, replicas).map_err(CliError::Usage)?;
@@ -177,13 +186,16 @@ async fn bootstrap(
         None => {
             let genesis = match statuses.iter().flatten().find_map(|status| status.genesis.clone()) {
                 Some(known) => known,
-                None => new_genesis(service, &fleet.require_all(statuses.clone())?)?,
+                None => new_genesis(service, directory, &fleet.require_all(statuses.clone())?)?,
             };
             // Save the genesis before any replica receives it, so that a run killed here resumes with the same one.
             directory.save_genesis(&genesis).map_err(CliError::Failed)?;
             genesis
         }
     };
+    if genesis.fault_model == FaultModel::Byzantine {
+        fleet.credentials = Some(credentials::complete(&genesis, &directory.credentials())?);
+    }
     let mut refused = Vec::new();
     for (index, status) in statuses.iter().enumerate().filter_map(|(index, response)| Some((index, response.as_ref()?)))
     {
@@ -208,6 +220,10 @@ async fn serve(
     let leader = fleet.leader(genesis, STARTUP_TIMEOUT).await?;
     quota::apply(fleet, leader, quota).await?;
     print_ready(args, fleet, leader, started.elapsed(), &["kv put colour blue", "kv get colour", "status"]);
+    if args.demo && genesis.fault_model == FaultModel::Byzantine {
+        twin::run(fleet, genesis.configuration().liars_max()).await?;
+        forgery::run(fleet).await?;
+    }
     if args.demo {
         return demo::run(fleet, args.kills).await;
     }
@@ -227,7 +243,7 @@ async fn serve_code(
     let leader = fleet.leader(genesis, COMPILE_TIMEOUT).await?;
     quota::apply(fleet, leader, quota).await?;
     let admins = fleet.replicas.iter().map(|replica| replica.admin.clone().with_timeout(UPLOAD_CODE_TIMEOUT));
-    let deployer = Deployer { admins: admins.collect(), timeout: STARTUP_TIMEOUT };
+    let deployer = Deployer { admins: admins.collect(), signed: fleet.signed_admin()?, timeout: STARTUP_TIMEOUT };
     fleet.supervise_until(code.start(&deployer)).await??;
     let leader = fleet.leader(genesis, COMPILE_TIMEOUT).await?;
     print_ready(args, fleet, leader, started.elapsed(), &["call REQUEST", "query REQUEST", "watch", "machine status"]);
@@ -237,20 +253,31 @@ async fn serve_code(
     }
 }
 
-fn new_genesis(service: &ReplicatedService, statuses: &[ReplicaStatus]) -> Result<Genesis, CliError> {
-    let fault_model = match service.spec.fault_model {
+fn fault_model(service: &ReplicatedService) -> FaultModel {
+    match service.spec.fault_model {
         lockstep_api::resource::FaultModel::Byzantine => FaultModel::Byzantine,
         _ => FaultModel::Crash,
-    };
-    Ok(Genesis {
+    }
+}
+
+fn new_genesis(
+    service: &ReplicatedService,
+    directory: &ServiceDir,
+    statuses: &[ReplicaStatus],
+) -> Result<Genesis, CliError> {
+    let genesis = Genesis {
         service: ServiceId::from_bytes(rand::random()),
-        fault_model,
+        fault_model: fault_model(service),
         voters: statuses.iter().map(|status| status.replica).collect(),
         machine: service.spec.state_machine.builtin.clone(),
         sessions_max: Genesis::SESSIONS_MAX,
         reply_bytes_max: Genesis::REPLY_BYTES_MAX,
         snapshot_bytes: service.spec.snapshots.every().map_err(CliError::Usage)?,
-    })
+    };
+    match genesis.fault_model {
+        FaultModel::Byzantine => credentials::seal(genesis, &directory.credentials()),
+        _ => Ok(genesis),
+    }
 }
 
 fn print_ready(args: &DevArgs, fleet: &Fleet, leader: usize, took: Duration, examples: &[&str]) {
@@ -275,6 +302,9 @@ fn print_ready(args: &DevArgs, fleet: &Fleet, leader: usize, took: Duration, exa
     if args.data_dir.is_some() {
         // Other commands find the token automatically only in the default directory.
         print_line!("  export LOCKSTEP_ADMIN_TOKEN_FILE={}", quoted(absolute(&fleet.token).display()));
+        if let Some(directory) = credentials_beside(&fleet.token) {
+            print_line!("  export LOCKSTEP_CREDENTIALS={}", quoted(absolute(&directory).display()));
+        }
     }
     for example in examples {
         print_line!("  lockstep {example}");

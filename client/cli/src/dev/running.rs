@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use lockstep_types::{CodeId, Genesis, ReplicaId, ServiceId};
 
-use super::directory::{GENESIS, LOCK, TOKEN, WANTED_CODE};
+use super::directory::{CREDENTIALS, GENESIS, LOCK, TOKEN, WANTED_CODE};
 use super::ports::Ports;
 use super::unhex;
 use crate::options::ServiceOptions;
@@ -19,6 +19,8 @@ pub const SERVICES_DIR: &str = ".lockstep";
 pub struct RunningService {
     /// The path of the admin token file.
     pub token: PathBuf,
+    /// The admin's credentials directory, if the service is Byzantine.
+    pub credentials: Option<PathBuf>,
     /// The replicas, in directory order.
     pub replicas: Vec<LocalReplica>,
     /// The code that the resource names.
@@ -56,8 +58,19 @@ impl RunningService {
         };
         let replicas = genesis.voters.iter().enumerate().map(local_replica).collect();
         let wanted_code = fs::read_to_string(directory.join(WANTED_CODE)).ok().and_then(|text| text.parse().ok());
-        Some(RunningService { token: directory.join(TOKEN), replicas, wanted_code })
+        let token = directory.join(TOKEN);
+        Some(RunningService { credentials: credentials_beside(&token), token, replicas, wanted_code })
     }
+}
+
+/// Returns the credentials directory of the Byzantine service that has this token file.
+pub fn credentials_beside(token: &Path) -> Option<PathBuf> {
+    Some(token.with_file_name(CREDENTIALS)).filter(|directory| directory.is_dir())
+}
+
+/// Returns `true` if any service under `services` is Byzantine.
+pub fn has_credentials(services: &Path) -> bool {
+    fs::read_dir(services).into_iter().flatten().flatten().any(|entry| entry.path().join(CREDENTIALS).is_dir())
 }
 
 /// Returns the admin token file of the service at the endpoints, if it is running from the current directory.

@@ -4,6 +4,7 @@
 //! service.
 
 mod delete;
+pub mod describe;
 mod format;
 mod range;
 mod scan;
@@ -26,6 +27,7 @@ use crate::error::describe_client_error;
 use crate::machine::{Access, require_key_value};
 use crate::options::ServiceOptions;
 use crate::output::{Output, OutputOptions, print_raw};
+use crate::receipt::ReceiptOption;
 use format::Format;
 use range::RangeArgs;
 use value::{Expect, NewValue};
@@ -40,6 +42,8 @@ pub struct KvArgs {
     /// Keys and values in the arguments and in the output are hexadecimal. Files are still read unchanged.
     #[arg(long, global = true)]
     hex: bool,
+    #[command(flatten)]
+    receipt: ReceiptOption,
     #[command(subcommand)]
     command: KvCommand,
 }
@@ -185,13 +189,18 @@ impl KvCommand {
 ///
 /// # Errors
 /// Fails if the request fails, the key does not exist, or a condition is not met.
-pub async fn run(KvArgs { service, output, hex, command }: KvArgs) -> Result<(), CliError> {
+pub async fn run(KvArgs { service, output, hex, receipt, command }: KvArgs) -> Result<(), CliError> {
     let format = Format { output: output.output, hex, terminal: io::stdout().is_terminal() };
     let client = service.client()?;
     let request = command.request(format, service.timeout)?;
+    if receipt.is_set() && matches!(request, Request::DeleteRange(_) | Request::Scan(..) | Request::Count(_)) {
+        return Err(CliError::Usage("a receipt proves one request, but a range of keys can take several".to_owned()));
+    }
     let is_read = matches!(request, Request::Get { .. } | Request::Scan(..) | Request::Count(_));
     require_key_value(&service, "kv", if is_read { Access::Read } else { Access::Write }).await?;
+    let (client, receipt) = receipt.prepare(client)?;
     let result = execute(&client.kv(), request, format).await;
+    let result = receipt.save(&client).and(result);
     // Closing only frees the session early, so it gets a short timeout.
     client.with_timeout(Duration::from_secs(1)).close().await;
     result

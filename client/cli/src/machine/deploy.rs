@@ -4,7 +4,7 @@ use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use lockstep_client::{Activation, AdminClient, AdminError, Code};
+use lockstep_client::{Activation, AdminClient, AdminError, Code, SignedAdmin, SignedAdminError};
 use lockstep_wasm::Module;
 use tokio::time::{Instant, sleep};
 
@@ -23,6 +23,8 @@ pub const COMPILE_TIMEOUT: Duration = Duration::from_secs(600);
 pub struct Deployer {
     /// Clients that have the admin token.
     pub admins: Vec<AdminClient>,
+    /// Replaces `admins` for the calls to a Byzantine service.
+    pub signed: Option<SignedAdmin>,
     /// The time after which a call that keeps failing is not repeated.
     pub timeout: Duration,
 }
@@ -33,6 +35,9 @@ impl Deployer {
     /// # Errors
     /// Fails if a replica rejects the module or the token, or none accepts the call in time.
     pub async fn upload(&self, module: &Module) -> Result<(), CliError> {
+        if let Some(signed) = &self.signed {
+            return signed.upload_code(module.id(), module.packed()).await.map_err(CliError::failed);
+        }
         self.on_any(&Cell::new(Instant::now()), |admin| admin.upload_code(module.id(), module.packed())).await
     }
 
@@ -53,14 +58,17 @@ impl Deployer {
             }
             started.elapsed() < COMPILE_TIMEOUT
         };
-        let message =
-            match self.on_any(&answered, |admin| admin.activate_code_and_wait(id, limits, keep_waiting)).await? {
-                Activation::Active => return Ok(true),
-                Activation::NotStored { .. } => return Ok(false),
-                Activation::Compiling { message } => format!("timed out after {COMPILE_TIMEOUT:?}: {message}"),
-                Activation::CompilationFailed { message } | Activation::MigrationFailed { message } => message,
-                other => format!("{other:?}"),
-            };
+        let activation = match &self.signed {
+            Some(signed) => activate_signed(signed, Target { id, limits }, keep_waiting).await?,
+            None => self.on_any(&answered, |admin| admin.activate_code_and_wait(id, limits, keep_waiting)).await?,
+        };
+        let message = match activation {
+            Activation::Active => return Ok(true),
+            Activation::NotStored { .. } => return Ok(false),
+            Activation::Compiling { message } => format!("timed out after {COMPILE_TIMEOUT:?}: {message}"),
+            Activation::CompilationFailed { message } | Activation::MigrationFailed { message } => message,
+            other => format!("{other:?}"),
+        };
         Err(CliError::Failed(format!("code {name} was not activated: {}", one_line(message))))
     }
 
@@ -104,6 +112,35 @@ impl Deployer {
             }
             sleep(RETRY_DELAY).await;
         }
+    }
+}
+
+/// Activates code in a Byzantine service, which answers nothing while its replicas compile.
+async fn activate_signed(
+    admin: &SignedAdmin,
+    Target { id, limits }: Target,
+    keep_waiting: impl Fn() -> bool,
+) -> Result<Activation, CliError> {
+    let attempts = async {
+        let mut is_submitted = false;
+        loop {
+            match admin.activate_code(id, limits).await {
+                Ok(Activation::Compiling { .. }) => {}
+                Err(SignedAdminError::Unconfirmed { .. }) => is_submitted = true,
+                Err(SignedAdminError::Client(_)) if is_submitted => {}
+                result => return result.map_err(CliError::failed),
+            }
+            sleep(RETRY_DELAY).await;
+        }
+    };
+    let patience = async {
+        while keep_waiting() {
+            sleep(RETRY_DELAY).await;
+        }
+    };
+    tokio::select! {
+        result = attempts => result,
+        () = patience => Ok(Activation::Compiling { message: "the service may still activate it".to_owned() }),
     }
 }
 

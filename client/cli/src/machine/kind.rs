@@ -10,9 +10,9 @@ use lockstep_types::Genesis;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-use crate::CliError;
 use crate::options::ServiceOptions;
 use crate::survey::{self, Row, STATUS_TIMEOUT};
+use crate::{CliError, credentials};
 
 /// The delay before the endpoints are queried again.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
@@ -20,6 +20,8 @@ const RETRY_DELAY: Duration = Duration::from_millis(100);
 /// The kind of a command's first request. It selects the error for a service that does not respond.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Access {
+    /// The command only reads statuses, so it needs no credentials.
+    Status,
     Read,
     Write,
 }
@@ -52,13 +54,16 @@ pub async fn require_wasm(service: &ServiceOptions, command: &str, access: Acces
     }
 }
 
-/// Returns the name of the state machine from the first replica that knows it.
+/// Returns the name of the state machine from the credentials, or else from the first replica that knows it.
 async fn name(service: &ServiceOptions, access: Access) -> Result<String, CliError> {
+    if let Some(credentials) = &service.credentials {
+        return Ok(credentials.genesis().machine.clone());
+    }
     survey::check_service(service).await?;
     let mut errors = BTreeMap::new();
     let asked = async {
         loop {
-            if let Some(name) = ask(service, &mut errors).await? {
+            if let Some(name) = ask(service, access, &mut errors).await? {
                 return Ok(name);
             }
             sleep(RETRY_DELAY).await;
@@ -70,13 +75,17 @@ async fn name(service: &ServiceOptions, access: Access) -> Result<String, CliErr
     let tried: Vec<String> = errors.iter().map(|(address, error)| format!("{address} ({error})")).collect();
     let (waited, tried) = (service.timeout, if tried.is_empty() { service.endpoints() } else { tried }.join(", "));
     Err(CliError::from(match access {
-        Access::Read => ClientError::Unanswered { waited, tried },
+        Access::Status | Access::Read => ClientError::Unanswered { waited, tried },
         Access::Write => ClientError::NeverSent { waited, tried },
     }))
 }
 
 /// Queries each endpoint once, and records in `errors` why it gave no name.
-async fn ask(service: &ServiceOptions, errors: &mut BTreeMap<String, String>) -> Result<Option<String>, CliError> {
+async fn ask(
+    service: &ServiceOptions,
+    access: Access,
+    errors: &mut BTreeMap<String, String>,
+) -> Result<Option<String>, CliError> {
     let (addresses, unresolved) = survey::resolve(service).await?;
     errors.extend(unresolved.into_iter().filter_map(|row| Some((row.address, row.response.err()?))));
     let mut queries = JoinSet::new();
@@ -85,11 +94,12 @@ async fn ask(service: &ServiceOptions, errors: &mut BTreeMap<String, String>) ->
         queries.spawn(survey::query(service.routes.clone(), address, STATUS_TIMEOUT));
     }
     while let Some(queried) = queries.join_next().await {
-        let (Row { address, response, .. }, _) = queried.map_err(CliError::failed)?;
+        let (Row { address, response, byzantine, .. }, _) = queried.map_err(CliError::failed)?;
         let error = match response {
             Ok(status) => match (status.service, service.service_id) {
                 (None, _) => "the replica is not bootstrapped".to_owned(),
                 (Some(found), Some(wanted)) if found != wanted => format!("it serves service {found}, not {wanted}"),
+                (Some(_), _) if byzantine && access != Access::Status => return Err(credentials::missing()),
                 (Some(_), _) => return Ok(Some(status.state_machine)),
             },
             Err(error) => error,

@@ -77,11 +77,6 @@ Examples (with `lockstep dev` running):
 }
 
 impl MachineArgs {
-    /// Returns `true` if the command connects to no service.
-    pub fn is_local(&self) -> bool {
-        matches!(self.command, MachineCommand::New(_) | MachineCommand::Build(_) | MachineCommand::Test(_))
-    }
-
     /// Leaves the activation of code to the operator.
     pub fn set_operator(&mut self, operator: Operator) {
         self.operator = Some(Box::new(operator));

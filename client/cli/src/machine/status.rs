@@ -14,7 +14,7 @@ use crate::{CliError, survey};
 /// # Errors
 /// Fails if the service runs a built-in state machine, or no replica reports the status.
 pub async fn run(service: &ServiceOptions, operator: Option<Operator>, output: Output) -> Result<(), CliError> {
-    require_wasm(service, "machine status", Access::Read).await?;
+    require_wasm(service, "machine status", Access::Status).await?;
     let rows = survey::survey_service(service).await?;
     let status = survey::machine(&rows)
         .ok_or_else(|| CliError::failed("no replica has loaded the state machine's status yet; see `status`"))?;

@@ -66,14 +66,15 @@ impl DeployOptions {
     async fn connect(&self, command: &str) -> Result<(Deployer, Deployment), CliError> {
         require_wasm(&self.service, command, Access::Write).await?;
         let rows = survey::survey_service(&self.service).await?;
-        let token = self.token.token()?;
+        let signed = self.service.signed_admin()?;
+        let token = signed.is_none().then(|| self.token.token()).transpose()?;
         let leader = survey::leader(&rows).map(|(row, _)| &row.address);
         let mut reachable: Vec<&Row> = rows.iter().filter(|row| row.response.is_ok()).collect();
         reachable.sort_by_key(|row| Some(&row.address) != leader);
-        let admins = reachable.into_iter().map(|row| self.service.admin(&row.address, Some(&token)));
+        let admins = reachable.into_iter().map(|row| self.service.admin(&row.address, token.as_deref()));
         let admins = admins.collect::<Result<_, _>>().map_err(CliError::failed)?;
         let deployment = survey::machine(&rows).map(|machine| machine.deployment.clone()).unwrap_or_default();
-        Ok((Deployer { admins, timeout: self.service.timeout }, deployment))
+        Ok((Deployer { admins, signed, timeout: self.service.timeout }, deployment))
     }
 
     fn target(&self, id: CodeId, deployment: &Deployment) -> Target {

@@ -150,7 +150,7 @@ pub(super) async fn remove(service: &ServiceOptions, output: Output, args: Chang
 
 /// Says what to do with a removed replica. Its replacement may already run at the same address and in the same
 /// directory.
-fn removal_advice(removed: &Named, members: &[Named]) -> String {
+pub(super) fn removal_advice(removed: &Named, members: &[Named]) -> String {
     let shares_address = |member: &&Named| member.address.is_some() && member.address == removed.address;
     match members.iter().filter(shares_address).find(|member| member.slot != removed.slot) {
         Some(successor) => format!("{} now uses this address, so keep its data", successor.slot),
@@ -177,7 +177,7 @@ fn check_quorum_without(leader: &ReplicaStatus, slot: Slot) -> Result<(), CliErr
 }
 
 /// Describes how many failures the voters tolerate.
-fn describe_tolerance(membership: &Membership) -> String {
+pub(super) fn describe_tolerance(membership: &Membership) -> String {
     let voters = membership.configuration.voters().len();
     let verb = if voters == 1 { "voter tolerates" } else { "voters tolerate" };
     match membership.configuration.tolerated() {
@@ -346,8 +346,8 @@ fn describe_progress(slot: Slot, member: Option<&MemberStatus>, head: Height) ->
 }
 
 /// Prints the replica's membership after the change. `suffix` is appended to the text output.
-fn print_result(output: Output, named: &Named, membership: &Membership, suffix: &str) -> Result<(), CliError> {
-    let configuration = &membership.configuration;
+pub(super) fn print_result(output: Output, named: &Named, now: &Membership, suffix: &str) -> Result<(), CliError> {
+    let configuration = &now.configuration;
     let role = if configuration.voter(named.slot).is_some() {
         "voter"
     } else if configuration.is_removed(named.slot) {
@@ -365,7 +365,7 @@ fn print_result(output: Output, named: &Named, membership: &Membership, suffix: 
         "address": named.address,
         "member": role,
         "epoch": epoch,
-        "settled": membership.settled,
+        "settled": now.settled,
         "voters": configuration.voters().keys().map(|slot| slot.get()).collect::<Vec<_>>(),
     });
     output.print(text.as_bytes(), &value)

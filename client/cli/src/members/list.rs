@@ -1,15 +1,15 @@
 //! `lockstep members list`: shows the members as the leader sees them. Without a leader, it uses the replica with the
-//! highest epoch.
+//! highest epoch. For a Byzantine service, it shows what f+1 voters see.
 
 use lockstep_client::{MemberStatus, ReplicaStatus, Role};
 use serde_json::{Value, json};
 
-use crate::CliError;
 use crate::names::named;
 use crate::options::ServiceOptions;
 use crate::output::{Output, has_colours};
 use crate::survey::{self, Row};
 use crate::table::{Cell, Tone, lag_tone, render};
+use crate::{CliError, agreement};
 
 /// Queries the replicas and prints the members.
 ///
@@ -17,6 +17,9 @@ use crate::table::{Cell, Tone, lag_tone, render};
 /// Fails if no replica is reachable or none knows the membership.
 pub async fn run(service: &ServiceOptions, output: Output) -> Result<(), CliError> {
     let rows = survey::survey_service(service).await?;
+    if agreement::is_byzantine(&rows) {
+        agreement::require_membership(&rows)?;
+    }
     let bootstrapped = rows.iter().filter_map(Row::status).filter(|status| status.membership.is_some());
     let source =
         survey::leader(&rows).map(|(_, status)| status).or_else(|| bootstrapped.max_by_key(|status| status.epoch));

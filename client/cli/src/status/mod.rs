@@ -12,10 +12,10 @@ use std::time::Duration;
 use clap::Args;
 use serde_json::Value;
 
-use crate::CliError;
 use crate::options::{ServiceOptions, duration};
 use crate::output::{Output, OutputOptions, has_colours};
 use crate::survey::{self, Row, STATUS_TIMEOUT, check_reachable, survey};
+use crate::{CliError, agreement, evidence};
 
 /// Arguments of `status`.
 #[derive(Debug, Args)]
@@ -56,7 +56,14 @@ async fn fetch(args: &StatusArgs) -> Result<Vec<Row>, CliError> {
 /// Formats the statuses for printing.
 fn render(output: Output, rows: &[Row]) -> Result<String, CliError> {
     let newest = survey::membership(rows);
-    let value = Value::Array(rows.iter().map(|row| value::value(row, newest)).collect());
+    let describe = |row: &Row| {
+        let mut value = value::value(row, newest);
+        if let Some(offence) = row.replica.and_then(|replica| evidence::against(rows, replica)) {
+            value["evidence"] = offence.value();
+        }
+        value
+    };
+    let value = Value::Array(rows.iter().map(describe).collect());
     Ok(output.structured(&value)?.unwrap_or_else(|| table::table(rows, has_colours())))
 }
 
@@ -70,9 +77,14 @@ fn check(args: &StatusArgs, rows: &[Row]) -> Result<(), CliError> {
 /// Checks that a replica is ready and that the leader is connected to a quorum. The leader itself may be unreachable
 /// from here, for example behind a port forward; a ready follower is then sufficient.
 fn check_available(rows: &[Row]) -> Result<(), CliError> {
-    if !rows.iter().filter_map(Row::status).any(|status| status.is_ready()) {
+    if agreement::is_byzantine(rows) {
+        agreement::require_membership(rows)?;
+    }
+    let ready = rows.iter().filter_map(Row::status).filter(|status| status.is_ready()).count();
+    if ready <= agreement::liars_max(rows) {
         survey::require_leader(rows)?;
-        return Err(CliError::failed("no replica is ready; see the READY column"));
+        let subject = if ready == 0 { "no replica is" } else { "too few replicas are" };
+        return Err(CliError::Failed(format!("{subject} ready; see the READY column")));
     }
     let Some((row, status)) = survey::leader(rows) else { return Ok(()) };
     let Some(membership) = &status.membership else { return Ok(()) };

@@ -1,14 +1,14 @@
-//! The text output of `lockstep status`: one row per replica, followed by any storage errors, quota warnings and
-//! divergences.
+//! The text output of `lockstep status`: one row per replica, followed by any storage errors, quota warnings,
+//! divergences and evidence.
 
 use lockstep_client::{Membership, SnapshotsStatus};
 use lockstep_types::ReplicaId;
 
 use crate::machine::file::short;
-use crate::quota;
 use crate::replica_messages::{describe_storage_error, with_subject};
 use crate::survey::{self, Row};
 use crate::table::{Cell, Tone, lag_tone, render};
+use crate::{agreement, evidence, quota};
 
 const COLUMNS: usize = 10;
 const HEADER: [&str; COLUMNS] =
@@ -23,6 +23,9 @@ pub(crate) fn table(rows: &[Row], colours: bool) -> String {
     {
         let service = status.service.map(|service| service.to_string()).unwrap_or_default();
         text += &format!("service {service}  {}", status.state_machine);
+        if agreement::is_byzantine(rows) {
+            text += "  Byzantine";
+        }
         if let Some(machine) = survey::machine(rows).filter(|_| survey::is_wasm(rows)) {
             text += &match machine.deployment.active {
                 Some(code) => format!("  code {} (version {})", short(code.id), machine.deployment.version),
@@ -51,6 +54,10 @@ pub(crate) fn table(rows: &[Row], colours: bool) -> String {
     for (index, (row, divergence)) in divergences.enumerate() {
         let separator = if index == 0 { "\n" } else { "" };
         text += &format!("{separator}{}\n", with_subject(&row.name(), &divergence.text));
+    }
+    for (index, offence) in evidence::offences(rows).iter().enumerate() {
+        let separator = if index == 0 { "\n" } else { "" };
+        text += &format!("{separator}{}\n", offence.text());
     }
     text
 }

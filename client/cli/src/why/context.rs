@@ -21,6 +21,8 @@ pub struct Context {
     pub helm: String,
     /// Set if an operator manages the membership, so the user must not add or remove replicas.
     pub has_operator: bool,
+    /// The namespace of a service on Kubernetes.
+    pub namespace: Option<String>,
     /// The pod of each member, according to the operator.
     pub pods: BTreeMap<ReplicaId, String>,
     /// The code that the service's resource names, if that is known.
@@ -40,6 +42,7 @@ impl Context {
             kubectl,
             helm,
             has_operator: false,
+            namespace: None,
             pods: BTreeMap::new(),
             wanted_code: None,
             local_service: LocalService::default(),
@@ -56,6 +59,7 @@ impl Context {
             kubectl,
             helm,
             has_operator: true,
+            namespace: Some(namespace.to_owned()),
             pods,
             wanted_code: None,
             local_service: LocalService::default(),

@@ -33,6 +33,8 @@ pub enum Reason {
     NoLeader,
     /// The replicas' states differ, and no quorum agrees on one.
     StateInDoubt,
+    /// A member of a Byzantine service signed conflicting ballots.
+    Equivocated,
     /// The service has no active code.
     NoCode,
     /// The migration of new code failed.

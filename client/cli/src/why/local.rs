@@ -37,7 +37,7 @@ impl LocalService {
     /// Finds the files of the service that the replicas belong to, if it runs from a directory under `services`.
     pub fn of(rows: &[Row], services: &Path) -> Self {
         let service = rows.iter().find_map(|row| row.status()?.service);
-        let Some(RunningService { token, replicas, wanted_code }) =
+        let Some(RunningService { token, replicas, wanted_code, .. }) =
             service.and_then(|service| RunningService::find(services, service))
         else {
             return LocalService::default();

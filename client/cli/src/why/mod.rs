@@ -11,11 +11,13 @@
 //! | [`local`] | the files of a service that `lockstep dev` runs |
 //! | [`replicas`] | findings from the replicas' statuses |
 //! | [`replacing`] | findings about unreachable members and their replacements |
+//! | [`byzantine`] | findings about evidence |
 //! | [`resources`] | findings about disks, connections, corruption and the quota |
 //! | [`machine`] | findings about a user's state machine |
 //! | [`tools`] | the prefixes of the commands in the advice |
 //! | [`redundancy`] | the safety check before any advice to delete data |
 
+mod byzantine;
 mod command;
 mod context;
 mod finding;

@@ -62,7 +62,7 @@ pub fn commands(
 }
 
 /// Returns the addresses of the reachable voters, except `address`.
-fn other_voters(rows: &[Row], membership: &Membership, address: &str) -> Vec<String> {
+pub fn other_voters(rows: &[Row], membership: &Membership, address: &str) -> Vec<String> {
     let votes = |row: &&Row| {
         let status = row.status().filter(|status| status.retired.is_none());
         let slot = status.and_then(|status| membership.configuration.slot_of(status.replica));

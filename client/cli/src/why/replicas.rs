@@ -10,7 +10,8 @@ use lockstep_types::Configuration;
 use super::context::Context;
 use super::finding::{Finding, Reason, Severity};
 use super::redundancy::Redundancy;
-use super::{machine, replacing, resources};
+use super::{byzantine, machine, replacing, resources};
+use crate::agreement;
 use crate::replica_messages::{describe_storage_error, is_disk_full, is_log_recovery};
 use crate::survey::{self, Row, is_voter};
 
@@ -32,7 +33,7 @@ pub fn findings(rows: &[Row], context: &Context, redundancy: &Redundancy) -> Vec
     found.extend(resources::findings(rows, context));
     found.extend(machine::findings(rows, context));
     found.extend(check_consistency(&reachable, context));
-    found
+    if agreement::is_byzantine(rows) { byzantine::complete(found, rows, context, redundancy) } else { found }
 }
 
 fn all_unreachable(rows: &[Row], context: &Context) -> Finding {
@@ -68,6 +69,9 @@ fn check_service(
     let (down, service) = (Severity::Down, &context.service);
     let Some(membership) = newest else {
         let loading = reachable.iter().filter(|(_, status)| status.genesis.is_some()).count();
+        if loading > 0 && agreement::is_byzantine(rows) {
+            return vec![byzantine::unconfirmed(rows, context)];
+        }
         if loading > 0 {
             let message = format!(
                 "no replica is serving yet: {loading} of {} reachable replicas are loading their logs",
@@ -104,7 +108,7 @@ fn check_service(
         found.push(
             Finding::new(down, Reason::QuorumLost, service, message, &next).with_command(context.command("status")),
         );
-    } else if survey::leader(rows).is_none() {
+    } else if survey::leader(rows).is_none() && !agreement::has_leader(rows) {
         found.push(
             no_leader(reachable, configuration, reachable_voters, context).with_command(context.command("status")),
         );

@@ -18,13 +18,19 @@ fn examples(command: &clap::Command) -> Vec<String> {
     lines.chain(shown.flat_map(examples)).collect()
 }
 
-/// Returns `false` for examples that start their own service, or need a fourth replica or a WebAssembly service.
+/// Returns `false` for examples that start their own service, or need a fourth replica or another kind of service.
 /// `help.rs` checks that those parse.
 fn is_runnable(example: &str) -> bool {
     let excluded = [
         "lockstep dev",
         "lockstep members add ",
         "lockstep members promote ",
+        "lockstep members replace ",
+        "lockstep key ",
+        "lockstep genesis",
+        "lockstep receipt ",
+        "lockstep chain ",
+        "lockstep evidence ",
         "lockstep machine ",
         "lockstep call ",
         "lockstep query ",

@@ -11,9 +11,11 @@
 //! | `output` | structured output and benchmarks |
 //! | `examples`, `documents` | the examples in the help texts, the tutorial and the README |
 //! | `machine` | services that run WebAssembly code |
+//! | `byzantine` | keys, receipts, the chain and evidence of a Byzantine service |
 //! | `validation` | rejected ports, directories and resources |
 //! | `support` | shared helpers |
 
+mod byzantine;
 mod damage;
 mod documents;
 mod examples;

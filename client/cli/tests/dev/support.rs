@@ -21,12 +21,17 @@ pub fn example() -> PathBuf {
 
 /// Returns the first of 30 consecutive free ports.
 pub fn ports() -> u16 {
+    ports_for(3)
+}
+
+/// Returns the first of the consecutive free ports for this many replicas.
+pub fn ports_for(replicas: u16) -> u16 {
     static NEXT: AtomicU32 = AtomicU32::new(0);
     loop {
         // Stay below the ephemeral port range.
-        let slot = (std::process::id() * 17 + NEXT.fetch_add(1, Ordering::Relaxed)) % 650;
+        let slot = (std::process::id() * 17 + NEXT.fetch_add(replicas.div_ceil(3).into(), Ordering::Relaxed)) % 650;
         let base = 12_000 + slot as u16 * 30;
-        if (0..30).all(|offset| TcpListener::bind(("127.0.0.1", base + offset)).is_ok()) {
+        if (0..10 * replicas).all(|offset| TcpListener::bind(("127.0.0.1", base + offset)).is_ok()) {
             return base;
         }
     }

@@ -6,10 +6,11 @@ use std::time::Duration;
 use clap::Args;
 use k8s_openapi::api::core::v1::Secret;
 use kube::{Api, Client, ResourceExt};
-use lockstep_api::resource::ReplicatedService;
+use lockstep_api::resource::{ADMIN_KEY_ENTRY, GENESIS_ENTRY, ReplicatedService, admin_key_secret};
 use lockstep_cli::CliError;
 use lockstep_cli::plugin::duration;
 use lockstep_cli::plugin::why::Tools;
+use lockstep_client::Credentials;
 
 use super::kubeconfig::{self, Selected};
 use super::oidc::{Oidc, RefreshError};
@@ -141,6 +142,28 @@ impl Access {
                 self.namespace
             ))
         })
+    }
+
+    /// Reads the admin credentials of a Byzantine service from their Secret.
+    ///
+    /// # Errors
+    /// Fails if the Secret is forbidden, missing or invalid.
+    pub async fn credentials(&self, service: &str) -> Result<Credentials, CliError> {
+        let (namespace, name) = (&self.namespace, admin_key_secret(service));
+        let found =
+            Api::<Secret>::namespaced(self.client.clone(), namespace).get_opt(&name).await.map_err(|error| {
+                let cause = refused("get secrets", namespace, &error);
+                CliError::failed(format!("{cause}; to sign with your own key, pass --credentials"))
+            })?;
+        let data = found.and_then(|secret| secret.data).unwrap_or_default();
+        let (genesis, key) = data.get(GENESIS_ENTRY).zip(data.get(ADMIN_KEY_ENTRY)).ok_or_else(|| {
+            CliError::failed(format!(
+                "no admin credentials in Secret {name} in namespace {namespace}; the operator writes them when it \
+                 bootstraps the service"
+            ))
+        })?;
+        Credentials::from_files(&genesis.0, &key.0)
+            .map_err(|error| CliError::failed(format!("Secret {name} in namespace {namespace} is invalid: {error}")))
     }
 }
 

@@ -1,6 +1,7 @@
 //! Derives findings from the resource's conditions, and keeps the advice of all findings consistent.
 
 use kube::ResourceExt;
+use lockstep_api::resource::FaultModel;
 use lockstep_cli::plugin::why::{Context, Finding, Reason, Severity};
 
 use crate::k8s::gather::ClusterState;
@@ -71,6 +72,7 @@ pub fn stopped(state: &ClusterState, context: &Context) -> Finding {
     let members = state.resource.status.iter().flat_map(|status| &status.members);
     // An interrupted membership change can leave an even number of voters.
     let replicas = match members.filter(|member| !member.standby).count() {
+        voters if state.resource.spec.fault_model == FaultModel::Byzantine => (voters.clamp(4, 10) - 1) / 3 * 3 + 1,
         0 => 3,
         voters => (voters | 1).min(7),
     };

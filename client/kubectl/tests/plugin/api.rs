@@ -23,6 +23,8 @@ pub struct Cluster {
     pub token: String,
     /// The hash of the code that the resource names. `None` for a key-value service.
     pub code: Option<String>,
+    /// The admin's credentials directory. It makes the service a Byzantine one with four replicas.
+    pub credentials: Option<PathBuf>,
     /// The log of every pod.
     pub log: String,
     /// The waiting reason of the last pod's container, if any.
@@ -135,7 +137,14 @@ impl Cluster {
         let value = match (core, of_services) {
             (_, Some("")) => list(vec![self.service()]),
             (_, Some("/kv")) => self.service(),
-            (Some("pods"), _) => list((0..3).map(|ordinal| self.pod(ordinal)).collect()),
+            (Some("pods"), _) => {
+                list((0..3 + u16::from(self.credentials.is_some())).map(|ordinal| self.pod(ordinal)).collect())
+            }
+            (Some("secrets/kv-admin-key"), _) => {
+                let file = |name: &str| Some(ByteString(fs::read(self.credentials.as_ref()?.join(name)).ok()?));
+                json!({"kind": "Secret", "apiVersion": "v1", "metadata": {"name": "kv-admin-key"},
+                       "data": {"genesis.json": file("genesis.json")?, "key.pem": file("key.pem")?}})
+            }
             (Some("secrets/kv-admin"), _) => {
                 let token = ByteString(self.token.clone().into_bytes());
                 json!({"kind": "Secret", "apiVersion": "v1", "metadata": {"name": "kv-admin"},
@@ -156,6 +165,9 @@ impl Cluster {
         service["metadata"] = json!({"name": "kv", "namespace": "apps", "generation": 1});
         if let Some(code) = &self.code {
             service["spec"]["stateMachine"] = json!({"builtin": "Wasm", "wasm": {"sha256": code}});
+        }
+        if self.credentials.is_some() {
+            (service["spec"]["faultModel"], service["spec"]["replicas"]) = (json!("Byzantine"), json!(4));
         }
         let ready = json!({"type": "Ready", "status": "True", "reason": "AllReplicasReady",
                            "message": "all 3 are ready", "lastTransitionTime": "2027-01-15T08:00:00Z"});

@@ -46,7 +46,28 @@ fn stdout_of(kubeconfig: &Path, args: &[&str]) -> String {
 fn cluster(dir: &TempDir, base: u16, waiting_reason: Option<&'static str>) -> Cluster {
     let token = fs::read_to_string(dir.path().join(".lockstep/kv/admin-token")).unwrap().trim().to_owned();
     let log = format!("{{\"level\":\"INFO\"}}\na caller came with {token}\n");
-    Cluster { base, token, code: None, log, waiting_reason }
+    Cluster { base, token, code: None, credentials: None, log, waiting_reason }
+}
+
+#[test]
+fn plugin_signs_with_the_admin_secret() {
+    let (dir, base) = (TempDir::new().unwrap(), ports_for(4));
+    let resource = example().with_file_name("byzantine.yaml");
+    let mut dev = Dev::run(&mut command_of(&resource, &dir, base, &["--data-dir", ".lockstep/kv"]));
+    dev.wait_for("ready after");
+    let credentials = Some(dir.path().join(".lockstep/kv/credentials"));
+    let kubeconfig = serve(dir.path(), Cluster { credentials, ..cluster(&dir, base, None) });
+    let app = dir.path().join("app").display().to_string();
+    let key = stdout_of(&kubeconfig, &["key", "create", &app]);
+    stdout_of(&kubeconfig, &["key", "add", key.trim()]);
+
+    // With its own key, a user needs no Secret.
+    let credentials = Some(dir.path().join("absent"));
+    let without_secret = serve(dir.path(), Cluster { credentials, ..cluster(&dir, base, None) });
+    assert_eq!(stdout_of(&without_secret, &["kv", "put", "a", "b", "--credentials", &app]), "1\n");
+    let refused = String::from_utf8(kubectl(&without_secret, &["kv", "get", "a"]).stderr).unwrap();
+    assert!(refused.contains("no admin credentials in Secret kv-admin-key"), "{refused}");
+    assert!(stdout_of(&kubeconfig, &["chain", "show"]).starts_with("HEIGHT"));
 }
 
 #[test]

@@ -1,0 +1,126 @@
+//! Verifies membership changes and consecutive blocks against a genesis. It keeps the changes, but no block.
+
+use std::ops::RangeInclusive;
+
+use lockstep_client::proof::{Body, CertifiedBlock, Ed25519, EpochChange, History, verify};
+use lockstep_types::{BlockHeader, BlockRef, Digest, Epoch, Genesis, Height, ServiceId};
+use serde_json::{Value, json};
+
+/// What has been verified so far.
+pub struct Audit {
+    service: ServiceId,
+    verifier: Ed25519,
+    history: History,
+    first: Option<Height>,
+    /// The header and the hash of the last block.
+    last: Option<(BlockHeader, Digest)>,
+    frames: u64,
+    requests: u64,
+}
+
+impl Audit {
+    pub fn new(genesis: &Genesis) -> Self {
+        let (service, verifier, history) = (genesis.service, Ed25519::default(), History::new(genesis));
+        Audit { service, verifier, history, first: None, last: None, frames: 0, requests: 0 }
+    }
+
+    /// Returns the verified membership changes.
+    pub fn history(&self) -> &History {
+        &self.history
+    }
+
+    /// Verifies the change that ends the newest epoch.
+    pub fn add_change(&mut self, change: &EpochChange) -> Result<(), String> {
+        let epoch = self.history.newest().epoch().get();
+        let invalid = |cause: String| format!("the membership change that ends epoch {epoch} is invalid: {cause}");
+        let verified = verify(self.service, &self.verifier, change.clone());
+        match verified.and_then(|change| self.history.extend(&change)) {
+            Ok(true) => Ok(()),
+            Ok(false) => Err(invalid("it repeats an earlier change".to_owned())),
+            Err(error) => Err(invalid(error.to_string())),
+        }
+    }
+
+    /// Verifies the next block, and returns its body. An invalid block changes nothing.
+    pub fn add_block(&mut self, certified: &CertifiedBlock) -> Result<Body, String> {
+        let block = &certified.block;
+        let body = self.check_link(block.header()).and_then(|()| self.check_signatures(certified));
+        let body = body.map_err(|cause| format!("block {} is invalid: {cause}", block.height()))?;
+        if block.header().change.is_some() && block.header().epoch == self.history.newest().epoch() {
+            self.add_change(&EpochChange { header: *block.header(), certificate: certified.certificate.clone() })?;
+        }
+        self.first.get_or_insert(block.height());
+        self.last = Some((*block.header(), block.hash()));
+        self.frames += body.frames.len() as u64;
+        self.requests += body.requests() as u64;
+        Ok(body)
+    }
+
+    /// Checks that a header continues the previous block, and that it lies within its epoch.
+    fn check_link(&self, header: &BlockHeader) -> Result<(), String> {
+        if header.service != self.service {
+            return Err(format!("it belongs to service {}", header.service));
+        }
+        let parent = match self.last {
+            Some((last, hash)) => Some((last.height, hash)),
+            None => (header.height.get() <= 1).then_some((Height::ZERO, BlockRef::GENESIS.hash)),
+        };
+        match parent {
+            Some((height, _)) if header.height != height.next() => return Err(format!("it follows block {height}")),
+            Some((height, hash)) if header.parent != hash => return Err(format!("its parent is not block {height}")),
+            _ => {}
+        }
+        // The voters of an epoch can still sign after it has ended, so the heights of the changes bound them.
+        let end_of = |epoch: Epoch| self.history.changes_from(epoch).first().map(|change| change.header);
+        let began = (header.epoch > Epoch::FIRST).then(|| end_of(Epoch::new(header.epoch.get() - 1))).flatten();
+        let is_late = |end: BlockHeader| end != *header && (header.height >= end.height || header.change.is_some());
+        if began.is_some_and(|began| header.height <= began.height) || end_of(header.epoch).is_some_and(is_late) {
+            return Err(format!("it lies outside of its epoch {}", header.epoch.get()));
+        }
+        Ok(())
+    }
+
+    fn check_signatures(&self, CertifiedBlock { block, certificate }: &CertifiedBlock) -> Result<Body, String> {
+        let epoch = block.header().epoch;
+        let configuration = self.history.configuration(epoch);
+        let configuration = configuration.ok_or_else(|| format!("no change leads to its epoch {}", epoch.get()))?;
+        let decided = certificate.check_decides(block.header(), configuration);
+        let signed = decided.and_then(|()| verify(self.service, &self.verifier, certificate.clone()));
+        signed.map_err(|error| format!("certificate: {error}"))?;
+        let body = Body::from_bytes(block.body()).map_err(|error| format!("body: {error}"))?;
+        let body = verify(self.service, &self.verifier, body).map_err(|error| format!("client's frame: {error}"))?;
+        Ok(body.into_inner())
+    }
+
+    /// Returns the heights of the verified blocks.
+    pub fn heights(&self) -> Option<RangeInclusive<Height>> {
+        Some(self.first?..=self.last?.0.height)
+    }
+
+    /// Describes what has been verified.
+    pub fn text(&self) -> String {
+        let blocks = match self.heights() {
+            Some(heights) => format!("blocks {} to {}", heights.start(), heights.end()),
+            None => "no blocks".to_owned(),
+        };
+        let (service, requests, changes) = (self.service, self.requests, self.changes());
+        format!("{blocks} of service {service} (signed requests: {requests}, membership changes: {changes})")
+    }
+
+    /// Returns the structured form of [`Self::text`].
+    pub fn value(&self) -> Value {
+        json!({
+            "service": self.service.to_string(),
+            "first": self.first.map(Height::get),
+            "last": self.last.map(|(header, _)| header.height.get()),
+            "lastHash": self.last.map(|(_, hash)| hash.to_hex()),
+            "frames": self.frames,
+            "requests": self.requests,
+            "membershipChanges": self.changes(),
+        })
+    }
+
+    fn changes(&self) -> usize {
+        self.history.changes_from(Epoch::FIRST).len()
+    }
+}

@@ -1,0 +1,250 @@
+//! Evidence that a replica signed conflicting ballots, and `lockstep evidence`, which exports and verifies it.
+//!
+//! Evidence proves itself, so one replica's report of it is enough.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+
+use bytes::Bytes;
+use clap::{Args, Subcommand};
+use lockstep_client::proof::{Ed25519, Encoding, Evidence, verify};
+use lockstep_types::{Configuration, Epoch, Genesis, ReplicaId, ServiceId, Slot};
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+use crate::chain::{Audit, Source};
+use crate::genesis::{self, GenesisFile};
+use crate::new_file::NewFile;
+use crate::options::ServiceOptions;
+use crate::output::{Output, OutputOptions};
+use crate::survey::{self, Row};
+use crate::{CliError, input};
+
+/// The number of proofs that are taken from one status. A faulty replica could send any number.
+const REPORTED_MAX: usize = 256;
+
+/// Arguments of `evidence`.
+#[derive(Debug, Args)]
+pub struct EvidenceArgs {
+    #[command(flatten)]
+    output: OutputOptions,
+    #[command(subcommand)]
+    command: EvidenceCommand,
+}
+
+#[derive(Debug, Subcommand)]
+enum EvidenceCommand {
+    /// Write the evidence that the replicas hold to a file. Exits with 3 if there is none.
+    #[command(after_help = "Example:\n  lockstep evidence export evidence.json")]
+    Export {
+        /// The file to create.
+        #[arg(value_name = "FILE")]
+        file: PathBuf,
+        #[command(flatten)]
+        service: ServiceOptions,
+    },
+    /// Verify exported evidence offline, and show what it proves.
+    #[command(after_help = "Example:\n  lockstep evidence verify evidence.json --genesis genesis.json")]
+    Verify {
+        /// The file that `evidence export` wrote, or `-` for standard input.
+        #[arg(value_name = "FILE")]
+        file: PathBuf,
+        #[command(flatten)]
+        genesis: GenesisFile,
+    },
+}
+
+impl EvidenceArgs {
+    pub(crate) fn service_mut(&mut self) -> Option<&mut ServiceOptions> {
+        match &mut self.command {
+            EvidenceCommand::Export { service, .. } => Some(service),
+            EvidenceCommand::Verify { .. } => None,
+        }
+    }
+}
+
+/// The content of an evidence file. The values are canonical encodings in hexadecimal.
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct EvidenceFile {
+    service: String,
+    evidence: Vec<String>,
+    /// They prove that an offender who joined after the genesis was a member.
+    membership_changes: Vec<String>,
+}
+
+/// Verified evidence against a present or former member.
+#[derive(Clone, Copy, Debug)]
+pub struct Offence {
+    pub slot: Slot,
+    pub is_removed: bool,
+    pub evidence: Evidence,
+}
+
+impl Offence {
+    fn of(evidence: Evidence, configuration: &Configuration) -> Option<Self> {
+        let removed = configuration.removed().iter().map(|(slot, replica)| (*slot, *replica));
+        let (slot, _) = configuration.members().chain(removed).find(|(_, replica)| *replica == evidence.offender())?;
+        Some(Offence { slot, is_removed: configuration.is_removed(slot), evidence })
+    }
+
+    /// Describes the offence in one line.
+    pub fn text(&self) -> String {
+        let removed = if self.is_removed { "; it has been removed" } else { "" };
+        format!("{} is faulty: {}{removed}", self.slot, self.evidence)
+    }
+
+    /// Returns the structured form.
+    pub fn value(&self) -> Value {
+        let ballots = self.evidence.ballots().map(|signed| signed.ballot);
+        json!({
+            "replica": self.evidence.offender().to_string(),
+            "slot": self.slot.get(),
+            "removed": self.is_removed,
+            "height": ballots[0].height.get(),
+            "round": ballots[0].round,
+            "step": ballots[0].step.to_string(),
+            "blocks": ballots.map(|ballot| ballot.block.map(|block| block.to_hex())),
+        })
+    }
+}
+
+/// Returns the evidence in a status whose signatures are valid for `service`.
+pub fn verified(service: Option<ServiceId>, reported: &[Bytes]) -> Vec<Evidence> {
+    let check = |bytes: &Bytes| verify(service?, &Ed25519::default(), Evidence::decode(bytes.clone()).ok()?).ok();
+    reported.iter().take(REPORTED_MAX).filter_map(check).map(|evidence| evidence.into_inner()).collect()
+}
+
+/// Returns one offence for each member against which any replica holds evidence, ordered by slot.
+pub fn offences(rows: &[Row]) -> Vec<Offence> {
+    let Some(membership) = survey::membership(rows) else { return Vec::new() };
+    let reported = rows.iter().flat_map(|row| &row.evidence);
+    let found = reported.filter_map(|evidence| Offence::of(*evidence, &membership.configuration));
+    found.map(|offence| (offence.slot, offence)).collect::<BTreeMap<_, _>>().into_values().collect()
+}
+
+/// Returns the offence of one replica.
+pub fn against(rows: &[Row], replica: ReplicaId) -> Option<Offence> {
+    offences(rows).into_iter().find(|offence| offence.evidence.offender() == replica)
+}
+
+/// Runs one `evidence` command.
+///
+/// # Errors
+/// Fails if there is no evidence to export, or the file proves nothing.
+pub async fn run(EvidenceArgs { output: OutputOptions { output }, command }: EvidenceArgs) -> Result<(), CliError> {
+    match command {
+        EvidenceCommand::Export { file, service } => export(&file, &service, output).await,
+        EvidenceCommand::Verify { file, genesis } => {
+            let (genesis, name) = (genesis.read()?, input::name(&file));
+            let text =
+                input::text(&file).map_err(|error| CliError::Usage(format!("failed to read {name}: {error}")))?;
+            let offences = check(&text, &genesis).map_err(|cause| CliError::Failed(format!("{name}: {cause}")))?;
+            print(output, &format!("verified the evidence for service {}", genesis.service), &genesis, &offences)
+        }
+    }
+}
+
+async fn export(path: &Path, service: &ServiceOptions, output: Output) -> Result<(), CliError> {
+    let file = NewFile::reserve(path)?;
+    let (rows, genesis) = genesis::survey(service, "evidence").await?;
+    let offences = offences(&rows);
+    if offences.is_empty() {
+        return Err(CliError::Unmet("the reachable replicas hold no evidence; nothing was written".to_owned()));
+    }
+    let source = Source::open(service, &rows, &genesis, None).await?;
+    let changes = source.audit.history().changes_from(Epoch::FIRST);
+    let content = EvidenceFile {
+        service: genesis.service.to_string(),
+        evidence: offences.iter().map(|offence| hex::encode(offence.evidence.encode())).collect(),
+        membership_changes: changes.iter().map(|change| hex::encode(change.encode())).collect(),
+    };
+    file.write(&(serde_json::to_string_pretty(&content).map_err(CliError::failed)? + "\n"))?;
+    print(output, &format!("wrote the evidence to {}", path.display()), &genesis, &offences)
+}
+
+/// Returns what an evidence file proves.
+fn check(text: &str, genesis: &Genesis) -> Result<Vec<Offence>, String> {
+    let file: EvidenceFile = serde_json::from_str(text)
+        .map_err(|error| format!("it is not a file that `lockstep evidence export` wrote: {error}"))?;
+    if ServiceId::parse(&file.service) != Some(genesis.service) {
+        return Err(format!("it belongs to service {:?}, but the genesis to {}", file.service, genesis.service));
+    }
+    if file.evidence.is_empty() {
+        return Err("it contains no evidence".to_owned());
+    }
+    let mut audit = Audit::new(genesis);
+    for change in &file.membership_changes {
+        audit.add_change(&decode(change).map_err(|cause| format!("a membership change is damaged: {cause}"))?)?;
+    }
+    let offence = |digits: &String| {
+        let evidence: Evidence = decode(digits).map_err(|cause| format!("the evidence is damaged: {cause}"))?;
+        verify(genesis.service, &Ed25519::default(), evidence).map_err(|error| error.to_string())?;
+        Offence::of(evidence, audit.history().newest())
+            .ok_or_else(|| format!("nothing shows that replica {} was a member", evidence.offender()))
+    };
+    file.evidence.iter().map(offence).collect()
+}
+
+fn decode<T: Encoding>(digits: &str) -> Result<T, String> {
+    T::decode(hex::decode(digits).map_err(|error| error.to_string())?.into()).map_err(|error| error.to_string())
+}
+
+fn print(output: Output, summary: &str, genesis: &Genesis, offences: &[Offence]) -> Result<(), CliError> {
+    let describe = |offence: &Offence| {
+        let [first, second] = offence.evidence.ballots();
+        format!("\n{}\n  {}\n  {}", offence.text(), first.ballot, second.ballot)
+    };
+    let text = summary.to_owned() + &offences.iter().map(describe).collect::<String>();
+    let evidence: Vec<Value> = offences.iter().map(Offence::value).collect();
+    output.print(text.as_bytes(), &json!({"service": genesis.service.to_string(), "evidence": evidence}))
+}
+
+#[cfg(test)]
+pub(crate) mod tests {
+    use lockstep_client::proof::{Ballot, SecretKey, Step};
+    use lockstep_types::{Digest, Height};
+
+    use super::*;
+    use crate::fixtures;
+
+    /// Returns two conflicting prevotes of a key.
+    pub(crate) fn evidence_of(seed: u8) -> Evidence {
+        let (service, key) = (fixtures::genesis().service, SecretKey::from_seed([seed; 32]));
+        let vote = |block| Ballot::vote(Height::new(7), 0, Step::Prevote, block).sign(service, &key);
+        Evidence::new(vote(None), vote(Some(Digest::ZERO))).expect("a conflict")
+    }
+
+    fn forged() -> Bytes {
+        let mut bytes = evidence_of(1).encode().to_vec();
+        *bytes.last_mut().expect("a signature") ^= 1;
+        bytes.into()
+    }
+
+    #[test]
+    fn status_cannot_accuse_without_valid_signatures() {
+        let reported = [forged(), Bytes::from_static(b"junk"), evidence_of(2).encode()];
+        assert_eq!(verified(Some(fixtures::genesis().service), &reported), [evidence_of(2)]);
+        assert_eq!(verified(Some(ServiceId::from_bytes([1; 16])), &reported), []);
+    }
+
+    #[test]
+    fn file_proves_only_the_offence_of_a_member() {
+        let genesis = Genesis { voters: vec![evidence_of(1).offender()], ..fixtures::genesis() };
+        let check = |evidence: &[Bytes]| {
+            let evidence: Vec<String> = evidence.iter().map(hex::encode).collect();
+            let file = json!({"service": genesis.service.to_string(), "evidence": evidence, "membershipChanges": []});
+            check(&file.to_string(), &genesis)
+        };
+        assert_eq!(check(&[evidence_of(1).encode()]).expect("valid")[0].slot, Slot::new(1));
+        for (evidence, cause) in [
+            (vec![], "no evidence"),
+            (vec![forged()], "a signature is invalid"),
+            (vec![evidence_of(1).encode().slice(1..)], "damaged"),
+            (vec![evidence_of(2).encode()], "was a member"),
+        ] {
+            let error = check(&evidence).expect_err(cause);
+            assert!(error.contains(cause), "{error}");
+        }
+    }
+}

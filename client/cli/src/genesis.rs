@@ -1,0 +1,88 @@
+//! `lockstep genesis`, and the ways in which other commands get the genesis of a Byzantine service.
+
+use std::path::{Path, PathBuf};
+
+use clap::Args;
+use lockstep_client::{Credentials, genesis_from_json, genesis_to_json};
+use lockstep_types::{FaultModel, Genesis};
+
+use crate::options::ServiceOptions;
+use crate::output::print_raw;
+use crate::survey::{self, Row};
+use crate::{CliError, agreement, credentials, input};
+
+/// The option of the commands that verify a file offline.
+#[derive(Debug, Args)]
+pub struct GenesisFile {
+    /// The service's genesis.json, or a credentials directory. All trust rests on it, so get it from the service's
+    /// owner.
+    #[arg(long, value_name = "FILE")]
+    genesis: PathBuf,
+}
+
+impl GenesisFile {
+    /// See [`read`].
+    pub fn read(&self) -> Result<Genesis, CliError> {
+        read(&self.genesis)
+    }
+}
+
+/// Reads a genesis file, or the one in a credentials directory.
+///
+/// # Errors
+/// Fails if the file is unreadable or invalid.
+pub fn read(path: &Path) -> Result<Genesis, CliError> {
+    let path = if path.is_dir() { &path.join(Credentials::GENESIS_FILE) } else { path };
+    let unusable = |cause: String| CliError::Usage(format!("failed to read {}: {cause}", input::name(path)));
+    let text = input::text(path).map_err(|error| unusable(error.to_string()))?;
+    let genesis = genesis_from_json(text).map_err(|error| unusable(error.to_string()))?;
+    match genesis.fault_model {
+        FaultModel::Byzantine => Ok(genesis),
+        _ => Err(unusable("its faultModel is not Byzantine".to_owned())),
+    }
+}
+
+/// Surveys a Byzantine service. The genesis is that of the credentials, or else the one that f+1 replicas report.
+/// `command` names the command for the error.
+///
+/// # Errors
+/// Fails if the service is unreachable or not Byzantine, or its replicas do not confirm the genesis.
+pub async fn survey(service: &ServiceOptions, command: &str) -> Result<(Vec<Row>, Genesis), CliError> {
+    let rows = survey::survey_service(service).await?;
+    if !agreement::is_byzantine(&rows) {
+        return Err(credentials::not_byzantine(&format!("`{command}`")));
+    }
+    agreement::require_membership(&rows)?;
+    let reported = agreement::genesis(&rows).ok_or_else(|| CliError::failed("the replicas disagree on the genesis"))?;
+    if service.credentials.as_ref().is_some_and(|credentials| credentials.genesis() != reported) {
+        return Err(CliError::Usage(format!(
+            "the genesis in the credentials is not that of service {} at the endpoints",
+            reported.service
+        )));
+    }
+    let genesis = reported.clone();
+    Ok((rows, genesis))
+}
+
+/// Returns the genesis of the credentials, or else asks the replicas.
+///
+/// # Errors
+/// As for [`survey()`].
+pub async fn of(service: &ServiceOptions, command: &str) -> Result<Genesis, CliError> {
+    if let Some(credentials) = &service.credentials {
+        return Ok(credentials.genesis().clone());
+    }
+    let (_, genesis) = survey(service, command).await?;
+    eprintln!(
+        "lockstep: warning: the genesis comes from the replicas; compare it with the copy of the service's owner"
+    );
+    Ok(genesis)
+}
+
+/// Prints the genesis file.
+///
+/// # Errors
+/// As for [`of`].
+pub async fn run(service: &ServiceOptions) -> Result<(), CliError> {
+    print_raw(genesis_to_json(&of(service, "genesis").await?).as_bytes())
+}

@@ -1,0 +1,204 @@
+//! `lockstep key`: creates keys for a Byzantine service, and manages those that it authorizes.
+
+use std::fs::DirBuilder;
+use std::os::unix::fs::DirBuilderExt;
+use std::path::{Path, PathBuf};
+
+use clap::{Args, Subcommand};
+use lockstep_client::proof::{AdminPin, PublicKey, SecretKey, Signer};
+use lockstep_client::{Credentials, SignedAdmin};
+use lockstep_types::Genesis;
+use serde_json::json;
+
+use crate::credentials::{self, Need};
+use crate::new_file::NewFile;
+use crate::options::ServiceOptions;
+use crate::output::{Output, OutputOptions, print_raw};
+use crate::{CliError, genesis, input, survey};
+
+/// Arguments of `key`.
+#[derive(Debug, Args)]
+pub struct KeyArgs {
+    #[command(flatten)]
+    output: OutputOptions,
+    #[command(subcommand)]
+    command: KeyCommand,
+}
+
+#[derive(Debug, Subcommand)]
+enum KeyCommand {
+    /// Create a credentials directory with a new key, and print its public key.
+    ///
+    /// The service accepts the key once the admin has added it.
+    #[command(after_help = "\
+Examples:
+  lockstep key create app
+  lockstep key create other --genesis genesis.json")]
+    Create(CreateArgs),
+    /// Print the public key in a credentials directory.
+    #[command(after_help = "Example:\n  lockstep key show app")]
+    Show {
+        /// The credentials directory.
+        #[arg(value_name = "DIR")]
+        directory: PathBuf,
+    },
+    /// Authorize a client key. It may then read and write all data.
+    #[command(after_help = "Example:\n  lockstep key add app")]
+    Add(ChangeArgs),
+    /// Revoke a client key, which also ends its sessions. Exits with 3 if the key is not authorized.
+    #[command(after_help = "Example:\n  lockstep key revoke app")]
+    Revoke(ChangeArgs),
+    /// List the authorized client keys. The admin key is always authorized, and is not listed.
+    #[command(after_help = "Example:\n  lockstep key list")]
+    List(ServiceOptions),
+}
+
+#[derive(Debug, Args)]
+struct CreateArgs {
+    /// The directory. It must not hold a key yet.
+    #[arg(value_name = "DIR")]
+    directory: PathBuf,
+    /// Take the genesis from this file, and connect to no service.
+    #[arg(long, value_name = "FILE")]
+    genesis: Option<PathBuf>,
+    /// Create only a key, as the admin key of a service that you bootstrap yourself.
+    #[arg(long, conflicts_with = "genesis")]
+    admin: bool,
+    #[command(flatten)]
+    service: ServiceOptions,
+}
+
+#[derive(Debug, Args)]
+struct ChangeArgs {
+    /// The public key as 64 hexadecimal digits, or a credentials directory.
+    #[arg(value_name = "KEY")]
+    key: String,
+    #[command(flatten)]
+    service: ServiceOptions,
+}
+
+impl KeyArgs {
+    pub(crate) fn service_mut(&mut self) -> Option<&mut ServiceOptions> {
+        match &mut self.command {
+            KeyCommand::Create(CreateArgs { genesis: None, admin: false, service, .. })
+            | KeyCommand::Add(ChangeArgs { service, .. })
+            | KeyCommand::Revoke(ChangeArgs { service, .. })
+            | KeyCommand::List(service) => Some(service),
+            KeyCommand::Create(_) | KeyCommand::Show { .. } => None,
+        }
+    }
+
+    pub(crate) fn need(&self) -> Need {
+        match self.command {
+            KeyCommand::Create(_) | KeyCommand::Show { .. } => Need::Genesis,
+            KeyCommand::Add(_) | KeyCommand::Revoke(_) | KeyCommand::List(_) => Need::AdminKey,
+        }
+    }
+}
+
+/// Runs one `key` command.
+///
+/// # Errors
+/// Fails if a file is unusable, or the service does not confirm the request.
+pub async fn run(KeyArgs { output: OutputOptions { output }, command }: KeyArgs) -> Result<(), CliError> {
+    match command {
+        KeyCommand::Create(args) => create(&args, output).await,
+        KeyCommand::Show { directory } => {
+            let has_genesis = directory.join(Credentials::GENESIS_FILE).exists();
+            let genesis = has_genesis.then(|| genesis::read(&directory)).transpose()?;
+            print_key(output, read_key(&directory)?.public_key(), genesis.as_ref())
+        }
+        KeyCommand::Add(ChangeArgs { key, service }) => {
+            let key = public_key(&key)?;
+            require_admin(&service).await?.add_client_key(key).await.map_err(CliError::failed)?;
+            output.print(
+                format!("key {key} is authorized").as_bytes(),
+                &json!({"key": key.to_string(), "authorized": true}),
+            )
+        }
+        KeyCommand::Revoke(ChangeArgs { key, service }) => revoke(&service, public_key(&key)?, output).await,
+        KeyCommand::List(service) => {
+            let keys = require_admin(&service).await?.client_keys().await.map_err(CliError::failed)?;
+            let keys: Vec<String> = keys.iter().map(ToString::to_string).collect();
+            let lines = || keys.iter().map(|key| format!("{key}\n")).collect();
+            print_raw(output.structured(&json!({"keys": keys}))?.unwrap_or_else(lines).as_bytes())
+        }
+    }
+}
+
+async fn require_admin(service: &ServiceOptions) -> Result<SignedAdmin, CliError> {
+    match service.signed_admin()? {
+        Some(admin) => Ok(admin),
+        None => survey::survey_service(service).await.and(Err(credentials::not_byzantine("`key`"))),
+    }
+}
+
+async fn create(args: &CreateArgs, output: Output) -> Result<(), CliError> {
+    let genesis = match &args.genesis {
+        _ if args.admin => None,
+        Some(file) => Some(genesis::read(file)?),
+        None => Some(genesis::of(&args.service, "key create").await?),
+    };
+    let key = SecretKey::generate();
+    match genesis.clone() {
+        Some(genesis) => {
+            let saved = Credentials::new(genesis, key.clone()).save(&args.directory);
+            saved.map_err(|error| CliError::Usage(error.to_string()))?;
+        }
+        None => write_key(&args.directory, &key)?,
+    }
+    print_key(output, key.public_key(), genesis.as_ref())
+}
+
+/// Writes a key into a credentials directory that has no genesis yet.
+///
+/// # Errors
+/// Fails if the directory is not writable, or holds a key.
+pub fn write_key(directory: &Path, key: &SecretKey) -> Result<(), CliError> {
+    let created = DirBuilder::new().recursive(true).mode(0o700).create(directory);
+    created.map_err(|error| CliError::Usage(format!("cannot create {}: {error}", directory.display())))?;
+    NewFile::reserve(&directory.join(Credentials::KEY_FILE))?.write(&key.to_pem())
+}
+
+async fn revoke(service: &ServiceOptions, key: PublicKey, output: Output) -> Result<(), CliError> {
+    let admin = require_admin(service).await?;
+    if service.credentials.as_ref().is_some_and(|credentials| credentials.key().public_key() == key) {
+        return Err(CliError::Usage("this is the admin key, which cannot be revoked".to_owned()));
+    }
+    // A mistyped key must not look revoked while the real one still works.
+    if !admin.client_keys().await.map_err(CliError::failed)?.contains(&key) {
+        return Err(CliError::Unmet(format!("key {key} is not authorized; see `lockstep key list`")));
+    }
+    admin.revoke_client_key(key).await.map_err(CliError::failed)?;
+    output.print(format!("key {key} is revoked").as_bytes(), &json!({"key": key.to_string(), "authorized": false}))
+}
+
+/// Resolves the argument of `add` and `revoke`. The error does not quote it, because it may be a secret key.
+fn public_key(argument: &str) -> Result<PublicKey, CliError> {
+    match argument.parse() {
+        Ok(key) => Ok(key),
+        Err(_) if Path::new(argument).is_dir() => Ok(read_key(Path::new(argument))?.public_key()),
+        Err(error) => Err(CliError::Usage(format!("KEY is neither a directory nor a usable key: {error}"))),
+    }
+}
+
+/// Reads the key in a credentials directory, which need not have a genesis.
+///
+/// # Errors
+/// Fails if the key is unreadable or invalid.
+pub fn read_key(directory: &Path) -> Result<SecretKey, CliError> {
+    let file = directory.join(Credentials::KEY_FILE);
+    let unusable = |cause: String| CliError::Usage(format!("failed to read {}: {cause}", file.display()));
+    let text = input::text(&file).map_err(|error| unusable(error.to_string()))?;
+    SecretKey::from_pem(&text).map_err(|error| unusable(error.to_string()))
+}
+
+/// Prints only the key as text, so that a script can pass it on.
+fn print_key(output: Output, key: PublicKey, genesis: Option<&Genesis>) -> Result<(), CliError> {
+    let value = json!({
+        "key": key.to_string(),
+        "service": genesis.map(|genesis| genesis.service.to_string()),
+        "admin": genesis.and_then(AdminPin::of).map(|pin| pin.matches(&key)),
+    });
+    output.print(key.to_string().as_bytes(), &value)
+}

@@ -1,0 +1,155 @@
+//! The `--receipt` option, and `lockstep receipt verify`, which shows offline what a receipt proves.
+
+use std::path::PathBuf;
+
+use bytes::Bytes;
+use clap::{Args, Subcommand};
+use lockstep_client::proof::Request;
+use lockstep_client::{Client, Proven, SavedReceipt};
+use lockstep_types::{Command, Genesis, Outcome};
+use serde_json::{Map, Value, json};
+
+use crate::genesis::GenesisFile;
+use crate::machine::failure_value;
+use crate::new_file::NewFile;
+use crate::output::OutputOptions;
+use crate::text::{one_line, text_or_hex};
+use crate::{CliError, credentials, input, kv};
+
+/// The option of the commands that make one request.
+#[derive(Debug, Args)]
+pub struct ReceiptOption {
+    /// Save the proof of the reply in FILE, for `lockstep receipt verify`. It needs a Byzantine service, and a command
+    /// that makes one request.
+    #[arg(long, global = true, value_name = "FILE")]
+    receipt: Option<PathBuf>,
+}
+
+/// The file for the receipt of a request that is about to be sent.
+pub struct PendingReceipt(Option<NewFile>);
+
+impl ReceiptOption {
+    pub fn is_set(&self) -> bool {
+        self.receipt.is_some()
+    }
+
+    /// Returns the handle through which to send the request.
+    ///
+    /// # Errors
+    /// Fails if the file cannot be created, or the service gives no receipts.
+    pub fn prepare(&self, client: Client) -> Result<(Client, PendingReceipt), CliError> {
+        let Some(path) = &self.receipt else { return Ok((client, PendingReceipt(None))) };
+        let client = client.keeping_receipts().ok_or_else(|| credentials::not_byzantine("--receipt"))?;
+        Ok((client, PendingReceipt(Some(NewFile::reserve(path)?))))
+    }
+}
+
+impl PendingReceipt {
+    /// Writes the receipt if the service has answered. A rejection has one, too.
+    ///
+    /// # Errors
+    /// Fails if the file cannot be written.
+    pub fn save(self, client: &Client) -> Result<(), CliError> {
+        let Some((file, receipt)) = self.0.zip(client.take_receipt()) else { return Ok(()) };
+        let lost = |error| CliError::Failed(format!("the request was executed, but its receipt is lost: {error}"));
+        file.write(&receipt.to_json()).map_err(lost)
+    }
+}
+
+/// Arguments of `receipt`.
+#[derive(Debug, Args)]
+pub struct ReceiptArgs {
+    #[command(flatten)]
+    output: OutputOptions,
+    #[command(subcommand)]
+    command: ReceiptCommand,
+}
+
+#[derive(Debug, Subcommand)]
+enum ReceiptCommand {
+    /// Verify a receipt offline, and show the request and the reply that it proves.
+    #[command(after_help = "Example:\n  lockstep receipt verify receipt.json --genesis genesis.json --output json")]
+    Verify {
+        /// The file that --receipt wrote, or `-` for standard input.
+        #[arg(value_name = "FILE")]
+        file: PathBuf,
+        #[command(flatten)]
+        genesis: GenesisFile,
+    },
+}
+
+/// Verifies a receipt and prints what it proves.
+///
+/// # Errors
+/// Fails if a file is unreadable, or the receipt proves nothing.
+pub fn run(
+    ReceiptArgs { output, command: ReceiptCommand::Verify { file, genesis } }: &ReceiptArgs,
+) -> Result<(), CliError> {
+    let (genesis, name) = (genesis.read()?, input::name(file));
+    let text = input::text(file).map_err(|error| CliError::Usage(format!("failed to read {name}: {error}")))?;
+    let proven = SavedReceipt::from_json(text).and_then(|receipt| receipt.verify(&genesis));
+    let proven = proven.map_err(|error| CliError::Failed(format!("{name}: {error}")))?;
+    let (request, reply) = describe(&proven, &genesis);
+    let slots = proven.signers.iter().filter_map(|signer| proven.configuration.slot_of(*signer));
+    let text = format!(
+        "verified a receipt of service {}\nrequest    {request}\nreply      {reply}\nblock      {} in epoch {}\n\
+         signed by  {}\nexecution  {}",
+        proven.service,
+        proven.height,
+        proven.epoch.get(),
+        slots.map(|slot| slot.to_string()).collect::<Vec<_>>().join(", "),
+        proven.execution.to_hex(),
+    );
+    let mut value = value(&proven);
+    (value["requestText"], value["replyText"]) = (json!(request), json!(reply));
+    output.output.print(text.as_bytes(), &value)
+}
+
+/// Returns the kind of a request to the state machine, and its body.
+fn body(request: &Request) -> Option<(&'static str, &Bytes)> {
+    match request {
+        Request::Command(Command::Execute { body, .. }) | Request::Keyed { body, .. } => Some(("call", body)),
+        Request::Query(body) => Some(("query", body)),
+        _ => None,
+    }
+}
+
+/// Describes the request and its outcome, each in one line and without omissions.
+fn describe(Proven { request, outcome, .. }: &Proven, genesis: &Genesis) -> (String, String) {
+    let is_key_value = genesis.machine != Genesis::WASM && body(request).is_some();
+    let request = body(request).map_or_else(
+        || format!("{request:?}"),
+        |(kind, body)| {
+            let decoded = is_key_value.then(|| kv::describe::request(body)).flatten();
+            decoded.unwrap_or_else(|| format!("{kind} {}", one_line(body)))
+        },
+    );
+    let reply = match outcome {
+        Outcome::Replied { reply } => {
+            is_key_value.then(|| kv::describe::reply(reply)).flatten().unwrap_or_else(|| one_line(reply))
+        }
+        Outcome::Failed { failure } => format!("(failed) {failure}"),
+        other => format!("({other})"),
+    };
+    (request, reply)
+}
+
+fn value(proven: &Proven) -> Value {
+    let mut fields = Map::from_iter([
+        ("service".to_owned(), json!(proven.service.to_string())),
+        ("epoch".to_owned(), json!(proven.epoch.get())),
+        ("height".to_owned(), json!(proven.height.get())),
+        ("block".to_owned(), json!(proven.block.to_hex())),
+        ("executionDigest".to_owned(), json!(proven.execution.to_hex())),
+        ("signers".to_owned(), proven.signers.iter().map(ToString::to_string).collect()),
+    ]);
+    if let Some((kind, body)) = body(&proven.request) {
+        fields.extend([("kind".to_owned(), json!(kind)), text_or_hex("request", body)]);
+    }
+    match &proven.outcome {
+        Outcome::Replied { reply } => fields.extend([text_or_hex("reply", reply)]),
+        Outcome::Failed { failure } => fields.extend([("failure".to_owned(), failure_value(failure))]),
+        _ => {}
+    }
+    fields.into()
+}

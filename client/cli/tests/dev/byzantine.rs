@@ -1,0 +1,166 @@
+//! Tests of a Byzantine service: its keys, receipts, chain and evidence.
+
+use std::fs;
+use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
+use std::process::{Command, Output};
+
+use lockstep_guests::probe;
+use lockstep_tidy::{read, root};
+use lockstep_wasm::Module;
+use rustix::process::Signal;
+use serde_json::{Value, json};
+use tempfile::TempDir;
+
+use crate::support::*;
+
+/// The directory from which `lockstep dev` runs a service with four replicas.
+struct Service {
+    dir: TempDir,
+    base: u16,
+}
+
+impl Service {
+    fn of(resource: &str) -> Self {
+        let service = Service { dir: TempDir::new().unwrap(), base: ports_for(4) };
+        service.write("service.yaml", resource);
+        service
+    }
+
+    fn key_value() -> Self {
+        Self::of(&read(&root().join("examples/byzantine.yaml")))
+    }
+
+    fn write(&self, name: &str, bytes: impl AsRef<[u8]>) {
+        fs::write(self.dir.path().join(name), bytes).unwrap();
+    }
+
+    fn read(&self, name: &str) -> Vec<u8> {
+        fs::read(self.dir.path().join(name)).unwrap()
+    }
+
+    fn dev(&self, options: &[&str]) -> Dev {
+        let mut dev = Dev::run(&mut command_of("service.yaml".as_ref(), &self.dir, self.base, options));
+        dev.wait_for("ready after");
+        dev
+    }
+
+    /// Runs a shell command in which `lockstep` is the program under test.
+    fn run(&self, line: &str) -> Output {
+        let programs = Path::new(env!("CARGO_BIN_EXE_lockstep")).parent().unwrap();
+        let path = format!("{}:{}", programs.display(), std::env::var("PATH").unwrap());
+        let endpoints = [0, 10, 20, 30].map(|offset| format!("127.0.0.1:{}", self.base + offset)).join(",");
+        let mut command = Command::new("sh");
+        command.args(["-c", line]).current_dir(self.dir.path()).env("PATH", path).env("LOCKSTEP_ENDPOINTS", endpoints);
+        command.output().unwrap()
+    }
+
+    #[track_caller]
+    fn ok(&self, line: &str) -> String {
+        let Output { status, stdout, stderr } = self.run(line);
+        assert!(status.success(), "{line}: {}", String::from_utf8_lossy(&stderr));
+        String::from_utf8(stdout).unwrap()
+    }
+
+    #[track_caller]
+    fn json(&self, line: &str) -> Value {
+        serde_json::from_str(&self.ok(&format!("{line} -o json"))).unwrap()
+    }
+
+    #[track_caller]
+    fn fails(&self, line: &str, code: i32, message: &str) {
+        let result = self.run(line);
+        let stderr = String::from_utf8(result.stderr).unwrap();
+        assert!(result.status.code() == Some(code) && stderr.contains(message), "{line}: {}: {stderr}", result.status);
+    }
+
+    /// Checks that a replay of the chain up to a receipt arrives at the state that the voters signed.
+    fn assert_replay_matches(&self, receipt: &str) {
+        let proven = self.json(&format!("lockstep receipt verify {receipt} --genesis genesis.json"));
+        until("f+1 replicas report the block", || {
+            let export = format!("rm -f chain.bin; lockstep chain export chain.bin --to {}", proven["height"]);
+            (self.json(&export)["last"] == proven["height"]).then_some(())
+        });
+        let replayed = self.json("lockstep chain verify chain.bin --genesis genesis.json --replay");
+        assert_eq!((&replayed["first"], &replayed["lastHash"]), (&json!(1), &proven["block"]));
+        assert_eq!(replayed["executionDigest"], proven["executionDigest"]);
+    }
+}
+
+#[test]
+fn keys_receipts_and_chain_work_across_a_restart() {
+    let service = Service::key_value();
+    let mut dev = service.dev(&[]);
+    let key = service.ok("lockstep genesis > genesis.json && lockstep key create app");
+    let mode = fs::metadata(service.dir.path().join("app/key.pem")).unwrap().permissions().mode();
+    assert_eq!(mode & 0o777, 0o600);
+    service.fails("lockstep key create app", 2, "already holds another key");
+    service.fails("cd app && lockstep kv get colour", 2, "pass --credentials DIR");
+    service.fails("cd app && lockstep snapshot", 2, "pass --credentials DIR");
+    service.fails("lockstep key add app --credentials app", 2, "needs the admin key");
+    assert!(service.ok("lockstep key add app && lockstep key list").ends_with(&format!("authorized\n{key}")));
+    assert_eq!(service.ok("lockstep kv put colour blue --credentials app --receipt put.json"), "1\n");
+    service.fails("lockstep kv put colour red --receipt put.json", 2, "already exists");
+    service.fails("lockstep kv count --receipt count.json", 2, "a receipt proves one request");
+    service.ok("lockstep key revoke app");
+    service.fails("lockstep key revoke app", 3, "is not authorized");
+    service.fails("lockstep kv get colour --credentials app", 1, "authorized");
+    service.fails("lockstep evidence export evidence.json", 3, "no evidence");
+    service.assert_replay_matches("put.json");
+    dev.signal(Signal::INT);
+    assert_eq!(dev.exit_code(), Some(0));
+
+    let proven = service.ok("lockstep receipt verify put.json --genesis app");
+    assert!(proven.contains("request    put \"colour\" \"blue\"\nreply      written as version 1\n"), "{proven}");
+    let receipt = String::from_utf8(service.read("put.json")).unwrap();
+    service.write("altered.json", receipt.replace(&hex::encode("blue"), &hex::encode("pink")));
+    service.fails("lockstep receipt verify altered.json --genesis app", 1, "it answers another request");
+    service.fails("head -c 300 chain.bin | lockstep chain verify - --genesis app", 1, "it is truncated");
+
+    let _dev = service.dev(&[]);
+    assert_eq!(service.ok("lockstep kv get colour"), "blue\n");
+    service.ok("lockstep quota set 8Mi && lockstep snapshot");
+    assert_eq!(service.json("lockstep quota")["quotaBytes"], 8 << 20);
+}
+
+#[test]
+fn demo_catches_a_liar_that_one_command_replaces() {
+    let service = Service::key_value();
+    let mut demo = service.dev(&["--demo", "--kills", "0"]);
+    demo.wait_for("holds evidence that replica");
+    demo.wait_for("caught: the client rejected the receipt");
+    demo.wait_for("PASS");
+    assert_eq!(demo.exit_code(), Some(0));
+
+    let _dev = service.dev(&[]);
+    let replacement = until("why advises the replacement", || {
+        let diagnosis: Value = serde_json::from_slice(&service.run("lockstep why -o json").stdout).ok()?;
+        let finding = diagnosis["findings"].as_array()?.iter().find(|it| it["reason"] == "Equivocated")?;
+        Some(finding["command"].as_str()?.to_owned())
+    });
+    assert!(service.ok(&replacement).contains("is a voter: epoch 4, 4 voters; it has replaced r"));
+    service.fails("lockstep members remove r5", 1, "one of the last four");
+    service.ok("lockstep genesis > genesis.json && lockstep evidence export evidence.json");
+    let verified = service.json("lockstep evidence verify evidence.json --genesis genesis.json");
+    assert_eq!(verified["evidence"][0]["removed"], true);
+    service.ok("lockstep kv get demo/balance --receipt get.json");
+    assert_eq!(service.json("lockstep receipt verify get.json --genesis genesis.json")["epoch"], 4);
+    service.assert_replay_matches("get.json");
+}
+
+#[test]
+fn webassembly_machine_is_called_and_replayed() {
+    let hash = Module::from_file(&probe(1)).unwrap().id().to_string();
+    let resource = read(&root().join("examples/bank.yaml")).replace(&"0".repeat(64), &hash);
+    let resource = resource.replace("  faultModel: Crash\n", "");
+    let service = Service::of(&resource.replace("replicas: 3", "replicas: 4\n  faultModel: Byzantine"));
+    service.write("bank.wasm", probe(1));
+    service.write("next.wasm", probe(2));
+    let _dev = service.dev(&[]);
+    assert_eq!(service.ok("lockstep genesis > genesis.json && lockstep call increment"), "1\n");
+    service.ok("lockstep machine upload next.wasm");
+    assert_eq!(service.ok("lockstep call increment --idempotency-key once --receipt call.json"), "2\n");
+    let proven = service.json("lockstep receipt verify call.json --genesis genesis.json");
+    assert_eq!((&proven["request"], &proven["reply"]), (&json!("increment"), &json!("2")));
+    service.assert_replay_matches("call.json");
+}
