@@ -41,7 +41,7 @@
 //! | `resources` | The thread that measures the memory limit and the volume, and releases freed memory |
 //! | `machine`, `task_runner` | The service's state machine, and the thread that runs it |
 //! | `peers` | Streams to and from the other replicas |
-//! | `clients` | Client streams, unary calls, event streams, signed frames and the HTTP API |
+//! | `clients` | Client streams, unary calls, event streams, signed frames, the HTTP API and the [`Gateway`] |
 //! | `admin` | Status, bootstrap, leadership transfer, membership changes, snapshots and code |
 //! | `health`, `metrics` | Kubernetes probes and Prometheus metrics |
 //! | `trace` | Debug logging of individual requests |
@@ -87,6 +87,7 @@ mod transport;
 use std::process::ExitCode;
 
 pub use args::{Args, LogFormat};
+pub use clients::gateway::Gateway;
 pub use error::RunError;
 pub use lockstep_engine::Identity;
 

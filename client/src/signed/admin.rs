@@ -14,6 +14,7 @@ use lockstep_types::{
 use lockstep_wire::Membership;
 use thiserror::Error;
 
+use super::compilation::prepare;
 use crate::client::outcome_of;
 use crate::{ACTIVATE_CODE_TIMEOUT, Activation, Client, ClientError};
 
@@ -62,6 +63,11 @@ pub struct SignedAdmin {
 impl SignedAdmin {
     pub(super) fn new(client: Client, genesis: Genesis) -> Self {
         SignedAdmin { client, genesis }
+    }
+
+    /// Returns the genesis that the client trusts.
+    pub fn genesis(&self) -> &Genesis {
+        &self.genesis
     }
 
     /// Authorizes a client key.
@@ -169,8 +175,7 @@ impl SignedAdmin {
     /// Stores a state machine's code in the log, without activating it. `file` is a WebAssembly component of at most
     /// 16 MiB, which may be compressed with gzip, and `id` is the SHA-256 of its uncompressed form.
     ///
-    /// No replica checks the file. The caller must have checked that it is a valid machine with this hash, because the
-    /// service stops at the activation of code that its replicas cannot compile.
+    /// No replica checks the file before [`activate_code`](Self::activate_code) makes it compile the code.
     ///
     /// # Errors
     /// See [`SignedAdminError`]. The failure is `Conflict` if another upload interfered.
@@ -191,8 +196,8 @@ impl SignedAdmin {
         if is_stored().await? { Ok(()) } else { Err(SignedAdminError::Failed(FailureCode::Conflict.into())) }
     }
 
-    /// Activates stored code with these limits. The service executes nothing while its replicas compile the code, so
-    /// the call waits for at least [`ACTIVATE_CODE_TIMEOUT`]. Repeat it if it returns [`Activation::Compiling`].
+    /// Makes the replicas compile stored code, and then activates it with these limits. Repeat the call while it returns
+    /// [`Activation::Compiling`]. It allows at least [`ACTIVATE_CODE_TIMEOUT`] for the migration.
     ///
     /// # Errors
     /// See [`SignedAdminError`]. The failure is `Conflict` if other code was activated in the meantime.
@@ -208,6 +213,9 @@ impl SignedAdmin {
         }
         if deployment.stored(id).is_none() {
             return Ok(Activation::NotStored { message });
+        }
+        if let Some(obstacle) = prepare(&self.client, &self.membership().await?.configuration, id, limits).await? {
+            return Ok(obstacle);
         }
         let request = Request::Command(Command::ActivateCode { id, limits, expected_version: deployment.version });
         let Err(failure) = self.send(request, self.client.timeout().max(ACTIVATE_CODE_TIMEOUT)).await?.0 else {

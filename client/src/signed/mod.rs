@@ -2,6 +2,7 @@
 
 mod admin;
 mod chain;
+mod compilation;
 mod credentials;
 mod receipt;
 mod recording;

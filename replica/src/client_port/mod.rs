@@ -29,12 +29,13 @@ use tonic::body::Body;
 use tonic::codegen::http::{HeaderValue, Request, header};
 
 pub(crate) use limit::ConnectionLimit;
+pub(crate) use router::{Target, reflection};
 
 use crate::budget::Account;
 use crate::clients::HttpApi;
 use crate::listen::{self, Connection, Seats};
 use crate::process::{Process, Stage};
-use router::{Router, Target};
+use router::Router;
 
 /// The size limit of the headers of an HTTP/1 request, which is also that of the connection's buffers.
 const HTTP1_BUFFER_BYTES: usize = 32 << 10;

@@ -23,7 +23,7 @@ use tonic_health::pb::health_server::HealthServer;
 use crate::admin::{AdminService, UPLOAD_MESSAGE_BYTES_MAX};
 use crate::budget::Account;
 use crate::clients::{
-    ByzantineService, CallTimeout, ClientService, HttpApi, KeyValueService, MachineService, UNSIGNED_REQUEST,
+    Backend, ByzantineService, CallTimeout, ClientService, HttpApi, KeyValueService, MachineService, UNSIGNED_REQUEST,
     not_executed,
 };
 use crate::health::{self, HealthService};
@@ -38,7 +38,7 @@ const SUBMIT_FIELDS_BYTES: usize = 1 << 10;
 
 /// The server of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Target {
+pub(crate) enum Target {
     KeyValue,
     Machine,
     Watch,
@@ -103,7 +103,7 @@ impl Target {
         }
     }
 
-    fn message_bytes_max(self) -> usize {
+    pub fn message_bytes_max(self) -> usize {
         match self {
             Target::Admin => 2 * limits::GENESIS_BYTES_MAX,
             Target::Upload => UPLOAD_MESSAGE_BYTES_MAX,
@@ -132,17 +132,19 @@ pub(super) struct Router {
 
 impl Router {
     pub fn new(process: &Arc<Process>) -> Self {
-        let reflection = reflection(process.args.is_byzantine());
+        let services = health::SERVICES.iter().chain(process.args.is_byzantine().then_some(&health::BYZANTINE_SERVICE));
+        let reflection = reflection(&services.map(|(name, _)| *name).collect::<Vec<_>>());
         let process = || Arc::clone(process);
+        let backend = || Backend::Replica(process());
         let streams = Arc::new(ClientService::new(process()));
         let most = limits::FRAME_BYTES_MAX;
         Router {
             process: process(),
-            http: HttpApi { process: process() },
-            watches: MachineService { process: process() },
+            http: HttpApi { backend: backend() },
+            watches: MachineService { backend: backend() },
             client: ClientServer::from_arc(Arc::clone(&streams)).max_decoding_message_size(most),
-            key_value: KeyValueServer::new(KeyValueService { process: process() }).max_decoding_message_size(most),
-            machine: MachineServer::new(MachineService { process: process() }).max_decoding_message_size(most),
+            key_value: KeyValueServer::new(KeyValueService { backend: backend() }).max_decoding_message_size(most),
+            machine: MachineServer::new(MachineService { backend: backend() }).max_decoding_message_size(most),
             frames: ByzantineService { process: process() },
             byzantine: ByzantineServer::new(ByzantineService { process: process() }),
             admin: AdminServer::new(AdminService { process: process() }),
@@ -216,7 +218,7 @@ impl Router {
 }
 
 /// Returns both versions of server reflection. Many clients, including Python's, know only `v1alpha`.
-fn reflection(is_byzantine: bool) -> Routes {
+pub(crate) fn reflection(services: &[&str]) -> Routes {
     let builder = || {
         let builder = tonic_reflection::server::Builder::configure()
             .include_reflection_service(false)
@@ -224,8 +226,7 @@ fn reflection(is_byzantine: bool) -> Routes {
             .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
             .register_encoded_file_descriptor_set(tonic_reflection::pb::v1::FILE_DESCRIPTOR_SET)
             .register_encoded_file_descriptor_set(tonic_reflection::pb::v1alpha::FILE_DESCRIPTOR_SET);
-        let services = health::SERVICES.into_iter().chain(is_byzantine.then_some(health::BYZANTINE_SERVICE));
-        services.fold(builder, |builder, (name, _)| builder.with_service_name(name))
+        services.iter().fold(builder, |builder, name| builder.with_service_name(*name))
     };
     let valid = "the generated descriptors are valid";
     Routes::new(builder().build_v1().expect(valid)).add_service(builder().build_v1alpha().expect(valid)).prepare()

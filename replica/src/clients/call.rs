@@ -123,6 +123,7 @@ impl From<CallError> for Status {
                         Status::resource_exhausted(failure.to_string())
                     }
                     FailureCode::KeyReused => Status::already_exists(failure.to_string()),
+                    FailureCode::NotAuthorized => Status::permission_denied(failure.to_string()),
                     _ => Status::internal(failure.to_string()),
                 };
                 status.metadata_mut().insert(FAILURE, MetadataValue::from_static(failure.code.name()));

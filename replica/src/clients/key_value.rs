@@ -1,21 +1,19 @@
 //! The key-value state machine as plain unary gRPC calls. These writes use no session, so a retried write may be
 //! executed more than once unless it has an idempotency key.
 
-use std::sync::Arc;
-
 use bytes::Bytes;
+use lockstep_types::Genesis;
 use lockstep_types::kv::{KvReply, KvRequest};
 use lockstep_wire::v1;
 use tonic::metadata::MetadataMap;
 use tonic::{Request, Response, Status};
 
-use crate::clients::call::Call;
-use crate::clients::{self, idempotency, unary};
-use crate::process::Process;
+use crate::clients::backend::{Backend, Context};
+use crate::clients::{idempotency, unary};
 
 /// The implementation of `lockstep.v1.KeyValue`.
 pub(crate) struct KeyValueService {
-    pub process: Arc<Process>,
+    pub backend: Backend,
 }
 
 impl KeyValueService {
@@ -25,7 +23,7 @@ impl KeyValueService {
     }
 
     async fn answer(&self, metadata: &MetadataMap, request: KvRequest, id: Option<&str>) -> Result<KvReply, Status> {
-        if clients::accepting(&self.process)?.wasm.is_some() {
+        if self.backend.accepting(None).map_err(unary::status)?.machine == Genesis::WASM {
             return Err(Status::failed_precondition(
                 "this service runs a WebAssembly state machine, not the key-value store; call lockstep.v1.Machine",
             ));
@@ -36,7 +34,7 @@ impl KeyValueService {
         drop(request);
         let key = if reads { None } else { idempotency::key(metadata.as_ref())? };
         let has_key = key.is_some();
-        let call = Call { process: &self.process, timeout: unary::timeout(metadata.as_ref()), request_id: id };
+        let call = Context { backend: &self.backend, timeout: unary::timeout(metadata.as_ref()), request_id: id };
         let reply = if reads { call.read(body).await? } else { call.write(key, body).await? };
         match KvReply::decode(reply) {
             Ok(KvReply::Invalid) => Err(Status::invalid_argument("the state machine rejected the request as invalid")),

@@ -1,7 +1,6 @@
 //! The `Machine` gRPC service: unary calls and event streams for any state machine.
 
 use std::pin::Pin;
-use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::{Stream, StreamExt};
@@ -13,15 +12,15 @@ use tonic::codegen::http;
 use tonic::metadata::MetadataMap;
 use tonic::{Request, Response, Status};
 
-use crate::clients::call::{Call, CallError};
-use crate::clients::watch::{Batch, Watch, WatchError};
-use crate::clients::{self, framing, idempotency, unary};
+use crate::clients::backend::{Backend, Context};
+use crate::clients::call::CallError;
+use crate::clients::watch::{Batch, WatchError};
+use crate::clients::{framing, idempotency, unary};
 use crate::messages::Messages;
-use crate::process::Process;
 
 /// The implementation of `lockstep.v1.Machine`.
 pub(crate) struct MachineService {
-    pub process: Arc<Process>,
+    pub backend: Backend,
 }
 
 impl MachineService {
@@ -35,13 +34,13 @@ impl MachineService {
         started.await.map_or_else(Status::into_http, |batches| framing::response(batches.into_inner()))
     }
 
-    fn context<'a>(&'a self, metadata: &'a MetadataMap) -> Call<'a> {
+    fn context<'a>(&'a self, metadata: &'a MetadataMap) -> Context<'a> {
         let headers = metadata.as_ref();
-        Call { process: &self.process, timeout: unary::timeout(headers), request_id: unary::request_id(headers) }
+        Context { backend: &self.backend, timeout: unary::timeout(headers), request_id: unary::request_id(headers) }
     }
 }
 
-fn respond(call: &Call<'_>, result: Result<Bytes, CallError>) -> Result<Response<v1::MachineResponse>, Status> {
+fn respond(call: &Context<'_>, result: Result<Bytes, CallError>) -> Result<Response<v1::MachineResponse>, Status> {
     let result = match result {
         Ok(reply) => machine_response::Result::Reply(reply),
         Err(CallError::Failed(failure)) => machine_response::Result::Failure(failure.into()),
@@ -73,9 +72,9 @@ impl v1::machine_server::Machine for MachineService {
 
     async fn watch(&self, request: Request<v1::WatchRequest>) -> Result<Response<Self::WatchStream>, Status> {
         let v1::WatchRequest { after, topic_prefix, service_id: service } = request.into_inner();
-        clients::check_accepting(&self.process, service_id("service_id", &service)?).map_err(unary::status)?;
+        self.backend.accepting(service_id("service_id", &service)?).map_err(unary::status)?;
         drop(service);
-        let batches = Watch::start(&self.process, after, topic_prefix).await?.into_stream();
+        let batches = self.backend.watch(after, topic_prefix).await?;
         Ok(Response::new(Box::pin(batches.map(|batch| {
             let Batch { events, position } = batch?;
             Ok(v1::WatchResponse { events: events.into_iter().map(Into::into).collect(), position })

@@ -4,11 +4,13 @@
 //! Each request is validated, given a deadline and queued for the core thread. The response or refusal is returned
 //! under the id that the client chose.
 
+mod backend;
 mod byzantine;
 mod call;
 mod call_timeout;
 mod failures;
 mod framing;
+pub(crate) mod gateway;
 mod http_api;
 mod idempotency;
 mod key_value;
@@ -35,6 +37,7 @@ use tonic::codegen::http;
 use tonic::metadata::MetadataMap;
 use tonic::{Request, Response, Status, Streaming};
 
+pub(crate) use backend::Backend;
 pub(crate) use byzantine::{ByzantineService, FrameVerifier, UNSIGNED_ADMIN_CALL, UNSIGNED_REQUEST};
 pub(crate) use call_timeout::CallTimeout;
 pub(crate) use http_api::HttpApi;

@@ -32,7 +32,7 @@ const OUTAGE_MAX: Duration = Duration::from_secs(3);
 /// The shortest interval between two batches that only move the position past events that did not match.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 /// The longest interval between two batches. Proxies close streams that are silent for longer.
-const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(10);
+pub(super) const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The next part of a stream. It may have no events.
 #[derive(Debug, PartialEq, Eq)]
@@ -78,9 +78,6 @@ pub(super) struct Watch {
 impl Watch {
     /// Starts a watch after the given event. `None` starts after everything that is committed now.
     pub async fn start(process: &Arc<Process>, after: Option<u64>, prefix: String) -> Result<Watch, WatchError> {
-        if prefix.len() > Transaction::TOPIC_BYTES_MAX || !prefix.bytes().all(|byte| byte.is_ascii_graphic()) {
-            return Err(WatchError::InvalidPrefix);
-        }
         let core = clients::check_accepting(process, None).map_err(WatchError::Refused)?.core.clone();
         let _permit = Arc::clone(&process.watchers).try_acquire_owned().map_err(|_| WatchError::TooManyWatchers)?;
         process.metrics.machine.watchers.inc();

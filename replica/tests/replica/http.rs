@@ -43,7 +43,10 @@ impl Response {
 
 /// Sends a request such as `GET /v1/status`, with exactly these headers apart from `Host`.
 pub async fn send(replica: &Replica, request: &str, headers: &[&str], body: &[u8]) -> Response {
-    let address = replica.client_address();
+    send_to(&replica.client_address(), request, headers, body).await
+}
+
+pub async fn send_to(address: &str, request: &str, headers: &[&str], body: &[u8]) -> Response {
     let headers: String = headers.iter().map(|header| format!("{header}\r\n")).collect();
     let head = format!("{request} HTTP/1.1\r\nHost: {address}\r\n{headers}\r\n");
     let mut stream = BufReader::new(TcpStream::connect(address).await.expect("the replica is up"));

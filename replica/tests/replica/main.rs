@@ -11,6 +11,7 @@
 //! | [`members`] | Adding, replacing and removing members under write load |
 //! | [`peers`] | Admission of peer streams and handling of bad peer messages |
 //! | [`byzantine`] | Signed frames, receipts, keys and membership in the Byzantine model |
+//! | [`gateway`] | Unsigned calls to a Byzantine service through a gateway |
 //! | [`attacks`] | Clients and peers that try to exhaust memory, connections or CPU time |
 //! | [`limits`] | Oversized, excessive and malformed input |
 //! | [`observability`] | Request ids in logs, and the metrics port |
@@ -43,6 +44,7 @@ mod data_loss;
 mod divergence;
 mod events;
 mod format_v2;
+mod gateway;
 mod grpc;
 mod http;
 mod http2;

@@ -28,6 +28,7 @@ const LAYERS: &[(&str, &[&str])] = &[
         "lockstep-replica",
         &[
             "lockstep-bft",
+            "lockstep-client",
             "lockstep-consensus",
             "lockstep-engine",
             "lockstep-faulty",

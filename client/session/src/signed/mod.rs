@@ -51,6 +51,11 @@ use self::pace::Pace;
 use self::receipts::Postponed;
 use crate::{Action, Input, Micros, Options, Outcome, Rejection, Session, Target, Ticket, UnknownReason};
 
+/// The default of [`SignedOptions::frame_bytes`].
+const FRAME_BYTES_TARGET: usize = 256 << 10;
+/// The default of [`SignedOptions::slow`].
+const SLOW: Micros = 100_000;
+
 /// Identifies one transmission of a frame. Unique within a session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct FrameNumber(pub u64);
@@ -73,7 +78,13 @@ pub struct SignedOptions {
 impl SignedOptions {
     /// Returns the default options.
     pub fn new(session: Options, secret: [u8; 32]) -> Self {
-        SignedOptions { session, secret, frame_requests_max: FRAME_REQUESTS_MAX, frame_bytes: 256 << 10, slow: 100_000 }
+        SignedOptions {
+            session,
+            secret,
+            frame_requests_max: FRAME_REQUESTS_MAX,
+            frame_bytes: FRAME_BYTES_TARGET,
+            slow: SLOW,
+        }
     }
 }
 

@@ -56,6 +56,10 @@ impl SignedSession {
                 self.lose_session();
                 refused(RefusalKind::Unavailable)
             }
+            // The block had too many repeated replies. A faulty leader could arrange that for every attempt.
+            (Subject::Sequence(_), _) if matches!(outcome, LogOutcome::OverWindow { .. }) => {
+                refused(RefusalKind::Unavailable)
+            }
             (Subject::Open, Some(FailureCode::NotAuthorized)) => {
                 self.reject_unsent_writes();
                 refused(RefusalKind::Unavailable)

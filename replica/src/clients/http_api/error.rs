@@ -77,6 +77,7 @@ impl From<Failure> for ApiError {
     fn from(Failure { code, detail }: Failure) -> Self {
         let status = match code {
             FailureCode::Rejected => StatusCode::UNPROCESSABLE_ENTITY,
+            FailureCode::NotAuthorized => StatusCode::FORBIDDEN,
             FailureCode::KeyReused => StatusCode::CONFLICT,
             FailureCode::QuotaExceeded | FailureCode::DiskFull => StatusCode::INSUFFICIENT_STORAGE,
             FailureCode::Busy | FailureCode::NoCode => StatusCode::SERVICE_UNAVAILABLE,

@@ -1,11 +1,10 @@
-//! `GET /v1/events`, which sends a [`Watch`] as server-sent events.
+//! `GET /v1/events`, which sends a watch as server-sent events.
 //!
 //! The data of an event is a JSON object on one line. The format itself could not carry a payload unchanged, because it
 //! normalizes line ends and must be UTF-8. The topic is not the event's type, because `EventSource` cannot subscribe to
 //! all types and gives some of them a meaning.
 
 use std::convert::Infallible;
-use std::sync::Arc;
 
 use axum::http::header::CONTENT_TYPE;
 use axum::http::request::Parts;
@@ -17,13 +16,13 @@ use tonic::body::Body;
 
 use super::error::ApiError;
 use super::insert_bytes;
-use crate::clients::watch::{Batch, Watch, WatchError};
-use crate::process::Process;
+use crate::clients::Backend;
+use crate::clients::watch::{Batch, WatchError};
 
-pub(super) async fn serve(process: &Arc<Process>, request: &Parts) -> Result<Response<Body>, ApiError> {
+pub(super) async fn serve(backend: &Backend, request: &Parts) -> Result<Response<Body>, ApiError> {
     let (after, prefix) = parameters(request)?;
     let mut last_id = None;
-    let batches = Watch::start(process, after, prefix).await?.into_stream();
+    let batches = backend.watch(after, prefix).await?;
     let text = batches.map(move |batch| Ok::<_, Infallible>(encode(batch, &mut last_id)));
     let mut response = Response::new(Body::new(axum::body::Body::from_stream(text)));
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("text/event-stream"));

@@ -5,20 +5,20 @@ mod error;
 mod events;
 mod origin;
 
-use std::sync::Arc;
-
 use axum::http::header::{ALLOW, CACHE_CONTROL, CONTENT_LENGTH, CONTENT_TYPE, X_CONTENT_TYPE_OPTIONS};
 use axum::http::request::Parts;
 use axum::http::{HeaderValue, Method, Request, Response, StatusCode, Version};
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use bytes::Bytes;
 use lockstep_machine::KeyValue;
+use lockstep_types::MachineStatus;
 use lockstep_types::kv::KvRequest;
 use serde_json::{Value, json};
 use tonic::body::Body;
 
 use crate::budget::Account;
-use crate::clients::call::Call;
+use crate::clients::backend::{Backend, Context};
+use crate::clients::gateway::Gateway;
 use crate::clients::{self, idempotency, unary};
 use crate::health;
 use crate::process::Process;
@@ -43,7 +43,7 @@ const ROUTES: [(Method, &str, Route); 4] = [
 
 /// The server of all requests on the client port that are not gRPC calls.
 pub(crate) struct HttpApi {
-    pub process: Arc<Process>,
+    pub backend: Backend,
 }
 
 impl HttpApi {
@@ -99,12 +99,15 @@ impl HttpApi {
             return Ok(response);
         }
         match route {
-            Route::Call | Route::Query | Route::Events if self.process.args.is_byzantine() => {
+            Route::Call | Route::Query | Route::Events if self.backend.needs_signatures() => {
                 Err(ApiError::new(StatusCode::FORBIDDEN, "signature_required", clients::UNSIGNED_REQUEST))
             }
             Route::Call | Route::Query => self.execute(route, request, body, account).await,
-            Route::Events => events::serve(&self.process, request).await,
-            Route::Status => self.status(),
+            Route::Events => events::serve(&self.backend, request).await,
+            Route::Status => match &self.backend {
+                Backend::Replica(process) => Self::status(process),
+                Backend::Gateway(gateway) => Ok(Self::gateway_status(gateway).await),
+            },
         }
     }
 
@@ -116,15 +119,14 @@ impl HttpApi {
         account: &Account,
     ) -> Result<Response<Body>, ApiError> {
         let (body, _charge) = body::read(&request.headers, body, account).await?;
-        let running = clients::check_accepting(&self.process, None)?;
-        if running.genesis.machine == KeyValue::NAME && KvRequest::decode(body.clone()).is_err() {
+        if self.backend.accepting(None)?.machine == KeyValue::NAME && KvRequest::decode(body.clone()).is_err() {
             return Err(ApiError::invalid(
                 "this service runs the built-in key-value store, whose requests are binary; \
                  use `lockstep put` and `lockstep get`, or the gRPC service lockstep.v1.KeyValue",
             ));
         }
         let request_id = unary::request_id(&request.headers);
-        let call = Call { process: &self.process, timeout: clients::timeout_of(0), request_id };
+        let call = Context { backend: &self.backend, timeout: clients::timeout_of(0), request_id };
         let reply = if route == Route::Query {
             call.read(body).await.map_err(ApiError::of_query)?
         } else {
@@ -136,26 +138,15 @@ impl HttpApi {
     }
 
     /// Describes this replica from its last published state, without asking the leader.
-    fn status(&self) -> Result<Response<Body>, ApiError> {
-        let running = clients::check_accepting(&self.process, None)?;
+    fn status(process: &Process) -> Result<Response<Body>, ApiError> {
+        let running = clients::check_accepting(process, None)?;
         let status = running.core.status.borrow().clone();
-        let machine = running.core.view().map(|view| view.status().clone());
-        let machine = machine.map(|machine| {
-            json!({
-                "feature_level": machine.feature_level.get(),
-                "version": machine.deployment.version,
-                "sha256": machine.deployment.active.map(|code| code.id.to_string()),
-                "last_event": machine.last_event,
-                "compacted_event": machine.compacted_event,
-                "timers": machine.timers,
-                "idempotency_keys": machine.idempotency_keys,
-            })
-        });
+        let machine = running.core.view().map(|view| machine_json(view.status()));
         let status = json!({
             "service": running.genesis.service.to_string(),
             "replica": status.slot.to_string(),
             "leader": status.leader.map(|leader| leader.to_string()),
-            "ready": health::is_ready(&self.process),
+            "ready": health::is_ready(process),
             "not_ready": status.not_ready,
             "applied": status.applied.get(),
             "state_machine": running.genesis.machine,
@@ -163,6 +154,32 @@ impl HttpApi {
         });
         Ok(json_response(StatusCode::OK, &status))
     }
+
+    /// Describes the service from a verified read. The fields that describe one replica are absent.
+    async fn gateway_status(gateway: &Gateway) -> Response<Body> {
+        let (genesis, machine) = (gateway.genesis(), gateway.machine_status().await);
+        let status = json!({
+            "service": genesis.service.to_string(),
+            "ready": machine.is_ok(),
+            "not_ready": machine.as_ref().err(),
+            "state_machine": genesis.machine,
+            "machine": machine.as_ref().ok().map(machine_json),
+            "invalid_receipts": gateway.invalid_receipts(),
+        });
+        json_response(StatusCode::OK, &status)
+    }
+}
+
+fn machine_json(machine: &MachineStatus) -> Value {
+    json!({
+        "feature_level": machine.feature_level.get(),
+        "version": machine.deployment.version,
+        "sha256": machine.deployment.active.map(|code| code.id.to_string()),
+        "last_event": machine.last_event,
+        "compacted_event": machine.compacted_event,
+        "timers": machine.timers,
+        "idempotency_keys": machine.idempotency_keys,
+    })
 }
 
 fn wrong_route(status: StatusCode, code: &'static str, problem: &str) -> ApiError {

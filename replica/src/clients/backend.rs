@@ -1,0 +1,81 @@
+//! What the unary gRPC services and the HTTP API pass their requests to: this replica, or a gateway's client.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::StreamExt;
+use futures::stream::BoxStream;
+use lockstep_machine::Transaction;
+use lockstep_types::{Genesis, ServiceId};
+use lockstep_wire::Refusal;
+
+use super::call::{Call, CallError};
+use super::gateway::Gateway;
+use super::watch::{Batch, Watch, WatchError};
+use crate::process::Process;
+
+/// The executor of requests that have no session.
+#[derive(Clone)]
+pub(crate) enum Backend {
+    Replica(Arc<Process>),
+    Gateway(Arc<Gateway>),
+}
+
+impl Backend {
+    /// Checks that requests are accepted and, if `requested` is given, that they go to that service.
+    pub(super) fn accepting(&self, requested: Option<ServiceId>) -> Result<&Genesis, Refusal> {
+        match self {
+            Backend::Replica(process) => super::check_accepting(process, requested).map(|running| &running.genesis),
+            Backend::Gateway(gateway) => gateway.accepting(requested),
+        }
+    }
+
+    /// Returns true if unsigned requests are refused.
+    pub(super) fn needs_signatures(&self) -> bool {
+        matches!(self, Backend::Replica(process) if process.args.is_byzantine())
+    }
+
+    /// Starts a stream of events. Its first batch is empty, and its last item is an error.
+    pub(super) async fn watch(
+        &self,
+        after: Option<u64>,
+        prefix: String,
+    ) -> Result<BoxStream<'static, Result<Batch, WatchError>>, WatchError> {
+        if prefix.len() > Transaction::TOPIC_BYTES_MAX || !prefix.bytes().all(|byte| byte.is_ascii_graphic()) {
+            return Err(WatchError::InvalidPrefix);
+        }
+        match self {
+            Backend::Replica(process) => Ok(Watch::start(process, after, prefix).await?.into_stream().boxed()),
+            Backend::Gateway(gateway) => Box::pin(gateway.watch(after, prefix)).await,
+        }
+    }
+}
+
+/// The context of one call.
+pub(super) struct Context<'a> {
+    pub backend: &'a Backend,
+    pub timeout: Duration,
+    pub request_id: Option<&'a str>,
+}
+
+// The boxes keep the gateway's state out of the future of every call to a replica.
+impl Context<'_> {
+    /// Answers a linearizable query.
+    pub async fn read(&self, body: Bytes) -> Result<Bytes, CallError> {
+        let Context { backend, timeout, request_id } = *self;
+        match backend {
+            Backend::Replica(process) => Call { process, timeout, request_id }.read(body).await,
+            Backend::Gateway(gateway) => Box::pin(gateway.read(body, timeout)).await,
+        }
+    }
+
+    /// Executes a request, at most once for the idempotency key if there is one.
+    pub async fn write(&self, key: Option<Bytes>, body: Bytes) -> Result<Bytes, CallError> {
+        let Context { backend, timeout, request_id } = *self;
+        match backend {
+            Backend::Replica(process) => Call { process, timeout, request_id }.write(key, body).await,
+            Backend::Gateway(gateway) => Box::pin(gateway.write(key, body, timeout)).await,
+        }
+    }
+}

@@ -1,0 +1,122 @@
+//! Tests of the gateway, and of the client library behind it, in front of four real Byzantine replicas.
+
+use lockstep_client::{Activation, Client, ClientOptions, Credentials};
+use lockstep_proof::{AdminPin, SecretKey, Signer};
+use lockstep_replica::Gateway;
+use lockstep_types::{CodeLimits, Genesis};
+use lockstep_wasm::Module;
+use lockstep_wire::v1::client_client::ClientClient;
+use lockstep_wire::v1::key_value_client::KeyValueClient;
+use lockstep_wire::v1::machine_client::MachineClient;
+use lockstep_wire::{convert, v1};
+use serde_json::json;
+use tokio::net::TcpListener;
+use tokio::sync::oneshot;
+use tokio::task::JoinHandle;
+use tonic::Code;
+use tonic::transport::{Channel, Endpoint};
+use tonic_health::pb::health_check_response::ServingStatus;
+use tonic_health::pb::{HealthCheckRequest, health_client::HealthClient};
+
+use crate::http::send_to;
+use crate::probe::{request, text};
+use crate::service::{Replica, Service, TIMEOUT, eventually, with_key};
+use crate::signing::{self, admin_key};
+
+fn client(service: &Service, key: SecretKey) -> Client {
+    let options = ClientOptions::new(service.replicas.iter().map(Replica::client_address)).with_timeout(TIMEOUT);
+    Client::connect_signed(options, Credentials::new(service.genesis.clone().expect("a genesis"), key))
+        .expect("a client")
+}
+
+/// A gateway that stops when `stop` is dropped.
+struct Running {
+    address: String,
+    channel: Channel,
+    stop: oneshot::Sender<()>,
+    task: JoinHandle<Result<(), tonic::transport::Error>>,
+}
+
+async fn start(client: Client) -> Running {
+    let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
+    let (address, (stop, stopped)) = (listener.local_addr().expect("an address").to_string(), oneshot::channel());
+    let task = tokio::spawn(Gateway::new(client).expect("the client signs").serve(listener, stopped));
+    let channel = Endpoint::from_shared(format!("http://{address}")).expect("an address").connect_lazy();
+    Running { address, channel, stop, task }
+}
+
+async fn reports(gateway: &Running, wanted: ServingStatus) {
+    eventually("the gateway reports its health", || async {
+        let response = HealthClient::new(gateway.channel.clone()).check(HealthCheckRequest::default()).await;
+        (response.expect("the gateway is up").into_inner().status() == wanted).then_some(())
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn key_value_calls_work_once_the_key_is_authorized() {
+    let mut service = signing::bootstrapped(|_| {}).await;
+    let key = SecretKey::from_seed([2; 32]);
+    let admin = client(&service, admin_key()).signed_admin().expect("the client signs");
+    admin.client_keys().await.expect("the service is up");
+    let gateway = start(client(&service, key.clone())).await;
+    let mut kv = KeyValueClient::new(gateway.channel.clone());
+    let put = || v1::PutRequest { key: "colour".into(), value: "blue".into() };
+    assert_eq!(kv.put(put()).await.expect_err("the key is unknown").code(), Code::PermissionDenied);
+    reports(&gateway, ServingStatus::NotServing).await;
+
+    admin.add_client_key(key.public_key()).await.expect("the service is up");
+    reports(&gateway, ServingStatus::Serving).await;
+    for _ in 0..2 {
+        assert_eq!(kv.put(with_key(put(), "once")).await.expect("a receipt").into_inner().version, 1);
+    }
+    service.replicas[3].kill();
+    assert_eq!(kv.put(put()).await.expect("a receipt").into_inner().version, 2);
+
+    let mut sessions = ClientClient::new(gateway.channel.clone());
+    let located = sessions.locate(v1::LocateRequest {}).await.expect("the gateway is up").into_inner();
+    assert_eq!(convert::service_id("id", &located.service_id), Ok(Some(admin.genesis().service)));
+    let open = v1::request::Operation::OpenSession(v1::OpenSession { nonce: vec![0; 16].into() });
+    let refused = sessions.call(v1::Request { operation: Some(open), ..Default::default() }).await;
+    assert_eq!(refused.expect_err("there are no sessions").code(), Code::Unimplemented);
+}
+
+#[tokio::test]
+async fn deployed_machine_is_called_and_watched() {
+    let mut service = Service::stopped(4);
+    service.replicas.iter_mut().for_each(signing::start);
+    let wasm = |genesis: &Genesis| Genesis { machine: Genesis::WASM.to_owned(), ..genesis.clone() };
+    service.bootstrap_with(|genesis| *genesis = AdminPin::seal(wasm(genesis), &admin_key().public_key())).await;
+    let client = client(&service, admin_key());
+    let admin = client.signed_admin().expect("the client signs");
+    let module = Module::from_file(&lockstep_guests::probe(1)).expect("a valid component");
+    admin.upload_code(module.id(), module.packed()).await.expect("the service is up");
+    eventually("the code is active", || async {
+        let activation = admin.activate_code(module.id(), CodeLimits::default()).await.expect("the service is up");
+        (activation == Activation::Active).then_some(())
+    })
+    .await;
+
+    let gateway = start(client).await;
+    let mut machine = MachineClient::new(gateway.channel.clone());
+    let mut events = machine.watch(v1::WatchRequest::default()).await.expect("a watch").into_inner();
+    assert_eq!(text(machine.call(request("increment")).await.expect("a receipt")), "1");
+    let emit = send_to(&gateway.address, "POST /v1/call", &["Content-Length: 10"], b"emit a one").await;
+    assert_eq!(emit.status, 200);
+    assert_eq!(send_to(&gateway.address, "POST /v1/query", &["Content-Length: 5"], b"count").await.json().await, 1);
+    let status = send_to(&gateway.address, "GET /v1/status", &[], b"").await.json().await;
+    assert_eq!([&status["machine"]["last_event"], &status["invalid_receipts"]], [&json!(1), &json!({})]);
+    assert_eq!(send_to(&gateway.address, "GET /v1/events?after=2", &[], b"").await.error().await, "400 unknown_event");
+    let foreign = send_to(&gateway.address, "GET /v1/status", &["Origin: http://site.example"], b"").await;
+    assert_eq!(foreign.error().await, "403 forbidden_origin");
+
+    let event = loop {
+        if let Some(event) = events.message().await.expect("no error").expect("a batch").events.pop() {
+            break event;
+        }
+    };
+    assert_eq!((event.sequence, &event.payload[..]), (1, &b"one"[..]));
+    drop(gateway.stop);
+    assert_eq!(events.message().await.expect_err("the stream ends").code(), Code::Unavailable);
+    gateway.task.await.expect("no panic").expect("a clean shutdown");
+}
