@@ -4,6 +4,7 @@
 //! observed, so deletions carry the UID of the observed object as a precondition, and membership changes carry the
 //! observed epoch.
 
+mod identity;
 mod objects;
 mod restored;
 
@@ -18,6 +19,7 @@ use kube::api::{Api, DeleteParams, DynamicObject, ListParams, Patch, PatchParams
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
+use crate::admin::Admin;
 use crate::admission::{self, Verdict};
 use crate::context::Context;
 use crate::decide::{Action, Removal, ReplaceReason};
@@ -81,6 +83,9 @@ impl Executor<'_> {
                 }
             }
             Action::CreateToken => self.create_token().await?,
+            Action::CreateAdminKey => self.create_admin_key().await?,
+            Action::StoreAdminKey { genesis } => self.store_admin_key(genesis).await?,
+            Action::RecordIdentities { claims } => self.record_identities(claims).await?,
             Action::Apply(drifted) => {
                 let objects = desired.iter().filter(|object| drifted.iter().any(|(key, _)| *key == object.key()));
                 self.apply_objects(objects.collect(), state).await?;
@@ -97,8 +102,8 @@ impl Executor<'_> {
                 }
             }
             Action::ChangeMembers { leader, change, epoch, .. } => {
-                if let Some(address) = addresses.get(leader) {
-                    replicas::change_members(address, token, *change, *epoch).await.map_err(Error::Replica)?;
+                if let Some(admin) = Admin::new(self.service, self.observed, *leader) {
+                    admin.change_members(*change, *epoch).await?;
                 }
             }
             Action::Join { ordinal, slot, genesis, .. } => {
@@ -152,12 +157,16 @@ impl Executor<'_> {
 
     async fn create_token(&self) -> Result<(), Error> {
         let token: String = rand::random::<[u8; 32]>().iter().map(|byte| format!("{byte:02x}")).collect();
+        self.create_secret(&build::token_secret(self.service, &token)).await
+    }
+
+    async fn create_secret(&self, secret: &Secret) -> Result<(), Error> {
         let api: Api<Secret> = Api::namespaced(self.context.client.clone(), &self.service.namespace);
         let parameters = PostParams { field_manager: Some(MANAGER.to_owned()), ..Default::default() };
         self.context.metrics.count_write(Kind::Secret);
-        match api.create(&parameters, &build::token_secret(self.service, &token)).await {
+        match api.create(&parameters, secret).await {
             Ok(_) => Ok(()),
-            // Another operator created it first. The next reconcile reads that token.
+            // Another operator created it first. The next reconcile reads that one.
             Err(kube::Error::Api(error)) if error.code == 409 => Ok(()),
             Err(error) => Err(Error::kube("failed to create the Secret")(error)),
         }
@@ -238,7 +247,7 @@ impl Executor<'_> {
         verify_uid(&format!("pod {name}"), pod.map(|pod| &pod.metadata), uid)?;
         let still_applies = match why {
             ReplaceReason::Stranded(cause) => pod.is_some_and(|pod| cause.matches(pod)),
-            ReplaceReason::Removed | ReplaceReason::Interrupted { .. } => true,
+            ReplaceReason::Removed | ReplaceReason::Emptied | ReplaceReason::Interrupted { .. } => true,
         };
         if still_applies { Ok(()) } else { Err(Error::Changed(format!("pod {name} has moved or become ready"))) }
     }

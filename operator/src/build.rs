@@ -2,6 +2,7 @@
 //!
 //! A service has a ServiceAccount, two Services, a PodDisruptionBudget and a StatefulSet, plus a Secret that is
 //! created once. All are named after the resource and owned by it. The StatefulSet creates the pods and volume claims.
+//! A Byzantine service also has a Secret for its admin key, which no pod mounts.
 //!
 //! Changing the pod template restarts the replicas of every service when the operator is upgraded. A test pins the
 //! hashes of the objects, so that this cannot happen by accident.
@@ -19,10 +20,11 @@ use k8s_openapi::api::policy::v1::{PodDisruptionBudget, PodDisruptionBudgetSpec}
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use k8s_openapi::{ByteString, Metadata};
+use lockstep_api::resource::ADMIN_KEY_ENTRY;
 use serde::Serialize;
 
 use crate::drift;
-use crate::object::{HASH, Object};
+use crate::object::{HASH, NO_PRUNING, Object};
 use crate::validate::Service;
 
 pub use metadata::{POD_NAME_LABEL, has_labels, selector_text};
@@ -58,6 +60,17 @@ pub fn token_secret(service: &Service, token: &str) -> Secret {
     Secret {
         metadata: meta(service, service.token_name()),
         data: Some(BTreeMap::from([(TOKEN_KEY.to_owned(), ByteString(token.as_bytes().to_vec()))])),
+        type_: Some("Opaque".to_owned()),
+        ..Default::default()
+    }
+}
+
+/// Builds the Secret that holds an admin key. Like a claim, it has no owner at first, and Argo CD must not prune it.
+pub fn admin_key_secret(service: &Service, pem: &str) -> Secret {
+    let annotations = Some(NO_PRUNING.map(|(key, value)| (key.to_owned(), value.to_owned())).into());
+    Secret {
+        metadata: ObjectMeta { owner_references: None, annotations, ..meta(service, service.admin_key_name()) },
+        data: Some(BTreeMap::from([(ADMIN_KEY_ENTRY.to_owned(), ByteString(pem.as_bytes().to_vec()))])),
         type_: Some("Opaque".to_owned()),
         ..Default::default()
     }

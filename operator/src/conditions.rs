@@ -6,6 +6,7 @@
 mod claims;
 mod code;
 mod divergence;
+mod evidence;
 mod health;
 mod operation;
 mod problems;
@@ -26,6 +27,7 @@ use claims::unmarked;
 pub use code::{CODE_ACTIVE, add_code};
 use divergence::diverged;
 pub use divergence::{STATE_DIVERGED, STATE_REBUILT};
+pub use evidence::{REPLICA_FAULTY, add_evidence};
 pub use health::{CORRUPTION_REPAIRED, QUOTA_NOT_APPLIED};
 pub use problems::{Problem, add_problems};
 
@@ -212,7 +214,9 @@ fn conditions(
         Decision::Converged => list.push(PROGRESSING, false, reason, &message),
     }
     // A rollout is expected to wait for a restarting replica. It is degraded only once a pod is overdue.
-    let any_overdue = observed.pods.values().any(|pod| pod.overdue);
+    let straggles = service.recorded.as_ref().is_some_and(|genesis| observed.straggler(genesis).is_some());
+    let is_held_up = straggles && matches!(decision, Decision::Wait(Wait::NoSpareVoter(..)));
+    let any_overdue = is_held_up || observed.pods.values().any(|pod| pod.overdue);
     let stuck = observed.pods.values().any(|pod| pod.stuck.is_some() && pod.replica.is_none());
     let divergence = diverged(service, observed, false);
     match decision {
@@ -274,7 +278,7 @@ fn members(service: &Service, observed: &Observed, genesis: &Genesis) -> Vec<Mem
         .members()
         .map(|(slot, id)| {
             let replica_id = id.to_string();
-            let seen = observed.pod_of(id).map(|ordinal| service.pod_name(ordinal));
+            let seen = observed.pod_of(id).or_else(|| observed.claim_of(id)).map(|ordinal| service.pod_name(ordinal));
             // A member that does not respond keeps its last known pod.
             let before = service.status.members.iter().find(|member| member.replica_id == replica_id);
             let pod = seen.or_else(|| before.and_then(|member| member.pod.clone()));

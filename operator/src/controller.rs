@@ -212,6 +212,9 @@ fn delay_after(action: &Action) -> Duration {
         | Action::GrowVolumes { .. } => SOON,
         Action::Adopt(_)
         | Action::CreateToken
+        | Action::CreateAdminKey
+        | Action::StoreAdminKey { .. }
+        | Action::RecordIdentities { .. }
         | Action::Apply(_)
         | Action::RecordGenesis { .. }
         | Action::SendGenesis { .. }

@@ -34,11 +34,19 @@
 //! - A pod that does not respond is deleted only once it is confirmed down ([`liveness`]).
 //! - Stopping a service changes no membership and deletes no claim.
 //! - An object is adopted only if it has no controller and has this resource's labels.
+//!
+//! A Byzantine service has the same invariants, with these differences:
+//!
+//! - An identity is recorded on its claim before it is used, and the admin key is stored before the genesis is recorded
+//!   ([`identity`]).
+//! - Rollouts and scaling do not wait for one [straggler](Observed::straggler) if a quorum is ready without it.
+//! - No step needs the leader's cooperation, so the leader is restarted or removed without a transfer.
 
 mod bootstrap;
 mod budget;
 mod change;
 mod decision;
+mod identity;
 mod liveness;
 mod members;
 mod ownership;
@@ -59,13 +67,14 @@ use crate::drift;
 use crate::history::History;
 use crate::object::{Kind, Object, ObjectKey};
 use crate::observed::{Observed, Owner, Token};
-use crate::validate::{REPLICAS_MAX, Service};
+use crate::validate::Service;
 
 #[cfg(test)]
 pub use change::Blocker;
 pub use change::{ChangeStep, MemberChange, Purpose};
 pub use decision::{Action, Decision, Removal, ReplaceReason};
 pub use liveness::unreachable_pods;
+pub use ownership::service_to_adopt;
 pub use refusal::Refusal;
 use text::PodReasons;
 pub use wait::Wait;
@@ -147,8 +156,10 @@ fn decide_objects(service: &Service, desired: &[Object], observed: &Observed, hi
 
 /// Decides the next step once the objects are up to date.
 fn decide_pods(service: &Service, observed: &Observed, history: &History, fresh: ServiceId) -> Decision {
-    let decision = foreign_pods(service, observed)
+    let decision = identity::store(service, observed)
+        .or_else(|| foreign_pods(service, observed))
         .or_else(|| service.is_stopped().then(|| stop::next(observed)))
+        .or_else(|| identity::record(observed))
         .or_else(|| {
             let stuck = rollout::stuck(service, observed)?;
             Some(confirm_down(service, observed, history, stuck, Wait::Rolling))
@@ -213,17 +224,34 @@ fn decide_bootstrapped(
     if !unmarked.is_empty() {
         return Some(Decision::Act(Action::MarkVolumes { service: genesis.service, claims: unmarked }));
     }
-    // An administrator must replace a retired replica, but that does not hold up actions on the others.
-    let next = match (converge(service, genesis, observed, history), retired_replicas(observed)) {
-        (next @ Some(Decision::Act(_)), _) | (next, None) => next,
-        (_, Some(refusal)) => Some(Decision::Refuse(refusal)),
-    };
+    let next = converge_or_refuse(service, genesis, observed, history);
     let outages = volumes::outages(service, observed);
     if !outages.is_empty() {
         let underlying = Box::new(next.unwrap_or(Decision::Converged));
         return Some(Decision::Act(Action::RecordOutages { outages, underlying }));
     }
     next
+}
+
+/// Adds the refusals that do not hold up actions on the other replicas. Without the admin key, the membership cannot
+/// change, so no volume is replaced either.
+fn converge_or_refuse(
+    service: &Service,
+    genesis: &Genesis,
+    observed: &Observed,
+    history: &History,
+) -> Option<Decision> {
+    let no_key = identity::missing_key(service, observed, genesis.service);
+    match converge(service, genesis, observed, history) {
+        Some(Decision::Act(Action::ChangeMembers { .. } | Action::ReplaceVolume { .. })) if no_key.is_some() => {
+            no_key.map(Decision::Refuse)
+        }
+        next @ Some(Decision::Act(_)) => next,
+        next => {
+            let refusal = no_key.or_else(|| retired_replicas(observed)).or_else(|| identity::strangers(observed));
+            refusal.map(Decision::Refuse).or(next)
+        }
+    }
 }
 
 /// Refuses replicas of another service, and removed replicas on volumes that the operator may not delete.
@@ -280,7 +308,7 @@ fn remaining_wait(service: &Service, genesis: &Genesis, observed: &Observed) -> 
         let scaling_up = voters < service.replicas && observed.all_are_ready(genesis);
         return Some(if scaling_up { Wait::NewPods(voters, not_ready) } else { Wait::NotReady(not_ready) });
     }
-    let surplus: Vec<(usize, bool)> = (service.replicas..REPLICAS_MAX)
+    let surplus: Vec<(usize, bool)> = (service.replicas..service.ordinals().end)
         .filter(|ordinal| observed.size.is_some_and(|size| *ordinal < size) || observed.pods.contains_key(ordinal))
         .map(|ordinal| (ordinal, observed.pods.get(&ordinal).is_some_and(readiness::is_stuck_terminating)))
         .collect();
@@ -295,7 +323,8 @@ fn remaining_wait(service: &Service, genesis: &Genesis, observed: &Observed) -> 
     (!growing.is_empty()).then_some(Wait::Growing(growing))
 }
 
-/// Returns `decision`, or a `wait` if it would delete a pod that does not respond but is not confirmed down.
+/// Returns `decision`, or a `wait` if it would delete a pod that does not respond but is not confirmed down. A
+/// straggler is exempt, because it could stay connected to its peers for ever.
 fn confirm_down(
     service: &Service,
     observed: &Observed,
@@ -303,10 +332,13 @@ fn confirm_down(
     decision: Decision,
     wait: impl FnOnce(PodReasons) -> Wait,
 ) -> Decision {
+    let may_be_up = |ordinal: usize| {
+        observed.pods[&ordinal].replica.is_none()
+            && !liveness::is_down(service, observed, history, ordinal)
+            && service.recorded.as_ref().and_then(|genesis| observed.straggler(genesis)) != Some(ordinal)
+    };
     match &decision {
-        Decision::Act(Action::ReplacePod { ordinal, .. })
-            if observed.pods[ordinal].replica.is_none() && !liveness::is_down(service, observed, history, *ordinal) =>
-        {
+        Decision::Act(Action::ReplacePod { ordinal, .. }) if may_be_up(*ordinal) => {
             Decision::Wait(wait(vec![(*ordinal, readiness::why_not_ready(service, observed, *ordinal))]))
         }
         Decision::Act(_) | Decision::Wait(_) | Decision::Refuse(_) | Decision::Converged => decision,

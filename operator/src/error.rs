@@ -17,6 +17,9 @@ pub enum Error {
     /// A call to a replica failed.
     #[error(transparent)]
     Replica(AdminError),
+    /// A signed request to a Byzantine service failed.
+    #[error("the signed request failed: {0}")]
+    Signed(String),
     /// An object changed between the observation and the action.
     #[error("{0}")]
     Changed(String),
@@ -33,7 +36,7 @@ impl Error {
     pub fn is_conflict(&self) -> bool {
         match self {
             Error::Kube { source, .. } => matches!(&**source, kube::Error::Api(status) if status.code == 409),
-            Error::Replica(_) => false,
+            Error::Replica(_) | Error::Signed(_) => false,
             Error::Changed(_) => true,
         }
     }

@@ -10,7 +10,9 @@ use lockstep_client::AdminClient;
 use lockstep_types::NotReadyCode;
 
 use crate::build::PEER_PORT;
-use crate::observed::{Observed, Token};
+use crate::observed::{Observed, Replica, Token};
+use crate::replicas;
+use crate::validate::Service;
 
 /// Sends the suggestions in the background. A failure is harmless, because DNS catches up.
 pub fn send(observed: &Observed) {
@@ -21,6 +23,25 @@ pub fn send(observed: &Observed) {
         tokio::spawn(async move {
             if let Err(error) = client.suggest_peers(&peers).await {
                 tracing::debug!(%error, "failed to suggest peer addresses");
+            }
+        });
+    }
+}
+
+/// Sends the genesis in the background to the initial voters of a running Byzantine service that report having none.
+/// As an action, it would let a faulty voter displace all others.
+pub fn resend_genesis(service: &Service, observed: &Observed) {
+    let (Some(genesis), Token::Present(token)) = (&service.recorded, &observed.token) else { return };
+    let lacks = |replica: &Replica| {
+        let is_initial = replica.service.is_some() && genesis.voters.contains(&replica.id);
+        observed.byzantine.is_some() && is_initial && replica.not_ready == Some(NotReadyCode::NotBootstrapped)
+    };
+    let targets = observed.replicas().filter(|(_, replica)| lacks(replica));
+    for address in targets.filter_map(|(ordinal, _)| observed.addresses.get(&ordinal)) {
+        let (addresses, token, genesis) = ([address.clone()], token.clone(), genesis.clone());
+        tokio::spawn(async move {
+            if let Err(error) = replicas::send_genesis(&addresses, &token, &genesis).await {
+                tracing::debug!(%error, "failed to send the genesis");
             }
         });
     }

@@ -8,10 +8,12 @@
 //! [`obstacles`], [`report`] and [`apply`] talk to the API server or to replicas. [`code`] delivers WebAssembly code in
 //! the background.
 
+mod admin;
 mod admission;
 mod apply;
 mod args;
 mod build;
+mod byzantine;
 mod client;
 mod code;
 mod conditions;

@@ -64,6 +64,7 @@ pub struct Metrics {
     writes: Family<Label, Counter>,
     leader: Gauge,
     ready: Family<[(&'static str, String); 2], Gauge>,
+    faulty: Family<[(&'static str, String); 2], Gauge>,
 }
 
 impl Default for Metrics {
@@ -80,6 +81,7 @@ impl Default for Metrics {
             writes: Family::default(),
             leader: Gauge::default(),
             ready: Family::default(),
+            faulty: Family::default(),
         }
     }
 }
@@ -100,9 +102,15 @@ impl Metrics {
         self.ready.get_or_create(&resource_labels(namespace, name)).set(i64::from(ready));
     }
 
+    /// Sets the number of members of a Byzantine service against which there is evidence.
+    pub fn set_faulty(&self, namespace: &str, name: &str, members: usize) {
+        self.faulty.get_or_create(&resource_labels(namespace, name)).set(i64::try_from(members).unwrap_or(i64::MAX));
+    }
+
     /// Removes the series of a deleted resource.
     pub fn remove_resource(&self, namespace: &str, name: &str) {
         self.ready.remove(&resource_labels(namespace, name));
+        self.faulty.remove(&resource_labels(namespace, name));
     }
 
     /// Counts a write to the API server.
@@ -132,6 +140,11 @@ impl Metrics {
             "resource_ready",
             "1 if a ReplicatedService was Ready at its last reconcile; exported only by the lease holder",
             self.ready.clone(),
+        );
+        registry.register(
+            "resource_faulty_replicas",
+            "Members of a Byzantine service that have signed conflicting votes; exported only by the lease holder",
+            self.faulty.clone(),
         );
         root
     }
@@ -175,6 +188,7 @@ mod tests {
         let metrics = Metrics::default();
         metrics.count_write(Kind::Pod);
         metrics.set_ready("apps", "kv", true);
+        metrics.set_faulty("apps", "kv", 0);
         metrics.observe_duration(Duration::from_millis(7));
         lockstep_telemetry::assert_matches_golden(&page(&metrics), "operator");
     }

@@ -18,6 +18,8 @@ pub const MANAGER: &str = "lockstep-operator";
 pub const HASH: &str = "lockstep.dev/built-hash";
 /// The claim annotation that names the service whose data the volume holds.
 pub const SERVICE_ID: &str = "lockstep.dev/service-id";
+/// The claim annotation that names the replica on the volume, in a Byzantine service. It is written once.
+pub const REPLICA_ID: &str = "lockstep.dev/replica-id";
 /// The claim annotation that holds the UID of the resource that the claim was created for, and so started empty.
 pub const MADE_FOR: &str = "lockstep.dev/made-for";
 /// The claim annotation that holds an [`Outage`](crate::stranded::Outage).

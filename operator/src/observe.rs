@@ -15,15 +15,16 @@ use kube::api::{Api, ListParams};
 use kube::core::{DeserializeGuard, NamespaceResourceScope};
 use lockstep_api::quantity::Amount;
 use lockstep_api::resource::ReplicatedService;
-use lockstep_types::ServiceId;
+use lockstep_types::{FaultModel, ReplicaId, ServiceId};
 use serde::de::DeserializeOwned;
 
+use crate::byzantine::{self, AdminKey, Epochs};
 use crate::context::Context;
 use crate::error::Error;
-use crate::object::{MADE_FOR, NO_PRUNING, Object, REPLACING, SERVICE_ID, STRANDED, annotation};
+use crate::object::{MADE_FOR, NO_PRUNING, Object, REPLACING, REPLICA_ID, SERVICE_ID, STRANDED, annotation};
 use crate::observed::{Claim, Details, Observed, Owner, Pod, Revision, Token, set_uid};
 use crate::stranded::Outage;
-use crate::validate::{REPLICAS_MAX, Service};
+use crate::validate::Service;
 use crate::{build, replicas};
 
 /// Reads the resource. Returns `None` if it does not exist.
@@ -36,12 +37,23 @@ pub async fn resource(
     api.get_opt(name).await.map_err(Error::kube("failed to read the resource"))
 }
 
-/// Observes everything that belongs to `service`.
-pub async fn observe(context: &Context, service: &Service) -> Result<Observed, Error> {
+/// Observes everything that belongs to `service`. `epochs` holds what earlier observations have verified.
+pub async fn observe(context: &Context, service: &Service, epochs: &mut Epochs) -> Result<Observed, Error> {
+    let mut observed = as_reported(context, service).await?;
+    if service.fault_model == FaultModel::Byzantine {
+        let secret = get::<Secret>(context, service, &service.admin_key_name()).await?;
+        observed.admin_key = AdminKey::read(service, secret.as_deref());
+        byzantine::examine(service, &mut observed, epochs).await;
+    }
+    Ok(observed)
+}
+
+/// Reads the objects, and takes the replicas at their word.
+async fn as_reported(context: &Context, service: &Service) -> Result<Observed, Error> {
     let ((token, objects), labelled, raw_claims) =
         tokio::try_join!(objects(context, service), pods(context, service), claims(context, service))?;
     let lookalikes = lookalikes(service, &labelled);
-    let names = (0..REPLICAS_MAX).map(|ordinal| (service.pod_name(ordinal), ordinal)).collect();
+    let names = service.ordinals().map(|ordinal| (service.pod_name(ordinal), ordinal)).collect();
     let claims: BTreeMap<usize, Claim> =
         raw_claims.iter().map(|(ordinal, claim)| (*ordinal, read_claim(claim))).collect();
 
@@ -87,6 +99,8 @@ pub async fn observe(context: &Context, service: &Service) -> Result<Observed, E
         addresses,
         lookalikes,
         details: Details { pods: own_pods, claims: raw_claims, reports },
+        admin_key: AdminKey::Missing,
+        byzantine: None,
     })
 }
 
@@ -155,7 +169,7 @@ async fn claims(context: &Context, service: &Service) -> Result<BTreeMap<usize, 
     let api: Api<PersistentVolumeClaim> = Api::namespaced(context.client.clone(), &service.namespace);
     let list = ListParams::default().labels(&build::selector_text(&service.name));
     let claims = api.list(&list).await.map_err(Error::kube("failed to list volume claims"))?;
-    let names = (0..REPLICAS_MAX).map(|ordinal| (service.claim_name(ordinal), ordinal)).collect();
+    let names = service.ordinals().map(|ordinal| (service.claim_name(ordinal), ordinal)).collect();
     let mut claims = by_ordinal(claims.items, &names);
     // A claim that was created by hand, to rebind a volume, may lack the labels. The pod uses it anyway.
     for (name, ordinal) in names.iter().filter(|(_, ordinal)| service.is_stopped() || **ordinal < service.replicas) {
@@ -186,6 +200,7 @@ fn read_claim(claim: &PersistentVolumeClaim) -> Claim {
         terminating: metadata.deletion_timestamp.is_some(),
         made_for: annotation(metadata, MADE_FOR).map(str::to_owned),
         service: annotation(metadata, SERVICE_ID).and_then(ServiceId::parse),
+        replica: annotation(metadata, REPLICA_ID).and_then(ReplicaId::parse),
         outage: annotation(metadata, STRANDED).and_then(Outage::read),
         replacing: annotation(metadata, REPLACING).map(str::to_owned),
         vacant: metadata.resource_version.clone().filter(|_| is_vacant(claim)),
@@ -266,7 +281,7 @@ mod tests {
         let id = "09".repeat(16);
         let claim: PersistentVolumeClaim = serde_json::from_value(json!({
             "metadata": {"uid": "claim-2", "deletionTimestamp": "2027-01-15T09:00:00Z", "annotations": {
-                "lockstep.dev/service-id": id, "lockstep.dev/made-for": "resource",
+                "lockstep.dev/service-id": id, "lockstep.dev/made-for": "resource", "lockstep.dev/replica-id": id,
                 "lockstep.dev/stranded": outage, "lockstep.dev/replacing": "uid-2",
             }, "ownerReferences": [{"apiVersion": "apps/v1", "kind": "StatefulSet", "name": "kv", "uid": "set"}]},
             "spec": {"volumeName": "pv-2", "resources": {"requests": {"storage": "2Gi"}}},
@@ -282,6 +297,7 @@ mod tests {
             terminating: true,
             made_for: Some("resource".to_owned()),
             service: ServiceId::parse(&id),
+            replica: ReplicaId::parse(&id),
             outage: Outage::read(outage),
             replacing: Some("uid-2".into()),
             vacant: None,

@@ -15,6 +15,7 @@ use k8s_openapi::jiff::Timestamp;
 use lockstep_api::quantity::Amount;
 use lockstep_types::{Configuration, Deployment, Genesis, NotReadyCode, ReplicaId, ServiceId, View};
 
+use crate::byzantine::{AdminKey, Facts};
 use crate::object::{Kind, Object, ObjectKey, controller};
 use crate::stranded::{Outage, Stranded};
 pub use details::Details;
@@ -51,6 +52,10 @@ pub struct Observed {
     /// The names of other pods that have the replicas' labels. The flag is true if the disruption budget counts the pod
     /// as healthy.
     pub lookalikes: BTreeMap<String, bool>,
+    /// The admin key of a Byzantine service.
+    pub admin_key: AdminKey,
+    /// What is proven about a Byzantine service. `None` in the crash model.
+    pub byzantine: Option<Facts>,
     /// The sources of the fields above.
     pub details: Details,
 }
@@ -195,6 +200,8 @@ pub struct Claim {
     pub made_for: Option<String>,
     /// The service that the claim is marked with, which means that the volume holds that service's data.
     pub service: Option<ServiceId>,
+    /// The identity of the replica on the volume. It is recorded only in a Byzantine service.
+    pub replica: Option<ReplicaId>,
     /// The outage recorded on the claim while its volume is stranded.
     pub outage: Option<Outage>,
     /// The UID of the pod that the operator decided to replace together with this claim. The replacement may have been
@@ -367,8 +374,11 @@ impl Observed {
     }
 
     /// Returns the committed membership with the highest epoch that any replica of the service reports. Falls back to
-    /// the initial voters in `genesis`.
+    /// the initial voters in `genesis`. For a Byzantine service, it returns the certified membership.
     pub fn members(&self, genesis: &Genesis) -> Members {
+        if let Some(members) = self.byzantine.as_ref().and_then(|facts| facts.members.clone()) {
+            return members;
+        }
         self.replicas()
             .filter(|(_, replica)| replica.service == Some(genesis.service))
             .filter_map(|(_, replica)| replica.members.as_ref())
@@ -377,8 +387,11 @@ impl Observed {
             .unwrap_or_else(|| Members { configuration: genesis.configuration(), settled: false })
     }
 
-    /// Returns true if at least one replica of the service reports a membership.
+    /// Returns true if at least one replica of the service reports a membership. A Byzantine service needs f+1 voters.
     pub fn members_are_known(&self, genesis: &Genesis) -> bool {
+        if let Some(facts) = &self.byzantine {
+            return facts.is_confirmed;
+        }
         self.replicas().any(|(_, replica)| replica.service == Some(genesis.service) && replica.members.is_some())
     }
 

@@ -5,30 +5,39 @@
 use std::num::NonZeroU64;
 
 use lockstep_client::Usage;
+use lockstep_types::Genesis;
 
+use crate::admin::Admin;
 use crate::conditions::{Problem, QUOTA_NOT_APPLIED};
-use crate::observed::{Observed, Token};
-use crate::replicas;
+use crate::observed::Observed;
 use crate::validate::Service;
 
-/// Sets the quota if the leader reports a different one. Returns the problem if that fails.
+/// Sets the quota if the service reports a different one. Returns the problem if that fails.
 pub async fn apply(service: &Service, observed: &Observed) -> Option<Problem> {
-    let leader = observed.leader(service.recorded.as_ref()?)?;
-    let usage = observed.details.reports.get(&leader)?.usage;
-    let (Token::Present(token), Some(address)) = (&observed.token, observed.addresses.get(&leader)) else {
-        return None;
-    };
+    let (pod, usage) = reported(service.recorded.as_ref()?, observed)?;
     if explicit_quota(usage) == service.quota {
         return None;
     }
     let cause = if usage.is_none() {
         "the replicas run a release without quotas; upgrade spec.image or remove spec.quota".to_owned()
     } else {
-        let result = replicas::set_quota(address, token.trim(), service.quota).await;
+        let result = Admin::new(service, observed, pod)?.set_quota(service.quota).await;
         let (service, namespace, bytes) = (&service.name, &service.namespace, service.quota);
         result.inspect(|()| tracing::info!(%service, %namespace, ?bytes, "set the quota")).err()?.to_string()
     };
     Some(Problem { reason: QUOTA_NOT_APPLIED, message: format!("spec.quota is not in force: {cause}") })
+}
+
+/// Returns a pod that can take the call, and the usage as the leader reports it. In a Byzantine service, f+1 voters must
+/// agree on it, and a quorum must be ready so that the call does not hold up the reconcile.
+fn reported(genesis: &Genesis, observed: &Observed) -> Option<(usize, Option<Usage>)> {
+    let Some(facts) = &observed.byzantine else {
+        let leader = observed.leader(genesis)?;
+        return Some((leader, observed.details.reports.get(&leader)?.usage));
+    };
+    let has_quorum = observed.ready(genesis) >= observed.members(genesis).configuration.quorum();
+    let (pod, _) = observed.replicas().next().filter(|_| has_quorum)?;
+    Some((pod, Some(facts.usage?)))
 }
 
 fn explicit_quota(usage: Option<Usage>) -> Option<NonZeroU64> {

@@ -5,7 +5,7 @@
 //! 1. **Read** the resource from the API server.
 //! 2. **Validate** it and fill in defaults ([`validate`](mod@crate::validate)).
 //! 3. **Observe** its objects, pods, claims and replicas ([`observe`](mod@crate::observe)). Replicas that are not ready
-//!    get [`introductions`] to the others.
+//!    get [`introductions`] to the others. The reports of a [`byzantine`](crate::byzantine) service are verified.
 //! 4. **Track** the observation in the resource's [`ServiceState`], which yields the
 //!    [`History`](crate::history::History).
 //! 5. **Build** the desired objects, sized for the observed membership ([`build`](mod@crate::build)).
@@ -92,8 +92,10 @@ pub async fn reconcile(context: &Context, target: &Target, state: &mut ServiceSt
     };
 
     // 3. Observe. A pod may have responded during a failed observation, so its misses are not consecutive any more.
-    let observed = observe::observe(context, &service).await.inspect_err(|_| state.reset_failure_detector())?;
+    let observed = observe::observe(context, &service, &mut state.epochs).await;
+    let observed = observed.inspect_err(|_| state.reset_failure_detector())?;
     introductions::send(&observed);
+    introductions::resend_genesis(&service, &observed);
 
     // 4. Track.
     let now = Instant::now();
@@ -125,6 +127,7 @@ pub async fn reconcile(context: &Context, target: &Target, state: &mut ServiceSt
     }
     let Obstacles { mut problems, may_create } =
         find_obstacles(context, &service, &observed, &subject, state, now).await;
+    problems.extend(conditions::add_evidence(&mut status, &service, &observed, &time));
     problems.extend(quota_problem);
     conditions::add_problems(&mut status, &service, &observed, &problems, &time);
     if matches!(&*subject, Decision::Wait(Wait::Stopping(_) | Wait::Stopped)) {
@@ -132,6 +135,9 @@ pub async fn reconcile(context: &Context, target: &Target, state: &mut ServiceSt
         context.metrics.remove_resource(namespace, name);
     } else {
         context.metrics.set_ready(namespace, name, conditions::is_ready(&status));
+        if let Some(facts) = observed.byzantine.as_ref().filter(|facts| facts.is_confirmed) {
+            context.metrics.set_faulty(namespace, name, facts.faulty.len());
+        }
     }
     report::status(context, &resource, status).await?;
 

@@ -2,21 +2,17 @@
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
-use std::num::NonZeroU64;
 use std::time::Duration;
 
 use futures::future::join_all;
 use lockstep_client::{AdminClient, AdminError, ReplicaStatus, Role, StateDoubt, StatusReport};
-use lockstep_types::{Change, Epoch, Genesis, NotReadyCode, ReplicaId, Slot};
+use lockstep_types::{Genesis, NotReadyCode, ReplicaId, Slot};
 
 use crate::build::CLIENT_PORT;
 use crate::observed::{Diverged, Members, Replica};
 
 /// The timeout of a status call. A replica answers without consulting its peers, so this only allows for a busy node.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
-
-/// The timeout for setting the quota. It is short because the call delays the rest of the reconcile.
-const QUOTA_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The maximum lag, in blocks, at which a standby counts as caught up. A ready voter may lag considerably more.
 const CAUGHT_UP_LAG: u64 = 64;
@@ -65,22 +61,9 @@ pub async fn hand_over(address: &str, token: &str, target: ReplicaId) -> Result<
     AdminClient::connect(address, Some(token))?.hand_over(Some(target)).await.map(|_leader| ())
 }
 
-/// Asks the leader at `address` to apply `change`, and returns once the change has settled.
-///
-/// A change that is already in effect succeeds. Otherwise the leader rejects it unless the membership is still at
-/// `epoch`.
-pub async fn change_members(address: &str, token: &str, change: Change, epoch: Epoch) -> Result<(), AdminError> {
-    AdminClient::connect(address, Some(token))?.change_members(change, epoch).await.map(|_members| ())
-}
-
 /// Tells the replica at `address` to join the service in `slot`. Idempotent.
 pub async fn join(address: &str, token: &str, genesis: &Genesis, slot: Slot) -> Result<(), AdminError> {
     AdminClient::connect(address, Some(token))?.join(genesis, slot).await.map(|_created| ())
-}
-
-/// Sets the service's quota through the replica at `address`. `None` selects the automatic quota. Idempotent.
-pub async fn set_quota(address: &str, token: &str, bytes: Option<NonZeroU64>) -> Result<(), AdminError> {
-    AdminClient::connect(address, Some(token))?.with_timeout(QUOTA_TIMEOUT).set_quota(bytes).await
 }
 
 fn read(status: ReplicaStatus, not_ready_code: Option<NotReadyCode>) -> Replica {

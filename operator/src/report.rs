@@ -11,7 +11,9 @@ use lockstep_api::resource::{ReplicatedService, Status};
 use serde_json::json;
 
 use crate::code::Progress;
-use crate::conditions::{AVAILABLE, CODE_ACTIVE, CORRUPTION_REPAIRED, DEGRADED, PROGRESSING, READY, STATE_REBUILT};
+use crate::conditions::{
+    AVAILABLE, CODE_ACTIVE, CORRUPTION_REPAIRED, DEGRADED, PROGRESSING, READY, REPLICA_FAULTY, STATE_REBUILT,
+};
 use crate::context::Context;
 use crate::decide::Action;
 use crate::drift;
@@ -146,6 +148,15 @@ fn changes(before: &Status, after: &Status) -> Vec<(EventType, String, String)> 
             changes.push((EventType::Warning, degraded.reason.clone(), degraded.message.clone()));
         }
     }
+    // Degraded may have another reason, or may have had this one for another replica.
+    let evidence = |status: &Status| {
+        let faulty = status.condition(REPLICA_FAULTY).filter(|condition| condition.status == "True")?;
+        Some((faulty.reason.clone(), faulty.message.clone()))
+    };
+    if let Some((reason, message)) = evidence(after).filter(|new| evidence(before).as_ref() != Some(new)) {
+        changes.retain(|(_, other, _)| *other != reason);
+        changes.push((EventType::Warning, reason, message));
+    }
     for repair in [STATE_REBUILT, CORRUPTION_REPAIRED] {
         let message =
             |status: &Status| status.condition(DEGRADED).filter(|it| it.reason == repair).map(|it| it.message.clone());
@@ -239,6 +250,15 @@ mod tests {
         assert!(reasons(&refused, &refused).is_empty());
         assert_eq!(reasons(&refused, &[("Degraded", true, "ForeignVolume")]), ["ForeignVolume"]);
         assert!(reasons(&refused, &[("Degraded", false, "AsExpected")]).is_empty());
+    }
+
+    #[test]
+    fn evidence_raises_one_event_whatever_else_is_wrong() {
+        let faulty = ("ReplicaFaulty", true, "ConflictingVotes");
+        let (alone, other) = (("Degraded", true, "ConflictingVotes"), ("Degraded", true, "PodsStuck"));
+        assert_eq!(reasons(&[], &[alone, faulty]), ["ConflictingVotes"]);
+        assert_eq!(reasons(&[other], &[other, faulty]), ["ConflictingVotes"]);
+        assert!(reasons(&[alone, faulty], &[alone, faulty]).is_empty());
     }
 
     #[test]

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
+use crate::byzantine::Epochs;
 use crate::code::Driver;
 use crate::failure_detector::FailureDetector;
 use crate::history::History;
@@ -19,6 +20,8 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(30);
 pub struct ServiceState {
     /// The progress of the WebAssembly code.
     pub code: Driver,
+    /// The verified membership changes of a Byzantine service.
+    pub epochs: Epochs,
     /// True if the last action failed to apply the client Service.
     pub client_service_failed: bool,
     detector: FailureDetector,

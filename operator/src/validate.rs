@@ -4,6 +4,7 @@
 //! operator, or may have been edited.
 
 use std::num::NonZeroU64;
+use std::ops::Range;
 use std::time::Duration;
 
 use jiff::SignedDuration;
@@ -39,7 +40,7 @@ pub struct Service {
     pub owner: OwnerReference,
     /// The generation of the spec.
     pub generation: Option<i64>,
-    /// The desired number of voters: 1, 3, 5 or 7. 0 stops the service.
+    /// The desired number of voters, which is one of the fault model's sizes. 0 stops the service.
     pub replicas: usize,
     /// The kind of failures that the service tolerates.
     pub fault_model: FaultModel,
@@ -96,6 +97,11 @@ impl Service {
         self.replicas == 0
     }
 
+    /// Returns the ordinals that pods can have at the largest size of the fault model.
+    pub fn ordinals(&self) -> Range<usize> {
+        0..self.fault_model.sizes().iter().copied().max().unwrap_or(0)
+    }
+
     /// Returns the name of the pod with this ordinal.
     pub fn pod_name(&self, ordinal: usize) -> String {
         format!("{}-{ordinal}", self.name)
@@ -103,7 +109,7 @@ impl Service {
 
     /// Returns the ordinal of the pod with this name, if it can belong to this service.
     pub fn ordinal(&self, pod: &str) -> Option<usize> {
-        (0..REPLICAS_MAX).find(|ordinal| self.pod_name(*ordinal) == pod)
+        self.ordinals().find(|ordinal| self.pod_name(*ordinal) == pod)
     }
 
     /// Returns the name of the volume claim with this ordinal.
@@ -116,14 +122,22 @@ impl Service {
         format!("{}-admin", self.name)
     }
 
+    /// Returns the name of the Secret that holds the admin key of a Byzantine service.
+    pub fn admin_key_name(&self) -> String {
+        lockstep_api::resource::admin_key_secret(&self.name)
+    }
+
+    /// Returns the command with which an administrator replaces the replica of this ordinal.
+    pub fn replace_command(&self, ordinal: usize) -> String {
+        format!("kubectl delete -n {} pvc/{} pod/{}", self.namespace, self.claim_name(ordinal), self.pod_name(ordinal))
+    }
+
     /// Returns the name of the headless Service of the replicas.
     pub fn peers_name(&self) -> String {
         format!("{}-peers", self.name)
     }
 }
 
-/// The maximum of `spec.replicas`.
-pub const REPLICAS_MAX: usize = 7;
 /// The name of the volume claim template.
 pub const CLAIM: &str = "data";
 /// The default log level of the replicas.
@@ -250,6 +264,12 @@ pub mod tests {
     /// Returns the validated example, a service `kv` with three replicas.
     pub fn example() -> Service {
         service(include_str!("../../examples/kv.yaml"))
+    }
+
+    /// Returns the example as a Byzantine service of this size.
+    pub fn byzantine(replicas: usize) -> Service {
+        let yaml = include_str!("../../examples/kv.yaml").replace("Crash", "Byzantine");
+        service(&yaml.replace("replicas: 3", &format!("replicas: {replicas}")))
     }
 
     /// Returns the validated form of `yaml`.

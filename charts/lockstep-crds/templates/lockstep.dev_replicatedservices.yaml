@@ -1241,8 +1241,7 @@ spec:
                   The size above which the state cannot grow, such as 2Gi. Reads and deletes still work above it. By default it is
                   derived from the replicas' memory limit and volumes. A change takes effect without a restart. Removing the field
                   restores the automatic quota. The field, or its absence, overrides `lockstep quota set`: the operator applies it
-                  continuously, and `lockstep dev` at each start. A Byzantine service has no automatic quota, so its state is
-                  unlimited without this field.
+                  continuously, and `lockstep dev` at each start.
                 maxLength: 32
                 nullable: true
                 x-kubernetes-int-or-string: true
@@ -1639,7 +1638,8 @@ spec:
                 description: |-
                   Ready: every replica is up to date and ready. Available: requests commit. FaultTolerant: one more replica may
                   fail. Progressing: the operator is making a change. Degraded: something is wrong, and the message says what to
-                  do. CodeActive, only for WebAssembly: the code and the limits in the spec are active.
+                  do. CodeActive, only for WebAssembly: the code and the limits in the spec are active. ReplicaFaulty, only
+                  for a Byzantine service: a member has signed conflicting votes.
                 items:
                   description: >-
                     Condition contains details for one aspect of the current state of this API

@@ -57,7 +57,7 @@ pub fn markdown() -> String {
     table(&mut text, "Reasons in conditions", "Reason | Meaning", REASONS);
     table(&mut text, "Events", "Reason | Meaning", EVENTS);
     text += "\nThe operator also emits an event, with the same reason, when `Degraded` becomes true or changes its \
-             reason, when it takes a step towards new code, and for each activation.\n";
+             reason, when it takes a step towards new code, for each activation, and for new evidence against a member.\n";
     text
 }
 

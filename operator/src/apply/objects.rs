@@ -46,6 +46,6 @@ impl Executor<'_> {
     }
 }
 
-fn by_operator() -> PatchParams {
+pub(super) fn by_operator() -> PatchParams {
     PatchParams { field_manager: Some(MANAGER.to_owned()), ..Default::default() }
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, LabelSelectorRequirement, ObjectMeta};
 
 use crate::object::MANAGER;
-use crate::validate::{REPLICAS_MAX, Service};
+use crate::validate::Service;
 
 /// The label in which a StatefulSet puts each pod's name.
 pub const POD_NAME_LABEL: &str = "statefulset.kubernetes.io/pod-name";
@@ -44,7 +44,7 @@ pub fn label_selector(service: &Service) -> LabelSelector {
 
 /// Returns [`label_selector`], narrowed to the pods that the StatefulSet names.
 pub fn replica_selector(service: &Service) -> LabelSelector {
-    let names = (0..REPLICAS_MAX).map(|ordinal| service.pod_name(ordinal)).collect();
+    let names = service.ordinals().map(|ordinal| service.pod_name(ordinal)).collect();
     let named =
         LabelSelectorRequirement { key: POD_NAME_LABEL.to_owned(), operator: "In".to_owned(), values: Some(names) };
     LabelSelector { match_expressions: Some(vec![named]), ..label_selector(service) }

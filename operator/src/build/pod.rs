@@ -13,6 +13,7 @@ use k8s_openapi::api::core::v1::{
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use lockstep_api::spec::PodOptions;
+use lockstep_types::FaultModel;
 
 use super::metadata::{label_selector, labels};
 use crate::validate::{CLAIM, Service};
@@ -161,6 +162,7 @@ fn arguments(service: &Service) -> Vec<String> {
     let domain = format!("{}.{}.svc", service.peers_name(), service.namespace);
     // The flag is omitted at its default value, so that images that predate it still start.
     let retain = (service.retain_bytes != RETAIN_BYTES).then(|| ("--retain-bytes", service.retain_bytes.to_string()));
+    let byzantine = (service.fault_model == FaultModel::Byzantine).then(|| ("--fault-model", "byzantine".to_owned()));
     [
         ("--data-dir", DATA.to_owned()),
         // The replica takes 0.0.0.0 to mean all IPv4 and IPv6 addresses.
@@ -177,6 +179,7 @@ fn arguments(service: &Service) -> Vec<String> {
     ]
     .into_iter()
     .chain(retain)
+    .chain(byzantine)
     .map(|(flag, value)| format!("{flag}={value}"))
     .collect()
 }

@@ -8,9 +8,10 @@ use super::fetch::Fetcher;
 use super::install::{Install, Task, migration_failed};
 use super::problem::{Cause, Problem};
 use super::{Progress, Source, Wanted, reporter};
+use crate::admin::Admin;
 use crate::conditions::CODE_ACTIVE;
 use crate::context::Context;
-use crate::observed::{Observed, Token};
+use crate::observed::Observed;
 use crate::validate::Service;
 
 /// The delay of the first retry, and the interval at which a running attempt is checked.
@@ -74,8 +75,9 @@ impl Driver {
         if let Some(progress) = self.check_task(wanted, now) {
             return Some(progress);
         }
-        let replica = reporter.and_then(|(ordinal, deployment)| Some((observed.addresses.get(&ordinal)?, deployment)));
-        let (Some((address, deployment)), Token::Present(token)) = (replica, &observed.token) else {
+        let replica =
+            reporter.and_then(|(ordinal, deployment)| Some((Admin::new(service, observed, ordinal)?, deployment)));
+        let Some((admin, deployment)) = replica else {
             self.recheck = None;
             return Some(Progress::Unknown);
         };
@@ -87,8 +89,8 @@ impl Driver {
             }
             Plan::Start(source) => {
                 let fetcher = Fetcher { client: context.client.clone(), namespace: service.namespace.clone() };
-                let (slots, address, token) = (context.fetch_slots.clone(), address.clone(), token.clone());
-                let task = Install { wanted: wanted.clone(), source, fetcher, slots, address, token }.spawn();
+                let slots = context.fetch_slots.clone();
+                let task = Install { wanted: wanted.clone(), source, fetcher, slots, admin }.spawn();
                 let phase = self.task.insert(task).progress();
                 during_attempt(phase, self.failure.as_ref())
             }

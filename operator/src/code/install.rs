@@ -3,13 +3,16 @@
 use std::time::Duration;
 
 use futures::FutureExt;
-use lockstep_client::{Activation, AdminClient, AdminError, Code};
+use lockstep_client::{Activation, AdminError, Code};
+use lockstep_wasm::Module;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
 use super::fetch::{FetchSlots, Fetcher};
 use super::problem::{Cause, Problem, quote};
 use super::{Progress, Source, Wanted};
+use crate::admin::Admin;
+use crate::error::Error;
 
 /// The time after which an attempt ends. The next one may use another replica, and keeps what was stored or compiled.
 const TIMEOUT: Duration = Duration::from_secs(600);
@@ -24,10 +27,8 @@ pub struct Install {
     pub fetcher: Fetcher,
     /// The limit on concurrent fetches.
     pub slots: FetchSlots,
-    /// The address of the replica to call.
-    pub address: String,
-    /// The admin token.
-    pub token: String,
+    /// Calls the service.
+    pub admin: Admin,
 }
 
 /// A running [`Install`]. Dropping it cancels the attempt.
@@ -68,25 +69,27 @@ impl Install {
     }
 
     async fn run(&self, progress: &watch::Sender<Progress>) -> Result<(), Problem> {
-        let replica = AdminClient::connect(&self.address, Some(&self.token)).map_err(call_failed)?;
         if let Some(source) = &self.source {
             let _slot = self.slots.acquire(source).await;
-            let packed = self.fetcher.fetch(source, self.wanted.id).await?;
-            replica.upload_code(self.wanted.id, packed.into()).await.map_err(|error| match error {
-                AdminError::Refused { code: Code::InvalidArgument, message, .. } => {
+            let mut packed = self.fetcher.fetch(source, self.wanted.id).await?;
+            if matches!(self.admin, Admin::Signed(..)) {
+                packed = check(source, packed).await?;
+            }
+            self.admin.upload_code(self.wanted.id, packed).await.map_err(|error| match error {
+                Error::Replica(AdminError::Refused { code: Code::InvalidArgument, message, .. }) => {
                     Cause::CodeInvalid.because(format!("the service refused the code in {source}: {}", quote(message)))
                 }
                 other => call_failed(other),
             })?;
             progress.send_replace(Progress::Compiling);
         }
-        self.activate(&replica).await
+        self.activate().await
     }
 
-    async fn activate(&self, replica: &AdminClient) -> Result<(), Problem> {
+    async fn activate(&self) -> Result<(), Problem> {
         let Wanted { id, limits, .. } = self.wanted;
         // `spawn` limits the time.
-        match replica.activate_code_and_wait(id, limits, || true).await.map_err(call_failed)? {
+        match self.admin.activate_code(id, limits).await.map_err(call_failed)? {
             Activation::Active => Ok(()),
             Activation::CompilationFailed { message } => {
                 Err(Cause::CompilationFailed.because(format!("code {id} did not compile: {}", quote(message))))
@@ -107,7 +110,16 @@ pub fn migration_failed(wanted: &Wanted, why: String) -> Problem {
     ))
 }
 
-fn call_failed(error: AdminError) -> Problem {
+/// Returns `packed` if it is a valid state machine. The replicas of a Byzantine service do not check an upload, and would
+/// stop for good at the activation of invalid code.
+async fn check(source: &Source, packed: Vec<u8>) -> Result<Vec<u8>, Problem> {
+    let checked = tokio::task::spawn_blocking(move || Module::from_file(&packed).map(|_| packed));
+    let invalid = |error| Cause::CodeInvalid.because(format!("the code in {source} is invalid: {}", quote(error)));
+    checked.await.map_err(interrupted)?.map_err(invalid)
+}
+
+fn call_failed(error: Error) -> Problem {
+    let Error::Replica(error) = error else { return interrupted(error) };
     // The address is left out, because each attempt may call another replica.
     match error {
         AdminError::Unreachable { reason, .. } => interrupted(format!("the replica does not respond: {reason}")),
@@ -117,4 +129,16 @@ fn call_failed(error: AdminError) -> Problem {
 
 fn interrupted(why: impl ToString) -> Problem {
     Cause::Interrupted.because(format!("the upload or activation did not finish and will be retried: {}", quote(why)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn file_that_is_no_state_machine_is_refused() {
+        let key = serde_json::from_value(serde_json::json!({"name": "code", "key": "bank.wasm"})).expect("a key");
+        let problem = check(&Source::ConfigMap(key), b"not a component".to_vec()).await.expect_err("it is invalid");
+        assert_eq!(problem.cause, Cause::CodeInvalid, "{}", problem.message);
+    }
 }

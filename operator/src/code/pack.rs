@@ -1,7 +1,6 @@
 //! Checks the size and the hash of a code file, and compresses it for the upload.
 //!
-//! Only the compressed form is ever held in memory. The replicas check that the file is a valid component, so the
-//! operator needs no WebAssembly runtime.
+//! Only the compressed form is ever held in memory. Whether the file is a valid component is checked later.
 
 use std::io::{Read, Write};
 

@@ -95,8 +95,11 @@ fn disk(service: &Service, observed: &Observed) -> Option<String> {
 }
 
 fn quota(service: &Service, observed: &Observed) -> Option<String> {
-    let (_, newest) = reports(service, observed).max_by_key(|(_, report)| report.status.applied)?;
-    let usage = newest.usage.filter(Usage::is_nearly_full)?;
+    let usage = match &observed.byzantine {
+        Some(facts) => facts.usage,
+        None => reports(service, observed).max_by_key(|(_, report)| report.status.applied)?.1.usage,
+    };
+    let usage = usage.filter(Usage::is_nearly_full)?;
     let raise = match usage.quota_automatic {
         true => "raise the memory limit in spec.pod.resources and spec.storage.size, from which the quota is derived",
         false => "raise spec.quota",

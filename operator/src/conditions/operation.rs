@@ -24,7 +24,11 @@ pub fn operation(
     let unfinished = before.filter(|before| changes_members(before) && is_unfinished(service, observed, before));
     match (decision, next, unfinished) {
         // These actions can occur between the steps of a membership change, and count as part of it.
-        (Decision::Act(Action::Apply(_) | Action::MarkVolumes { .. }), _, Some(unfinished)) => Some(unfinished.clone()),
+        (
+            Decision::Act(Action::Apply(_) | Action::MarkVolumes { .. } | Action::RecordIdentities { .. }),
+            _,
+            Some(unfinished),
+        ) => Some(unfinished.clone()),
         // The membership change is stalled by something else, and remains the operation in progress.
         (Decision::Wait(wait), Some(next), Some(unfinished)) if !changes_members(&next) => {
             Some(Operation { waiting_for: Some(wait.describe(service)), ..unfinished.clone() })

@@ -16,13 +16,13 @@ use super::decision::{Action, Decision, OUTDATED};
 use super::ownership::service_to_adopt;
 use super::readiness::{not_ready, why_not_ready};
 use super::refusal::Refusal;
-use super::volumes;
 use super::wait::Wait;
+use super::{identity, volumes};
 use crate::history::History;
 use crate::observed::{Observed, Replica};
 use crate::validate::Service;
 
-/// Returns the next step toward a recorded genesis. A new service gets the ID `fresh`.
+/// Returns the next step toward a recorded genesis. A new service gets the ID `fresh`, unless it is Byzantine.
 pub fn bootstrap(service: &Service, observed: &Observed, history: &History, fresh: ServiceId) -> Decision {
     if let Some(resume) = volumes::resume_before_bootstrap(service, observed, history) {
         return resume;
@@ -30,12 +30,14 @@ pub fn bootstrap(service: &Service, observed: &Observed, history: &History, fres
     if let Some(refusal) = volumes::deleting_claims(observed) {
         return Decision::Refuse(refusal);
     }
+    // A faulty replica must not block the adoption of a Byzantine service whose quorum has responded.
+    let has_quorum = observed.byzantine.iter().flat_map(|facts| &facts.members).any(|members| members.settled);
     // Before bootstrap, a pod that reports no service can be restarted at any time.
     let idle = |ordinal: &usize| {
         let pod = &observed.pods[ordinal];
         !pod.terminating && pod.replica.as_ref().is_none_or(|replica| replica.service.is_none())
     };
-    if let Some(ordinal) = observed.outdated().into_iter().find(idle) {
+    if let Some(ordinal) = observed.outdated().into_iter().find(|it| idle(it) && !has_quorum) {
         return Decision::delete_pod(observed, ordinal, OUTDATED);
     }
     if let Some(refusal) = volumes::cloned(observed) {
@@ -50,7 +52,10 @@ pub fn bootstrap(service: &Service, observed: &Observed, history: &History, fres
         });
     }
     let unresponsive = not_ready(service, observed, |ordinal| observed.replica(ordinal).is_some());
-    if !unresponsive.is_empty() {
+    if let Some(refusal) = wanted.and_then(|wanted| identity::missing_key(service, observed, wanted)) {
+        return Decision::Refuse(refusal);
+    }
+    if !unresponsive.is_empty() && !has_quorum {
         let wait = Decision::Wait(Wait::Starting(unresponsive));
         let outages = volumes::outages(service, observed);
         if !outages.is_empty() {
@@ -63,18 +68,16 @@ pub fn bootstrap(service: &Service, observed: &Observed, history: &History, fres
         None => {
             let first = observed.replicas().filter(|(ordinal, _)| *ordinal < service.replicas);
             let voters = first.map(|(_, replica)| replica.id).collect();
-            Decision::Act(Action::RecordGenesis {
-                genesis: Genesis {
-                    service: fresh,
-                    fault_model: service.fault_model,
-                    voters,
-                    machine: service.machine.clone(),
-                    sessions_max: Genesis::SESSIONS_MAX,
-                    reply_bytes_max: Genesis::REPLY_BYTES_MAX,
-                    snapshot_bytes: service.snapshot_bytes,
-                },
-                adopted: false,
-            })
+            let genesis = Genesis {
+                service: fresh,
+                fault_model: service.fault_model,
+                voters,
+                machine: service.machine.clone(),
+                sessions_max: Genesis::SESSIONS_MAX,
+                reply_bytes_max: Genesis::REPLY_BYTES_MAX,
+                snapshot_bytes: service.snapshot_bytes,
+            };
+            identity::new_service(service, observed, genesis)
         }
     }
 }

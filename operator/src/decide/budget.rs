@@ -49,12 +49,13 @@ fn needed(genesis: &Genesis, voters: usize, promotion: bool) -> usize {
 }
 
 /// Returns true if a standby may be promoted before the next reconcile, because it has caught up or does not respond. A
-/// single voter promotes no standby until it has two.
+/// single voter promotes no standby until it has two. A Byzantine standby could change its report in every reconcile,
+/// and with it the budget, so it always counts.
 fn may_vote(service: &Service, observed: &Observed, configuration: &Configuration) -> bool {
     let standbys = configuration.standbys();
     let alone = configuration.voters().len() == 1 && service.replicas > 1 && standbys.len() < 2;
     let behind = |id: &ReplicaId| {
         observed.pod_of(*id).and_then(|ordinal| observed.replica(ordinal)).is_some_and(|standby| !standby.caught_up)
     };
-    !alone && standbys.values().any(|id| !behind(id))
+    !alone && standbys.values().any(|id| observed.byzantine.is_some() || !behind(id))
 }

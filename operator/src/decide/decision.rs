@@ -91,6 +91,18 @@ pub enum Action {
     },
     /// Create the Secret with a new admin token.
     CreateToken,
+    /// Create the Secret with a new admin key.
+    CreateAdminKey,
+    /// Store the recorded genesis beside the admin key, and set the Secret's owner as for the claims.
+    StoreAdminKey {
+        /// The recorded genesis.
+        genesis: Genesis,
+    },
+    /// Annotate claims with the identities of their replicas.
+    RecordIdentities {
+        /// The claims, each with its identity.
+        claims: Vec<(usize, ReplicaId)>,
+    },
     /// Apply the objects that are missing or have drifted. Each comes with the path of a field that differs.
     Apply(Vec<(ObjectKey, String)>),
     /// Record the genesis in the status. No replica receives it before that.
@@ -120,7 +132,7 @@ pub enum Action {
     },
     /// Ask the leader to change the membership.
     ChangeMembers {
-        /// The leader's pod.
+        /// The leader's pod. A Byzantine service gets the change through any replica.
         leader: usize,
         /// The change.
         change: Change,
@@ -214,6 +226,8 @@ pub enum Removal {
 pub enum ReplaceReason {
     /// Its replica was removed from the service and cannot rejoin.
     Removed,
+    /// Its replica reports that it is empty, under another identity than the claim records.
+    Emptied,
     /// It is stranded on an unreachable node.
     Stranded(Cause),
     /// An earlier replacement was interrupted after deleting the claim.
@@ -230,6 +244,9 @@ impl Action {
             Action::Adopt(_) => "ObjectsAdopted",
             Action::DeleteStatefulSet { .. } | Action::DeleteVacantClaims { .. } => "StorageReset",
             Action::CreateToken => "TokenCreated",
+            Action::CreateAdminKey => "AdminKeyCreated",
+            Action::StoreAdminKey { .. } => "AdminKeyUpdated",
+            Action::RecordIdentities { .. } => "IdentitiesRecorded",
             Action::Apply(_) => "Applied",
             Action::RecordGenesis { adopted: false, .. } => "GenesisRecorded",
             Action::RecordGenesis { adopted: true, .. } => "VolumesAdopted",
@@ -256,6 +273,9 @@ impl Action {
             | Action::DeleteStatefulSet { .. }
             | Action::DeleteVacantClaims { .. }
             | Action::CreateToken
+            | Action::CreateAdminKey
+            | Action::StoreAdminKey { .. }
+            | Action::RecordIdentities { .. }
             | Action::Apply(_) => ("Building", "creating and updating the objects".to_owned()),
             Action::RecordGenesis { .. } | Action::SendGenesis { .. } => {
                 ("Bootstrapping", "sending the genesis to all replicas".to_owned())
@@ -291,6 +311,9 @@ impl Action {
             | Action::DeleteStatefulSet { .. }
             | Action::DeleteVacantClaims { .. }
             | Action::CreateToken
+            | Action::CreateAdminKey
+            | Action::StoreAdminKey { .. }
+            | Action::RecordIdentities { .. }
             | Action::Apply(_)
             | Action::RecordGenesis { .. }
             | Action::SendGenesis { .. }
@@ -316,6 +339,9 @@ impl Action {
             | Action::DeleteStatefulSet { .. }
             | Action::DeleteVacantClaims { .. }
             | Action::CreateToken
+            | Action::CreateAdminKey
+            | Action::StoreAdminKey { .. }
+            | Action::RecordIdentities { .. }
             | Action::Apply(_)
             | Action::RecordGenesis { .. }
             | Action::SendGenesis { .. }
@@ -338,6 +364,15 @@ impl Action {
                 names(claims.iter().map(|(ordinal, ..)| service.claim_name(*ordinal)))
             ),
             Action::CreateToken => format!("created Secret {} with a new admin token", service.token_name()),
+            Action::CreateAdminKey => format!("created Secret {} with a new admin key", service.admin_key_name()),
+            Action::StoreAdminKey { .. } => {
+                let effect = if service.keep_volumes { "kept when the resource is deleted" } else { "deleted with it" };
+                format!("Secret {} holds the genesis of the resource, and is {effect}", service.admin_key_name())
+            }
+            Action::RecordIdentities { claims } => {
+                let each = claims.iter().map(|(ordinal, id)| format!("{id} on {}", service.claim_name(*ordinal)));
+                format!("recorded replica {}", names(each))
+            }
             Action::Apply(objects) => {
                 let list: Vec<_> = objects.iter().map(|(key, _)| key.to_string()).collect();
                 format!("applied {}", list.join(", "))
@@ -420,7 +455,7 @@ impl ReplaceReason {
     /// Returns true if the pod must be deleted by force, because its node would never confirm that it has stopped.
     pub fn force(&self) -> bool {
         match self {
-            ReplaceReason::Removed => false,
+            ReplaceReason::Removed | ReplaceReason::Emptied => false,
             ReplaceReason::Stranded(cause) => cause.is_bound(),
             ReplaceReason::Interrupted { force } => *force,
         }
@@ -429,6 +464,7 @@ impl ReplaceReason {
     fn describe(&self) -> String {
         match self {
             ReplaceReason::Removed => "its replica was removed from the service and cannot rejoin".to_owned(),
+            ReplaceReason::Emptied => "its replica reports that it has lost its data".to_owned(),
             ReplaceReason::Stranded(cause) => cause.to_string(),
             ReplaceReason::Interrupted { .. } => {
                 "an interrupted replacement already deleted its volume claim".to_owned()

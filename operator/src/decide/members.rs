@@ -101,10 +101,10 @@ impl Planner<'_> {
     fn removal(&self) -> Option<Decision> {
         let Placement { lost, surplus, .. } = self.placement;
         let (voters, too_many) = (self.placement.voters(), self.placement.voters() > self.service.replicas);
-        // An even number of voters tolerates no more failures than one voter fewer, so the lost voter can go. The
-        // newest voter is its replacement.
+        // The lost voter can go if one voter fewer tolerates as many failures. The newest voter is its replacement.
+        let model = self.genesis.fault_model;
         if let Some(target) = lost.first()
-            && (too_many || voters.is_multiple_of(2))
+            && (too_many || (voters > 1 && model.tolerated(voters - 1) == model.tolerated(voters)))
         {
             let newcomer = self.placement.configuration.voters().last_key_value();
             let newcomer = newcomer.map(|(_, id)| (*id, self.observed.pod_of(*id)));
@@ -120,7 +120,7 @@ impl Planner<'_> {
             return Some(self.wait(plan, Blocker::Responses));
         };
         let plan = |step| self.plan(Purpose::ScaleDown, step, Some((slot, id)), None);
-        if self.observed.leader(self.genesis) != Some(ordinal) {
+        if self.observed.byzantine.is_some() || self.observed.leader(self.genesis) != Some(ordinal) {
             return Some(self.change(Change::Remove { slot }, plan(ChangeStep::Remove)));
         }
         let plan = plan(ChangeStep::HandOver);
@@ -231,10 +231,11 @@ impl Planner<'_> {
         self.observed.pod_of(id).is_some_and(|pod| self.observed.is_ready(pod, self.genesis))
     }
 
-    /// Returns true if every voter that is not surplus is ready.
+    /// Returns true if every voter that is not surplus is ready, or if only a straggler is not.
     fn remaining_ready(&self) -> bool {
         let removed = |id: &ReplicaId| self.placement.surplus.iter().any(|((_, removed), _)| removed == id);
-        self.placement.configuration.voters().values().filter(|id| !removed(id)).all(|id| self.is_ready(*id))
+        let mut remaining = self.placement.configuration.voters().values().filter(|id| !removed(id));
+        remaining.all(|id| self.is_ready(*id)) || self.observed.straggler(self.genesis).is_some()
     }
 
     fn plan(
@@ -249,7 +250,9 @@ impl Planner<'_> {
 
     /// Returns the action for `change`, or a wait if the change is blocked.
     fn change(&self, change: Change, plan: MemberChange) -> Decision {
-        match (self.blocker(&change, plan.purpose), self.observed.leader(self.genesis)) {
+        // A signed change does not go to the leader, whose pod may not respond.
+        let any = || self.observed.byzantine.as_ref().and(self.observed.replicas().next()).map(|(ordinal, _)| ordinal);
+        match (self.blocker(&change, plan.purpose), self.observed.leader(self.genesis).or_else(any)) {
             (None, Some(leader)) => {
                 let epoch = self.placement.configuration.epoch();
                 Decision::Act(Action::ChangeMembers { leader, change, epoch, plan })

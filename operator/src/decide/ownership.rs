@@ -4,7 +4,7 @@
 //! adopts such an object if it has the labels that the operator gives to the objects of this very resource name. It
 //! never takes an object from another controller, and never one that someone else created.
 
-use lockstep_types::ServiceId;
+use lockstep_types::{FaultModel, ServiceId};
 
 use super::decision::{Action, Decision};
 use super::refusal::Refusal;
@@ -59,7 +59,9 @@ pub fn is_inherited(service: &Service, observed: &Observed) -> bool {
 /// inherited StatefulSet is serving its data already, so the resource continues that service.
 pub fn service_to_adopt(service: &Service, observed: &Observed) -> Option<ServiceId> {
     service.adopt.or_else(|| {
+        // In a Byzantine service, only the claims can be trusted.
         let running = observed.replicas().find_map(|(_, replica)| replica.service);
+        let running = running.filter(|_| service.fault_model == FaultModel::Crash);
         running.or_else(|| marks(observed).next().map(|(_, id)| id)).filter(|_| is_inherited(service, observed))
     })
 }

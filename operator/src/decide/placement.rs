@@ -2,6 +2,7 @@
 //!
 //! A replica's identity is stored on its volume and is not tied to a pod name. The placement is therefore inferred from
 //! the identities that pods report. For a member that does not respond, the pod last recorded in the status is used.
+//! A Byzantine service also records each identity on its claim, which takes precedence over the status.
 
 use lockstep_types::{Configuration, Genesis, ReplicaId};
 
@@ -58,7 +59,7 @@ impl Placement {
 
 /// Returns the pod that runs the replica `id`, or else the pod in which it was last seen.
 pub fn last_known_pod(service: &Service, observed: &Observed, id: ReplicaId) -> Option<usize> {
-    observed.pod_of(id).or_else(|| {
+    observed.pod_of(id).or_else(|| observed.claim_of(id)).or_else(|| {
         let text = id.to_string();
         let member = service.status.members.iter().find(|member| member.replica_id == text)?;
         service.ordinal(member.pod.as_ref()?)
@@ -67,11 +68,12 @@ pub fn last_known_pod(service: &Service, observed: &Observed, id: ReplicaId) -> 
 
 /// Returns true if no pod runs this member: its last pod responds with another identity, or all pods do.
 pub fn is_gone(service: &Service, observed: &Observed, id: ReplicaId) -> bool {
-    if observed.pod_of(id).is_some() {
+    if observed.pod_of(id).is_some() || observed.claim_of(id).is_some() {
         return false;
     }
-    last_known_pod(service, observed, id).is_some_and(|ordinal| observed.replica(ordinal).is_some())
-        || all_respond(service, observed)
+    let is_identified = |ordinal| observed.replica(ordinal).is_some() || observed.recorded_identity(ordinal).is_some();
+    last_known_pod(service, observed, id).is_some_and(is_identified)
+        || (0..observed.size.unwrap_or(service.replicas)).all(is_identified)
 }
 
 /// Returns true if every pod that the StatefulSet should run responds.
@@ -102,9 +104,13 @@ fn newcomers(
 }
 
 /// Returns the reason why the membership cannot be acted on, or `None` if a ready leader with a ready quorum reports
-/// the newest configuration as settled.
+/// the newest configuration as settled. A Byzantine service needs only the quorum, because its leader may be faulty.
 pub fn blocker(genesis: &Genesis, observed: &Observed) -> Option<Blocker> {
     let members = observed.members(genesis);
+    if observed.byzantine.is_some() {
+        let is_short = observed.ready(genesis) < members.configuration.quorum();
+        return is_short.then_some(Blocker::Quorum).or((!members.settled).then_some(Blocker::Settled));
+    }
     let Some(leader) = observed.leader(genesis).filter(|leader| observed.is_ready(*leader, genesis)) else {
         return Some(Blocker::Leader);
     };
@@ -126,8 +132,10 @@ pub fn may_run_a_member(genesis: &Genesis, observed: &Observed, ordinal: usize) 
     let configuration = observed.members(genesis).configuration;
     match observed.replica(ordinal) {
         Some(replica) => configuration.slot_of(replica.id).is_some(),
-        // The pod does not respond. It holds no member only if every member responds from another pod.
-        None => configuration.members().any(|(_, id)| observed.pod_of(id).is_none()),
+        // The pod does not respond. It holds no member only if every member is known to be in another pod.
+        None => configuration
+            .members()
+            .any(|(_, id)| observed.pod_of(id).is_none() && observed.claim_of(id).is_none_or(|at| at == ordinal)),
     }
 }
 

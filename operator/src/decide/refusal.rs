@@ -18,6 +18,18 @@ pub enum Refusal {
     },
     /// The Secret holds no token.
     TokenMalformed,
+    /// The Secret for the admin key of a new Byzantine service exists, but holds no key.
+    AdminKeyMalformed,
+    /// The admin key of an existing Byzantine service is missing, or is another key.
+    AdminKeyMissing {
+        /// The service.
+        id: ServiceId,
+    },
+    /// Pods of a Byzantine service report an identity or a service that they cannot have.
+    WrongIdentity {
+        /// Their ordinals.
+        pods: Vec<usize>,
+    },
     /// The volumes hold an earlier service, and `spec.serviceId` does not ask to adopt it.
     VolumesFromAnotherService {
         /// Ordinals and the services on their volumes.
@@ -96,6 +108,9 @@ impl Refusal {
         match self {
             Refusal::NameTaken { .. } => "NameTaken",
             Refusal::TokenMalformed => "TokenMalformed",
+            Refusal::AdminKeyMalformed => "AdminKeyMalformed",
+            Refusal::AdminKeyMissing { .. } => "AdminKeyMissing",
+            Refusal::WrongIdentity { .. } => "WrongIdentity",
             Refusal::VolumesFromAnotherService { .. } => "VolumesFromAnotherService",
             Refusal::AdoptsAnother { .. } => "AdoptsAnotherService",
             Refusal::AdoptsNothing { .. } => "NothingToAdopt",
@@ -134,6 +149,22 @@ impl Refusal {
             Refusal::TokenMalformed => format!(
                 "Secret {} has no key \"token\"; delete the Secret and the pods, and the operator creates a new one",
                 service.token_name()
+            ),
+            Refusal::AdminKeyMalformed => format!(
+                "Secret {} has no entry key.pem with an Ed25519 key in PEM format; correct it, or delete the Secret, \
+                 and the operator creates a new one",
+                service.admin_key_name()
+            ),
+            Refusal::AdminKeyMissing { id } => format!(
+                "Secret {} does not hold the admin credentials of service {id}, so its members, quota and code cannot \
+                 change; restore the Secret from a backup, because no other key can replace this one",
+                service.admin_key_name()
+            ),
+            Refusal::WrongIdentity { pods } => format!(
+                "{} reports an identity or a service that it cannot have, so its volume is the wrong one or its \
+                 replica is faulty; provide the right volume, or replace the replica: {}",
+                names(pods.iter().map(|ordinal| service.pod_name(*ordinal))),
+                names(pods.iter().map(|ordinal| service.replace_command(*ordinal)))
             ),
             Refusal::VolumesFromAnotherService { found } => {
                 let mut ids: Vec<_> = found.iter().map(|(_, id)| *id).collect();

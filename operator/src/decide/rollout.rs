@@ -9,7 +9,8 @@
 //! 4. The leader, after a leadership transfer.
 //!
 //! A new template is treated as suspect until a pod has run with it, so a bad template stops the rollout at its first
-//! pod.
+//! pod. In a Byzantine service, that pod may be faulty instead. The rollout therefore continues past one
+//! [straggler](Observed::straggler), but only while a quorum stays ready.
 
 use lockstep_types::Genesis;
 
@@ -91,8 +92,10 @@ pub fn next(service: &Service, genesis: &Genesis, observed: &Observed, history: 
         return Some(Decision::Wait(Wait::Stabilizing(fresh)));
     }
     // A restart would only begin the compilation again. Once the pod is overdue, the new template may be the remedy.
+    let straggler = observed.straggler(genesis);
     let compiles = |ordinal: usize| {
-        observed.replica(ordinal).is_some_and(Replica::is_compiling) && !observed.pods[&ordinal].overdue
+        let is_overdue = observed.pods[&ordinal].overdue || straggler == Some(ordinal);
+        observed.replica(ordinal).is_some_and(Replica::is_compiling) && !is_overdue
     };
     if let [ordinal, ..] = unready[..]
         && !compiles(ordinal)
@@ -101,7 +104,7 @@ pub fn next(service: &Service, genesis: &Genesis, observed: &Observed, history: 
         return Some(Decision::delete_pod(observed, ordinal, "it is not ready, and its template is outdated"));
     }
     // Only voters count here. Pods that are not members yet may take long to start, and nothing depends on them.
-    if !observed.all_are_ready(genesis) {
+    if !observed.all_are_ready(genesis) && straggler.is_none() {
         return heal(service, genesis, observed, &unready).or(Some(Decision::Wait(Wait::Rolling(waiting))));
     }
     // All voters are ready, so the rest is not urgent. It can wait for a membership change and for other services.
@@ -124,7 +127,9 @@ pub fn next(service: &Service, genesis: &Genesis, observed: &Observed, history: 
         return Some(Decision::Wait(Wait::NoSpareVoter(voters, waiting)));
     }
     // Pods that are not members yet also run the new template. If none of its pods has responded, it may be broken.
-    let untried = |ordinal: &usize| *ordinal < service.replicas && observed.pods[ordinal].is_starting();
+    let untried = |ordinal: &usize| {
+        *ordinal < service.replicas && observed.pods[ordinal].is_starting() && straggler != Some(*ordinal)
+    };
     let current = observed.current();
     if current.iter().any(untried) && !current.iter().any(|ordinal| observed.replica(*ordinal).is_some()) {
         return Some(Decision::Wait(Wait::Rolling(waiting)));
@@ -132,9 +137,15 @@ pub fn next(service: &Service, genesis: &Genesis, observed: &Observed, history: 
     if let ([ordinal], 1) = (&ready[..], voters) {
         return Some(Decision::evict_pod(observed, *ordinal));
     }
-    let Some(leader) = observed.leader(genesis) else { return Some(Decision::Wait(Wait::NoLeader)) };
+    let leader = observed.leader(genesis);
     // Start with the highest ordinal, as a StatefulSet does.
-    if let Some(follower) = ready.iter().rev().find(|ordinal| **ordinal != leader) {
+    let follower = ready.iter().rev().find(|ordinal| Some(**ordinal) != leader);
+    if observed.byzantine.is_some() {
+        // A faulty leader could refuse a transfer for ever.
+        return follower.or(ready.first()).map(|ordinal| Decision::evict_pod(observed, *ordinal));
+    }
+    let Some(leader) = leader else { return Some(Decision::Wait(Wait::NoLeader)) };
+    if let Some(follower) = follower {
         return Some(Decision::evict_pod(observed, *follower));
     }
     // Only the leader is outdated. All other voters are updated and ready.

@@ -2,6 +2,7 @@
 
 mod bootstrap;
 mod budget;
+mod byzantine;
 mod claims;
 mod exhaustive;
 mod lifecycle;
@@ -261,6 +262,11 @@ fn summary(decision: &Decision) -> String {
             format!("delete vacant {}", list(&claims.iter().map(|(ordinal, ..)| *ordinal).collect::<Vec<_>>()))
         }
         Decision::Act(Action::CreateToken) => "token".into(),
+        Decision::Act(Action::CreateAdminKey) => "create key".into(),
+        Decision::Act(Action::StoreAdminKey { .. }) => "store key".into(),
+        Decision::Act(Action::RecordIdentities { claims }) => {
+            format!("identify {}", list(&claims.iter().map(|(ordinal, _)| *ordinal).collect::<Vec<_>>()))
+        }
         Decision::Act(Action::Apply(objects)) => {
             let each = objects.iter().map(|(key, _)| format!("{}/{}", key.kind, key.name));
             format!("apply {}", each.collect::<Vec<_>>().join(","))

@@ -3,6 +3,7 @@
 //! Deleting a claim is the only operator action that destroys data. It happens in three cases: the replica was removed
 //! from the service, the volume has been [stranded](crate::stranded) for `replaceAfter`, or the resource is deleted
 //! with `onDelete: Delete`. After bootstrap, the first two also require a ready quorum that does not need the volume.
+//! So does a fourth case in a Byzantine service: the replica reports that its volume is empty, under a new identity.
 //!
 //! Once a replica reports its service, the operator *marks* its claim with the service ID. The mark shows what a volume
 //! holds even when no pod runs on it.
@@ -17,6 +18,7 @@ use super::liveness::{is_connected_to_leader, is_down};
 use super::ownership::service_to_adopt;
 use super::placement::{blocker, last_known_pod, may_run_a_member, size};
 use super::refusal::Refusal;
+use crate::byzantine::Stranger;
 use crate::history::History;
 use crate::object::Kind;
 use crate::observed::{Claim, Observed};
@@ -62,15 +64,20 @@ pub fn cloned(observed: &Observed) -> Option<Refusal> {
 /// Returns the removed replicas that run in pods within `spec.replicas`.
 pub fn removed(service: &Service, genesis: &Genesis, observed: &Observed) -> impl Iterator<Item = (usize, ReplicaId)> {
     let gone = observed.members(genesis).configuration.removed().clone();
-    let stays = observed.replicas().filter(|(ordinal, _)| *ordinal < service.replicas);
-    stays.map(|(ordinal, replica)| (ordinal, replica.id)).filter(move |(_, id)| gone.values().any(|gone| gone == id))
+    let stays = observed.pods.iter().filter(|(ordinal, pod)| **ordinal < service.replicas && !pod.terminating);
+    // A removed replica of a Byzantine service destroys its key, and then cannot start again.
+    let identify = |ordinal| observed.replica(ordinal).map(|it| it.id).or_else(|| observed.recorded_identity(ordinal));
+    let identified = stays.filter_map(move |(ordinal, _)| Some((*ordinal, identify(*ordinal)?)));
+    identified.filter(move |(_, id)| gone.values().any(|gone| gone == id))
 }
 
-/// Returns true if the volume is marked with this service or is empty. Otherwise someone else supplied it, and the
-/// operator must not delete it.
+/// Returns true if the volume of a removed replica is marked with this service or that replica, or is empty. Otherwise
+/// someone else supplied it, and the operator must not delete it.
 pub fn is_known(genesis: &Genesis, observed: &Observed, ordinal: usize) -> bool {
     let marked = observed.claims.get(&ordinal).is_some_and(|claim| claim.service == Some(genesis.service));
-    marked || observed.replica(ordinal).is_some_and(|replica| replica.service.is_none())
+    marked
+        || observed.recorded_identity(ordinal).is_some()
+        || observed.replica(ordinal).is_some_and(|replica| replica.service.is_none())
 }
 
 /// Returns the cause, outage and duration if this ordinal's volume is stranded. A volume is not stranded while its
@@ -119,9 +126,17 @@ pub fn replace_unusable(
     };
     let unusable = removed
         .map(|(ordinal, _)| (ordinal, ReplaceReason::Removed))
+        .or_else(|| emptied(observed))
         .or_else(|| interrupted(service, observed, history, spare))
         .or_else(|| expired(service, observed, history, |ordinal| may_delete(service, genesis, observed, ordinal)))?;
     Some(replace(observed, unusable))
+}
+
+/// Finds a pod of a Byzantine service that reports an empty volume under a claim that records another identity. A
+/// faulty replica could do that to obtain a second vote, so the new identity must come from a new pod and volume.
+fn emptied(observed: &Observed) -> Option<(usize, ReplaceReason)> {
+    let (ordinal, _) = observed.strangers().find(|(_, stranger)| *stranger == Stranger::Emptied)?;
+    Some((ordinal, ReplaceReason::Emptied))
 }
 
 /// Replaces a stranded volume before bootstrap, unless it may hold an earlier service.
@@ -168,7 +183,7 @@ fn expired(
 fn replace(observed: &Observed, (ordinal, why): (usize, ReplaceReason)) -> Decision {
     let pod = observed.pods[&ordinal].uid.clone();
     let claim = match why {
-        ReplaceReason::Removed | ReplaceReason::Stranded(_) => {
+        ReplaceReason::Removed | ReplaceReason::Emptied | ReplaceReason::Stranded(_) => {
             observed.claims.get(&ordinal).map(|claim| claim.uid.clone())
         }
         ReplaceReason::Interrupted { .. } => None,

@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use lockstep_types::FaultModel;
+
 use super::change::{Blocker, MemberChange, scaling_progress};
 use super::text::{PodReasons, list, names, overdue_pod};
 use crate::admission;
@@ -161,7 +163,11 @@ impl Wait {
             ),
             Wait::Stopped => {
                 let voters = service.status.members.iter().filter(|member| !member.standby).count();
-                let size = if voters % 2 == 1 { voters.to_string() } else { "1, 3, 5 or 7".to_owned() };
+                let size = match service.fault_model {
+                    model if model.sizes().contains(&voters) => voters.to_string(),
+                    FaultModel::Byzantine => "4, 7 or 10".to_owned(),
+                    _ => "1, 3, 5 or 7".to_owned(),
+                };
                 format!("the service is stopped and keeps its volumes; to start it, set spec.replicas to {size}")
             }
             Wait::RolloutLimit => {

@@ -5,6 +5,7 @@ mod blocked;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use lockstep_client::proof::{AdminPin, SecretKey, Signer};
 use serde_json::{Value, json};
 
 use super::*;
@@ -145,6 +146,32 @@ async fn restored_objects_are_adopted_in_their_observed_versions() {
         {"manager": "lockstep-operator", "operation": "Apply", "fieldsV1": {"f:spec": {"f:template": {}}}},
     ]);
     assert_eq!(patches[STATEFUL_SET]["metadata"]["managedFields"], managers);
+}
+
+#[tokio::test]
+async fn admin_key_gets_its_genesis_and_owner_and_is_never_written_again() {
+    const KEY_SECRET: &str = "/api/v1/namespaces/apps/secrets/kv-admin-key";
+    let (service, key) = (crate::validate::tests::byzantine(4), SecretKey::from_seed([1; 32]));
+    let genesis = AdminPin::seal(crate::validate::tests::genesis(4), &key.public_key());
+    let mut store = new_service();
+    store.extend(build::tests::objects(&service).iter().map(|object| (path(object), object.to_json())));
+    let resource = store.get_mut(RESOURCE).expect("the resource");
+    (resource["spec"]["replicas"], resource["spec"]["faultModel"]) = (json!(4), json!("Byzantine"));
+    resource["spec"]["storage"]["onDelete"] = json!("Delete");
+    resource["status"] = json!({"genesis": crate::validate::write_genesis(&genesis)});
+    let secret = json!(build::admin_key_secret(&service, &key.to_pem()));
+    assert_eq!(secret["metadata"]["ownerReferences"], Value::Null);
+    store.insert(KEY_SECRET.to_owned(), secret.clone());
+
+    let api = server(store, |_| None);
+    run(&api, &mut ServiceState::default()).await.expect("the reconcile succeeds");
+    let (_, patch) = writes(&api).into_iter().find(|(path, _)| path == KEY_SECRET).expect("a patch");
+    assert_eq!(patch["metadata"]["ownerReferences"][0]["uid"], service.owner.uid);
+    let stored: k8s_openapi::ByteString = serde_json::from_value(patch["data"]["genesis.json"].clone()).expect("bytes");
+    assert_eq!(lockstep_client::genesis_from_json(stored.0).expect("a genesis"), genesis);
+    let (sent, pem) = (json!(api.requests()).to_string(), key.to_pem());
+    assert!(!sent.contains(secret["data"]["key.pem"].as_str().expect("the key")));
+    assert!(!sent.contains(pem.lines().nth(1).expect("the key")));
 }
 
 #[tokio::test]

@@ -94,9 +94,18 @@ impl ClientPod {
         let client = ClientPod { scope: service.scope.clone(), name: name.to_owned() };
         let endpoints = format!("{},{}", service.peers_endpoint(), service.endpoint());
         let command = ["load", "--endpoints", &endpoints, "--prefix", &format!("{name}/")];
-        let arguments = [&command[..], &["--progress", "json", "--output", "json"], load].concat();
-        let node = format!("  nodeSelector: {{kubernetes.io/hostname: {}}}\n", node.name);
-        let manifest = pod(name, IMAGE, &arguments, &node);
+        let mut arguments = [&command[..], &["--progress", "json", "--output", "json"], load].concat();
+        let mut more = format!("  nodeSelector: {{kubernetes.io/hostname: {}}}\n", node.name);
+        if service.is_byzantine {
+            arguments.extend(["--credentials", "/credentials"]);
+            more = format!(
+                "    volumeMounts: [{{name: credentials, mountPath: /credentials, readOnly: true}}]
+  volumes: [{{name: credentials, secret: {{secretName: {}}}}}]
+{more}",
+                lockstep_api::resource::admin_key_secret(&service.name)
+            );
+        }
+        let manifest = pod(name, IMAGE, &arguments, &more);
         client.scope.apply(&manifest).await?;
         wait::until(&format!("{name} writes"), STARTS_WITHIN, async || client.writes_beyond(0).await).await?;
         Ok(client)

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use futures::future::join_all;
-use lockstep_client::{AdminClient, ReplicaStatus, Role};
+use lockstep_client::{AdminClient, ReplicaStatus, Role, StatusReport};
 use serde_json::Value;
 
 use crate::cluster::{condition, items, number, text};
@@ -26,6 +26,8 @@ pub struct Service {
     pub name: String,
     /// The desired number of replicas.
     pub replicas: usize,
+    /// Whether the service has the Byzantine fault model.
+    pub is_byzantine: bool,
 }
 
 /// The fields of a pod that the tests use.
@@ -83,7 +85,7 @@ spec:
 impl Service {
     /// Applies a resource without waiting for it.
     pub async fn apply(scope: &Scope, name: &str, replicas: usize, more: &str) -> Result<Self> {
-        let service = Service { scope: scope.clone(), name: name.to_owned(), replicas };
+        let service = Service { scope: scope.clone(), name: name.to_owned(), replicas, is_byzantine: false };
         service.change(more).await?;
         Ok(service)
     }
@@ -103,7 +105,8 @@ impl Service {
     /// Applies the resource again, with `more` in its spec.
     pub async fn change(&self, more: &str) -> Result {
         let manifest = manifest(&self.name, self.replicas, more);
-        self.scope.apply(&manifest).await
+        let model = if self.is_byzantine { "faultModel: Byzantine" } else { "faultModel: Crash" };
+        self.scope.apply(&manifest.replace("faultModel: Crash", model)).await
     }
 
     /// Deletes the resource, and waits until its pods are gone.
@@ -152,9 +155,14 @@ impl Service {
 
     /// Fetches the status of the replica in `pod`.
     pub async fn status(&self, pod: &str) -> Result<ReplicaStatus> {
+        Ok(self.report(pod).await?.status)
+    }
+
+    /// Fetches the full status report of the replica in `pod`.
+    pub async fn report(&self, pod: &str) -> Result<StatusReport> {
         let forward =
             Forward::open(&self.scope.cluster, &self.scope.namespace, &format!("pod/{pod}"), CLIENT_PORT).await?;
-        Ok(AdminClient::connect(&forward.address, None)?.status().await?)
+        Ok(AdminClient::connect(&forward.address, None)?.status_report().await?)
     }
 
     /// Returns the pod and status of each replica that responds.

@@ -5,6 +5,7 @@ mod bad_image;
 mod bank;
 mod blocked;
 mod budget;
+mod byzantine;
 mod catch_up;
 mod deleted_claim;
 mod divergence;
@@ -196,6 +197,20 @@ pub const TESTS: &[Test] = &[
         suite: Suite::Long,
         concurrent: false,
         run: |scope, recoveries| Box::pin(scale::run(scope, recoveries)),
+    },
+    Test {
+        name: "byzantine",
+        description: "a verifying client writes through a deleted leader, a replaced volume and a rollout",
+        suite: Suite::Long,
+        concurrent: false,
+        run: |scope, _| Box::pin(byzantine::run(scope)),
+    },
+    Test {
+        name: "byzantine-scale",
+        description: "kubectl scale takes a Byzantine service from 4 to 7 and back under a verifying client",
+        suite: Suite::Long,
+        concurrent: false,
+        run: |scope, _| Box::pin(byzantine::scale(scope)),
     },
     Test {
         name: "catch-up",

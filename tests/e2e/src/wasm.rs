@@ -51,7 +51,7 @@ pub fn temporary(content: &[u8]) -> Result<NamedTempFile> {
 impl Service {
     /// Applies a resource that asks for `code`, with `more` in `spec.stateMachine.wasm`.
     pub async fn apply_wasm(scope: &Scope, name: &str, replicas: usize, code: &Code, more: &str) -> Result<Self> {
-        let service = Service { scope: scope.clone(), name: name.to_owned(), replicas };
+        let service = Service { scope: scope.clone(), name: name.to_owned(), replicas, is_byzantine: false };
         service.ask_for(code, more).await?;
         Ok(service)
     }

@@ -61,8 +61,9 @@ fn operator_refusals_are_documented_with_a_remedy() {
         let cells = documented.get(reason).map(Vec::len);
         assert_eq!(cells, Some(2), "docs/operations.md does not say what {reason} is and what to do");
     }
-    let conditions =
-        ["conditions.rs", "conditions/health.rs"].map(|file| read(&root().join("operator/src").join(file))).concat();
+    let conditions = ["conditions.rs", "conditions/evidence.rs", "conditions/health.rs"]
+        .map(|file| read(&root().join("operator/src").join(file)))
+        .concat();
     for name in documented.keys() {
         let known = code.contains(&format!("\"{name}\"")) || conditions.contains(&format!("\"{name}\""));
         let elsewhere = ["InvalidSpec", "GenesisUnreadable", "StateDiverged"].contains(&name.as_str());

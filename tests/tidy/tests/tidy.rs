@@ -61,7 +61,10 @@ const LAYERS: &[(&str, &[&str])] = &[
         ],
     ),
     ("lockstep-client", &["lockstep-proof", "lockstep-session", "lockstep-types", "lockstep-wire"]),
-    ("lockstep-operator", &["lockstep-api", "lockstep-client", "lockstep-telemetry", "lockstep-types"]),
+    (
+        "lockstep-operator",
+        &["lockstep-api", "lockstep-client", "lockstep-telemetry", "lockstep-types", "lockstep-wasm"],
+    ),
     (
         "lockstep",
         &[

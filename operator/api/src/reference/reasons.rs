@@ -1,13 +1,14 @@
 //! Descriptions of conditions, reasons and events. A test in `tests/tidy` checks the names against the operator.
 
 /// The condition types, and when each is true.
-pub const CONDITIONS: [(&str, &str); 6] = [
+pub const CONDITIONS: [(&str, &str); 7] = [
     ("Ready", "every replica is up to date and ready, and the code of the spec is active"),
     ("Available", "requests commit: a quorum of the voters is ready"),
     ("FaultTolerant", "one more replica may fail and requests still commit"),
     ("Progressing", "the operator is making a change, or is waiting during one"),
     ("Degraded", "something is wrong; the message gives the cause and the options"),
     ("CodeActive", "the code and the limits in `spec.stateMachine.wasm` are active; absent for a built-in machine"),
+    ("ReplicaFaulty", "a member is proven to have signed conflicting votes; present only for a Byzantine service"),
 ];
 
 /// The reasons that conditions can have.
@@ -59,6 +60,11 @@ pub const REASONS: &[(&str, &str)] = &[
     ("Unreadable", "the resource itself does not decode"),
     ("NameTaken", "objects with required names have another owner, or were not created by the operator"),
     ("TokenMalformed", "the admin token Secret holds no valid token"),
+    ("AdminKeyMalformed", "the admin key Secret of a new Byzantine service holds no valid key"),
+    ("AdminKeyMissing", "the admin key Secret is missing, or holds the credentials of another service"),
+    ("WrongIdentity", "a pod of a Byzantine service reports an identity or a service that it cannot have"),
+    ("ConflictingVotes", "a member has signed conflicting votes, so it is faulty or its key was copied"),
+    ("NoEvidence", "no replica has evidence against a member"),
     ("VolumesFromAnotherService", "the volumes hold an earlier service, and `spec.serviceId` is not set to adopt it"),
     ("AdoptsAnotherService", "`spec.serviceId` names one service, and the volumes hold another"),
     ("NothingToAdopt", "`spec.serviceId` names a service that no volume holds"),
@@ -99,6 +105,9 @@ pub const EVENTS: &[(&str, &str)] = &[
     ("Available", "requests commit again"),
     ("Ready", "every replica is ready"),
     ("TokenCreated", "the admin token Secret was created"),
+    ("AdminKeyCreated", "the admin key Secret of a Byzantine service was created"),
+    ("AdminKeyUpdated", "the admin key Secret received the genesis, or its owner now matches `spec.storage.onDelete`"),
+    ("IdentitiesRecorded", "the identities of new replicas of a Byzantine service were recorded on their claims"),
     ("Applied", "objects were created or updated"),
     ("ObjectsAdopted", "objects of an earlier resource with this name, or from a backup, were adopted"),
     ("StorageReset", "the StatefulSet or claims that never had a volume were deleted, to apply `spec.storage`"),

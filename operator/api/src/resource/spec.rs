@@ -104,8 +104,7 @@ pub struct Spec {
     /// The size above which the state cannot grow, such as 2Gi. Reads and deletes still work above it. By default it is
     /// derived from the replicas' memory limit and volumes. A change takes effect without a restart. Removing the field
     /// restores the automatic quota. The field, or its absence, overrides `lockstep quota set`: the operator applies it
-    /// continuously, and `lockstep dev` at each start. A Byzantine service has no automatic quota, so its state is
-    /// unlimited without this field.
+    /// continuously, and `lockstep dev` at each start.
     #[serde(default, deserialize_with = "schema::optional_size", skip_serializing_if = "Option::is_none")]
     #[schemars(with = "schema::Size")]
     #[x_kube(validation = rules::QUOTA_QUANTITY)]

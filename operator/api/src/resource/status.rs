@@ -74,7 +74,8 @@ pub struct Status {
 
     /// Ready: every replica is up to date and ready. Available: requests commit. FaultTolerant: one more replica may
     /// fail. Progressing: the operator is making a change. Degraded: something is wrong, and the message says what to
-    /// do. CodeActive, only for WebAssembly: the code and the limits in the spec are active.
+    /// do. CodeActive, only for WebAssembly: the code and the limits in the spec are active. ReplicaFaulty, only
+    /// for a Byzantine service: a member has signed conflicting votes.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[x_kube(merge_strategy = ListMerge::Map(vec!["type".into()]))]
     pub conditions: Vec<Condition>,

@@ -10,11 +10,13 @@
 //! An operator crash between two actions needs no transition, because the next operator observes the same state. A
 //! crash in the middle of replacing a volume has one: it leaves a claim that is being deleted under its pod.
 
-mod model;
+mod liar;
+pub mod model;
+pub mod reports;
 
 use std::collections::{BTreeMap, VecDeque};
 
-use lockstep_types::{Change, Configuration};
+use lockstep_types::{Change, Configuration, FaultModel};
 
 use super::*;
 use model::{Bounds, Model, OutageState};
@@ -200,6 +202,9 @@ fn check_unresponsive(model: &Model, service: &Service, cluster: &Cluster) {
     leader.connected_peers =
         unresponsive.iter().map(|ordinal| model.id(*ordinal)).filter(|id| members.slot_of(*id).is_some()).collect();
     let connected_peers = leader.connected_peers.clone();
+    if let Some(facts) = &mut connected.byzantine {
+        facts.connected = connected_peers.clone();
+    }
     let gone = taken(&connected)
         .filter(|ordinal| unresponsive.contains(ordinal) && connected_peers.contains(&model.id(*ordinal)));
     assert_eq!(gone, None, "{model:?}: deleted while connected to the leader");
@@ -284,7 +289,8 @@ fn check_change(model: &Model, after: &Model, change: Change) {
                     !model.is_ready_voter(&before, ordinal) || after.ready_voters(&members) == voters_after,
                     "{model:?}: {change} while another voter is not ready"
                 );
-                assert!(model.leader != Some(ordinal), "{model:?}: {change} removes the leader");
+                let is_byzantine = model.fault_model == FaultModel::Byzantine;
+                assert!(is_byzantine || model.leader != Some(ordinal), "{model:?}: {change} removes the leader");
             }
         }
     }
@@ -313,8 +319,12 @@ fn is_final(model: &Model, next: &Next) -> bool {
 
 /// Explores all states reachable from a converged service of `n` replicas that can be scaled up to `most`.
 fn explore(n: u8, most: u8, left: Bounds) {
-    let example = example();
-    let start = Model::converged(n, most, left);
+    search(Model::converged(FaultModel::Crash, n, most, left), PARTIAL_STATES);
+}
+
+/// Explores the states reachable from `start`. A partial search stops after `partial` states.
+fn search(start: Model, partial: usize) {
+    let (example, n, most, left) = (example(), start.initial_voters, start.instances.len(), start.left);
     let mut visited = BTreeMap::from([(start.clone(), 0)]);
     let mut open = VecDeque::from([(start, 0)]);
     // For each state, its predecessors by fault-free transitions.
@@ -322,7 +332,7 @@ fn explore(n: u8, most: u8, left: Bounds) {
     let mut ends = vec![];
     while let Some((model, number)) = open.pop_front() {
         // Progress can be judged only on the complete graph.
-        if number == PARTIAL_STATES && !is_search_complete() {
+        if number == partial && !is_search_complete() {
             return;
         }
         let mut good = model.recoveries();
@@ -407,4 +417,17 @@ fn faults_and_rollouts_during_scaling_converge_or_are_reported() {
     explore(3, 3, Bounds { templates: 1, edits: 2, ..ONE_UNRESPONSIVE });
     explore(1, 3, Bounds { losses: 1, templates: 1, edits: 1, ..ONE_UNRESPONSIVE });
     explore(1, 3, Bounds { templates: 1, edits: 2, ..ONE_UNRESPONSIVE });
+}
+
+#[test]
+fn byzantine_service_is_replaced_scaled_and_rolled() {
+    let reliable = Bounds { unresponsive: 0, ..ONE_UNRESPONSIVE };
+    for (n, most, left) in [
+        (4, 4, Bounds { losses: 1, nodes: 1, ..ONE_UNRESPONSIVE }),
+        (4, 4, Bounds { losses: 1, templates: 1, ..reliable }),
+        (4, 4, Bounds { stops: 1, ..reliable }),
+        (4, 7, Bounds { edits: 2, ..reliable }),
+    ] {
+        search(Model::converged(FaultModel::Byzantine, n, most, left), PARTIAL_STATES / 8);
+    }
 }

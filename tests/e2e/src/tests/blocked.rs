@@ -12,7 +12,7 @@ const WITHIN: Duration = Duration::from_secs(90);
 
 pub async fn run(scope: &Scope) -> Result {
     scope.apply(&manifest("kv", 1, "").replace("100Mi", "100Mi, storageClassName: standrad")).await?;
-    let service = Service { scope: scope.clone(), name: "kv".to_owned(), replicas: 1 };
+    let service = Service { scope: scope.clone(), name: "kv".to_owned(), replicas: 1, is_byzantine: false };
     reported(&service, "PodsStuck", "standrad").await?;
 
     // The class is corrected in place. The default resources set no limits, so this quota rejects the new pod.

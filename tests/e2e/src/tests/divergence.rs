@@ -20,7 +20,7 @@ const WITHIN: Duration = Duration::from_secs(40);
 const MORE: u64 = 200;
 
 pub async fn run(scope: &Scope) -> Result {
-    let service = Service { scope: scope.clone(), name: "kv".to_owned(), replicas: 3 };
+    let service = Service { scope: scope.clone(), name: "kv".to_owned(), replicas: 3, is_byzantine: false };
     scope.apply(&manifest(&service.name, 3, "").replace("KeyValue", "KeyValueWithFaults")).await?;
     service.until_ready(READY_WITHIN).await?;
     let (leader, _) = wait::until("a leader", WITHIN, async || service.leader().await).await?;

@@ -46,7 +46,7 @@ async fn disk(scope: &Scope) -> Result {
     let storage = format!("size: {VOLUME}, storageClassName: {}", scope.namespace);
     let resource = |more: &str| manifest("disk", 3, more).replace("size: 100Mi", &storage);
     scope.apply(&resource("")).await?;
-    let service = Service { scope: scope.clone(), name: "disk".to_owned(), replicas: 3 };
+    let service = Service { scope: scope.clone(), name: "disk".to_owned(), replicas: 3, is_byzantine: false };
     service.until_ready(READY_WITHIN).await?;
     let mut writer = Writer::connect(&service).await?;
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::jiff::Timestamp;
-use lockstep_types::{Change, Configuration};
+use lockstep_types::{Change, Configuration, FaultModel};
 
 use super::super::*;
 use crate::stranded::{Cause, Outage, Stranded, Verdict};
@@ -53,6 +53,7 @@ pub struct Disk {
 /// One state of the model.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Model {
+    pub fault_model: FaultModel,
     /// The number of initial voters.
     pub initial_voters: u8,
     pub instances: Vec<Instance>,
@@ -104,12 +105,13 @@ const FRESH_DISK: Disk = Disk { joined: false, caught_up: false, marked: false }
 
 impl Model {
     /// Returns a converged service of `n` replicas that can be scaled up to `most`.
-    pub fn converged(n: u8, most: u8, left: Bounds) -> Self {
+    pub fn converged(fault_model: FaultModel, n: u8, most: u8, left: Bounds) -> Self {
         let member = Instance { disk: Some(Disk { joined: true, caught_up: true, marked: true }), runs: true, ..EMPTY };
         let instances = (0..n.max(most)).map(|ordinal| if ordinal < n { member } else { EMPTY }).collect();
         let size = usize::from(n);
-        let budget = least(example().fault_model, size);
+        let budget = least(fault_model, size);
         Model {
+            fault_model,
             initial_voters: n,
             instances,
             changes: vec![],
@@ -135,7 +137,8 @@ impl Model {
     /// Returns the configuration after the first `changes` changes.
     fn after(&self, changes: usize) -> Configuration {
         let apply = |members: Configuration, change: &Change| members.apply(change).expect("a valid change");
-        self.changes[..changes].iter().fold(genesis(self.initial_voters).configuration(), apply)
+        let first = Genesis { fault_model: self.fault_model, ..genesis(self.initial_voters) }.configuration();
+        self.changes[..changes].iter().fold(first, apply)
     }
 
     /// Returns the configurations whose quorums are needed: the newest, and the previous one until the change has
@@ -166,8 +169,9 @@ impl Model {
 
     /// Returns the resource in this state, with the members' last known pods in its status.
     pub fn service(&self, example: &Service) -> Service {
-        let mut service = Service { replicas: self.wanted, ..example.clone() };
-        service.recorded = Some(genesis(self.initial_voters));
+        let mut service = Service { replicas: self.wanted, fault_model: self.fault_model, ..example.clone() };
+        let is_crash = self.fault_model == FaultModel::Crash;
+        service.recorded = Some(if is_crash { genesis } else { super::reports::sealed }(self.initial_voters));
         service.replace_after = Some(Duration::from_secs(600));
         service.status.members = self
             .configuration()
@@ -182,7 +186,18 @@ impl Model {
         service
     }
 
+    /// Returns what the operator observes if all replicas report the truth.
     pub fn cluster(&self) -> Cluster {
+        if self.fault_model == FaultModel::Crash {
+            return self.truth();
+        }
+        let mut cluster = self.reported();
+        self.examine(&mut cluster, false);
+        cluster
+    }
+
+    /// Returns the pods and claims, with the true state of the replicas.
+    pub fn truth(&self) -> Cluster {
         let configuration = self.configuration();
         let quorum = self.ready_voters(&configuration) >= configuration.quorum();
         let mut cluster = cluster_of_pods(&vec![(Ready, N); self.instances.len()]);
@@ -264,6 +279,9 @@ impl Model {
             | Action::DeleteStatefulSet { .. }
             | Action::DeleteVacantClaims { .. }
             | Action::CreateToken
+            | Action::CreateAdminKey
+            | Action::StoreAdminKey { .. }
+            | Action::RecordIdentities { .. }
             | Action::Apply(_)
             | Action::RecordGenesis { .. }
             | Action::SendGenesis { .. }
@@ -385,16 +403,15 @@ impl Model {
                 all.push(next);
             }
         }
-        for wanted in
-            (1..=self.instances.len()).step_by(2).filter(|wanted| *wanted != self.wanted && self.left.edits > 0)
-        {
+        let sizes = || self.fault_model.sizes().iter().copied().filter(|size| *size <= self.instances.len());
+        for wanted in sizes().filter(|wanted| *wanted != self.wanted && self.left.edits > 0) {
             let mut edited = self.clone();
             edited.left.edits -= 1;
             edited.wanted = wanted;
             all.push(edited);
         }
         if self.wanted == 0 {
-            all.extend((1..=self.instances.len()).step_by(2).map(|wanted| Model { wanted, ..self.clone() }));
+            all.extend(sizes().map(|wanted| Model { wanted, ..self.clone() }));
         } else if self.left.stops > 0 {
             all.push(Model { wanted: 0, left: Bounds { stops: self.left.stops - 1, ..self.left }, ..self.clone() });
         }

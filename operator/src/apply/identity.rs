@@ -1,0 +1,49 @@
+//! The writes that only a Byzantine service needs: its admin key, and the identities on its claims.
+
+use k8s_openapi::ByteString;
+use k8s_openapi::api::core::v1::Secret;
+use kube::api::{Api, Patch};
+use lockstep_api::resource::GENESIS_ENTRY;
+use lockstep_client::genesis_to_json;
+use lockstep_client::proof::SecretKey;
+use lockstep_types::{Genesis, ReplicaId};
+use serde_json::json;
+
+use super::objects::by_operator;
+use super::{Executor, owners};
+use crate::build;
+use crate::byzantine::AdminKey;
+use crate::error::Error;
+use crate::object::{Kind, REPLICA_ID};
+
+impl Executor<'_> {
+    pub(super) async fn create_admin_key(&self) -> Result<(), Error> {
+        self.create_secret(&build::admin_key_secret(self.service, &SecretKey::generate().to_pem())).await
+    }
+
+    /// Adds the genesis to the Secret and sets its owner. Fails with a conflict if the Secret has changed since it was
+    /// observed. The key itself is never written again.
+    pub(super) async fn store_admin_key(&self, genesis: &Genesis) -> Result<(), Error> {
+        let AdminKey::Present(secret) = &self.observed.admin_key else { return Ok(()) };
+        let (service, name) = (self.service, self.service.admin_key_name());
+        let unwanted = Vec::from_iter((secret.is_owned && service.keep_volumes).then(|| service.owner.uid.clone()));
+        let mut patch = owners(service, &unwanted, !service.keep_volumes);
+        patch["metadata"]["resourceVersion"] = json!(secret.version);
+        patch["data"] = json!({ GENESIS_ENTRY: ByteString(genesis_to_json(genesis).into()) });
+        let api: Api<Secret> = Api::namespaced(self.context.client.clone(), &service.namespace);
+        self.context.metrics.count_write(Kind::Secret);
+        let patched = api.patch(&name, &by_operator(), &Patch::Strategic(patch)).await;
+        patched.map(drop).map_err(Error::kube(&format!("failed to change Secret {name}")))
+    }
+
+    /// Each patch carries the observed version, so that it neither overwrites an identity nor reaches a newer claim.
+    pub(super) async fn record_identities(&self, claims: &[(usize, ReplicaId)]) -> Result<(), Error> {
+        for (ordinal, id) in claims {
+            let version = self.observed.details.claims.get(ordinal).map(|claim| &claim.metadata.resource_version);
+            let metadata = json!({ "resourceVersion": version, "annotations": { REPLICA_ID: id.to_string() } });
+            self.patch_claim(&self.context.client, *ordinal, &Patch::Merge(json!({ "metadata": metadata })), "")
+                .await?;
+        }
+        Ok(())
+    }
+}

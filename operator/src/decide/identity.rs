@@ -1,0 +1,57 @@
+//! Decisions about the keys of a Byzantine service: its admin key, and the identities of its replicas.
+//!
+//! The service id depends on the admin key, so that key can never be replaced. It is stored before the genesis is
+//! recorded, and its Secret outlives the resource whenever the volumes do.
+
+use lockstep_types::{FaultModel, Genesis, ServiceId};
+
+use super::decision::{Action, Decision};
+use super::refusal::Refusal;
+use super::wait::Wait;
+use crate::byzantine::AdminKey;
+use crate::object::Kind;
+use crate::observed::Observed;
+use crate::validate::Service;
+
+/// Stores the recorded genesis beside the admin key, and makes the Secret follow `spec.storage.onDelete`.
+pub fn store(service: &Service, observed: &Observed) -> Option<Decision> {
+    let (AdminKey::Present(secret), Some(genesis)) = (&observed.admin_key, &service.recorded) else { return None };
+    let is_stored = secret.genesis.as_ref() == Some(genesis) && secret.is_owned != service.keep_volumes;
+    let store = || Decision::Act(Action::StoreAdminKey { genesis: genesis.clone() });
+    (!is_stored && secret.signs_for(genesis)).then(store)
+}
+
+/// Records the identity of each new replica on its claim. No other action may use an identity before that.
+pub fn record(observed: &Observed) -> Option<Decision> {
+    observed.byzantine.as_ref()?;
+    let is_new = |ordinal| observed.claims.get(&ordinal).is_some_and(|it| it.replica.is_none() && !it.terminating);
+    let new = observed.replicas().filter(|(ordinal, _)| is_new(*ordinal));
+    let claims: Vec<_> = new.map(|(ordinal, replica)| (ordinal, replica.id)).collect();
+    (!claims.is_empty()).then_some(Decision::Act(Action::RecordIdentities { claims }))
+}
+
+/// Returns the next step towards recording `genesis` for a new service. A Byzantine one needs its admin key first.
+pub fn new_service(service: &Service, observed: &Observed, genesis: Genesis) -> Decision {
+    let record = |genesis| Decision::Act(Action::RecordGenesis { genesis, adopted: false });
+    match &observed.admin_key {
+        _ if service.fault_model != FaultModel::Byzantine => record(genesis),
+        AdminKey::Present(secret) => record(secret.seal(genesis)),
+        AdminKey::Missing => Decision::Act(Action::CreateAdminKey),
+        AdminKey::Malformed => Decision::Refuse(Refusal::AdminKeyMalformed),
+        AdminKey::Leaving => {
+            Decision::Wait(Wait::FormerObject { kind: Kind::Secret, name: service.admin_key_name(), overdue: false })
+        }
+    }
+}
+
+/// Refuses unless the Secret holds the credentials of the service `id`, or the service needs none.
+pub fn missing_key(service: &Service, observed: &Observed, id: ServiceId) -> Option<Refusal> {
+    let is_missing = service.fault_model == FaultModel::Byzantine && observed.admin_key.genesis_of(id).is_none();
+    is_missing.then_some(Refusal::AdminKeyMissing { id })
+}
+
+/// Refuses the pods whose reports are disregarded.
+pub fn strangers(observed: &Observed) -> Option<Refusal> {
+    let pods: Vec<usize> = observed.strangers().map(|(ordinal, _)| ordinal).collect();
+    (!pods.is_empty()).then_some(Refusal::WrongIdentity { pods })
+}

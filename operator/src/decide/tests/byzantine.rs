@@ -1,0 +1,185 @@
+//! Tests for the admin key, the bootstrap, the adoption and the status of a Byzantine service.
+
+use lockstep_client::proof::{Ballot, Encoding, Evidence, SecretKey, Signer, Step};
+use lockstep_client::{Deployment, MachineStatus, ReplicaStatus, StatusReport, Usage};
+use lockstep_types::{Change, Digest, FaultModel, Height};
+
+use super::model_check::model::{Bounds, Model};
+use super::model_check::reports::{sealed, secret};
+use super::*;
+use crate::byzantine::{AdminKey, facts};
+use crate::conditions::tests::at;
+use crate::conditions::{self, FAULT_TOLERANT, REPLICA_FAULTY};
+use crate::validate::tests::byzantine;
+
+fn model() -> Model {
+    let none = Bounds { unresponsive: 0, losses: 0, nodes: 0, dead: 0, edits: 0, templates: 0, stops: 0 };
+    Model::converged(FaultModel::Byzantine, 4, 4, none)
+}
+
+/// Returns a running service of four after `edit` has changed what the operator finds.
+fn running(edit: impl FnOnce(&mut Cluster)) -> Cluster {
+    let mut cluster = model().reported();
+    edit(&mut cluster);
+    model().examine(&mut cluster, false);
+    cluster
+}
+
+fn recorded() -> Service {
+    Service { recorded: Some(sealed(4)), ..byzantine(4) }
+}
+
+fn report(cluster: &mut Cluster, ordinal: usize) -> &mut StatusReport {
+    cluster.details.reports.get_mut(&ordinal).expect("a report")
+}
+
+#[test]
+fn identities_and_key_are_stored_before_the_genesis_is_recorded_and_sent() {
+    let mut cluster = cluster_of_pods(&[(Fresh, N); 4]);
+    let unborn = |ordinal| (ordinal, StatusReport::new(ReplicaStatus::unborn(id(ordinal), 1), None));
+    cluster.details.reports = (0..4).map(unborn).collect();
+    cluster.claims.values_mut().for_each(|claim| claim.service = None);
+    facts::establish(&mut cluster, None, Default::default());
+    let next = |service: &Service, cluster: &Cluster| summary(&run_pods(service, cluster));
+    assert_eq!(next(&byzantine(4), &cluster), "identify 0,1,2,3");
+    cluster.claims.iter_mut().for_each(|(ordinal, claim)| claim.replica = Some(id(*ordinal)));
+    for (key, expected) in [
+        (AdminKey::Missing, "create key"),
+        (AdminKey::Leaving, "wait WaitingForDeletion"),
+        (AdminKey::Malformed, "refuse AdminKeyMalformed"),
+    ] {
+        cluster.admin_key = key;
+        assert_eq!(next(&byzantine(4), &cluster), expected);
+    }
+    cluster.admin_key = secret(None);
+    let record = Action::RecordGenesis { genesis: sealed(4), adopted: false };
+    assert_eq!(run_pods(&byzantine(4), &cluster), Decision::Act(record));
+    assert_eq!(next(&recorded(), &cluster), "store key");
+    cluster.admin_key = secret(Some(sealed(4)));
+    facts::establish(&mut cluster, Some((&sealed(4), &sealed(4).configuration())), Default::default());
+    assert_eq!(next(&recorded(), &cluster), "send 0,1,2,3");
+}
+
+#[test]
+fn lost_key_is_reported_and_never_replaced() {
+    let AdminKey::Present(mut other) = secret(None) else { unreachable!() };
+    other.key = SecretKey::from_seed([2; 32]);
+    for key in [AdminKey::Missing, AdminKey::Malformed, AdminKey::Present(other)] {
+        let mut cluster = running(|cluster| cluster.admin_key = key);
+        let adopting = Service { adopt: Some(sealed(4).service), ..byzantine(4) };
+        for service in [recorded(), adopting] {
+            assert_eq!(summary(&run_pods(&service, &cluster)), "refuse AdminKeyMissing");
+        }
+        cluster.pods.get_mut(&3).expect("a pod").revision = "old".into();
+        assert_eq!(summary(&run_pods(&recorded(), &cluster)), "evict 3", "a rollout needs no key");
+    }
+}
+
+#[test]
+fn secret_follows_the_volumes_even_while_the_service_is_stopped() {
+    let service = Service { replicas: 0, keep_volumes: false, ..recorded() };
+    assert_eq!(summary(&run_pods(&service, &running(|_| {}))), "store key");
+}
+
+#[test]
+fn liar_does_not_block_an_adoption() {
+    let service = Service { adopt: Some(sealed(4).service), ..byzantine(4) };
+    let lies: [fn(&mut Cluster); 4] = [
+        |cluster| drop(cluster.details.reports.remove(&0)),
+        |cluster| report(cluster, 0).status.service = Some(OTHER),
+        |cluster| report(cluster, 0).status.genesis = Some(sealed(7)),
+        |cluster| report(cluster, 0).status.membership = None,
+    ];
+    for lie in lies {
+        let adopt = Action::RecordGenesis { genesis: sealed(4), adopted: true };
+        assert_eq!(run_pods(&service, &running(lie)), Decision::Act(adopt));
+    }
+}
+
+#[test]
+fn new_claim_cannot_take_the_identity_of_another() {
+    let cluster = running(|cluster| {
+        cluster.claims.get_mut(&0).expect("a claim").replica = None;
+        report(cluster, 0).status.replica = id(3);
+    });
+    assert_eq!(cluster.pod_of(id(3)), Some(3));
+    assert_eq!(run_pods(&recorded(), &cluster), Decision::Refuse(Refusal::WrongIdentity { pods: vec![0] }));
+}
+
+#[test]
+fn leader_code_and_quota_need_two_of_four_voters() {
+    for liars in [1, 2] {
+        let cluster = running(|cluster| {
+            cluster.details.reports.values_mut().for_each(|report| report.status.leader = None);
+            for ordinal in 0..liars {
+                let (mut machine, report) = (MachineStatus::default(), report(cluster, ordinal));
+                machine.deployment = Deployment { version: 9, ..Deployment::default() };
+                (report.status.leader, report.machine, report.usage) =
+                    (Some(id(0)), Some(machine), Some(Usage::default()));
+            }
+        });
+        let usage = cluster.byzantine.as_ref().and_then(|facts| facts.usage);
+        let code = crate::code::reporter(&recorded(), &cluster);
+        assert_eq!([cluster.leader(&sealed(4)).is_some(), code.is_some(), usage.is_some()], [liars == 2; 3]);
+    }
+}
+
+#[test]
+fn standby_is_promoted_only_when_the_voters_see_it_caught_up() {
+    let mut model = Model::converged(FaultModel::Byzantine, 4, 7, model().left);
+    model.instances[4] = model.instances[0];
+    (model.wanted, model.size, model.changes) = (7, 7, vec![Change::AddStandby { replica: id(4) }]);
+    for (witnesses, expected) in [(1, "wait ScalingUp"), (2, "0: promote r5")] {
+        let mut cluster = model.reported();
+        for ordinal in witnesses..4 {
+            report(&mut cluster, ordinal).status.members[4].acknowledged = Height::ZERO;
+        }
+        model.examine(&mut cluster, false);
+        assert_eq!(summary(&run_pods(&model.service(&example()), &cluster)), expected);
+    }
+}
+
+#[test]
+fn only_valid_evidence_against_a_member_is_reported() {
+    let key = SecretKey::from_seed([3; 32]);
+    let (offender, mut genesis) = (key.public_key().replica_id(), sealed(4));
+    genesis.voters[2] = offender;
+    let status = |signed_for: ServiceId, changes: &[Change]| {
+        let vote = |block| Ballot::vote(Height::new(5), 0, Step::Prevote, block).sign(signed_for, &key);
+        let evidence = Evidence::new(vote(None), vote(Some(Digest::of(b"block")))).expect("a conflict");
+        let mut cluster = model().reported();
+        let configuration = changes.iter().fold(genesis.configuration(), |it, change| it.apply(change).expect("valid"));
+        cluster.claims.get_mut(&2).expect("a claim").replica = Some(offender);
+        report(&mut cluster, 2).status.replica = offender;
+        for report in cluster.details.reports.values_mut() {
+            report.status.members[2].replica = offender;
+            report.status.membership.as_mut().expect("a membership").configuration = configuration.clone();
+        }
+        report(&mut cluster, 1).byzantine.get_or_insert_default().evidence = vec!["junk".into(), evidence.encode()];
+        facts::establish(&mut cluster, Some((&genesis, &configuration)), Default::default());
+        let service = Service { recorded: Some(genesis.clone()), ..byzantine(4) };
+        let mut status = conditions::status(&service, &cluster, &Decision::Converged, None, &at(1));
+        let problem = conditions::add_evidence(&mut status, &service, &cluster, &at(1));
+        let [faulty, tolerant] =
+            [REPLICA_FAULTY, FAULT_TOLERANT].map(|it| status.condition(it).expect(it).status == "True");
+        (faulty, tolerant, problem.map(|problem| problem.message))
+    };
+    let (faulty, tolerant, message) = status(genesis.service, &[]);
+    assert!(faulty && !tolerant);
+    assert!(message.expect("a problem").ends_with("replace it: kubectl delete -n apps pvc/data-kv-2 pod/kv-2"));
+    assert_eq!(status(OTHER, &[]), (false, true, None));
+    let [new, old] = [5, 3].map(Slot::new);
+    let replacement =
+        [Change::AddStandby { replica: id(9) }, Change::Promote { slot: new }, Change::Remove { slot: old }];
+    assert!(!status(genesis.service, &replacement).0);
+}
+
+#[test]
+fn pods_get_the_fault_model_but_not_the_admin_key() {
+    let objects =
+        serde_json::to_string(&build::tests::objects(&byzantine(4)).iter().map(Object::to_json).collect::<Vec<_>>());
+    let objects = objects.expect("JSON");
+    assert!(objects.contains("--fault-model=byzantine") && objects.contains("\"kv-9\""));
+    assert!(!objects.contains("admin-key"));
+    assert_eq!([4, 7, 10].map(|n| build::tests::initial_sizing(&byzantine(n)).min_available), [3, 5, 7]);
+}
