@@ -68,8 +68,8 @@ pub struct Replica {
 
     /// The highest height at which this replica may have signed ballots that it no longer has.
     pub(crate) silent_through: Height,
-    /// Damage to the log has made that height unknown.
-    pub(crate) has_lost_height: bool,
+    /// If damage to the log has made that height unknown, the lowest upper bound for it so far. Otherwise zero.
+    pub(crate) lost_through: Height,
     pub(crate) client_keys: BTreeSet<PublicKey>,
     pub(crate) applied: Height,
     pub(crate) is_fenced: bool,
@@ -121,7 +121,7 @@ impl Replica {
             catch_up: CatchUp::default(),
             writes: WriteQueue::new(head),
             silent_through: damage.flatten().map_or(Height::ZERO, Height::next),
-            has_lost_height: damage == Some(None),
+            lost_through: if damage == Some(None) { Height::new(u64::MAX) } else { Height::ZERO },
             client_keys: BTreeSet::new(),
             applied: Height::ZERO,
             is_fenced: false,
@@ -268,16 +268,16 @@ impl Replica {
 
     /// Replaces a height that was lost with an upper bound, once a quorum of the other voters has reported. This replica
     /// has voted at most one above its last decided height. One correct voter in any quorum voted for that block, and so
-    /// is at most one below it.
+    /// is at most one below it. A liar in the first quorum can inflate the bound, so later reports may lower it.
     fn estimate_lost_height(&mut self) {
-        if !self.has_lost_height {
+        if self.voting.height > self.lost_through {
             return;
         }
         let mut heads: Vec<Height> = self.peers.live_voters(self.config(), self.now).map(|it| it.head).collect();
         heads.sort_unstable();
         if let Some(highest) = heads.get(self.config().quorum() - 1) {
             let highest = self.chain.head().height.max(*highest);
-            (self.silent_through, self.has_lost_height) = (self.silent_through.max(highest.plus(2)), false);
+            self.lost_through = self.lost_through.min(highest.plus(2));
         }
     }
 

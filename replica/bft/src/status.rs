@@ -59,7 +59,7 @@ impl Replica {
 
     /// Returns true if this replica does not sign, because it may have lost ballots of the current height.
     pub fn is_recovering(&self) -> bool {
-        self.has_lost_height || self.voting.height <= self.silent_through
+        self.voting.height <= self.silent_through.max(self.lost_through)
     }
 
     /// Returns the membership state of this replica.
