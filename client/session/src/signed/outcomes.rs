@@ -117,6 +117,8 @@ impl SignedSession {
         self.reject_unsent_writes();
         let mut actions = Vec::new();
         for ticket in self.session.reads.keys().copied().collect::<Vec<_>>() {
+            // No answer has ended the read's attempt.
+            self.session.drop_subject(Subject::Read(ticket));
             self.session.read_done(ticket, Outcome::Rejected { reason: not_authorized() }, &mut actions);
         }
         self.carry_out(actions);
