@@ -43,9 +43,10 @@ mutants: ## removes each consensus rule in turn and checks that its golden scrip
 exhaustive: ## explores all states of three replicas within bounds (3 minutes, 2.2 GiB)
 	LOCKSTEP_TO_THE_END=1 cargo test --release -p lockstep-consensus --test exhaustive -- --nocapture --test-threads 1
 
-simulate: ## runs SEED=8213 or SEEDS=0..2000; options: LIFE=1 SHORT=1 TRACE=1 SHRINK=1 PLANTED=name
+simulate: ## runs SEED=8213 or SEEDS=0..2000; options: LIFE=1 SHORT=1 BYZANTINE=1 COLLUDE=1 TRACE=1 SHRINK=1 PLANTED=name
 	@$(if $(PLANTED),RUSTFLAGS="--cfg planted") cargo run --quiet --profile $(PROFILE) -p lockstep-simulator $(if $(PLANTED),--target-dir $(PLANTED_DIR)) -- \
 		$(if $(filter command%,$(origin SEEDS)),--seeds $(SEEDS),--seed $(SEED)) $(if $(LIFE),--life) $(if $(SHORT),--short) \
+		$(if $(BYZANTINE),--byzantine) $(if $(COLLUDE),--collude) \
 		$(if $(TRACE),--trace) $(if $(SHRINK),--shrink) $(if $(WITHOUT),--without $(WITHOUT)) $(if $(PLANTED),--planted $(PLANTED))
 
 campaign: ## runs SEEDS=100000 new short seeds and adds them to the totals in docs/testing.md
@@ -62,6 +63,7 @@ planted: ## enables each planted bug and checks that a test finds it; options: B
 	RUSTFLAGS="--cfg planted" cargo run --quiet --release -p lockstep-simulator --target-dir $(PLANTED_DIR) -- \
 		--hunt "$(BUG)" --seeds $(if $(filter command%,$(origin SEEDS)),$(SEEDS),0..10000) --jobs 2 $(if $(SHORT),--short)
 	RUSTFLAGS="--cfg planted" cargo test --quiet --release -p lockstep-engine --test engine --target-dir $(PLANTED_DIR) planted
+	RUSTFLAGS="--cfg planted" cargo test --quiet --release -p lockstep-simulator --test journal --target-dir $(PLANTED_DIR)
 
 instructions: ## compares instruction counts of the hot paths with the expected ones; UPDATE=1 records them
 ifdef UPDATE

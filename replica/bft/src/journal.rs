@@ -102,7 +102,9 @@ impl Recovered {
     /// # Errors
     /// The note is malformed.
     pub fn note(&mut self, bytes: Bytes) -> Result<(), DecodeError> {
-        match Note::decode(bytes)? {
+        let note = Note::decode(bytes.clone())?;
+        debug_assert_eq!(note.encode(), bytes, "a note has one encoding");
+        match note {
             Note::Entry(height, index, entry) => {
                 if height > self.journal.0 {
                     self.journal = (height, BTreeMap::new());

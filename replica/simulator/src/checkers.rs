@@ -12,6 +12,7 @@
 //! | `machine`, `machine_model` | code, timers, events and idempotency keys, in runs with the machine workload |
 //! | `membership` | the committed configuration |
 //! | `quorums` | the quorum behind each new view, commit and read |
+//! | `signed` | the ballots and the blocks of the Byzantine model |
 
 mod clients;
 mod disks;
@@ -21,6 +22,7 @@ mod machine_model;
 mod membership;
 mod model;
 mod quorums;
+pub(crate) mod signed;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;

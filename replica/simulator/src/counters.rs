@@ -5,6 +5,8 @@
 
 use std::fmt;
 
+use crate::Scenario;
+
 macro_rules! kinds {
     ($($(#[$doc:meta])* $group:ident { $($name:ident $text:literal,)* })*) => {
         /// A kind of event that the simulator is expected to cause.
@@ -206,6 +208,86 @@ kinds! {
         CapacityLogged "capacities logged",
         DiskFull "calls refused for low disk space",
     }
+    /// Events that only the Byzantine model has.
+    BYZANTINE {
+        FaultyReplica "faulty replicas",
+        Twins "keys shared by twins",
+        RealSignatures "runs with Ed25519",
+        RoundPartition "rounds with a partition of their own",
+        CrashAfterBallot "crashes right after a ballot",
+        BlackoutInRound "power cuts of all replicas in a round",
+        LaterRound "blocks decided after round 0",
+        Reproposed "blocks proposed again with a polka",
+        Unlocked "locks released by a later polka",
+        FaultyBuilder "decided blocks that a faulty replica built",
+        Evidence "faulty replicas exposed by evidence",
+        Malformed "messages refused: malformed",
+        BadSignature "messages refused: bad signature",
+        WrongSigner "messages refused: wrong signer",
+        BadCertificate "messages refused: bad certificate",
+        InvalidBlock "messages refused: invalid block",
+        UnacceptableBlock "messages refused: unacceptable block",
+        Censorship "messages refused: censorship",
+        Flood "messages refused: flood",
+        FrameReplayed "frames decided again",
+        AdminFrameReplayed "admin frames decided too late",
+        FrameUnauthorized "decided frames of unauthorized keys",
+        ForeignFrame "frames for another service refused",
+        KeyRevoked "client keys revoked",
+        KeysListed "lists of client keys checked",
+        EpochsFetched "requests of clients for membership changes",
+        ReceiptRefused "receipts refused by a client",
+        Grown "services grown from four voters to seven",
+        Idle "services seen idle",
+    }
+}
+
+/// The kinds of the other groups that runs of the Byzantine model must cause too.
+const SHARED: &[Kind] = &[
+    Kind::Commit,
+    Kind::Executed,
+    Kind::Committed,
+    Kind::Rejected,
+    Kind::Unknown,
+    Kind::Fetched,
+    Kind::LogCompacted,
+    Kind::SnapshotInstalled,
+    Kind::SnapshotRestart,
+    Kind::StandbyAdded,
+    Kind::Promoted,
+    Kind::Removed,
+    Kind::Task,
+    Kind::TimerFired,
+    Kind::HandOver,
+    Kind::Kill,
+    Kind::PowerCut,
+    Kind::TornTail,
+    Kind::Blackout,
+    Kind::DiskHang,
+    Kind::DiskLost,
+    Kind::LogCorrupted,
+    Kind::Restored,
+    Kind::Partition,
+    Kind::Lost,
+    Kind::Duplicated,
+    Kind::Reordered,
+    Kind::Delayed,
+    Kind::VeryOld,
+    Kind::WallJump,
+    Kind::ClientCrash,
+];
+
+/// Returns the kinds that a scenario is expected to cause, in groups with their titles.
+fn groups(scenario: Scenario) -> &'static [(&'static str, &'static [Kind])] {
+    match scenario.is_byzantine() {
+        true => &[("both models", SHARED), ("Byzantine model", Kind::BYZANTINE)],
+        false => &[
+            ("ordinary", Kind::ORDINARY),
+            ("faults", Kind::FAULTS),
+            ("rare states", Kind::RARE),
+            ("machines", Kind::MACHINES),
+        ],
+    }
 }
 
 /// One count for each [`Kind`].
@@ -244,19 +326,19 @@ impl Counters {
         Kind::FAULTS.iter().map(|kind| (*kind, self.get(*kind)))
     }
 
-    /// Returns the kinds that never occurred.
-    pub fn missing(&self) -> Vec<Kind> {
-        Kind::ALL.iter().copied().filter(|kind| self.get(*kind) == 0).collect()
+    /// Returns the kinds of a scenario that never occurred.
+    pub fn missing(&self, scenario: Scenario) -> Vec<Kind> {
+        groups(scenario).iter().flat_map(|(_, kinds)| *kinds).copied().filter(|kind| self.get(*kind) == 0).collect()
     }
-}
 
-impl fmt::Display for Counters {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let titles = ["ordinary", "faults", "rare states", "machines"];
-        for (title, kinds) in titles.into_iter().zip([Kind::ORDINARY, Kind::FAULTS, Kind::RARE, Kind::MACHINES]) {
-            writeln!(f, "{title}: {} kinds", kinds.len())?;
-            kinds.iter().try_for_each(|kind| writeln!(f, "{kind:>52} {:>10}", self.get(*kind)))?;
-        }
-        Ok(())
+    /// Returns a table with the counts of a scenario's kinds.
+    pub fn table(&self, scenario: Scenario) -> impl fmt::Display {
+        fmt::from_fn(move |f| {
+            for (title, kinds) in groups(scenario) {
+                writeln!(f, "{title}: {} kinds", kinds.len())?;
+                kinds.iter().try_for_each(|kind| writeln!(f, "{kind:>52} {:>10}", self.get(*kind)))?;
+            }
+            Ok(())
+        })
     }
 }

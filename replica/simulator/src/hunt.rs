@@ -14,7 +14,7 @@ const ROUNDS: [u64; 5] = [10, 100, 1_000, 3_000, 10_000];
 const DIRECTED: u64 = 1_000;
 
 /// Searches for each bug whose name contains `part`, with `jobs` threads and at most `max_seeds` seeds per bug, and
-/// prints the results as a table.
+/// prints the results as a table. The bugs of the Byzantine model always get [`Scenario::Byzantine`].
 ///
 /// Returns true if at least one bug matches and each was either found or has a directed test.
 pub fn hunt(part: &str, scenario: Scenario, max_seeds: u64, jobs: usize) -> bool {
@@ -29,8 +29,9 @@ pub fn hunt(part: &str, scenario: Scenario, max_seeds: u64, jobs: usize) -> bool
                 return true;
             }
             assert!(plant(bug.name), "the name comes from the list of bugs");
+            let scenario = if bug.is_byzantine { Scenario::Byzantine } else { scenario };
             let Some((seed, violation)) = first_violation(scenario, from, round, jobs) else { return true };
-            let Bug { name, wrong, origin, directed: _ } = bug;
+            let Bug { name, wrong, origin, .. } = bug;
             println!("| `{name}` | {wrong} | {origin} | {} | {} |", seed + 1, violation.property);
             eprintln!("{:>6.0} s  {name}: seed {seed} violates: {violation}", began.elapsed().as_secs_f64());
             false
@@ -38,7 +39,7 @@ pub fn hunt(part: &str, scenario: Scenario, max_seeds: u64, jobs: usize) -> bool
         from = round;
     }
     let found = count - remaining.len();
-    for Bug { name, wrong, origin, directed } in &remaining {
+    for Bug { name, wrong, origin, directed, .. } in &remaining {
         match directed {
             Some(test) => {
                 println!("| `{name}` | {wrong} | {origin} | more than {} | `{test}` |", max_seeds.min(DIRECTED))

@@ -31,6 +31,8 @@
 //! Two in five seeds add the [`machine`] workload: uploads and activations of code, timers, events, idempotency keys,
 //! background tasks of any duration, and members that are upgraded from an old release.
 //!
+//! This page describes runs of the crash model. The [`byzantine`] module has its own world and checks.
+//!
 //! # What is checked
 //!
 //! The [`checkers`] observe the messages that replicas send, the contents of their disks and the replies that clients
@@ -72,10 +74,12 @@
 //! When a seed fails, [`shrink`] removes the faults that the failure does not need. `docs/testing.md` lists the
 //! commands and describes what is not simulated.
 
+pub mod byzantine;
 pub mod checkers;
 mod client;
 pub mod counters;
 pub mod disk;
+mod generator;
 pub mod machine;
 pub mod plan;
 pub mod random;
@@ -152,34 +156,68 @@ pub fn try_without(seed: u64, scenario: Scenario, without: &[String]) -> Report 
     if again.failure.is_some() { again } else { report }
 }
 
+/// A run of either fault model.
+trait Simulation {
+    fn plan(&self) -> &plan::Plan;
+
+    /// Runs to the end or to the first violation.
+    fn run(&mut self) -> Result<(), Violation>;
+
+    /// Describes the state of every replica and client.
+    fn describe(&self) -> String;
+
+    /// Ends the run.
+    fn finish(self) -> Record;
+}
+
+/// What remains of a run.
+struct Record {
+    now: Micros,
+    trace: trace::Trace,
+    counters: Counters,
+    last_block: Option<lockstep_types::BlockRef>,
+}
+
+impl Simulation for world::World {
+    fn plan(&self) -> &plan::Plan {
+        &self.plan
+    }
+
+    fn run(&mut self) -> Result<(), Violation> {
+        self.run()
+    }
+
+    fn describe(&self) -> String {
+        self.describe()
+    }
+
+    fn finish(self) -> Record {
+        let last_block = self.checkers.last_applied();
+        Record { now: self.now, trace: self.trace, counters: self.counters, last_block }
+    }
+}
+
 fn run_with(seed: u64, scenario: Scenario, without: &[String], lines: Lines) -> Report {
     install_panic_hook();
-    let mut world = world::World::new(seed, scenario, without, lines);
-    let plan = world.plan.to_string();
-    let result = catch_unwind(AssertUnwindSafe(|| world.run()));
-    let violation = match result {
-        Ok(Ok(())) => None,
-        Ok(Err(violation)) => Some(violation),
+    match scenario.is_byzantine() {
+        true => report(seed, byzantine::World::new(seed, scenario, without, lines)),
+        false => report(seed, world::World::new(seed, scenario, without, lines)),
+    }
+}
+
+fn report(seed: u64, mut world: impl Simulation) -> Report {
+    let plan = world.plan().to_string();
+    let violation = match catch_unwind(AssertUnwindSafe(|| world.run())) {
+        Ok(result) => result.err(),
         Err(panic) => Some(Violation { property: "no panic", detail: describe(&*panic) }),
     };
-    if let Some(violation) = &violation {
-        world.trace.line(world.now, format_args!("{violation}"));
-    }
-    let failure = violation.map(|violation| Failure {
-        violation,
-        plan,
-        tail: world.trace.tail(60),
-        state: catch_unwind(AssertUnwindSafe(|| world.describe())).unwrap_or_default(),
+    let state = violation.as_ref().and_then(|_| catch_unwind(AssertUnwindSafe(|| world.describe())).ok());
+    let Record { now, mut trace, counters, last_block } = world.finish();
+    let failure = violation.map(|violation| {
+        trace.line(now, format_args!("{violation}"));
+        Failure { violation, plan, tail: trace.tail(60), state: state.unwrap_or_default() }
     });
-    Report {
-        seed,
-        digest: world.trace.digest(),
-        last_block: world.checkers.last_applied(),
-        lines: world.trace.lines(),
-        simulated: world.now,
-        counters: world.counters,
-        failure,
-    }
+    Report { seed, digest: trace.digest(), last_block, lines: trace.lines(), simulated: now, counters, failure }
 }
 
 thread_local! {

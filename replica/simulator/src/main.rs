@@ -19,7 +19,8 @@ use lockstep_tally::{Ledger, Origin, Run, machine};
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 const USAGE: &str = "\
-usage: simulate [--seed N [--trace | --shrink]] [--seeds A..B] [--life | --short] [--check-determinism K] [--jobs J]
+usage: simulate [--seed N [--trace | --shrink]] [--seeds A..B] [--life | --short | --byzantine | --collude]
+                [--check-determinism K] [--keep-going] [--jobs J]
        simulate --campaign N [--seeds A..B] [--jobs J]
        simulate --hunt PART [--seeds 0..B] [--short] | --planted NAME …      (built with --cfg planted)
 
@@ -31,6 +32,9 @@ usage: simulate [--seed N [--trace | --shrink]] [--seeds A..B] [--life | --short
   --seeds A..B           run seeds A to B, excluding B (default 0..200); B alone means 0..B
   --life                 use long runs: thousands of commits, and every replica is replaced
   --short                use short runs: about a thousand events each
+  --byzantine            use short runs of the Byzantine model, with up to f faulty replicas
+  --collude              use such runs with f+1 colluding replicas, which must break agreement
+  --keep-going           do not stop at a violation, and print one line for each
   --check-determinism K  run every Kth seed twice and compare the digests of the two traces
   --campaign N           run up to N consecutive short seeds that have not passed yet, starting at A or later,
                          and add them to the totals in docs/testing.md
@@ -42,6 +46,8 @@ usage: simulate [--seed N [--trace | --shrink]] [--seeds A..B] [--life | --short
 const COVERAGE_SEEDS: u64 = 600;
 /// The same threshold for short seeds, each of which causes far fewer events.
 const SHORT_COVERAGE_SEEDS: u64 = 20_000;
+/// The same threshold for seeds of the Byzantine model.
+const BYZANTINE_COVERAGE_SEEDS: u64 = 2_000;
 
 struct Arguments {
     seeds: Range<u64>,
@@ -49,6 +55,7 @@ struct Arguments {
     trace: bool,
     chains: bool,
     shrink: bool,
+    keep_going: bool,
     without: Vec<String>,
     scenario: Scenario,
     twice_every: u64,
@@ -65,6 +72,8 @@ impl Arguments {
             Scenario::Chaos => "",
             Scenario::Life => " LIFE=1",
             Scenario::Short => " SHORT=1",
+            Scenario::Byzantine => " BYZANTINE=1",
+            Scenario::Collusion => " COLLUDE=1",
         };
         let without = if without.is_empty() { String::new() } else { format!(" WITHOUT={}", without.join(",")) };
         let planted = self.planted.as_ref().map_or(String::new(), |name| format!(" PLANTED={name}"));
@@ -99,7 +108,7 @@ fn main() -> ExitCode {
     };
     let started = Instant::now();
     let (counters, stats) = run_seeds(&arguments);
-    println!("{counters}");
+    println!("{}", counters.table(arguments.scenario));
     let seconds = started.elapsed().as_secs_f64();
     println!(
         "{} seeds, {} events, {:.0} s of simulated time in {seconds:.1} s",
@@ -146,9 +155,10 @@ fn failure(scenario: Scenario, counters: &Counters, stats: &Stats) -> Option<Str
     }
     let enough = match scenario {
         Scenario::Chaos | Scenario::Life => COVERAGE_SEEDS,
-        Scenario::Short => SHORT_COVERAGE_SEEDS,
+        Scenario::Short | Scenario::Collusion => SHORT_COVERAGE_SEEDS,
+        Scenario::Byzantine => BYZANTINE_COVERAGE_SEEDS,
     };
-    let missing: Vec<String> = counters.missing().iter().map(ToString::to_string).collect();
+    let missing: Vec<String> = counters.missing(scenario).iter().map(ToString::to_string).collect();
     (stats.seeds >= enough && !missing.is_empty())
         .then(|| format!("these events never occurred, so they were not tested: {}", missing.join("; ")))
 }
@@ -160,6 +170,7 @@ fn parse(mut arguments: impl Iterator<Item = String>) -> Result<Arguments, Strin
         trace: false,
         chains: false,
         shrink: false,
+        keep_going: false,
         without: Vec::new(),
         scenario: Scenario::Chaos,
         twice_every: 0,
@@ -192,6 +203,9 @@ fn parse(mut arguments: impl Iterator<Item = String>) -> Result<Arguments, Strin
             "--without" => parsed.without = value()?.split(',').map(parse_feature).collect::<Result<_, _>>()?,
             "--life" => parsed.scenario = Scenario::Life,
             "--short" => parsed.scenario = Scenario::Short,
+            "--byzantine" => parsed.scenario = Scenario::Byzantine,
+            "--collude" => parsed.scenario = Scenario::Collusion,
+            "--keep-going" => parsed.keep_going = true,
             "--check-determinism" => parsed.twice_every = parse(&value()?)?.max(1),
             "--jobs" => parsed.jobs = parse(&value()?)?.max(1) as usize,
             "--campaign" => parsed.campaign = Some(parse(&value()?)?),
@@ -243,6 +257,9 @@ fn prepare_campaign(arguments: &mut Arguments, count: u64) -> Result<Origin, Str
         return Err(
             "--campaign needs a normal build and complete plans; use --seeds with --without or planted bugs".to_owned()
         );
+    }
+    if arguments.scenario.is_byzantine() || arguments.keep_going {
+        return Err("--campaign runs only the crash model, and stops at the first violation; use --seeds".to_owned());
     }
     let origin = Ledger::CAMPAIGN.origin(machine::describe(".".as_ref()))?;
     arguments.seeds = Ledger::CAMPAIGN.next_seeds(arguments.seeds.start, count)?;
@@ -321,8 +338,12 @@ fn run_seeds(arguments: &Arguments) -> (Counters, Stats) {
                     }
                     if let Some(failure) = &report.failure {
                         total.1.violations.push(format!("seed {seed} violates: {}", failure.violation.property));
-                        failed.store(true, Ordering::Relaxed);
-                        print_failure(&report, &arguments.replay(seed, &arguments.without));
+                        if arguments.keep_going {
+                            eprintln!("seed {seed} violates: {}", failure.violation);
+                        } else {
+                            failed.store(true, Ordering::Relaxed);
+                            print_failure(&report, &arguments.replay(seed, &arguments.without));
+                        }
                     }
                     if arguments.one {
                         total.1.digest = report.digest;

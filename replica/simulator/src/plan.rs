@@ -3,13 +3,14 @@
 //! Each plan enables only some kinds of faults. This is swarm testing (Groce et al. 2012): a run with few kinds of
 //! faults reaches states that a run with all of them never does.
 
-use std::fmt;
+mod display;
 
 use lockstep_consensus::Options;
 use lockstep_engine::{BatchLimits, SnapshotOptions};
 use lockstep_machine::ChunkSizes;
 
 use crate::Micros;
+use crate::byzantine::ByzantinePlan;
 use crate::machine::MachinePlan;
 use crate::random::Random;
 use crate::shrink::SIMPLIFICATIONS;
@@ -27,6 +28,17 @@ pub enum Scenario {
     Life,
     /// The same faults in about a thousand events. A run takes milliseconds, so campaigns can run millions.
     Short,
+    /// A short run of the Byzantine model with up to f faulty replicas.
+    Byzantine,
+    /// The control for [`Scenario::Byzantine`]: f+1 replicas collude, which must break agreement.
+    Collusion,
+}
+
+impl Scenario {
+    /// Returns true if the service has the Byzantine fault model.
+    pub fn is_byzantine(self) -> bool {
+        matches!(self, Scenario::Byzantine | Scenario::Collusion)
+    }
 }
 
 /// The parameters of one run.
@@ -110,6 +122,8 @@ pub struct Plan {
     pub clients: Clients,
     /// The machine workload, if the run has it.
     pub machine: Option<MachinePlan>,
+    /// The additions for the Byzantine model. They are empty in the crash model.
+    pub byzantine: ByzantinePlan,
 }
 
 /// The behaviour of a network link.
@@ -218,6 +232,8 @@ impl Plan {
             Scenario::Chaos => plan,
             Scenario::Life => plan.into_life(random),
             Scenario::Short => plan.into_short(random),
+            Scenario::Byzantine => plan.into_short(random).into_byzantine(random),
+            Scenario::Collusion => plan.into_short(random).into_byzantine(random).into_collusion(),
         }
     }
 
@@ -414,73 +430,7 @@ impl Plan {
             faulty_minority: random.percent(25),
             clients,
             machine: None,
+            byzantine: ByzantinePlan::default(),
         }
-    }
-}
-
-impl fmt::Display for Plan {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(
-            f,
-            "{} replicas, {} clients, heartbeat {} ms, election {} ms, window {}, segments {} KiB, \
-             snapshots every {} bytes, {} sessions, {} reply bytes, chaos {} s; mean fault intervals (µs):",
-            self.replicas,
-            self.clients.count,
-            self.consensus.heartbeat / MILLISECOND,
-            self.consensus.election / MILLISECOND,
-            self.consensus.window,
-            self.segment_bytes >> 10,
-            self.snapshot_bytes,
-            self.sessions_max,
-            self.reply_bytes_max,
-            self.chaos as f64 / SECOND as f64,
-        )?;
-        let Faults {
-            partition,
-            crash,
-            blackout,
-            hand_over,
-            hang,
-            pause,
-            wall_jump,
-            client_crash,
-            client_cut,
-            disk_loss,
-            restore,
-            reconfigure,
-            bit_flip,
-            corruption,
-            disk_errors,
-            misread,
-        } = &self.faults;
-        let faults = [
-            ("partition", partition),
-            ("crash", crash),
-            ("blackout", blackout),
-            ("leadership transfer", hand_over),
-            ("hang", hang),
-            ("pause", pause),
-            ("clock jump", wall_jump),
-            ("client crash", client_crash),
-            ("client partition", client_cut),
-            ("disk loss", disk_loss),
-            ("restore", restore),
-            ("membership change", reconfigure),
-            ("bit flip", bit_flip),
-            ("corruption", corruption),
-            ("disk errors", disk_errors),
-            ("misdirected read", misread),
-        ];
-        faults
-            .iter()
-            .filter_map(|(name, mean)| mean.map(|mean| (name, mean)))
-            .try_for_each(|(name, mean)| write!(f, " {name} {mean}"))?;
-        if self.break_transfer > 0 {
-            write!(f, "; {} % of snapshot chunks interrupt their transfer", self.break_transfer)?;
-        }
-        if self.quorum_damage {
-            f.write_str("; a quorum of disks may be damaged")?;
-        }
-        self.machine.map_or(Ok(()), |machine| write!(f, "; {machine}"))
     }
 }

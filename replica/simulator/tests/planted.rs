@@ -14,7 +14,9 @@ fn failure(command: &str) -> String {
     let mut arguments = command.split_whitespace();
     let mut make = Command::new(arguments.next().expect("the command is not empty"));
     // Do not inherit settings from the `make` that runs this test.
-    for inherited in ["CARGO_ENCODED_RUSTFLAGS", "MAKEFLAGS", "LIFE", "SHRINK", "TRACE", "WITHOUT"] {
+    for inherited in
+        ["CARGO_ENCODED_RUSTFLAGS", "MAKEFLAGS", "BYZANTINE", "COLLUDE", "LIFE", "SHRINK", "TRACE", "WITHOUT"]
+    {
         make.env_remove(inherited);
     }
     let output =

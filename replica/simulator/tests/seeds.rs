@@ -8,6 +8,9 @@ const SEEDS: u64 = 24;
 /// The number of short seeds. Each takes about a twentieth of a second.
 const SHORT_SEEDS: u64 = 100;
 
+/// The number of seeds of the Byzantine model.
+const BYZANTINE_SEEDS: u64 = 10;
+
 /// The events that even these few seeds must cause.
 const EXPECTED: &[Kind] = &[
     Kind::Commit,
@@ -82,8 +85,12 @@ fn run_all(seeds: impl IntoIterator<Item = u64>, scenario: Scenario, without: &[
 #[test]
 fn short_seeds_pass() {
     let counters = run_all(0..SHORT_SEEDS, Scenario::Short, &[]);
-    let missing: Vec<String> =
-        counters.missing().iter().filter(|kind| EXPECTED.contains(kind)).map(ToString::to_string).collect();
+    let missing: Vec<String> = counters
+        .missing(Scenario::Short)
+        .iter()
+        .filter(|kind| EXPECTED.contains(kind))
+        .map(ToString::to_string)
+        .collect();
     assert!(missing.is_empty(), "{SHORT_SEEDS} short seeds never caused: {}", missing.join(", "));
 }
 
@@ -117,4 +124,19 @@ fn same_seed_gives_the_same_trace() {
             "seed {seed}, without a formatted trace"
         );
     }
+}
+
+#[test]
+fn byzantine_seeds_pass() {
+    let counters = run_all(0..BYZANTINE_SEEDS, Scenario::Byzantine, &[]);
+    for kind in [Kind::FaultyReplica, Kind::FaultyBuilder, Kind::LaterRound, Kind::Committed, Kind::Evidence] {
+        assert!(counters.get(kind) > 0, "{BYZANTINE_SEEDS} Byzantine seeds never caused: {kind}");
+    }
+}
+
+/// The control: if the checkers missed this fork, the passing seeds would mean nothing.
+#[test]
+fn one_colluder_too_many_breaks_agreement() {
+    let failure = (0..20).find_map(|seed| try_without(seed, Scenario::Collusion, &[]).failure);
+    assert_eq!(failure.map(|failure| failure.violation.property), Some("agreement"));
 }

@@ -16,10 +16,16 @@ pub struct Bug {
     pub origin: &'static str,
     /// The test that detects the bug, if the simulator does not. `make planted` runs it with the bug enabled.
     pub directed: Option<&'static str>,
+    /// Whether only a Byzantine service runs the faulty code.
+    pub is_byzantine: bool,
 }
 
 const fn bug(name: &'static str, wrong: &'static str, origin: &'static str) -> Bug {
-    Bug { name, wrong, origin, directed: None }
+    Bug { name, wrong, origin, directed: None, is_byzantine: false }
+}
+
+const fn byzantine_bug(name: &'static str, wrong: &'static str, rule: &'static str) -> Bug {
+    Bug { is_byzantine: true, ..bug(name, wrong, rule) }
 }
 
 impl Bug {
@@ -107,31 +113,32 @@ pub const BUGS: &[Bug] = &[
     bug("shrinking-refused", "a state above its quota refuses deletes too", "protocol rule: quota"),
     bug("quota-not-restored", "restoring a snapshot drops the explicit quota", "protocol rule: quota"),
     // Byzantine model: signatures and certificates.
-    bug("ballot-unverified", "a ballot's signature is not verified", "protocol rule: signatures"),
-    bug("service-unsigned", "a signature does not cover the service id", "protocol rule: signatures"),
-    bug("proposed-frames-unverified", "a voter does not verify the frames of a block", "protocol rule: frames"),
-    bug("signer-counted-twice", "a certificate may repeat a signer", "protocol rule: certificates"),
-    bug("removed-key-counted", "a removed member still counts as a voter", "protocol rule: certificates"),
-    bug("prevotes-decide", "a quorum of prevotes is accepted as a decision", "protocol rule: certificates"),
-    bug("certificate-for-other-block", "a certificate need not name its block", "protocol rule: certificates"),
-    bug("one-statement-suffices", "a receipt needs fewer than f+1 statements", "protocol rule: receipts"),
-    bug("path-unchecked", "a receipt's replies are not checked against its root", "protocol rule: receipts"),
+    byzantine_bug("ballot-unverified", "a ballot's signature is not verified", "rule: signatures"),
+    byzantine_bug("service-unsigned", "a signature does not cover the service id", "rule: signatures"),
+    byzantine_bug("proposed-frames-unverified", "a voter does not verify the frames of a block", "rule: frames"),
+    byzantine_bug("signer-counted-twice", "a certificate may repeat a signer", "rule: certificates"),
+    byzantine_bug("removed-key-counted", "a removed member still counts as a voter", "rule: certificates"),
+    byzantine_bug("prevotes-decide", "a quorum of prevotes is accepted as a decision", "rule: certificates"),
+    byzantine_bug("certificate-for-other-block", "a certificate need not name its block", "rule: certificates"),
+    byzantine_bug("one-statement-suffices", "a receipt needs fewer than f+1 statements", "rule: receipts"),
+    byzantine_bug("path-unchecked", "a receipt's replies are not checked against its root", "rule: receipts"),
     // Byzantine model: persistence and progress.
-    bug("ballot-unsynced", "a ballot is sent before it is durable", "protocol rule: journal"),
-    bug("journal-ignored", "a restart forgets the ballots of the current height", "protocol rule: journal"),
-    bug("lock-forgotten", "a restart keeps the ballots but not the lock", "protocol rule: journal"),
-    bug("journal-compacted", "log compaction discards the journal", "protocol rule: journal"),
-    bug("signs-after-damage", "a replica signs at a height whose journal it lost", "protocol rule: journal"),
-    bug("never-resends", "lost votes are not sent again", "protocol rule: retransmission"),
-    bug("proposer-never-changes", "every round has the same proposer", "protocol rule: leader"),
-    bug("censorship-ignored", "voters accept blocks that omit an overdue frame", "protocol rule: leader"),
-    bug("any-timestamp", "voters accept a block with any timestamp", "protocol rule: leader"),
+    byzantine_bug("ballot-unsynced", "a ballot is sent before it is durable", "rule: journal"),
+    byzantine_bug("journal-ignored", "a restart forgets the ballots of the current height", "rule: journal"),
+    byzantine_bug("lock-forgotten", "a restart keeps the ballots but not the lock", "rule: journal"),
+    byzantine_bug("journal-compacted", "log compaction discards the journal", "rule: journal")
+        .directed("journal_survives_compaction"),
+    byzantine_bug("signs-after-damage", "a replica signs at a height whose journal it lost", "rule: journal"),
+    byzantine_bug("never-resends", "lost votes are not sent again", "rule: retransmission"),
+    byzantine_bug("proposer-never-changes", "every round has the same proposer", "rule: leader"),
+    byzantine_bug("censorship-ignored", "voters accept blocks that omit an overdue frame", "rule: leader"),
+    byzantine_bug("any-timestamp", "voters accept a block with any timestamp", "rule: leader"),
     // Byzantine model: authority.
-    bug("any-key-authorized", "a frame of an unknown key is executed", "protocol rule: frames"),
-    bug("admin-frame-replayed", "an admin frame is executed again", "protocol rule: frames"),
-    bug("change-unauthorized", "any key can change the membership", "protocol rule: frames"),
-    bug("snapshot-of-one-peer", "a snapshot is installed on one peer's word", "protocol rule: catch-up"),
-    bug("liar-halts", "one peer's false digest halts a replica", "protocol rule: divergence"),
+    byzantine_bug("any-key-authorized", "a frame of an unknown key is executed", "rule: frames"),
+    byzantine_bug("admin-frame-replayed", "an admin frame is executed again", "rule: frames"),
+    byzantine_bug("change-unauthorized", "any key can change the membership", "rule: frames"),
+    byzantine_bug("snapshot-of-one-peer", "a snapshot is installed on one peer's word", "rule: catch-up"),
+    byzantine_bug("liar-halts", "one peer's false digest halts a replica", "rule: divergence"),
 ];
 
 /// The index of the enabled bug. A value beyond the list enables none.

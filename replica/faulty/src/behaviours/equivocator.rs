@@ -24,7 +24,8 @@ impl Behaviour for Equivocator {
             return true;
         }
         let header = *proposal.block.header();
-        let header = BlockHeader { log_time: LogTime::from_millis(header.log_time.as_millis() + 1), ..header };
+        let header =
+            BlockHeader { log_time: LogTime::from_millis(header.log_time.as_millis().wrapping_add(1)), ..header };
         context.propose(to, ballot.round, Block::new(header, proposal.block.body().clone()));
         // Some peers get both blocks.
         context.percent(20)

@@ -2,7 +2,7 @@
 
 use lockstep_proof::{Ballot, Body, Request};
 use lockstep_types::kv::KvRequest;
-use lockstep_types::{Block, BlockHeader, Change, Command, ReplicaId};
+use lockstep_types::{Block, BlockHeader, Change, Command, ReplicaId, SessionId};
 
 use super::*;
 
@@ -20,13 +20,15 @@ fn alter(context: &mut Context, frame: &Frame) -> Option<Frame> {
     Frame::from_bytes(bytes.into()).ok()
 }
 
-/// Returns a frame that this replica has signed itself. It copies a client's requests, and authorizes its own key.
+/// Returns a frame that this replica has signed itself, for the start of the next block. The frame writes in a session
+/// of its own, authorizes the replica's key, and copies a client's request.
 fn impersonate(context: &mut Context, model: Option<&Frame>) -> Frame {
-    let put = KvRequest::Put { key: "forged".into(), value: "forged".into() }.encode();
+    let body = KvRequest::Put { key: "forged".into(), value: "forged".into() }.encode();
+    let session = SessionId { height: context.height, index: 1 };
     let mut requests = vec![
-        Request::AddClientKey(context.signer.public_key()).encode(),
         Command::OpenSession { nonce: [7; 16] }.encode(),
-        Command::Plain { body: put }.encode(),
+        Command::Execute { session, sequence: 1, acknowledged: 0, body }.encode(),
+        Request::AddClientKey(context.signer.public_key()).encode(),
     ];
     requests.extend(model.map(|frame| frame.requests()[0].clone()).filter(|request| request.len() < 4096));
     context.sign_frame(u64::MAX, &requests)
@@ -35,7 +37,7 @@ fn impersonate(context: &mut Context, model: Option<&Frame>) -> Frame {
 fn forge_block(context: &mut Context, mut header: BlockHeader, mut body: Body) -> Option<Block> {
     match context.below(5) {
         0 => body.frames.push(alter(context, body.frames.first()?)?),
-        1 | 2 => body.frames.push(impersonate(context, body.frames.first())),
+        1 | 2 => body.frames.insert(0, impersonate(context, body.frames.first())),
         3 => {
             let change = Change::AddStandby { replica: ReplicaId::from_bytes([7; 16]) };
             let request = Request::ChangeMembers { change, epoch: header.epoch }.encode();

@@ -15,7 +15,8 @@ impl Behaviour for WrongClock {
         let Some(proposal) = context.own_proposal(message) else { return true };
         let header = *proposal.block.header();
         let ahead = AHEAD[header.height.get() as usize % AHEAD.len()];
-        let header = BlockHeader { log_time: LogTime::from_millis(header.log_time.as_millis() + ahead), ..header };
+        let header =
+            BlockHeader { log_time: LogTime::from_millis(header.log_time.as_millis().saturating_add(ahead)), ..header };
         context.propose(to, proposal.signed.ballot.round, Block::new(header, proposal.block.body().clone()));
         false
     }

@@ -144,12 +144,8 @@ impl World {
             if self.clients[client].waiting() >= self.plan.clients.in_flight {
                 break;
             }
-            let key = key(self.random.below(self.plan.clients.keys));
-            let kind = if self.random.percent(self.plan.clients.reads) {
-                RequestKind::Read { request: self.read(key) }
-            } else {
-                RequestKind::Write { body: self.write(client, key) }
-            };
+            let generator = Generator { random: &mut self.random, plan: &self.plan.clients, checkers: &self.checkers };
+            let kind = generator.request((client, self.clients[client].generation, self.clients[client].next_ticket));
             self.submit(client, kind, false)?;
         }
         if self.phase == Phase::Chaos && self.random.percent(self.plan.clients.close) {
@@ -189,60 +185,6 @@ impl World {
         let generation = self.checkers.floor();
         let requester = Requester { client: MONITOR, generation, attempt: AttemptId(number), operation };
         self.after(0, Event::Request { requester, target, timeout: 10 * SECOND });
-    }
-
-    fn read(&mut self, key: Bytes) -> KvRequest {
-        match self.random.below(100) {
-            0..20 => KvRequest::Scan(self.scan(key)),
-            _ => KvRequest::Get { key },
-        }
-    }
-
-    /// Returns a scan over the clients' keys. It excludes the fault-injection keys, whose values the bit flips corrupt.
-    fn scan(&mut self, from: Bytes) -> Scan {
-        let limit = self.random.pick(&[1, 3, 100]);
-        let start = if self.random.percent(50) { from } else { key(0) };
-        Scan { start, limit, keys_only: self.random.percent(20), ..Scan::prefix("k") }
-    }
-
-    /// Returns a transaction that writes one key and recreates another if its comparisons hold. Otherwise it writes
-    /// only the first key.
-    fn transaction(&mut self, key: Bytes, value: Bytes) -> Transaction {
-        let other = self::key(self.random.below(self.plan.clients.keys));
-        let version = self.checkers.version(&key);
-        let compares = match self.random.below(3) {
-            0 => vec![],
-            1 => vec![Compare::version(key.clone(), version)],
-            _ => vec![Compare::version(key.clone(), version), Compare::exists(other.clone())],
-        };
-        let then = vec![
-            KvOperation::Put { key: key.clone(), value: value.clone() },
-            KvOperation::Get { key: other.clone() },
-            KvOperation::Delete { key: other.clone() },
-            KvOperation::Put { key: other, value: value.clone() },
-        ];
-        let otherwise = vec![KvOperation::Get { key: key.clone() }, KvOperation::Put { key, value }];
-        Transaction { compares, then, otherwise }
-    }
-
-    /// Returns a random request to send through the log. Its value, if it has one, is unique.
-    pub(super) fn write(&mut self, client: usize, key: Bytes) -> Bytes {
-        let Client { generation, next_ticket, .. } = &self.clients[client];
-        let padding = self.random.pick(&self.plan.clients.padding);
-        let value = Bytes::from(format!("{client}.{generation}.{next_ticket}{}", " ".repeat(padding)));
-        let request = match self.random.below(100) {
-            0..3 => KvRequest::Delete { key },
-            3..6 => KvRequest::Get { key },
-            20..28 => KvRequest::Transaction(self.transaction(key, value)),
-            28..30 => KvRequest::Scan(self.scan(key)),
-            6..20 => {
-                let version = self.checkers.version(&key);
-                let expected = Expected::Version(if self.random.percent(70) { version } else { version / 2 });
-                KvRequest::CompareAndSet { key, expected, value }
-            }
-            _ => KvRequest::Put { key, value },
-        };
-        request.encode()
     }
 
     pub(super) fn submit(&mut self, client: usize, kind: RequestKind, probe: bool) -> Result<(), Violation> {

@@ -198,7 +198,7 @@ impl World {
 }
 
 /// Chooses a segment with at least `batches` synced batches. Returns its name and the offset of its last batch.
-fn written_segment(disk: &SimDisk, batches: usize, random: &mut Random) -> Option<(String, u64)> {
+pub(crate) fn written_segment(disk: &SimDisk, batches: usize, random: &mut Random) -> Option<(String, u64)> {
     let disk = disk.synced_copy();
     let segments = disk.list().expect("the simulated disk lists its files").into_iter().filter(|file| is_segment(file));
     let written = segments.filter_map(|segment| {

@@ -6,7 +6,7 @@ use std::collections::BinaryHeap;
 use crate::Micros;
 
 /// A priority queue of events by simulated time.
-pub(super) struct EventQueue<T> {
+pub(crate) struct EventQueue<T> {
     /// The time, insertion number and index in `events` of each event. Events are large, so the heap holds only their
     /// indexes.
     due: BinaryHeap<Reverse<(Micros, u32, u32)>>,

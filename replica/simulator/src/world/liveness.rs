@@ -106,8 +106,8 @@ impl World {
     /// transfers.
     pub(super) fn served_by(&self) -> Micros {
         match self.plan.scenario {
-            Scenario::Chaos | Scenario::Life => self.recovery_deadline(),
             Scenario::Short => self.now + 10 * SECOND + 20 * self.plan.consensus.election,
+            _ => self.recovery_deadline(),
         }
     }
 

@@ -62,7 +62,7 @@ use lockstep_session::{
     RefusalKind, Target, Ticket,
 };
 use lockstep_types::command::is_repeatable;
-use lockstep_types::kv::{Compare, Expected, KvOperation, KvReply, KvRequest, Scan, Transaction, TransactionReply};
+use lockstep_types::kv::{Expected, KvReply, KvRequest, TransactionReply};
 use lockstep_types::{
     Change, Command, Configuration, Epoch, FaultModel, Genesis, Height, LogTime, Outcome as LogOutcome, ReplicaId,
     ServiceId, Slot, View,
@@ -73,18 +73,20 @@ use crate::checkers::{Checkers, DurableLog, MachineChecker, Obligation, Violatio
 use crate::client::{Client, Request, RequestKind};
 use crate::counters::{Counters, Kind};
 use crate::disk::{SimDisk, Thread};
+use crate::generator::{Generator, key, probe_body};
 use crate::plan::{Link, Plan, Scenario};
 use crate::random::Random;
 use crate::trace::{Lines, Trace};
 use crate::{Micros, SECOND};
+pub(crate) use corruption::written_segment;
 use disk_errors::CALLS;
 use event::{Event, Fault};
-use event_queue::EventQueue;
+pub(crate) use event_queue::EventQueue;
 use host::{Host, Requester, State, Waiting};
 use machine::{Runtime, Workload, WorkloadEvent};
 use membership::{CommittedConfig, MembershipOperation, Stage};
 use minority::MinorityFault;
-use network::travel;
+pub(crate) use network::travel;
 use replicas::{DISK_REPAIR_PERCENT, refusal};
 
 /// The number of events at one instant after which the run counts as livelocked.
@@ -463,13 +465,4 @@ impl World {
 
 fn index(slot: Slot) -> usize {
     slot.get() as usize - 1
-}
-
-fn key(number: u64) -> Bytes {
-    Bytes::from(format!("k{number}"))
-}
-
-fn probe_body(client: usize, ticket: Ticket) -> Bytes {
-    let value = Bytes::from(format!("probe {client}.{}", ticket.0));
-    KvRequest::Put { key: Bytes::from_static(b"probe"), value }.encode()
 }

@@ -22,8 +22,8 @@ impl World {
             let one_in = match obligation {
                 Obligation::Block(..) if !first => CHECK_ONE_IN,
                 Obligation::Block(..) | Obligation::Timeout(..) | Obligation::Lead(_) => match self.plan.scenario {
-                    Scenario::Chaos | Scenario::Life => CHECK_RARE_ONE_IN,
                     Scenario::Short => CHECK_RARE_ONE_IN_SHORT,
+                    _ => CHECK_RARE_ONE_IN,
                 },
             };
             if self.random.below(one_in) == 0 {
@@ -116,7 +116,7 @@ fn body_bytes(message: &PeerMessage) -> u64 {
 }
 
 /// Returns the delay of a message, and whether later messages may overtake it.
-pub(super) fn travel(link: &Link, random: &mut Random, counters: &mut Counters) -> (Micros, bool) {
+pub(crate) fn travel(link: &Link, random: &mut Random, counters: &mut Counters) -> (Micros, bool) {
     let (low, high) = link.latency;
     let delay = random.between(low, high);
     if random.per_mille(link.late) {

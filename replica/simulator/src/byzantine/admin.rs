@@ -1,0 +1,201 @@
+//! The admin, who manages the client keys and the members with signed requests.
+//!
+//! It works through a list of goals, and repeats its request in a new frame until the checkers have seen the effect.
+
+use lockstep_proof::{PublicKey, Request};
+use lockstep_types::{Change, Command};
+
+use super::*;
+
+/// The microseconds between two steps of the admin.
+const INTERVAL: Micros = 30_000;
+
+pub(super) struct Admin {
+    pub key: Arc<dyn Signer>,
+    /// The keys of the removed members, which the faulty replicas have obtained.
+    pub removed_keys: Vec<Arc<dyn Signer>>,
+    sequence: u64,
+    goals: VecDeque<Goal>,
+    /// The time at which the request for the first goal is sent again.
+    retry_at: Micros,
+}
+
+#[derive(Clone)]
+enum Goal {
+    Authorize(PublicKey, bool),
+    /// A replica with this key is a standby, and runs.
+    Join(Arc<dyn Signer>),
+    Promote(Arc<dyn Signer>),
+    Remove(Slot),
+    /// The host of a removed member is shut down.
+    ShutDown(Slot),
+}
+
+impl Admin {
+    pub fn new(key: Arc<dyn Signer>) -> Self {
+        Admin { key, removed_keys: Vec::new(), sequence: 0, goals: VecDeque::new(), retry_at: 0 }
+    }
+
+    pub fn is_done(&self) -> bool {
+        self.goals.is_empty()
+    }
+
+    /// Returns true if no membership change is planned.
+    pub fn is_settled(&self) -> bool {
+        self.goals.iter().all(|goal| matches!(goal, Goal::Authorize(..)))
+    }
+}
+
+impl World {
+    pub(super) fn start_admin(&mut self) {
+        self.admin.goals.extend(self.clients.iter().map(|client| Goal::Authorize(client.key.public_key(), true)));
+        if self.plan.faults.reconfigure.is_some() && self.random.percent(60) {
+            if self.plan.replicas == 4 && self.random.percent(20) {
+                (0..3).for_each(|_| self.add_voter());
+                // Any three of the seven leave.
+                let mut slots: Vec<Slot> = (1..=7).map(Slot::new).collect();
+                for left in (5..=7).rev() {
+                    let slot = slots.swap_remove(self.random.below(left) as usize);
+                    self.admin.goals.extend([Goal::Remove(slot), Goal::ShutDown(slot)]);
+                }
+            } else {
+                let slot = Slot::new(self.random.between(1, self.plan.replicas as u64) as u32);
+                self.replace_member(slot);
+            }
+        }
+        self.after(INTERVAL, Event::Admin);
+    }
+
+    fn add_voter(&mut self) {
+        let key = self.scheme.new_key(&mut self.random);
+        self.admin.goals.extend([Goal::Join(Arc::clone(&key)), Goal::Promote(key)]);
+    }
+
+    pub(super) fn replace_member(&mut self, slot: Slot) {
+        self.add_voter();
+        self.admin.goals.extend([Goal::Remove(slot), Goal::ShutDown(slot)]);
+    }
+
+    pub(super) fn administer(&mut self) -> Result<(), Violation> {
+        self.after(INTERVAL, Event::Admin);
+        while let Some(goal) = self.admin.goals.front().cloned() {
+            if !self.is_reached(&goal) {
+                if self.now >= self.admin.retry_at {
+                    self.admin.retry_at = self.now + self.plan.consensus.election;
+                    self.request_for(&goal).into_iter().for_each(|request| self.send_as_admin(&request));
+                }
+                break;
+            }
+            self.admin.goals.pop_front();
+            self.admin.retry_at = 0;
+            self.on_reached(goal)?;
+        }
+        if self.phase == Phase::Chaos {
+            self.do_chores();
+        }
+        Ok(())
+    }
+
+    fn do_chores(&mut self) {
+        let revokes = self.plan.byzantine.revokes && self.admin.is_done();
+        let last = self.clients.last().expect("there is a client").key.public_key();
+        match self.random.below(100) {
+            0..10 if revokes && last != self.admin.key.public_key() => {
+                self.admin.goals.extend([Goal::Authorize(last, false), Goal::Authorize(last, true)]);
+            }
+            10..25 if self.plan.byzantine.revokes => self.send_as_admin(&Request::ClientKeys),
+            25 if self.admin.is_done() => self.send_as_admin(&Request::Command(Command::Snapshot)),
+            26 => {
+                // The same key may be the admin of another service.
+                let (other, request) = (ServiceId::from_bytes([7; 16]), Request::RevokeClientKey(last).encode());
+                let frame = Frame::sign(other, &*self.admin.key, self.random.bytes(), u64::MAX, &[request]);
+                self.send_to_any(frame.expect("the request is small"));
+            }
+            _ => {}
+        }
+    }
+
+    fn is_reached(&self, goal: &Goal) -> bool {
+        let configuration = self.checkers.configuration();
+        let slot_of = |key: &Arc<dyn Signer>| configuration.slot_of(key.public_key().replica_id());
+        match goal {
+            Goal::Authorize(key, is_authorized) => self.checkers.is_authorized(key) == *is_authorized,
+            Goal::Join(key) => slot_of(key).is_some(),
+            Goal::Promote(key) => slot_of(key).is_some_and(|slot| configuration.voter(slot).is_some()),
+            Goal::Remove(slot) => configuration.is_removed(*slot),
+            // Until a quorum has decided the removal, the others may need the vote or the log of the removed member.
+            // Faulty voters claim that they have.
+            Goal::ShutDown(_) => {
+                let has_decided = |host: &&Host| {
+                    !host.is_correct()
+                        || host.engine().is_some_and(|it| it.progress().head >= self.checkers.last_change())
+                };
+                configuration.is_quorum(self.hosts.iter().filter(has_decided).map(|host| host.name.slot))
+            }
+        }
+    }
+
+    fn request_for(&self, goal: &Goal) -> Option<Request> {
+        let configuration = self.checkers.configuration();
+        let change = match goal {
+            Goal::Authorize(key, true) => return Some(Request::AddClientKey(*key)),
+            Goal::Authorize(key, false) => return Some(Request::RevokeClientKey(*key)),
+            Goal::Join(key) => Change::AddStandby { replica: key.public_key().replica_id() },
+            Goal::Promote(key) => Change::Promote { slot: configuration.slot_of(key.public_key().replica_id())? },
+            Goal::Remove(slot) => Change::Remove { slot: *slot },
+            Goal::ShutDown(_) => return None,
+        };
+        Some(Request::ChangeMembers { change, epoch: configuration.epoch() })
+    }
+
+    fn on_reached(&mut self, goal: Goal) -> Result<(), Violation> {
+        match goal {
+            Goal::Authorize(..) => return Ok(()),
+            Goal::Join(key) => {
+                self.counters.add(Kind::StandbyAdded);
+                let slot = self.checkers.configuration().slot_of(key.public_key().replica_id());
+                self.add_member(slot.expect("the goal is reached"), key);
+            }
+            Goal::Promote(_) => {
+                self.counters.add(Kind::Promoted);
+                self.count_if(
+                    self.plan.replicas == 4 && self.checkers.configuration().voters().len() == 7,
+                    Kind::Grown,
+                );
+            }
+            Goal::Remove(_) => self.counters.add(Kind::Removed),
+            Goal::ShutDown(slot) => self.shut_down(slot),
+        }
+        self.update_targets()
+    }
+
+    /// Stops a removed member, unless it is faulty, and gives its key to the faulty replicas.
+    fn shut_down(&mut self, slot: Slot) {
+        let host = self.hosts.iter().position(|host| host.name.slot == slot).expect("each member has a host");
+        if self.hosts[host].is_correct() {
+            self.hosts[host].is_gone = true;
+            self.crash(host, false);
+        }
+        let key = Arc::clone(&self.hosts[host].signer);
+        let faulty = self.hosts.iter_mut().filter_map(|host| host.running.as_mut()?.faulty.as_mut());
+        faulty.for_each(|faulty| faulty.add_removed_key(Arc::clone(&key)));
+        self.admin.removed_keys.push(key);
+    }
+
+    fn send_as_admin(&mut self, request: &Request) {
+        self.admin.sequence += 1;
+        let sequence = if request.needs_admin() { self.admin.sequence } else { 0 };
+        let frame =
+            Frame::sign(self.genesis.service, &*self.admin.key, self.random.bytes(), sequence, &[request.encode()]);
+        let frame = frame.expect("the request is small");
+        self.trace.line(self.now, format_args!("the admin signs {request:?} as number {sequence}"));
+        self.checkers.on_signed(&frame).expect("the frame has no session request");
+        self.send_to_any(frame);
+    }
+
+    fn send_to_any(&mut self, frame: Frame) {
+        let members = self.member_hosts();
+        let host = self.random.pick(&members);
+        self.send_frame(Origin::Admin, host, frame, SECOND);
+    }
+}

@@ -1,0 +1,193 @@
+//! The faults of the environment: crashes, partitions, clock jumps and damaged disks.
+
+use lockstep_consensus::RoleName;
+
+use super::*;
+use crate::world::written_segment;
+
+/// The maximum jump of a wall clock, in milliseconds. It exceeds what the voters tolerate in the first two rounds.
+const JUMP_MS_MAX: u64 = 5_000;
+
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Fault {
+    Partition,
+    Crash,
+    Blackout,
+    HandOver,
+    Hang,
+    WallJump,
+    ClientCrash,
+    DiskLoss,
+    Restore,
+    Corruption,
+}
+
+impl World {
+    pub(super) fn schedule_faults(&mut self) {
+        use Fault::*;
+        let faults = [Partition, Crash, Blackout, HandOver, Hang, WallJump, ClientCrash, DiskLoss, Restore, Corruption];
+        faults.into_iter().for_each(|fault| self.schedule(fault));
+    }
+
+    fn schedule(&mut self, fault: Fault) {
+        let faults = &self.plan.faults;
+        let mean = match fault {
+            Fault::Partition => faults.partition,
+            Fault::Crash => faults.crash,
+            Fault::Blackout => faults.blackout,
+            Fault::HandOver => faults.hand_over,
+            Fault::Hang => faults.hang,
+            Fault::WallJump => faults.wall_jump,
+            Fault::ClientCrash => faults.client_crash,
+            Fault::DiskLoss => faults.disk_loss,
+            Fault::Restore => faults.restore,
+            Fault::Corruption => faults.corruption,
+        };
+        if let Some(mean) = mean {
+            let delay = self.random.around(mean);
+            self.after(delay, Event::Fault(fault));
+        }
+    }
+
+    pub(super) fn inject(&mut self, fault: Fault) -> Result<(), Violation> {
+        if self.phase != Phase::Chaos {
+            return Ok(());
+        }
+        self.schedule(fault);
+        let victim = self.victim();
+        self.trace.line(self.now, format_args!("fault {fault:?}, aimed at {}", self.hosts[victim].name));
+        match fault {
+            Fault::Partition => self.partition(victim),
+            Fault::Crash => {
+                let power = self.random.percent(self.plan.power);
+                self.crash(victim, power);
+            }
+            Fault::Blackout => {
+                self.counters.add(Kind::Blackout);
+                (0..self.hosts.len()).for_each(|host| self.crash(host, true));
+            }
+            Fault::HandOver => {
+                self.counters.add(Kind::HandOver);
+                self.handle(victim, EngineEvent::HandOver(None))?;
+            }
+            Fault::Hang => {
+                self.counters.add(Kind::DiskHang);
+                self.hosts[victim].hangs_until = self.now + self.random.between(1, 4) * self.plan.second;
+            }
+            Fault::WallJump => {
+                self.counters.add(Kind::WallJump);
+                self.hosts[victim].jump_ms = self.random.below(2 * JUMP_MS_MAX) as i64 - JUMP_MS_MAX as i64;
+            }
+            Fault::ClientCrash => {
+                self.counters.add(Kind::ClientCrash);
+                let client = self.random.below(self.clients.len() as u64) as usize;
+                self.replace_client(client)?;
+            }
+            Fault::DiskLoss => self.lose_disk(victim),
+            Fault::Restore => self.restore(victim),
+            Fault::Corruption => self.corrupt(victim),
+        }
+        Ok(())
+    }
+
+    /// Chooses a host, with the plan's preference for the leader.
+    fn victim(&mut self) -> usize {
+        let leads = |host: &Host| host.engine().is_some_and(|engine| engine.progress().role == RoleName::Leader);
+        let leader = self.hosts.iter().position(leads).filter(|_| self.random.percent(self.plan.target_leader));
+        leader.unwrap_or_else(|| self.random.below(self.hosts.len() as u64) as usize)
+    }
+
+    /// Separates the victim and some others from the rest, in both directions or in one.
+    fn partition(&mut self, victim: usize) {
+        self.counters.add(Kind::Partition);
+        let (share, (outbound, inbound)) = (
+            self.random.pick(&[0, 0, 30]),
+            self.random.pick(&[(true, true), (true, true), (true, false), (false, true)]),
+        );
+        let inside: Vec<bool> =
+            (0..self.hosts.len()).map(|host| host == victim || self.random.percent(share)).collect();
+        let links = (0..inside.len()).flat_map(|from| (0..inside.len()).map(move |to| (from, to)));
+        let is_cut =
+            |&(from, to): &(usize, usize)| inside[from] != inside[to] && if inside[from] { outbound } else { inbound };
+        self.network.cut = links.filter(is_cut).collect();
+        self.network.cut_until = self.now + self.random.around(self.plan.cut_time);
+    }
+
+    /// Sometimes crashes a replica that has just sent a ballot, or all replicas, so that they restart within the round.
+    pub(super) fn crash_after_ballot(&mut self, host: usize) {
+        if self.phase != Phase::Chaos || !self.random.per_mille(self.plan.byzantine.crash_after_ballot) {
+            return;
+        }
+        let delay = self.random.below(self.plan.peer_links.latency.1);
+        if self.random.percent(10) {
+            self.counters.add(Kind::BlackoutInRound);
+            (0..self.hosts.len()).for_each(|host| self.in_process(delay, host, ProcessEvent::Crash { power: true }));
+        } else if self.plan.faults.corruption.is_some() && self.random.percent(50) {
+            self.in_process(delay, host, ProcessEvent::Corrupt);
+        } else {
+            self.counters.add(Kind::CrashAfterBallot);
+            let power = self.random.percent(self.plan.power);
+            self.in_process(delay, host, ProcessEvent::Crash { power });
+        }
+    }
+
+    /// Counts a correct member as one of the f. Returns false if that would exceed f.
+    fn spend_budget(&mut self, host: usize) -> bool {
+        let Host { name, is_gone, .. } = self.hosts[host];
+        let has_room = self.counted.len() < FaultModel::Byzantine.tolerated(self.plan.replicas);
+        let is_allowed = self.hosts[host].is_correct() && !is_gone && (has_room || self.counted.contains(&name.slot));
+        self.counted.extend(is_allowed.then_some(name.slot));
+        is_allowed
+    }
+
+    fn lose_disk(&mut self, host: usize) {
+        if self.admin.is_settled() && self.member_hosts().contains(&host) && self.spend_budget(host) {
+            self.counters.add(Kind::DiskLost);
+            self.hosts[host].is_gone = true;
+            self.crash(host, true);
+            self.replace_member(self.hosts[host].name.slot);
+        }
+    }
+
+    /// Copies a host's volume, or restores the copy that any host has. The replica then forgets its ballots.
+    fn restore(&mut self, victim: usize) {
+        let Some(host) = self.hosts.iter().position(|host| host.copy.is_some()) else {
+            let this = &mut self.hosts[victim];
+            this.copy = this.is_correct().then(|| this.disk.synced_copy());
+            return;
+        };
+        if let Some(copy) = self.hosts[host].copy.take().filter(|_| self.spend_budget(host)) {
+            self.counters.add(Kind::Restored);
+            self.crash(host, true);
+            self.trace.line(self.now, format_args!("{} is restored from a copy", self.hosts[host].name));
+            self.checkers.untrusted.insert(self.hosts[host].name.slot);
+            self.hosts[host].disk = Arc::new(copy);
+        }
+    }
+
+    /// Corrupts or truncates a log segment. The replica can detect that, so it must still not contradict itself.
+    pub(super) fn corrupt(&mut self, host: usize) {
+        let is_healthy = self.hosts[host].engine().is_some_and(|engine| !engine.is_recovering());
+        if !is_healthy || !self.spend_budget(host) {
+            return;
+        }
+        let this = &mut self.hosts[host];
+        // Damage to a batch without an identifier looks like a torn write, which is outside the fault model.
+        if this.running.as_mut().is_none_or(|process| process.writer.flush_marker().is_err()) {
+            return;
+        }
+        this.disk.complete();
+        self.crash(host, true);
+        let (this, random) = (&mut self.hosts[host], &mut self.random);
+        let Some((segment, _)) = written_segment(&this.disk, 1, random) else { return };
+        let at = match random.percent(25) {
+            true => this.disk.truncate_file(&segment, random),
+            false => this.disk.corrupt_sector(&segment, 0, self.plan.segment_bytes, random),
+        };
+        if let Some(at) = at {
+            this.is_damaged = true;
+            self.counters.add(Kind::LogCorrupted);
+            self.trace.line(self.now, format_args!("{}: {segment} is damaged at byte {at}", this.name));
+        }
+    }
+}

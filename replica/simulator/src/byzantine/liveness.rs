@@ -1,0 +1,125 @@
+//! The checks after the fault phase. The network is stable, but the faulty replicas carry on.
+
+use lockstep_bft::Message;
+
+use super::host::EPOCH_MS;
+use super::*;
+
+/// The time within which each phase must end. Timeouts grow with every round that a fault or a faulty proposer spoils.
+const PATIENCE: Micros = 60 * SECOND;
+/// The microseconds between two checks.
+const INTERVAL: Micros = 20_000;
+/// The number of election timeouts for which an idle service must decide nothing.
+const IDLE_TIMEOUTS: u64 = 4;
+/// The number of messages for later heights that a replica keeps for each peer (`docs/limits.md`).
+const DEFERRED_MAX: usize = 256;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Phase {
+    /// Faults are being injected.
+    Chaos,
+    /// The admin must reach its goals.
+    Administering {
+        until: Micros,
+    },
+    /// Each client must complete a write and a read.
+    Probing {
+        until: Micros,
+    },
+    /// All timers must fire, and all correct members must apply the blocks up to `height` and be able to vote.
+    Converging {
+        until: Micros,
+        height: Height,
+    },
+    /// The faulty replicas have stopped, and the service must stop deciding blocks. It has had `height` since `since`.
+    Idling {
+        until: Micros,
+        height: Height,
+        since: Micros,
+    },
+    Done,
+}
+
+impl World {
+    /// Ends the fault phase.
+    pub(super) fn heal(&mut self) -> Result<(), Violation> {
+        self.trace.line(self.now, format_args!("the faults end"));
+        self.phase = Phase::Administering { until: self.now + PATIENCE };
+        (self.network.cut_until, self.plan.very_old) = (0, 0);
+        for link in [&mut self.plan.peer_links, &mut self.plan.client_links] {
+            (link.loss, link.duplicate, link.reorder, link.late) = (0, 0, 0, 0);
+        }
+        for host in 0..self.hosts.len() {
+            self.hosts[host].jump_ms = 0;
+            self.start(host)?;
+        }
+        self.check_progress()
+    }
+
+    pub(super) fn check_progress(&mut self) -> Result<(), Violation> {
+        self.after(INTERVAL, Event::CheckProgress);
+        let (now, newest) = (self.now, self.checkers.height());
+        match self.phase {
+            Phase::Administering { .. } if self.admin.is_done() => {
+                self.check_buffers()?;
+                self.phase = Phase::Probing { until: now + PATIENCE };
+            }
+            Phase::Probing { .. } if self.clients.iter().all(SigningClient::is_served) => {
+                // Timers wait while the last block's timestamp is ahead of the clocks.
+                let standstill = 1_000 * self.checkers.log_time_above(EPOCH_MS + now / 1_000);
+                self.phase = Phase::Converging { until: now + PATIENCE + standstill, height: newest };
+            }
+            Phase::Probing { .. } => self.probe()?,
+            Phase::Converging { height, .. } if self.timers.count(false) == 0 && self.have_all_reached(height) => {
+                self.check_buffers()?;
+                self.phase = if self.plan.byzantine.checks_idle { self.start_idling() } else { Phase::Done };
+            }
+            Phase::Idling { until, height, .. } if height != newest => {
+                self.phase = Phase::Idling { until, height: newest, since: now };
+            }
+            Phase::Idling { height, since, .. }
+                if now - since >= IDLE_TIMEOUTS * self.plan.consensus.election && self.have_all_reached(height) =>
+            {
+                self.counters.add(Kind::Idle);
+                self.phase = Phase::Done;
+            }
+            _ => {}
+        }
+        match self.phase {
+            Phase::Administering { until } => require!(now <= until, "progress", "the admin is not served"),
+            Phase::Probing { until } => require!(now <= until, "progress", "a client is not served"),
+            Phase::Converging { until, .. } => require!(now <= until, "progress", "a replica lags, or a timer waits"),
+            Phase::Idling { until, .. } => require!(now <= until, "an idle service rests", "it is at height {newest}"),
+            Phase::Chaos | Phase::Done => {}
+        }
+        Ok(())
+    }
+
+    fn have_all_reached(&self, height: Height) -> bool {
+        let mut correct = self.member_hosts().into_iter().map(|host| &self.hosts[host]).filter(|it| it.is_correct());
+        correct.all(|host| host.engine().is_some_and(|it| it.progress().applied >= height && !it.is_recovering()))
+    }
+
+    /// Stops the faulty replicas, because they can always give the others work.
+    fn start_idling(&mut self) -> Phase {
+        for host in 0..self.hosts.len() {
+            if !self.hosts[host].is_correct() {
+                self.hosts[host].is_gone = true;
+                self.crash(host, false);
+            }
+        }
+        Phase::Idling { until: self.now + PATIENCE, height: self.checkers.height(), since: self.now }
+    }
+
+    /// Checks that what each correct replica buffers is explained by the clients' frames and a fixed share per peer.
+    fn check_buffers(&self) -> Result<(), Violation> {
+        // A frame can be pending, and in the deferred proposals of several rounds.
+        let limit = 8 * self.checkers.signed_bytes() + self.hosts.len() * DEFERRED_MAX * (size_of::<Message>() + 16);
+        for host in self.hosts.iter().filter(|host| host.is_correct()) {
+            let status = host.engine().and_then(|engine| engine.status(host.local(self.now)).byzantine);
+            let bytes = status.map_or(0, |status| status.buffered_bytes);
+            require!(bytes <= limit, "bounded buffers", "{} buffers {bytes} bytes, more than {limit}", host.name);
+        }
+        Ok(())
+    }
+}

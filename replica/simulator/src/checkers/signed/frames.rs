@@ -1,0 +1,134 @@
+//! Checks that only signed and authorized requests take effect, with a model of the client keys.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use lockstep_engine::AppliedBlock;
+use lockstep_proof::{Body, Frame, FrameParts, PublicKey, Receipt, Request};
+use lockstep_types::{BlockHeader, Command, Digest, Height, Outcome};
+
+use super::SignedCheckers;
+use crate::checkers::clients::Sequence;
+use crate::checkers::{Violation, require};
+use crate::counters::{Counters, Kind};
+
+const AUTHORIZED: &str = "only authorized requests take effect";
+
+/// The frames of a run, and the authority of their keys.
+pub(super) struct Frames {
+    admin: PublicKey,
+    admin_sequence: u64,
+    keys: BTreeSet<PublicKey>,
+    /// The frames that clients and the admin have signed for this service.
+    signed: BTreeSet<Digest>,
+    signed_bytes: usize,
+    decided: BTreeSet<Digest>,
+    /// The client keys after each block. A request for them sees all changes of its own block.
+    listings: BTreeMap<Height, Bytes>,
+}
+
+impl Frames {
+    pub fn new(admin: PublicKey) -> Self {
+        let (keys, signed, decided, listings) = Default::default();
+        Frames { admin, admin_sequence: 0, keys, signed, signed_bytes: 0, decided, listings }
+    }
+
+    /// Executes a frame of the admin.
+    fn execute_admin(&mut self, frame: &Frame, counters: &mut Counters) {
+        let parts = FrameParts::parse(&**frame.as_bytes()).expect("the frame was decoded");
+        let is_new = parts.admin_sequence > self.admin_sequence;
+        counters.add_many(Kind::AdminFrameReplayed, (!is_new && parts.admin_sequence > 0).into());
+        self.admin_sequence = self.admin_sequence.max(parts.admin_sequence);
+        for request in requests(frame) {
+            match request {
+                Request::AddClientKey(key) if is_new => _ = self.keys.insert(key),
+                Request::RevokeClientKey(key) if is_new => {
+                    counters.add_many(Kind::KeyRevoked, self.keys.remove(&key).into());
+                }
+                _ => {}
+            }
+        }
+    }
+}
+
+fn requests(frame: &Frame) -> impl Iterator<Item = Request<&[u8]>> {
+    frame.requests().iter().filter_map(|request| Request::decode(&**request).ok())
+}
+
+fn command(request: &Bytes) -> Option<Command> {
+    Command::decode(request.clone()).ok()
+}
+
+impl SignedCheckers {
+    /// Records a frame that a client or the admin has signed.
+    pub fn on_signed(&mut self, frame: &Frame) -> Result<(), Violation> {
+        self.frames.signed.insert(frame.id());
+        self.frames.signed_bytes += frame.as_bytes().len();
+        frame.requests().iter().filter_map(command).try_for_each(|command| self.clients.on_submit(&command))
+    }
+
+    /// Returns the size of all those frames.
+    pub fn signed_bytes(&self) -> usize {
+        self.frames.signed_bytes
+    }
+
+    pub fn is_authorized(&self, key: &PublicKey) -> bool {
+        *key == self.frames.admin || self.frames.keys.contains(key)
+    }
+
+    /// Checks the frames of a block that is applied for the first time, and executes them on the models.
+    pub(super) fn check_frames(
+        &mut self,
+        header: &BlockHeader,
+        applied: &AppliedBlock,
+        counters: &mut Counters,
+    ) -> Result<(), Violation> {
+        let (block, body) = (applied.block, Body::from_bytes(&applied.body).expect("a decided body is well-formed"));
+        let (mut authorized, mut change) = (BTreeSet::new(), None);
+        for frame in &body.frames {
+            let signer = frame.signer();
+            let (configuration, id) = (self.configuration(), signer.replica_id());
+            let is_of_member =
+                configuration.slot_of(id).is_some() || configuration.removed().values().any(|it| *it == id);
+            let is_signed = self.frames.signed.contains(&frame.id()) || is_of_member;
+            require!(is_signed, "only signed frames are decided", "{block} has a frame that {signer:.8} did not sign");
+            counters.add_many(Kind::FrameReplayed, (!self.frames.decided.insert(frame.id())).into());
+            if !self.is_authorized(&signer) {
+                counters.add(Kind::FrameUnauthorized);
+                continue;
+            }
+            authorized.extend(requests(frame).filter_map(|request| match request {
+                Request::Command(Command::Execute { session, sequence, .. }) => Some((session, sequence)),
+                _ => None,
+            }));
+            if signer == self.frames.admin {
+                self.frames.execute_admin(frame, counters);
+                change = change.or(frame.membership_change().filter(|(_, epoch)| *epoch == header.epoch));
+            }
+        }
+        self.frames.listings.insert(block.height, self.frames.keys.iter().flat_map(|key| key.0).collect());
+        let change = change.map(|(change, _)| change);
+        require!(header.change == change, AUTHORIZED, "{block} makes {:?}, the admin signed {change:?}", header.change);
+        for &(session, number) in &applied.executed {
+            require!(authorized.contains(&(session, number)), AUTHORIZED, "{block} executes {session}/{number}");
+            self.clients.on_execute(Sequence { session, number }, block)?;
+            counters.add(Kind::Executed);
+        }
+        Ok(())
+    }
+
+    /// Checks a correct replica's receipt for a frame.
+    pub fn on_receipt(&mut self, frame: &Frame, receipt: &Receipt, counters: &mut Counters) -> Result<(), Violation> {
+        for (request, reply) in frame.requests()[receipt.offset as usize..].iter().zip(&receipt.replies) {
+            command(request).map_or(Ok(()), |command| self.clients.on_outcome(&command, &reply.outcome, counters))?;
+        }
+        let height = receipt.statement.height;
+        if requests(frame).next() == Some(Request::ClientKeys) {
+            let is_true =
+                receipt.replies[0].outcome == Outcome::Replied { reply: self.frames.listings[&height].clone() };
+            require!(is_true, AUTHORIZED, "the client keys at height {height} are not those that the admin has set");
+            counters.add(Kind::KeysListed);
+        }
+        Ok(())
+    }
+}

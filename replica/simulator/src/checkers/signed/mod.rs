@@ -1,0 +1,141 @@
+//! The safety checks of the Byzantine model. They see only what correct replicas send and execute.
+//!
+//! | Module | Checks |
+//! |---|---|
+//! | this one | agreement, timestamps, membership and installed snapshots |
+//! | `ballots` | conflicting ballots, locks, and the quorum behind each precommit and each decision |
+//! | `frames` | the signatures and the authority of the decided requests |
+
+mod ballots;
+mod frames;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use lockstep_engine::AppliedBlock;
+use lockstep_proof::PublicKey;
+use lockstep_types::{BlockHeader, BlockRef, Configuration, Digest, Genesis, Height, Slot, SnapshotRef};
+
+use super::{Checkers, Violation, require};
+use crate::counters::{Counters, Kind};
+use ballots::Ballots;
+use frames::Frames;
+
+/// The property that f+1 colluding replicas can violate.
+const AGREEMENT: &str = "agreement";
+
+/// The milliseconds by which a block of round 0 may be ahead of a correct clock. It doubles with each round.
+const CLOCK_TOLERANCE_MS: u64 = 2_000;
+
+/// The history of a run.
+pub(crate) struct SignedCheckers {
+    /// The checks of the clients' requests, which are those of the crash model.
+    pub clients: Checkers,
+    /// The members that may sign anything: faulty replicas, twins, and replicas that were rolled back.
+    pub untrusted: BTreeSet<Slot>,
+    /// The highest reading of a correct wall clock so far, in milliseconds.
+    pub latest_clock: u64,
+    /// The applied blocks with their execution digests. The block at height h is at index h − 1.
+    log: Vec<(BlockRef, Digest)>,
+    /// The header of every block that any replica has sent, by hash.
+    headers: BTreeMap<Digest, BlockHeader>,
+    /// Each configuration, with the height above which it is in force.
+    configurations: Vec<(Height, Configuration)>,
+    ballots: Ballots,
+    frames: Frames,
+}
+
+impl SignedCheckers {
+    pub fn new(genesis: &Genesis, admin: PublicKey) -> Self {
+        SignedCheckers {
+            clients: Checkers::new(Vec::new(), None),
+            untrusted: BTreeSet::new(),
+            latest_clock: 0,
+            log: Vec::new(),
+            headers: BTreeMap::new(),
+            configurations: vec![(Height::ZERO, genesis.configuration())],
+            ballots: Ballots::default(),
+            frames: Frames::new(admin),
+        }
+    }
+
+    /// Returns the last block that a correct replica has applied.
+    pub fn last_block(&self) -> Option<BlockRef> {
+        self.log.last().map(|(block, _)| *block)
+    }
+
+    pub fn height(&self) -> Height {
+        Height::new(self.log.len() as u64)
+    }
+
+    /// Returns the configuration above the last applied block.
+    pub fn configuration(&self) -> &Configuration {
+        &self.configurations.last().expect("there is a first configuration").1
+    }
+
+    /// Returns the height of the last membership change.
+    pub fn last_change(&self) -> Height {
+        self.configurations.last().expect("there is a first configuration").0
+    }
+
+    /// Returns the configuration that decides a height, if the block below it has been applied.
+    fn configuration_at(&self, height: Height) -> Option<&Configuration> {
+        let found = self.configurations.iter().rfind(|(since, _)| *since < height);
+        found.map(|(_, configuration)| configuration).filter(|_| height <= self.height().next())
+    }
+
+    /// Records a block that any replica sends.
+    pub fn on_block_sent(&mut self, hash: Digest, header: &BlockHeader) {
+        self.headers.insert(hash, *header);
+    }
+
+    /// Checks a block that a correct replica has applied.
+    pub fn on_applied(&mut self, me: Slot, applied: &AppliedBlock, counters: &mut Counters) -> Result<(), Violation> {
+        let block = applied.block;
+        if let Some((known, digest)) = self.log.get(block.height.get() as usize - 1) {
+            let (hash, other) = (block.hash, known.hash);
+            require!(block == *known, AGREEMENT, "{me} applies {block} {hash}, but another applied {known} {other}");
+            require!(applied.digest == *digest, "equal states", "{me} has another digest after {block}");
+            return Ok(());
+        }
+        let round = self.check_decision(me, block)?;
+        let header = self.headers[&block.hash];
+        let parent = self.last_block().map_or(Digest::ZERO, |parent| parent.hash);
+        require!(header.parent == parent, AGREEMENT, "{me} applies {block}, which does not extend the applied blocks");
+        self.check_timestamp(&header, round)?;
+        self.check_frames(&header, applied, counters)?;
+        if let Some(change) = header.change {
+            let next = self.configuration().apply(&change).expect("the admin signs only valid changes");
+            self.configurations.push((block.height, next));
+        }
+        self.log.push((block, applied.digest));
+        counters.add(Kind::Commit);
+        counters.add_many(Kind::LaterRound, (round > 0).into());
+        counters.add_many(Kind::FaultyBuilder, self.untrusted.contains(&block.view.leader).into());
+        Ok(())
+    }
+
+    /// Checks that a faulty proposer has not moved the service clock further than the voters may allow.
+    fn check_timestamp(&self, header: &BlockHeader, round: u32) -> Result<(), Violation> {
+        let parent = self.headers.get(&header.parent).map_or(0, |parent| parent.log_time.as_millis());
+        let latest = parent.max(self.latest_clock + (CLOCK_TOLERANCE_MS << round.min(20)));
+        let (time, height) = (header.log_time.as_millis(), header.height);
+        require!(
+            (parent..=latest).contains(&time),
+            "timestamps follow the clocks",
+            "block {height} of round {round} has time {time}, outside of {parent} to {latest}"
+        );
+        Ok(())
+    }
+
+    /// Returns the milliseconds by which the last block is ahead of a clock.
+    pub fn log_time_above(&self, clock: u64) -> u64 {
+        self.last_block().map_or(0, |block| self.headers[&block.hash].log_time.as_millis().saturating_sub(clock))
+    }
+
+    /// Checks a snapshot that a correct replica has installed.
+    pub fn on_installed(&self, me: Slot, snapshot: SnapshotRef) -> Result<(), Violation> {
+        let known = self.log.get(snapshot.block.height.get() as usize - 1).map(|(block, _)| *block);
+        require!(known == Some(snapshot.block), AGREEMENT, "{me} installs {snapshot}, whose block was not decided");
+        Ok(())
+    }
+}
