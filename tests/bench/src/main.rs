@@ -66,7 +66,7 @@ struct Cli {
     etcd: Option<PathBuf>,
 
     /// Measure the Byzantine model instead, against the validator built from tests/bench/go/cometbft
-    #[arg(long, value_name = "FILE", conflicts_with_all = ["etcd", "machines", "only", "summary"])]
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["etcd", "machines", "summary"])]
     cometbft: Option<PathBuf>,
 
     /// Measure failover instead: kill the leader this many times and time each outage [default with --cometbft: 100]
@@ -101,7 +101,8 @@ struct Cli {
     #[arg(long, value_name = "SECONDS", default_value_t = 4.0, value_parser = seconds)]
     seconds: f64,
 
-    /// Measure only rows with this prefix, such as "put 1024 /lockstep", and print no tables
+    /// Measure only rows with this prefix, such as "put 1024 /lockstep", and print no tables. With --cometbft,
+    /// a prefix is "1024 in flight, Lockstep" or "failover", for example
     #[arg(long, value_name = "TEXT", conflicts_with = "report")]
     only: Option<String>,
 
@@ -222,11 +223,13 @@ fn compare_with_cometbft(
         cometbft,
         rounds: cli.rounds,
         kills: cli.kills.unwrap_or(100),
+        only: cli.only.as_deref().unwrap_or_default(),
         warm_up: Duration::from_secs_f64(cli.warm_up),
         measured: Duration::from_secs_f64(cli.seconds),
     };
     let conditions = [machine_of(folder), versions(&[&cli.replica, cometbft]), plan.text()];
-    Ok(byzantine::measure(&plan, folder, interrupted)?.text(&conditions))
+    let results = byzantine::measure(&plan, folder, interrupted)?;
+    Ok(if cli.only.is_some() { String::new() } else { results.text(&conditions) })
 }
 
 /// Describes the conditions of the measurement.

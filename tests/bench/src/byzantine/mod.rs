@@ -73,6 +73,8 @@ pub(crate) struct Plan<'a> {
     pub(crate) cometbft: &'a Path,
     pub(crate) rounds: u32,
     pub(crate) kills: u32,
+    /// Only rows with this prefix are measured.
+    pub(crate) only: &'a str,
     pub(crate) warm_up: Duration,
     pub(crate) measured: Duration,
 }
@@ -98,20 +100,24 @@ pub(crate) fn measure(plan: &Plan<'_>, folder: &Path, interrupted: &AtomicBool) 
     let mut results = Results::default();
     for round in 1..=plan.rounds {
         for row in order(round, ROWS.len()).map(|index| ROWS[index]) {
-            let sample = sample(plan, row, folder, interrupted, &mut results.repeated)?;
-            eprintln!(
-                "round {round}/{}, {}, {} in flight: {:.0}/s, p50 {:.1} ms",
-                plan.rounds,
-                row.setup.name(),
-                row.in_flight,
-                sample.per_second,
-                sample.p50_millis
-            );
-            results.add(row, sample);
+            let name = format!("{} in flight, {}", row.in_flight, row.setup.name());
+            if name.starts_with(plan.only) {
+                let sample = sample(plan, row, folder, interrupted, &mut results.repeated)?;
+                let Sample { per_second, p50_millis, server_micros, client_micros, .. } = sample;
+                eprintln!(
+                    "round {round}/{}, {name}: {per_second:.0}/s, p50 {p50_millis:.1} ms, server CPU \
+                     {server_micros:.1} µs, client CPU {client_micros:.1} µs",
+                    plan.rounds
+                );
+                results.add(row, sample);
+            }
         }
     }
-    let start = |runtime: &Runtime| System::byzantine(plan.replica, folder, runtime, interrupted);
-    results.failovers = failover::measure(start, plan.kills, interrupted)?;
+    if "failover".starts_with(plan.only) {
+        let start = |runtime: &Runtime| System::byzantine(plan.replica, folder, runtime, interrupted);
+        results.failovers = failover::measure(start, plan.kills, interrupted)?;
+        eprintln!("write outage: p99 {} ms", results.failovers.percentile(99).as_millis());
+    }
     Ok(results)
 }
 
