@@ -8,8 +8,8 @@ use clap::{CommandFactory, Parser, Subcommand};
 use crate::credentials::{self, Need};
 use crate::options::{ServiceOptions, TokenOptions};
 use crate::{
-    CliError, bench, bundle, call, chain, completion, dev, evidence, genesis, key, kv, load, machine, members, quota,
-    receipt, snapshot, status, transfer, watch, why,
+    CliError, bench, bundle, call, chain, completion, dev, evidence, gateway, genesis, key, kv, load, machine, members,
+    quota, receipt, snapshot, status, transfer, watch, why,
 };
 
 /// Read, write and inspect a Lockstep service, or run one locally.
@@ -158,6 +158,12 @@ Example:
     /// Export and verify the proof that a replica of a Byzantine service is faulty.
     #[command(after_help = "Example:\n  lockstep evidence verify evidence.json --genesis genesis.json")]
     Evidence(evidence::EvidenceArgs),
+    /// Serve plain gRPC and HTTP calls for a Byzantine service.
+    ///
+    /// The gateway signs each request and verifies each reply, for programs that do not use the Rust library. Run it
+    /// next to your program, which trusts it completely.
+    #[command(after_help = "Example:\n  lockstep gateway --credentials app --listen 127.0.0.1:7399")]
+    Gateway(gateway::GatewayArgs),
     /// Write continuously, then verify that each write was executed exactly once.
     ///
     /// Progress goes to standard error and the result to standard output. Exits with 1 if a write was lost or
@@ -243,6 +249,7 @@ impl Command {
             Command::Bench(args) => Some(&mut args.service),
             Command::Key(args) => args.service_mut(),
             Command::Genesis(service) => Some(service),
+            Command::Gateway(args) => Some(&mut args.service),
             Command::Chain(args) => args.service_mut(),
             Command::Evidence(args) => args.service_mut(),
             Command::Receipt(_) | Command::Dev(_) | Command::Completion(_) | Command::Replica(_) => None,
@@ -258,6 +265,7 @@ impl Command {
             | Command::Watch(_)
             | Command::Kv(_)
             | Command::Load(_)
+            | Command::Gateway(_)
             | Command::Bench(_) => Need::ClientKey,
             Command::Snapshot(_) | Command::Quota(_) | Command::Members(_) | Command::Machine(_) if has_token => {
                 Need::AdminKey
@@ -286,6 +294,7 @@ impl Command {
             | Command::Genesis(_)
             | Command::Receipt(_)
             | Command::Evidence(_)
+            | Command::Gateway(_)
             | Command::Load(_)
             | Command::Why(_)
             | Command::Bundle(_)
@@ -365,6 +374,7 @@ pub async fn execute(mut command: Command) -> Result<(), CliError> {
         Command::Receipt(args) => receipt::run(&args),
         Command::Chain(args) => chain::run(args).await,
         Command::Evidence(args) => evidence::run(args).await,
+        Command::Gateway(args) => gateway::run(args).await,
         Command::Load(args) => load::run(args).await,
         Command::Why(args) => why::run(args).await,
         Command::Bundle(args) => bundle::run(args).await,

@@ -17,6 +17,7 @@ mod error;
 mod evidence;
 #[cfg(any(test, feature = "fixtures"))]
 pub mod fixtures;
+mod gateway;
 mod genesis;
 mod input;
 mod key;

@@ -76,7 +76,7 @@ async fn run(Kubectl { cluster, command }: Kubectl) -> Result<(), CliError> {
     };
     let is_offline = command.service_mut().is_none();
     match command {
-        Command::Dev(_) | Command::Completion(_) | Command::Replica(_) => {
+        Command::Dev(_) | Command::Gateway(_) | Command::Completion(_) | Command::Replica(_) => {
             Err(CliError::Usage("this command runs locally; use `lockstep` instead of `kubectl lockstep`".to_owned()))
         }
         Command::Why(args) => {

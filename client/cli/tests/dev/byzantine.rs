@@ -1,12 +1,15 @@
 //! Tests of a Byzantine service: its keys, receipts, chain and evidence.
 
 use std::fs;
+use std::io::{Read, Write};
+use std::net::TcpStream;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::{Command, Output};
 
 use lockstep_guests::probe;
 use lockstep_tidy::{read, root};
+use lockstep_types::kv::KvRequest;
 use lockstep_wasm::Module;
 use rustix::process::Signal;
 use serde_json::{Value, json};
@@ -163,4 +166,27 @@ fn webassembly_machine_is_called_and_replayed() {
     let proven = service.json("lockstep receipt verify call.json --genesis genesis.json");
     assert_eq!((&proven["request"], &proven["reply"]), (&json!("increment"), &json!("2")));
     service.assert_replay_matches("call.json");
+}
+
+#[test]
+fn gateway_signs_for_a_plain_http_client() {
+    let service = Service::key_value();
+    service.fails("lockstep gateway", 2, "pass --credentials");
+    let _dev = service.dev(&[]);
+    let mut command = crate::program();
+    command.args(["gateway", "--listen", "127.0.0.1:0", "--endpoints", &format!("127.0.0.1:{}", service.base)]);
+    let mut gateway = Dev::run(command.current_dir(service.dir.path()));
+    let line = gateway.wait_for("listening on");
+    let address = line.rsplit(' ').next().unwrap();
+    service.fails(&format!("lockstep gateway --listen {address}"), 1, "check --listen");
+
+    let body = KvRequest::Put { key: bytes::Bytes::from("colour"), value: "blue".into() }.encode();
+    let head = format!("POST /v1/call HTTP/1.0\r\nContent-Length: {}\r\n\r\n", body.len());
+    let (mut stream, mut response) = (TcpStream::connect(address).unwrap(), Vec::new());
+    stream.write_all(&[head.as_bytes(), &body].concat()).unwrap();
+    stream.read_to_end(&mut response).unwrap();
+    assert!(response.starts_with(b"HTTP/1.0 200 OK"), "{}", response.escape_ascii());
+    assert_eq!(service.ok("lockstep kv get colour"), "blue\n");
+    gateway.signal(Signal::TERM);
+    assert_eq!(gateway.exit_code(), Some(0));
 }
