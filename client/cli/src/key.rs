@@ -71,7 +71,8 @@ struct CreateArgs {
 #[derive(Debug, Args)]
 struct ChangeArgs {
     /// The public key as 64 hexadecimal digits, or a credentials directory.
-    #[arg(value_name = "KEY")]
+    // clap would quote a pasted secret key, which starts with dashes, as an unknown option.
+    #[arg(value_name = "KEY", allow_hyphen_values = true)]
     key: String,
     #[command(flatten)]
     service: ServiceOptions,

@@ -1,11 +1,13 @@
 //! `lockstep quota`: shows the size of the state against its quota, and changes the quota.
 
 use std::num::NonZeroU64;
+use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use lockstep_api::quantity::Amount;
-use lockstep_client::{AdminError, Code, Usage};
+use lockstep_client::{AdminError, Code, SignedAdmin, Usage};
 use serde_json::{Value, json};
+use tokio::time::{Instant, sleep};
 
 use crate::options::{ServiceOptions, TokenOptions};
 use crate::output::OutputOptions;
@@ -14,6 +16,8 @@ use crate::{CliError, agreement};
 
 /// The smallest explicit quota. A smaller one is most likely a size without its unit.
 const QUOTA_BYTES_MIN: u64 = 1 << 20;
+/// The interval between polls of the replicas.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Arguments of `quota`.
 #[derive(Debug, Args)]
@@ -81,7 +85,7 @@ pub async fn run(args: QuotaArgs) -> Result<(), CliError> {
     let mut rows = survey::survey_service(&args.service).await?;
     if let Some(QuotaCommand::Set { size: Setting(bytes), token }) = &args.command {
         match args.service.signed_admin()? {
-            Some(admin) => admin.set_quota(*bytes).await.map_err(CliError::failed)?,
+            Some(admin) => set_signed(&args.service, &admin, *bytes).await?,
             None => set(&args.service, &rows, &token.token()?, *bytes).await?,
         }
         rows = survey::survey_service(&args.service).await?;
@@ -100,6 +104,17 @@ pub async fn run(args: QuotaArgs) -> Result<(), CliError> {
     });
     let text = [vec![describe(&usage)], warnings(&rows)].concat().join("\n");
     args.output.output.print(text.as_bytes(), &value)
+}
+
+/// Signs the change, and waits until the statuses show it. Its receipt needs only f+1 replicas, so others may lag.
+async fn set_signed(service: &ServiceOptions, admin: &SignedAdmin, bytes: Option<NonZeroU64>) -> Result<(), CliError> {
+    admin.set_quota(bytes).await.map_err(CliError::failed)?;
+    let deadline = Instant::now() + service.timeout;
+    let is_set = |usage: Usage| usage.quota_bytes.filter(|_| !usage.quota_automatic) == bytes.map(NonZeroU64::get);
+    while Instant::now() < deadline && !newest_usage(&survey::survey_service(service).await?).is_some_and(is_set) {
+        sleep(POLL_INTERVAL).await;
+    }
+    Ok(())
 }
 
 /// Sends the change to each reachable replica in turn, until one accepts it.

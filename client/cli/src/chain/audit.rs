@@ -41,6 +41,13 @@ impl Audit {
         }
     }
 
+    /// Like [`Self::add_change`], but also accepts a change that is already known. Every export repeats all changes.
+    pub fn add_or_confirm_change(&mut self, change: &EpochChange) -> Result<(), String> {
+        let known = self.history.changes_from(change.header.epoch).first();
+        // Replicas may hold different certificates for one block.
+        if known.is_some_and(|known| known.header == change.header) { Ok(()) } else { self.add_change(change) }
+    }
+
     /// Verifies the next block, and returns its body. An invalid block changes nothing.
     pub fn add_block(&mut self, certified: &CertifiedBlock) -> Result<Body, String> {
         let block = &certified.block;

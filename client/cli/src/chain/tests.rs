@@ -5,7 +5,7 @@ use lockstep_client::proof::{
 };
 use lockstep_types::{Block, BlockHeader, Change, Digest, LogTime, Slot, View};
 
-use super::verify::verify;
+use super::verify::Progress;
 use super::*;
 use crate::fixtures;
 
@@ -63,6 +63,11 @@ fn export(with_change: bool, exported: &[CertifiedBlock]) -> Vec<u8> {
     bytes
 }
 
+fn verify(bytes: &[u8], genesis: &Genesis, replay: bool) -> Result<Audit, String> {
+    let mut progress = Progress::new(genesis, replay)?;
+    progress.read(bytes).map(|()| progress.audit)
+}
+
 #[track_caller]
 fn assert_fails(bytes: &[u8], replay: bool, cause: &str) {
     let error = verify(bytes, &genesis(), replay).err().expect("an invalid export");
@@ -72,7 +77,7 @@ fn assert_fails(bytes: &[u8], replay: bool, cause: &str) {
 #[test]
 fn export_verifies_across_a_membership_change() {
     for (with_change, first) in [(true, 1), (false, 1), (true, 3)] {
-        let (audit, _) = verify(&*export(with_change, &blocks()[first - 1..]), &genesis(), false).expect("valid");
+        let audit = verify(&export(with_change, &blocks()[first - 1..]), &genesis(), false).expect("valid");
         assert_eq!((&audit.value()["first"], &audit.value()["last"]), (&json!(first), &json!(3)));
         assert_eq!(audit.value()["membershipChanges"], 1);
     }
@@ -81,12 +86,23 @@ fn export_verifies_across_a_membership_change() {
 }
 
 #[test]
+fn consecutive_exports_are_replayed_as_one() {
+    let replay = |second: &[CertifiedBlock]| {
+        let mut progress = Progress::new(&genesis(), true)?;
+        progress.read(&*export(true, &blocks()[..1]))?;
+        progress.read(&*export(true, second)).map(|()| progress.audit.heights())
+    };
+    assert_eq!(replay(&blocks()[1..]), Ok(Some(Height::new(1)..=Height::new(3))));
+    assert_eq!(replay(&blocks()[2..]), Err("block 3 is invalid: it follows block 1".to_owned()));
+}
+
+#[test]
 fn every_truncation_and_every_altered_byte_is_noticed() {
     let (genesis, bytes) = (genesis(), export(false, &blocks()[..1]));
     for index in 0..bytes.len() {
         let mut altered = bytes.clone();
         altered[index] ^= 1;
-        assert!(verify(&*altered, &genesis, false).is_err(), "byte {index}");
+        assert!(verify(&altered, &genesis, false).is_err(), "byte {index}");
         let error = verify(&bytes[..index], &genesis, false).err().expect("a truncated export");
         assert!(error.contains("truncated") || index < 17, "{index}: {error}");
     }

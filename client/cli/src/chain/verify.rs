@@ -1,15 +1,15 @@
-//! `lockstep chain verify`: checks an export offline, and re-executes it on request.
+//! `lockstep chain verify`: checks exports offline, and re-executes them on request.
 
 use std::fs::File;
 use std::io::{self, BufReader, Read};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::thread;
 
 use clap::Args;
 use lockstep_machine::{Code, Executor, Instance, StateMachine, Unavailable};
 use lockstep_types::block::decode_body;
-use lockstep_types::{Block, Genesis};
+use lockstep_types::{Block, Genesis, ServiceId};
 use lockstep_wasm::{Compiler, Options, STACK_BYTES, WasmMachine};
 use serde_json::json;
 
@@ -22,9 +22,10 @@ use crate::{CliError, input, progress};
 /// Arguments of `chain verify`.
 #[derive(Debug, Args)]
 pub struct VerifyArgs {
-    /// The file that `chain export` wrote, or `-` for standard input.
-    #[arg(value_name = "FILE")]
-    file: PathBuf,
+    /// The files that `chain export` wrote, or `-` for standard input. Each must start with the block after the last
+    /// one of the file before it.
+    #[arg(value_name = "FILE", required = true)]
+    files: Vec<PathBuf>,
     #[command(flatten)]
     genesis: GenesisFile,
     /// Also execute the blocks from the genesis, and print the execution digest. The state is kept in memory.
@@ -37,22 +38,23 @@ pub struct VerifyArgs {
 /// # Errors
 /// Fails if the file is unreadable, truncated or altered, or cannot be replayed.
 pub fn run(args: &VerifyArgs, output: Output) -> Result<(), CliError> {
-    let (genesis, name) = (args.genesis.read()?, input::name(&args.file));
-    let input: Box<dyn Read + Send> = match input::is_standard_input(&args.file) {
-        true => Box::new(io::stdin()),
-        false => Box::new(
-            File::open(&args.file).map_err(|error| CliError::Usage(format!("failed to read {name}: {error}")))?,
-        ),
+    let genesis = args.genesis.read()?;
+    let work = || {
+        let mut progress = Progress::new(&genesis, args.replay).map_err(CliError::Failed)?;
+        for file in &args.files {
+            let read = progress.read(BufReader::new(open(file)?));
+            read.map_err(|cause| CliError::Failed(format!("{}: {cause}", input::name(file))))?;
+        }
+        Ok::<_, CliError>(progress)
     };
     let spinner = progress::spinner("verifying");
     let verified = thread::scope(|scope| {
-        let work = || verify(BufReader::new(input), &genesis, args.replay);
         let thread = thread::Builder::new().stack_size(STACK_BYTES).spawn_scoped(scope, work);
-        let thread = thread.map_err(|error| format!("failed to start a thread: {error}"))?;
+        let thread = thread.map_err(|error| CliError::Failed(format!("failed to start a thread: {error}")))?;
         thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
     });
     drop(spinner);
-    let (audit, executor) = verified.map_err(|cause| CliError::Failed(format!("{name}: {cause}")))?;
+    let Progress { audit, executor, .. } = verified?;
     let (mut text, mut value) = (format!("verified {}", audit.text()), audit.value());
     if let Some(first) = audit.heights().map(|heights| *heights.start()).filter(|first| first.get() > 1) {
         text += &format!("\nthe export does not cover the blocks below {first}");
@@ -65,23 +67,45 @@ pub fn run(args: &VerifyArgs, output: Output) -> Result<(), CliError> {
     output.print(text.as_bytes(), &value)
 }
 
-/// Reads the whole export. With `replay`, also returns the state after its last block.
-pub(super) fn verify(input: impl Read, genesis: &Genesis, replay: bool) -> Result<(Audit, Option<Executor>), String> {
-    let mut reader = ChainReader::new(input)?;
-    if reader.service != genesis.service {
-        return Err(format!("it belongs to service {}, but the genesis to {}", reader.service, genesis.service));
+fn open(file: &Path) -> Result<Box<dyn Read>, CliError> {
+    if input::is_standard_input(file) {
+        return Ok(Box::new(io::stdin()));
     }
-    let (mut audit, mut executor) = (Audit::new(genesis), replay.then(|| executor_for(genesis)).transpose()?);
-    while let Some(record) = reader.next()? {
-        match record {
-            Record::Change(change) => audit.add_change(&change)?,
-            Record::Block(certified) => {
-                audit.add_block(&certified)?;
-                executor.iter_mut().try_for_each(|executor| execute(executor, &certified.block))?;
+    let unreadable = |error| CliError::Usage(format!("failed to read {}: {error}", file.display()));
+    Ok(Box::new(File::open(file).map_err(unreadable)?))
+}
+
+/// The result of the exports that have been read.
+pub(super) struct Progress {
+    service: ServiceId,
+    pub audit: Audit,
+    /// The state after the last block, in a replay.
+    executor: Option<Executor>,
+}
+
+impl Progress {
+    pub fn new(genesis: &Genesis, replay: bool) -> Result<Self, String> {
+        let executor = replay.then(|| executor_for(genesis)).transpose()?;
+        Ok(Progress { service: genesis.service, audit: Audit::new(genesis), executor })
+    }
+
+    /// Reads a whole export.
+    pub fn read(&mut self, input: impl Read) -> Result<(), String> {
+        let mut reader = ChainReader::new(input)?;
+        if reader.service != self.service {
+            return Err(format!("it belongs to service {}, but the genesis to {}", reader.service, self.service));
+        }
+        while let Some(record) = reader.next()? {
+            match record {
+                Record::Change(change) => self.audit.add_or_confirm_change(&change)?,
+                Record::Block(certified) => {
+                    self.audit.add_block(&certified)?;
+                    self.executor.iter_mut().try_for_each(|executor| execute(executor, &certified.block))?;
+                }
             }
         }
+        Ok(())
     }
-    Ok((audit, executor))
 }
 
 fn executor_for(genesis: &Genesis) -> Result<Executor, String> {

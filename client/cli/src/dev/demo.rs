@@ -19,6 +19,8 @@ const PROGRESS_TIMEOUT: Duration = Duration::from_secs(60);
 const READY_TIMEOUT: Duration = Duration::from_secs(30);
 /// The minimum number of writes between two kills.
 const WRITES_BETWEEN_KILLS: u64 = 2000;
+/// The same for a Byzantine service, whose writes take longer.
+const SIGNED_WRITES_BETWEEN_KILLS: u64 = 200;
 /// The number of writers. Each has one write in flight.
 const WRITERS: u32 = 16;
 
@@ -63,8 +65,9 @@ pub async fn run(fleet: &mut Fleet, kills: u32) -> Result<(), StopReason> {
 }
 
 async fn kill_leaders(fleet: &mut Fleet, stats: &Stats, kills: u32) -> Result<(), StopReason> {
+    let writes = if fleet.credentials.is_some() { SIGNED_WRITES_BETWEEN_KILLS } else { WRITES_BETWEEN_KILLS };
     for kill in 1..=kills {
-        wait_for_writes(fleet, stats, WRITES_BETWEEN_KILLS).await?;
+        wait_for_writes(fleet, stats, writes).await?;
         // The other replicas must be ready so that a quorum survives the kill.
         let statuses = fleet.all_ready(READY_TIMEOUT, "the next kill").await?;
         let Some(leader) = statuses.iter().position(|status| status.role == Role::Leader) else {
@@ -91,7 +94,7 @@ async fn kill_leaders(fleet: &mut Fleet, stats: &Stats, kills: u32) -> Result<()
             election_time.as_millis(),
         );
     }
-    wait_for_writes(fleet, stats, WRITES_BETWEEN_KILLS).await
+    wait_for_writes(fleet, stats, writes).await
 }
 
 /// Waits until `count` more writes are acknowledged.

@@ -23,6 +23,8 @@ use crate::{CliError, survey};
 const ATTEMPTS: u32 = 5;
 /// The time for which the first attempt waits for a proposal. No status shows one.
 const PROPOSAL_TIME: Duration = Duration::from_millis(300);
+/// The time without a new block after which the service counts as idle.
+const IDLE_TIME: Duration = Duration::from_millis(600);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Makes the leader equivocate, and prints the evidence that another replica has recorded.
@@ -31,17 +33,15 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Fails if no replica records evidence.
 pub async fn run(fleet: &mut Fleet, tolerated: usize) -> Result<(), StopReason> {
     for attempt in 0..ATTEMPTS {
-        let statuses = fleet.all_ready(STARTUP_TIMEOUT, "the twin starts").await?;
-        let Some(leader) = statuses.iter().position(|status| status.role == Role::Leader) else { continue };
+        let leader = idle_leader(fleet).await?;
         let others: Vec<usize> = (0..fleet.len()).filter(|index| *index != leader).collect();
         let (stopped, witnesses) = others.split_at(tolerated + 1);
         print_line!("starting a twin of {} (leader) with a copy of its key", fleet.name(leader));
+        stopped.iter().try_for_each(|index| fleet.kill(*index))?;
         let copy = tempfile::tempdir_in(&fleet.directory).map_err(copy_failed)?;
         copy_files(&fleet.replicas[leader].data, copy.path()).map_err(copy_failed)?;
         let twin = Twin { index: leader, data: copy.path(), patience: PROPOSAL_TIME * (1 << attempt) };
         twin.propose_alone(fleet).await?;
-
-        stopped.iter().try_for_each(|index| fleet.kill(*index))?;
         request_block(fleet, fleet.ports().client(leader), twin.patience).await?;
         let evidence = twin.impersonate(fleet, witnesses[0]).await?;
         stopped.iter().chain([&leader]).try_for_each(|index| fleet.restart(*index))?;
@@ -51,6 +51,23 @@ pub async fn run(fleet: &mut Fleet, tolerated: usize) -> Result<(), StopReason> 
         }
     }
     Err(CliError::failed("no replica recorded evidence against the twin; check the replicas' logs").into())
+}
+
+/// Waits until no block is being decided, because the copy must not contain a proposal yet. Replicas that have just
+/// started need a few blocks to report their capacity.
+async fn idle_leader(fleet: &mut Fleet) -> Result<usize, StopReason> {
+    let (started, mut before) = (Instant::now(), None);
+    while started.elapsed() < STARTUP_TIMEOUT {
+        let statuses = fleet.all_ready(STARTUP_TIMEOUT, "the twin starts").await?;
+        let leader = statuses.iter().position(|status| status.role == Role::Leader);
+        let now = leader.map(|leader| (leader, statuses[leader].head));
+        match now.filter(|(_, head)| statuses.iter().all(|status| status.head == *head)) {
+            Some((leader, _)) if now == before => return Ok(leader),
+            _ => before = now,
+        }
+        fleet.supervise_until(sleep(IDLE_TIME)).await?;
+    }
+    Err(CliError::failed("the demo needs an idle service; stop the other clients").into())
 }
 
 struct Twin<'a> {

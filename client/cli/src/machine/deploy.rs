@@ -115,7 +115,7 @@ impl Deployer {
     }
 }
 
-/// Activates code in a Byzantine service, which answers nothing while its replicas compile.
+/// Activates code in a Byzantine service. It answers nothing during a migration, so a timeout is not final.
 async fn activate_signed(
     admin: &SignedAdmin,
     Target { id, limits }: Target,

@@ -1,4 +1,6 @@
 //! Tests of a Byzantine service: its keys, receipts, chain and evidence.
+//!
+//! `tests/run` leaves the `long_byzantine_*` tests to its long suite.
 
 use std::fs;
 use std::io::{Read, Write};
@@ -78,13 +80,16 @@ impl Service {
     }
 
     /// Checks that a replay of the chain up to a receipt arrives at the state that the voters signed.
-    fn assert_replay_matches(&self, receipt: &str) {
+    /// `earlier` is the file and the last height of an export that the new one continues.
+    fn assert_replay_matches(&self, receipt: &str, earlier: Option<(&str, u64)>) {
+        let (earlier, after) = earlier.unwrap_or_default();
         let proven = self.json(&format!("lockstep receipt verify {receipt} --genesis genesis.json"));
         until("f+1 replicas report the block", || {
-            let export = format!("rm -f chain.bin; lockstep chain export chain.bin --to {}", proven["height"]);
+            let range = format!("--from {} --to {}", after + 1, proven["height"]);
+            let export = format!("rm -f chain.bin; lockstep chain export chain.bin {range}");
             (self.json(&export)["last"] == proven["height"]).then_some(())
         });
-        let replayed = self.json("lockstep chain verify chain.bin --genesis genesis.json --replay");
+        let replayed = self.json(&format!("lockstep chain verify {earlier} chain.bin --genesis genesis.json --replay"));
         assert_eq!((&replayed["first"], &replayed["lastHash"]), (&json!(1), &proven["block"]));
         assert_eq!(replayed["executionDigest"], proven["executionDigest"]);
     }
@@ -101,6 +106,8 @@ fn keys_receipts_and_chain_work_across_a_restart() {
     service.fails("cd app && lockstep kv get colour", 2, "pass --credentials DIR");
     service.fails("cd app && lockstep snapshot", 2, "pass --credentials DIR");
     service.fails("lockstep key add app --credentials app", 2, "needs the admin key");
+    let pasted = service.run("lockstep key add \"$(cat app/key.pem)\"");
+    assert!(pasted.status.code() == Some(2) && !String::from_utf8(pasted.stderr).unwrap().contains("PRIVATE KEY"));
     assert!(service.ok("lockstep key add app && lockstep key list").ends_with(&format!("authorized\n{key}")));
     assert_eq!(service.ok("lockstep kv put colour blue --credentials app --receipt put.json"), "1\n");
     service.fails("lockstep kv put colour red --receipt put.json", 2, "already exists");
@@ -109,7 +116,7 @@ fn keys_receipts_and_chain_work_across_a_restart() {
     service.fails("lockstep key revoke app", 3, "is not authorized");
     service.fails("lockstep kv get colour --credentials app", 1, "authorized");
     service.fails("lockstep evidence export evidence.json", 3, "no evidence");
-    service.assert_replay_matches("put.json");
+    service.assert_replay_matches("put.json", None);
     dev.signal(Signal::INT);
     assert_eq!(dev.exit_code(), Some(0));
 
@@ -127,7 +134,7 @@ fn keys_receipts_and_chain_work_across_a_restart() {
 }
 
 #[test]
-fn demo_catches_a_liar_that_one_command_replaces() {
+fn long_byzantine_demo_catches_a_liar_that_one_command_replaces() {
     let service = Service::key_value();
     let mut demo = service.dev(&["--demo", "--kills", "0"]);
     demo.wait_for("holds evidence that replica");
@@ -148,11 +155,11 @@ fn demo_catches_a_liar_that_one_command_replaces() {
     assert_eq!(verified["evidence"][0]["removed"], true);
     service.ok("lockstep kv get demo/balance --receipt get.json");
     assert_eq!(service.json("lockstep receipt verify get.json --genesis genesis.json")["epoch"], 4);
-    service.assert_replay_matches("get.json");
+    service.assert_replay_matches("get.json", None);
 }
 
 #[test]
-fn webassembly_machine_is_called_and_replayed() {
+fn long_byzantine_webassembly_machine_is_called_and_replayed() {
     let hash = Module::from_file(&probe(1)).unwrap().id().to_string();
     let resource = read(&root().join("examples/bank.yaml")).replace(&"0".repeat(64), &hash);
     let resource = resource.replace("  faultModel: Crash\n", "");
@@ -161,11 +168,13 @@ fn webassembly_machine_is_called_and_replayed() {
     service.write("next.wasm", probe(2));
     let _dev = service.dev(&[]);
     assert_eq!(service.ok("lockstep genesis > genesis.json && lockstep call increment"), "1\n");
+    // Each activation takes a snapshot, and the second snapshot lets the replicas drop the first blocks.
+    let exported = service.json("lockstep chain export first.bin")["last"].as_u64().unwrap();
     service.ok("lockstep machine upload next.wasm");
     assert_eq!(service.ok("lockstep call increment --idempotency-key once --receipt call.json"), "2\n");
     let proven = service.json("lockstep receipt verify call.json --genesis genesis.json");
     assert_eq!((&proven["request"], &proven["reply"]), (&json!("increment"), &json!("2")));
-    service.assert_replay_matches("call.json");
+    service.assert_replay_matches("call.json", Some(("first.bin", exported)));
 }
 
 #[test]

@@ -33,7 +33,7 @@ struct Reader {
 impl Reader {
     fn new() -> Self {
         let dir = TempDir::new().unwrap();
-        let base = ports();
+        let base = ports_for(4);
         symlink(root().join("examples"), dir.path().join("examples")).unwrap();
         fs::write(dir.path().join("photo.jpg"), [0xff, 0xd8, 0xff]).unwrap();
         let programs = dir.path().join("programs");
@@ -123,6 +123,13 @@ fn follow_all(blocks: &[Block], shown: usize) {
 #[test]
 fn tutorial_breaks_and_repairs_a_service_as_shown() {
     follow_all(&document("docs/tutorial.md", "## Break a service"), 11);
+}
+
+#[test]
+fn long_byzantine_manual_works_as_shown() {
+    follow_all(&document("docs/byzantine.md", "## Run a service locally"), 4);
+    let [demo] = &document("docs/byzantine.md", "## Watch a faulty replica being caught")[..] else { panic!("a demo") };
+    Reader::new().follow(demo);
 }
 
 #[test]

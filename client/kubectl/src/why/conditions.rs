@@ -58,9 +58,12 @@ fn of_degraded(
             format!("{kubectl} describe pods -n {namespace} -l app.kubernetes.io/instance={name}"),
         ),
         // So do the replicas, if they can be queried.
-        "DiskNearlyFull" | "QuotaNearlyFull" | "ConnectionLimitReached" | "SnapshotsFailing" | "TimersFailing" => {
-            (Reason::Degraded, "follow the message", on_resource("describe"))
-        }
+        "DiskNearlyFull"
+        | "QuotaNearlyFull"
+        | "ConnectionLimitReached"
+        | "SnapshotsFailing"
+        | "TimersFailing"
+        | "ConflictingVotes" => (Reason::Degraded, "follow the message", on_resource("describe")),
         _ => (Reason::Refused, "follow the message; the operator is waiting for you", on_resource("describe")),
     };
     Some(Finding::new(Severity::Wrong, reason, &name, message, next).with_command(command))
