@@ -292,7 +292,7 @@ impl Snapshots {
     pub fn fetch_vouched(&mut self, consensus: &impl ConsensusView) {
         let liars_max = if planted!("snapshot-of-one-peer") { 0 } else { consensus.config().liars_max() };
         let above = |snapshot: &SnapshotRef| snapshot.block.height > consensus.chain().head().height;
-        let source = self.announcements.known().rev().take_while(above).find_map(|snapshot| {
+        let source = self.announcements.known().rev().filter(above).find_map(|snapshot| {
             let voters = self.announcements.supporters(snapshot).filter(|slot| consensus.is_voter(*slot)).count();
             self.announcements.holders(snapshot).next().zip(Some(snapshot)).filter(|_| voters > liars_max)
         });

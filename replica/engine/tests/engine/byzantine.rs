@@ -7,7 +7,9 @@ use lockstep_bft::{Fault, Message, Status};
 use lockstep_engine::{EngineOptions, Event, FrameRefusal, PeerMessage, Resources, key};
 use lockstep_proof::{Ballot, Certificate, EpochChange, Request, SecretKey, Signer, Step, decode_client_keys};
 use lockstep_types::kv::KvRequest;
-use lockstep_types::{Change, Command, Digest, Epoch, FailureCode, Height, Invalid, Outcome};
+use lockstep_types::{
+    BlockRef, Change, Command, Digest, Epoch, FailureCode, Height, Invalid, Outcome, SnapshotRef, View,
+};
 use lockstep_wal::FileDisk;
 
 use crate::group::byzantine::{ADMIN, put, signer};
@@ -96,6 +98,11 @@ fn lagging_replica_installs_a_snapshot_and_votes_again() {
     });
     (1..=3).for_each(|number| group.down(number));
     (1..=4).for_each(|number| group.up(number));
+    // Snapshots sort by their view first, so this false one has the highest rank and the lowest height.
+    let block = BlockRef { view: View::new(u64::MAX, slot(2)), ..BlockRef::GENESIS };
+    let kept = vec![SnapshotRef { block, manifest: Digest::ZERO }];
+    let message = PeerMessage::Snapshots { kept, wants_reply: false, wants_snapshot: false };
+    group.deliver(4, Event::Peer { from: slot(2), epoch: Epoch::FIRST, message });
     group.until_ready(&[1, 2, 3, 4]);
     group.down(2);
     assert_eq!(group.version(4), 40);
