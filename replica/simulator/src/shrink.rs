@@ -16,11 +16,12 @@ type Simplification = (&'static str, fn(&mut Plan));
 
 /// The features that can be removed from a plan, in the order in which shrinking tries them. The names are the values
 /// of `--without`.
-pub const SIMPLIFICATIONS: [Simplification; 45] = [
+pub const SIMPLIFICATIONS: [Simplification; 46] = [
     ("machines", |plan| plan.machine = None),
     ("slow-tasks", |plan| plan.machine.iter_mut().for_each(|machine| machine.slow_tasks = 0)),
     ("compiling", |plan| plan.machine.iter_mut().for_each(|machine| machine.compile = 0)),
     ("faulty-replicas", |plan| plan.byzantine.faulty.clear()),
+    ("straggler", |plan| plan.byzantine.straggler = None),
     ("round-partitions", |plan| plan.byzantine.round_partitions = 0),
     ("crashes-of-voters", |plan| plan.byzantine.crash_after_ballot = 0),
     ("background-tasks", |plan| plan.byzantine.task = None),

@@ -18,8 +18,8 @@ pub(super) struct WrongSnapshot {
 impl WrongSnapshot {
     fn forge(&mut self, real: &Bytes) {
         let Ok(mut manifest) = Manifest::decode(real.clone()) else { return };
-        // The highest hash makes this snapshot sort above the real one.
-        manifest.block.hash = Digest::from_bytes([0xff; 32]);
+        // The later view makes this snapshot sort above the real ones.
+        manifest.block.view.round += 1_000;
         self.forged = Some((manifest.reference(), manifest.encode()));
     }
 }

@@ -115,7 +115,8 @@ impl World {
             let mut identity = Identity::start(&*disk, *id.as_bytes()).expect("an empty disk accepts an identity");
             identity.join(self.genesis.clone(), slot, &*disk).expect("a new identity accepts a genesis");
             disk.complete();
-            let delay = self.random.below(20_000);
+            let is_late = self.plan.byzantine.straggler == Some(slot);
+            let delay = if is_late { self.plan.chaos } else { self.random.below(20_000) };
             self.after(delay, Event::Start { host: self.hosts.len() });
             self.hosts.push(Host {
                 name: Name { slot, is_twin },

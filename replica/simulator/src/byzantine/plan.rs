@@ -14,6 +14,8 @@ use crate::{Micros, SECOND};
 pub struct ByzantinePlan {
     /// The faulty voters of the genesis.
     pub faulty: BTreeMap<Slot, Misconduct>,
+    /// A voter that starts only when the fault phase ends, so that it needs a snapshot.
+    pub straggler: Option<Slot>,
     /// Whether the run uses Ed25519.
     pub real_signatures: bool,
     /// The percentage of rounds that have a partition of their own.
@@ -77,6 +79,7 @@ impl Plan {
         }
         self.byzantine = ByzantinePlan {
             faulty,
+            straggler: random.percent(15).then(|| Slot::new(self.replicas as u32)),
             real_signatures: random.per_mille(5),
             round_partitions: random.pick(&[0, 0, 30, 80]),
             crash_after_ballot: random.pick(&[0, 0, 10, 60]),
@@ -86,6 +89,9 @@ impl Plan {
             skew_ms: random.pick(&[0, 100, 100, 1_500]),
             checks_idle: random.percent(20),
         };
+        if self.byzantine.straggler.is_some() {
+            (self.snapshot_bytes, self.snapshots.retain_bytes, self.clients.padding) = (4096, 0, [1_000; 4]);
+        }
         self.chaos = random.between(8, 20) * SECOND / 10;
         // Half of the runs have few outages, so that the faulty replicas see many blocks.
         if random.percent(50) {
