@@ -1,8 +1,9 @@
 //! The `kubectl lockstep` plugin: runs the `lockstep` commands against a service on Kubernetes.
 //!
 //! The plugin finds the service through the user's kubeconfig, reads the admin token and key from their Secrets, and
-//! reaches the replicas through port forwarding (see `k8s`). `help` adapts the command tree, and `list` implements the one command
-//! that only the plugin has. `why` and `bundle` extend those commands with the service's Kubernetes objects.
+//! reaches the replicas through port forwarding (see `k8s`). `help` adapts the command tree, and `list` implements the
+//! one command that only the plugin has. `why` and `bundle` extend those commands with the service's Kubernetes
+//! objects.
 
 mod bundle;
 mod help;

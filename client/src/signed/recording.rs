@@ -48,8 +48,8 @@ impl Client {
         Some(handle)
     }
 
-    /// Takes the receipt of the call that completed last on a handle from [`Client::keeping_receipts`] or on its clones.
-    /// Returns `None` if the service did not answer that call.
+    /// Takes the receipt of the call that completed last on a handle from [`Client::keeping_receipts`] or on its
+    /// clones. Returns `None` if the service did not answer that call.
     pub fn take_receipt(&self) -> Option<SavedReceipt> {
         self.recording.as_ref()?.replace(None)
     }

@@ -98,7 +98,8 @@ struct ReplaceArgs {
     #[arg(value_name = "REPLICA")]
     replica: String,
     /// Client address of the new replica, as host:port.
-    #[arg(long, value_name = "ADDRESS", value_parser = StringValueParser::new().map(|text| host_and_port(&text).to_owned()))]
+    #[arg(long, value_name = "ADDRESS")]
+    #[arg(value_parser = StringValueParser::new().map(|text| host_and_port(&text).to_owned()))]
     with: String,
     /// How long to wait for the new replica to catch up, such as 30s, 10m or 1h.
     #[arg(long, default_value = "5m", value_parser = duration, value_name = "DURATION")]
