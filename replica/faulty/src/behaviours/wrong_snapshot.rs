@@ -13,6 +13,8 @@ pub(super) struct WrongSnapshot {
     real: Option<Digest>,
     /// An altered copy of a manifest. Its chunks are those of the original.
     forged: Option<(SnapshotRef, Bytes)>,
+    /// The last peer that has fetched it. That peer gets intact chunks, so that it can install the forgery.
+    deceived: Option<Slot>,
 }
 
 impl WrongSnapshot {
@@ -30,9 +32,18 @@ impl Behaviour for WrongSnapshot {
             return true;
         };
         if *digest == snapshot.manifest {
+            self.deceived = Some(from);
             context.send_other(from, PeerMessage::Chunk { digest: *digest, bytes: Some(bytes.clone()) });
         }
         *digest != snapshot.manifest
+    }
+
+    fn on_tick(&mut self, context: &mut Context) {
+        // A peer that needs a snapshot should hear of the forgery first.
+        if let Some((snapshot, _)) = self.forged {
+            let message = PeerMessage::Snapshots { kept: vec![snapshot], wants_reply: false, wants_snapshot: false };
+            context.peers().into_iter().for_each(|to| context.send_other(to, message.clone()));
+        }
     }
 
     fn on_send_other(&mut self, context: &mut Context, to: Slot, message: &PeerMessage) -> bool {
@@ -52,7 +63,7 @@ impl Behaviour for WrongSnapshot {
                 if self.real == Some(*digest) {
                     self.forge(bytes);
                 }
-                if context.percent(50) {
+                if self.deceived != Some(to) && context.percent(50) {
                     *bytes = bytes.iter().map(|byte| byte ^ 1).collect();
                 }
             }
