@@ -195,7 +195,7 @@ impl Mempool {
     }
 
     /// Drops expired frames. Returns the frames to relay to all voters, and those to send to the proposer again.
-    fn scan(&mut self, now: Moment, decided_at: Moment) -> (Vec<Frame>, Vec<Frame>) {
+    fn scan(&mut self, now: Moment, progress_at: Moment) -> (Vec<Frame>, Vec<Frame>) {
         let timeout = self.timeout;
         self.scan_at = now.plus(timeout / 8);
         let is_expired = |pending: &&Pending| now.since(pending.arrived_at) > timeout.saturating_mul(EXPIRY);
@@ -204,8 +204,8 @@ impl Mempool {
 
         let (mut relay, mut repeat) = (Vec::new(), Vec::new());
         for pending in self.queue.values_mut() {
-            // While blocks are being decided, a frame is probably just queued behind others.
-            let is_stuck = now.since(pending.arrived_at.max(decided_at)) >= timeout / 4;
+            // While blocks are being decided, a frame is probably in one of them or queued behind them.
+            let is_stuck = now.since(pending.arrived_at.max(progress_at)) >= timeout / 4;
             if pending.relayed_at.is_none() && (is_stuck || now.since(pending.arrived_at) >= timeout) {
                 pending.relayed_at = Some(now);
                 relay.push(pending.frame.clone());
@@ -278,7 +278,9 @@ impl Replica {
         let proposer = self.proposer(self.voting.round());
         let mut for_proposer = self.mempool.take_unsent(self.now, proposer);
         if self.mempool.deadline().is_some_and(|at| self.now >= at) {
-            let (relay, repeat) = self.mempool.scan(self.now, self.demand.decided_at);
+            let is_voting = self.voting.proposals(self.voting.round()).next().is_some();
+            let (relay, repeat) =
+                self.mempool.scan(self.now, if is_voting { self.now } else { self.demand.decided_at });
             self.send_frames(self.chain.newest().voters().keys().copied().collect(), relay);
             for_proposer.splice(..0, repeat);
         }

@@ -26,11 +26,12 @@ pub(crate) struct Timers {
     precommit: Option<Moment>,
     /// The start of the round, or the time of the last retransmission.
     resent_at: Moment,
+    has_resent: bool,
 }
 
 impl Timers {
     pub fn new(now: Moment) -> Self {
-        Timers { waiting_since: None, prevote: None, precommit: None, resent_at: now }
+        Timers { waiting_since: None, prevote: None, precommit: None, resent_at: now, has_resent: false }
     }
 }
 
@@ -103,6 +104,7 @@ impl Replica {
             Some(at) if self.now >= at => {
                 self.voting.timers.resent_at = self.now;
                 self.peers.slots().into_iter().for_each(|peer| self.resend(peer));
+                self.voting.timers.has_resent = true;
             }
             Some(_) => {}
         }
@@ -124,7 +126,8 @@ impl Replica {
             if !has_voted_for(Step::Precommit, Some(block)) {
                 messages.extend(self.valid_block_messages());
             }
-        } else if ballots.get(round, Step::Prevote, peer).is_none() {
+        } else if ballots.get(round, Step::Prevote, peer).is_none() && self.voting.timers.has_resent {
+            // A large block may still be on its way, and a copy from every voter would delay it further.
             messages.extend(self.voting.proposals(round).next().and_then(|signed| self.proposal_message(*signed)));
         }
         messages.into_iter().for_each(|message| self.send(peer, message));

@@ -129,12 +129,15 @@ pub enum ChangeError {
         /// The slot.
         slot: Slot,
     },
-    /// The change would remove the only voter, or leave a Byzantine service with fewer than four.
-    #[error("{slot} is the last voter, or one of the last four of a Byzantine service")]
+    /// The change would remove the only voter.
+    #[error("{slot} is the last voter")]
     LastVoter {
         /// The voter.
         slot: Slot,
     },
+    /// The change would leave a Byzantine service unable to tolerate a fault.
+    #[error("a Byzantine service needs at least four voters")]
+    TooFewVoters,
     /// The change would exceed [`VOTERS_MAX`] or [`BYZANTINE_VOTERS_MAX`].
     #[error("a service can have at most {VOTERS_MAX} voters, or {BYZANTINE_VOTERS_MAX} in the Byzantine model")]
     TooManyVoters,
@@ -302,7 +305,8 @@ impl Configuration {
             }
             Change::Remove { slot } => {
                 if self.voters.len() == *self.fault_model.voter_range().start() && self.voters.contains_key(&slot) {
-                    return Err(ChangeError::LastVoter { slot });
+                    let is_last = self.voters.len() == 1;
+                    return Err(if is_last { ChangeError::LastVoter { slot } } else { ChangeError::TooFewVoters });
                 }
                 let replica = Arc::make_mut(&mut next.voters)
                     .remove(&slot)
