@@ -121,13 +121,14 @@ impl Replica {
         let rounds = (round.saturating_sub(1)..=round).map(votes).filter(|votes| !votes.is_empty());
         let mut messages: Vec<Message> = rounds.map(Message::Ballots).collect();
         let has_voted_for = |step, block| ballots.get(round, step, peer).is_some_and(|it| it.ballot.block == block);
+        // A large block may still be on its way, and a copy from every voter would delay it further.
+        let may_send_block = self.voting.timers.has_resent || self.proposer(round) == self.me;
         let valid = self.voting.driver.valid_block();
         if let Some((_, block)) = valid.filter(|(valid_round, _)| *valid_round == round) {
             if !has_voted_for(Step::Precommit, Some(block)) {
                 messages.extend(self.valid_block_messages());
             }
-        } else if ballots.get(round, Step::Prevote, peer).is_none() && self.voting.timers.has_resent {
-            // A large block may still be on its way, and a copy from every voter would delay it further.
+        } else if ballots.get(round, Step::Prevote, peer).is_none() && may_send_block {
             messages.extend(self.voting.proposals(round).next().and_then(|signed| self.proposal_message(*signed)));
         }
         messages.into_iter().for_each(|message| self.send(peer, message));

@@ -149,7 +149,7 @@ fn long_byzantine_demo_catches_a_liar_that_one_command_replaces() {
         Some(finding["command"].as_str()?.to_owned())
     });
     assert!(service.ok(&replacement).contains("is a voter: epoch 4, 4 voters; it has replaced r"));
-    service.fails("lockstep members remove r5", 1, "one of the last four");
+    service.fails("lockstep members remove r5", 1, "at least four voters");
     service.ok("lockstep genesis > genesis.json && lockstep evidence export evidence.json");
     let verified = service.json("lockstep evidence verify evidence.json --genesis genesis.json");
     assert_eq!(verified["evidence"][0]["removed"], true);

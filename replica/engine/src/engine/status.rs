@@ -167,9 +167,13 @@ impl<D: Disk> Engine<D> {
             return Some((NotReadyCode::ExecutionStalled, format!("cannot execute requests: {stall}")));
         }
         let view = self.consensus.view();
+        if self.consensus.is_recovering() && self.is_byzantine() {
+            let text = "does not vote until the others have decided a block without it, because its log was damaged or \
+                        rolled back, or because another process uses its key";
+            return reason(NotReadyCode::RecoveringLog, text);
+        }
         if self.consensus.is_recovering() {
             let until = match view.is_nobodys() {
-                _ if self.is_byzantine() => "the others have decided a block without it",
                 true => "a quorum of the other replicas has started a new view",
                 false => "it has fetched the blocks that it had acknowledged",
             };
