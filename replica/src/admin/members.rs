@@ -106,7 +106,7 @@ fn refused(running: &Running, reject: Reject) -> Status {
 /// Converts a refusal into a status with a remedy. Only transient refusals are `Unavailable`.
 fn refusal_status(refusal: ChangeRefusal) -> Status {
     match refusal {
-        ChangeRefusal::Impossible(ChangeError::LastVoter { .. }) => {
+        ChangeRefusal::Impossible(ChangeError::LastVoter { .. } | ChangeError::TooFewVoters) => {
             Status::failed_precondition(format!("{refusal}; add and promote another replica first"))
         }
         ChangeRefusal::Impossible(ChangeError::RemovedIdentity { .. }) => Status::failed_precondition(format!(
