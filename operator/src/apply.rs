@@ -247,7 +247,7 @@ impl Executor<'_> {
         verify_uid(&format!("pod {name}"), pod.map(|pod| &pod.metadata), uid)?;
         let still_applies = match why {
             ReplaceReason::Stranded(cause) => pod.is_some_and(|pod| cause.matches(pod)),
-            ReplaceReason::Removed | ReplaceReason::Emptied | ReplaceReason::Interrupted { .. } => true,
+            ReplaceReason::Removed | ReplaceReason::Interrupted { .. } => true,
         };
         if still_applies { Ok(()) } else { Err(Error::Changed(format!("pod {name} has moved or become ready"))) }
     }

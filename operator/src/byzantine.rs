@@ -24,7 +24,7 @@ use crate::decide::service_to_adopt;
 use crate::observed::Observed;
 use crate::validate::Service;
 pub use epochs::Epochs;
-pub use facts::{Facts, Stranger};
+pub use facts::Facts;
 pub use key::AdminKey;
 
 /// The age from which a pod has had time to become ready. It equals the limit of the startup probe. The age comes from

@@ -2,7 +2,8 @@
 //!
 //! A status call proves no identity, so the operator records the first identity that it sees on each claim, before it
 //! uses that identity. From then on the pod can neither take the place of another member nor obtain a second vote by
-//! posing as a new replica. A pod that reports anything else is a [`Stranger`], and counts as not responding.
+//! posing as a new replica. A pod that reports anything else is a *stranger*, and counts as not responding. Only a
+//! person replaces it: a faulty replica that got a new volume on its own node would hold two votes.
 //!
 //! A replica is believed if it says that it is not ready, because that affects only itself. Every other statement needs
 //! f+1 voters, one of which must be correct.
@@ -30,22 +31,13 @@ pub struct Facts {
     /// The members that f+1 voters are connected to. A voter is connected to itself.
     pub connected: BTreeSet<ReplicaId>,
     /// The pods whose reports are disregarded.
-    pub strangers: BTreeMap<usize, Stranger>,
+    pub strangers: BTreeSet<usize>,
     /// The pods that are old enough to have become ready.
     pub aged: BTreeSet<usize>,
     /// A report of the state's size and quota with which f+1 voters agree.
     pub usage: Option<Usage>,
     /// The members against which there is evidence.
     pub faulty: BTreeSet<ReplicaId>,
-}
-
-/// The reason why a pod's report is disregarded.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Stranger {
-    /// It reports an empty volume and a new identity, although its claim records another one.
-    Emptied,
-    /// It reports an identity or a service that it cannot have.
-    Misplaced,
 }
 
 /// Rewrites the replicas in `observed` from their reports. `service` is the genesis and the newest certified
@@ -57,7 +49,7 @@ pub fn establish(observed: &mut Observed, service: Option<(&Genesis, &Configurat
     }
     // Without its claim, a pod's identity cannot be checked.
     let Observed { details, claims, pods, .. } = observed;
-    details.reports.retain(|ordinal, _| claims.contains_key(ordinal) && !facts.strangers.contains_key(ordinal));
+    details.reports.retain(|ordinal, _| claims.contains_key(ordinal) && !facts.strangers.contains(ordinal));
     for (ordinal, pod) in pods.iter_mut() {
         pod.replica = details.reports.get(ordinal).map(self_report);
         pod.stable |= facts.aged.contains(ordinal);
@@ -79,7 +71,7 @@ pub fn establish(observed: &mut Observed, service: Option<(&Genesis, &Configurat
     observed.byzantine = Some(facts);
 }
 
-fn strangers(observed: &Observed, service: Option<(&Genesis, &Configuration)>) -> BTreeMap<usize, Stranger> {
+fn strangers(observed: &Observed, service: Option<(&Genesis, &Configuration)>) -> BTreeSet<usize> {
     let reports = &observed.details.reports;
     let recorded = |ordinal: &usize| observed.claims.get(ordinal).and_then(|claim| claim.replica);
     let is_taken = |ordinal: &usize, id: ReplicaId| {
@@ -88,15 +80,18 @@ fn strangers(observed: &Observed, service: Option<(&Genesis, &Configuration)>) -
             || rivals.any(|(_, report)| report.status.replica == id)
             || service.is_some_and(|(_, configuration)| configuration.removed().values().any(|gone| *gone == id))
     };
-    let judge = |ordinal: &usize, status: &ReplicaStatus| {
+    let is_stranger = |ordinal: &usize, status: &ReplicaStatus| {
         let is_foreign = status.service.zip(service).is_some_and(|(found, (genesis, _))| found != genesis.service);
         match recorded(ordinal) {
-            Some(id) if id != status.replica && status.service.is_none() => Some(Stranger::Emptied),
-            Some(id) => (id != status.replica || is_foreign).then_some(Stranger::Misplaced),
-            None => (is_taken(ordinal, status.replica) || is_foreign).then_some(Stranger::Misplaced),
+            Some(id) => id != status.replica || is_foreign,
+            None => is_taken(ordinal, status.replica) || is_foreign,
         }
     };
-    reports.iter().filter_map(|(ordinal, report)| Some((*ordinal, judge(ordinal, &report.status)?))).collect()
+    reports
+        .iter()
+        .filter(|(ordinal, report)| is_stranger(ordinal, &report.status))
+        .map(|(ordinal, _)| *ordinal)
+        .collect()
 }
 
 /// Returns what a replica says about itself, without the parts that would affect others or put its text into the status.
@@ -211,10 +206,9 @@ impl Observed {
     }
 
     /// Returns the pods whose reports are disregarded, except those that are terminating.
-    pub fn strangers(&self) -> impl Iterator<Item = (usize, Stranger)> {
+    pub fn strangers(&self) -> impl Iterator<Item = usize> {
         let strangers = self.byzantine.iter().flat_map(|facts| &facts.strangers);
-        let stays = |ordinal: &usize| self.pods.get(ordinal).is_some_and(|pod| !pod.terminating);
-        strangers.filter(move |(ordinal, _)| stays(ordinal)).map(|(ordinal, stranger)| (*ordinal, *stranger))
+        strangers.copied().filter(|ordinal| self.pods.get(ordinal).is_some_and(|pod| !pod.terminating))
     }
 
     /// Returns the pod of the only voter that is not ready, if it has had its time to start. A faulty voter may never

@@ -226,8 +226,6 @@ pub enum Removal {
 pub enum ReplaceReason {
     /// Its replica was removed from the service and cannot rejoin.
     Removed,
-    /// Its replica reports that it is empty, under another identity than the claim records.
-    Emptied,
     /// It is stranded on an unreachable node.
     Stranded(Cause),
     /// An earlier replacement was interrupted after deleting the claim.
@@ -455,7 +453,7 @@ impl ReplaceReason {
     /// Returns true if the pod must be deleted by force, because its node would never confirm that it has stopped.
     pub fn force(&self) -> bool {
         match self {
-            ReplaceReason::Removed | ReplaceReason::Emptied => false,
+            ReplaceReason::Removed => false,
             ReplaceReason::Stranded(cause) => cause.is_bound(),
             ReplaceReason::Interrupted { force } => *force,
         }
@@ -464,7 +462,6 @@ impl ReplaceReason {
     fn describe(&self) -> String {
         match self {
             ReplaceReason::Removed => "its replica was removed from the service and cannot rejoin".to_owned(),
-            ReplaceReason::Emptied => "its replica reports that it has lost its data".to_owned(),
             ReplaceReason::Stranded(cause) => cause.to_string(),
             ReplaceReason::Interrupted { .. } => {
                 "an interrupted replacement already deleted its volume claim".to_owned()

@@ -52,6 +52,6 @@ pub fn missing_key(service: &Service, observed: &Observed, id: ServiceId) -> Opt
 
 /// Refuses the pods whose reports are disregarded.
 pub fn strangers(observed: &Observed) -> Option<Refusal> {
-    let pods: Vec<usize> = observed.strangers().map(|(ordinal, _)| ordinal).collect();
+    let pods: Vec<usize> = observed.strangers().collect();
     (!pods.is_empty()).then_some(Refusal::WrongIdentity { pods })
 }

@@ -18,7 +18,6 @@ use super::liveness::{is_connected_to_leader, is_down};
 use super::ownership::service_to_adopt;
 use super::placement::{blocker, last_known_pod, may_run_a_member, size};
 use super::refusal::Refusal;
-use crate::byzantine::Stranger;
 use crate::history::History;
 use crate::object::Kind;
 use crate::observed::{Claim, Observed};
@@ -126,17 +125,9 @@ pub fn replace_unusable(
     };
     let unusable = removed
         .map(|(ordinal, _)| (ordinal, ReplaceReason::Removed))
-        .or_else(|| emptied(observed))
         .or_else(|| interrupted(service, observed, history, spare))
         .or_else(|| expired(service, observed, history, |ordinal| may_delete(service, genesis, observed, ordinal)))?;
     Some(replace(observed, unusable))
-}
-
-/// Finds a pod of a Byzantine service that reports an empty volume under a claim that records another identity. A
-/// faulty replica could do that to obtain a second vote, so the new identity must come from a new pod and volume.
-fn emptied(observed: &Observed) -> Option<(usize, ReplaceReason)> {
-    let (ordinal, _) = observed.strangers().find(|(_, stranger)| *stranger == Stranger::Emptied)?;
-    Some((ordinal, ReplaceReason::Emptied))
 }
 
 /// Replaces a stranded volume before bootstrap, unless it may hold an earlier service.
@@ -183,7 +174,7 @@ fn expired(
 fn replace(observed: &Observed, (ordinal, why): (usize, ReplaceReason)) -> Decision {
     let pod = observed.pods[&ordinal].uid.clone();
     let claim = match why {
-        ReplaceReason::Removed | ReplaceReason::Emptied | ReplaceReason::Stranded(_) => {
+        ReplaceReason::Removed | ReplaceReason::Stranded(_) => {
             observed.claims.get(&ordinal).map(|claim| claim.uid.clone())
         }
         ReplaceReason::Interrupted { .. } => None,

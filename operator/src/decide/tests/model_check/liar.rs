@@ -126,7 +126,7 @@ fn assert_done(lie: Lie, end: &Model, decision: &Decision) {
     };
     let is_done = members.members().count() == end.wanted && end.instances.iter().enumerate().all(has_place);
     assert!(is_done, "{lie:?}: {decision:?} in {end:?}");
-    assert_eq!(end.instances[LIAR].generation > 0, lie == Lie::Emptied, "{lie:?}");
+    assert_eq!(end.instances[LIAR].generation, 0, "{lie:?} got the liar a new volume, and so a second key");
 }
 
 fn change_template(model: &mut Model) {
@@ -157,7 +157,7 @@ fn liar_does_not_block_a_rollout_that_can_spare_it() {
 #[test]
 fn rollout_of_four_stops_rather_than_lose_the_quorum() {
     for_each_lie(4, 4, change_template, |lie, end, decision| match lie {
-        Lie::Usurper | Lie::Emptied => assert_done(lie, end, decision),
+        Lie::Usurper => assert_done(lie, end, decision),
         // It is ready in some reconciles.
         Lie::Changing => {}
         _ => {
