@@ -25,6 +25,7 @@ impl Driver {
         }
         if let (Protocol::Signed(session, _), Response::Hint(_, Hint::Unauthorized)) = (&mut self.protocol, &response) {
             session.set_connecting(self.pool.is_connecting());
+            session.set_suggested(self.pool.suggested_targets());
         }
         self.with_signed(|session, now| session.receive(now, target, response));
     }

@@ -1,5 +1,6 @@
 //! The pool's part in the Byzantine model, in which the addresses that a replica reports are only suggestions.
 
+use std::collections::BTreeSet;
 use std::time::Instant;
 
 use lockstep_session::Target;
@@ -19,8 +20,7 @@ impl Pool {
     /// A replica can withdraw only its own suggestions, and only while they are not connected. Only the configured
     /// endpoints may suggest any, because a faulty replica could otherwise multiply its share through its own aliases.
     pub(crate) fn suggested(&mut self, reporter: Target, located: &Located, now: Instant) {
-        let Some(peer) = self.peers.get(&reporter) else { return };
-        if !self.names.values().any(|name| name.configured && name.addresses.contains(&peer.address)) {
+        if !self.is_configured(reporter) {
             return;
         }
         let is_withdrawn = |name: &String, owner: Target| {
@@ -38,6 +38,16 @@ impl Pool {
             self.add_name(name, false, now);
             self.names.entry(name.clone()).and_modify(|name| name.reporter = Some(reporter));
         }
+    }
+
+    fn is_configured(&self, target: Target) -> bool {
+        let Some(peer) = self.peers.get(&target) else { return false };
+        self.names.values().any(|name| name.configured && name.addresses.contains(&peer.address))
+    }
+
+    /// Returns the peers that are not among the configured endpoints.
+    pub(crate) fn suggested_targets(&self) -> BTreeSet<Target> {
+        self.peers.keys().copied().filter(|target| !self.is_configured(*target)).collect()
     }
 
     /// Returns true while a name or an address is being tried for the first time.

@@ -3,7 +3,9 @@
 use bytes::Bytes;
 use lockstep_proof::{Ed25519, Encoding, EpochChange, History, ProofError, Receipt, Request, verify};
 use lockstep_session::signed::Proof;
-use lockstep_types::{Configuration, DecodeError, Digest, Epoch, Genesis, Height, Outcome, ReplicaId, ServiceId};
+use lockstep_types::{
+    Configuration, DecodeError, Digest, Epoch, FailureCode, Genesis, Height, Outcome, ReplicaId, ServiceId,
+};
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
@@ -62,6 +64,9 @@ pub enum ReceiptError {
     /// The receipt does not answer the saved request.
     #[error("the receipt is invalid: it answers another request")]
     OtherRequest,
+    /// The outcome concerns one attempt, which anyone could have made with a copy of the request.
+    #[error("the receipt proves only that one attempt had no effect; another one may have executed the request")]
+    NotFinal,
 }
 
 /// The JSON form. It holds the canonical encodings in hexadecimal, and no field that the signatures do not cover.
@@ -120,6 +125,9 @@ impl SavedReceipt {
         verified.and_then(|receipt| receipt.check(history.newest())).map_err(ReceiptError::Invalid)?;
         let digest = Digest::of(request);
         let reply = receipt.replies.iter().find(|reply| reply.request == digest).ok_or(ReceiptError::OtherRequest)?;
+        if !is_final(&reply.outcome) {
+            return Err(ReceiptError::NotFinal);
+        }
         Ok(Proven {
             service,
             request: Request::decode(request.clone()).map_err(|error| ReceiptError::Malformed(error.to_string()))?,
@@ -134,8 +142,65 @@ impl SavedReceipt {
     }
 }
 
+/// Returns false for the outcomes that a faulty replica can obtain for an executed request, by replaying it or by signing
+/// it with another key.
+fn is_final(outcome: &Outcome) -> bool {
+    match outcome {
+        Outcome::Failed { failure } => !matches!(failure.code, FailureCode::NotAuthorized | FailureCode::Superseded),
+        Outcome::Gap { .. }
+        | Outcome::OverWindow { .. }
+        | Outcome::AlreadyAcknowledged
+        | Outcome::Evicted
+        | Outcome::Invalid { .. } => false,
+        Outcome::SessionOpened { .. }
+        | Outcome::SessionClosed
+        | Outcome::Replied { .. }
+        | Outcome::Cancelled
+        | Outcome::SnapshotPoint { .. } => true,
+    }
+}
+
 fn decode<T>(field: &str, digits: &str, decode: fn(Bytes) -> Result<T, DecodeError>) -> Result<T, ReceiptError> {
     let malformed = |reason: String| ReceiptError::Malformed(format!("{field}: {reason}"));
     let bytes = hex::decode(digits).map_err(|_| malformed("expected pairs of hexadecimal digits".to_owned()))?;
     decode(bytes.into()).map_err(|error| malformed(error.to_string()))
+}
+
+#[cfg(test)]
+mod tests {
+    use lockstep_proof::{AdminPin, Frame, Replies, SecretKey, Signer};
+    use lockstep_types::{Block, BlockHeader, FaultModel, LogTime, View};
+
+    use super::*;
+
+    #[test]
+    fn refusal_of_a_copied_request_proves_nothing() {
+        let mut keys: Vec<SecretKey> = (1..=4).map(|seed| SecretKey::from_seed([seed; 32])).collect();
+        keys.sort_by_key(Signer::public_key);
+        let genesis = Genesis {
+            service: ServiceId::from_bytes([0; 16]),
+            fault_model: FaultModel::Byzantine,
+            voters: keys.iter().map(|key| key.public_key().replica_id()).collect(),
+            machine: "KeyValue".into(),
+            sessions_max: 1,
+            reply_bytes_max: 1,
+            snapshot_bytes: Genesis::SNAPSHOT_BYTES,
+        };
+        let genesis = AdminPin::seal(genesis, &keys[0].public_key());
+        let (service, request, zero) = (genesis.service, Request::Query("get".into()).encode(), Digest::ZERO);
+        let (epoch, view, height, log_time) = (Epoch::FIRST, View::ZERO, Height::new(1), LogTime::default());
+        let header = BlockHeader { service, epoch, view, height, parent: zero, body: zero, log_time, change: None };
+        let verify = |outcome: Outcome| {
+            let frame = Frame::sign(service, &keys[3], [0; 16], 0, std::slice::from_ref(&request)).unwrap();
+            let replies = Replies::new(&[frame], &[outcome]);
+            let statement = replies.statement(&Block::new(header, Bytes::new()), zero);
+            let signatures: Vec<_> = keys[..2].iter().map(|key| statement.sign(service, key).signature).collect();
+            let receipt = replies.receipts(0, statement, &signatures).remove(0);
+            SavedReceipt(Box::new(Proof { request: request.clone(), receipt, changes: Vec::new() })).verify(&genesis)
+        };
+        assert!(verify(Outcome::Failed { failure: FailureCode::Rejected.into() }).is_ok());
+        for outcome in [Outcome::Failed { failure: FailureCode::NotAuthorized.into() }, Outcome::Evicted] {
+            assert_eq!(verify(outcome), Err(ReceiptError::NotFinal));
+        }
+    }
 }

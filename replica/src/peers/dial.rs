@@ -158,7 +158,8 @@ async fn maintain(process: &Process, peers: &Peers, address: &str, mut source: S
         let accused = !is_byzantine && matches!(&ended, StreamEnd::Failed(status) if status.code() == Code::DataLoss);
         let confirmed = accused_before && accused;
         accused_before = accused;
-        if let (Source::Hint { until }, StreamEnd::Lost(_)) = (&mut source, &ended) {
+        // A faulty member could keep any number of hints alive by closing each stream.
+        if let (Source::Hint { until }, StreamEnd::Lost(_), false) = (&mut source, &ended, is_byzantine) {
             *until = Instant::now() + HINT_LIFETIME;
         }
         match ended {

@@ -239,6 +239,8 @@ pub struct SignedSession {
     postponed: BTreeMap<Target, Postponed>,
     /// The replicas that have called the key unauthorized since the last valid receipt.
     doubters: BTreeSet<Target>,
+    /// The targets that only a replica has named.
+    suggested: BTreeSet<Target>,
     pace: Pace,
     out: Vec<SignedAction>,
 }
@@ -269,6 +271,7 @@ impl SignedSession {
             verified: None,
             postponed: BTreeMap::new(),
             doubters: BTreeSet::new(),
+            suggested: BTreeSet::new(),
             pace: Pace::default(),
             out: Vec::new(),
         }
@@ -288,6 +291,12 @@ impl SignedSession {
     /// not all of the endpoints.
     pub fn set_connecting(&mut self, is_connecting: bool) {
         self.is_connecting = is_connecting;
+    }
+
+    /// States which targets only a replica has named. They may all be aliases of that replica, so their hints do not
+    /// count toward f+1.
+    pub fn set_suggested(&mut self, targets: BTreeSet<Target>) {
+        self.suggested = targets;
     }
 
     /// Handles an input of a plain session. It ignores the inputs that would rest on a replica's word:

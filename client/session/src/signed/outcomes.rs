@@ -96,7 +96,7 @@ impl SignedSession {
         if hint == Hint::Unauthorized && !self.is_admin && self.session.closing != Closing::Ended {
             self.doubters.insert(target);
             let are_all = !self.is_connecting && self.targets.iter().all(|target| self.doubters.contains(target));
-            if are_all || self.doubters.len() > self.history.newest().liars_max() {
+            if are_all || self.doubters.difference(&self.suggested).count() > self.history.newest().liars_max() {
                 self.give_up(now);
             }
         }

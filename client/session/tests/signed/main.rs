@@ -209,6 +209,18 @@ fn key_is_unauthorized_after_hints_from_more_than_f_replicas_or_from_all() {
 }
 
 #[test]
+fn aliases_of_one_replica_cannot_call_the_key_unauthorized() {
+    let mut harness = Harness::new(CLIENT);
+    harness.session.set_suggested((0..4).map(Target).collect());
+    harness.write(1);
+    for _ in 0..3 {
+        let sent = harness.next();
+        harness.hint(&sent, Hint::Unauthorized);
+    }
+    assert!(harness.outcomes.is_empty());
+}
+
+#[test]
 fn first_replica_to_connect_cannot_call_the_key_unauthorized() {
     let mut harness = Harness::new(CLIENT);
     harness.step(Input::Targets(vec![Target(0)]));
