@@ -263,7 +263,8 @@ impl Replica {
 
     /// Returns true if this replica is a voter at the current height, and has all ballots that it signed there.
     pub(crate) fn may_sign(&self) -> bool {
-        self.chain.newest().voter(self.me).is_some() && !self.is_recovering()
+        // The slot came from whoever made this replica join, and may be another's.
+        self.chain.newest().voter(self.me) == Some(self.key.replica_id()) && !self.is_recovering()
     }
 
     /// Replaces a height that was lost with an upper bound, once a quorum of the other voters has reported. This replica

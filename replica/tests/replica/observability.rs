@@ -120,5 +120,8 @@ async fn leader_metrics_report_failures_tolerated() {
         page.lines().filter_map(|line| line.strip_prefix("# TYPE ")).map(str::to_owned).collect()
     };
     let file = concat!(env!("CARGO_MANIFEST_DIR"), "/../tests/monitoring/pages/replica.txt");
-    assert_eq!(names(&text), names(&std::fs::read_to_string(file).expect("read the golden file")));
+    let mut expected = names(&std::fs::read_to_string(file).expect("read the golden file"));
+    // This one has a series for each peer that has misbehaved.
+    assert!(expected.remove("lockstep_byzantine_peer_faults counter"));
+    assert_eq!(names(&text), expected);
 }

@@ -299,3 +299,13 @@ fn automatic_quota_ignores_the_smallest_and_the_largest_voter() {
     // A replica's key authorizes nothing else.
     assert_eq!(failure(group.signed(1, 4, session.next(put()))), FailureCode::NotAuthorized);
 }
+
+#[test]
+fn replica_in_the_slot_of_another_signs_nothing() {
+    let mut group = Group::stopped_in(tempfile::tempdir().unwrap(), 1, EngineOptions::default());
+    group.genesis.voters = (11..=14).map(|number| signer(number).public_key().replica_id()).collect();
+    group.genesis = lockstep_proof::AdminPin::seal(group.genesis.clone(), &signer(ADMIN).public_key());
+    group.up(1);
+    run(&mut group, 1_000);
+    assert!(group.status(1).not_ready.is_some());
+}
