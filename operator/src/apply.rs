@@ -172,8 +172,8 @@ impl Executor<'_> {
         }
     }
 
-    /// Applies objects in order. The API server can reject the user's settings of the client Service, which the replicas
-    /// do not need, so that error does not stop the other objects.
+    /// Applies objects in order. The API server can reject the user's settings of the client Service, which the
+    /// replicas do not need, so that error does not stop the other objects.
     async fn apply_objects(&self, objects: Vec<&Object>, state: &mut ServiceState) -> Result<(), Error> {
         let mut result = Ok(());
         for object in objects {

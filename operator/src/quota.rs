@@ -28,8 +28,8 @@ pub async fn apply(service: &Service, observed: &Observed) -> Option<Problem> {
     Some(Problem { reason: QUOTA_NOT_APPLIED, message: format!("spec.quota is not in force: {cause}") })
 }
 
-/// Returns a pod that can take the call, and the usage as the leader reports it. In a Byzantine service, f+1 voters must
-/// agree on it, and a quorum must be ready so that the call does not hold up the reconcile.
+/// Returns a pod that can take the call, and the usage as the leader reports it. In a Byzantine service, f+1 voters
+/// must agree on it, and a quorum must be ready so that the call does not hold up the reconcile.
 fn reported(genesis: &Genesis, observed: &Observed) -> Option<(usize, Option<Usage>)> {
     let Some(facts) = &observed.byzantine else {
         let leader = observed.leader(genesis)?;

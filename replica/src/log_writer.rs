@@ -133,8 +133,8 @@ fn next<D: Disk>(writer: &mut Writer<D>, queue: &Receiver<Work>) -> Option<Work>
     queue.recv().ok()
 }
 
-/// Allocates `segment`, and waits for space if the disk is full. Work that arrives meanwhile goes to `deferred`. Returns
-/// false if the sender is dropped.
+/// Allocates `segment`, and waits for space if the disk is full. Work that arrives meanwhile goes to `deferred`.
+/// Returns false if the sender is dropped.
 fn wait_for_segment<D: Disk>(
     writer: &mut Writer<D>,
     segment: u64,

@@ -140,7 +140,8 @@ mod tests {
 
     type Outcome = io::Result<Secured<DuplexStream>>;
 
-    /// Returns a transport that presents the key with the seed `presented`, and signs with the one with the seed `held`.
+    /// Returns a transport that presents the key with the seed `presented`, and signs with the one with the seed
+    /// `held`.
     fn transport(presented: u8, held: u8) -> Transport {
         let (presented, held) = (SecretKey::from_seed([presented; 32]), SecretKey::from_seed([held; 32]));
         let (server, client) = raw_keys::configs_presenting(presented.public_key(), &held).unwrap();

@@ -81,8 +81,8 @@ Examples:
     Watch(watch::WatchArgs),
     /// Read and write keys of a key-value service.
     ///
-    /// Keys and values are the bytes of the arguments. Use --hex for bytes that a shell cannot pass, and put `--` before
-    /// a key or value that starts with `-`. `put`, `get`, `del` and `txn` also work without `kv`.
+    /// Keys and values are the bytes of the arguments. Use --hex for bytes that a shell cannot pass, and put `--`
+    /// before a key or value that starts with `-`. `put`, `get`, `del` and `txn` also work without `kv`.
     #[command(after_help = "\
 Examples:
   lockstep kv put colour blue

@@ -1,5 +1,5 @@
-//! The source of a watch in the Byzantine model. One replica's stream proves nothing, so the watch reads pages of events
-//! through the log, each with a receipt.
+//! The source of a watch in the Byzantine model. One replica's stream proves nothing, so the watch reads pages of
+//! events through the log, each with a receipt.
 
 use std::time::Duration;
 

@@ -196,8 +196,8 @@ impl SignedAdmin {
         if is_stored().await? { Ok(()) } else { Err(SignedAdminError::Failed(FailureCode::Conflict.into())) }
     }
 
-    /// Makes the replicas compile stored code, and then activates it with these limits. Repeat the call while it returns
-    /// [`Activation::Compiling`]. It allows at least [`ACTIVATE_CODE_TIMEOUT`] for the migration.
+    /// Makes the replicas compile stored code, and then activates it with these limits. Repeat the call while it
+    /// returns [`Activation::Compiling`]. It allows at least [`ACTIVATE_CODE_TIMEOUT`] for the migration.
     ///
     /// # Errors
     /// See [`SignedAdminError`]. The failure is `Conflict` if other code was activated in the meantime.

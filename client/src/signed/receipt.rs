@@ -30,7 +30,8 @@ pub struct Proven {
     pub outcome: Outcome,
     /// The epoch of the block.
     pub epoch: Epoch,
-    /// The height of the block that returned the outcome. If a write was retried, an earlier block may have executed it.
+    /// The height of the block that returned the outcome. If a write was retried, an earlier block may have executed
+    /// it.
     pub height: Height,
     /// The hash of that block.
     pub block: Digest,
@@ -142,8 +143,8 @@ impl SavedReceipt {
     }
 }
 
-/// Returns false for the outcomes that a faulty replica can obtain for an executed request, by replaying it or by signing
-/// it with another key.
+/// Returns false for the outcomes that a faulty replica can obtain for an executed request, by replaying it or by
+/// signing it with another key.
 fn is_final(outcome: &Outcome) -> bool {
     match outcome {
         Outcome::Failed { failure } => !matches!(failure.code, FailureCode::NotAuthorized | FailureCode::Superseded),

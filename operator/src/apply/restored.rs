@@ -8,8 +8,8 @@ use serde_json::Value;
 
 use crate::object::{APPLIED_ANNOTATIONS, APPLIED_LABELS, Kind, MANAGER, Object, annotation};
 
-/// The optional settings in the spec of the client Service. `nodePort` and `loadBalancerClass` are left out, because the
-/// API server keeps the first and does not allow removing the second.
+/// The optional settings in the spec of the client Service. `nodePort` and `loadBalancerClass` are left out, because
+/// the API server keeps the first and does not allow removing the second.
 const SERVICE_SETTINGS: [&str; 3] = ["externalTrafficPolicy", "ipFamilyPolicy", "loadBalancerSourceRanges"];
 
 /// Returns managed fields in which the operator has applied the settings of the resource with this name, or `None` if
@@ -23,8 +23,8 @@ pub(super) fn take_over_settings(object: &Object, resource: &str) -> Option<Vec<
     }
 }
 
-/// Returns the paths of the settings in a client Service. Its addresses, and the labels and annotations that others have
-/// added, must stay.
+/// Returns the paths of the settings in a client Service. Its addresses, and the labels and annotations that others
+/// have added, must stay.
 fn service_settings(metadata: &ObjectMeta) -> Vec<Vec<&str>> {
     let mut paths: Vec<_> = SERVICE_SETTINGS.iter().map(|name| vec!["spec", name]).collect();
     for (record, map) in [(APPLIED_LABELS, "labels"), (APPLIED_ANNOTATIONS, "annotations")] {

@@ -94,7 +94,8 @@ fn strangers(observed: &Observed, service: Option<(&Genesis, &Configuration)>) -
         .collect()
 }
 
-/// Returns what a replica says about itself, without the parts that would affect others or put its text into the status.
+/// Returns what a replica says about itself, without the parts that would affect others or put its text into the
+/// status.
 fn self_report(report: &StatusReport) -> Replica {
     let replica = replicas::replica(report.clone());
     let diverged = replica.diverged.map(|Diverged { resolved, .. }| {

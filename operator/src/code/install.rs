@@ -110,8 +110,8 @@ pub fn migration_failed(wanted: &Wanted, why: String) -> Problem {
     ))
 }
 
-/// Returns `packed` if it is a valid state machine. The replicas of a Byzantine service do not check an upload, and would
-/// stop for good at the activation of invalid code.
+/// Returns `packed` if it is a valid state machine. The replicas of a Byzantine service do not check an upload, and
+/// would stop for good at the activation of invalid code.
 async fn check(source: &Source, packed: Vec<u8>) -> Result<Vec<u8>, Problem> {
     let checked = tokio::task::spawn_blocking(move || Module::from_file(&packed).map(|_| packed));
     let invalid = |error| Cause::CodeInvalid.because(format!("the code in {source} is invalid: {}", quote(error)));

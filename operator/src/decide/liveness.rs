@@ -24,8 +24,8 @@ pub fn is_down(service: &Service, observed: &Observed, history: &History, ordina
         && !is_connected_to_leader(service, observed, ordinal)
 }
 
-/// Returns true if the leader is connected to a member that did not respond to the operator and may run in this pod. In a
-/// Byzantine service, f+1 voters take the place of the leader.
+/// Returns true if the leader is connected to a member that did not respond to the operator and may run in this pod. In
+/// a Byzantine service, f+1 voters take the place of the leader.
 pub fn is_connected_to_leader(service: &Service, observed: &Observed, ordinal: usize) -> bool {
     let leader = service.recorded.as_ref().and_then(|genesis| observed.leader(genesis));
     let by_leader = leader.and_then(|leader| observed.replica(leader)).map(|leader| &leader.connected_peers);

@@ -28,8 +28,8 @@ use crate::build;
 use crate::observed::{Claim, Members, Owner, Pod, Replica, Revision};
 use crate::validate::tests::{example, genesis, service};
 
-/// Returns true if the exhaustive tests must visit every state. They need an optimised build for that, so by default they
-/// visit only a part.
+/// Returns true if the exhaustive tests must visit every state. They need an optimised build for that, so by default
+/// they visit only a part.
 fn is_search_complete() -> bool {
     std::env::var_os("LOCKSTEP_TO_THE_END").is_some()
 }

@@ -66,8 +66,8 @@ impl Replica {
         Ok(())
     }
 
-    /// Returns the candidate that a known membership change has decided. The votes for it may never arrive: a faulty voter
-    /// can complete the certificate alone, and a voter that the change removes is no longer heard.
+    /// Returns the candidate that a known membership change has decided. The votes for it may never arrive: a faulty
+    /// voter can complete the certificate alone, and a voter that the change removes is no longer heard.
     pub(crate) fn decided_by_history(&self) -> Option<CertifiedBlock> {
         let EpochChange { header, certificate } = self.history.changes_from(self.chain.newest().epoch()).first()?;
         let block = &self.voting.candidates.get(&certificate.ballot.block?)?.block;

@@ -2,11 +2,11 @@
 //!
 //! The driver is deterministic, so its state is the sequence of its inputs. The *journal* records those of the current
 //! height. They are written only when the replica signs a ballot, together with that ballot and the blocks that they
-//! name, and the ballot leaves the replica once all of this is durable. A restart replays the journal, which restores the
-//! round and the lock. As a second defence, the replica never signs a step for which the journal has a ballot.
+//! name, and the ballot leaves the replica once all of this is durable. A restart replays the journal, which restores
+//! the round and the lock. As a second defence, the replica never signs a step for which the journal has a ballot.
 //!
-//! The journal, the membership changes and the evidence are *notes* in the write-ahead log. Before the host compacts the
-//! log, the replica writes all of them again.
+//! The journal, the membership changes and the evidence are *notes* in the write-ahead log. Before the host compacts
+//! the log, the replica writes all of them again.
 
 use std::collections::{BTreeMap, VecDeque};
 

@@ -1,15 +1,15 @@
 //! Byzantine consensus: replicas agree on one chain of blocks while fewer than a third of the voters lie.
 //!
-//! The algorithm is Tendermint (Buchman, Kwon and Milosevic, "The latest gossip on BFT consensus", 2018). It decides one
-//! *height* at a time, in *rounds* of three steps:
+//! The algorithm is Tendermint (Buchman, Kwon and Milosevic, "The latest gossip on BFT consensus", 2018). It decides
+//! one *height* at a time, in *rounds* of three steps:
 //!
 //! 1. The round's proposer signs a *proposal* for a block.
 //! 2. Each voter *prevotes* for the block, or for nil if it is missing, unacceptable or against the voter's lock.
 //! 3. A voter that sees a quorum of prevotes for the block *locks* on it and *precommits* it.
 //!
-//! A quorum of precommits decides the block for good. A quorum is more than two thirds of the voters, so any two quorums
-//! share a correct voter, whose lock keeps later rounds from deciding another block. If a round fails, the next one has
-//! another proposer and longer timeouts.
+//! A quorum of precommits decides the block for good. A quorum is more than two thirds of the voters, so any two
+//! quorums share a correct voter, whose lock keeps later rounds from deciding another block. If a round fails, the next
+//! one has another proposer and longer timeouts.
 //!
 //! Malachite's driver implements these rules. This crate adds everything that the paper takes for granted:
 //!
@@ -25,9 +25,9 @@
 //!
 //! # Driving a replica
 //!
-//! A [`Replica`] has no I/O, clock or randomness. The host [verifies](verify_messages) the signatures of each message on
-//! any thread, passes it to [`Replica::receive`], calls [`Replica::poll`] and carries out the [`Effects`]. A message that
-//! no correct replica would send is reported as a [`Fault`] and changes nothing.
+//! A [`Replica`] has no I/O, clock or randomness. The host [verifies](verify_messages) the signatures of each message
+//! on any thread, passes it to [`Replica::receive`], calls [`Replica::poll`] and carries out the [`Effects`]. A message
+//! that no correct replica would send is reported as a [`Fault`] and changes nothing.
 //!
 //! `docs/protocol-byzantine.md` specifies the protocol.
 

@@ -1,8 +1,8 @@
 //! The frames that wait for a block, and the detection of a leader that leaves them out.
 //!
-//! A replica sends each new frame to the leader only. If the frame stays pending, the replica *relays* it to all voters.
-//! Only then does it expect a block, so a frame that the leader never got cannot depose it. Any admitted frame can go
-//! into a block, whatever the state of its session, so a bad client cannot depose a correct leader either.
+//! A replica sends each new frame to the leader only. If the frame stays pending, the replica *relays* it to all
+//! voters. Only then does it expect a block, so a frame that the leader never got cannot depose it. Any admitted frame
+//! can go into a block, whatever the state of its session, so a bad client cannot depose a correct leader either.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 

@@ -71,8 +71,8 @@ impl Replica {
         true
     }
 
-    /// Returns the time at which this replica stops waiting for a proposal. In the first turn of each voter, it does not
-    /// wait for one that is evidently gone.
+    /// Returns the time at which this replica stops waiting for a proposal. In the first turn of each voter, it does
+    /// not wait for one that is evidently gone.
     fn propose_deadline(&self) -> Option<Moment> {
         let (since, round) = (self.voting.timers.waiting_since?, self.voting.round());
         let is_first_turn = (round as usize) < self.chain.newest().voters().len();

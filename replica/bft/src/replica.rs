@@ -267,9 +267,10 @@ impl Replica {
         self.chain.newest().voter(self.me) == Some(self.key.replica_id()) && !self.is_recovering()
     }
 
-    /// Replaces a height that was lost with an upper bound, once a quorum of the other voters has reported. This replica
-    /// has voted at most one above its last decided height. One correct voter in any quorum voted for that block, and so
-    /// is at most one below it. A liar in the first quorum can inflate the bound, so later reports may lower it.
+    /// Replaces a height that was lost with an upper bound, once a quorum of the other voters has reported. This
+    /// replica has voted at most one above its last decided height. One correct voter in any quorum voted for that
+    /// block, and so is at most one below it. A liar in the first quorum can inflate the bound, so later reports may
+    /// lower it.
     fn estimate_lost_height(&mut self) {
         if self.voting.height > self.lost_through {
             return;

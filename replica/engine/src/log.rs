@@ -5,7 +5,8 @@
 //! The consensus core emits three kinds of [`Record`]: a block, a piece of hard state (a Timeout vote or a Lead
 //! record), and a base record, which says that an installed snapshot replaces the log up to some block. The WAL is
 //! append-only. To replace a suffix of the chain, the replica appends the new blocks, and on replay a block supersedes
-//! all earlier ones at its height or above. Byzantine consensus has its own kinds of records, which `certified` describes.
+//! all earlier ones at its height or above. Byzantine consensus has its own kinds of records, which `certified`
+//! describes.
 //!
 //! # Group commit
 //!

@@ -25,8 +25,8 @@ pub struct FrameParts<B = Bytes> {
     /// The client's signature.
     pub signature: Signature,
     /// Orders the frames that contain admin requests. The service executes such a frame only if its number is above
-    /// that of the last one, so nobody can replay it. It orders a member's capacity reports in the same way. Other frames
-    /// have the number 0.
+    /// that of the last one, so nobody can replay it. It orders a member's capacity reports in the same way. Other
+    /// frames have the number 0.
     pub admin_sequence: u64,
     /// The encoded [`Request`]s.
     pub requests: Vec<B>,

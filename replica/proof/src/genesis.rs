@@ -7,8 +7,8 @@ use crate::signature::short_digest;
 
 /// Recognizes the admin key of a service.
 ///
-/// The id of a Byzantine service is the digest of its admin key and the rest of its genesis. Every signature covers that
-/// id, so it also covers the first voters, the settings and the admin key.
+/// The id of a Byzantine service is the digest of its admin key and the rest of its genesis. Every signature covers
+/// that id, so it also covers the first voters, the settings and the admin key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct AdminPin {
     service: ServiceId,

@@ -104,7 +104,8 @@ impl ByzantinePeers {
         batches.acquire_owned().await.expect("the semaphore is never closed")
     }
 
-    /// Verifies the signatures of a member's messages in one batch, and returns the events in the order of the messages.
+    /// Verifies the signatures of a member's messages in one batch, and returns the events in the order of the
+    /// messages.
     ///
     /// Each batch runs on a thread of its own. A shared thread would make every vote wait behind the thousands of
     /// signatures that a hostile member can put into one message.

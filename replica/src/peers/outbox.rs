@@ -40,8 +40,8 @@ struct Queue {
     boot: u64,
     last_stream: u64,
     messages: VecDeque<Outgoing>,
-    /// Forwarded requests and frames. They have a lower priority, because an acknowledgement stuck behind many large requests
-    /// could arrive late enough to cause a view change.
+    /// Forwarded requests and frames. They have a lower priority, because an acknowledgement stuck behind many large
+    /// requests could arrive late enough to cause a view change.
     forwards: VecDeque<Outgoing>,
     bytes: usize,
 }

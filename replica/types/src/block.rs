@@ -38,8 +38,8 @@ pub struct BlockHeader {
     /// The block's timestamp. Never lower than the parent's.
     pub log_time: LogTime,
     /// A membership change, which applies above this height. The change is part of the header so that the membership
-    /// can be derived without reading bodies. Its block has no commands, except for the admin's signed request for it in
-    /// the Byzantine model.
+    /// can be derived without reading bodies. Its block has no commands, except for the admin's signed request for it
+    /// in the Byzantine model.
     pub change: Option<Change>,
 }
 

@@ -190,8 +190,8 @@ impl<D: Disk> Wal<D> {
     /// none. The segment of the last prepared batch, which holds the latest metadata, is always kept.
     ///
     /// The caller must not read from the selected segments again. It must pass the result to [`Writer::compact`] after
-    /// committing all batches prepared so far, or limit it with [`Compaction::keeping`]. This call does no I/O, so until
-    /// the writer has finished, a restart may still find some or all of the segments.
+    /// committing all batches prepared so far, or limit it with [`Compaction::keeping`]. This call does no I/O, so
+    /// until the writer has finished, a restart may still find some or all of the segments.
     pub fn compact_below(&mut self, segment: u64) -> Option<Compaction> {
         let below = segment.min(self.last_segment?);
         if below <= self.first_segment {

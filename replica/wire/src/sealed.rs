@@ -16,8 +16,8 @@ use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 const TAG: u8 = 15 << 3 | 5;
 /// The size of the tag and the checksum.
 const SEAL_BYTES: usize = 5;
-/// The maximum number of fields in a frame, in its messages and in their payloads. An empty field takes two bytes on the
-/// wire but up to a few hundred once decoded.
+/// The maximum number of fields in a frame, in its messages and in their payloads. An empty field takes two bytes on
+/// the wire but up to a few hundred once decoded.
 const FIELDS_MAX: usize = 1 << 16;
 /// The number of the field `PeerFrame.messages`.
 const MESSAGES_FIELD: u32 = 2;

@@ -1,8 +1,8 @@
 //! A session with a Byzantine service: signed frames go out, and only valid receipts count as answers.
 //!
 //! The caller passes in events with [`SignedSession::step`], [`submit`](SignedSession::submit) and
-//! [`receive`](SignedSession::receive). After each batch of events it calls [`flush`](SignedSession::flush), which signs
-//! the pending requests together. All four return [`SignedAction`]s.
+//! [`receive`](SignedSession::receive). After each batch of events it calls [`flush`](SignedSession::flush), which
+//! signs the pending requests together. All four return [`SignedAction`]s.
 //!
 //! # What a receipt proves
 //!
@@ -100,8 +100,8 @@ pub enum Submission {
     },
     /// A request that changes nothing, such as [`Request::Query`].
     Read(Request),
-    /// An admin request. It may be executed more than once before it completes, so it must be idempotent. Its outcome is
-    /// [`UnknownReason::Forgotten`] if it is not confirmed in time.
+    /// An admin request. It may be executed more than once before it completes, so it must be idempotent. Its outcome
+    /// is [`UnknownReason::Forgotten`] if it is not confirmed in time.
     Admin {
         /// The request.
         request: Request,

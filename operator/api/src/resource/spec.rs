@@ -78,9 +78,9 @@ use crate::{rules, schema};
 #[non_exhaustive]
 pub struct Spec {
     /// The number of voting replicas: 1, 3, 5 or 7 in the Crash fault model, and 4, 7 or 10 in the Byzantine one. It
-    /// can be changed, also with kubectl scale; replicas are added or removed one at a time. A removed replica can never
-    /// rejoin, so its volume claim is deleted. 0 stops the service: its pods are deleted, and its members and volumes
-    /// are kept.
+    /// can be changed, also with kubectl scale; replicas are added or removed one at a time. A removed replica can
+    /// never rejoin, so its volume claim is deleted. 0 stops the service: its pods are deleted, and its members and
+    /// volumes are kept.
     pub replicas: i32,
 
     /// The kind of failure that the service tolerates. Crash: f of 2f+1 replicas may stop, but none is malicious.

@@ -4,9 +4,9 @@
 //! and carries out the [`Effects`] that come back. Components cannot step it. They see only the read-only
 //! [`ConsensusView`], and they return to the engine any input that they want delivered.
 //!
-//! [`Protocol`] is one of the two implementations, as the genesis selects. They share the inputs about disks, snapshots,
-//! execution and connections. Requests take a different path in each: the crash model forwards commands and read indexes
-//! on a single peer's word, and the Byzantine model orders signed frames (`engine/byzantine.rs`).
+//! [`Protocol`] is one of the two implementations, as the genesis selects. They share the inputs about disks,
+//! snapshots, execution and connections. Requests take a different path in each: the crash model forwards commands and
+//! read indexes on a single peer's word, and the Byzantine model orders signed frames (`engine/byzantine.rs`).
 
 mod byzantine;
 mod crash;

@@ -38,8 +38,8 @@ use crate::snapshots::Snapshots;
 use crate::space::Space;
 use crate::ticker::Ticker;
 
-/// Snapshots leave this fraction of a segment free for the small files that the log depends on. They may use the rest of
-/// the disk's reserve, because only a snapshot can free the log.
+/// Snapshots leave this fraction of a segment free for the small files that the log depends on. They may use the rest
+/// of the disk's reserve, because only a snapshot can free the log.
 const SMALL_FILES_DIVISOR: u64 = 256;
 
 /// The reason why an engine cannot start.

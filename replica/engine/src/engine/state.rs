@@ -54,8 +54,8 @@ impl<D: Disk> Engine<D> {
         self.snapshots.report_damage(&mut self.outbox);
     }
 
-    /// Returns whether new snapshots are needed to replace damaged files or to free space. A halted replica takes no snapshots and does
-    /// not compact its log, so they would not help it.
+    /// Returns whether new snapshots are needed to replace damaged files or to free space. A halted replica takes no
+    /// snapshots and does not compact its log, so they would not help it.
     fn wants_snapshots(&self, now: Moment) -> bool {
         // In the crash model, the space report carries this wish.
         let needs_space = self.is_byzantine() && self.space.wants_snapshot();

@@ -287,8 +287,8 @@ impl Snapshots {
         }
     }
 
-    /// Starts to fetch the newest snapshot above the chain that f+1 voters have announced, so that a correct one vouches
-    /// for it. Does nothing if a fetch is running or backing off.
+    /// Starts to fetch the newest snapshot above the chain that f+1 voters have announced, so that a correct one
+    /// vouches for it. Does nothing if a fetch is running or backing off.
     pub fn fetch_vouched(&mut self, consensus: &impl ConsensusView) {
         let liars_max = if planted!("snapshot-of-one-peer") { 0 } else { consensus.config().liars_max() };
         let above = |snapshot: &SnapshotRef| snapshot.block.height > consensus.chain().head().height;

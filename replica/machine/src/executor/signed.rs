@@ -1,8 +1,8 @@
 //! Applies the blocks of the Byzantine model, whose requests come in signed frames.
 //!
 //! Consensus has verified the signatures. Whether a key may make a request depends on the replicated state, so it is
-//! decided here. A proposer may be faulty, so nothing in a block but its timestamp and its snapshot marker has an effect
-//! without an authorized signature.
+//! decided here. A proposer may be faulty, so nothing in a block but its timestamp and its snapshot marker has an
+//! effect without an authorized signature.
 
 use bytes::Bytes;
 use lockstep_proof::{AdminPin, FrameParts, PublicKey, Request};

@@ -1,7 +1,7 @@
 //! The automatic quota of the Byzantine model, which follows from capacities that the members sign themselves.
 //!
-//! The quota is the (f+1)-th smallest capacity of the voters. Faulty voters can therefore move it only between the values
-//! of correct ones. A smaller voter that runs out of space is one of the faults that the service tolerates.
+//! The quota is the (f+1)-th smallest capacity of the voters. Faulty voters can therefore move it only between the
+//! values of correct ones. A smaller voter that runs out of space is one of the faults that the service tolerates.
 
 use lockstep_types::codec::{Reader, Writer};
 use lockstep_types::{Capacity, Change, Configuration, ReplicaId};

@@ -1,7 +1,7 @@
 //! A stream of signed frames and their receipts.
 //!
-//! A frame occupies one [slot](crate::clients::slots) for each request and one for the proof. Without enough free slots,
-//! or with too many pending bytes, the replica stops reading the stream.
+//! A frame occupies one [slot](crate::clients::slots) for each request and one for the proof. Without enough free
+//! slots, or with too many pending bytes, the replica stops reading the stream.
 
 use std::collections::VecDeque;
 use std::pin::pin;

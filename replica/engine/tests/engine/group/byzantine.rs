@@ -32,7 +32,8 @@ pub struct Observed {
 }
 
 impl Observed {
-    /// Verifies a message between two correct replicas, and checks that its signer has signed nothing else for that step.
+    /// Verifies a message between two correct replicas, and checks that its signer has signed nothing else for that
+    /// step.
     pub fn verify(&mut self, service: ServiceId, from: Slot, bytes: Bytes) -> Option<Event> {
         let message = verify_messages(service, &self.verifier, [bytes]).remove(0).unwrap();
         let ballots = match &*message {
