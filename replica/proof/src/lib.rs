@@ -4,10 +4,11 @@
 //!
 //! 1. The genesis names keys by their digests. A replica id is the digest of the replica's public key, and the service
 //!    id is the digest of the admin key and the rest of the genesis ([`AdminPin`]). Each [`Signature`] carries its
-//! public    key, so nobody needs a directory of keys. 2. A quorum of voters decides a block by signing [`Ballot`]s,
-//! which form a [`Certificate`]. 3. The certificates of the blocks that change the membership form the [`History`] of
-//! the voters. 4. A client signs a [`Frame`] of requests. After executing a block, each voter signs a [`Statement`]
-//! about its    replies. A [`Receipt`] proves a reply with the statements of f+1 voters, one of which must be correct.
+//!    public key, so nobody needs a directory of keys.
+//! 2. A quorum of voters decides a block by signing [`Ballot`]s, which form a [`Certificate`].
+//! 3. The certificates of the blocks that change the membership form the [`History`] of the voters.
+//! 4. A client signs a [`Frame`] of requests. After executing a block, each voter signs a [`Statement`] about its
+//!    replies. A [`Receipt`] proves a reply with the statements of f+1 voters, one of which must be correct.
 //! 5. Two conflicting ballots of one voter are [`Evidence`] that the voter is faulty.
 //!
 //! Verification has two halves. [`verify`] checks that the signatures are valid, which is slow but needs no state. The
