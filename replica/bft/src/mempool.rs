@@ -171,9 +171,9 @@ impl Mempool {
 
     /// Returns true if a new block omits a frame that is overdue.
     pub fn is_censored(&self, now: Moment, body: &Body, is_full: bool) -> bool {
-        let patience = self.timeout.saturating_mul(if is_full { OVERDUE_WHEN_FULL } else { OVERDUE });
+        let limit = self.timeout.saturating_mul(if is_full { OVERDUE_WHEN_FULL } else { OVERDUE });
         let is_overdue =
-            |pending: &&Pending| pending.relayed_at.is_some_and(|at| now.since(at.max(self.leader_since)) > patience);
+            |pending: &&Pending| pending.relayed_at.is_some_and(|at| now.since(at.max(self.leader_since)) > limit);
         let mut overdue: BTreeSet<Digest> =
             self.queue.values().take_while(is_overdue).map(|it| it.frame.id()).collect();
         body.frames.iter().for_each(|frame| _ = overdue.remove(&frame.id()));

@@ -1,6 +1,6 @@
 //! Tests with a replica process that misbehaves. They need the cargo feature `faulty`.
 
-#[allow(dead_code)]
+#[allow(dead_code, reason = "these tests use only a part of the shared harness")]
 #[path = "../replica/service.rs"]
 mod service;
 #[path = "../replica/signing.rs"]

@@ -40,9 +40,9 @@ pub async fn run(fleet: &mut Fleet, tolerated: usize) -> Result<(), StopReason> 
         stopped.iter().try_for_each(|index| fleet.kill(*index))?;
         let copy = tempfile::tempdir_in(&fleet.directory).map_err(copy_failed)?;
         copy_files(&fleet.replicas[leader].data, copy.path()).map_err(copy_failed)?;
-        let twin = Twin { index: leader, data: copy.path(), patience: PROPOSAL_TIME * (1 << attempt) };
+        let twin = Twin { index: leader, data: copy.path(), timeout: PROPOSAL_TIME * (1 << attempt) };
         twin.propose_alone(fleet).await?;
-        request_block(fleet, fleet.ports().client(leader), twin.patience).await?;
+        request_block(fleet, fleet.ports().client(leader), twin.timeout).await?;
         let evidence = twin.impersonate(fleet, witnesses[0]).await?;
         stopped.iter().chain([&leader]).try_for_each(|index| fleet.restart(*index))?;
         if let Some(evidence) = evidence {
@@ -74,7 +74,7 @@ struct Twin<'a> {
     /// The index of the original.
     index: usize,
     data: &'a Path,
-    patience: Duration,
+    timeout: Duration,
 }
 
 impl Twin<'_> {
@@ -93,7 +93,7 @@ impl Twin<'_> {
         let admin = AdminClient::connect(&address.to_string(), None).map_err(CliError::failed)?;
         let has_loaded = async || admin.status().await.ok()?.membership;
         fleet.supervise_until(poll(STARTUP_TIMEOUT, has_loaded)).await?;
-        request_block(fleet, address, self.patience).await?;
+        request_block(fleet, address, self.timeout).await?;
         let _ = process.kill().await;
         Ok(())
     }
@@ -112,7 +112,7 @@ impl Twin<'_> {
             let (row, _) = survey::query(Routes::default(), address.clone(), ADMIN_TIMEOUT).await;
             row.evidence.into_iter().find(|evidence| Some(evidence.offender()) == offender)
         };
-        let evidence = fleet.supervise_until(poll(10 * self.patience, reported)).await?;
+        let evidence = fleet.supervise_until(poll(10 * self.timeout, reported)).await?;
         let _ = process.kill().await;
         Ok(evidence.map(|evidence| evidence.to_string()))
     }

@@ -133,14 +133,14 @@ async fn activate_signed(
             sleep(RETRY_DELAY).await;
         }
     };
-    let patience = async {
+    let timed_out = async {
         while keep_waiting() {
             sleep(RETRY_DELAY).await;
         }
     };
     tokio::select! {
         result = attempts => result,
-        () = patience => Ok(Activation::Compiling { message: "the service may still activate it".to_owned() }),
+        () = timed_out => Ok(Activation::Compiling { message: "the service may still activate it".to_owned() }),
     }
 }
 

@@ -6,7 +6,7 @@ use super::host::EPOCH_MS;
 use super::*;
 
 /// The time within which each phase must end. Timeouts grow with every round that a fault or a faulty proposer spoils.
-const PATIENCE: Micros = 60 * SECOND;
+const PHASE_TIMEOUT: Micros = 60 * SECOND;
 /// The microseconds between two checks.
 const INTERVAL: Micros = 20_000;
 /// The number of election timeouts for which an idle service must decide nothing.
@@ -44,7 +44,7 @@ impl World {
     /// Ends the fault phase.
     pub(super) fn heal(&mut self) -> Result<(), Violation> {
         self.trace.line(self.now, format_args!("the faults end"));
-        self.phase = Phase::Administering { until: self.now + PATIENCE };
+        self.phase = Phase::Administering { until: self.now + PHASE_TIMEOUT };
         (self.network.cut_until, self.plan.very_old) = (0, 0);
         for link in [&mut self.plan.peer_links, &mut self.plan.client_links] {
             (link.loss, link.duplicate, link.reorder, link.late) = (0, 0, 0, 0);
@@ -62,12 +62,12 @@ impl World {
         match self.phase {
             Phase::Administering { .. } if self.admin.is_done() => {
                 self.check_buffers()?;
-                self.phase = Phase::Probing { until: now + PATIENCE };
+                self.phase = Phase::Probing { until: now + PHASE_TIMEOUT };
             }
             Phase::Probing { .. } if self.clients.iter().all(SigningClient::is_served) => {
                 // Timers wait while the last block's timestamp is ahead of the clocks.
                 let standstill = 1_000 * self.checkers.log_time_above(EPOCH_MS + now / 1_000);
-                self.phase = Phase::Converging { until: now + PATIENCE + standstill, height: newest };
+                self.phase = Phase::Converging { until: now + PHASE_TIMEOUT + standstill, height: newest };
             }
             Phase::Probing { .. } => self.probe()?,
             Phase::Converging { height, .. } if self.timers.count(false) == 0 && self.have_all_reached(height) => {
@@ -108,7 +108,7 @@ impl World {
                 self.crash(host, false);
             }
         }
-        Phase::Idling { until: self.now + PATIENCE, height: self.checkers.height(), since: self.now }
+        Phase::Idling { until: self.now + PHASE_TIMEOUT, height: self.checkers.height(), since: self.now }
     }
 
     /// Checks that what each correct replica buffers is explained by the clients' frames and a fixed share per peer.
