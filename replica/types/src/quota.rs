@@ -41,11 +41,7 @@ impl Capacity {
             state_bytes: reader.u64("state capacity")?,
             floor_bytes: reader.u64("quota floor")?,
             table_bytes: reader.u64("table capacity")?,
-            disk_low: match reader.u8("disk flag")? {
-                0 => false,
-                1 => true,
-                tag => return Err(DecodeError::UnknownTag { what: "disk flag", tag }),
-            },
+            disk_low: reader.flag("disk flag")?,
         })
     }
 }
