@@ -1249,9 +1249,9 @@ spec:
               replicas:
                 description: |-
                   The number of voting replicas: 1, 3, 5 or 7 in the Crash fault model, and 4, 7 or 10 in the Byzantine one. It
-                  can be changed, also with kubectl scale; replicas are added or removed one at a time. A removed replica can never
-                  rejoin, so its volume claim is deleted. 0 stops the service: its pods are deleted, and its members and volumes
-                  are kept.
+                  can be changed, also with kubectl scale; replicas are added or removed one at a time. A removed replica can
+                  never rejoin, so its volume claim is deleted. 0 stops the service: its pods are deleted, and its members and
+                  volumes are kept.
                 format: int32
                 type: integer
               service:
