@@ -7,8 +7,9 @@ use std::{env, fs};
 use prost::Message;
 
 const PROTO_DIR: &str = "proto";
-const PROTOS: [&str; 5] = [
+const PROTOS: [&str; 6] = [
     "lockstep/v1/admin.proto",
+    "lockstep/v1/backup.proto",
     "lockstep/v1/byzantine.proto",
     "lockstep/v1/client.proto",
     "lockstep/v1/machine.proto",

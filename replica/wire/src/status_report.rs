@@ -34,6 +34,10 @@ pub struct StatusReport {
     pub timer_failure: Option<TimerFailure>,
     /// Set if the replica was started for the Byzantine fault model.
     pub byzantine: Option<v1::ByzantineStatus>,
+    /// Set if the replica has certificates.
+    pub tls: Option<v1::TlsStatus>,
+    /// Set if the service is being restored, waits to be restored, or has been restored.
+    pub restore: Option<v1::RestoreStatus>,
 }
 
 impl StatusReport {
@@ -48,6 +52,8 @@ impl StatusReport {
             corruption: None,
             timer_failure: None,
             byzantine: None,
+            tls: None,
+            restore: None,
         }
     }
 }
@@ -64,6 +70,8 @@ impl From<StatusReport> for v1::StatusResponse {
             corruption: report.corruption.map(Into::into),
             timer_failure: report.timer_failure.map(Into::into),
             byzantine: report.byzantine,
+            tls: report.tls,
+            restore: report.restore,
             ..report.status.into()
         }
     }
@@ -82,6 +90,8 @@ impl TryFrom<v1::StatusResponse> for StatusReport {
         let usage = response.usage.take().map(Usage::from);
         Ok(StatusReport {
             byzantine: response.byzantine.take(),
+            tls: response.tls.take(),
+            restore: response.restore.take(),
             status: response.try_into()?,
             not_ready_code,
             machine,

@@ -150,6 +150,8 @@ fn v1_admin_calls_decode() {
     let membership = || v1::Membership { configuration: text("configuration"), height: 17, settled: true };
     let status = v1::StatusResponse {
         byzantine: None,
+        tls: None,
+        restore: None,
         replica_id: id(1),
         service_id: id(9),
         version: "0.1.0".to_owned(),

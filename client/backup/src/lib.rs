@@ -1,0 +1,1 @@
+//! Backups of Lockstep services in object storage, their verification, and restores.

@@ -1,0 +1,110 @@
+//! Reads the fields of a certificate that Lockstep uses. Nothing here verifies it.
+
+use std::time::SystemTime;
+
+use rustls::pki_types::CertificateDer;
+use rustls::pki_types::pem::PemObject;
+use sha2::{Digest, Sha256};
+use x509_cert::Certificate;
+use x509_cert::der::Decode;
+use x509_cert::ext::pkix::SubjectAltName;
+use x509_cert::ext::pkix::name::GeneralName;
+
+use crate::error::TlsError;
+use crate::identity::{Identity, SCHEME};
+
+/// A description of a certificate.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct CertificateInfo {
+    /// The SHA-256 of the certificate, in hexadecimal.
+    pub fingerprint: String,
+    /// The start of its validity.
+    pub not_before: SystemTime,
+    /// The end of its validity.
+    pub not_after: SystemTime,
+    /// The DNS names and IP addresses for which it is valid.
+    pub hosts: Vec<String>,
+    uris: Vec<String>,
+}
+
+impl CertificateInfo {
+    /// Describes a DER-encoded certificate.
+    ///
+    /// # Errors
+    /// The certificate is malformed.
+    pub fn from_der(der: &[u8]) -> Result<Self, TlsError> {
+        let malformed = |error: x509_cert::der::Error| TlsError::Malformed(error.to_string());
+        let certificate = Certificate::from_der(der).map_err(malformed)?;
+        let fields = certificate.tbs_certificate();
+        let names = fields.get_extension::<SubjectAltName>().map_err(malformed)?;
+        let names = names.map(|(_, names)| names.0).unwrap_or_default();
+        let uri = |name: &GeneralName| match name {
+            GeneralName::UniformResourceIdentifier(uri) if uri.as_str().starts_with(SCHEME) => Some(uri.to_string()),
+            _ => None,
+        };
+        Ok(CertificateInfo {
+            fingerprint: hex::encode(Sha256::digest(der)),
+            not_before: fields.validity().not_before.to_system_time(),
+            not_after: fields.validity().not_after.to_system_time(),
+            hosts: names.iter().filter_map(host).collect(),
+            uris: names.iter().filter_map(uri).collect(),
+        })
+    }
+
+    /// Describes the certificates in a PEM file, in order. `file` appears in error messages.
+    ///
+    /// # Errors
+    /// The file has no certificate, or a malformed one.
+    pub fn from_pem(file: &'static str, pem: &[u8]) -> Result<Vec<Self>, TlsError> {
+        parse_certificates(file, pem)?.iter().map(|der| Self::from_der(der)).collect()
+    }
+
+    /// Returns the identity of the holder.
+    ///
+    /// # Errors
+    /// The certificate does not have exactly one valid `lockstep://` URI.
+    pub fn identity(&self) -> Result<Identity, TlsError> {
+        match &self.uris[..] {
+            [uri] => Ok(uri.parse()?),
+            uris => Err(TlsError::Uris(uris.len())),
+        }
+    }
+
+    /// Checks that the certificate is valid at `now`.
+    ///
+    /// # Errors
+    /// It has expired or is not valid yet.
+    pub fn check_time(&self, now: SystemTime) -> Result<(), TlsError> {
+        if now < self.not_before {
+            return Err(TlsError::NotYetValid(self.not_before));
+        }
+        if now > self.not_after { Err(TlsError::Expired(self.not_after)) } else { Ok(()) }
+    }
+}
+
+fn host(name: &GeneralName) -> Option<String> {
+    match name {
+        GeneralName::DnsName(name) => Some(name.to_string()),
+        GeneralName::IpAddress(address) => {
+            let v4 = <[u8; 4]>::try_from(address.as_bytes()).map(std::net::IpAddr::from);
+            let v6 = <[u8; 16]>::try_from(address.as_bytes()).map(std::net::IpAddr::from);
+            v4.or(v6).ok().map(|address| address.to_string())
+        }
+        _ => None,
+    }
+}
+
+/// Returns the certificates in a PEM file. There is at least one.
+pub(crate) fn parse_certificates(file: &'static str, pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, TlsError> {
+    let invalid = |problem: String| TlsError::Pem { file, problem };
+    let certificates: Vec<_> = CertificateDer::pem_slice_iter(&without_boms(pem))
+        .collect::<Result<_, _>>()
+        .map_err(|error| invalid(error.to_string()))?;
+    if certificates.is_empty() { Err(invalid("it contains no PEM certificate".to_owned())) } else { Ok(certificates) }
+}
+
+/// Removes byte order marks. A bundle that was concatenated from several files can have one before each certificate.
+pub(crate) fn without_boms(pem: &[u8]) -> Vec<u8> {
+    String::from_utf8_lossy(pem).replace('\u{feff}', "").into_bytes()
+}

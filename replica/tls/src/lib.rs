@@ -1,0 +1,36 @@
+//! Mutual TLS between replicas, the operator and clients.
+//!
+//! Every certificate names its holder in one URI, which [`Identity`] describes. The URI states the service, and whether
+//! the holder is one of its replicas or a client with a [`Role`]. Both ends of a connection verify the other's chain
+//! and then compare the service with their own. A certificate is therefore useless at another service, even if both
+//! services share a CA. Host names are not checked, so a client may reach a replica by its IP address or through a
+//! port-forward.
+//!
+//! [`Certificates`] holds a process's certificate, key and trusted CAs in the layout of a cert-manager Secret, and
+//! picks up new files without a restart. With the feature `authority`, `Authority` issues certificates.
+
+#[cfg(feature = "authority")]
+mod authority;
+mod certificates;
+mod error;
+mod identity;
+mod info;
+mod material;
+mod verify;
+
+#[cfg(feature = "authority")]
+pub use authority::{Authority, Issued, Validity};
+pub use certificates::Certificates;
+pub use error::{TlsError, explain};
+pub use identity::{Grant, Identity, IdentityError, Principal, Role, ServiceName};
+pub use info::CertificateInfo;
+pub use material::{Material, Pem, Port};
+
+/// The name of the file, or Secret entry, with the holder's certificate and any intermediate certificates.
+pub const CERTIFICATE_FILE: &str = "tls.crt";
+/// The name of the file, or Secret entry, with the holder's private key.
+pub const KEY_FILE: &str = "tls.key";
+/// The name of the file, or Secret entry, with the trusted CA certificates.
+pub const CA_FILE: &str = "ca.crt";
+/// The first byte of a TLS connection. No HTTP request starts with it, so one port can accept both.
+pub const HANDSHAKE_BYTE: u8 = 0x16;

@@ -1,0 +1,232 @@
+//! One version of a process's certificate, key and trusted CAs, and the TLS configurations that use it.
+
+use std::fmt;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use rustls::client::Resumption;
+use rustls::crypto::{CryptoProvider, ring};
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
+use rustls::server::WebPkiClientVerifier;
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
+use rustls::version::TLS13;
+use rustls::{ClientConfig, RootCertStore, ServerConfig};
+
+use crate::error::TlsError;
+use crate::identity::{Identity, Principal};
+use crate::info::{CertificateInfo, parse_certificates, without_boms};
+use crate::verify::Verifier;
+use crate::{CA_FILE, CERTIFICATE_FILE, KEY_FILE};
+
+/// The contents of the three files. `Debug` omits them.
+#[derive(Clone, PartialEq, Eq)]
+pub struct Pem {
+    /// The holder's certificate, followed by any intermediate certificates.
+    pub certificate: Vec<u8>,
+    /// The holder's private key.
+    pub key: Vec<u8>,
+    /// The trusted CA certificates.
+    pub ca: Vec<u8>,
+}
+
+impl Pem {
+    /// Reads the files from a directory.
+    ///
+    /// # Errors
+    /// One of them cannot be read.
+    pub fn read(directory: &Path) -> Result<Self, TlsError> {
+        let read = |file: &str| {
+            let path = directory.join(file);
+            std::fs::read(&path).map_err(|error| TlsError::Read { path, error })
+        };
+        Ok(Pem { certificate: read(CERTIFICATE_FILE)?, key: read(KEY_FILE)?, ca: read(CA_FILE)? })
+    }
+
+    /// Returns the name and the contents of each file.
+    pub fn files(&self) -> [(&'static str, &[u8]); 3] {
+        [(CA_FILE, &self.ca), (KEY_FILE, &self.key), (CERTIFICATE_FILE, &self.certificate)]
+    }
+}
+
+impl fmt::Debug for Pem {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Pem").finish_non_exhaustive()
+    }
+}
+
+/// A port on which a replica accepts TLS.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Port {
+    /// Accepts every certificate of the service. Each call is then checked against the caller's role.
+    Clients,
+    /// Accepts only the replicas of the service.
+    Peers,
+}
+
+/// A parsed certificate, key and set of trusted CAs.
+#[derive(Debug)]
+pub struct Material {
+    identity: Identity,
+    chain: Vec<CertificateDer<'static>>,
+    certificate: CertificateInfo,
+    authorities: Vec<CertificateInfo>,
+    any_holder: Arc<Verifier>,
+    only_replicas: Arc<Verifier>,
+    for_clients: Arc<ServerConfig>,
+    for_peers: Arc<ServerConfig>,
+    outgoing: Arc<ClientConfig>,
+}
+
+impl Material {
+    /// Parses the files. [`Self::check`] checks that the result is usable now.
+    ///
+    /// # Errors
+    /// A file is malformed, the certificate has no identity, or the key does not belong to it.
+    pub fn new(pem: &Pem) -> Result<Self, TlsError> {
+        let provider = Arc::new(ring::default_provider());
+        let chain = parse_certificates(CERTIFICATE_FILE, &pem.certificate)?;
+        let certificate = CertificateInfo::from_der(&chain[0])?;
+        let identity = certificate.identity()?;
+        let key = PrivateKeyDer::from_pem_slice(&without_boms(&pem.key)).map_err(|_| TlsError::Pem {
+            file: KEY_FILE,
+            problem: "it contains no unencrypted PEM private key".to_owned(),
+        })?;
+        let own = CertifiedKey::from_der(chain.clone(), key, &provider).map_err(TlsError::Key)?;
+        let own = Arc::new(SingleCertAndKey::from(own));
+
+        let any_holder = verifier(&identity, &pem.ca, &provider)?;
+        let only_replicas = Arc::new(Verifier { needs_replica: true, ..any_holder.clone() });
+        let any_holder = Arc::new(any_holder);
+        Ok(Material {
+            for_clients: server_config(&provider, &own, &any_holder),
+            for_peers: server_config(&provider, &own, &only_replicas),
+            outgoing: client_config(&provider, &own, &only_replicas),
+            authorities: CertificateInfo::from_pem(CA_FILE, &pem.ca)?,
+            identity,
+            chain,
+            certificate,
+            any_holder,
+            only_replicas,
+        })
+    }
+
+    /// Checks that the certificate is valid at `now`. For a replica, also checks that its peers would accept it. A
+    /// client's certificate may come from a CA that only the replicas trust.
+    ///
+    /// # Errors
+    /// The certificate fails one of these checks.
+    pub fn check(&self, now: SystemTime) -> Result<(), TlsError> {
+        self.certificate.check_time(now)?;
+        if self.identity.principal == Principal::Replica {
+            self.verify_server(&self.chain, now).map_err(TlsError::Unverified)?;
+            self.verify_caller(Port::Peers, &self.chain, now).map_err(TlsError::Unverified)?;
+        }
+        Ok(())
+    }
+
+    /// Returns the identity in the holder's certificate.
+    pub fn identity(&self) -> &Identity {
+        &self.identity
+    }
+
+    /// Describes the holder's certificate.
+    pub fn certificate(&self) -> &CertificateInfo {
+        &self.certificate
+    }
+
+    /// Describes the trusted CA certificates.
+    pub fn authorities(&self) -> &[CertificateInfo] {
+        &self.authorities
+    }
+
+    /// Returns the configuration for accepting connections on a port.
+    pub fn server_config(&self, port: Port) -> Arc<ServerConfig> {
+        Arc::clone(if port == Port::Peers { &self.for_peers } else { &self.for_clients })
+    }
+
+    /// Returns the configuration for connecting to a replica of the holder's service.
+    pub fn client_config(&self) -> Arc<ClientConfig> {
+        Arc::clone(&self.outgoing)
+    }
+
+    /// Verifies the chain that a caller presented in a completed handshake, and returns its identity. Repeat this for
+    /// an open connection to learn whether its certificate has expired, or its CA is no longer trusted.
+    ///
+    /// # Errors
+    /// A handshake with this chain would fail at `now`.
+    pub fn verify_caller(
+        &self,
+        port: Port,
+        chain: &[CertificateDer<'_>],
+        now: SystemTime,
+    ) -> Result<Identity, rustls::Error> {
+        let (leaf, intermediates) = chain.split_first().ok_or(rustls::Error::NoCertificatesPresented)?;
+        let verifier = if port == Port::Peers { &self.only_replicas } else { &self.any_holder };
+        verifier.caller(leaf, intermediates, unix_time(now))
+    }
+
+    /// Like [`Self::verify_caller`], for the chain of the replica that accepted a connection.
+    ///
+    /// # Errors
+    /// A handshake with this chain would fail at `now`.
+    pub fn verify_server(&self, chain: &[CertificateDer<'_>], now: SystemTime) -> Result<Identity, rustls::Error> {
+        let (leaf, intermediates) = chain.split_first().ok_or(rustls::Error::NoCertificatesPresented)?;
+        self.only_replicas.server(leaf, intermediates, unix_time(now))
+    }
+}
+
+fn unix_time(time: SystemTime) -> UnixTime {
+    UnixTime::since_unix_epoch(time.duration_since(UNIX_EPOCH).unwrap_or_default())
+}
+
+fn verifier(own: &Identity, ca: &[u8], provider: &Arc<CryptoProvider>) -> Result<Verifier, TlsError> {
+    let invalid = |problem: String| TlsError::Pem { file: CA_FILE, problem };
+    let mut roots = RootCertStore::empty();
+    for certificate in parse_certificates(CA_FILE, ca)? {
+        roots.add(certificate).map_err(|error| invalid(error.to_string()))?;
+    }
+    let roots = Arc::new(roots);
+    let webpki = WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots), Arc::clone(provider)).build();
+    Ok(Verifier {
+        service: own.service.clone(),
+        needs_replica: false,
+        roots,
+        algorithms: provider.signature_verification_algorithms,
+        webpki: webpki.map_err(|error| invalid(error.to_string()))?,
+    })
+}
+
+fn server_config(
+    provider: &Arc<CryptoProvider>,
+    own: &Arc<SingleCertAndKey>,
+    other: &Arc<Verifier>,
+) -> Arc<ServerConfig> {
+    let mut config = ServerConfig::builder_with_provider(Arc::clone(provider))
+        .with_protocol_versions(&[&TLS13])
+        .expect("ring supports TLS 1.3")
+        .with_client_cert_verifier(other.clone())
+        .with_cert_resolver(own.clone());
+    config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
+    // A resumed session would skip the verification, and so outlive its certificate.
+    config.send_tls13_tickets = 0;
+    Arc::new(config)
+}
+
+fn client_config(
+    provider: &Arc<CryptoProvider>,
+    own: &Arc<SingleCertAndKey>,
+    other: &Arc<Verifier>,
+) -> Arc<ClientConfig> {
+    let mut config = ClientConfig::builder_with_provider(Arc::clone(provider))
+        .with_protocol_versions(&[&TLS13])
+        .expect("ring supports TLS 1.3")
+        .dangerous()
+        .with_custom_certificate_verifier(other.clone())
+        .with_client_cert_resolver(own.clone());
+    config.alpn_protocols = vec![b"h2".to_vec()];
+    config.resumption = Resumption::disabled();
+    Arc::new(config)
+}
