@@ -56,6 +56,17 @@ pub enum Answer {
     Refused(Refusal),
 }
 
+/// What a replica knows about a session. A session's nonce never changes, and its id is never used again.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SessionState {
+    /// The session was opened with this nonce, and was live at the last applied block.
+    Open([u8; 16]),
+    /// The session has ended or has never existed.
+    Ended,
+    /// The replica has not applied the session's block, or cannot use its state now.
+    Unknown,
+}
+
 /// The reason why a request ended without a result. A command may still be executed, unless the variant says that it
 /// was never proposed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -70,7 +70,7 @@ pub mod space;
 pub mod status;
 mod ticker;
 
-pub use client::{Answer, FrameRefusal, Operation, Refusal, Token};
+pub use client::{Answer, FrameRefusal, Operation, Refusal, SessionState, Token};
 pub use damage::Damage;
 pub use divergence::{Cause, DivergenceCounters, DivergenceStatus, StateDoubt};
 pub use engine::{BatchLimits, Engine, EngineOptions, Event, StartError};

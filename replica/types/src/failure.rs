@@ -14,8 +14,8 @@ use crate::codec::{DecodeError, Reader, Writer};
 pub struct Failure {
     /// The kind of failure.
     pub code: FailureCode,
-    /// The machine's error for [`FailureCode::Rejected`], or its panic message for [`FailureCode::Trapped`]. Otherwise
-    /// empty.
+    /// The machine's error for [`FailureCode::Rejected`], or its panic message for [`FailureCode::Trapped`]. For
+    /// [`FailureCode::PermissionDenied`], which never reaches the log, it is the explanation. Otherwise empty.
     pub detail: Bytes,
 }
 
@@ -77,6 +77,7 @@ failure_codes! {
     Superseded = 21, "superseded", "the service has executed this admin request or a later one; sign the request again";
     ChangeRefused = 22, "change_refused", "the membership change does not apply to the current members";
     TooManyKeys = 23, "too_many_keys", "the service has 1,024 client keys; revoke one first";
+    PermissionDenied = 24, "permission_denied", "permission denied";
 }
 
 impl FailureCode {

@@ -1,10 +1,11 @@
 //! Read-only queries of an engine: status, progress and readiness.
 
 use lockstep_consensus::{Moment, Standing};
-use lockstep_types::{Epoch, Height, NotReadyCode, ReplicaId, Slot};
+use lockstep_types::{Epoch, Height, NotReadyCode, ReplicaId, SessionId, Slot};
 use lockstep_wal::{Disk, TornTail};
 
 use super::Engine;
+use crate::client::SessionState;
 use crate::consensus::{Consensus, ConsensusView, Diagnostics};
 use crate::divergence::DivergenceStatus;
 use crate::rollback::{BootReport, PeerRecord, Watermark};
@@ -76,6 +77,16 @@ impl<D: Disk> Engine<D> {
     /// Returns the current or the most recent divergence, or `None` if there has been none since startup.
     pub fn divergence(&self) -> Option<DivergenceStatus> {
         self.divergence.status()
+    }
+
+    /// Looks up a session in the applied state.
+    pub fn session(&self, session: SessionId) -> SessionState {
+        match self.execution.executor() {
+            Some(state) if state.applied() >= session.height && !self.divergence.is_halted() => {
+                state.session_nonce(session).map_or(SessionState::Ended, SessionState::Open)
+            }
+            _ => SessionState::Unknown,
+        }
     }
 
     /// Returns the membership of the service.

@@ -407,6 +407,11 @@ impl Executor {
         self.system.view()
     }
 
+    /// Returns the nonce with which a live session was opened.
+    pub fn session_nonce(&self, session: SessionId) -> Option<[u8; 16]> {
+        self.sessions.nonce(session).copied()
+    }
+
     /// Returns the height of the last applied block.
     pub fn applied(&self) -> Height {
         self.applied
