@@ -64,7 +64,7 @@ impl AdminClient {
     }
 
     /// Like [`Self::connect`], but reaches the replica through `routes`. Errors and [`Self::address`] still use
-    /// `address`.
+    /// `address`. If the routes [use TLS](Routes::with_tls), the certificate's role decides, and `token` is ignored.
     ///
     /// # Errors
     /// As for [`Self::connect`], and [`AdminError::Unreachable`] if the routes are exclusive and do not cover
@@ -78,8 +78,9 @@ impl AdminClient {
                 return Err(AdminError::Unreachable { address: address.to_owned(), reason: NO_ROUTE.to_owned() });
             }
         };
-        let channel = endpoint::endpoint(destination.as_deref().unwrap_or(address)).map_err(other)?.connect_lazy();
+        let channel = endpoint::channel(destination.as_deref().unwrap_or(address), routes.tls()).map_err(other)?;
         let token = token
+            .filter(|_| routes.tls().is_none())
             .map(|token| {
                 let mut value = MetadataValue::try_from(format!("Bearer {}", token.trim()))?;
                 // Keep the token out of debug output.

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use lockstep_session::{Outcome, Rejection, Ticket, UnknownReason};
+use lockstep_tls::Certificates;
 use lockstep_types::limits::REQUEST_BYTES_MAX;
 use lockstep_types::{Failure, ServiceId};
 use tokio::sync::{mpsc, oneshot};
@@ -31,7 +32,7 @@ pub struct ClientOptions {
     pub service_id: Option<ServiceId>,
     /// How long a call waits for its outcome, including retries.
     pub timeout: Duration,
-    /// Address overrides for the endpoints and for the addresses that replicas report.
+    /// Address overrides for the endpoints and for the addresses that replicas report, and the TLS certificates.
     pub routes: Routes,
 }
 
@@ -50,6 +51,14 @@ impl ClientOptions {
     #[must_use]
     pub fn with_timeout(mut self, timeout: Duration) -> Self {
         self.timeout = timeout;
+        self
+    }
+
+    /// Makes the client use mutual TLS. The certificates are part of the [`routes`](Self::routes), so set those first.
+    /// See [`Routes::with_tls`].
+    #[must_use]
+    pub fn with_tls(mut self, certificates: Certificates) -> Self {
+        self.routes = self.routes.with_tls(certificates);
         self
     }
 }
@@ -82,7 +91,7 @@ impl Client {
     /// Creates a client. Must be called within a Tokio runtime.
     ///
     /// The client connects and reconnects in the background. An unreachable service causes no error until a call times
-    /// out.
+    /// out. A call fails earlier if TLS fails with every replica.
     ///
     /// # Errors
     /// There is no endpoint, or an endpoint is not `host:port`.
@@ -211,8 +220,10 @@ impl Client {
     ) -> Result<Reply, ClientError> {
         let (sender, reply) = oneshot::channel();
         let call = if self.recording.is_some() { Recording::with_proof(call(sender)) } else { call(sender) };
+        let started = Instant::now();
         self.calls.send(call).map_err(|_| ClientError::Closed)?;
-        let reply = reply.await.inspect(|reply| self.recording.iter().for_each(|recording| recording.record(reply)));
+        let reply = reply.await.map(|reply| Reply { started: reply.is_denied.then_some(started), ..reply });
+        let reply = reply.inspect(|reply| self.recording.iter().for_each(|recording| recording.record(reply)));
         reply.map_err(|_| ClientError::Lost { ticket, reason: "the client's background task stopped".to_owned() })
     }
 
@@ -237,8 +248,14 @@ pub(crate) fn check_size(body: &Bytes) -> Result<(), ClientError> {
     }
 }
 
+/// Rounds a measured time for an error message.
+pub(crate) fn whole_millis(time: Duration) -> Duration {
+    Duration::new(time.as_secs(), time.subsec_millis() * 1_000_000)
+}
+
 pub(crate) fn outcome_of(ticket: Ticket, reply: Reply, waited: Duration) -> Result<Bytes, ClientError> {
-    let Reply { outcome, tried, request, .. } = reply;
+    let Reply { outcome, tried, request, started, .. } = reply;
+    let waited = started.map_or(waited, |started| whole_millis(started.elapsed()));
     let reason = match outcome {
         Outcome::Committed { reply } => return Ok(reply),
         Outcome::Rejected { reason: Rejection::NeverProposed } => {

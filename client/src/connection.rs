@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use lockstep_session::Target;
 use lockstep_session::signed::Response;
+use lockstep_tls::Certificates;
 use lockstep_types::ServiceId;
 use lockstep_wire::v1::client_client::ClientClient;
 use lockstep_wire::{WireError, convert, limits, v1};
@@ -17,6 +18,7 @@ use tonic::metadata::MetadataValue;
 use tonic::transport::Channel;
 use tonic::{Request, Status};
 
+use crate::dial::DENIED;
 use crate::endpoint;
 
 /// The timeout of a `Locate` call.
@@ -35,9 +37,23 @@ pub(crate) enum Event {
     /// responses.
     Signed { target: Target, response: Response, status: Option<&'static str>, permit: Option<OwnedSemaphorePermit> },
     /// The connection ended or could not be established. This is its last event.
-    Down { target: Target, reason: String },
+    Down { target: Target, cause: Cause },
     /// A name lookup finished.
     Resolved { name: String, addresses: Result<Vec<SocketAddr>, String> },
+}
+
+/// The reason why a connection ended or could not be established.
+#[derive(Debug)]
+pub(crate) struct Cause {
+    pub(crate) reason: String,
+    /// True if one end rejected the other's certificate, or only one end uses TLS.
+    pub(crate) is_denial: bool,
+}
+
+impl From<String> for Cause {
+    fn from(reason: String) -> Self {
+        Cause { is_denial: reason.starts_with(DENIED), reason }
+    }
 }
 
 /// An open connection.
@@ -114,16 +130,15 @@ fn size(request: &v1::Request) -> usize {
 pub(crate) fn start(
     target: Target,
     address: SocketAddr,
+    tls: Option<Certificates>,
     service: Option<ServiceId>,
     is_signed: bool,
     events: mpsc::UnboundedSender<Event>,
 ) -> AbortHandle {
     let task = tokio::spawn(async move {
-        let reason = match run(target, address, service, is_signed, &events).await {
-            Ok(()) => "the replica closed the connection".to_owned(),
-            Err(reason) => reason,
-        };
-        let _ = events.send(Event::Down { target, reason });
+        let result = run(target, address, tls.as_ref(), service, is_signed, &events).await;
+        let cause = result.err().unwrap_or_else(|| "the replica closed the connection".to_owned().into());
+        let _ = events.send(Event::Down { target, cause });
     });
     task.abort_handle()
 }
@@ -131,16 +146,17 @@ pub(crate) fn start(
 async fn run(
     target: Target,
     address: SocketAddr,
+    tls: Option<&Certificates>,
     service: Option<ServiceId>,
     is_signed: bool,
     events: &mpsc::UnboundedSender<Event>,
-) -> Result<(), String> {
+) -> Result<(), Cause> {
     let endpoint = endpoint::endpoint(&address.to_string())?;
     // The transport's own timeout covers only the TCP connection, not the HTTP/2 handshake.
-    let channel = match tokio::time::timeout(2 * endpoint::CONNECT_TIMEOUT, endpoint.connect()).await {
+    let channel = match tokio::time::timeout(endpoint::setup_timeout(tls), endpoint::connect(endpoint, tls)).await {
         Ok(Ok(channel)) => channel,
-        Ok(Err(error)) => return Err(endpoint::root_cause(&error)),
-        Err(_) => return Err("connection timed out".to_owned()),
+        Ok(Err(error)) => return Err(endpoint::root_cause(&error).into()),
+        Err(_) => return Err("connection timed out".to_owned().into()),
     };
     let mut client = ClientClient::new(channel.clone())
         .max_decoding_message_size(limits::FRAME_BYTES_MAX)
@@ -149,10 +165,10 @@ async fn run(
     if let (Some(wanted), Some(found)) = (service, located.service)
         && wanted != found
     {
-        return Err(format!("it serves service {found}, not {wanted}"));
+        return Err(format!("it serves service {found}, not {wanted}").into());
     }
     if is_signed {
-        return signed::exchange(target, channel, located, events).await;
+        return Ok(signed::exchange(target, channel, located, events).await?);
     }
 
     let (frames, outbound) = mpsc::unbounded_channel();
@@ -168,14 +184,17 @@ async fn run(
     Ok(())
 }
 
-async fn locate(client: &mut ClientClient<Channel>) -> Result<Located, String> {
+async fn locate(client: &mut ClientClient<Channel>) -> Result<Located, Cause> {
     let response = match tokio::time::timeout(LOCATE_TIMEOUT, client.locate(v1::LocateRequest {})).await {
         Ok(Ok(response)) => response.into_inner(),
-        Ok(Err(status)) if endpoint::is_wrong_port(&status) => return Err(endpoint::wrong_port_message()),
-        Ok(Err(status)) => return Err(describe_status(&status)),
-        Err(_) => return Err(format!("no answer within {LOCATE_TIMEOUT:?}")),
+        Ok(Err(status)) if endpoint::is_wrong_port(&status) => return Err(endpoint::wrong_port_message().into()),
+        Ok(Err(status)) if endpoint::requires_tls(status.code(), status.message()) => {
+            return Err(Cause { reason: status.message().to_owned(), is_denial: true });
+        }
+        Ok(Err(status)) => return Err(describe_status(&status).into()),
+        Err(_) => return Err(format!("no answer within {LOCATE_TIMEOUT:?}").into()),
     };
-    located(response).map_err(|error| format!("invalid response: {error}"))
+    located(response).map_err(|error| format!("invalid response: {error}").into())
 }
 
 fn located(response: v1::LocateResponse) -> Result<Located, WireError> {

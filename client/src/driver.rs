@@ -80,6 +80,10 @@ pub(crate) struct Reply {
     pub(crate) request: Option<RequestId>,
     /// The proof of the outcome, if the call asked for it.
     pub(crate) proof: Option<Box<Proof>>,
+    /// True if the call ended before its deadline, because TLS failed with every replica.
+    pub(crate) is_denied: bool,
+    /// The start of such a call. The handle sets it.
+    pub(crate) started: Option<Instant>,
 }
 
 /// The session for the service's fault model.
@@ -245,11 +249,15 @@ impl Driver {
                 }
             }
             Event::Located { target, located } => self.on_located(target, &located),
-            Event::Down { target, reason } => {
-                let unsent = self.pool.down(target, reason, now);
+            Event::Down { target, cause } => {
+                let unsent = self.pool.down(target, cause, now);
                 // Update the targets first, so that the retry does not go to the lost replica.
                 self.step(Input::Targets(self.pool.targets()));
                 self.step(Input::Disconnected { target, unsent });
+                // Calls fail only after a new attempt, which has reread the certificates. That also paces their retries.
+                if self.pool.is_denied() {
+                    self.step(Input::Expire);
+                }
                 // The replica may have been replaced. An idle client would not otherwise learn of its successor.
                 if let Some(other) = self.pool.targets().first() {
                     self.pool.locate(*other);
@@ -374,15 +382,15 @@ impl Driver {
             Outcome::Committed { .. } => String::new(),
             Outcome::Rejected { .. } | Outcome::Unknown { .. } => self.pool.tried(),
         };
+        let is_denied = !tried.is_empty() && self.pool.is_denied();
         let resolvable = matches!(outcome, Outcome::Unknown { reason: UnknownReason::Unconfirmed });
         let request = if resolvable { self.protocol.session().request_id(ticket) } else { None };
         let resolvers = self.resolving.remove(&ticket);
         // A caller of `resolve` holds the ticket and may ask again, even if it has stopped waiting.
         let mut delivered = resolvers.is_some();
         for waiting in resolvers.into_iter().flatten().chain(self.waiting.remove(&ticket)) {
-            delivered |= waiting
-                .send(Reply { outcome: outcome.clone(), tried: tried.clone(), request, proof: proof.take() })
-                .is_ok();
+            let (outcome, tried, proof) = (outcome.clone(), tried.clone(), proof.take());
+            delivered |= waiting.send(Reply { outcome, tried, request, proof, is_denied, started: None }).is_ok();
         }
         (resolvable && !delivered).then_some(ticket)
     }

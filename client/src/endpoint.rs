@@ -2,9 +2,12 @@
 
 use std::time::Duration;
 
+use lockstep_tls::Certificates;
 use lockstep_wire::limits;
-use tonic::transport::Endpoint;
+use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Status};
+
+use crate::dial::{self, HANDSHAKE_TIMEOUT};
 
 /// The TCP connect timeout. It is short because packets to a vanished pod are dropped silently.
 pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -12,10 +15,33 @@ pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// The interval of HTTP/2 keep-alive pings, and their timeout.
 pub(crate) const KEEP_ALIVE: Duration = Duration::from_secs(1);
 
+/// Returns a channel to `address`, which connects on the first call and reconnects after a failure.
+pub(crate) fn channel(address: &str, tls: Option<&Certificates>) -> Result<Channel, String> {
+    let endpoint = endpoint(address)?;
+    let Some(certificates) = tls.cloned() else { return Ok(endpoint.connect_lazy()) };
+    let connector = tower::service_fn(move |uri| dial::connect(certificates.clone(), uri));
+    Ok(endpoint.connect_timeout(setup_timeout(tls)).connect_with_connector_lazy(connector))
+}
+
+/// Opens a connection.
+pub(crate) async fn connect(
+    endpoint: Endpoint,
+    tls: Option<&Certificates>,
+) -> Result<Channel, tonic::transport::Error> {
+    let Some(certificates) = tls.cloned() else { return endpoint.connect().await };
+    let connector = tower::service_fn(move |uri| dial::connect(certificates.clone(), uri));
+    endpoint.connect_timeout(setup_timeout(tls)).connect_with_connector(connector).await
+}
+
+/// Returns the timeout for all steps that open a connection.
+pub(crate) fn setup_timeout(tls: Option<&Certificates>) -> Duration {
+    2 * CONNECT_TIMEOUT + tls.map_or(Duration::ZERO, |_| HANDSHAKE_TIMEOUT)
+}
+
 /// Validates `address` as `host:port` and returns its configured endpoint.
 pub(crate) fn endpoint(address: &str) -> Result<Endpoint, String> {
     if address.starts_with("https://") {
-        return Err("replicas do not serve TLS; remove the scheme".to_owned());
+        return Err("remove the scheme; a client uses TLS if it has certificates".to_owned());
     }
     if address.contains('/') {
         return Err("remove the scheme and any path".to_owned());
@@ -68,6 +94,11 @@ pub(crate) fn root_cause(error: &(dyn std::error::Error + 'static)) -> String {
     let text = error.to_string();
     // HTTP/2 reports this when the server speaks another protocol, such as HTTP/1.
     if text.starts_with("connection error detected: ") { format!("{} ({text})", wrong_port_message()) } else { text }
+}
+
+/// Returns true if a replica refused a call with this status because it was made in plaintext.
+pub(crate) fn requires_tls(code: Code, message: &str) -> bool {
+    code == Code::Unauthenticated && message.contains("TLS")
 }
 
 /// Returns true if `status` comes from a server that does not know the call: a gRPC server with other services, or a

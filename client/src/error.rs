@@ -6,6 +6,9 @@ use lockstep_session::Ticket;
 use lockstep_types::RequestId;
 use thiserror::Error;
 
+use crate::dial::{DENIED, NO_TLS};
+use crate::endpoint;
+
 /// The reason why a call returned no reply. [`is_certain`](Self::is_certain) says whether it is safe to call again.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum ClientError {
@@ -136,4 +139,21 @@ pub enum AdminError {
         /// The cause.
         reason: String,
     },
+}
+
+impl AdminError {
+    /// Returns true if the client used TLS and the replica answered in plaintext, because it has no certificates or its
+    /// release has no TLS. That answer is not authenticated, so anyone on the network path can produce it.
+    pub fn replica_lacks_tls(&self) -> bool {
+        matches!(self, AdminError::Unreachable { reason, .. } if reason.strip_prefix(DENIED) == Some(NO_TLS))
+    }
+
+    /// Returns true if one end rejected the other's certificate, or only one end uses TLS. The call had no effect.
+    pub fn is_tls_failure(&self) -> bool {
+        match self {
+            AdminError::Unreachable { reason, .. } => reason.starts_with(DENIED),
+            AdminError::Refused { code, message, .. } => endpoint::requires_tls(*code, message),
+            AdminError::Other { .. } => false,
+        }
+    }
 }

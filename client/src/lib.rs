@@ -6,7 +6,8 @@
 //! for the built-in key-value state machine. [`AdminClient`] makes admin calls to a single replica.
 //!
 //! For a service with the Byzantine fault model, create the client with [`Client::connect_signed`]. It signs its
-//! requests, and accepts an answer only with a valid receipt.
+//! requests, and accepts an answer only with a valid receipt. [`ClientOptions::with_tls`] and [`Routes::with_tls`]
+//! select mutual TLS.
 //!
 //! ```no_run
 //! # async fn example() -> Result<(), lockstep_client::ClientError> {
@@ -26,6 +27,7 @@ mod documented {}
 mod admin;
 mod client;
 mod connection;
+mod dial;
 mod driver;
 mod endpoint;
 mod error;
@@ -45,6 +47,7 @@ pub use error::{AdminError, ClientError};
 pub use kv::{CasOutcome, Kv};
 pub use lockstep_proof as proof;
 pub use lockstep_session::Ticket;
+pub use lockstep_tls as tls;
 pub use lockstep_types::kv::{
     Compare, Entry, Expected, KvOperation, OperationReply, Page, SCAN_ENTRIES_MAX, Scan, Transaction, TransactionReply,
     Versioned,

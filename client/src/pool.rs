@@ -18,7 +18,7 @@ use tokio::sync::mpsc;
 use tokio::task::AbortHandle;
 use tracing::debug;
 
-use crate::connection::{self, Event, Link, Located};
+use crate::connection::{self, Cause, Event, Link, Located};
 use crate::rotation::{Replica, Replicas};
 use crate::routes::NO_ROUTE;
 use crate::{ClientOptions, Routes, Way};
@@ -36,6 +36,10 @@ const LOOKUP_REPORTED_FAILED: Duration = Duration::from_secs(15);
 /// The lookup interval of a name whose addresses are all connected.
 const LOOKUP_COMPLETE: Duration = Duration::from_secs(30);
 
+/// The number of consecutive TLS failures after which an address counts as refusing this client. One is not enough,
+/// because a load balancer may lead to another replica next time.
+const DENIALS_MIN: u32 = 4;
+
 /// The status of a connected peer whose last response, if any, was not a refusal.
 const CONNECTED: &str = "connected, no answer yet";
 
@@ -45,6 +49,8 @@ struct Peer {
     address: SocketAddr,
     state: State,
     failures: u32,
+    /// The number of consecutive TLS failures.
+    denials: u32,
     /// The last refusal or error, for error messages.
     last_status: String,
 }
@@ -81,6 +87,8 @@ pub(crate) struct Pool {
     /// The leader's address, as last reported.
     leader: String,
     routes: Routes,
+    /// The number of attempts after which TLS had failed with every replica.
+    denied_attempts: u64,
     events: mpsc::UnboundedSender<Event>,
 }
 
@@ -99,6 +107,7 @@ impl Pool {
             is_signed,
             leader: String::new(),
             routes: options.routes.clone(),
+            denied_attempts: 0,
             events,
         };
         for endpoint in &options.endpoints {
@@ -130,7 +139,21 @@ impl Pool {
             let State::Up { link, .. } = state else { return None };
             Some(Replica { name: self.name_of(*address), address: *address, channel: link.channel.clone() })
         });
-        Replicas { connected: connected.collect(), service: self.service, tried: self.tried() }
+        Replicas {
+            connected: connected.collect(),
+            service: self.service,
+            tls: self.routes.tls().cloned(),
+            denied_attempts: self.denied_attempts,
+            tried: self.tried(),
+        }
+    }
+
+    /// Returns true if TLS has failed repeatedly at every known address, so that a call need not wait for its deadline.
+    pub(crate) fn is_denied(&self) -> bool {
+        let is_known = |name: &Name| !name.addresses.is_empty() || name.error.is_some();
+        !self.peers.is_empty()
+            && self.peers.values().all(|peer| peer.denials >= DENIALS_MIN)
+            && self.names.values().all(is_known)
     }
 
     fn name_of(&self, address: SocketAddr) -> String {
@@ -186,7 +209,7 @@ impl Pool {
             return false;
         }
         debug!(address = %peer.address, "connected");
-        peer.failures = 0;
+        (peer.failures, peer.denials) = (0, 0);
         peer.last_status = CONNECTED.to_owned();
         peer.state = State::Up { link, task, outbox: Vec::new() };
         true
@@ -216,7 +239,7 @@ impl Pool {
     }
 
     /// Records a lost connection and schedules a reconnect. Returns the attempts that were still queued.
-    pub(crate) fn down(&mut self, target: Target, reason: String, now: Instant) -> Vec<AttemptId> {
+    pub(crate) fn down(&mut self, target: Target, Cause { reason, is_denial }: Cause, now: Instant) -> Vec<AttemptId> {
         let Some(peer) = self.peers.get_mut(&target) else { return Vec::new() };
         debug!(address = %peer.address, reason, "disconnected");
         let max_delay = if self.names.values().any(|name| name.configured && name.addresses.contains(&peer.address)) {
@@ -226,11 +249,13 @@ impl Pool {
         };
         let delay = RECONNECT_MIN.saturating_mul(1 << peer.failures.min(16)).min(max_delay);
         peer.failures += 1;
+        peer.denials = if is_denial { peer.denials.saturating_add(1) } else { 0 };
         peer.last_status = reason;
         let state = std::mem::replace(&mut peer.state, State::Down { retry_at: now + delay });
         for name in self.names.values_mut().filter(|name| name.error.is_none()) {
             name.lookup_at = name.lookup_at.min(now + LOOKUP_MISSING);
         }
+        self.denied_attempts += u64::from(self.is_denied());
         match state {
             State::Up { outbox, .. } => outbox.into_iter().map(|request| AttemptId(request.id)).collect(),
             State::Down { .. } | State::Connecting { .. } => Vec::new(),
@@ -274,7 +299,7 @@ impl Pool {
             let state = State::Down { retry_at: now };
             self.peers.insert(
                 target,
-                Peer { address: *address, state, failures: 0, last_status: "not tried yet".to_owned() },
+                Peer { address: *address, state, failures: 0, denials: 0, last_status: "not tried yet".to_owned() },
             );
         }
         // An address to which no name resolves any more stays in use until its connection fails.
@@ -322,8 +347,8 @@ impl Pool {
         for (target, peer) in &mut self.peers {
             if let State::Down { retry_at } = peer.state {
                 if retry_at <= now {
-                    let task =
-                        connection::start(*target, peer.address, self.service, self.is_signed, self.events.clone());
+                    let (tls, events) = (self.routes.tls().cloned(), self.events.clone());
+                    let task = connection::start(*target, peer.address, tls, self.service, self.is_signed, events);
                     peer.state = State::Connecting { task };
                 } else {
                     due_at(retry_at);

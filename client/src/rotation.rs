@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
+use lockstep_tls::Certificates;
 use lockstep_types::ServiceId;
 use tonic::transport::Channel;
 
@@ -22,6 +23,9 @@ pub(crate) struct Replicas {
     /// The connected replicas. The leader is first, if it is known.
     pub(crate) connected: Vec<Replica>,
     pub(crate) service: Option<ServiceId>,
+    pub(crate) tls: Option<Certificates>,
+    /// The number of connection attempts after which TLS had failed with every replica.
+    pub(crate) denied_attempts: u64,
     /// Each endpoint and its last response or error.
     pub(crate) tried: String,
 }
@@ -32,16 +36,29 @@ pub(crate) struct Rotation {
     used: BTreeSet<SocketAddr>,
     errors: BTreeMap<String, String>,
     pool_status: String,
+    denied_attempts: Option<u64>,
+    is_denied: bool,
 }
 
 impl Rotation {
     /// Returns the replica for the next attempt, or `None` if none is connected.
     pub(crate) fn next(&mut self, replicas: Replicas) -> Option<Replica> {
         self.pool_status = replicas.tried;
+        let before = self.denied_attempts.replace(replicas.denied_attempts);
+        self.is_denied = replicas.connected.is_empty() && before.is_some_and(|count| count < replicas.denied_attempts);
+        if self.is_denied {
+            // The pool's status names the cause, and earlier errors would hide it.
+            self.errors.clear();
+        }
         if replicas.connected.iter().all(|replica| self.used.contains(&replica.address)) {
             self.used.clear();
         }
         replicas.connected.into_iter().find(|replica| self.used.insert(replica.address))
+    }
+
+    /// Returns true if TLS failed with every replica between the last two calls of [`Self::next`].
+    pub(crate) fn is_denied(&self) -> bool {
+        self.is_denied
     }
 
     /// Records why an attempt failed.

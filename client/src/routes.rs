@@ -1,9 +1,11 @@
-//! Address overrides. Replicas report each other by names that resolve only inside their cluster. A client outside the
-//! cluster maps those names to local port-forwards.
+//! How a client reaches replicas: address overrides and TLS. Replicas report each other by names that resolve only
+//! inside their cluster. A client outside the cluster maps those names to local port-forwards.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
+
+use lockstep_tls::Certificates;
 
 /// The error for an address that exclusive routes do not cover.
 pub(crate) const NO_ROUTE: &str = "no route to this replica from here; run the command again";
@@ -11,11 +13,12 @@ pub(crate) const NO_ROUTE: &str = "no route to this replica from here; run the c
 /// A map from replica addresses to the socket addresses at which this client reaches them.
 ///
 /// Addresses without a route are resolved normally, unless the routes are [exclusive](Self::exclusive). The default is
-/// empty. Cloning is cheap.
+/// empty, and uses plaintext. Cloning is cheap.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Routes {
     destinations: Arc<BTreeMap<String, SocketAddr>>,
     exclusive: bool,
+    tls: Option<Certificates>,
 }
 
 /// The routing decision for one address, as returned by [`Routes::way`].
@@ -32,7 +35,7 @@ pub enum Way {
 impl Routes {
     /// Creates routes from pairs of a replica's reported `host:port` and the socket address to connect to.
     pub fn new(routes: impl IntoIterator<Item = (String, SocketAddr)>) -> Self {
-        Routes { destinations: Arc::new(routes.into_iter().collect()), exclusive: false }
+        Routes { destinations: Arc::new(routes.into_iter().collect()), exclusive: false, tls: None }
     }
 
     /// Forbids connections to addresses that have no route. Outside the cluster, an internal name may resolve to an
@@ -40,6 +43,19 @@ impl Routes {
     #[must_use]
     pub fn exclusive(self) -> Self {
         Routes { exclusive: true, ..self }
+    }
+
+    /// Makes every connection use mutual TLS with these certificates. No connection falls back to plaintext.
+    ///
+    /// Certificates from a directory are read again for each new connection, so a rotation needs no restart.
+    #[must_use]
+    pub fn with_tls(self, certificates: Certificates) -> Self {
+        Routes { tls: Some(certificates), ..self }
+    }
+
+    /// Returns the certificates, or `None` if connections use plaintext.
+    pub fn tls(&self) -> Option<&Certificates> {
+        self.tls.as_ref()
     }
 
     /// Returns the routing decision for `address`.

@@ -356,6 +356,7 @@ fn advise_through(program: &str, message: &str) -> String {
 /// # Errors
 /// Returns the command's error.
 pub async fn execute(mut command: Command) -> Result<(), CliError> {
+    attach_certificates(&mut command)?;
     credentials::attach(&mut command).await?;
     default_to_dev_token(&mut command).await;
     match command {
@@ -385,9 +386,20 @@ pub async fn execute(mut command: Command) -> Result<(), CliError> {
     }
 }
 
+/// Loads the certificates of a command that connects to a service. With them, it needs no admin token.
+fn attach_certificates(command: &mut Command) -> Result<(), CliError> {
+    let Some(service) = command.service_mut() else { return Ok(()) };
+    service.load_tls()?;
+    let uses_tls = service.routes.tls().is_some();
+    if let Some(token) = command.token_mut() {
+        token.is_unused = uses_tls;
+    }
+    Ok(())
+}
+
 /// Gives an admin command that has no token that of its service, if `lockstep dev` runs it from the current directory.
 async fn default_to_dev_token(command: &mut Command) {
-    if !command.token_mut().is_some_and(|token| token.is_unset()) {
+    if !command.token_mut().is_some_and(|token| token.is_unset() && !token.is_unused) {
         return;
     }
     let Some(service) = command.service_mut() else { return };

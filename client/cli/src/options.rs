@@ -7,6 +7,7 @@ use std::time::Duration;
 use clap::Args;
 use jiff::fmt::friendly::SpanParser;
 use lockstep_client::{AdminClient, AdminError, Client, ClientError, ClientOptions, Credentials, Routes, SignedAdmin};
+use lockstep_tls::Certificates;
 use lockstep_types::ServiceId;
 use regex::Regex;
 
@@ -50,7 +51,13 @@ pub struct ServiceOptions {
     #[arg(skip)]
     pub credentials: Option<Arc<Credentials>>,
 
-    /// Local routes to replicas that are not directly reachable. The kubectl plugin sets this field; it is not a flag.
+    /// Directory with the tls.crt, tls.key and ca.crt with which to connect over TLS. The certificate's role replaces
+    /// the admin token. Defaults to the admin's, if `lockstep dev` or the operator holds them.
+    #[arg(long = "tls", global = true, env = "LOCKSTEP_TLS", value_name = "DIR", value_parser = path)]
+    pub tls_dir: Option<PathBuf>,
+
+    /// Local routes to replicas that are not directly reachable, and the certificates once they are loaded. The kubectl
+    /// plugin sets this field; it is not a flag.
     #[arg(skip)]
     pub routes: Routes,
 }
@@ -71,6 +78,25 @@ impl ServiceOptions {
     /// Returns the credentials directory. An empty environment variable counts as unset.
     pub fn credentials_dir(&self) -> Option<&Path> {
         self.credentials_dir.as_deref().filter(|directory| !directory.as_os_str().is_empty())
+    }
+
+    /// Returns the certificate directory. An empty environment variable counts as unset.
+    pub fn tls_dir(&self) -> Option<&Path> {
+        self.tls_dir.as_deref().filter(|directory| !directory.as_os_str().is_empty())
+    }
+
+    /// Adds the certificates in the directory, if one is given, to the routes.
+    ///
+    /// # Errors
+    /// Fails if a file is missing or invalid, or the certificate is not valid now.
+    pub fn load_tls(&mut self) -> Result<(), CliError> {
+        let Some(directory) = self.tls_dir() else { return Ok(()) };
+        let certificates = Certificates::from_directory(directory).map_err(|error| {
+            let directory = directory.display();
+            CliError::Usage(format!("cannot use the certificate in {directory}: {error}; check --tls (LOCKSTEP_TLS)"))
+        })?;
+        self.routes = self.routes.clone().with_tls(certificates);
+        Ok(())
     }
 
     /// Creates a client for the service. It signs its requests if there are credentials.
@@ -118,6 +144,10 @@ pub struct TokenOptions {
     /// The admin token. Prefer the file or the environment variable, because other users can see command lines.
     #[arg(long, env = "LOCKSTEP_ADMIN_TOKEN", value_name = "TOKEN", hide_env_values = true)]
     pub admin_token: Option<String>,
+
+    /// True if the command connects with a certificate, so that it needs no token. It is not a flag.
+    #[arg(skip)]
+    pub(crate) is_unused: bool,
 }
 
 impl TokenOptions {
@@ -127,11 +157,14 @@ impl TokenOptions {
             && self.admin_token.as_ref().is_none_or(String::is_empty)
     }
 
-    /// Returns the admin token.
+    /// Returns the admin token. It is empty if the command connects with a certificate.
     ///
     /// # Errors
     /// Fails if no token or two tokens are given, or the file is unreadable or empty.
     pub fn token(&self) -> Result<String, CliError> {
+        if self.is_unused {
+            return Ok(String::new());
+        }
         // An empty environment variable counts as unset.
         let file = self.admin_token_file.as_ref().filter(|file| !file.as_os_str().is_empty());
         let token = match (file, self.admin_token.as_ref().filter(|token| !token.is_empty())) {
@@ -160,7 +193,7 @@ impl TokenOptions {
             ("", None) => Err(CliError::Usage(
                 "this command needs the service's admin token: pass --admin-token-file or set \
                  LOCKSTEP_ADMIN_TOKEN_FILE; `lockstep dev` stores it in .lockstep/NAME/admin-token, and the operator \
-                 in the Secret NAME-admin"
+                 in the Secret NAME-admin; an admin certificate in --tls replaces it"
                     .to_owned(),
             )),
             (token, _) => Ok(token.to_owned()),
@@ -246,6 +279,7 @@ mod tests {
             service_id: None,
             credentials_dir: None,
             credentials: None,
+            tls_dir: None,
             routes: Routes::default(),
         };
         assert_eq!(of(&["a:1", " b:2 ", ""]).endpoints(), ["a:1", "b:2"]);

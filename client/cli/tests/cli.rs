@@ -241,7 +241,7 @@ fn ambiguous_kv_arguments_are_usage_errors() {
         (&["get", "a", "--raw", "-o", "json"], "--raw cannot be combined"),
         (&["get", "--hex", "abc"], "\"abc\" is not hexadecimal"),
         (&["cas", "a", "--expect-value-file", "-"], "only one of the two values"),
-        (&["get", "a", "--endpoints", "https://127.0.0.1:1"], "replicas do not serve TLS"),
+        (&["get", "a", "--endpoints", "https://127.0.0.1:1"], "remove the scheme; a client uses TLS if"),
     ] {
         // If a mistake were accepted, the command must not reach a service at the default address.
         let mut command = Command::new(env!("CARGO_BIN_EXE_lockstep"));

@@ -131,6 +131,8 @@ pub enum Input {
         /// The time at which to stop waiting.
         deadline: Micros,
     },
+    /// No replica accepts the caller, so every waiting ticket completes as it would at its deadline.
+    Expire,
     /// Time has passed.
     Tick,
 }

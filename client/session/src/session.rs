@@ -183,6 +183,11 @@ impl Session {
                     self.closing = Closing::Until(deadline);
                 }
             }
+            Input::Expire => {
+                while let Some((_, ticket)) = self.deadlines.pop_first() {
+                    self.expire_ticket(ticket, &mut out);
+                }
+            }
             Input::Tick => {}
         }
         self.expire(now, &mut out);

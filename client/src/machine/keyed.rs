@@ -67,7 +67,7 @@ pub(super) async fn call(client: &Client, key: &str, body: Bytes) -> Result<Byte
                 },
             }
         }
-        if !retry.pause().await {
+        if rotation.is_denied() || !retry.pause().await {
             break;
         }
     }

@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use lockstep_tls::Certificates;
 use lockstep_types::{MachineEvent, ServiceId};
 use lockstep_wire::v1::admin_client::AdminClient;
 use lockstep_wire::v1::machine_client::MachineClient;
@@ -14,6 +15,7 @@ use tracing::debug;
 
 use super::Retry;
 use super::polling::Poller;
+use crate::client::whole_millis;
 use crate::connection::describe_status;
 use crate::rotation::{Replica, Rotation};
 use crate::{Client, endpoint};
@@ -165,10 +167,10 @@ impl Watch {
     async fn connect(&mut self, retry: &mut Retry) -> Result<(), WatchError> {
         loop {
             let replicas = self.client.replicas().await.ok_or(WatchError::Closed)?;
-            let service = replicas.service;
+            let (service, tls) = (replicas.service, replicas.tls.clone());
             if let Some(replica) = self.rotation.next(replicas) {
                 let timeout = START_TIMEOUT.min(retry.remaining());
-                match tokio::time::timeout(timeout, open(&replica, &self.options, service)).await {
+                match tokio::time::timeout(timeout, open(&replica, tls.as_ref(), &self.options, service)).await {
                     Ok(Ok((first, stream))) => {
                         self.receive(first);
                         self.stream = Some((replica, stream));
@@ -178,6 +180,10 @@ impl Watch {
                     Ok(Err(OpenError::Transient(reason))) => self.rotation.failed(&replica, reason),
                     Err(_) => self.rotation.failed(&replica, format!("no answer within {timeout:.1?}")),
                 }
+            }
+            if self.rotation.is_denied() {
+                let waited = whole_millis(self.client.timeout().saturating_sub(retry.remaining()));
+                return Err(WatchError::Unavailable { waited, tried: self.rotation.tried() });
             }
             if !retry.pause().await {
                 return Err(WatchError::Unavailable { waited: self.client.timeout(), tried: self.rotation.tried() });
@@ -200,11 +206,12 @@ async fn response(stream: &mut Streaming<v1::WatchResponse>) -> Result<v1::Watch
 /// Starts a stream and waits for its first response.
 async fn open(
     replica: &Replica,
+    tls: Option<&Certificates>,
     options: &WatchOptions,
     service: Option<ServiceId>,
 ) -> Result<(v1::WatchResponse, Streaming<v1::WatchResponse>), OpenError> {
     // A watch has its own connection. On a shared one, unread events would use up the flow-control window of the calls.
-    let channel = endpoint::endpoint(&replica.address.to_string()).map_err(OpenError::Transient)?.connect_lazy();
+    let channel = endpoint::channel(&replica.address.to_string(), tls).map_err(OpenError::Transient)?;
     let mut client = MachineClient::new(channel.clone()).max_decoding_message_size(limits::FRAME_BYTES_MAX);
     let request = v1::WatchRequest {
         after: options.after,

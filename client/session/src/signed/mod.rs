@@ -320,7 +320,7 @@ impl SignedSession {
                 let unsent = self.queued.extract_if(.., |queued| queued.target == target).map(|it| it.id).collect();
                 self.advance(now, Input::Disconnected { target, unsent });
             }
-            Input::Resolve { .. } | Input::Forget { .. } | Input::Close { .. } | Input::Tick => {
+            Input::Resolve { .. } | Input::Forget { .. } | Input::Close { .. } | Input::Expire | Input::Tick => {
                 self.advance(now, input)
             }
         }
