@@ -239,6 +239,7 @@ impl v1::admin_server::Admin for AdminService {
     async fn status(&self, _request: Request<v1::StatusRequest>) -> Result<Response<v1::StatusResponse>, Status> {
         let mut report = self.current_status().await;
         report.connections = Some(self.process.connections.status());
+        report.tls = self.process.tls.as_ref().map(|tls| tls.status());
         report.corruption = self.process.metrics.corruption();
         if self.process.args.is_byzantine() {
             report.byzantine.get_or_insert_default();

@@ -49,7 +49,7 @@ pub struct Args {
     #[arg(long, env = "LOCKSTEP_PEER_LISTEN", value_name = "ADDRESS", default_value_t = any(limits::PEER_PORT))]
     pub peer_listen: SocketAddr,
 
-    /// Address on which to serve Prometheus metrics, at /metrics
+    /// Address on which to serve Prometheus metrics, at /metrics, and gRPC health checks. It never uses TLS
     #[arg(long, env = "LOCKSTEP_METRICS_LISTEN", value_name = "ADDRESS", default_value_t = any(limits::METRICS_PORT))]
     pub metrics_listen: SocketAddr,
 
@@ -75,6 +75,20 @@ pub struct Args {
     /// The admin token. Prefer the file or the environment variable, because other users can see command lines
     #[arg(long, env = "LOCKSTEP_ADMIN_TOKEN", value_name = "TOKEN", hide_env_values = true)]
     pub admin_token: Option<String>,
+
+    /// Directory with this replica's tls.crt, tls.key and ca.crt, which enables mutual TLS. New files take effect
+    /// without a restart
+    #[arg(long, env = "LOCKSTEP_TLS_DIR", value_name = "DIR")]
+    pub tls_dir: Option<PathBuf>,
+
+    /// Whether clients must use TLS [default with --tls-dir: required]
+    #[arg(long, env = "LOCKSTEP_TLS_CLIENTS", value_name = "MODE", value_enum, ignore_case = true)]
+    pub tls_clients: Option<TlsMode>,
+
+    /// Whether peers must use TLS. Byzantine peers always use it, with their own keys [default with --tls-dir:
+    /// required]
+    #[arg(long, env = "LOCKSTEP_TLS_PEERS", value_name = "MODE", value_enum, ignore_case = true)]
+    pub tls_peers: Option<TlsMode>,
 
     /// Log level (error, warn, info, debug, trace or off), or a filter such as info,lockstep_replica=debug
     #[arg(long, env = "LOCKSTEP_LOG_LEVEL", value_name = "LEVEL", default_value = "info", value_parser = log_filter)]
@@ -158,6 +172,16 @@ pub enum LogFormat {
     Json,
 }
 
+/// Whether a port also accepts plaintext.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+#[non_exhaustive]
+pub enum TlsMode {
+    /// Accept TLS and plaintext.
+    Optional,
+    /// Refuse plaintext.
+    Required,
+}
+
 fn fault_model(name: String) -> FaultModel {
     if name.eq_ignore_ascii_case("byzantine") { FaultModel::Byzantine } else { FaultModel::Crash }
 }
@@ -179,6 +203,9 @@ impl Default for Args {
             advertise_peer: None,
             admin_token_file: None,
             admin_token: None,
+            tls_dir: None,
+            tls_clients: None,
+            tls_peers: None,
             log_level: "info".to_owned(),
             log_format: LogFormat::Text,
             heartbeat_ms: 50,
@@ -227,6 +254,9 @@ impl Args {
         if self.max_stream_requests < STREAM_REQUESTS_MIN {
             let reason = format!("must be at least {STREAM_REQUESTS_MIN}, the number of requests one client may send");
             return invalid("--max-stream-requests", reason);
+        }
+        if self.tls_dir.is_none() && self.tls_clients.or(self.tls_peers).is_some() {
+            return invalid("--tls-clients and --tls-peers", "need certificates; set --tls-dir".to_owned());
         }
         if let Err(reason) = log_filter(&self.log_level) {
             return invalid("--log-level", reason);

@@ -16,6 +16,8 @@ const PENDING_BYTES_MAX: usize = 64 << 20;
 const RESPONSE_BYTES_MAX: usize = 128 << 20;
 /// The memory of a connection outside these budgets: its buffers, and the allowance of its account.
 const CONNECTION_BYTES: usize = 64 << 10;
+/// The further memory of a connection with TLS: its keys, its certificates and four buffers of about one record each.
+const TLS_BYTES: usize = 64 << 10;
 
 /// The connections beyond the client limit, for admin calls and health checks.
 const SPARE_CONNECTIONS: usize = 64;
@@ -51,10 +53,11 @@ impl ClientLimits {
             [SPARE_CONNECTIONS, PEER_CONNECTIONS, METRICS_CONNECTIONS].map(scaled);
         // A quarter is for log segments, snapshot files, outgoing connections and the compiler's pipes.
         let files_left = (files - files / 4).saturating_sub(others.iter().sum());
+        let connection_bytes = CONNECTION_BYTES + if args.tls_dir.is_some() { TLS_BYTES } else { 0 };
         let limits = [
             (args.max_connections, ConnectionLimitSource::MaxConnections),
             (files_left, ConnectionLimitSource::OpenFiles),
-            (memory / 8 / CONNECTION_BYTES, ConnectionLimitSource::Memory),
+            (memory / 8 / connection_bytes, ConnectionLimitSource::Memory),
         ];
         let (connections, limit_source) = limits.into_iter().min_by_key(|(limit, _)| *limit).unwrap_or_default();
         ClientLimits {
@@ -97,6 +100,8 @@ mod tests {
         assert_eq!(limit(Some(256 << 20), 4096), (512, ConnectionLimitSource::Memory));
         assert_eq!(limit(None, 1024), (608, ConnectionLimitSource::OpenFiles));
         assert_eq!(limit(None, 256), (152, ConnectionLimitSource::OpenFiles));
+        let with_tls = Args { tls_dir: Some("tls".into()), ..Args::default() };
+        assert_eq!(ClientLimits::divide(&with_tls, Some(256 << 20), 4096).client_connections, 256);
     }
 
     #[test]

@@ -19,6 +19,7 @@
 //! - The *wal* thread writes and syncs the log. A helper, *wal-ahead*, preallocates the next segment.
 //! - The *snapshots* thread runs the engine's slow disk jobs.
 //! - The *resources* thread measures the memory limit and the volume.
+//! - The *certificates* thread reloads the certificate files and verifies open connections against them.
 //! - The *execution* thread runs a WebAssembly state machine. A child process compiles its code.
 //! - In the Byzantine model, the *verify* thread checks the signatures of clients, and a pool checks those of peers.
 //!
@@ -45,7 +46,7 @@
 //! | `admin` | Status, bootstrap, leadership transfer, membership changes, snapshots and code |
 //! | `health`, `metrics` | Kubernetes probes and Prometheus metrics |
 //! | `trace` | Debug logging of individual requests |
-//! | `listen`, `transport` | TCP listeners with connection limits, and TLS between peers |
+//! | `listen`, `transport` | TCP listeners with connection limits, TLS and the reloading of certificates |
 //! | `messages` | The framing and decompression of gRPC requests |
 //! | `client_limits`, `budget` | The clients' share of memory and file descriptors, and its accounting |
 //!
@@ -86,7 +87,7 @@ mod transport;
 
 use std::process::ExitCode;
 
-pub use args::{Args, LogFormat};
+pub use args::{Args, LogFormat, TlsMode};
 pub use clients::gateway::Gateway;
 pub use error::RunError;
 pub use lockstep_engine::Identity;

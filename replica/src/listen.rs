@@ -14,6 +14,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::Stream;
 use lockstep_proof::PublicKey;
+use lockstep_tls::Identity;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::yield_now;
@@ -25,7 +26,7 @@ pub(crate) use seats::{Seat, Seats};
 use crate::error::RunError;
 
 /// The time within which a new connection must send [`PREFACE_BYTES`] bytes.
-const PREFACE_TIMEOUT: Duration = Duration::from_secs(10);
+pub(crate) const PREFACE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The length of the HTTP/2 client preface. After the preface, keepalive pings detect dead connections.
 const PREFACE_BYTES: usize = 24;
 /// The longest time for which a write may block. HTTP/1 has no pings that would detect a client that stopped reading.
@@ -75,7 +76,7 @@ pub(crate) fn connections(listener: TcpListener, seats: Seats) -> impl Stream<It
 pub(crate) struct Connection {
     stream: TcpStream,
     caller: Caller,
-    /// The bytes that [`Self::is_http2`] has read ahead.
+    /// The bytes that [`Self::peek`] has read ahead.
     peeked: Bytes,
     /// The timeout for the preface and the number of its bytes still missing. `None` once it has arrived.
     preface: Option<(Pin<Box<Sleep>>, usize)>,
@@ -93,6 +94,8 @@ pub(crate) struct Caller {
     pub seat: Arc<Seat>,
     /// The key that the caller has proved to the [transport](crate::transport).
     pub key: Option<PublicKey>,
+    /// The identity in the caller's certificate. `None` if the caller presented none, as in plaintext.
+    pub identity: Option<Arc<Identity>>,
 }
 
 /// The bytes that a connection may still read. Its last read may exceed them. At zero, reads are pending without
@@ -117,21 +120,24 @@ impl Connection {
             tracing::debug!(%error, "failed to set TCP_NODELAY");
         }
         // A dual-stack socket reports an IPv4 caller in IPv6 notation.
-        let caller = Caller { address: SocketAddr::new(address.ip().to_canonical(), address.port()), seat, key: None };
+        let address = SocketAddr::new(address.ip().to_canonical(), address.port());
+        let caller = Caller { address, seat, key: None, identity: None };
         let preface = Some((Box::pin(sleep(PREFACE_TIMEOUT)), PREFACE_BYTES));
         Connection { stream, caller, peeked: Bytes::new(), preface, blocked: None, since_yield: 0, read_limit: None }
     }
 
-    pub fn seat(&self) -> Arc<Seat> {
-        Arc::clone(&self.caller.seat)
+    pub fn address(&self) -> SocketAddr {
+        self.caller.address
     }
 
-    /// Waits for the first bytes and returns whether they start the HTTP/2 preface. They can still be read.
-    pub async fn is_http2(&mut self) -> io::Result<bool> {
-        let mut start = [0; 4];
-        self.read_exact(&mut start).await?;
-        self.peeked = Bytes::copy_from_slice(&start);
-        Ok(&start == b"PRI ")
+    /// Waits for the first four bytes and returns them. They can still be read.
+    pub async fn peek(&mut self) -> io::Result<&[u8]> {
+        if self.peeked.is_empty() {
+            let mut start = [0; 4];
+            self.read_exact(&mut start).await?;
+            self.peeked = Bytes::copy_from_slice(&start);
+        }
+        Ok(&self.peeked)
     }
 
     /// Makes the caller responsible for yielding, and returns the limit with which it paces the reads.

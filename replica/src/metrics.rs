@@ -6,6 +6,7 @@ mod corruption;
 mod machine;
 mod names;
 mod serve;
+mod tls;
 mod usage;
 
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -23,6 +24,7 @@ use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use prometheus_client::registry::Registry;
 
 pub(crate) use serve::{QueuedBytes, routes};
+pub(crate) use tls::{TlsMetrics, unix_seconds};
 
 use byzantine::ByzantineMetrics;
 use corruption::LastFinding;
@@ -101,6 +103,7 @@ pub(crate) struct Metrics {
     pub client_streams: Gauge,
     pub machine: MachineMetrics,
     usage: UsageMetrics,
+    pub tls: TlsMetrics,
     pub byzantine: ByzantineMetrics,
 }
 
@@ -255,6 +258,7 @@ impl Metrics {
             client_streams: Gauge::default(),
             machine: MachineMetrics::new(seconds()),
             usage: UsageMetrics::default(),
+            tls: TlsMetrics::default(),
             byzantine: ByzantineMetrics::default(),
         };
         metrics.register();

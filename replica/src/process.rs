@@ -38,7 +38,7 @@ use crate::metrics::Metrics;
 use crate::peers::{Addresses, Peers};
 use crate::servers::Servers;
 use crate::signals::{Signals, exit_with_parent};
-use crate::transport::Transport;
+use crate::transport::{Tls, Transport};
 use crate::{listen, machine, shutdown};
 
 /// The interval at which a leadership transfer checks for connected peers.
@@ -53,6 +53,7 @@ pub(crate) struct Process {
     pub token: AdminToken,
     disk: Arc<FileDisk>,
     pub key: OwnKey,
+    pub tls: Option<Arc<Tls>>,
     /// The transport of peer connections.
     pub transport: Transport,
     /// The current identity. It is locked while the replica adopts a genesis or starts its engine.
@@ -116,6 +117,8 @@ pub(crate) async fn run(args: Args) -> Result<(), RunError> {
     let mut signals = Signals::new()?;
     let client_limits = ClientLimits::divide(&args, lockstep_wasm::memory_limit(), raise_file_limit());
     let token = AdminToken::of(&args)?;
+    let metrics = Arc::new(Metrics::new());
+    let tls = Tls::start(&args, &metrics.tls)?;
     let clients = listen::bind("clients", args.client_listen, "--client-listen").await?;
     let core_runtime = core::runtime().map_err(system("start a thread"))?;
     // A socket is tied to the runtime that opened it, so the core thread must open the peer port.
@@ -137,7 +140,6 @@ pub(crate) async fn run(args: Args) -> Result<(), RunError> {
     );
     let (fatal, mut failures) = mpsc::channel(1);
     let (retiring, mut retirements) = mpsc::unbounded_channel();
-    let metrics = Arc::new(Metrics::new());
     let process = Arc::new(Process {
         clock: Clock::start(),
         connections: ConnectionLimit::new(&client_limits, metrics.client_connections_refused.clone()),
@@ -145,7 +147,8 @@ pub(crate) async fn run(args: Args) -> Result<(), RunError> {
         client_address: args.client_address(bound),
         token,
         disk,
-        transport: key.get().map_or(Transport::Plain, |key| Transport::with_key(key)),
+        transport: Transport::new(key.get().map(Arc::as_ref), tls.clone()),
+        tls,
         key,
         identity: Mutex::new(startup_identity.clone()),
         startup_identity,

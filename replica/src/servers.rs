@@ -8,13 +8,14 @@ use std::time::Duration;
 use lockstep_wire::limits;
 use lockstep_wire::v1::peer_server::PeerServer;
 use tokio::net::TcpListener;
-use tokio::runtime::Handle;
 use tokio::time::timeout;
 use tonic::body::Body;
 use tonic::codegen::{BoxFuture, Service, http};
 use tonic::service::Routes;
 use tonic::transport::Server;
+use tonic_health::pb::health_server::HealthServer;
 
+use crate::health::HealthService;
 use crate::listen::{self, Seats};
 use crate::peers::{HelloLimit, PeerService, dial_all};
 use crate::process::{Process, Stage, blocking};
@@ -59,7 +60,7 @@ impl Servers {
         });
         Servers {
             clients: tokio::spawn(client_port::serve(Arc::clone(process), clients)),
-            peers: process.core_runtime.spawn(serve_peers(Arc::clone(process), peers, Handle::current())),
+            peers: process.core_runtime.spawn(serve_peers(Arc::clone(process), peers)),
         }
     }
 
@@ -81,10 +82,10 @@ impl Servers {
     }
 }
 
-async fn serve_peers(process: Arc<Process>, listener: TcpListener, main_runtime: Handle) {
+async fn serve_peers(process: Arc<Process>, listener: TcpListener) {
     let seats = Seats::new(process.client_limits.peer_connections, process.metrics.peer_refused.clone());
     let refused = process.metrics.peer_refused.clone();
-    let connections = process.transport.incoming(listen::connections(listener, seats), main_runtime, refused);
+    let connections = process.transport.incoming(listen::connections(listener, seats), refused);
     let peer = PeerServer::new(PeerService { process: Arc::clone(&process) })
         .max_decoding_message_size(limits::FRAME_BYTES_MAX)
         .max_encoding_message_size(limits::FRAME_BYTES_MAX);
@@ -122,7 +123,10 @@ impl Service<http::Request<Body>> for PeerPort {
 async fn serve_metrics(process: Arc<Process>, listener: TcpListener) {
     let seats =
         Seats::new(process.client_limits.metrics_connections, process.metrics.client_connections_refused.clone());
-    let routes = Routes::from(metrics::routes(Arc::clone(&process)));
+    // The kubelet cannot present a client certificate, so its probes come to this port.
+    let health = HealthServer::new(HealthService::start(Arc::clone(&process)))
+        .max_decoding_message_size(client_port::PROBE_BYTES_MAX);
+    let routes = Routes::from(metrics::routes(Arc::clone(&process))).add_service(health);
     let served = Server::builder()
         .accept_http1(true)
         .max_concurrent_streams(CALLS_MAX)

@@ -41,7 +41,7 @@ pub(super) async fn activate(
     if deployment.stored(id).is_none() {
         return Ok(not_stored(id));
     }
-    if let Err(obstacle) = prepare(running, id, limits).await {
+    if let Err(obstacle) = prepare(process, running, id, limits).await {
         return Ok(obstacle);
     }
 
@@ -78,7 +78,12 @@ fn checked_limits(limits: v1::CodeLimits) -> Result<CodeLimits, Status> {
 }
 
 /// Makes the members compile the code, and waits for a short time until it may be activated.
-async fn prepare(running: &Running, id: CodeId, limits: CodeLimits) -> Result<(), v1::ActivateCodeResponse> {
+async fn prepare(
+    process: &Process,
+    running: &Running,
+    id: CodeId,
+    limits: CodeLimits,
+) -> Result<(), v1::ActivateCodeResponse> {
     let (peers, deadline) = (&running.peers, Instant::now() + COMPILE_WAIT);
     loop {
         let config = peers.config();
@@ -89,12 +94,12 @@ async fn prepare(running: &Running, id: CodeId, limits: CodeLimits) -> Result<()
                 voters.push(async move {
                     match is_me {
                         true => (slot, prepare_here(running, id, limits)),
-                        false => (slot, ask_to_prepare(peers, member, id, limits).await),
+                        false => (slot, ask_to_prepare(&process.transport, peers, member, id, limits).await),
                     }
                 });
             } else if !is_me {
-                let peers = Arc::clone(peers);
-                tokio::spawn(async move { ask_to_prepare(&peers, member, id, limits).await });
+                let (transport, peers) = (process.transport.clone(), Arc::clone(peers));
+                tokio::spawn(async move { ask_to_prepare(&transport, &peers, member, id, limits).await });
             }
         }
         let voters = join_all(voters).await;

@@ -11,23 +11,27 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
+use futures::FutureExt;
 use h2::server::{Builder, SendResponse};
 use h2::{Ping, PingPong, Reason, RecvStream};
 use tokio::task::yield_now;
-use tokio::time::{MissedTickBehavior, interval};
+use tokio::time::{MissedTickBehavior, interval, timeout};
 use tonic::Status;
 use tonic::body::Body;
 use tonic::codegen::http::{Request, Response};
+use tonic::transport::server::Connected;
 
 use super::inbox::{Filler, Inbox};
+use super::interrupt;
 use super::respond::{Call, Chunk, respond};
 use super::router::{Router, Target};
 use crate::budget::{Account, Charge, Exhausted};
 use crate::clients::{HttpApi, not_executed};
-use crate::listen::{Connection, ReadLimit, Seat};
+use crate::listen::{Connection, PREFACE_TIMEOUT, ReadLimit, Seat};
 use crate::process::{Process, Stage};
+use crate::transport::{Lease, LeaseState, Secured};
 
-/// The bytes that one step reads.
+/// The bytes that one step reads. With TLS, it may also process the rest of a record and one read buffer.
 const STEP_BYTES: usize = 16 << 10;
 /// The steps after which a connection yields to the others.
 const STEPS: usize = 4;
@@ -50,16 +54,25 @@ const TABLE_BYTES_PER_FRAME: usize = 256;
 const TABLE_BYTES_FREE: usize = 16 << 10;
 
 /// Serves a connection until it closes.
-pub(super) async fn serve(router: Arc<Router>, mut connection: Connection, account: Account) -> Result<(), h2::Error> {
+pub(super) async fn serve(
+    router: Arc<Router>,
+    mut connection: Secured<Connection>,
+    account: Account,
+) -> Result<(), h2::Error> {
     let process = Arc::clone(&router.process);
-    let (seat, read_limit) = (connection.seat(), connection.limit_reads(STEP_BYTES));
-    let mut h2 = settings(&process).handshake(connection).await?;
+    let (seat, lease) = (connection.connect_info().seat, connection.lease().cloned());
+    // Nothing resets the limit during the handshake, and the preface may arrive in a TLS record of the largest size.
+    let read_limit = connection.limit_reads(2 * STEP_BYTES);
+    let handshake = timeout(PREFACE_TIMEOUT, settings(&process).handshake(connection));
+    let mut h2 = handshake.await.map_err(|_| Reason::SETTINGS_TIMEOUT)??;
+    let mut draining = pin!(first(process.reached(Stage::Draining), lease.as_ref(), LeaseState::Closing));
+    let mut stopped = pin!(first(process.stopped(), lease.as_ref(), LeaseState::Closed));
     let pings = h2.ping_pong();
     let tables = account.empty_charge();
     let (fillers, open_calls) = Default::default();
-    let mut server = Server { h2, router, seat, read_limit, account, tables, fillers, open_calls, pings, silence: 0 };
+    let mut server =
+        Server { h2, router, seat, lease, read_limit, account, tables, fillers, open_calls, pings, silence: 0 };
 
-    let (mut draining, mut stopped) = (pin!(process.reached(Stage::Draining)), pin!(process.stopped()));
     let (mut is_draining, mut ticks) = (false, interval(PING_INTERVAL));
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     ticks.reset();
@@ -83,6 +96,22 @@ pub(super) async fn serve(router: Arc<Router>, mut connection: Connection, accou
     poll_fn(|cx| server.h2.poll_closed(cx)).await
 }
 
+/// Returns a future that completes when shutdown reaches a stage, or when the lease reaches `state`.
+fn first<F: Future<Output = ()>>(
+    stage: F,
+    lease: Option<&Lease>,
+    state: LeaseState,
+) -> impl Future<Output = ()> + use<F> {
+    let lease = Lease::reached(lease, state);
+    async {
+        tokio::select! {
+            biased;
+            () = stage => {}
+            () = lease => {}
+        }
+    }
+}
+
 fn settings(process: &Process) -> Builder {
     // A stream under backpressure fills its window, so the window must be a small part of the budget.
     let window = u32::try_from(process.client_limits.request_bytes / 32).expect("the budget has an upper bound");
@@ -99,9 +128,10 @@ fn settings(process: &Process) -> Builder {
 }
 
 struct Server {
-    h2: h2::server::Connection<Connection, Chunk>,
+    h2: h2::server::Connection<Secured<Connection>, Chunk>,
     router: Arc<Router>,
     seat: Arc<Seat>,
+    lease: Option<Lease>,
     read_limit: ReadLimit,
     account: Account,
     /// The charge for h2's tables.
@@ -167,11 +197,13 @@ impl Server {
         if filler.fill(&mut frames) {
             self.fillers.push(filler);
         }
-        let request = Request::from_parts(head, Body::new(inbox));
+        let lease = self.lease.clone();
+        let request = interrupt::request(target, Request::from_parts(head, Body::new(inbox)), lease.as_ref());
         let (router, account) = (Arc::clone(&self.router), self.account.clone());
         let call = Call::new(charge, Arc::clone(&self.open_calls));
         tokio::spawn(async move {
-            let response = pin!(router.call(target, request, &account));
+            let interruptible = |response| interrupt::response(target, response, lease.as_ref());
+            let response = pin!(router.call(target, request, &account).map(interruptible));
             if let Err(error) = respond(response, sender, call, &router.process).await {
                 tracing::debug!(%error, "failed to send a response");
             }

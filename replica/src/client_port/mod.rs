@@ -5,11 +5,13 @@
 //! | [`limit`] | The limit on connections |
 //! | [`http2`] | One HTTP/2 connection: its calls, pings and shutdown |
 //! | [`inbox`] | The unread part of a request body |
+//! | [`interrupt`] | Ending streams when the client's certificate is not valid any more |
 //! | [`respond`] | Sending a response, and ending calls whose client does not read |
 //! | [`router`] | The services, and the choice between them |
 
 mod http2;
 mod inbox;
+mod interrupt;
 mod limit;
 mod respond;
 mod router;
@@ -22,19 +24,23 @@ use http_body_util::BodyExt;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
+use lockstep_tls::Port;
 use prometheus_client::metrics::counter::Counter;
 use tokio::net::TcpListener;
 use tokio::task::JoinSet;
+use tokio::time::timeout;
 use tonic::body::Body;
 use tonic::codegen::http::{HeaderValue, Request, header};
+use tonic::transport::server::Connected;
 
 pub(crate) use limit::ConnectionLimit;
-pub(crate) use router::{Target, reflection};
+pub(crate) use router::{PROBE_BYTES_MAX, Target, reflection};
 
 use crate::budget::Account;
-use crate::clients::HttpApi;
-use crate::listen::{self, Connection, Seats};
+use crate::clients::{HttpApi, OpenStream};
+use crate::listen::{self, Caller, Connection, PREFACE_TIMEOUT, Seats};
 use crate::process::{Process, Stage};
+use crate::transport::{Lease, LeaseState, Secured};
 use router::Router;
 
 /// The size limit of the headers of an HTTP/1 request, which is also that of the connection's buffers.
@@ -65,25 +71,40 @@ pub(crate) async fn serve(process: Arc<Process>, listener: TcpListener) {
     while connections.join_next().await.is_some() {}
 }
 
-async fn serve_connection(router: Arc<Router>, mut connection: Connection) {
-    let account = Account::new(&router.process.request_budget);
-    // The boxes keep a connection from paying for the state of both protocols.
-    let result = match connection.is_http2().await {
-        Ok(true) => Box::pin(http2::serve(router, connection, account)).await.map_err(|error| error.to_string()),
-        Ok(false) => Box::pin(serve_http1(&router, connection, account)).await.map_err(|error| error.to_string()),
-        Err(error) => Err(error.to_string()),
-    };
-    if let Err(error) = result {
+async fn serve_connection(router: Arc<Router>, connection: Connection) {
+    if let Err(error) = secure_and_serve(router, connection).await {
         tracing::debug!(%error, "client connection failed");
     }
 }
 
+async fn secure_and_serve(router: Arc<Router>, connection: Connection) -> Result<(), tower::BoxError> {
+    // The boxes keep a connection from paying for the state of the handshake and of both protocols.
+    let mut connection = match &router.process.tls {
+        Some(tls) => Box::pin(tls.accept(Port::Clients, connection)).await?,
+        None => Secured::Plain(connection),
+    };
+    let is_http2 = timeout(PREFACE_TIMEOUT, connection.is_http2()).await??;
+    let Caller { address, identity, .. } = connection.connect_info();
+    if let Some(identity) = &identity {
+        tracing::debug!(%address, %identity, "accepted a client certificate");
+    }
+    let _plaintext = identity.is_none().then(|| OpenStream::new(&router.process.metrics.tls.plaintext_clients));
+    let account = Account::new(&router.process.request_budget);
+    if is_http2 {
+        Ok(Box::pin(http2::serve(router, connection, account)).await?)
+    } else {
+        Ok(Box::pin(serve_http1(&router, connection, account)).await?)
+    }
+}
+
 /// Serves the HTTP API. HTTP/1 never reaches a gRPC service, because a web page could then post to it.
-async fn serve_http1(router: &Router, connection: Connection, account: Account) -> hyper::Result<()> {
-    let (process, seat, account) = (&router.process, &connection.seat(), &account);
+async fn serve_http1(router: &Router, connection: Secured<Connection>, account: Account) -> hyper::Result<()> {
+    let (caller, lease) = (connection.connect_info(), connection.lease().cloned());
+    let (process, seat, account, lease) = (&router.process, &caller.seat, &account, lease.as_ref());
     let service = service_fn(|request: Request<hyper::body::Incoming>| async move {
-        let response = if Target::of(&request).is_for_operators() || process.connections.promote(seat) {
-            router.http.serve(request.map(Body::new), account).await
+        let target = Target::of(&request);
+        let response = if target.is_for_operators() || process.connections.promote(seat) {
+            interrupt::response(target, router.http.serve(request.map(Body::new), account).await, lease)
         } else {
             let mut response = HttpApi::overloaded(process.connections.refusal());
             response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
@@ -100,6 +121,10 @@ async fn serve_http1(router: &Router, connection: Connection, account: Account) 
     tokio::select! {
         result = connection.as_mut() => return result,
         () = process.reached(Stage::Draining) => connection.as_mut().graceful_shutdown(),
+        () = Lease::reached(lease, LeaseState::Closing) => connection.as_mut().graceful_shutdown(),
     }
-    connection.await
+    tokio::select! {
+        result = connection => result,
+        () = Lease::reached(lease, LeaseState::Closed) => Ok(()),
+    }
 }

@@ -32,7 +32,7 @@ use crate::process::Process;
 
 /// The size limit of a health or reflection request, which holds only a name. Reflection echoes each request and keeps
 /// a buffer as large as the largest one.
-const PROBE_BYTES_MAX: usize = 1 << 10;
+pub(crate) const PROBE_BYTES_MAX: usize = 1 << 10;
 /// The size of the fields around a signed frame, rounded up.
 const SUBMIT_FIELDS_BYTES: usize = 1 << 10;
 

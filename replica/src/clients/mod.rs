@@ -43,6 +43,7 @@ pub(crate) use call_timeout::CallTimeout;
 pub(crate) use http_api::HttpApi;
 pub(crate) use key_value::KeyValueService;
 pub(crate) use machine::MachineService;
+pub(crate) use stream::OpenStream;
 pub(crate) use unary::{not_executed, status};
 
 use self::failures::AcceptsFailures;

@@ -58,7 +58,7 @@ pub(super) fn serve(
 }
 
 /// Counts a stream in a gauge until it is dropped.
-pub(super) struct OpenStream(Gauge);
+pub(crate) struct OpenStream(Gauge);
 
 impl OpenStream {
     pub fn new(gauge: &Gauge) -> Self {

@@ -8,7 +8,6 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use lockstep_proof::PublicKey;
 use lockstep_types::Slot;
 use lockstep_wire::{limits, v1};
 use tokio::sync::mpsc;
@@ -23,7 +22,7 @@ use crate::peers::hello_limit::HELLO_BYTES_MAX;
 use crate::peers::outbox::Drain;
 use crate::peers::{HelloError, Peers, Remote, convert, epochs, hints};
 use crate::process::Process;
-use crate::transport::Transport;
+use crate::transport::{Lease, LeaseState, Link, Transport};
 
 /// The initial delay between connection attempts.
 const BACKOFF_MIN: Duration = Duration::from_millis(50);
@@ -43,6 +42,10 @@ const HINT_LIFETIME: Duration = Duration::from_secs(35);
 const PING_INTERVAL: Duration = Duration::from_secs(1);
 /// The timeout of keepalive pings.
 const PING_TIMEOUT: Duration = Duration::from_secs(2);
+/// The pause after a failed attempt to replace a stream whose certificates are outdated.
+const RENEW_PAUSE: Duration = Duration::from_millis(500);
+/// The time for which a new stream waits until the peer has read the one that it replaces.
+const SWITCH_TIMEOUT: Duration = Duration::from_secs(2);
 /// The length at which a peer's error message is truncated.
 const ERROR_CHARS_MAX: usize = 1024;
 
@@ -206,18 +209,49 @@ async fn maintain(process: &Process, peers: &Peers, address: &str, mut source: S
     }
 }
 
-/// Opens one stream and sends messages on it until it ends.
+/// Opens a stream and sends messages until it ends.
+///
+/// A stream with outdated certificates is replaced before it is closed. The peer thus sees no disconnect, which would
+/// start an election, and no message is lost.
 async fn stream(process: &Process, peers: &Peers, address: &str) -> StreamEnd {
-    match open(process, peers, address).await {
-        Ok(Opened { remote: Remote::Myself, .. }) => StreamEnd::Myself,
-        Ok(Opened { remote: Remote::Member(peer @ PeerProcess { slot, report, .. }), frames, hellos }) => {
-            let outbox = peers.outbox(slot);
-            let Some(drain) = outbox.connect(report.boot) else { return StreamEnd::Duplicate(slot) };
-            tracing::info!(peer = %slot, %address, "peer stream established");
-            peers.record_reached(slot, address);
-            StreamEnd::Lost(pump(&drain, frames, hellos, || peers.check_peer(&peer)).await)
+    let mut opened = match open(process, peers, address).await {
+        Ok(opened) => opened,
+        Err(status) => return StreamEnd::Failed(status),
+    };
+    let Remote::Member(peer @ PeerProcess { slot, report, .. }) = opened.remote else { return StreamEnd::Myself };
+    let outbox = peers.outbox(slot);
+    let Some(drain) = outbox.connect(report.boot) else { return StreamEnd::Duplicate(slot) };
+    tracing::info!(peer = %slot, %address, "peer stream established");
+    peers.record_reached(slot, address);
+    loop {
+        let renewed = async {
+            Lease::reached(opened.lease.as_ref(), LeaseState::Outdated).await;
+            reopen(process, peers, address, peer).await
+        };
+        let next = tokio::select! {
+            status = pump(&drain, &opened.frames, &mut opened.hellos, || peers.check_peer(&peer)) => {
+                return StreamEnd::Lost(status);
+            }
+            next = renewed => next,
+        };
+        let Opened { frames, mut hellos, .. } = std::mem::replace(&mut opened, next);
+        // The peer ends the old stream after its last frame. Waiting for that keeps the messages in order.
+        drop(frames);
+        let _ = timeout(SWITCH_TIMEOUT, hellos.message()).await;
+        tracing::info!(peer = %slot, %address, "peer stream moved to the current certificates");
+    }
+}
+
+/// Opens a second stream to a peer process. It retries, because the peer may not have its new certificates yet.
+async fn reopen(process: &Process, peers: &Peers, address: &str, peer: PeerProcess) -> Opened {
+    loop {
+        match open(process, peers, address).await {
+            Ok(opened) if opened.remote == Remote::Member(peer) => return opened,
+            // Another process has the address now, so the first stream is about to break.
+            Ok(_) => {}
+            Err(status) => tracing::debug!(%address, error = %describe(&status), "failed to replace a peer stream"),
         }
-        Err(status) => StreamEnd::Failed(status),
+        sleep(RENEW_PAUSE).await;
     }
 }
 
@@ -229,13 +263,14 @@ struct Opened {
     remote: Remote,
     frames: Frames,
     hellos: Hellos,
+    lease: Option<Lease>,
 }
 
-/// Opens a connection to a peer port. Returns the client and the key that the peer has proved.
+/// Opens a connection to a peer port. Returns the client and what the peer has proved.
 pub(super) async fn connect(
     transport: &Transport,
     address: &str,
-) -> Result<(v1::peer_client::PeerClient<Channel>, Option<PublicKey>), Status> {
+) -> Result<(v1::peer_client::PeerClient<Channel>, Link), Status> {
     let endpoint = Endpoint::from_shared(format!("http://{address}"))
         .map_err(|error| Status::invalid_argument(format!("invalid address {address}: {error}")))?
         .connect_timeout(CONNECT_TIMEOUT)
@@ -246,16 +281,16 @@ pub(super) async fn connect(
         .initial_stream_window_size(limits::STREAM_WINDOW_BYTES)
         .initial_connection_window_size(limits::CONNECTION_WINDOW_BYTES);
     // Each attempt resolves the name again, because a rescheduled pod has a new address.
-    let (channel, key) = transport.connect(endpoint).await?;
+    let (channel, link) = transport.connect(endpoint).await?;
     let client = v1::peer_client::PeerClient::new(channel)
         .max_decoding_message_size(HELLO_BYTES_MAX as usize)
         .max_encoding_message_size(limits::FRAME_BYTES_MAX);
-    Ok((client, key))
+    Ok((client, link))
 }
 
 async fn open(process: &Process, peers: &Peers, address: &str) -> Result<Opened, Status> {
     let running = process.running().ok_or_else(|| Status::unavailable("this replica is starting"))?;
-    let (mut client, key) = connect(&process.transport, address).await?;
+    let (mut client, Link { key, lease }) = connect(&process.transport, address).await?;
     epochs::sync(running, &mut client).await?;
     let (frames, stream) = mpsc::channel(1);
     let direct_address = hints::direct_address(&process.args, address).map(|own| own.to_string()).unwrap_or_default();
@@ -281,19 +316,20 @@ async fn open(process: &Process, peers: &Peers, address: &str) -> Result<Opened,
         Err(error @ HelloError::RolledBack { .. }) => return Err(Status::failed_precondition(error.to_string())),
         admitted => admitted?,
     };
-    Ok(Opened { remote, frames, hellos })
+    Ok(Opened { remote, frames, hellos, lease })
 }
 
-/// Moves messages from the outbox to the stream until the stream ends or `check` fails. Returns the reason.
+/// Moves messages from the outbox to the stream until the stream ends or `check` fails. Returns the reason. This
+/// function is cancel safe.
 async fn pump(
     drain: &Drain<'_>,
-    frames: Frames,
-    mut hellos: Hellos,
+    frames: &Frames,
+    hellos: &mut Hellos,
     check: impl Fn() -> Result<(), HelloError>,
 ) -> Status {
     loop {
-        let messages = tokio::select! {
-            messages = drain.next() => messages,
+        let (room, messages) = tokio::select! {
+            next = async { (frames.reserve().await, drain.next().await) } => next,
             ended = hellos.message() => return match ended {
                 Err(status) => status,
                 Ok(_) => Status::unavailable("the peer closed the stream"),
@@ -303,17 +339,8 @@ async fn pump(
         if let Err(error) = check() {
             return error.into();
         }
-        let messages = messages.into_iter().map(convert::encode).collect();
-        let sent = tokio::select! {
-            sent = frames.send(v1::PeerFrame { hello: None, messages }) => sent.is_ok(),
-            ended = hellos.message() => return match ended {
-                Err(status) => status,
-                Ok(_) => Status::unavailable("the peer closed the stream"),
-            },
-        };
-        if !sent {
-            return Status::unavailable("the connection was closed");
-        }
+        let Ok(room) = room else { return Status::unavailable("the connection was closed") };
+        room.send(v1::PeerFrame { hello: None, messages: messages.into_iter().map(convert::encode).collect() });
     }
 }
 

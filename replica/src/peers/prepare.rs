@@ -44,6 +44,7 @@ pub(crate) fn prepare_here(running: &Running, id: CodeId, limits: CodeLimits) ->
 
 /// Makes another member compile stored code, and returns its progress. Only the crash model does this.
 pub(crate) async fn ask_to_prepare(
+    transport: &Transport,
     peers: &Peers,
     (slot, replica): (Slot, ReplicaId),
     id: CodeId,
@@ -55,7 +56,7 @@ pub(crate) async fn ask_to_prepare(
         sha256: code_id_bytes(id),
         limits: Some(limits.into()),
     };
-    let call = async { dial::connect(&Transport::Plain, &address).await?.0.prepare_code(request).await };
+    let call = async { dial::connect(transport, &address).await?.0.prepare_code(request).await };
     let response = match timeout(ANSWER_TIMEOUT, call).await.unwrap_or(Err(Status::deadline_exceeded("timed out"))) {
         Ok(response) => response.into_inner(),
         Err(status) => {

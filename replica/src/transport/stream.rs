@@ -2,24 +2,73 @@
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use lockstep_proof::PublicKey;
-use tokio::io::{AsyncRead, AsyncWrite, BufReader, ReadBuf};
+use lockstep_tls::Identity;
+use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncWrite, BufReader, ReadBuf};
 use tokio_rustls::TlsStream;
+
+use super::lease::{Lease, LeaseState};
+use crate::listen::{Connection, ReadLimit};
 
 /// A connection whose handshake, if it has one, is complete.
 pub(crate) enum Secured<S> {
     Plain(S),
-    Tls(Box<TlsStream<BufReader<S>>>, PublicKey),
+    Tls(Box<TlsStream<BufReader<S>>>, Proof),
+}
+
+/// What the other end has proved in a TLS handshake.
+pub(crate) enum Proof {
+    Key(PublicKey),
+    Certificate(Arc<Identity>, Lease),
 }
 
 impl<S> Secured<S> {
     /// Returns the key that the other end has proved.
     pub fn key(&self) -> Option<PublicKey> {
         match self {
-            Secured::Plain(_) => None,
-            Secured::Tls(_, key) => Some(*key),
+            Secured::Tls(_, Proof::Key(key)) => Some(*key),
+            _ => None,
+        }
+    }
+
+    /// Returns the identity in the other end's certificate.
+    pub fn identity(&self) -> Option<&Arc<Identity>> {
+        match self {
+            Secured::Tls(_, Proof::Certificate(identity, _)) => Some(identity),
+            _ => None,
+        }
+    }
+
+    /// Returns the lease of the other end's certificate.
+    pub fn lease(&self) -> Option<&Lease> {
+        match self {
+            Secured::Tls(_, Proof::Certificate(_, lease)) => Some(lease),
+            _ => None,
+        }
+    }
+}
+
+impl Secured<Connection> {
+    /// Waits for the first bytes and returns whether they start the HTTP/2 preface. They can still be read.
+    pub async fn is_http2(&mut self) -> io::Result<bool> {
+        const START: &[u8] = b"PRI ";
+        match self {
+            Secured::Plain(connection) => Ok(connection.peek().await?.starts_with(START)),
+            Secured::Tls(stream, _) => match stream.get_ref().1.alpn_protocol() {
+                Some(protocol) => Ok(protocol == b"h2"),
+                None => Ok(stream.fill_buf().await?.starts_with(START)),
+            },
+        }
+    }
+
+    /// See [`Connection::limit_reads`]. With TLS, the limit counts encrypted bytes.
+    pub fn limit_reads(&mut self, bytes: usize) -> ReadLimit {
+        match self {
+            Secured::Plain(connection) => connection.limit_reads(bytes),
+            Secured::Tls(stream, _) => stream.get_mut().0.get_mut().limit_reads(bytes),
         }
     }
 }
@@ -46,6 +95,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for Secured<S> {
     fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         match self.get_mut() {
             Secured::Plain(socket) => Pin::new(socket).poll_read(cx, buf),
+            Secured::Tls(_, Proof::Certificate(_, lease)) if lease.state() == LeaseState::Closed => {
+                let message = "the other end's certificate is not valid any more";
+                Poll::Ready(Err(io::Error::new(io::ErrorKind::PermissionDenied, message)))
+            }
             Secured::Tls(stream, _) => Pin::new(stream).poll_read(cx, buf),
         }
     }

@@ -7,6 +7,8 @@
 //! | [`grpc`] | What gRPC clients expect: reflection, health by name, gzip, cancellation and backpressure |
 //! | [`connections`] | The limits on connections and open files |
 //! | [`client_memory`] | The memory that all clients together can hold |
+//! | [`tls`] | TLS on the client and peer ports, its modes, and bad certificates |
+//! | [`tls_rotation`] | New certificates, a new CA and the move to TLS, under write load |
 //! | [`addresses`] | Replicas that move to new IP addresses |
 //! | [`members`] | Adding, replacing and removing members under write load |
 //! | [`peers`] | Admission of peer streams and handling of bad peer messages |
@@ -29,13 +31,14 @@
 //! | [`corrupt_snapshots`] | Corrupt snapshots after log compaction |
 //! | [`format_v2`] | The frozen data directory of a WebAssembly service |
 //!
-//! [`service`], [`probe`], [`signing`], [`http2`] and [`bystander`] are helpers.
+//! [`service`], [`probe`], [`signing`], [`certificates`], [`http2`] and [`bystander`] are helpers.
 
 mod addresses;
 mod admin;
 mod attacks;
 mod bystander;
 mod byzantine;
+mod certificates;
 mod client_memory;
 mod code;
 mod connections;
@@ -62,3 +65,5 @@ mod signing;
 mod snapshots;
 mod startup;
 mod threads;
+mod tls;
+mod tls_rotation;

@@ -6,9 +6,12 @@ use std::future::Future;
 use std::net::Ipv4Addr;
 use std::path::PathBuf;
 use std::process::{Child, Command, ExitStatus, Stdio};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
+use hyper_util::rt::TokioIo;
+use lockstep_tls::Certificates;
 use lockstep_types::{FaultModel, Genesis, NotReadyCode, ReplicaId, ServiceId};
 use lockstep_wire::v1::admin_client::AdminClient;
 use lockstep_wire::v1::client_client::ClientClient;
@@ -17,8 +20,12 @@ use lockstep_wire::v1::machine_client::MachineClient;
 use lockstep_wire::v1::{self, GenesisRequest, StatusRequest};
 use lockstep_wire::{ReplicaStatus, Role, StatusReport, limits};
 use rustix::process::Signal;
+use rustls::ClientConfig;
 use tempfile::TempDir;
+use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
+use tokio_rustls::TlsConnector;
+use tokio_rustls::client::TlsStream;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Request, Status};
 
@@ -51,6 +58,24 @@ pub fn address() -> Ipv4Addr {
     Ipv4Addr::from_bits(Ipv4Addr::new(127, 1, 0, 0).to_bits() + std::process::id() % 8000 * BLOCK + number)
 }
 
+/// Returns a channel that uses TLS if it has credentials.
+pub fn channel(address: String, credentials: Option<Certificates>) -> Channel {
+    let endpoint = Endpoint::from_shared(format!("http://{address}")).expect("an address");
+    let endpoint = endpoint.timeout(Duration::from_secs(20));
+    let Some(credentials) = credentials else { return endpoint.connect_timeout(Duration::from_secs(1)).connect_lazy() };
+    endpoint.connect_with_connector_lazy(tower::service_fn(move |_| {
+        let (address, config) = (address.clone(), credentials.current().client_config());
+        async move { connect_tls(&address, config).await.map(TokioIo::new) }
+    }))
+}
+
+/// Opens a TLS connection.
+pub async fn connect_tls(address: &str, config: Arc<ClientConfig>) -> std::io::Result<TlsStream<TcpStream>> {
+    let socket = TcpStream::connect(address).await?;
+    socket.set_nodelay(true)?;
+    TlsConnector::from(config).connect("replica".try_into().expect("a valid name"), socket).await
+}
+
 /// One replica: its data directory, its address and, while it runs, its process.
 pub struct Replica {
     pub ip: Ipv4Addr,
@@ -63,6 +88,8 @@ pub struct Replica {
     disk: Option<u32>,
     /// The options of `ulimit` for the next start, if any.
     pub ulimit: Option<String>,
+    /// The client certificate with which [`Self::channel`] connects. Without one, it uses plaintext.
+    pub credentials: Option<Certificates>,
     child: Option<Child>,
 }
 
@@ -83,7 +110,7 @@ impl Replica {
             "--log-level=debug,h2=info,hyper=info,tower=info".to_owned(),
         ];
         let program = env!("CARGO_BIN_EXE_lockstep-replica").into();
-        Replica { ip, data, program, log, options, disk: None, ulimit: None, child: None }
+        Replica { ip, data, program, log, options, disk: None, ulimit: None, credentials: None, child: None }
     }
 
     /// Sets an option, given as `--name=value`, for the next start.
@@ -217,8 +244,7 @@ impl Replica {
     }
 
     pub fn channel(&self) -> Channel {
-        let endpoint = Endpoint::from_shared(format!("http://{}", self.client_address())).expect("an address");
-        endpoint.connect_timeout(Duration::from_secs(1)).timeout(Duration::from_secs(20)).connect_lazy()
+        channel(self.client_address(), self.credentials.clone())
     }
 
     pub fn kv(&self) -> KeyValueClient<Channel> {

@@ -19,13 +19,15 @@ use super::insert_bytes;
 use crate::clients::Backend;
 use crate::clients::watch::{Batch, WatchError};
 
+pub(super) const MEDIA_TYPE: &str = "text/event-stream";
+
 pub(super) async fn serve(backend: &Backend, request: &Parts) -> Result<Response<Body>, ApiError> {
     let (after, prefix) = parameters(request)?;
     let mut last_id = None;
     let batches = backend.watch(after, prefix).await?;
     let text = batches.map(move |batch| Ok::<_, Infallible>(encode(batch, &mut last_id)));
     let mut response = Response::new(Body::new(axum::body::Body::from_stream(text)));
-    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("text/event-stream"));
+    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(MEDIA_TYPE));
     // nginx would otherwise hold events back.
     response.headers_mut().insert("x-accel-buffering", HeaderValue::from_static("no"));
     Ok(response)
@@ -57,7 +59,7 @@ fn sequence(name: &str, text: &str) -> Result<u64, ApiError> {
 }
 
 /// Encodes one item of a watch. `last_id` is the last `id` field that the stream has sent.
-fn encode(batch: Result<Batch, WatchError>, last_id: &mut Option<u64>) -> String {
+pub(super) fn encode(batch: Result<Batch, WatchError>, last_id: &mut Option<u64>) -> String {
     let Batch { events, position } = match batch {
         Ok(batch) => batch,
         Err(error) => return format!("event: error\ndata: {}\n\n", ApiError::from(error).json()),

@@ -87,6 +87,20 @@ impl HttpApi {
         response
     }
 
+    /// Returns the response to a plaintext request on a port that requires TLS.
+    pub fn tls_required(message: &str) -> Response<Body> {
+        ApiError::new(StatusCode::FORBIDDEN, "tls_required", message).into_response()
+    }
+
+    pub fn is_event_stream(response: &Response<Body>) -> bool {
+        response.headers().get(CONTENT_TYPE).is_some_and(|kind| kind == events::MEDIA_TYPE)
+    }
+
+    /// Returns the event that ends a stream which the client can resume. `reason` completes "this replica".
+    pub fn last_event(reason: &'static str) -> Bytes {
+        events::encode(Err(clients::watch::WatchError::Unavailable(reason)), &mut None).into()
+    }
+
     async fn route(&self, request: &Parts, body: Body, account: &Account) -> Result<Response<Body>, ApiError> {
         origin::check(request)?;
         let Some((method, _, route)) = ROUTES.into_iter().find(|(_, path, _)| *path == request.uri.path()) else {

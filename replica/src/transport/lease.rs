@@ -1,0 +1,192 @@
+//! The time for which a connection may rely on the certificate that its other end presented.
+//!
+//! TLS verifies a certificate only in the handshake, but a connection can last for months. Each connection therefore
+//! holds a [`Lease`], whose chain is verified again when a certificate in it expires or the certificate files change.
+
+use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::time::{Duration, Instant, SystemTime};
+
+use lockstep_tls::{CertificateInfo, Material, Port};
+use rustls::pki_types::CertificateDer;
+use tokio::sync::watch;
+
+/// The time in which a client must finish its calls once its certificate is not valid any more.
+const CLIENT_GRACE: Duration = Duration::from_secs(30);
+/// The time in which a peer connection must be replaced once its certificate is not valid any more.
+const PEER_GRACE: Duration = Duration::from_secs(5);
+
+/// The state of a lease. It only advances.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum LeaseState {
+    /// A new handshake would have the same result.
+    Current,
+    /// The other end's certificate is still valid, but this replica has new certificate files.
+    Outdated,
+    /// The other end's certificate has expired, or its CA is not trusted any more. The grace period has begun.
+    Closing,
+    /// The grace period is over, and reads fail.
+    Closed,
+}
+
+/// The other end of a connection.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Holder {
+    /// It connected to this port.
+    Caller(Port),
+    /// It is a peer that this replica dialled.
+    Server,
+}
+
+/// A connection's view of its lease. Clones share the state.
+#[derive(Clone, Debug)]
+pub(crate) struct Lease(watch::Receiver<LeaseState>);
+
+impl Lease {
+    pub fn state(&self) -> LeaseState {
+        *self.0.borrow()
+    }
+
+    /// Returns a future that completes when a lease reaches `state`. Without a lease, it never completes.
+    pub fn reached(lease: Option<&Lease>, state: LeaseState) -> impl Future<Output = ()> + Send + use<> {
+        let states = lease.map(|lease| lease.0.clone());
+        async move {
+            if let Some(mut states) = states
+                && states.wait_for(|now| *now >= state).await.is_ok()
+            {
+                return;
+            }
+            std::future::pending().await
+        }
+    }
+}
+
+/// The leases of all open connections.
+#[derive(Default)]
+pub(super) struct Leases(Mutex<Vec<Entry>>);
+
+struct Entry {
+    state: watch::Sender<LeaseState>,
+    holder: Holder,
+    chain: Vec<CertificateDer<'static>>,
+    /// The certificate files under which the chain was last verified.
+    verified_with: Weak<Material>,
+    /// The ends of validity in the chain that had not passed at that time.
+    expiries: Vec<SystemTime>,
+    closes_at: Option<Instant>,
+}
+
+impl Leases {
+    /// Returns the lease for a chain that a handshake has verified with `material`.
+    pub fn grant(&self, holder: Holder, chain: &[CertificateDer<'static>], material: &Arc<Material>) -> Lease {
+        let (state, lease) = watch::channel(LeaseState::Current);
+        let expiries = chain.iter().filter_map(|der| Some(CertificateInfo::from_der(der).ok()?.not_after)).collect();
+        let (chain, verified_with) = (chain.to_vec(), Arc::downgrade(material));
+        let entry = Entry { state, holder, chain, verified_with, expiries, closes_at: None };
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).push(entry);
+        Lease(lease)
+    }
+
+    /// Advances all leases. Returns the errors of those that have begun to close. This may verify every chain, so it
+    /// must not run on an async thread.
+    pub fn review(&self, material: &Arc<Material>, time: SystemTime, now: Instant) -> Vec<rustls::Error> {
+        // Handshakes must not wait for the lock in the meantime.
+        let mut entries = std::mem::take(&mut *self.0.lock().unwrap_or_else(PoisonError::into_inner));
+        entries.retain(|entry| !entry.state.is_closed());
+        let errors = entries.iter_mut().filter_map(|entry| entry.review(material, time, now).err()).collect();
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).append(&mut entries);
+        errors
+    }
+}
+
+impl Entry {
+    fn review(&mut self, material: &Arc<Material>, time: SystemTime, now: Instant) -> Result<(), rustls::Error> {
+        if let Some(closes_at) = self.closes_at {
+            if now >= closes_at {
+                self.advance(LeaseState::Closed);
+            }
+            return Ok(());
+        }
+        let has_new_files = self.verified_with.as_ptr() != Arc::as_ptr(material);
+        let count = self.expiries.len();
+        // Verification compares whole seconds, so it accepts a certificate during its last second.
+        self.expiries.retain(|expiry| time < *expiry + Duration::from_secs(1));
+        if !has_new_files && self.expiries.len() == count {
+            return Ok(());
+        }
+        self.verified_with = Arc::downgrade(material);
+        let verified = match self.holder {
+            Holder::Caller(port) => material.verify_caller(port, &self.chain, time),
+            Holder::Server => material.verify_server(&self.chain, time),
+        };
+        if verified.is_err() {
+            let grace = if self.holder == Holder::Caller(Port::Clients) { CLIENT_GRACE } else { PEER_GRACE };
+            self.closes_at = Some(now + grace);
+            self.advance(LeaseState::Closing);
+        } else if has_new_files {
+            self.advance(LeaseState::Outdated);
+        }
+        verified.map(drop)
+    }
+
+    fn advance(&self, next: LeaseState) {
+        self.state.send_if_modified(|state| std::mem::replace(state, next) != next);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use lockstep_tls::{Authority, Identity, Pem, ServiceName, Validity};
+    use rustls::pki_types::pem::PemObject;
+
+    use super::LeaseState::{Closed, Closing, Current, Outdated};
+    use super::*;
+
+    const HOUR: Duration = Duration::from_secs(3600);
+
+    fn authority() -> Authority {
+        Authority::generate(Validity::starting(SystemTime::now(), 10 * HOUR)).unwrap()
+    }
+
+    fn files(authority: &Authority) -> Pem {
+        let identity = Identity::replica(ServiceName::new("test", "kv").unwrap());
+        authority.issue_files(&identity, &[], Validity::starting(SystemTime::now(), HOUR)).unwrap()
+    }
+
+    fn material(authority: &Authority) -> Arc<Material> {
+        Arc::new(Material::new(&files(authority)).unwrap())
+    }
+
+    fn chain(authority: &Authority) -> [CertificateDer<'static>; 1] {
+        [CertificateDer::from_pem_slice(&files(authority).certificate).unwrap()]
+    }
+
+    #[test]
+    fn lease_closes_after_expiry_and_grace() {
+        let (authority, leases) = (authority(), Leases::default());
+        let (material, chain) = (material(&authority), chain(&authority));
+        let held = [Holder::Caller(Port::Clients), Holder::Caller(Port::Peers), Holder::Server]
+            .map(|holder| leases.grant(holder, &chain, &material));
+        let (expiry, start) = (CertificateInfo::from_der(&chain[0]).unwrap().not_after, Instant::now());
+        let after = |time: Duration| {
+            leases.review(&material, expiry + time, start + time);
+            held.each_ref().map(Lease::state)
+        };
+        let second = Duration::from_secs(1);
+        assert_eq!(after(second / 2), [Current; 3]);
+        assert_eq!(after(second), [Closing; 3]);
+        assert_eq!(after(second + PEER_GRACE), [Closing, Closed, Closed]);
+        assert_eq!(after(second + CLIENT_GRACE), [Closed; 3]);
+        drop(held);
+        leases.review(&material, expiry, start);
+        assert!(leases.0.lock().unwrap().is_empty(), "the leases of closed connections are dropped");
+    }
+
+    #[test]
+    fn new_files_close_a_lease_only_if_they_drop_its_ca() {
+        let (old, leases) = (authority(), Leases::default());
+        let lease = leases.grant(Holder::Server, &chain(&old), &material(&old));
+        let review = |material| (leases.review(&material, SystemTime::now(), Instant::now()).len(), lease.state());
+        assert_eq!(review(material(&old)), (0, Outdated));
+        assert_eq!(review(material(&authority())), (1, Closing));
+    }
+}

@@ -1,0 +1,49 @@
+//! The thread that reloads the certificate files and reviews the [leases](super::lease) of open connections.
+
+use std::sync::{Arc, PoisonError};
+use std::time::{Duration, Instant, SystemTime};
+
+use super::certificates::Tls;
+
+/// The interval at which the files are read. Polling also works where the kubelet replaces them through symlinks.
+const INTERVAL: Duration = Duration::from_secs(1);
+
+/// Starts the thread. It ends when `tls` is dropped.
+pub(super) fn start(tls: &Arc<Tls>) -> std::io::Result<()> {
+    let tls = Arc::downgrade(tls);
+    let run = move || {
+        let mut was_valid = true;
+        loop {
+            std::thread::sleep(INTERVAL);
+            let Some(tls) = tls.upgrade() else { return };
+            reload(&tls);
+            let (material, time) = (tls.certificates.current(), SystemTime::now());
+            let validity = material.certificate().check_time(time);
+            if let (true, Err(error)) = (was_valid, &validity) {
+                tracing::error!(%error, "this replica's certificate is not valid; replace the files in --tls-dir");
+            }
+            was_valid = validity.is_ok();
+            let errors = tls.leases.review(&material, time, Instant::now());
+            if let Some(error) = errors.first() {
+                tracing::info!(connections = errors.len(), %error, "closing connections with invalid certificates");
+            }
+        }
+    };
+    std::thread::Builder::new().name("certificates".to_owned()).spawn(run).map(drop)
+}
+
+fn reload(tls: &Tls) {
+    let result = tls.certificates.reload();
+    let text = result.as_ref().err().map(ToString::to_string);
+    let previous = std::mem::replace(&mut *tls.reload_error.lock().unwrap_or_else(PoisonError::into_inner), text);
+    match result {
+        Ok(true) => tls.announce(),
+        Ok(false) => {}
+        // The status shows the latest error.
+        Err(_) if previous.is_some() => {}
+        Err(error) => {
+            tls.metrics.reload_failures.inc();
+            tracing::warn!(%error, "failed to reload the certificates; keeping the previous ones");
+        }
+    }
+}
