@@ -31,6 +31,7 @@ mod dial;
 mod driver;
 mod endpoint;
 mod error;
+mod import;
 mod kv;
 mod machine;
 mod pool;

@@ -2,6 +2,7 @@
 //! ([`upload`], [`activate`]). Every call except `Status` requires the admin token.
 
 mod activate;
+mod import;
 mod members;
 mod quota;
 mod token;
@@ -72,6 +73,7 @@ impl AdminService {
     /// Returns the running replica, if its service runs uploaded code.
     fn running_code(&self) -> Result<&Running, Status> {
         let running = clients::accepting(&self.process)?;
+        clients::check_restored(&self.process, running).map_err(clients::status)?;
         if running.wasm.is_none() {
             return Err(Status::failed_precondition(format!(
                 "this service runs the built-in {} state machine, whose code cannot be replaced; \
@@ -240,6 +242,7 @@ impl v1::admin_server::Admin for AdminService {
         let mut report = self.current_status().await;
         report.connections = Some(self.process.connections.status());
         report.tls = self.process.tls.as_ref().map(|tls| tls.status());
+        report.restore = clients::restore_status(&self.process);
         report.corruption = self.process.metrics.corruption();
         if self.process.args.is_byzantine() {
             report.byzantine.get_or_insert_default();
@@ -317,6 +320,15 @@ impl v1::admin_server::Admin for AdminService {
         self.running_code()?;
         upload::upload(&self.process, parts).await?;
         Ok(Response::new(v1::UploadCodeResponse {}))
+    }
+
+    async fn import(
+        &self,
+        request: Request<Streaming<v1::ImportRequest>>,
+    ) -> Result<Response<v1::ImportResponse>, Status> {
+        let (metadata, _, steps) = request.into_parts();
+        self.authorize_command(&metadata).await?;
+        import::import(&self.process, steps).await.map(Response::new)
     }
 
     async fn activate_code(

@@ -124,6 +124,11 @@ pub struct Args {
     )]
     pub max_stream_requests: usize,
 
+    /// Refuse client requests until a state has been restored into the new service. It has no effect on a service that
+    /// has data
+    #[arg(long, env = "LOCKSTEP_AWAIT_RESTORE")]
+    pub await_restore: bool,
+
     /// Maximum number of event streams; further ones are refused
     #[arg(long, env = "LOCKSTEP_MAX_WATCHERS", value_name = "COUNT", default_value_t = 512)]
     pub max_watchers: u16,
@@ -212,6 +217,7 @@ impl Default for Args {
             election_ms: 500,
             max_connections: 1024,
             max_streams: 256,
+            await_restore: false,
             max_watchers: 512,
             max_stream_requests: limits::STREAM_REQUESTS_MAX,
             max_queued_bytes: 64 << 20,

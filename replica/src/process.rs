@@ -8,6 +8,7 @@
 //! and stops.
 
 use std::future::Future;
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -93,6 +94,8 @@ pub(crate) struct Running {
     pub wasm: Option<WasmMachine>,
     /// Set in the Byzantine model.
     pub frame_verifier: Option<FrameVerifier>,
+    /// Set once no import can hold clients back any more. It saves each request a look at the machine's view.
+    pub is_past_restore: AtomicBool,
     threads: std::sync::Mutex<Option<Threads>>,
 }
 
@@ -380,7 +383,15 @@ impl Process {
         let frame_verifier = frame_verifier.transpose().map_err(system("start a thread"))?;
         self.metrics.set_identity(genesis.service, slot, identity.replica);
         // The identity lock prevents a concurrent start, so this cannot fail.
-        let _ = self.running.set(Running { core, peers, genesis, wasm, frame_verifier, threads });
+        let _ = self.running.set(Running {
+            core,
+            peers,
+            genesis,
+            wasm,
+            frame_verifier,
+            is_past_restore: false.into(),
+            threads,
+        });
         self.started.send_replace(true);
         Ok(())
     }

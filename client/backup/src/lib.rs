@@ -1,1 +1,5 @@
 //! Backups of Lockstep services in object storage, their verification, and restores.
+
+mod restore;
+
+pub use restore::{RestoreError, Restored, Target, restore};

@@ -9,7 +9,8 @@ use lockstep_session::signed::{Proof, Submission};
 use lockstep_session::{Outcome, Rejection};
 use lockstep_types::limits::{CODE_CHUNK_BYTES, PACKED_CODE_BYTES_MAX};
 use lockstep_types::{
-    Change, CodeId, CodeLimits, Command, Epoch, Failure, FailureCode, Genesis, Height, MachineStatus, Slot,
+    Change, CodeId, CodeLimits, Command, Epoch, Failure, FailureCode, Genesis, Height, ImportReply, ImportStep,
+    MachineStatus, Slot,
 };
 use lockstep_wire::Membership;
 use thiserror::Error;
@@ -170,6 +171,17 @@ impl SignedAdmin {
     /// See [`SignedAdminError`].
     pub async fn take_snapshot(&self) -> Result<Height, SignedAdminError> {
         self.execute(Request::Command(Command::Snapshot)).await
+    }
+
+    /// Executes one step of an import. Concurrent calls are sent in the order in which they start.
+    ///
+    /// # Errors
+    /// See [`SignedAdminError`].
+    pub async fn import(&self, step: ImportStep) -> Result<ImportReply, SignedAdminError> {
+        let (result, proof) = self.send(Request::Command(Command::Import(step)), self.client.timeout()).await?;
+        result.map_err(SignedAdminError::Failed)?;
+        let reply = proof.receipt.replies.first().and_then(|reply| ImportReply::from_outcome(&reply.outcome));
+        reply.ok_or_else(|| refused("the reply to the import is malformed".to_owned()))
     }
 
     /// Stores a state machine's code in the log, without activating it. `file` is a WebAssembly component of at most

@@ -384,6 +384,10 @@ impl v1::admin_server::Admin for Server {
         Ok(Response::new(v1::SetQuotaResponse {}))
     }
 
+    async fn import(&self, _: Request<Streaming<v1::ImportRequest>>) -> Result<Response<v1::ImportResponse>, Status> {
+        Err(Status::unimplemented("the fake has no state"))
+    }
+
     async fn suggest_peers(
         &self,
         request: Request<v1::SuggestPeersRequest>,

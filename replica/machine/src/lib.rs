@@ -28,6 +28,7 @@
 //! | [`store`] | [`Store`], the ordered map that holds a machine's state |
 //! | `entries` | The data structures behind the store |
 //! | [`snapshot`] | The conversion of the state to chunks of bytes and back |
+//! | `export` | [`Export`], which turns a state into the commands that import it into a new service |
 //! | `sessions` | The session table: deduplication, cached replies and eviction |
 //!
 //! # Guarantees
@@ -46,6 +47,7 @@
 
 mod entries;
 pub mod executor;
+mod export;
 pub mod faults;
 pub mod key_value;
 pub mod machine;
@@ -63,6 +65,7 @@ pub mod transaction;
 pub use executor::{
     Applied, BLOCK_OUTPUT_BYTES_MAX, BLOCK_STEPS_MAX, Executor, FailedTimer, REPLY_BYTES_MAX, StateReader, Stats,
 };
+pub use export::Export;
 pub use faults::KeyValueWithFaults;
 pub use key_value::KeyValue;
 pub use machine::{Code, Context, Instance, MachineError, STACK_BYTES, StateMachine, Unavailable, by_name};

@@ -23,8 +23,8 @@ const REPORT_CAPACITY: u8 = 72;
 /// One request in a frame. A faulty replica can put a frame into the log again, so no request has an effect twice.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Request<B = Bytes> {
-    /// A session command, or one of the admin commands `Snapshot`, `UploadCode`, `ActivateCode` and `SetQuota`. Other
-    /// commands are invalid.
+    /// A session command, or one of the admin commands `Snapshot`, `UploadCode`, `ActivateCode`, `SetQuota` and
+    /// `Import`. Other commands are invalid.
     Command(Command<B>),
     /// A [`Command::Execute`] that also has an idempotency key. The key alone would not stop a replay after it expires.
     Keyed {
@@ -126,10 +126,10 @@ impl<B: ByteString> Request<B> {
 
     /// Returns true if only the admin key may sign this request.
     pub fn needs_admin(&self) -> bool {
-        use Command::{ActivateCode, SetQuota, Snapshot, UploadCode};
+        use Command::{ActivateCode, Import, SetQuota, Snapshot, UploadCode};
         matches!(
             self,
-            Request::Command(Snapshot | UploadCode { .. } | ActivateCode { .. } | SetQuota { .. })
+            Request::Command(Snapshot | UploadCode { .. } | ActivateCode { .. } | SetQuota { .. } | Import(_))
                 | Request::AddClientKey(_)
                 | Request::RevokeClientKey(_)
                 | Request::ChangeMembers { .. }

@@ -72,7 +72,7 @@ impl Target {
             ("lockstep.v1.Client", _) => Target::Client,
             ("lockstep.v1.Byzantine", "Submit") => Target::Submit,
             ("lockstep.v1.Byzantine", _) => Target::Byzantine,
-            ("lockstep.v1.Admin", "UploadCode") => Target::Upload,
+            ("lockstep.v1.Admin", "UploadCode" | "Import") => Target::Upload,
             ("lockstep.v1.Admin", _) => Target::Admin,
             ("grpc.health.v1.Health", _) => Target::Health,
             _ => Target::Other,

@@ -15,6 +15,7 @@ mod http_api;
 mod idempotency;
 mod key_value;
 mod machine;
+mod restoring;
 mod slots;
 mod stream;
 mod unary;
@@ -43,6 +44,7 @@ pub(crate) use call_timeout::CallTimeout;
 pub(crate) use http_api::HttpApi;
 pub(crate) use key_value::KeyValueService;
 pub(crate) use machine::MachineService;
+pub(crate) use restoring::{check_restored, restore_status};
 pub(crate) use stream::OpenStream;
 pub(crate) use unary::{not_executed, status};
 
@@ -165,6 +167,12 @@ fn prepare(process: &Process, request: v1::Request) -> Prepared {
 
 /// Checks that this replica is accepting requests and, if `requested` is given, that it belongs to that service.
 fn check_accepting(process: &Process, requested: Option<ServiceId>) -> Result<&Running, Refusal> {
+    let running = check_running(process, requested)?;
+    check_restored(process, running).map(|()| running)
+}
+
+/// Like [`check_accepting`], for the calls that a restore does not hold back.
+fn check_running(process: &Process, requested: Option<ServiceId>) -> Result<&Running, Refusal> {
     let Some(running) = process.running() else {
         let message = format!("{}; retry, or try another replica", process.not_running_reason());
         return Err(process.refuse(Reason::NotStarted, message));
@@ -182,7 +190,7 @@ fn check_accepting(process: &Process, requested: Option<ServiceId>) -> Result<&R
 
 /// Returns the running replica on behalf of an admin call, if it is accepting requests.
 pub(crate) fn accepting(process: &Process) -> Result<&Running, Status> {
-    check_accepting(process, None).map_err(status)
+    check_running(process, None).map_err(status)
 }
 
 fn stopping(process: &Process) -> Refusal {
@@ -191,7 +199,7 @@ fn stopping(process: &Process) -> Refusal {
 
 /// Returns a view of the machine that includes everything that was committed before this call.
 pub(crate) async fn current_view(process: &Process, timeout: Duration) -> Result<MachineView, Refusal> {
-    let running = check_accepting(process, None)?;
+    let running = check_running(process, None)?;
     unary::submit(process, Operation::Barrier, timeout, None).await?;
     // The engine publishes a view before it answers a barrier, unless its state is suspect.
     running.core.view().ok_or_else(|| explain(process, lockstep_engine::Refusal::Fenced))

@@ -14,6 +14,7 @@ use crate::code::{CodeId, CodeLimits, CodeUpload};
 use crate::codec::{ByteString, DecodeError, Reader, Writer};
 use crate::feature::FeatureLevel;
 use crate::ids::{Digest, Height};
+use crate::import::ImportStep;
 use crate::limits::{IDEMPOTENCY_KEY_BYTES_MAX, REQUEST_BYTES_MAX};
 use crate::quota::Capacity;
 
@@ -25,7 +26,7 @@ use crate::quota::Capacity;
 pub struct SessionId {
     /// The height of the block that opened the session.
     pub height: Height,
-    /// The index of the command in that block.
+    /// The index of the command in that block. A restored service adds an offset that derives from its id.
     pub index: u32,
 }
 
@@ -68,6 +69,8 @@ const REFUSE_EXECUTE: u8 = 14;
 const REFUSE_IDEMPOTENT: u8 = 15;
 /// The first bytes of the commands that [`FeatureLevel::QUOTAS`] adds.
 const QUOTA_COMMANDS: core::ops::RangeInclusive<u8> = 12..=15;
+/// The first byte of [`Command::Import`].
+const IMPORT: u8 = 16;
 
 /// The maximum size of an encoded command.
 pub const COMMAND_BYTES_MAX: usize = REQUEST_BYTES_MAX + IDEMPOTENCY_KEY_BYTES_MAX + 128;
@@ -175,6 +178,8 @@ pub enum Command<B = Bytes> {
         /// The digest of the request.
         request: Digest,
     },
+    /// Imports the state of another service into this new one.
+    Import(ImportStep<B>),
 }
 
 impl Command {
@@ -219,6 +224,7 @@ impl Command {
                 session_fields(out.u8(REFUSE_EXECUTE), *session).u64(*sequence).u64(*acknowledged)
             }
             Command::RefuseIdempotent { key, request } => out.u8(REFUSE_IDEMPOTENT).bytes(key).raw(request.as_bytes()),
+            Command::Import(step) => step.write(out.u8(IMPORT)),
         };
         Bytes::from(out.finish())
     }
@@ -244,6 +250,7 @@ pub fn required_level(command: &[u8]) -> FeatureLevel {
     match command.first() {
         Some(tag) if MACHINE_COMMANDS.contains(tag) => FeatureLevel::MACHINES,
         Some(tag) if QUOTA_COMMANDS.contains(tag) => FeatureLevel::QUOTAS,
+        Some(&IMPORT) => FeatureLevel::IMPORTS,
         _ => FeatureLevel::BASE,
     }
 }
@@ -294,6 +301,7 @@ impl<B: ByteString> Command<B> {
             REFUSE_IDEMPOTENT => {
                 Command::RefuseIdempotent { key: read_key(&mut reader)?, request: reader.digest("request digest")? }
             }
+            IMPORT => Command::Import(ImportStep::read(&mut reader)?),
             tag => return Err(DecodeError::UnknownTag { what: "command", tag }),
         };
         reader.finish("command")?;
@@ -324,6 +332,7 @@ impl fmt::Display for Command {
             Command::SetCapacity { capacity } => write!(f, "capacity {}B", capacity.quota_bytes()),
             Command::RefuseExecute { session, sequence, .. } => write!(f, "refuse {session}/{sequence}"),
             Command::RefuseIdempotent { key, .. } => write!(f, "refuse key={}B", key.len()),
+            Command::Import(step) => step.fmt(f),
         }
     }
 }

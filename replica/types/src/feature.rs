@@ -16,8 +16,10 @@ impl FeatureLevel {
     pub const MACHINES: FeatureLevel = FeatureLevel(2);
     /// Adds the state quota, refusals for low disk space and snapshot format 3.
     pub const QUOTAS: FeatureLevel = FeatureLevel(3);
+    /// Adds the import of a state and snapshot format 4. Only a restored service has this level.
+    pub const IMPORTS: FeatureLevel = FeatureLevel(4);
     /// The highest level that this release supports.
-    pub const LATEST: FeatureLevel = FeatureLevel::QUOTAS;
+    pub const LATEST: FeatureLevel = FeatureLevel::IMPORTS;
 
     /// Returns the level with this number.
     pub const fn new(level: u16) -> Self {

@@ -14,6 +14,7 @@
 //! | [`feature`] | [`FeatureLevel`], which switches on new commands and formats |
 //! | [`code`], [`machine`] | The code of a user's state machine, and a machine's events and status |
 //! | [`quota`] | [`Quota`] and [`Capacity`], which bound the size of the state |
+//! | [`import`] | [`ImportStep`], which restores the state of another service through the log |
 //! | [`snapshot`] | [`SnapshotRef`], which identifies a snapshot |
 //! | [`kv`] | The requests and replies of the built-in key-value state machine |
 //! | [`limits`] | The size limits that all replicas enforce |
@@ -30,6 +31,7 @@ pub mod config;
 pub mod failure;
 pub mod feature;
 pub mod ids;
+pub mod import;
 pub mod kv;
 pub mod limits;
 pub mod machine;
@@ -48,6 +50,7 @@ pub use config::{FaultModel, Genesis};
 pub use failure::{Failure, FailureCode};
 pub use feature::FeatureLevel;
 pub use ids::{Digest, Epoch, Height, LogTime, ReplicaId, ServiceId, Slot, View};
+pub use import::{ImportProgress, ImportRefusal, ImportReply, ImportState, ImportStep};
 pub use machine::{MachineEvent, MachineStatus};
 pub use membership::{Change, ChangeError, Configuration};
 pub use quota::{Capacity, Quota};

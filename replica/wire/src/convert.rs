@@ -259,6 +259,7 @@ impl TryFrom<Operation> for v1::request::Operation {
             Operation::Command(Command::Plain { body }) => v1::request::Operation::Plain(v1::Plain { body }),
             Operation::Command(Command::Snapshot) => return Err(WireError::NotForClients { command: "snapshot" }),
             Operation::Command(Command::SetQuota { .. }) => return Err(WireError::NotForClients { command: "quota" }),
+            Operation::Command(Command::Import(_)) => return Err(WireError::NotForClients { command: "import" }),
             Operation::Command(
                 Command::SetFeatureLevel { .. }
                 | Command::Tick { .. }

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use lockstep_consensus::{Input, Moment};
-use lockstep_types::{Command, FeatureLevel, LogTime, planted};
+use lockstep_types::{Command, FeatureLevel, ImportState, LogTime, planted};
 use lockstep_wal::Disk;
 
 use super::Engine;
@@ -67,11 +67,13 @@ impl<D: Disk> Engine<D> {
         // The interval restarts even if no tick is sent. This replica may not have applied a new level yet, and a later
         // tick must not count time from before a block that already uses the clock.
         let elapsed = self.ticker.take_elapsed(now);
-        let current = self.execution.summary().level;
-        let level = match plan.capacity {
-            Some(_) => FeatureLevel::QUOTAS,
-            None => self.requests.level_to_raise(current, || self.features.common_level(current, &self.consensus)),
-        };
+        let state = self.execution.summary();
+        // An import that must fail does not justify its level.
+        let highest = if state.import == ImportState::RuledOut { FeatureLevel::QUOTAS } else { FeatureLevel::LATEST };
+        let current = state.level;
+        let common = || self.features.common_level(current, &self.consensus).min(highest);
+        let needed = self.requests.level_to_raise(current, common);
+        let level = if plan.capacity.is_some() { needed.max(FeatureLevel::QUOTAS) } else { needed };
         let mut commands = Vec::new();
         let mut add = |command: Command| commands.push(command.encode());
         if current >= FeatureLevel::MACHINES {

@@ -14,7 +14,7 @@ use std::collections::VecDeque;
 
 use lockstep_consensus::Moment;
 use lockstep_machine::{Executor, MachineView, Stats, Unavailable};
-use lockstep_types::{Digest, FeatureLevel, Height, MachineStatus, Quota};
+use lockstep_types::{Digest, FeatureLevel, Height, ImportState, MachineStatus, Quota};
 
 pub(crate) use task::{ExecutedBlock, ReadyRead, Results, Work};
 pub use task::{Task, TaskDone};
@@ -36,7 +36,7 @@ pub(crate) struct Execution {
     /// Whether the last task applied blocks. Reads then go first.
     reads_next: bool,
     /// The status in the last [`MachineView`] that the host received.
-    published: Option<MachineStatus>,
+    published: Option<(MachineStatus, ImportState)>,
     /// Whether the state has changed since it was last compared with `published`.
     is_dirty: bool,
     /// Job results that wait for the running task, in order.
@@ -51,6 +51,7 @@ pub(crate) struct Summary {
     pub stats: Stats,
     pub level: FeatureLevel,
     pub quota: Quota,
+    pub import: ImportState,
     pub instance_memory_bytes: u64,
     /// Microseconds of the service clock until the next timer is due.
     pub next_timer: Option<u64>,
@@ -64,6 +65,7 @@ impl Summary {
             stats: executor.stats(),
             level: executor.feature_level(),
             quota: executor.quota(),
+            import: executor.import_state(),
             instance_memory_bytes: executor.instance_memory_bytes(),
             next_timer: executor.next_timer(),
         }
@@ -147,12 +149,17 @@ impl Execution {
 
     /// Takes the executor back.
     pub fn finish(&mut self, now: Moment, TaskDone { executor, results, unavailable }: TaskDone) -> Results {
+        let was_importing = self.summary.import.is_running();
         if let Results::Blocks(_) = results {
             (self.summary, self.is_dirty) = (Summary::of(&executor), true);
         }
         // Reads need only the active code, so their success does not end a stall on the code of a later block.
         if unavailable.is_some() || matches!(results, Results::Blocks(_)) {
             self.stall = unavailable.map(|reason| Stall { reason, retry_at: now.plus(STALL_RETRY) });
+        }
+        // Imported code is compiled at once, and not for the first request.
+        if was_importing && !self.summary.import.is_running() && self.stall.is_none() {
+            self.stall = check_code(now, &executor);
         }
         assert!(self.executor.replace(executor).is_none(), "a task finished twice");
         results
@@ -173,7 +180,7 @@ impl Execution {
         if !std::mem::take(&mut self.is_dirty) {
             return None;
         }
-        let status = Some(executor.machine_status());
+        let status = Some((executor.machine_status(), executor.import_state()));
         (status != self.published).then(|| {
             self.published = status;
             executor.view()

@@ -33,7 +33,9 @@ pub(crate) fn screen(command: &Bytes, machine: &dyn StateMachine, refusals: Refu
             Command::RefuseExecute { session, sequence, acknowledged }
         }
         Ok(Command::Idempotent { key, body }) => Command::RefuseIdempotent { key, request: Digest::of(&body) },
-        Ok(Command::UploadCode { .. }) if refusals != Refusals::Logged => return Screened::Decline,
+        Ok(Command::UploadCode { .. } | Command::Import(_)) if refusals != Refusals::Logged => {
+            return Screened::Decline;
+        }
         _ => return Screened::Admit,
     };
     if refusals == Refusals::Logged { Screened::Replace(refusal.encode()) } else { Screened::Decline }

@@ -2,7 +2,8 @@
 
 use bytes::Bytes;
 use lockstep_types::command::required_level;
-use lockstep_types::{Command, Invalid, Outcome, SessionId};
+use lockstep_types::limits::BLOCK_COMMANDS_MAX;
+use lockstep_types::{Command, Digest, Invalid, Outcome, SessionId};
 
 use super::Executor;
 use super::run::{Activation, Work};
@@ -10,7 +11,23 @@ use crate::sessions::{Position, Verdict};
 
 pub(super) const MALFORMED: Verdict = Verdict::Decided(Outcome::Invalid { reason: Invalid::Malformed });
 
+/// The distance between two offsets. It exceeds the number of commands in a block.
+const INDEX_STRIDE: u32 = 2 * BLOCK_COMMANDS_MAX as u32;
+
 impl Executor {
+    /// Returns the index at which the positions in a block start.
+    ///
+    /// The heights of a restored service start again, so the clients of the original hold session ids that it would
+    /// assign too. An offset that derives from the service id keeps the two apart.
+    pub(super) fn first_index(&self) -> u32 {
+        if self.system.import().is_none() {
+            return 0;
+        }
+        let hash = Digest::of_parts(&[b"lockstep session offset", self.origin.service.as_bytes()]);
+        let hash = u32::from_le_bytes(*hash.as_bytes().first_chunk().expect("a digest has 32 bytes"));
+        (hash % (i32::MAX as u32 / INDEX_STRIDE) + 1) * INDEX_STRIDE
+    }
+
     /// Passes one command through the session table, and adds it to the batch if it must be executed.
     pub(super) fn filter<'a>(&mut self, at: Position, command: &'a [u8], batch: &mut Batch<'a>) -> Verdict {
         // An older release cannot decode such a command, and all replicas must compute the same outcome.
@@ -46,7 +63,7 @@ impl Executor {
                 Verdict::Decided(Outcome::SnapshotPoint { height: at.height })
             }
             Command::SetFeatureLevel { .. } => Verdict::Decided(Outcome::Replied { reply: Bytes::new() }),
-            Command::Tick { elapsed } if at.index == 0 => batch.push(Work::Tick { elapsed }, None),
+            Command::Tick { elapsed } if at.index == batch.first_index => batch.push(Work::Tick { elapsed }, None),
             Command::UploadCode { upload, offset, bytes } => {
                 batch.push(Work::Upload { upload: Box::new(upload), offset, bytes }, None)
             }
@@ -64,6 +81,7 @@ impl Executor {
             Command::RefuseIdempotent { key, request } => {
                 batch.push(Work::RefusedIdempotent { key, request: Box::new(request) }, None)
             }
+            Command::Import(step) => batch.push(Work::Import(Box::new(step)), None),
             Command::Tick { .. } => MALFORMED,
         }
     }
@@ -72,11 +90,17 @@ impl Executor {
 /// The commands of a block that must be executed, each with its session and sequence number if it has them.
 #[derive(Debug)]
 pub(super) struct Batch<'a> {
+    /// The index in the position of the block's first command.
+    pub first_index: u32,
     pub work: Vec<Work<'a>>,
     pub owners: Vec<Option<(SessionId, u64)>>,
 }
 
 impl<'a> Batch<'a> {
+    pub fn new(first_index: u32, capacity: usize) -> Self {
+        Batch { first_index, work: Vec::with_capacity(capacity), owners: Vec::with_capacity(capacity) }
+    }
+
     pub fn push(&mut self, work: Work<'a>, owner: Option<(SessionId, u64)>) -> Verdict {
         self.work.push(work);
         self.owners.push(owner);

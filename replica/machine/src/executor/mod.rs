@@ -2,6 +2,7 @@
 
 mod digest;
 mod filter;
+mod import;
 mod reader;
 mod run;
 mod signed;
@@ -217,8 +218,8 @@ impl Executor {
         self.system.store.begin();
 
         // Filter the commands through the session table.
-        let mut batch = Batch { work: Vec::with_capacity(commands.len()), owners: Vec::with_capacity(commands.len()) };
-        let verdicts: Vec<Verdict> = (0..)
+        let mut batch = Batch::new(self.first_index(), commands.len());
+        let verdicts: Vec<Verdict> = (batch.first_index..)
             .zip(commands)
             .map(|(index, command)| {
                 self.filter(Position { height: header.height, index }, command.as_ref(), &mut batch)
@@ -243,7 +244,12 @@ impl Executor {
         let executed: Vec<(SessionId, u64)> = batch.owners.iter().flatten().copied().collect();
         let owned = batch.owners.iter().zip(&results).filter(|(owner, _)| owner.is_some());
         self.sessions.record(&executed, owned.map(|(_, result)| result));
-        let evicted = self.sessions.evict(self.quota().table_bytes());
+        // The ids of the sessions from before an import lack its offset.
+        let evicted = if tally.import_began {
+            self.sessions.evict_all()
+        } else {
+            self.sessions.evict(self.quota().table_bytes())
+        };
 
         if self.is_byzantine() {
             signed::limit_duplicates(&mut verdicts, &results);
@@ -319,7 +325,10 @@ impl Executor {
         self.store.begin();
         let mut run = Run {
             instances,
+            machine: &*self.machine,
+            machine_name: &self.origin.machine,
             runs_code: self.machine.runs_code(),
+            is_importing: self.system.is_importing(),
             context,
             transaction: Transaction::open(std::mem::take(&mut self.store)),
             system: &mut self.system,
@@ -346,25 +355,6 @@ impl Executor {
         let is_point = requested || sum >= self.origin.snapshot_bytes;
         self.since_point = if is_point { 0 } else { sum };
         is_point
-    }
-
-    /// Returns a reader that serves queries from the state at [`Executor::applied`].
-    ///
-    /// # Errors
-    /// This replica cannot run the active code now.
-    pub fn reader(&self) -> Result<StateReader<'_>, Unavailable> {
-        Ok(StateReader::new(self.active_instance()?, self.context(), &self.store))
-    }
-
-    /// Serves one query, for a machine that is always available.
-    ///
-    /// # Errors
-    /// The query failed.
-    ///
-    /// # Panics
-    /// If the machine is unavailable.
-    pub fn query(&self, body: &[u8]) -> Result<Bytes, Failure> {
-        self.reader().unwrap_or_else(|error| panic!("query at {}: {error}", self.applied)).query(body)
     }
 
     /// Returns the state machine.
@@ -404,7 +394,7 @@ impl Executor {
 
     /// Captures the machine's events, code and status in constant time.
     pub fn view(&self) -> MachineView {
-        self.system.view()
+        self.system.view(self.import_state())
     }
 
     /// Returns the nonce with which a live session was opened.

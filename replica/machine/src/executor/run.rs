@@ -4,11 +4,13 @@ use std::num::NonZeroU64;
 
 use bytes::Bytes;
 use lockstep_proof::{Encoding, encode_machine_status};
-use lockstep_types::{Capacity, CodeId, CodeLimits, CodeUpload, Digest, Failure, FailureCode, Outcome, planted};
+use lockstep_types::{
+    Capacity, CodeId, CodeLimits, CodeUpload, Digest, Failure, FailureCode, ImportStep, Outcome, planted,
+};
 use smallvec::SmallVec;
 
 use super::{BLOCK_OUTPUT_BYTES_MAX, BLOCK_STEPS_MAX, FailedTimer, TIMERS_PER_BLOCK, bounded};
-use crate::machine::{Context, Instance};
+use crate::machine::{Context, Instance, StateMachine};
 use crate::store::Store;
 use crate::system::{Recall, System, TIMER_RETRY_MS};
 use crate::transaction::Transaction;
@@ -36,6 +38,7 @@ pub(super) enum Work<'a> {
     Activate(Box<Activation>),
     SetQuota(Option<NonZeroU64>),
     SetCapacity(Box<Capacity>),
+    Import(Box<ImportStep<&'a [u8]>>),
     /// A request that the leader has refused for lack of disk space.
     Refused,
     /// The same for a request with an idempotency key.
@@ -57,6 +60,11 @@ impl<'a> Work<'a> {
             Work::Request(request) | Work::Idempotent { request, .. } => Some(request),
             _ => None,
         }
+    }
+
+    /// Returns whether the work reads or changes what an import replaces.
+    fn uses_machine(&self) -> bool {
+        !matches!(self, Work::SetQuota(_) | Work::SetCapacity(_) | Work::MachineStatus | Work::ClientKeys)
     }
 }
 
@@ -80,7 +88,12 @@ pub(super) struct Instances {
 /// The execution of one block.
 pub(super) struct Run<'a> {
     pub instances: Instances,
+    pub machine: &'a dyn StateMachine,
+    pub machine_name: &'a str,
     pub runs_code: bool,
+    /// Whether an import was running at any point of this block. The block has no instance of the imported code, so
+    /// calls resume only in the next one.
+    pub is_importing: bool,
     /// The context of the previous call.
     pub context: Context,
     pub transaction: Transaction,
@@ -97,6 +110,7 @@ pub(super) struct Tally {
     /// The number of retries that an idempotency key answered.
     pub recalled: u32,
     pub failed_timers: Vec<FailedTimer>,
+    pub import_began: bool,
 }
 
 impl Run<'_> {
@@ -109,6 +123,9 @@ impl Run<'_> {
                 instance.prefetch(&requests, self.transaction.store());
             }
             outcomes.extend(work.iter().map(|work| match work {
+                Work::Import(step) => self.import(step),
+                Work::Tick { .. } if self.is_importing => done(Ok(())),
+                work if self.is_importing && work.uses_machine() => done(Err(FailureCode::Busy.into())),
                 Work::Request(request) => self.request(request).into(),
                 Work::Idempotent { key, request } => self.idempotent_request(key, Digest::of(request), Some(request)),
                 Work::RefusedIdempotent { key, request } => self.idempotent_request(key, **request, None),
@@ -286,7 +303,7 @@ impl Run<'_> {
     }
 
     #[inline]
-    fn state_bytes(&self) -> u64 {
+    pub(super) fn state_bytes(&self) -> u64 {
         self.transaction.store().bytes() + self.system.timer_bytes()
     }
 

@@ -72,7 +72,7 @@ impl Executor {
         let instances = self.instances_for(&activations)?;
         self.system.store.begin();
 
-        let mut batch = Batch { work: Vec::new(), owners: Vec::new() };
+        let mut batch = Batch::new(self.first_index(), 0);
         let mut verdicts = vec![batch.push(Work::Tick { elapsed: self.elapsed_until(header.log_time) }, None)];
         if let Some(change) = &header.change {
             self.system.change_members(first, change);
@@ -81,7 +81,7 @@ impl Executor {
         for frame in &frames {
             let authority = self.authorize(admin, frame);
             for request in &frame.requests {
-                let at = Position { height: header.height, index: verdicts.len() as u32 };
+                let at = Position { height: header.height, index: batch.first_index + verdicts.len() as u32 };
                 let verdict = match Request::decode(*request) {
                     Ok(request) if recalled_bytes > REPEATED_BYTES_MAX && session_of(&request).is_some() => {
                         Verdict::Decided(RETRY)

@@ -218,6 +218,13 @@ impl Sessions {
         victims
     }
 
+    /// Evicts all sessions, and returns them in order.
+    pub fn evict_all(&mut self) -> Vec<SessionId> {
+        let all = self.live.keys().copied().collect();
+        *self = Sessions::new(self.sessions_max, self.reply_bytes_max);
+        all
+    }
+
     fn too_many(&self) -> bool {
         self.live.len() as u64 > u64::from(self.sessions_max)
     }

@@ -11,6 +11,7 @@
 //! 1. The head, which is the first chunk. It has the format version, service, machine and limits, then the height,
 //!    execution digest, bytes since the last snapshot point and counters, then the numbers of sessions and keys.
 //!    Format 2 adds the system registers and the number of system entries. Format 3 adds the quota to the registers.
+//!    Format 4 has the same head, and allows the system table of an import.
 //! 2. Sessions, in id order. A session's record has its id, nonce, acknowledged sequence number, last use (height 0 if
 //!    unused) and number of answers. One record for each answer follows.
 //! 3. Store entries, in key order. Each record has a key and a value.
@@ -44,7 +45,7 @@ use crate::sessions::{Answer, Session, Sessions};
 use crate::store::{FrozenStore, Store};
 
 /// The newest version of the chunk format.
-const FORMAT: u16 = 3;
+const FORMAT: u16 = 4;
 
 const HEAD: u8 = 1;
 const SESSIONS: u8 = 2;

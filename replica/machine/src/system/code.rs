@@ -49,14 +49,17 @@ impl System {
         let staged = StagedCode { upload, received: end as u32 };
         self.registers.deployment.staged = Some(staged);
 
-        if staged.is_complete() {
-            let chunks = read(&self.store.freeze(), upload.id, CodeLimits::default()).chunks;
-            if Digest::of_parts(&chunks.iter().map(|chunk| &**chunk).collect::<Vec<_>>()) != upload.digest {
-                self.drop_staged();
-                return Err(FailureCode::Conflict.into());
-            }
+        if staged.is_complete() && !self.has_upload(upload) {
+            self.drop_staged();
+            return Err(FailureCode::Conflict.into());
         }
         Ok(())
+    }
+
+    /// Returns whether the stored chunks of an upload have its digest.
+    pub(super) fn has_upload(&self, upload: CodeUpload) -> bool {
+        let chunks = read(&self.store.freeze(), upload.id, CodeLimits::default()).chunks;
+        Digest::of_parts(&chunks.iter().map(|chunk| &**chunk).collect::<Vec<_>>()) == upload.digest
     }
 
     /// Makes stored code the active code, and drops the code that is now two versions old.

@@ -40,16 +40,17 @@ impl System {
 
     /// Returns the next events above `after`, up to a page.
     pub fn event_page(&self, after: u64) -> EventPage {
-        let (view, mut bytes) = (self.view(), 0);
+        let (status, store, mut bytes) = (self.status(), self.store.freeze(), 0);
+        let events = (after >= status.compacted_event).then(|| self::after(&store, after));
         let fits = |event: &MachineEvent| {
             let fits = bytes < PAGE_BYTES;
             bytes += event_bytes(&event.payload);
             fits
         };
         EventPage {
-            compacted: view.status.compacted_event,
-            last: view.status.last_event,
-            events: view.events_after(after).into_iter().flatten().take_while(fits).collect(),
+            compacted: status.compacted_event,
+            last: status.last_event,
+            events: events.into_iter().flatten().take_while(fits).collect(),
         }
     }
 

@@ -10,6 +10,7 @@ use lockstep_types::limits::IDEMPOTENCY_KEY_BYTES_MAX;
 use lockstep_types::{DecodeError, Digest, Failure, FailureCode, Outcome, planted};
 
 use super::{System, key, split_number};
+use crate::executor::REPLY_BYTES_MAX;
 
 pub(super) const BY_KEY: u8 = b'k';
 pub(super) const BY_AGE: u8 = b'l';
@@ -88,7 +89,12 @@ impl System {
     }
 
     pub(super) fn restore_key(&mut self, name: &[u8], value: &Bytes) -> Result<(), &'static str> {
-        decode(value).map_err(|_| "malformed idempotency key")?;
+        // A session caches a recalled outcome, so it must be one that a request can have.
+        match decode(value) {
+            Ok((_, Outcome::Replied { reply } | Outcome::Failed { failure: Failure { detail: reply, .. } }))
+                if reply.len() <= REPLY_BYTES_MAX => {}
+            _ => return Err("malformed idempotency key"),
+        }
         self.count_key(name, value);
         Ok(())
     }

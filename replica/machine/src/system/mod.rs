@@ -14,6 +14,8 @@
 //! | `events` | `e`, sequence number | Topic and payload |
 //! | `idempotency` | `k`, key | Digest of the request, and its outcome |
 //! | `idempotency` | `l`, number | Clock at the first use, and key |
+//! | `import` | `i` | Source digest, parts done, parts, and whether the import has finished |
+//! | `import` | `i`, field | What a running import keeps between its steps |
 //! | `timers` | `t`, name | Deadline |
 //! | `timers` | `u`, deadline, name | Empty |
 //!
@@ -25,6 +27,7 @@ mod client_keys;
 mod code;
 mod events;
 mod idempotency;
+mod import;
 mod registers;
 mod timers;
 
@@ -32,10 +35,11 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use lockstep_types::{Failure, FeatureLevel, MachineEvent, MachineStatus};
+use lockstep_types::{Failure, FeatureLevel, ImportProgress, ImportState, MachineEvent, MachineStatus};
 
 pub use client_keys::CLIENT_KEYS_MAX;
 pub(crate) use idempotency::Recall;
+pub(crate) use import::{ImportField, is_exported};
 pub(crate) use registers::Registers;
 pub use timers::{TICK_MAX, TIMER_RETRY_MS, TIMERS_MAX};
 
@@ -70,6 +74,8 @@ pub(crate) struct System {
     pub store: Store,
     retention: Retention,
     totals: Totals,
+    /// A copy of the entry that holds the progress of the import.
+    import: Option<ImportProgress>,
 }
 
 /// Sums over the tables. A snapshot does not store them.
@@ -85,7 +91,7 @@ struct Totals {
 
 impl System {
     pub fn new(registers: Registers, retention: Retention) -> Self {
-        System { registers, store: Store::default(), retention, totals: Totals::default() }
+        System { registers, store: Store::default(), retention, totals: Totals::default(), import: None }
     }
 
     pub fn level(&self) -> FeatureLevel {
@@ -112,37 +118,47 @@ impl System {
 
     /// Validates and inserts an entry from a snapshot.
     pub fn restore(&mut self, key: Arc<[u8]>, value: Bytes) -> Result<(), &'static str> {
+        self.admit(&key, &value)?;
+        self.store.restore(key, value);
+        Ok(())
+    }
+
+    /// Validates a new entry, and adds it to the totals.
+    fn admit(&mut self, key: &[u8], value: &Bytes) -> Result<(), &'static str> {
         match key.split_first() {
-            Some((&capacity::MEMBERS, rest)) => capacity::check_members(rest, &value)?,
-            Some((&capacity::REPORTS, rest)) => capacity::check_report(rest, &value)?,
-            Some((&client_keys::KEYS, rest)) => client_keys::check_key(rest, &value)?,
-            Some((&client_keys::COUNTERS, rest)) => client_keys::check_counters(rest, &value)?,
+            Some((&capacity::MEMBERS, rest)) => capacity::check_members(rest, value)?,
+            Some((&capacity::REPORTS, rest)) => capacity::check_report(rest, value)?,
+            Some((&client_keys::KEYS, rest)) => client_keys::check_key(rest, value)?,
+            Some((&client_keys::COUNTERS, rest)) => client_keys::check_counters(rest, value)?,
             Some((&code::CHUNKS, rest)) => code::check(rest)?,
-            Some((&events::EVENTS, rest)) => self.restore_event(rest, &value)?,
-            Some((&idempotency::BY_KEY, rest)) => self.restore_key(rest, &value)?,
-            Some((&idempotency::BY_AGE, rest)) => idempotency::check_age(rest, &value)?,
-            Some((&timers::BY_NAME, name)) => self.restore_timer(name, &value)?,
+            Some((&events::EVENTS, rest)) => self.restore_event(rest, value)?,
+            Some((&idempotency::BY_KEY, rest)) => self.restore_key(rest, value)?,
+            Some((&idempotency::BY_AGE, rest)) => idempotency::check_age(rest, value)?,
+            Some((&import::IMPORT, rest)) => self.restore_import(rest, value)?,
+            Some((&timers::BY_NAME, name)) => self.restore_timer(name, value)?,
             Some((&timers::BY_DEADLINE, rest)) => timers::check_deadline(rest)?,
             _ => return Err("unknown system table"),
         }
-        self.store.restore(key, value);
         Ok(())
     }
 
     pub fn status(&self) -> MachineStatus {
         let Registers { level, deployment, last_event, .. } = &self.registers;
+        // A watch must not see a part of the history.
+        let last_event = if self.is_importing() { 0 } else { *last_event };
         MachineStatus {
             feature_level: *level,
             deployment: deployment.clone(),
-            last_event: *last_event,
+            last_event,
             compacted_event: last_event.saturating_sub(self.totals.events),
             timers: self.totals.timers,
             idempotency_keys: self.totals.keys,
         }
     }
 
-    pub fn view(&self) -> MachineView {
-        MachineView { status: self.status(), store: self.store.freeze() }
+    pub fn view(&self, import: ImportState) -> MachineView {
+        let store = if self.is_importing() { FrozenStore::default() } else { self.store.freeze() };
+        MachineView { status: self.status(), import, store }
     }
 
     /// Returns the first entry of a table, without the table's byte in the key.
@@ -170,6 +186,7 @@ fn split_number(bytes: &[u8]) -> Option<(u64, &[u8])> {
 #[derive(Clone, Debug, Default)]
 pub struct MachineView {
     status: MachineStatus,
+    import: ImportState,
     store: FrozenStore,
 }
 
@@ -177,6 +194,11 @@ impl MachineView {
     /// Returns the status.
     pub fn status(&self) -> &MachineStatus {
         &self.status
+    }
+
+    /// Returns where the service stands with regard to an import.
+    pub fn import(&self) -> ImportState {
+        self.import
     }
 
     /// Returns the events with sequence numbers above `after`, in order. Returns `None` if the first of them has been

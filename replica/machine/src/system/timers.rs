@@ -36,7 +36,8 @@ impl System {
 
     /// Returns the microseconds until the next timer is due, if any is set.
     pub fn next_timer(&self) -> Option<u64> {
-        self.first_timer().map(|(deadline, _)| deadline.saturating_sub(self.registers.clock))
+        let (deadline, _) = self.first_timer().filter(|_| !self.is_importing())?;
+        Some(deadline.saturating_sub(self.registers.clock))
     }
 
     /// Removes the earliest timer and returns its name, if it is due.

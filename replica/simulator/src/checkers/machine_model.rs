@@ -182,6 +182,7 @@ impl MachineModel {
                 return done(self.activate(id, limits, expected_version));
             }
             Command::OpenSession { .. } | Command::CloseSession { .. } | Command::Snapshot => {}
+            Command::Import(_) => unreachable!("the simulator restores no service"),
         }
         None
     }

@@ -20,7 +20,7 @@ use crate::budget::Account;
 use crate::clients::framing::Responses;
 use crate::clients::slots::Slots;
 use crate::clients::stream::OpenStream;
-use crate::clients::{deadline, timeout_of};
+use crate::clients::{deadline, restoring, timeout_of};
 use crate::core::{ClientFrame, FrameAnswer, FrameReplyTo, FrameSink};
 use crate::messages::{Message, Messages};
 use crate::process::{Process, Stage};
@@ -127,7 +127,12 @@ impl Reader {
         let frame = |request: &SubmitRequest| if is_ours(request) { request.frame.clone() } else { Bytes::new() };
         let frames = verifier.verify(&self.account, requests.iter().map(frame).collect()).await;
         let hint = |request| if is_ours(request) { Hint::Invalid } else { Hint::WrongService };
-        requests.iter().zip(frames).map(|(request, frame)| frame.ok_or_else(|| hint(request))).collect()
+        let is_restoring = restoring::is_restoring(&self.process, running);
+        let admit = |(request, frame): (_, Option<Verified<Frame>>)| match frame {
+            Some(frame) if is_restoring && restoring::uses_machine(&frame) => Err(Hint::Unavailable),
+            frame => frame.ok_or_else(|| hint(request)),
+        };
+        requests.iter().zip(frames).map(admit).collect()
     }
 
     async fn take_slots(&mut self, count: usize) -> Result<(), Status> {

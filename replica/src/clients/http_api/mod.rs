@@ -153,7 +153,7 @@ impl HttpApi {
 
     /// Describes this replica from its last published state, without asking the leader.
     fn status(process: &Process) -> Result<Response<Body>, ApiError> {
-        let running = clients::check_accepting(process, None)?;
+        let running = clients::check_running(process, None)?;
         let status = running.core.status.borrow().clone();
         let machine = running.core.view().map(|view| machine_json(view.status()));
         let status = json!({

@@ -1,0 +1,238 @@
+//! Imports a state into a new service, in either fault model (`docs/protocol.md#import`).
+//!
+//! Every step is safe to repeat, and the service reports how far it is. A restore therefore continues after a failed
+//! call, and a second run continues where the first one stopped.
+
+use std::fmt;
+use std::time::{Duration, Instant};
+
+use futures::future::try_join_all;
+use lockstep_client::{
+    AdminClient, AdminError, Client, ClientError, ClientOptions, Code, Credentials, SignedAdmin, SignedAdminError,
+};
+use lockstep_machine::{Executor, Export};
+use lockstep_types::import::STEPS_PER_CALL_MAX;
+use lockstep_types::{Digest, ImportRefusal, ImportReply, ImportStep, ServiceId};
+use thiserror::Error;
+
+/// The pause after a failed call.
+const RETRY_PAUSE: Duration = Duration::from_millis(200);
+/// The least time that the replicas get to compile imported code.
+const COMPILATION_TIMEOUT: Duration = Duration::from_secs(600);
+
+/// The new service, and the means to make admin calls to it.
+#[derive(Clone)]
+pub struct Target {
+    options: ClientOptions,
+    token: Option<String>,
+    credentials: Option<Credentials>,
+}
+
+impl Target {
+    /// Creates a target without a token, which suffices if the routes have an admin certificate. A restore fails if it
+    /// makes no progress within the timeout of `options`.
+    pub fn new(options: ClientOptions) -> Self {
+        Target { options, token: None, credentials: None }
+    }
+
+    /// Sets the admin token of a crash-tolerant service.
+    #[must_use]
+    pub fn with_token(self, token: impl Into<String>) -> Self {
+        Target { token: Some(token.into()), ..self }
+    }
+
+    /// Sets the admin credentials of a Byzantine service.
+    #[must_use]
+    pub fn with_credentials(self, credentials: Credentials) -> Self {
+        Target { credentials: Some(credentials), ..self }
+    }
+}
+
+impl fmt::Debug for Target {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Target").field("options", &self.options).finish_non_exhaustive()
+    }
+}
+
+/// A finished restore.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Restored {
+    /// The id of the new service.
+    pub service: ServiceId,
+    /// The digest of the imported contents.
+    pub source: Digest,
+    /// The number of parts in which they were imported.
+    pub parts: u64,
+}
+
+/// The reason why a restore failed. It is safe to repeat it.
+#[derive(Debug, Error)]
+#[non_exhaustive]
+pub enum RestoreError {
+    /// The service cannot take this state.
+    #[error("failed to restore: {0}")]
+    Refused(#[from] ImportRefusal),
+    /// The state is that of a service whose own restore had not finished.
+    #[error("failed to restore: the state is incomplete, because its service was still being restored itself")]
+    Incomplete,
+    /// A call failed, and repeating it would not help.
+    #[error("failed to restore: {0}")]
+    Call(String),
+    /// The service made no progress in time.
+    #[error("the restore made no progress for {waited:?}: {reason}; repeat the command to continue it")]
+    Stalled {
+        /// The timeout.
+        waited: Duration,
+        /// The last error.
+        reason: String,
+    },
+}
+
+/// Imports `state` into the new service at `target`, and returns once that service executes requests. `progress`
+/// receives the number of imported parts and their total number.
+///
+/// # Errors
+/// See [`RestoreError`]. A service that has data, another machine or another import is left unchanged.
+pub async fn restore(
+    state: &Executor,
+    target: &Target,
+    mut progress: impl FnMut(u64, u64),
+) -> Result<Restored, RestoreError> {
+    if state.import_state().is_running() {
+        return Err(RestoreError::Incomplete);
+    }
+    let (export, timeout) = (Export::new(state), target.options.timeout);
+    let (mut importer, parts) = (Importer::new(target, export.part_count())?, export.part_count());
+    let mut done = importer.commit(&[export.begin()], timeout).await?;
+    progress(done, parts);
+
+    let (mut remaining, mut batch) = (export.parts(), Vec::new());
+    while done < parts {
+        let is_missing = |step: &ImportStep| matches!(step, ImportStep::Part { index, .. } if *index >= done);
+        batch.retain(is_missing);
+        batch.extend(remaining.by_ref().filter(is_missing).take(STEPS_PER_CALL_MAX - batch.len()));
+        done = importer.commit(&batch, timeout).await?;
+        progress(done, parts);
+    }
+
+    // The replicas may have to compile code before they execute the block after the last step. That is also the case
+    // for a retry of that step.
+    let timeout = if state.machine().runs_code() { timeout.max(COMPILATION_TIMEOUT) } else { timeout };
+    for _ in 0..2 {
+        importer.commit(&[export.finish()], timeout).await?;
+    }
+    let service = importer.service.expect("a reply names the service");
+    Ok(Restored { service, source: export.source(), parts })
+}
+
+/// A failed call.
+enum CallError {
+    Temporary(String),
+    Permanent(String),
+}
+
+/// The connection to the new service.
+struct Importer<'a> {
+    target: &'a Target,
+    parts: u64,
+    /// The first reply sets it, so that all steps go to one service.
+    service: Option<ServiceId>,
+    signed: Option<SignedAdmin>,
+    /// The replica that takes the calls in the crash model, and the number of connections so far.
+    replica: Option<AdminClient>,
+    connections: usize,
+}
+
+impl<'a> Importer<'a> {
+    fn new(target: &'a Target, parts: u64) -> Result<Self, RestoreError> {
+        let failed = |error: ClientError| RestoreError::Call(error.to_string());
+        if target.options.endpoints.is_empty() {
+            return Err(failed(ClientError::NoEndpoint));
+        }
+        let client = target.credentials.clone().map(|it| Client::connect_signed(target.options.clone(), it));
+        let signed = client.transpose().map_err(failed)?.and_then(|client| client.signed_admin());
+        let service = signed.as_ref().map(|admin| admin.genesis().service).or(target.options.service_id);
+        Ok(Importer { target, parts, service, signed, replica: None, connections: 0 })
+    }
+
+    /// Sends steps until the first one is in effect, and returns the number of imported parts.
+    async fn commit(&mut self, steps: &[ImportStep], timeout: Duration) -> Result<u64, RestoreError> {
+        let started = Instant::now();
+        loop {
+            let reason = match self.call(steps).await {
+                Ok(replies) => match self.parts_done(replies)? {
+                    Some(done) => return Ok(done),
+                    None => "the steps arrived out of order".to_owned(),
+                },
+                Err(CallError::Temporary(reason)) => reason,
+                Err(CallError::Permanent(reason)) => return Err(RestoreError::Call(reason)),
+            };
+            if started.elapsed() >= timeout {
+                return Err(RestoreError::Stalled { waited: timeout, reason });
+            }
+            tracing::debug!(%reason, "import call failed; retrying");
+            tokio::time::sleep(RETRY_PAUSE).await;
+        }
+    }
+
+    /// Returns the progress that the replies show, or `None` if the service accepted no step.
+    fn parts_done(&self, replies: Vec<ImportReply>) -> Result<Option<u64>, ImportRefusal> {
+        replies.into_iter().try_fold(None, |done, reply| match reply {
+            ImportReply::Accepted { parts_done } => Ok(done.max(Some(parts_done))),
+            ImportReply::Finished => Ok(Some(self.parts)),
+            // A change of the leader can lose or reorder steps.
+            ImportReply::Refused(ImportRefusal::Gap { .. }) => Ok(done),
+            ImportReply::Refused(refusal) => Err(refusal),
+        })
+    }
+
+    async fn call(&mut self, steps: &[ImportStep]) -> Result<Vec<ImportReply>, CallError> {
+        if let Some(admin) = &self.signed {
+            return Ok(try_join_all(steps.iter().map(|step| admin.import(step.clone()))).await?);
+        }
+        let replica = match self.replica.take() {
+            Some(replica) => replica,
+            None => self.connect()?,
+        };
+        let (service, replies) = replica.import(self.service, steps).await?;
+        (self.service, self.replica) = (Some(service), Some(replica));
+        Ok(replies)
+    }
+
+    /// Connects to the next endpoint. A new connection to the same name may reach another replica too.
+    fn connect(&mut self) -> Result<AdminClient, AdminError> {
+        let ClientOptions { endpoints, routes, .. } = &self.target.options;
+        let address = &endpoints[self.connections % endpoints.len()];
+        self.connections += 1;
+        AdminClient::connect_by(routes, address, self.target.token.as_deref())
+    }
+}
+
+impl From<AdminError> for CallError {
+    fn from(error: AdminError) -> Self {
+        use Code::{Aborted, Cancelled, DeadlineExceeded, ResourceExhausted, Unavailable, Unknown};
+        match &error {
+            AdminError::Unreachable { .. }
+            | AdminError::Refused {
+                code: Aborted | Cancelled | DeadlineExceeded | ResourceExhausted | Unavailable | Unknown,
+                ..
+            } => CallError::Temporary(error.to_string()),
+            AdminError::Refused { code: Code::Unimplemented, address, .. } => {
+                CallError::Permanent(format!("replica {address} runs a release that cannot restore; upgrade it"))
+            }
+            _ => CallError::Permanent(error.to_string()),
+        }
+    }
+}
+
+impl From<SignedAdminError> for CallError {
+    fn from(error: SignedAdminError) -> Self {
+        match &error {
+            SignedAdminError::Unconfirmed { .. } | SignedAdminError::Client(ClientError::NeverSent { .. }) => {
+                CallError::Temporary(error.to_string())
+            }
+            _ => CallError::Permanent(error.to_string()),
+        }
+    }
+}

@@ -1,0 +1,201 @@
+//! Executes the steps of an import (`docs/protocol.md#import`). A step that is refused changes nothing.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use lockstep_types::codec::Reader;
+use lockstep_types::{
+    DecodeError, Deployment, Digest, FeatureLevel, ImportProgress, ImportRefusal, ImportReply, ImportState, ImportStep,
+    Outcome,
+};
+
+use super::Executor;
+use super::run::Run;
+use crate::export::{ExportedRegisters, RECORD_BYTES_MAX, STORE, SYSTEM, first_digest, next_digest};
+use crate::store::{FrozenStore, Store};
+use crate::system::{ImportField, Registers, System};
+
+/// A record of the stream: the first byte, the key and the value.
+type Record = (u8, Bytes, Bytes);
+
+/// Returns where a state stands. `executed` is the number of calls to its machine.
+fn import_state(system: &System, executed: u64) -> ImportState {
+    match system.import() {
+        Some(progress) => ImportState::Begun(progress),
+        None if executed == 0 && system.is_unused() => ImportState::Possible,
+        None => ImportState::RuledOut,
+    }
+}
+
+impl Executor {
+    /// Returns where the service stands with regard to an import.
+    pub fn import_state(&self) -> ImportState {
+        import_state(&self.system, self.counters.executed)
+    }
+
+    /// Returns what an export needs beside the store: the machine's name, the registers and the system store.
+    pub(crate) fn exported(&self) -> (Arc<str>, ExportedRegisters, FrozenStore) {
+        let Registers { clock, last_event, last_key, deployment, .. } = self.system.registers.clone();
+        let registers = ExportedRegisters { executed: self.counters.executed, clock, last_event, last_key, deployment };
+        (Arc::clone(&self.origin.machine), registers, self.system.store.freeze())
+    }
+}
+
+impl Run<'_> {
+    pub(super) fn import(&mut self, step: &ImportStep<&[u8]>) -> Outcome {
+        let result = match (import_state(self.system, self.context.sequence), step) {
+            (ImportState::RuledOut, _) => Err(ImportRefusal::HasData),
+            (ImportState::Possible, &ImportStep::Begin { source, parts, machine, state_bytes, registers }) => self
+                .begin(
+                    ImportProgress { source, parts_done: 0, parts, finished: false },
+                    machine,
+                    state_bytes,
+                    registers,
+                ),
+            (ImportState::Possible, _) => Err(ImportRefusal::Gap { parts_done: 0 }),
+            (ImportState::Begun(progress), _) if progress.source != step.source() => Err(ImportRefusal::OtherImport),
+            (ImportState::Begun(progress), _) if progress.finished => Ok(()),
+            (ImportState::Begun(_), ImportStep::Begin { .. }) => Ok(()),
+            (ImportState::Begun(progress), ImportStep::Part { index, bytes, .. }) => self.part(progress, *index, bytes),
+            (ImportState::Begun(progress), ImportStep::Finish { .. }) => match self.finish(progress) {
+                // Without a snapshot, every restart and every new member would repeat the import.
+                Ok(()) => return Outcome::SnapshotPoint { height: self.context.height },
+                refused => refused,
+            },
+        };
+        let reply = match (result, self.system.import()) {
+            (Err(refusal), _) => ImportReply::Refused(refusal),
+            (Ok(()), Some(ImportProgress { finished: false, parts_done, .. })) => ImportReply::Accepted { parts_done },
+            (Ok(()), _) => ImportReply::Finished,
+        };
+        Outcome::Replied { reply: reply.encode() }
+    }
+
+    fn begin(
+        &mut self,
+        progress: ImportProgress,
+        machine: &[u8],
+        state_bytes: u64,
+        registers: &[u8],
+    ) -> Result<(), ImportRefusal> {
+        if machine != self.machine_name.as_bytes() {
+            return Err(ImportRefusal::OtherMachine { machine: self.machine_name.to_owned() });
+        }
+        let decoded = ExportedRegisters::decode(registers).map_err(|_| ImportRefusal::Malformed)?;
+        if !self.runs_code && decoded.deployment != Deployment::default() {
+            return Err(ImportRefusal::Malformed);
+        }
+        self.check_space(state_bytes)?;
+
+        // In the Byzantine model, no leader raises the level.
+        self.system.registers.level = self.system.level().max(FeatureLevel::IMPORTS);
+        // A snapshot's events are checked against this number. The other registers wait for the end.
+        self.system.registers.last_event = decoded.last_event;
+        self.system.set_import(progress);
+        self.system.set_import_field(ImportField::StateBytes, &state_bytes.to_le_bytes());
+        self.system.set_import_field(ImportField::Digest, first_digest(machine, state_bytes, registers).as_bytes());
+        self.system.set_import_field(ImportField::Registers, registers);
+        (self.is_importing, self.tally.import_began) = (true, true);
+        Ok(())
+    }
+
+    fn part(&mut self, progress: ImportProgress, index: u64, part: &[u8]) -> Result<(), ImportRefusal> {
+        match index {
+            _ if index < progress.parts_done => return Ok(()),
+            _ if index >= progress.parts => return Err(ImportRefusal::Malformed),
+            _ if index > progress.parts_done => return Err(ImportRefusal::Gap { parts_done: progress.parts_done }),
+            _ => {}
+        }
+        // The quota may have become known or lower since the beginning.
+        self.check_space(self.declared_bytes())?;
+        let stream = Bytes::from([&self.system.import_field(ImportField::Partial), part].concat());
+        let (records, partial) = split_records(stream);
+        if partial.len() >= RECORD_BYTES_MAX || self.state_bytes() > self.declared_bytes() || !self.accepts(&records) {
+            return Err(ImportRefusal::Malformed);
+        }
+
+        for (kind, key, value) in &records {
+            match *kind {
+                STORE => self.transaction.store_mut().put(key, value.to_vec()),
+                _ => self.system.import_entry(key, value),
+            }
+        }
+        self.transaction.commit();
+        if let Some((kind, key, _)) = records.last() {
+            self.system.set_import_field(ImportField::LastKey, &[&[*kind], &key[..]].concat());
+        }
+        self.system.set_import_field(ImportField::Partial, &partial);
+        self.system.set_import_field(ImportField::Digest, next_digest(self.digest_so_far(), part).as_bytes());
+        self.system.set_import(ImportProgress { parts_done: index + 1, ..progress });
+        Ok(())
+    }
+
+    /// Returns whether a snapshot could hold these records. They must ascend, so that no key is counted twice.
+    fn accepts(&self, records: &[Record]) -> bool {
+        let last = self.system.import_field(ImportField::LastKey);
+        let mut last = last.split_first().map(|(kind, key)| (*kind, key));
+        records.iter().all(|(kind, key, value)| {
+            let ascends = last.replace((*kind, key)).is_none_or(|last| last < (*kind, key));
+            let fits = key.len() <= Store::KEY_BYTES_MAX && 9 + key.len() + value.len() <= RECORD_BYTES_MAX;
+            let is_valid = match *kind {
+                STORE => value.len() <= Store::VALUE_BYTES_MAX && self.machine.check(key, value).is_ok(),
+                SYSTEM => self.system.accepts_entry(key, value),
+                _ => false,
+            };
+            ascends && fits && is_valid
+        })
+    }
+
+    fn finish(&mut self, progress: ImportProgress) -> Result<(), ImportRefusal> {
+        if progress.parts_done < progress.parts {
+            return Err(ImportRefusal::Gap { parts_done: progress.parts_done });
+        }
+        if self.digest_so_far() != progress.source {
+            return Err(ImportRefusal::DigestMismatch);
+        }
+        let is_whole =
+            self.system.import_field(ImportField::Partial).is_empty() && self.state_bytes() == self.declared_bytes();
+        let registers = ExportedRegisters::decode(&self.system.import_field(ImportField::Registers)).ok();
+        let ExportedRegisters { executed, clock, last_key, deployment, last_event: _ } = registers
+            .filter(|registers| is_whole && self.system.has_code_of(&registers.deployment))
+            .ok_or(ImportRefusal::Malformed)?;
+
+        self.context.sequence = executed;
+        let registers = &mut self.system.registers;
+        (registers.clock, registers.last_key, registers.deployment) = (clock, last_key, deployment);
+        self.system.set_import(ImportProgress { finished: true, ..progress });
+        Ok(())
+    }
+
+    fn check_space(&self, state_bytes: u64) -> Result<(), ImportRefusal> {
+        let quota = &self.system.registers.quota;
+        match quota.bytes() {
+            Some(quota_bytes) if state_bytes > quota_bytes => {
+                Err(ImportRefusal::QuotaExceeded { state_bytes, quota_bytes })
+            }
+            _ if quota.is_disk_low() => Err(ImportRefusal::DiskFull),
+            _ => Ok(()),
+        }
+    }
+
+    fn declared_bytes(&self) -> u64 {
+        Reader::new(self.system.import_field(ImportField::StateBytes)).u64("state size").unwrap_or_default()
+    }
+
+    fn digest_so_far(&self) -> Digest {
+        Reader::new(self.system.import_field(ImportField::Digest)).digest("digest").unwrap_or(Digest::ZERO)
+    }
+}
+
+/// Returns the complete records at the start of `stream`, and the rest.
+fn split_records(stream: Bytes) -> (Vec<Record>, Bytes) {
+    let read = |reader: &mut Reader| -> Result<Record, DecodeError> {
+        Ok((reader.u8("record")?, reader.bytes("key")?, reader.bytes("value")?))
+    };
+    let (mut records, mut reader, mut rest) = (Vec::new(), Reader::new(stream.clone()), stream.len());
+    while let Ok(record) = read(&mut reader) {
+        records.push(record);
+        rest = reader.remaining();
+    }
+    (records, stream.slice(stream.len() - rest..))
+}

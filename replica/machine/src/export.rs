@@ -1,0 +1,166 @@
+//! Turns a state into the steps that import it into a new service (`docs/protocol.md#import`).
+//!
+//! The contents are a stream of *records*: first the store, and then the system tables that belong to the machine, each
+//! in key order. A record is one byte for its store, a key and a value. The stream is cut into parts of equal size,
+//! without regard for the records, because one record can be larger than a request.
+
+use std::ops::Bound;
+use std::sync::Arc;
+
+use bytes::{Bytes, BytesMut};
+use lockstep_types::codec::{Reader, Writer};
+use lockstep_types::import::PART_BYTES_MAX;
+use lockstep_types::{DecodeError, Deployment, Digest, ImportStep};
+
+use crate::executor::{Executor, REPLY_BYTES_MAX};
+use crate::snapshot::COUNT_MAX;
+use crate::store::FrozenStore;
+use crate::system::is_exported;
+
+/// The first byte of a record of the machine's store.
+pub(crate) const STORE: u8 = 1;
+/// The first byte of a record of the system store.
+pub(crate) const SYSTEM: u8 = 2;
+/// The maximum size of a record. The largest one holds an idempotency key and its reply.
+pub(crate) const RECORD_BYTES_MAX: usize = REPLY_BYTES_MAX + 512;
+
+/// The contents of a state, without its service id, height, sessions, members, quota and client keys.
+#[derive(Clone, Debug)]
+pub struct Export {
+    machine: Arc<str>,
+    state_bytes: u64,
+    registers: Bytes,
+    store: FrozenStore,
+    system: FrozenStore,
+    part_bytes: usize,
+    parts: u64,
+    source: Digest,
+}
+
+impl Export {
+    /// Captures the contents of `state`, and reads them once to compute their digest. It does not copy them.
+    pub fn new(state: &Executor) -> Self {
+        Self::with_part_bytes(state, PART_BYTES_MAX)
+    }
+
+    /// Like [`Export::new`], with smaller parts for tests. The digest depends on their size.
+    pub fn with_part_bytes(state: &Executor, part_bytes: usize) -> Self {
+        let (machine, registers, system) = state.exported();
+        let (state_bytes, registers) = (state.stats().state_bytes, registers.encode());
+        let mut export = Export {
+            source: first_digest(machine.as_bytes(), state_bytes, &registers),
+            parts: 0,
+            part_bytes: part_bytes.clamp(1, PART_BYTES_MAX),
+            store: state.store().freeze(),
+            machine,
+            state_bytes,
+            registers,
+            system,
+        };
+        let add = |(parts, digest), part: Bytes| (parts + 1, next_digest(digest, &part));
+        (export.parts, export.source) = export.contents().fold((0, export.source), add);
+        export
+    }
+
+    /// Returns the digest of the contents. States with equal contents have equal digests.
+    pub fn source(&self) -> Digest {
+        self.source
+    }
+
+    /// Returns the number of parts. It is 0 for an empty state.
+    pub fn part_count(&self) -> u64 {
+        self.parts
+    }
+
+    /// Returns the first step.
+    pub fn begin(&self) -> ImportStep {
+        ImportStep::Begin {
+            source: self.source,
+            parts: self.parts,
+            machine: Bytes::copy_from_slice(self.machine.as_bytes()),
+            state_bytes: self.state_bytes,
+            registers: self.registers.clone(),
+        }
+    }
+
+    /// Returns the steps that carry the parts, which are encoded lazily.
+    pub fn parts(&self) -> impl Iterator<Item = ImportStep> {
+        (0..).zip(self.contents()).map(|(index, bytes)| ImportStep::Part { source: self.source, index, bytes })
+    }
+
+    /// Returns the last step.
+    pub fn finish(&self) -> ImportStep {
+        ImportStep::Finish { source: self.source }
+    }
+
+    /// Returns all steps in order.
+    pub fn steps(&self) -> impl Iterator<Item = ImportStep> {
+        [self.begin()].into_iter().chain(self.parts()).chain([self.finish()])
+    }
+
+    fn contents(&self) -> impl Iterator<Item = Bytes> {
+        let store = self.store.range(Bound::Unbounded, Bound::Unbounded).map(|entry| (STORE, entry));
+        let system = self.system.range(Bound::Unbounded, Bound::Unbounded).filter(|(key, _)| is_exported(key));
+        let (mut records, mut buffer) = (store.chain(system.map(|entry| (SYSTEM, entry))), BytesMut::new());
+        std::iter::from_fn(move || {
+            while buffer.len() < self.part_bytes
+                && let Some((kind, (key, value))) = records.next()
+            {
+                buffer.extend_from_slice(&[kind]);
+                for field in [key, value] {
+                    buffer.extend_from_slice(&(field.len() as u32).to_le_bytes());
+                    buffer.extend_from_slice(field);
+                }
+            }
+            (!buffer.is_empty()).then(|| buffer.split_to(buffer.len().min(self.part_bytes)).freeze())
+        })
+    }
+}
+
+/// Returns the digest with which the chain over the parts starts.
+pub(crate) fn first_digest(machine: &[u8], state_bytes: u64, registers: &[u8]) -> Digest {
+    let mut out = Writer::default();
+    out.raw(b"lockstep import").bytes(machine).u64(state_bytes).bytes(registers);
+    Digest::of(&out.finish())
+}
+
+pub(crate) fn next_digest(previous: Digest, part: &[u8]) -> Digest {
+    Digest::of_parts(&[previous.as_bytes(), part])
+}
+
+/// The scalar values that an import carries over.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct ExportedRegisters {
+    /// The number of calls to the machine.
+    pub executed: u64,
+    pub clock: u64,
+    pub last_event: u64,
+    pub last_key: u64,
+    pub deployment: Deployment,
+}
+
+impl ExportedRegisters {
+    fn encode(&self) -> Bytes {
+        let mut out = Writer::default();
+        self.deployment.write(out.u64(self.executed).u64(self.clock).u64(self.last_event).u64(self.last_key));
+        out.finish().into()
+    }
+
+    pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
+        let mut reader = Reader::new(Bytes::copy_from_slice(bytes));
+        let registers = ExportedRegisters {
+            executed: reader.u64("executed requests")?,
+            clock: reader.u64("service clock")?,
+            last_event: reader.u64("last event")?,
+            last_key: reader.u64("last idempotency key")?,
+            deployment: Deployment::read(&mut reader)?,
+        };
+        reader.finish("registers")?;
+        // The counters continue, and must never reach the limit of a snapshot.
+        let counters = [registers.executed, registers.last_event, registers.last_key, registers.deployment.version];
+        if registers.clock > COUNT_MAX || counters.iter().any(|counter| *counter > COUNT_MAX / 2) {
+            return Err(DecodeError::OutOfRange { what: "counter" });
+        }
+        Ok(registers)
+    }
+}
