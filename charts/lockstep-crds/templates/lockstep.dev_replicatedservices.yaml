@@ -95,6 +95,261 @@ spec:
                     info,lockstep_replica=debug
                   rule: >-
                     self.matches('^((?i:off|error|warn|info|debug|trace)|[A-Za-z0-9_:-]+=(?i:off|error|warn|info|debug|trace))(,((?i:off|error|warn|info|debug|trace)|[A-Za-z0-9_:-]+=(?i:off|error|warn|info|debug|trace)))*$')
+              networkPolicy:
+                description: >-
+                  If set, even to {}, the operator creates a NetworkPolicy that limits who can
+                  reach the replicas.
+                nullable: true
+                properties:
+                  clients:
+                    description: >-
+                      The sources that may reach the client port, besides the operator, the replicas
+                      and the service's backup pods.
+                    items:
+                      description: >-
+                        NetworkPolicyPeer describes a peer to allow traffic to/from. Only certain
+                        combinations of fields are allowed
+                      properties:
+                        ipBlock:
+                          description: >-
+                            ipBlock defines policy on a particular IPBlock. If this field is set then
+                            neither of the other fields can be.
+                          properties:
+                            cidr:
+                              description: >-
+                                cidr is a string representing the IPBlock Valid examples are "192.168.1.0/24"
+                                or "2001:db8::/64"
+                              type: string
+                            except:
+                              description: >-
+                                except is a slice of CIDRs that should not be included within an IPBlock Valid
+                                examples are "192.168.1.0/24" or "2001:db8::/64" Except values will be rejected
+                                if they are outside the cidr range
+                              items:
+                                type: string
+                              type: array
+                          required:
+                          - cidr
+                          type: object
+                        namespaceSelector:
+                          description: |-
+                            namespaceSelector selects namespaces using cluster-scoped labels. This field follows standard label selector semantics; if present but empty, it selects all namespaces.
+
+                            If podSelector is also set, then the NetworkPolicyPeer as a whole selects the pods matching podSelector in the namespaces selected by namespaceSelector. Otherwise it selects all pods in the namespaces selected by namespaceSelector.
+                          properties:
+                            matchExpressions:
+                              description: >-
+                                matchExpressions is a list of label selector requirements. The requirements are
+                                ANDed.
+                              items:
+                                description: >-
+                                  A label selector requirement is a selector that contains values, a key, and an
+                                  operator that relates the key and values.
+                                properties:
+                                  key:
+                                    description: key is the label key that the selector applies to.
+                                    type: string
+                                  operator:
+                                    description: >-
+                                      operator represents a key's relationship to a set of values. Valid operators
+                                      are In, NotIn, Exists and DoesNotExist.
+                                    type: string
+                                  values:
+                                    description: >-
+                                      values is an array of string values. If the operator is In or NotIn, the values
+                                      array must be non-empty. If the operator is Exists or DoesNotExist, the values
+                                      array must be empty. This array is replaced during a strategic merge patch.
+                                    items:
+                                      type: string
+                                    type: array
+                                required:
+                                - key
+                                - operator
+                                type: object
+                              type: array
+                            matchLabels:
+                              additionalProperties:
+                                type: string
+                              description: >-
+                                matchLabels is a map of {key,value} pairs. A single {key,value} in the
+                                matchLabels map is equivalent to an element of matchExpressions, whose key field is
+                                "key", the operator is "In", and the values array contains only "value". The
+                                requirements are ANDed.
+                              type: object
+                          type: object
+                        podSelector:
+                          description: |-
+                            podSelector is a label selector which selects pods. This field follows standard label selector semantics; if present but empty, it selects all pods.
+
+                            If namespaceSelector is also set, then the NetworkPolicyPeer as a whole selects the pods matching podSelector in the Namespaces selected by NamespaceSelector. Otherwise it selects the pods matching podSelector in the policy's own namespace.
+                          properties:
+                            matchExpressions:
+                              description: >-
+                                matchExpressions is a list of label selector requirements. The requirements are
+                                ANDed.
+                              items:
+                                description: >-
+                                  A label selector requirement is a selector that contains values, a key, and an
+                                  operator that relates the key and values.
+                                properties:
+                                  key:
+                                    description: key is the label key that the selector applies to.
+                                    type: string
+                                  operator:
+                                    description: >-
+                                      operator represents a key's relationship to a set of values. Valid operators
+                                      are In, NotIn, Exists and DoesNotExist.
+                                    type: string
+                                  values:
+                                    description: >-
+                                      values is an array of string values. If the operator is In or NotIn, the values
+                                      array must be non-empty. If the operator is Exists or DoesNotExist, the values
+                                      array must be empty. This array is replaced during a strategic merge patch.
+                                    items:
+                                      type: string
+                                    type: array
+                                required:
+                                - key
+                                - operator
+                                type: object
+                              type: array
+                            matchLabels:
+                              additionalProperties:
+                                type: string
+                              description: >-
+                                matchLabels is a map of {key,value} pairs. A single {key,value} in the
+                                matchLabels map is equivalent to an element of matchExpressions, whose key field is
+                                "key", the operator is "In", and the values array contains only "value". The
+                                requirements are ANDed.
+                              type: object
+                          type: object
+                      type: object
+                    maxItems: 64
+                    type: array
+                  metrics:
+                    description: The sources that may reach the metrics port, such as Prometheus.
+                    items:
+                      description: >-
+                        NetworkPolicyPeer describes a peer to allow traffic to/from. Only certain
+                        combinations of fields are allowed
+                      properties:
+                        ipBlock:
+                          description: >-
+                            ipBlock defines policy on a particular IPBlock. If this field is set then
+                            neither of the other fields can be.
+                          properties:
+                            cidr:
+                              description: >-
+                                cidr is a string representing the IPBlock Valid examples are "192.168.1.0/24"
+                                or "2001:db8::/64"
+                              type: string
+                            except:
+                              description: >-
+                                except is a slice of CIDRs that should not be included within an IPBlock Valid
+                                examples are "192.168.1.0/24" or "2001:db8::/64" Except values will be rejected
+                                if they are outside the cidr range
+                              items:
+                                type: string
+                              type: array
+                          required:
+                          - cidr
+                          type: object
+                        namespaceSelector:
+                          description: |-
+                            namespaceSelector selects namespaces using cluster-scoped labels. This field follows standard label selector semantics; if present but empty, it selects all namespaces.
+
+                            If podSelector is also set, then the NetworkPolicyPeer as a whole selects the pods matching podSelector in the namespaces selected by namespaceSelector. Otherwise it selects all pods in the namespaces selected by namespaceSelector.
+                          properties:
+                            matchExpressions:
+                              description: >-
+                                matchExpressions is a list of label selector requirements. The requirements are
+                                ANDed.
+                              items:
+                                description: >-
+                                  A label selector requirement is a selector that contains values, a key, and an
+                                  operator that relates the key and values.
+                                properties:
+                                  key:
+                                    description: key is the label key that the selector applies to.
+                                    type: string
+                                  operator:
+                                    description: >-
+                                      operator represents a key's relationship to a set of values. Valid operators
+                                      are In, NotIn, Exists and DoesNotExist.
+                                    type: string
+                                  values:
+                                    description: >-
+                                      values is an array of string values. If the operator is In or NotIn, the values
+                                      array must be non-empty. If the operator is Exists or DoesNotExist, the values
+                                      array must be empty. This array is replaced during a strategic merge patch.
+                                    items:
+                                      type: string
+                                    type: array
+                                required:
+                                - key
+                                - operator
+                                type: object
+                              type: array
+                            matchLabels:
+                              additionalProperties:
+                                type: string
+                              description: >-
+                                matchLabels is a map of {key,value} pairs. A single {key,value} in the
+                                matchLabels map is equivalent to an element of matchExpressions, whose key field is
+                                "key", the operator is "In", and the values array contains only "value". The
+                                requirements are ANDed.
+                              type: object
+                          type: object
+                        podSelector:
+                          description: |-
+                            podSelector is a label selector which selects pods. This field follows standard label selector semantics; if present but empty, it selects all pods.
+
+                            If namespaceSelector is also set, then the NetworkPolicyPeer as a whole selects the pods matching podSelector in the Namespaces selected by NamespaceSelector. Otherwise it selects the pods matching podSelector in the policy's own namespace.
+                          properties:
+                            matchExpressions:
+                              description: >-
+                                matchExpressions is a list of label selector requirements. The requirements are
+                                ANDed.
+                              items:
+                                description: >-
+                                  A label selector requirement is a selector that contains values, a key, and an
+                                  operator that relates the key and values.
+                                properties:
+                                  key:
+                                    description: key is the label key that the selector applies to.
+                                    type: string
+                                  operator:
+                                    description: >-
+                                      operator represents a key's relationship to a set of values. Valid operators
+                                      are In, NotIn, Exists and DoesNotExist.
+                                    type: string
+                                  values:
+                                    description: >-
+                                      values is an array of string values. If the operator is In or NotIn, the values
+                                      array must be non-empty. If the operator is Exists or DoesNotExist, the values
+                                      array must be empty. This array is replaced during a strategic merge patch.
+                                    items:
+                                      type: string
+                                    type: array
+                                required:
+                                - key
+                                - operator
+                                type: object
+                              type: array
+                            matchLabels:
+                              additionalProperties:
+                                type: string
+                              description: >-
+                                matchLabels is a map of {key,value} pairs. A single {key,value} in the
+                                matchLabels map is equivalent to an element of matchExpressions, whose key field is
+                                "key", the operator is "In", and the values array contains only "value". The
+                                requirements are ANDed.
+                              type: object
+                          type: object
+                      type: object
+                    maxItems: 64
+                    type: array
+                type: object
               pod:
                 description: Settings for the replicas' pods. The operator manages all other pod fields.
                 nullable: true
@@ -1268,9 +1523,9 @@ spec:
                     nullable: true
                     type: object
                   appProtocol:
-                    description: >-
-                      The protocol that the port declares to meshes and gateways. Defaults to
-                      kubernetes.io/h2c. Use tcp in a mesh.
+                    description: |-
+                      The protocol that the port declares to meshes and gateways. Defaults to tcp if spec.tls is set, and to
+                      kubernetes.io/h2c otherwise. Use tcp in a mesh.
                     maxLength: 317
                     minLength: 1
                     nullable: true
@@ -1327,8 +1582,8 @@ spec:
                       rule: self >= 1 && self <= 65535
                   type:
                     description: |-
-                      ClusterIP (the default), NodePort or LoadBalancer. The client port has no TLS and no authentication, so expose
-                      it only to a trusted network.
+                      ClusterIP (the default), NodePort or LoadBalancer. Set spec.tls.clients to Required before you expose the
+                      client port to a network that you do not trust.
                     maxLength: 32
                     nullable: true
                     type: string
@@ -1600,6 +1855,158 @@ spec:
                 required:
                 - size
                 type: object
+              tls:
+                description: |-
+                  Mutual TLS. Without this field, a new service encrypts the traffic of its replicas and of the operator, and
+                  still accepts plaintext from clients. A service that was created without certificates gets them when this field
+                  is set.
+                nullable: true
+                properties:
+                  caGeneration:
+                    default: 1
+                    description: |-
+                      Raise this number to replace the operator's CA and all its certificates. The operator also replaces the CA
+                      before it expires.
+                    format: int64
+                    type: integer
+                    x-kubernetes-validations:
+                    - message: caGeneration must be at least 1; raise it to rotate the CA
+                      rule: self >= 1
+                  caOverlap:
+                    default: 1h
+                    description: |-
+                      The minimum time for which the old CA stays trusted during a rotation, from 1s to 8760h. Clients must load their
+                      renewed Secrets within this time.
+                    maxLength: 16
+                    type: string
+                    x-kubernetes-validations:
+                    - message: >-
+                        caOverlap must be a whole number of seconds, minutes or hours from 1s to 8760h;
+                        the default is 1h
+                      rule: self.matches('^[1-9][0-9]{0,5}[smh]$') && duration(self) <= duration('8760h')
+                  certificateLifetime:
+                    default: 2160h
+                    description: |-
+                      The lifetime of the certificates that the operator issues, from 1h to 8760h. It renews them after two thirds of
+                      that time.
+                    maxLength: 16
+                    type: string
+                    x-kubernetes-validations:
+                    - message: >-
+                        certificateLifetime must be a whole number of seconds, minutes or hours from 1h
+                        to 8760h; the default is 2160h
+                      rule: >-
+                        self.matches('^[1-9][0-9]{0,5}[smh]$') && duration(self) >= duration('1h') &&
+                        duration(self) <= duration('8760h')
+                  clientCertificates:
+                    description: |-
+                      The client certificates that the operator issues and renews. Removing an entry deletes its Secret, but a copy
+                      of the certificate stays valid until it expires or the CA is rotated.
+                    items:
+                      description: A client certificate that the operator keeps in a Secret.
+                      properties:
+                        prefixes:
+                          description: |-
+                            The key prefixes to which the role is limited: at most 16, of up to 256 bytes each. By default it covers all
+                            keys.
+                          items:
+                            maxLength: 256
+                            minLength: 1
+                            type: string
+                          maxItems: 16
+                          type: array
+                        role:
+                          description: "What the holder may do: read, write or admin. Each role includes the ones before it."
+                          maxLength: 16
+                          type: string
+                          x-kubernetes-validations:
+                          - message: role must be read, write or admin
+                            rule: self in ['read', 'write', 'admin']
+                        secretName:
+                          description: >-
+                            The name of the Secret, in this namespace. It gets the entries tls.crt, tls.key
+                            and ca.crt.
+                          maxLength: 253
+                          type: string
+                          x-kubernetes-validations:
+                          - message: "the name must be that of an object in this namespace: use lower-case letters, digits, '-' and '.'"
+                            rule: self.matches('^[a-z0-9]([-.a-z0-9]*[a-z0-9])?$')
+                      required:
+                      - role
+                      - secretName
+                      type: object
+                      x-kubernetes-validations:
+                      - message: "the role admin cannot be limited to prefixes: use read or write, or remove them"
+                        rule: self.role != 'admin' || !has(self.prefixes) || self.prefixes.size() == 0
+                    maxItems: 64
+                    type: array
+                    x-kubernetes-list-map-keys:
+                    - secretName
+                    x-kubernetes-list-type: map
+                  clients:
+                    default: Optional
+                    description: |-
+                      Optional: the client port also accepts plaintext, to which no roles apply. Required: every client needs a
+                      certificate. A change restarts the pods one at a time.
+                    enum:
+                    - Optional
+                    - Required
+                    type: string
+                  extraHosts:
+                    description: >-
+                      Additional DNS names and IP addresses for the replicas' certificate, such as
+                      those of a load balancer.
+                    items:
+                      maxLength: 253
+                      type: string
+                    maxItems: 16
+                    type: array
+                    x-kubernetes-validations:
+                    - message: >-
+                        extraHosts must be lower-case DNS names or IP addresses, such as
+                        kv.example.com, without a scheme or a port
+                      rule: self.all(host, host.matches('^([*][.])?[-.:a-z0-9]+$'))
+                  peers:
+                    default: Required
+                    description: |-
+                      Required: replicas accept only TLS from each other. Optional: they also accept plaintext, which permits images
+                      of release 0.1.0. Byzantine replicas always authenticate each other with their own keys.
+                    enum:
+                    - Optional
+                    - Required
+                    type: string
+                  secrets:
+                    description: >-
+                      Your own certificates, such as those of cert-manager, in place of the
+                      operator's CA.
+                    nullable: true
+                    properties:
+                      admin:
+                        description: |-
+                          The Secret for the operator, its Jobs and the kubectl plugin, with the same entries. Its certificate needs the
+                          URI lockstep://NAMESPACE/NAME/admin, and the usage client auth.
+                        maxLength: 253
+                        type: string
+                        x-kubernetes-validations:
+                        - message: "the name must be that of an object in this namespace: use lower-case letters, digits, '-' and '.'"
+                          rule: self.matches('^[a-z0-9]([-.a-z0-9]*[a-z0-9])?$')
+                      replica:
+                        description: |-
+                          The Secret that the replicas mount, with the entries tls.crt, tls.key and ca.crt. Its certificate needs the URI
+                          lockstep://NAMESPACE/NAME/replica, and the usages server auth and client auth.
+                        maxLength: 253
+                        type: string
+                        x-kubernetes-validations:
+                        - message: "the name must be that of an object in this namespace: use lower-case letters, digits, '-' and '.'"
+                          rule: self.matches('^[a-z0-9]([-.a-z0-9]*[a-z0-9])?$')
+                    required:
+                    - admin
+                    - replica
+                    type: object
+                type: object
+                x-kubernetes-validations:
+                - message: "the operator issues no certificates if secrets is set: remove clientCertificates and extraHosts, and use your own CA for them"
+                  rule: "!has(self.secrets) || ((!has(self.clientCertificates) || self.clientCertificates.size() == 0) && (!has(self.extraHosts) || self.extraHosts.size() == 0))"
             required:
             - replicas
             - stateMachine
@@ -1804,6 +2211,55 @@ spec:
                   to adopt retained volumes.
                 nullable: true
                 type: string
+              tls:
+                description: The service's use of TLS. Absent until its replicas have reported it.
+                nullable: true
+                properties:
+                  adminSecret:
+                    description: >-
+                      The Secret with an admin certificate. It is set whenever all replicas accept
+                      TLS.
+                    nullable: true
+                    type: string
+                  caGeneration:
+                    description: >-
+                      The value of spec.tls.caGeneration for which the last rotation has finished.
+                      Absent with your own certificates.
+                    format: int64
+                    nullable: true
+                    type: integer
+                  clients:
+                    default: Plaintext
+                    description: |-
+                      What the client port accepts. Plaintext: at least one replica has no TLS. Optional: all accept TLS, and at least
+                      one also accepts plaintext. Required: all accept only TLS.
+                    enum:
+                    - Plaintext
+                    - Optional
+                    - Required
+                    type: string
+                  notAfter:
+                    description: >-
+                      The time at which the first of the certificates in the service's Secrets
+                      expires.
+                    format: date-time
+                    nullable: true
+                    type: string
+                  peers:
+                    default: Plaintext
+                    description: >-
+                      The same for the traffic between replicas. It is always Required in a Byzantine
+                      service.
+                    enum:
+                    - Plaintext
+                    - Optional
+                    - Required
+                    type: string
+                  rotation:
+                    description: What a rotation of the CA is waiting for. Absent if none is in progress.
+                    nullable: true
+                    type: string
+                type: object
               unprovisioned:
                 description: |-
                   True if the service failed to start and has no volume yet. spec.storage.size and spec.storage.storageClassName

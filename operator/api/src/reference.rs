@@ -14,7 +14,9 @@ use reasons::{CONDITIONS, EVENTS, REASONS};
 pub const FILE: &str = "docs/reference.md";
 
 /// Fields with standard Kubernetes types, which the page does not expand.
-const KUBERNETES_TYPES: [&str; 5] = [
+const KUBERNETES_TYPES: &[&str] = &[
+    "spec.networkPolicy.clients[]",
+    "spec.networkPolicy.metrics[]",
     "spec.pod.affinity",
     "spec.pod.imagePullSecrets[]",
     "spec.pod.tolerations[]",

@@ -9,6 +9,7 @@ mod pod;
 mod service;
 mod spec;
 mod status;
+mod tls;
 mod wasm;
 
 pub use crate::parse::{Parsed, parse_file, parse_resource as parse};
@@ -18,6 +19,10 @@ pub use pod::{PodSettings, SecurityContext};
 pub use service::ServiceSettings;
 pub use spec::{ReplicatedService, Spec, StateMachine};
 pub use status::{CodeStatus, Status};
+pub use tls::{
+    ClientCertificate, NetworkPolicySettings, TlsLevel, TlsMode, TlsSecrets, TlsSettings, TlsStatus, admin_tls_secret,
+    ca_secret, replica_tls_secret,
+};
 pub use wasm::{ConfigMapKey, Limits, Oci, Wasm};
 
 /// The value of `spec.stateMachine.builtin` in a service that runs WebAssembly code.

@@ -218,6 +218,37 @@ pub const FS_GROUP_POLICY: Rule =
     ("self in ['OnRootMismatch', 'Always']", "fsGroupChangePolicy must be OnRootMismatch or Always");
 /// Requires `spec.pod.securityContext.runAsNonRoot` to be true.
 pub const NON_ROOT: Rule = ("self == true", "replicas do not run as root: set runAsNonRoot to true, or omit it");
+/// Limits the range of `spec.tls.certificateLifetime`.
+pub const CERTIFICATE_LIFETIME: Rule = (
+    "self.matches('^[1-9][0-9]{0,5}[smh]$') && duration(self) >= duration('1h') && duration(self) <= duration('8760h')",
+    "certificateLifetime must be a whole number of seconds, minutes or hours from 1h to 8760h; the default is 2160h",
+);
+/// Limits the range of `spec.tls.caOverlap`.
+pub const CA_OVERLAP: Rule = (
+    "self.matches('^[1-9][0-9]{0,5}[smh]$') && duration(self) <= duration('8760h')",
+    "caOverlap must be a whole number of seconds, minutes or hours from 1s to 8760h; the default is 1h",
+);
+/// Requires `spec.tls.caGeneration` to be positive.
+pub const CA_GENERATION: Rule = ("self >= 1", "caGeneration must be at least 1; raise it to rotate the CA");
+/// Checks the format of `spec.tls.extraHosts`.
+pub const EXTRA_HOSTS: Rule = (
+    "self.all(host, host.matches('^([*][.])?[-.:a-z0-9]+$'))",
+    "extraHosts must be lower-case DNS names or IP addresses, such as kv.example.com, without a scheme or a port",
+);
+/// Forbids the fields that need the operator's CA beside `spec.tls.secrets`.
+pub const TLS_ISSUER: Rule = (
+    "!has(self.secrets) || ((!has(self.clientCertificates) || self.clientCertificates.size() == 0) && \
+     (!has(self.extraHosts) || self.extraHosts.size() == 0))",
+    "the operator issues no certificates if secrets is set: remove clientCertificates and extraHosts, and use your \
+     own CA for them",
+);
+/// Checks the role of a client certificate.
+pub const CLIENT_ROLE: Rule = ("self in ['read', 'write', 'admin']", "role must be read, write or admin");
+/// Forbids prefixes for the role admin.
+pub const ADMIN_UNLIMITED: Rule = (
+    "self.role != 'admin' || !has(self.prefixes) || self.prefixes.size() == 0",
+    "the role admin cannot be limited to prefixes: use read or write, or remove them",
+);
 /// Checks `spec.service.type`.
 pub const SERVICE_TYPE: Rule =
     ("self in ['ClusterIP', 'NodePort', 'LoadBalancer']", "type must be ClusterIP, NodePort or LoadBalancer");

@@ -14,8 +14,8 @@ use crate::rules;
 #[x_kube(validation = rules::SERVICE_EXTERNAL, validation = rules::SERVICE_BALANCER)]
 #[non_exhaustive]
 pub struct ServiceSettings {
-    /// ClusterIP (the default), NodePort or LoadBalancer. The client port has no TLS and no authentication, so expose
-    /// it only to a trusted network.
+    /// ClusterIP (the default), NodePort or LoadBalancer. Set spec.tls.clients to Required before you expose the
+    /// client port to a network that you do not trust.
     #[serde(rename = "type", skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 32))]
     #[x_kube(validation = rules::SERVICE_TYPE)]
@@ -58,7 +58,8 @@ pub struct ServiceSettings {
     #[x_kube(validation = rules::IP_FAMILY_POLICY)]
     pub ip_family_policy: Option<String>,
 
-    /// The protocol that the port declares to meshes and gateways. Defaults to kubernetes.io/h2c. Use tcp in a mesh.
+    /// The protocol that the port declares to meshes and gateways. Defaults to tcp if spec.tls is set, and to
+    /// kubernetes.io/h2c otherwise. Use tcp in a mesh.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 317))]
     pub app_protocol: Option<String>,

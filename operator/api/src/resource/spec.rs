@@ -6,6 +6,7 @@ use kube::{CustomResource, KubeSchema};
 use serde::{Deserialize, Serialize};
 
 use super::{FaultModel, PodSettings, ServiceSettings, Status, Wasm};
+use super::{NetworkPolicySettings, TlsSettings};
 use crate::quantity::Amount;
 use crate::spec::{ImagePullPolicy, Snapshots, Storage};
 use crate::{rules, schema};
@@ -134,6 +135,16 @@ pub struct Spec {
     #[x_kube(validation = rules::LOG_LEVEL)]
     #[schemars(length(min = 1, max = 256))]
     pub log_level: Option<String>,
+
+    /// Mutual TLS. Without this field, a new service encrypts the traffic of its replicas and of the operator, and
+    /// still accepts plaintext from clients. A service that was created without certificates gets them when this field
+    /// is set.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub tls: Option<TlsSettings>,
+
+    /// If set, even to {}, the operator creates a NetworkPolicy that limits who can reach the replicas.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub network_policy: Option<NetworkPolicySettings>,
 
     /// Settings for the replicas' pods. The operator manages all other pod fields.
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -8,6 +8,7 @@ use kube::KubeSchema;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use super::TlsStatus;
 use crate::status::{Member, Operation};
 
 /// The state of the service, as last observed by the operator.
@@ -67,6 +68,10 @@ pub struct Status {
     /// can then be corrected freely.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub unprovisioned: bool,
+
+    /// The service's use of TLS. Absent until its replicas have reported it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub tls: Option<TlsStatus>,
 
     /// The WebAssembly code that executes requests. Absent for a built-in machine, and until the first activation.
     #[serde(skip_serializing_if = "Option::is_none")]
