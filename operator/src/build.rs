@@ -23,12 +23,14 @@ use k8s_openapi::{ByteString, Metadata};
 use lockstep_api::resource::ADMIN_KEY_ENTRY;
 use serde::Serialize;
 
+use crate::backup::restore::await_restore;
 use crate::drift;
 use crate::object::{HASH, NO_PRUNING, Object};
 use crate::validate::Service;
 
 pub use metadata::{POD_NAME_LABEL, has_labels, selector_text};
 use metadata::{int, meta, replica_selector};
+pub use pod::template as pod_template;
 pub use pod::{CLIENT_PORT, CONTAINER, PEER_PORT, TOKEN_KEY};
 pub use set::ClaimTemplate;
 
@@ -45,13 +47,14 @@ pub struct Sizing {
 /// claim template cannot be changed.
 pub fn build(service: &Service, sizing: Sizing, existing: Option<&StatefulSet>) -> Vec<Object> {
     let template = existing.and_then(ClaimTemplate::read).unwrap_or_else(|| ClaimTemplate::new(service));
+    let set = await_restore(set::stateful_set(service, sizing.pods, template), service, existing);
     vec![
         Object::ServiceAccount(with_hash(account(service))),
         Object::Service(with_hash(network::peers(service))),
         Object::Service(with_hash(network::clients(service))),
         Object::PodDisruptionBudget(with_hash(budget(service, sizing.min_available))),
         // The StatefulSet comes last, because its pods need the account and their DNS names when they start.
-        Object::StatefulSet(with_hash(set::stateful_set(service, sizing.pods, template))),
+        Object::StatefulSet(with_hash(set)),
     ]
 }
 

@@ -3,6 +3,7 @@
 //! The same inputs always give the same status. Messages therefore contain nothing that changes on its own, such as a
 //! lag or an elapsed time, and an idle service causes no writes.
 
+pub mod backup;
 mod claims;
 mod code;
 mod divergence;

@@ -42,6 +42,8 @@ pub struct Context {
     pub rollouts: Mutex<RolloutLimiter>,
     /// The limit on concurrent fetches of code, which spans all services.
     pub fetch_slots: FetchSlots,
+    /// The backup resources of all services.
+    pub backups: crate::backup::watch::Cache,
     /// The state of each resource that is not being reconciled right now.
     pub states: Mutex<HashMap<Target, ServiceState>>,
 }

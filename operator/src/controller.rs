@@ -69,7 +69,10 @@ pub async fn run(
     let client = context.client.clone();
     let all = watcher::Config::default().page_size(PAGE);
     let ours = all.clone().labels(&format!("app.kubernetes.io/managed-by={MANAGER}"));
-    let controller = Controller::new(scoped::<Guarded>(&client, namespace), all);
+    let controller = Controller::new(scoped::<Guarded>(&client, namespace), all.clone());
+    let (services, shared) = (controller.store(), context.clone());
+    let exists = |namespace: &str, name: &str| services.get(&ObjectRef::new(name).within(namespace)).is_some();
+    let watching_backups = crate::backup::watch::run(&shared, scoped(&client, namespace), all, exists);
     let pruning = prune_deleted(context.clone(), controller.store());
     let reconciling = controller
         .owns(scoped::<StatefulSet>(&client, namespace), ours.clone())
@@ -89,6 +92,7 @@ pub async fn run(
     tokio::select! {
         () = reconciling => {}
         () = pruning => {}
+        () = watching_backups => {}
     }
 }
 
@@ -185,7 +189,7 @@ fn metric_label(outcome: &Outcome) -> Option<ReconcileResult> {
 /// Returns the delay until the next reconcile, or `None` if only a change of the resource can make a difference.
 ///
 /// The longer the service has been in the same wait, the longer the delay, up to the `poll` interval of an idle
-/// service. Code that is not active yet may need an earlier reconcile.
+/// service. Code that is not active yet, or a backup's Job, may need an earlier reconcile.
 fn delay(outcome: &Outcome, state: &mut ServiceState, poll: Duration, now: Instant, random: u8) -> Option<Duration> {
     let (wait, fixed) = match outcome {
         Outcome::Gone | Outcome::Unreadable | Outcome::Invalid => return None,
@@ -198,7 +202,7 @@ fn delay(outcome: &Outcome, state: &mut ServiceState, poll: Duration, now: Insta
     };
     let waited = state.record_wait(wait, now);
     let delay = fixed.unwrap_or_else(|| jitter((waited / 4).min(poll).max(SOON), random));
-    Some(state.code.recheck().map_or(delay, |recheck| recheck.min(delay)))
+    [Some(delay), state.code.recheck(), state.backup.recheck].into_iter().flatten().min()
 }
 
 fn delay_after(action: &Action) -> Duration {

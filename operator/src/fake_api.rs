@@ -82,6 +82,7 @@ impl FakeApi {
             metrics: Metrics::default(),
             rollouts: RolloutLimiter::new(4).into(),
             fetch_slots: Default::default(),
+            backups: Default::default(),
             states: Default::default(),
         }
     }

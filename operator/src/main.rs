@@ -6,12 +6,13 @@
 //! [`controller`] watches the cluster and triggers [`reconcile`], which is the place to start reading. The logic is in
 //! pure functions: [`validate`], [`build`], [`decide`] and [`conditions`]. Within a reconcile, only [`observe`],
 //! [`obstacles`], [`report`] and [`apply`] talk to the API server or to replicas. [`code`] delivers WebAssembly code in
-//! the background.
+//! the background, and [`backup`] runs the Jobs of backups and restores.
 
 mod admin;
 mod admission;
 mod apply;
 mod args;
+mod backup;
 mod build;
 mod byzantine;
 mod client;
@@ -123,6 +124,7 @@ async fn run(args: Args) -> Result<ExitCode, String> {
         no_retry: client_of(config)?,
         rollouts: RolloutLimiter::new(usize::from(args.concurrent_rolls)).into(),
         fetch_slots: Default::default(),
+        backups: Default::default(),
         states: Default::default(),
         client: client.clone(),
     });

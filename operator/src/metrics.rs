@@ -61,10 +61,12 @@ impl ReconcileResult {
 pub struct Metrics {
     reconciles: Family<Label, Counter>,
     reconcile_seconds: Histogram,
-    writes: Family<Label, Counter>,
+    writes: Family<[(&'static str, String); 1], Counter>,
     leader: Gauge,
     ready: Family<[(&'static str, String); 2], Gauge>,
     faulty: Family<[(&'static str, String); 2], Gauge>,
+    backed_up: Family<[(&'static str, String); 2], Gauge>,
+    last_backup: Family<[(&'static str, String); 2], Gauge>,
 }
 
 impl Default for Metrics {
@@ -82,6 +84,8 @@ impl Default for Metrics {
             leader: Gauge::default(),
             ready: Family::default(),
             faulty: Family::default(),
+            backed_up: Family::default(),
+            last_backup: Family::default(),
         }
     }
 }
@@ -107,15 +111,33 @@ impl Metrics {
         self.faulty.get_or_create(&resource_labels(namespace, name)).set(i64::try_from(members).unwrap_or(i64::MAX));
     }
 
+    /// Sets whether a resource is backed up, and the Unix time of its newest verified backup. `None` removes a series.
+    pub fn set_backups(&self, namespace: &str, name: &str, is_good: Option<bool>, time: Option<i64>) {
+        let labels = resource_labels(namespace, name);
+        for (family, value) in [(&self.backed_up, is_good.map(i64::from)), (&self.last_backup, time)] {
+            if let Some(value) = value {
+                family.get_or_create(&labels).set(value);
+            } else {
+                family.remove(&labels);
+            }
+        }
+    }
+
     /// Removes the series of a deleted resource.
     pub fn remove_resource(&self, namespace: &str, name: &str) {
         self.ready.remove(&resource_labels(namespace, name));
         self.faulty.remove(&resource_labels(namespace, name));
+        self.set_backups(namespace, name, None, None);
     }
 
     /// Counts a write to the API server.
     pub fn count_write(&self, kind: Kind) {
-        self.writes.get_or_create(&[("kind", kind.as_str())]).inc();
+        self.count_write_of(kind.as_str());
+    }
+
+    /// Counts a write to the API server by the name of its kind.
+    pub fn count_write_of(&self, kind: &str) {
+        self.writes.get_or_create(&[("kind", kind.to_owned())]).inc();
     }
 
     /// Sets whether this process is the active operator.
@@ -145,6 +167,16 @@ impl Metrics {
             "resource_faulty_replicas",
             "Members of a Byzantine service that have signed conflicting votes; exported only by the lease holder",
             self.faulty.clone(),
+        );
+        registry.register(
+            "resource_backed_up",
+            "1 if a service with a backup schedule has the condition BackedUp; exported only by the lease holder",
+            self.backed_up.clone(),
+        );
+        registry.register(
+            "resource_last_backup_timestamp_seconds",
+            "Unix time at which a service's newest verified backup started; exported only by the lease holder",
+            self.last_backup.clone(),
         );
         root
     }
@@ -189,6 +221,7 @@ mod tests {
         metrics.count_write(Kind::Pod);
         metrics.set_ready("apps", "kv", true);
         metrics.set_faulty("apps", "kv", 0);
+        metrics.set_backups("apps", "kv", Some(true), Some(1));
         metrics.observe_duration(Duration::from_millis(7));
         lockstep_telemetry::assert_matches_golden(&page(&metrics), "operator");
     }

@@ -140,12 +140,13 @@ async fn failed_expansion(context: &Context, service: &Service, observed: &Obser
     Some(Problem { reason: STALLED, message })
 }
 
-fn is_warning(event: &Event) -> bool {
+/// Returns true for an event of type Warning.
+pub fn is_warning(event: &Event) -> bool {
     event.type_.as_deref() == Some("Warning")
 }
 
 /// Returns the message of an object's newest event that `matches`.
-async fn newest_event(
+pub async fn newest_event(
     context: &Context,
     service: &Service,
     object: &ObjectMeta,

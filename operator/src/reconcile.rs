@@ -12,7 +12,7 @@
 //! 6. **Decide** on at most one action ([`decide`](mod@crate::decide)).
 //! 7. **Admit** the action under the limit on concurrent rollouts.
 //! 8. **Deliver** WebAssembly code: start or check the background task that does so ([`code`](crate::code)). Also
-//!    set the [`quota`].
+//!    set the [`quota`], and advance a restore and the [`backup`]s.
 //! 9. **Report** the observation, the decision, the code and any [`obstacles`] in the status ([`conditions`],
 //!    [`report`]).
 //! 10. **Apply** the action ([`apply`](crate::apply)).
@@ -40,7 +40,7 @@ use crate::observed::Observed;
 use crate::obstacles::Obstacles;
 use crate::state::ServiceState;
 use crate::validate::{Service, validate};
-use crate::{build, conditions, introductions, observe, obstacles, quota, report};
+use crate::{backup, build, conditions, introductions, observe, obstacles, quota, report};
 
 /// The result of a reconcile that did not fail.
 #[derive(Debug, PartialEq, Eq)]
@@ -115,9 +115,13 @@ pub async fn reconcile(context: &Context, target: &Target, state: &mut ServiceSt
     }
 
     // 8. Deliver.
-    let progress = state.code.step(context, &service, &observed, now);
     // A refusal is expected while replicas start or are upgraded.
     let quota_problem = quota::apply(&service, &observed).await.filter(|_| decision == Decision::Converged);
+    let restore = backup::restore::step(context, &service, &observed, &mut state.backup).await;
+    // The restored state brings its own code, and a service with code is not empty.
+    let is_restoring = restore.as_ref().is_some_and(|restore| restore.is_unfinished());
+    let progress = if is_restoring { None } else { state.code.step(context, &service, &observed, now) };
+    let backups = backup::step(context, &service, &observed, is_restoring, &mut state.backup).await;
 
     // 9. Report.
     let (subject, time) = (conditions::subject(&decision, &history), report::now());
@@ -125,6 +129,8 @@ pub async fn reconcile(context: &Context, target: &Target, state: &mut ServiceSt
     if let Some(progress) = &progress {
         conditions::add_code(&mut status, &service, &observed, progress, &time);
     }
+    conditions::backup::add_restore(&mut status, &service, restore.as_ref(), &time);
+    conditions::backup::add_backups(&mut status, &service, &backups, &time);
     let Obstacles { mut problems, may_create } =
         find_obstacles(context, &service, &observed, &subject, state, now).await;
     problems.extend(conditions::add_evidence(&mut status, &service, &observed, &time));
@@ -135,6 +141,7 @@ pub async fn reconcile(context: &Context, target: &Target, state: &mut ServiceSt
         context.metrics.remove_resource(namespace, name);
     } else {
         context.metrics.set_ready(namespace, name, conditions::is_ready(&status));
+        backups.export(&context.metrics, &service);
         if let Some(facts) = observed.byzantine.as_ref().filter(|facts| facts.is_confirmed) {
             context.metrics.set_faulty(namespace, name, facts.faulty.len());
         }

@@ -157,6 +157,8 @@ fn changes(before: &Status, after: &Status) -> Vec<(EventType, String, String)> 
         changes.retain(|(_, other, _)| *other != reason);
         changes.push((EventType::Warning, reason, message));
     }
+    let backups = crate::conditions::backup::new_problem(before, after);
+    changes.extend(backups.map(|(reason, message)| (EventType::Warning, reason, message)));
     for repair in [STATE_REBUILT, CORRUPTION_REPAIRED] {
         let message =
             |status: &Status| status.condition(DEGRADED).filter(|it| it.reason == repair).map(|it| it.message.clone());

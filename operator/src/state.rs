@@ -20,6 +20,8 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(30);
 pub struct ServiceState {
     /// The progress of the WebAssembly code.
     pub code: Driver,
+    /// The progress of backups and of a restore.
+    pub backup: crate::backup::State,
     /// The verified membership changes of a Byzantine service.
     pub epochs: Epochs,
     /// True if the last action failed to apply the client Service.

@@ -68,6 +68,10 @@ pub struct Service {
     pub replace_after_text: Option<String>,
     /// The service whose retained volumes this resource adopts (`spec.serviceId`).
     pub adopt: Option<ServiceId>,
+    /// The settings for backups.
+    pub backup: Option<lockstep_api::resource::BackupSettings>,
+    /// The source of a new service's state.
+    pub restore: Option<lockstep_api::resource::Restore>,
     /// The replica image.
     pub image: String,
     /// The image pull policy.
@@ -213,6 +217,8 @@ pub fn validate(resource: &ReplicatedService, defaults: &Defaults) -> Result<Ser
         replace_after: spec.storage.replace_after.as_deref().map(read_duration).transpose()?,
         replace_after_text: spec.storage.replace_after.clone(),
         adopt: spec.service_id.as_deref().and_then(ServiceId::parse),
+        backup: spec.backup.clone(),
+        restore: spec.restore.clone(),
         image: spec.image.clone().unwrap_or_else(|| defaults.image.clone()),
         pull_policy: spec.image_pull_policy,
         log_level: spec.log_level.clone().unwrap_or_else(|| LOG_LEVEL.to_owned()),

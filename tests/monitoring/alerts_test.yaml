@@ -303,6 +303,18 @@ tests:
         exp_samples:
           - { labels: '{alertname="LockstepOperatorDown"}', value: 1 }
 
+  - name: backups that fail for a moment, and then for good
+    interval: 1m
+    input_series:
+      - series: 'lockstep_operator_resource_backed_up{namespace="system",resource_namespace="apps",resource="kv"}'
+        values: "0x19 1x9 0x60"
+    promql_expr_test:
+      - { expr: 'ALERTS{alertstate="firing",alertname="LockstepNotBackedUp"}', eval_time: 55m, exp_samples: [] }
+      - expr: 'count by (alertname) (ALERTS{alertstate="firing",alertname="LockstepNotBackedUp"})'
+        eval_time: 65m
+        exp_samples:
+          - { labels: '{alertname="LockstepNotBackedUp"}', value: 1 }
+
   - name: a state that nears its quota, and a full volume
     interval: 1m
     input_series:

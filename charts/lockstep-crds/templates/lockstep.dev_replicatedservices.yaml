@@ -55,6 +55,171 @@ spec:
           spec:
             description: The desired state of the service.
             properties:
+              backup:
+                description: >-
+                  The store, the schedule and the retention of backups. A change restarts no
+                  replica.
+                nullable: true
+                properties:
+                  archive:
+                    description: |-
+                      Copy committed blocks to the store continuously, so that a restore can reach any height or time since the oldest
+                      backup.
+                    type: boolean
+                  keep:
+                    description: |-
+                      The number of verified scheduled backups to keep, from 1 to 1000. Defaults to 7, or to 1 if keepFor is set.
+                      Manual backups are never pruned.
+                    format: int32
+                    nullable: true
+                    type: integer
+                    x-kubernetes-validations:
+                    - message: keep must be from 1 to 1000
+                      rule: self >= 1 && self <= 1000
+                  keepFor:
+                    description: >-
+                      The age, such as 12h or 30d, up to which scheduled backups are kept even beyond
+                      the number in keep.
+                    maxLength: 8
+                    nullable: true
+                    type: string
+                    x-kubernetes-validations:
+                    - message: >-
+                        keepFor must be a whole number of minutes, hours or days up to 9999, such as
+                        12h or 30d
+                      rule: self.matches('^[1-9][0-9]{0,3}[mhd]$')
+                  schedule:
+                    description: |-
+                      A cron expression with five fields, in UTC, such as "0 3 * * *". The first backup starts as soon as the service
+                      is available. Without a schedule, only a ReplicatedServiceBackup starts a backup.
+                    maxLength: 128
+                    nullable: true
+                    type: string
+                    x-kubernetes-validations:
+                    - message: >-
+                        schedule must be a cron expression with five fields in UTC, such as "0 3 * *
+                        *", or one of @hourly, @daily, @weekly and @monthly
+                      rule: >-
+                        self.matches('^(@(hourly|daily|weekly|monthly)|[-*,/0-9]+(
+                        +[-*,/?0-9a-zA-Z]+){4})$')
+                  store:
+                    description: >-
+                      The place that holds the backups. Nothing in it is deleted with this resource
+                      or its namespace.
+                    properties:
+                      s3:
+                        description: A bucket in S3-compatible storage.
+                        nullable: true
+                        properties:
+                          bucket:
+                            description: The name of the bucket, which must exist.
+                            maxLength: 63
+                            type: string
+                            x-kubernetes-validations:
+                            - message: "bucket must be a bucket's name without s3:// or a path: use lower-case letters, digits, '-', '_' and '.'"
+                              rule: self.matches('^[a-z0-9][-._a-z0-9]*$')
+                          caConfigMap:
+                            description: >-
+                              A ConfigMap in this namespace with the PEM certificates of the storage's
+                              private certificate authority.
+                            nullable: true
+                            properties:
+                              key:
+                                description: The key in the ConfigMap's binaryData or data.
+                                maxLength: 253
+                                type: string
+                                x-kubernetes-validations:
+                                - message: "key must be a key of the ConfigMap, such as bank.wasm: use letters, digits, '-', '_' and '.'"
+                                  rule: self.matches('^[-._a-zA-Z0-9]+$')
+                              name:
+                                description: The name of the ConfigMap.
+                                maxLength: 253
+                                type: string
+                                x-kubernetes-validations:
+                                - message: "the name must be that of an object in this namespace: use lower-case letters, digits, '-' and '.'"
+                                  rule: self.matches('^[a-z0-9]([-.a-z0-9]*[a-z0-9])?$')
+                            required:
+                            - key
+                            - name
+                            type: object
+                          credentialsSecret:
+                            description: |-
+                              The name of a Secret in this namespace with the keys AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and optionally
+                              AWS_SESSION_TOKEN. No other credentials are used.
+                            maxLength: 253
+                            type: string
+                            x-kubernetes-validations:
+                            - message: "the name must be that of an object in this namespace: use lower-case letters, digits, '-' and '.'"
+                              rule: self.matches('^[a-z0-9]([-.a-z0-9]*[a-z0-9])?$')
+                          endpoint:
+                            description: |-
+                              The URL of the storage, such as `https://s3.example.com`. Defaults to that of Amazon S3. With http, the data is
+                              sent unencrypted.
+                            maxLength: 256
+                            nullable: true
+                            type: string
+                            x-kubernetes-validations:
+                            - message: endpoint must be a URL without credentials, such as https://s3.example.com
+                              rule: >-
+                                self.matches('^https?://([-._a-zA-Z0-9]+|\\[[0-9a-fA-F:]+\\])(:[0-9]+)?(/[-._/a-zA-Z0-9]*)?$')
+                          prefix:
+                            description: The path within the bucket, such as team/kv. Defaults to the bucket's root.
+                            maxLength: 256
+                            nullable: true
+                            type: string
+                            x-kubernetes-validations:
+                            - message: "the path must be relative, such as team/kv: use letters, digits, '-', '_' and '.', and start no part with '.'"
+                              rule: self.matches('^[-_a-zA-Z0-9][-._a-zA-Z0-9]*(/[-_a-zA-Z0-9][-._a-zA-Z0-9]*)*/?$')
+                          region:
+                            description: The bucket's region. Defaults to us-east-1.
+                            maxLength: 63
+                            nullable: true
+                            type: string
+                            x-kubernetes-validations:
+                            - message: region must be a name such as eu-west-1
+                              rule: self.matches('^[-_a-zA-Z0-9]+$')
+                        required:
+                        - bucket
+                        - credentialsSecret
+                        type: object
+                      volume:
+                        description: >-
+                          A directory on a volume. Several pods use it at once, so it should have the
+                          access mode ReadWriteMany.
+                        nullable: true
+                        properties:
+                          claimName:
+                            description: The name of a PersistentVolumeClaim in this namespace.
+                            maxLength: 253
+                            type: string
+                            x-kubernetes-validations:
+                            - message: "the name must be that of an object in this namespace: use lower-case letters, digits, '-' and '.'"
+                              rule: self.matches('^[a-z0-9]([-.a-z0-9]*[a-z0-9])?$')
+                          path:
+                            description: The directory within the volume, such as team/kv. Defaults to the volume's root.
+                            maxLength: 256
+                            nullable: true
+                            type: string
+                            x-kubernetes-validations:
+                            - message: "the path must be relative, such as team/kv: use letters, digits, '-', '_' and '.', and start no part with '.'"
+                              rule: self.matches('^[-_a-zA-Z0-9][-._a-zA-Z0-9]*(/[-_a-zA-Z0-9][-._a-zA-Z0-9]*)*/?$')
+                        required:
+                        - claimName
+                        type: object
+                    type: object
+                    x-kubernetes-validations:
+                    - message: a store needs exactly one of s3 and volume
+                      rule: has(self.s3) != has(self.volume)
+                required:
+                - store
+                type: object
+                x-kubernetes-validations:
+                - message: >-
+                    keep, keepFor and archive need a schedule, because the store is pruned after
+                    each scheduled backup
+                  rule: >-
+                    has(self.schedule) || (!has(self.keep) && !has(self.keepFor) &&
+                    (!has(self.archive) || !self.archive))
               faultModel:
                 default: Crash
                 description: |-
@@ -1511,6 +1676,191 @@ spec:
                   volumes are kept.
                 format: int32
                 type: integer
+              restore:
+                description: |-
+                  The state with which a new service starts: a backup, or a surviving volume. The service gets a new id, and
+                  refuses clients until the restore has completed. The field can be set only when the resource is created. It can
+                  be corrected while the restore is pending or has failed, and removed once it has completed.
+                nullable: true
+                properties:
+                  backup:
+                    description: |-
+                      The name of the backup in the store, as in status.backupName of a ReplicatedServiceBackup. Defaults to the
+                      newest that fits the other fields.
+                    maxLength: 128
+                    nullable: true
+                    type: string
+                    x-kubernetes-validations:
+                    - message: "backup must be a name in the store: copy it from status.backupName of a ReplicatedServiceBackup, or from lockstep backup list"
+                      rule: self.matches('^[a-zA-Z0-9][-._a-zA-Z0-9]*$')
+                  serviceId:
+                    description: >-
+                      The id of the service that was backed up. It is needed if the store holds
+                      several services.
+                    maxLength: 64
+                    nullable: true
+                    type: string
+                    x-kubernetes-validations:
+                    - message: "serviceId must be 32 lower-case hexadecimal digits: copy it from lockstep backup list"
+                      rule: self.matches('^[0-9a-f]{32}$')
+                  store:
+                    description: The place that holds the backup.
+                    nullable: true
+                    properties:
+                      s3:
+                        description: A bucket in S3-compatible storage.
+                        nullable: true
+                        properties:
+                          bucket:
+                            description: The name of the bucket, which must exist.
+                            maxLength: 63
+                            type: string
+                            x-kubernetes-validations:
+                            - message: "bucket must be a bucket's name without s3:// or a path: use lower-case letters, digits, '-', '_' and '.'"
+                              rule: self.matches('^[a-z0-9][-._a-z0-9]*$')
+                          caConfigMap:
+                            description: >-
+                              A ConfigMap in this namespace with the PEM certificates of the storage's
+                              private certificate authority.
+                            nullable: true
+                            properties:
+                              key:
+                                description: The key in the ConfigMap's binaryData or data.
+                                maxLength: 253
+                                type: string
+                                x-kubernetes-validations:
+                                - message: "key must be a key of the ConfigMap, such as bank.wasm: use letters, digits, '-', '_' and '.'"
+                                  rule: self.matches('^[-._a-zA-Z0-9]+$')
+                              name:
+                                description: The name of the ConfigMap.
+                                maxLength: 253
+                                type: string
+                                x-kubernetes-validations:
+                                - message: "the name must be that of an object in this namespace: use lower-case letters, digits, '-' and '.'"
+                                  rule: self.matches('^[a-z0-9]([-.a-z0-9]*[a-z0-9])?$')
+                            required:
+                            - key
+                            - name
+                            type: object
+                          credentialsSecret:
+                            description: |-
+                              The name of a Secret in this namespace with the keys AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and optionally
+                              AWS_SESSION_TOKEN. No other credentials are used.
+                            maxLength: 253
+                            type: string
+                            x-kubernetes-validations:
+                            - message: "the name must be that of an object in this namespace: use lower-case letters, digits, '-' and '.'"
+                              rule: self.matches('^[a-z0-9]([-.a-z0-9]*[a-z0-9])?$')
+                          endpoint:
+                            description: |-
+                              The URL of the storage, such as `https://s3.example.com`. Defaults to that of Amazon S3. With http, the data is
+                              sent unencrypted.
+                            maxLength: 256
+                            nullable: true
+                            type: string
+                            x-kubernetes-validations:
+                            - message: endpoint must be a URL without credentials, such as https://s3.example.com
+                              rule: >-
+                                self.matches('^https?://([-._a-zA-Z0-9]+|\\[[0-9a-fA-F:]+\\])(:[0-9]+)?(/[-._/a-zA-Z0-9]*)?$')
+                          prefix:
+                            description: The path within the bucket, such as team/kv. Defaults to the bucket's root.
+                            maxLength: 256
+                            nullable: true
+                            type: string
+                            x-kubernetes-validations:
+                            - message: "the path must be relative, such as team/kv: use letters, digits, '-', '_' and '.', and start no part with '.'"
+                              rule: self.matches('^[-_a-zA-Z0-9][-._a-zA-Z0-9]*(/[-_a-zA-Z0-9][-._a-zA-Z0-9]*)*/?$')
+                          region:
+                            description: The bucket's region. Defaults to us-east-1.
+                            maxLength: 63
+                            nullable: true
+                            type: string
+                            x-kubernetes-validations:
+                            - message: region must be a name such as eu-west-1
+                              rule: self.matches('^[-_a-zA-Z0-9]+$')
+                        required:
+                        - bucket
+                        - credentialsSecret
+                        type: object
+                      volume:
+                        description: >-
+                          A directory on a volume. Several pods use it at once, so it should have the
+                          access mode ReadWriteMany.
+                        nullable: true
+                        properties:
+                          claimName:
+                            description: The name of a PersistentVolumeClaim in this namespace.
+                            maxLength: 253
+                            type: string
+                            x-kubernetes-validations:
+                            - message: "the name must be that of an object in this namespace: use lower-case letters, digits, '-' and '.'"
+                              rule: self.matches('^[a-z0-9]([-.a-z0-9]*[a-z0-9])?$')
+                          path:
+                            description: The directory within the volume, such as team/kv. Defaults to the volume's root.
+                            maxLength: 256
+                            nullable: true
+                            type: string
+                            x-kubernetes-validations:
+                            - message: "the path must be relative, such as team/kv: use letters, digits, '-', '_' and '.', and start no part with '.'"
+                              rule: self.matches('^[-_a-zA-Z0-9][-._a-zA-Z0-9]*(/[-_a-zA-Z0-9][-._a-zA-Z0-9]*)*/?$')
+                        required:
+                        - claimName
+                        type: object
+                    type: object
+                    x-kubernetes-validations:
+                    - message: a store needs exactly one of s3 and volume
+                      rule: has(self.s3) != has(self.volume)
+                  toHeight:
+                    description: The height of the last archived block to apply.
+                    format: int64
+                    nullable: true
+                    type: integer
+                    x-kubernetes-validations:
+                    - message: toHeight must be positive
+                      rule: self >= 1
+                  toTime:
+                    description: The time up to which archived blocks are applied, such as 2027-01-15T08:00:00Z.
+                    maxLength: 40
+                    nullable: true
+                    type: string
+                    x-kubernetes-validations:
+                    - message: toTime must be an RFC 3339 time with a zone, such as 2027-01-15T08:00:00Z
+                      rule: >-
+                        self.matches('^[0-9]{4}-[0-9]{2}-[0-9]{2}T[0-9]{2}:[0-9]{2}:[0-9]{2}([.][0-9]{1,9})?(Z|[-+][0-9]{2}:[0-9]{2})$')
+                  volume:
+                    description: >-
+                      A surviving volume of a service that has lost its quorum. kubectl lockstep
+                      recover sets this field.
+                    nullable: true
+                    properties:
+                      block:
+                        description: >-
+                          The hash of the volume's last block. The restore fails if the volume has
+                          changed since it was inspected.
+                        maxLength: 128
+                        type: string
+                        x-kubernetes-validations:
+                        - message: "block must be 64 lower-case hexadecimal digits: let kubectl lockstep recover create the resource"
+                          rule: self.matches('^[0-9a-f]{64}$')
+                      claimName:
+                        description: The name of a PersistentVolumeClaim in this namespace. It is mounted read-only.
+                        maxLength: 253
+                        type: string
+                        x-kubernetes-validations:
+                        - message: "the name must be that of an object in this namespace: use lower-case letters, digits, '-' and '.'"
+                          rule: self.matches('^[a-z0-9]([-.a-z0-9]*[a-z0-9])?$')
+                    required:
+                    - block
+                    - claimName
+                    type: object
+                type: object
+                x-kubernetes-validations:
+                - message: restore needs exactly one of store and volume
+                  rule: has(self.store) != has(self.volume)
+                - message: "a restore can have only one end: remove either toHeight or toTime"
+                  rule: "!has(self.toHeight) || !has(self.toTime)"
+                - message: "backup, serviceId, toHeight and toTime apply only to a store: remove them"
+                  rule: "!has(self.volume) || !(has(self.backup) || has(self.serviceId) || has(self.toHeight) || has(self.toTime))"
               service:
                 description: Settings for the Service that clients connect to.
                 nullable: true
@@ -1900,8 +2250,8 @@ spec:
                         duration(self) <= duration('8760h')
                   clientCertificates:
                     description: |-
-                      The client certificates that the operator issues and renews. Removing an entry deletes its Secret, but a copy
-                      of the certificate stays valid until it expires or the CA is rotated.
+                      The client certificates that the operator issues and renews. Removing an entry ends the renewal. Its Secret
+                      stays, and its certificate is valid until it expires or the CA is rotated.
                     items:
                       description: A client certificate that the operator keeps in a Secret.
                       properties:
@@ -2016,6 +2366,27 @@ spec:
             description: The state of the service, as last observed by the operator.
             nullable: true
             properties:
+              backup:
+                description: The most recent backups. Absent without spec.backup.
+                nullable: true
+                properties:
+                  lastBackup:
+                    description: The name in the store of the newest verified backup.
+                    nullable: true
+                    type: string
+                  lastBackupTime:
+                    description: The time at which that backup started.
+                    format: date-time
+                    nullable: true
+                    type: string
+                  lastScheduleTime:
+                    description: >-
+                      The most recent time in the schedule for which a ReplicatedServiceBackup was
+                      created.
+                    format: date-time
+                    nullable: true
+                    type: string
+                type: object
               code:
                 description: >-
                   The WebAssembly code that executes requests. Absent for a built-in machine, and
@@ -2046,7 +2417,8 @@ spec:
                   Ready: every replica is up to date and ready. Available: requests commit. FaultTolerant: one more replica may
                   fail. Progressing: the operator is making a change. Degraded: something is wrong, and the message says what to
                   do. CodeActive, only for WebAssembly: the code and the limits in the spec are active. ReplicaFaulty, only
-                  for a Byzantine service: a member has signed conflicting votes.
+                  for a Byzantine service: a member has signed conflicting votes. BackedUp, only with spec.backup: the newest
+                  backup is recent and verified.
                 items:
                   description: >-
                     Condition contains details for one aspect of the current state of this API
@@ -2201,6 +2573,41 @@ spec:
                 description: The number of pods.
                 format: int32
                 type: integer
+              restore:
+                description: The progress of spec.restore. It stays after that field is removed.
+                nullable: true
+                properties:
+                  height:
+                    description: The height in that service at which the state was taken.
+                    format: int64
+                    nullable: true
+                    type: integer
+                  message:
+                    description: What the restore waits for, or why it failed.
+                    nullable: true
+                    type: string
+                  phase:
+                    description: |-
+                      Pending: the import has not started. Running: a Job imports the state. Completed: the service serves the state,
+                      and the restore never runs again. Failed: the Job has given up. Refused: the service existed before.
+                    enum:
+                    - Pending
+                    - Running
+                    - Completed
+                    - Failed
+                    - Refused
+                    type: string
+                  sourceServiceId:
+                    description: The id of the service whose state was restored.
+                    nullable: true
+                    type: string
+                  time:
+                    description: That service's clock at this height.
+                    nullable: true
+                    type: string
+                required:
+                - phase
+                type: object
               selector:
                 description: The label selector of the pods, for the scale subresource.
                 nullable: true
@@ -2289,6 +2696,16 @@ spec:
           rule: self.metadata.name.matches('^[a-z]([-a-z0-9]*[a-z0-9])?$')
         - message: "status.genesis is immutable once recorded: delete the resource to start a new service"
           rule: "!has(oldSelf.status) || !has(oldSelf.status.genesis) || (has(self.status) && has(self.status.genesis) && self.status.genesis == oldSelf.status.genesis)"
+        - message: "spec.restore creates a new service, and spec.serviceId adopts an old one: remove one of them; spec.restore.serviceId selects a service in the store"
+          rule: "!has(self.spec.restore) || !has(self.spec.serviceId)"
+        - message: "spec.restore cannot be added to an existing service: create a new resource with another name"
+          rule: "!has(self.spec.restore) || has(oldSelf.spec.restore)"
+        - message: "spec.restore can change only while the restore is pending or has failed: create a new resource with another name"
+          rule: "!has(self.spec.restore) || !has(oldSelf.spec.restore) || self.spec.restore == oldSelf.spec.restore || !has(self.status) || !has(self.status.restore) || self.status.restore.phase in ['Pending', 'Failed']"
+        - message: "spec.restore cannot be removed before the restore has completed: delete the resource and its volumes instead"
+          rule: >-
+            has(self.spec.restore) || !has(oldSelf.spec.restore) || (has(self.status) &&
+            has(self.status.restore) && self.status.restore.phase in ['Completed', 'Refused'])
         - fieldPath: .spec.replicas
           message: "replicas must be 1, 3, 5 or 7: an even number tolerates no more failures than the odd number below it; 0 stops the service"
           rule: self.spec.faultModel != 'Crash' || self.spec.replicas in [0, 1, 3, 5, 7]

@@ -21,6 +21,17 @@ groups:
             ReplicatedService {{ $labels.resource_namespace }}/{{ $labels.resource }} has not been Ready for five
             minutes. See its conditions for the reason.
           runbook_url: docs/runbooks.md#lockstepservicenotready
+      - alert: LockstepNotBackedUp
+        expr: lockstep_operator_resource_backed_up{namespace=~".*"} == 0
+        for: 30m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Service {{ $labels.resource_namespace }}/{{ $labels.resource }} is not backed up"
+          description: >-
+            The newest backup of {{ $labels.resource_namespace }}/{{ $labels.resource }} is old, failed or unverified,
+            or its archiver is down. See its condition BackedUp for the reason.
+          runbook_url: docs/runbooks.md#lockstepnotbackedup
       - alert: LockstepNoLeader
         expr: >-
           max by (namespace, service) (lockstep_leader_known{namespace=~".*"}) == 0

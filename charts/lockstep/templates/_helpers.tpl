@@ -51,6 +51,20 @@ helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version | replace "+" "_" }}
 - apiGroups: [lockstep.dev]
   resources: [replicatedservices/status]
   verbs: [update, patch]
+# The operator creates the resources of scheduled backups, and deletes them once they are pruned. Jobs take, verify,
+# prune and restore backups, and a Deployment archives blocks. Both are read by name.
+- apiGroups: [lockstep.dev]
+  resources: [replicatedservicebackups]
+  verbs: [list, watch, create, delete]
+- apiGroups: [lockstep.dev]
+  resources: [replicatedservicebackups/status]
+  verbs: [update]
+- apiGroups: [batch]
+  resources: [jobs]
+  verbs: [get, create, delete]
+- apiGroups: [apps]
+  resources: [deployments]
+  verbs: [get, create, patch, delete]
 # Adopting an object changes its owner. Some clusters, such as OpenShift, allow that only with the verb delete. The
 # operator itself deletes only a StatefulSet that never had a volume.
 - apiGroups: [apps]

@@ -3,6 +3,7 @@
 use kube::CustomResourceExt;
 use serde_json::{Value, json};
 
+use crate::backup::ReplicatedServiceBackup;
 use crate::resource::ReplicatedService;
 
 /// The command that regenerates the CRD, the chart's copy and the reference page.
@@ -26,7 +27,25 @@ pub fn crd_yaml() -> String {
 /// # Panics
 /// If the definition does not serialize, which the tests rule out.
 pub fn chart_yaml() -> String {
-    let mut crd = definition();
+    render_kept(definition())
+}
+
+/// Returns the paths and the contents of the CRD of `ReplicatedServiceBackup` and of the chart's copy.
+///
+/// # Panics
+/// If the definition does not serialize, which the tests rule out.
+pub fn backup_files() -> [(&'static str, String); 2] {
+    [
+        ("crds/lockstep.dev_replicatedservicebackups.yaml", render(backup_definition())),
+        ("charts/lockstep-crds/templates/lockstep.dev_replicatedservicebackups.yaml", render_kept(backup_definition())),
+    ]
+}
+
+pub(crate) fn backup_definition() -> Value {
+    serde_json::to_value(ReplicatedServiceBackup::crd()).expect("the CRD serializes")
+}
+
+fn render_kept(mut crd: Value) -> String {
     crd["metadata"]["annotations"] = json!({ "helm.sh/resource-policy": "keep" });
     render(crd)
 }
@@ -65,6 +84,14 @@ mod tests {
     #[test]
     fn chart_copy_is_up_to_date() {
         compare(CHART_FILE, &chart_yaml());
+    }
+
+    #[test]
+    fn backup_files_are_up_to_date() {
+        for (file, text) in backup_files() {
+            compare(file, &text);
+            assert!(!text.contains("{{"), "Helm would take this for a template");
+        }
     }
 
     #[test]

@@ -1,10 +1,11 @@
-//! The `ReplicatedService` custom resource, its validation rules, and the generator of its CRD.
+//! The `ReplicatedService` and [`backup`] custom resources, their validation rules, and the generator of their CRDs.
 //!
 //! [`resource`] defines the resource with all its fields. [`spec`], [`status`] and the items at the root are the subset
 //! that release 0.1.0 had. Every validation rule is a CEL expression in the CRD (see [`rules`]).
 //! [`resource::validate`] evaluates the same expressions without an API server, for the operator, `lockstep dev` and
 //! tests. This crate contains no Kubernetes client and depends on no other crate of the workspace.
 
+pub mod backup;
 pub mod crd;
 pub mod parse;
 pub mod quantity;

@@ -73,7 +73,7 @@ pub fn parse_file(yaml: &str, name: Option<&str>) -> Result<Parsed, Vec<String>>
 fn describe_unknown_type(object: &Node) -> Option<String> {
     let (api_version, kind) = (object.value.text("apiVersion")?, object.value.text("kind").unwrap_or_default());
     let (group, version) = api_version.split_once('/').unwrap_or((api_version, ""));
-    (group == GROUP && (version, kind) != (VERSION, KIND)).then(|| {
+    (group == GROUP && (version != VERSION || ![KIND, crate::backup::KIND].contains(&kind))).then(|| {
         format!(
             "line {}: skipped an object with apiVersion {api_version:?} and kind {kind:?}, which the API server \
              rejects; use apiVersion {GROUP}/{VERSION} and kind {KIND}",

@@ -46,13 +46,8 @@ pub fn markdown() -> String {
         let _ = write!(text, "\n## {title}: `{part}`\n\n{}\n", one_line(&schema["description"]));
         fields(&mut text, part, schema);
     }
-    text += "\n## Columns of `kubectl get`\n\n| Column | Source | Meaning |\n|---|---|---|\n";
-    for column in version["additionalPrinterColumns"].as_array().into_iter().flatten() {
-        let from = column["jsonPath"].as_str().unwrap_or_default().replace('|', "\\|");
-        let wide = if column["priority"] == 1 { ", with `-o wide`" } else { "" };
-        let meaning = one_line(&column["description"]);
-        let _ = writeln!(text, "| {}{wide} | `{from}` | {meaning} |", one_line(&column["name"]));
-    }
+    columns(&mut text, "Columns of `kubectl get`", version);
+    backup_resource(&mut text);
     table(&mut text, "Conditions", "Condition | True if", &CONDITIONS);
     text += "\n`Ready` and `Progressing` take their reason from the operator's current action or wait. So does \
              `Degraded`, if that is the problem.\n";
@@ -61,6 +56,30 @@ pub fn markdown() -> String {
     text += "\nThe operator also emits an event, with the same reason, when `Degraded` becomes true or changes its \
              reason, when it takes a step towards new code, for each activation, and for new evidence against a member.\n";
     text
+}
+
+/// Appends the sections about `ReplicatedServiceBackup`.
+fn backup_resource(text: &mut String) {
+    let definition = crd::backup_definition();
+    let version = &definition["spec"]["versions"][0];
+    let schema = &version["schema"]["openAPIV3Schema"];
+    let (kind, description) = (crate::backup::KIND, one_line(&schema["description"]));
+    let _ = write!(text, "\n## {kind}\n\n`kind: {kind}`, short name `rsbackup`. {description}\n");
+    rules(text, schema, "Rules for the whole resource");
+    for part in ["spec", "status"] {
+        fields(text, &format!("{kind}.{part}"), &schema["properties"][part]);
+    }
+    columns(text, "Columns of `kubectl get rsbackup`", version);
+}
+
+fn columns(text: &mut String, title: &str, version: &Value) {
+    let _ = write!(text, "\n## {title}\n\n| Column | Source | Meaning |\n|---|---|---|\n");
+    for column in version["additionalPrinterColumns"].as_array().into_iter().flatten() {
+        let from = column["jsonPath"].as_str().unwrap_or_default().replace('|', "\\|");
+        let wide = if column["priority"] == 1 { ", with `-o wide`" } else { "" };
+        let meaning = one_line(&column["description"]);
+        let _ = writeln!(text, "| {}{wide} | `{from}` | {meaning} |", one_line(&column["name"]));
+    }
 }
 
 fn table(text: &mut String, title: &str, head: &str, rows: &[(&str, &str)]) {
@@ -92,6 +111,8 @@ fn fields(text: &mut String, path: &str, schema: &Value) {
         };
         if KUBERNETES_TYPES.contains(&path.as_str()) {
             *text += "\nA standard Kubernetes type; see `kubectl explain`.\n";
+        } else if path.ends_with(".store") && path != "spec.backup.store" {
+            *text += "\nIt has the fields of [`spec.backup.store`](#specbackupstore).\n";
         } else {
             fields(text, &path, inner);
         }

@@ -4,21 +4,27 @@
 //! types at the crate's root are those of release 0.1.0: they decode every resource of the crash model, but omit the
 //! newer fields.
 
+mod backup;
 mod fault_model;
 mod pod;
+mod restore;
 mod service;
 mod spec;
 mod status;
+mod store;
 mod tls;
 mod wasm;
 
 pub use crate::parse::{Parsed, parse_file, parse_resource as parse};
 pub use crate::validate::{validate_resource as validate, validate_resource_update as validate_update};
+pub use backup::{BACKUP_OF_LABEL, BackupSettings, BackupSummary};
 pub use fault_model::{ADMIN_KEY_ENTRY, FaultModel, GENESIS_ENTRY, admin_key_secret};
 pub use pod::{PodSettings, SecurityContext};
+pub use restore::{Restore, RestorePhase, RestoreStatus, SurvivingVolume};
 pub use service::ServiceSettings;
 pub use spec::{ReplicatedService, Spec, StateMachine};
 pub use status::{CodeStatus, Status};
+pub use store::{S3Store, Store, VolumeStore};
 pub use tls::{
     ClientCertificate, NetworkPolicySettings, TlsLevel, TlsMode, TlsSecrets, TlsSettings, TlsStatus, admin_tls_secret,
     ca_secret, replica_tls_secret,

@@ -4,6 +4,8 @@
 //! message states the problem and the remedy. Expressions and messages must not contain line breaks, which the API
 //! server rejects.
 
+pub mod backup;
+
 /// A CEL expression that must hold, and the message shown when it does not.
 pub type Rule = (&'static str, &'static str);
 

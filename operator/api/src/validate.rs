@@ -7,7 +7,8 @@ use kube::core::cel::Validator;
 use serde::Serialize;
 use serde_json::Value;
 
-use crate::{ReplicatedService, resource};
+use crate::backup::ReplicatedServiceBackup;
+use crate::{ReplicatedService, crd, resource};
 
 /// Checks `service` against the rules for a new resource.
 ///
@@ -44,10 +45,22 @@ pub fn validate_resource_update(
     check(service, Some(old))
 }
 
+/// Checks `backup` against the rules for a new resource.
+///
+/// # Errors
+/// The API server's message for each violated rule, in schema order.
+pub fn validate_backup(backup: &ReplicatedServiceBackup) -> Result<(), Vec<String>> {
+    check_against(&crd::backup_definition()["spec"]["versions"][0]["schema"]["openAPIV3Schema"], backup, None)
+}
+
 fn check<T: Serialize>(service: &T, old: Option<&T>) -> Result<(), Vec<String>> {
+    check_against(schema(), service, old)
+}
+
+fn check_against<T: Serialize>(schema: &Value, service: &T, old: Option<&T>) -> Result<(), Vec<String>> {
     let object = serde_json::to_value(service).map_err(|error| vec![error.to_string()])?;
     let old = old.map(serde_json::to_value).transpose().map_err(|error| vec![error.to_string()])?;
-    Validator::new().validate(schema(), &object, old.as_ref()).map_err(|errors| {
+    Validator::new().validate(schema, &object, old.as_ref()).map_err(|errors| {
         errors
             .into_vec()
             .into_iter()

@@ -1,4 +1,4 @@
-//! Regenerates the CRD in `crds/`, the chart's copy of it, and `docs/reference.md`.
+//! Regenerates the CRDs in `crds/`, the chart's copies of them, and `docs/reference.md`.
 
 use std::path::Path;
 use std::process::ExitCode;
@@ -12,7 +12,7 @@ fn main() -> ExitCode {
         (crd::CHART_FILE, crd::chart_yaml()),
         (reference::FILE, reference::markdown()),
     ];
-    for (file, text) in files {
+    for (file, text) in files.into_iter().chain(crd::backup_files()) {
         let path = root.join(file);
         let directory = path.parent().expect("a file in a directory");
         if let Err(error) = std::fs::create_dir_all(directory).and_then(|()| std::fs::write(&path, text)) {

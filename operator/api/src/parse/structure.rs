@@ -158,7 +158,11 @@ impl Checker<'_> {
         let required = schema["required"].as_array().into_iter().flatten().filter_map(Value::as_str);
         for name in required.filter(|name| !converted.contains_key(*name)) {
             let line = fields.iter().find(|(key, _)| key.value == name).map_or(0, |(key, _)| key.referenced.line());
-            let example = if field.path.starts_with("spec.stateMachine.wasm") { "bank" } else { "kv" };
+            let example = match &field.path {
+                path if path.starts_with("spec.stateMachine.wasm") => "bank",
+                path if path.starts_with("spec.backup") || path.starts_with("spec.restore.store") => "backup",
+                _ => "kv",
+            };
             self.error(&field.child(name, line), &format!("is required; see examples/{example}.yaml"));
         }
         converted.into()

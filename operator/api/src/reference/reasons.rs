@@ -1,7 +1,7 @@
 //! Descriptions of conditions, reasons and events. A test in `tests/tidy` checks the names against the operator.
 
 /// The condition types, and when each is true.
-pub const CONDITIONS: [(&str, &str); 7] = [
+pub const CONDITIONS: [(&str, &str); 8] = [
     ("Ready", "every replica is up to date and ready, and the code of the spec is active"),
     ("Available", "requests commit: a quorum of the voters is ready"),
     ("FaultTolerant", "one more replica may fail and requests still commit"),
@@ -9,6 +9,7 @@ pub const CONDITIONS: [(&str, &str); 7] = [
     ("Degraded", "something is wrong; the message gives the cause and the options"),
     ("CodeActive", "the code and the limits in `spec.stateMachine.wasm` are active; absent for a built-in machine"),
     ("ReplicaFaulty", "a member is proven to have signed conflicting votes; present only for a Byzantine service"),
+    ("BackedUp", "the newest backup is recent and verified, and the archiver runs; present only with `spec.backup`"),
 ];
 
 /// The reasons that conditions can have.
@@ -77,6 +78,20 @@ pub const REASONS: &[(&str, &str)] = &[
     ("RemovedReplica", "a volume holds a removed replica, which can never rejoin"),
     ("RetiredReplica", "a replica's data was rolled back, so its volume must be replaced"),
     ("ReplicaLost", "replicas are lost, and no quorum remains to replace them"),
+    ("Restoring", "the service refuses clients until `spec.restore` has been imported"),
+    ("RestoreStuck", "the restore's Job cannot be created, does not start, or is retrying after an error"),
+    ("RestoreFailed", "the restore's Job has given up; correct `spec.restore`, or delete the Job to try again"),
+    ("RestoreRefused", "the service existed before the resource asked for a restore, and is left as it is"),
+    ("BackupVerified", "the newest backup is recent and verified"),
+    ("NoBackup", "no backup has been verified yet"),
+    ("BackupOverdue", "a scheduled backup is more than an hour late"),
+    ("BackupStuck", "a Job of the current backup does not start, or is retrying after an error"),
+    ("BackupFailed", "the newest backup could not be taken"),
+    ("BackupUnverified", "the newest backup was taken, but its verification failed"),
+    ("PruneFailed", "the newest backup is verified, but older ones could not be removed"),
+    ("ArchiverDown", "the pod that archives blocks does not start, or keeps exiting"),
+    ("InvalidSchedule", "`spec.backup.schedule` has a field that is out of range, or never matches"),
+    ("BackupsUnavailable", "the operator lacks the backup CRD or a permission, or the API server rejects a Job"),
     ("CodeActivated", "the code and the limits of the spec are active"),
     ("NoCode", "the service has never activated code, so it refuses requests"),
     ("WaitingForReplicas", "no ready replica reports which code is active"),

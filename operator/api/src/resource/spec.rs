@@ -70,6 +70,10 @@ use crate::{rules, schema};
     validation = rules::NAME_LENGTH,
     validation = rules::NAME_DNS,
     validation = rules::GENESIS_ONCE,
+    validation = rules::backup::RESTORE_OR_ADOPT,
+    validation = rules::backup::RESTORE_AT_CREATION,
+    validation = rules::backup::RESTORE_FIXED,
+    validation = rules::backup::RESTORE_KEPT,
     validation = rules::on_replicas(rules::REPLICAS_ODD),
     validation = rules::on_replicas(rules::REPLICAS_BYZANTINE),
     validation = rules::SIZE_GROWS,
@@ -117,6 +121,16 @@ pub struct Spec {
     #[schemars(length(max = 64))]
     #[x_kube(validation = rules::SERVICE_ID)]
     pub service_id: Option<String>,
+
+    /// The store, the schedule and the retention of backups. A change restarts no replica.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub backup: Option<super::BackupSettings>,
+
+    /// The state with which a new service starts: a backup, or a surviving volume. The service gets a new id, and
+    /// refuses clients until the restore has completed. The field can be set only when the resource is created. It can
+    /// be corrected while the restore is pending or has failed, and removed once it has completed.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub restore: Option<super::Restore>,
 
     /// The replicas' container image, release 0.1.0 or newer. Defaults to the image configured in the operator.
     #[serde(default, deserialize_with = "schema::empty_as_none", skip_serializing_if = "Option::is_none")]

@@ -59,6 +59,14 @@ pub struct Status {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub operation: Option<Operation>,
 
+    /// The most recent backups. Absent without spec.backup.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub backup: Option<super::BackupSummary>,
+
+    /// The progress of spec.restore. It stays after that field is removed.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub restore: Option<super::RestoreStatus>,
+
     /// The capacity of the largest volume. spec.storage.size can be reduced to this value, but no further.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 32))]
@@ -80,7 +88,8 @@ pub struct Status {
     /// Ready: every replica is up to date and ready. Available: requests commit. FaultTolerant: one more replica may
     /// fail. Progressing: the operator is making a change. Degraded: something is wrong, and the message says what to
     /// do. CodeActive, only for WebAssembly: the code and the limits in the spec are active. ReplicaFaulty, only
-    /// for a Byzantine service: a member has signed conflicting votes.
+    /// for a Byzantine service: a member has signed conflicting votes. BackedUp, only with spec.backup: the newest
+    /// backup is recent and verified.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[x_kube(merge_strategy = ListMerge::Map(vec!["type".into()]))]
     pub conditions: Vec<Condition>,

@@ -1,0 +1,62 @@
+//! `spec.backup` and `status.backup`. The doc comments become the field descriptions in the CRD.
+
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+use kube::KubeSchema;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use super::Store;
+use crate::rules::backup;
+
+/// The label of backup, archive, restore and inspection pods, and of scheduled backups. Its value names the service.
+pub const BACKUP_OF_LABEL: &str = "lockstep.dev/backup-of";
+
+/// The backups of a service.
+#[derive(KubeSchema, Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+#[x_kube(validation = backup::NEEDS_SCHEDULE)]
+#[non_exhaustive]
+pub struct BackupSettings {
+    /// The place that holds the backups. Nothing in it is deleted with this resource or its namespace.
+    pub store: Store,
+
+    /// A cron expression with five fields, in UTC, such as "0 3 * * *". The first backup starts as soon as the service
+    /// is available. Without a schedule, only a ReplicatedServiceBackup starts a backup.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(length(max = 128))]
+    #[x_kube(validation = backup::SCHEDULE)]
+    pub schedule: Option<String>,
+
+    /// The number of verified scheduled backups to keep, from 1 to 1000. Defaults to 7, or to 1 if keepFor is set.
+    /// Manual backups are never pruned.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[x_kube(validation = backup::KEEP)]
+    pub keep: Option<i32>,
+
+    /// The age, such as 12h or 30d, up to which scheduled backups are kept even beyond the number in keep.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(length(max = 8))]
+    #[x_kube(validation = backup::KEEP_FOR)]
+    pub keep_for: Option<String>,
+
+    /// Copy committed blocks to the store continuously, so that a restore can reach any height or time since the oldest
+    /// backup.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub archive: bool,
+}
+
+/// The most recent backups of a service.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+#[non_exhaustive]
+pub struct BackupSummary {
+    /// The most recent time in the schedule for which a ReplicatedServiceBackup was created.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub last_schedule_time: Option<Time>,
+    /// The name in the store of the newest verified backup.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub last_backup: Option<String>,
+    /// The time at which that backup started.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub last_backup_time: Option<Time>,
+}

@@ -1,0 +1,90 @@
+//! Tests for the rules of `spec.backup`, `spec.restore` and `ReplicatedServiceBackup`.
+
+use lockstep_api::backup::{self, BackupSpec, ReplicatedServiceBackup};
+use lockstep_api::resource::{self, ReplicatedService, RestorePhase};
+use lockstep_api::rules::backup as rules;
+
+const KV: &str = include_str!("../../../examples/kv.yaml");
+const STORE: &str = "store: {volume: {claimName: backups}}";
+
+fn with(field: &str) -> Result<ReplicatedService, Vec<String>> {
+    resource::parse(&format!("{KV}\n  {}\n", field.replace("STORE", STORE)))
+}
+
+fn s3(fields: &str) -> String {
+    format!("backup: {{store: {{s3: {{credentialsSecret: s3, {fields}}}}}}}")
+}
+
+#[test]
+fn example_with_a_manual_backup_is_accepted_without_warnings() {
+    let parsed = resource::parse_file(include_str!("../../../examples/backup.yaml"), None).expect("the example");
+    assert!(parsed.service.spec.backup.is_some_and(|backup| backup.archive));
+    assert_eq!(parsed.warnings, [""; 0]);
+}
+
+#[test]
+fn valid_settings_are_accepted() {
+    for field in [
+        &s3("bucket: b.1, prefix: team/kv/, endpoint: 'http://[fd00::1]:8333', region: eu-west-1"),
+        "backup: {STORE, schedule: '*/5 0-6 * * MON,FRI', keep: 3, keepFor: 30d, archive: true}",
+        "restore: {STORE, backup: kv-1, toTime: '2027-01-15T08:00:00.25+01:00'}",
+    ] {
+        with(field).expect(field);
+    }
+}
+
+#[test]
+fn invalid_settings_name_their_rule() {
+    let (id, block) = ("a".repeat(32), "b".repeat(64));
+    for (field, rule) in [
+        ("backup: {store: {}}", rules::STORE_KIND),
+        (&s3("bucket: 's3://b'"), rules::BUCKET),
+        (&s3("bucket: b, prefix: $(AWS_SECRET_ACCESS_KEY)"), rules::PATH),
+        (&s3("bucket: b, endpoint: 'https://user:secret@host'"), rules::ENDPOINT),
+        ("backup: {store: {volume: {claimName: a, path: a/../..}}}", rules::PATH),
+        ("backup: {STORE, schedule: '* * * * * *'}", rules::SCHEDULE),
+        ("backup: {STORE, schedule: '@daily', keep: 0}", rules::KEEP),
+        ("backup: {STORE, schedule: '@daily', keepFor: 1w}", rules::KEEP_FOR),
+        ("backup: {STORE, archive: true}", rules::NEEDS_SCHEDULE),
+        ("restore: {}", rules::RESTORE_SOURCE),
+        ("restore: {STORE, toHeight: 5, toTime: '2027-01-15T08:00:00Z'}", rules::RESTORE_POINT),
+        ("restore: {STORE, toTime: '2027-01-15T08:00:00'}", rules::TIME),
+        (&format!("restore: {{volume: {{claimName: a, block: {block}}}, toHeight: 5}}"), rules::RESTORE_VOLUME),
+        (&format!("restore: {{STORE}}\n  serviceId: {id}"), rules::RESTORE_OR_ADOPT),
+    ] {
+        let errors = with(field).expect_err(field);
+        assert!(errors.len() == 1 && errors[0].ends_with(rule.1), "{field}: {errors:?}");
+    }
+}
+
+#[test]
+fn restore_is_set_at_creation_corrected_after_a_failure_and_removed_afterwards() {
+    let [none, first, other] = ["", "restore: {STORE}", "restore: {STORE, backup: b}"].map(|it| with(it).expect(it));
+    for (old, new, phase, violated) in [
+        (&none, &first, RestorePhase::Pending, Some(rules::RESTORE_AT_CREATION)),
+        (&first, &other, RestorePhase::Failed, None),
+        (&first, &other, RestorePhase::Running, Some(rules::RESTORE_FIXED)),
+        (&first, &other, RestorePhase::Completed, Some(rules::RESTORE_FIXED)),
+        (&first, &first, RestorePhase::Running, None),
+        (&first, &none, RestorePhase::Failed, Some(rules::RESTORE_KEPT)),
+        (&first, &none, RestorePhase::Completed, None),
+    ] {
+        let [old, new] = [old, new].map(|resource| {
+            let mut resource = resource.clone();
+            resource.status.get_or_insert_default().restore.get_or_insert_default().phase = phase;
+            resource
+        });
+        let expected = violated.map(|rule| vec![rule.1.to_owned()]);
+        assert_eq!(resource::validate_update(&new, &old).err(), expected, "{phase:?}");
+    }
+}
+
+#[test]
+fn backup_resource_is_validated() {
+    let named = |name: &str| ReplicatedServiceBackup::new(name, BackupSpec::of("kv"));
+    assert_eq!(backup::validate(&named("before-upgrade")), Ok(()));
+    assert_eq!(backup::validate(&named(&"n".repeat(101))), Err(vec![rules::NAME_LENGTH.1.to_owned()]));
+    let mut empty_store = named("a");
+    empty_store.spec.store = Some(Default::default());
+    assert_eq!(backup::validate(&empty_store), Err(vec![format!("spec.store: {}", rules::STORE_KIND.1)]));
+}

@@ -1,0 +1,137 @@
+//! Takes, verifies and prunes the backups of a service, and keeps its archiver running. [`restore`] fills a new one.
+//!
+//! The work is done by Jobs that run `lockstep backup` from the service's image, so the operator never holds a state
+//! or reads the storage credentials. Each `ReplicatedServiceBackup` goes through up to three Jobs ([`plan`]), whose
+//! results are their pods' termination messages ([`job`]). The [`schedule`] only creates such resources.
+//!
+//! Everything is derived from the resources and the Jobs, and every command may be repeated, so the operator can
+//! restart at any point. A failure here appears in the status ([`health`]) and never fails the reconcile. A service
+//! without backups causes no request.
+
+mod archiver;
+mod cluster;
+mod health;
+mod job;
+mod plan;
+mod pod;
+pub mod restore;
+mod schedule;
+mod task;
+pub mod watch;
+
+use std::time::Duration;
+
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+use lockstep_api::backup::{Phase, ReplicatedServiceBackup};
+use lockstep_api::resource::BackupSummary;
+
+use crate::conditions::backup::BACKUPS_UNAVAILABLE;
+use crate::context::Context;
+use crate::error::Error;
+use crate::metrics::Metrics;
+use crate::observed::Observed;
+use crate::report;
+use crate::validate::Service;
+use cluster::Cluster;
+pub use health::Health;
+use plan::Step;
+
+/// The delay of the next reconcile after a step. No watch event marks its effect.
+const AFTER_STEP: Duration = Duration::from_millis(200);
+
+/// What the operator remembers about the backups of one service. It only saves time and requests.
+#[derive(Debug, Default)]
+pub struct State {
+    /// The delay after which the service should be reconciled again.
+    pub recheck: Option<Duration>,
+    /// True once the Job of a completed restore is known to be gone.
+    restore_job_is_gone: bool,
+}
+
+/// The backups' part of the service's status.
+#[derive(Debug, Default)]
+pub struct Report {
+    /// The value of `status.backup`.
+    pub summary: Option<BackupSummary>,
+    /// The BackedUp condition.
+    pub health: Option<Health>,
+}
+
+impl Report {
+    /// Updates the service's metrics. Only a service with a schedule has a health, because an alert rests on it.
+    pub fn export(&self, metrics: &Metrics, service: &Service) {
+        let is_scheduled = service.backup.as_ref().is_some_and(|settings| settings.schedule.is_some());
+        let is_good = self.health.as_ref().filter(|_| is_scheduled).map(Health::is_good);
+        let time = self.summary.as_ref().and_then(|summary| summary.last_backup_time.as_ref());
+        metrics.set_backups(&service.namespace, &service.name, is_good, time.map(|time| time.0.as_second()));
+    }
+}
+
+/// Takes the next steps without waiting for anything. Nothing starts while the service `is_restoring`.
+pub async fn step(
+    context: &Context,
+    service: &Service,
+    observed: &Observed,
+    is_restoring: bool,
+    state: &mut State,
+) -> Report {
+    // The summary outlives `spec.backup` until the archiver is gone.
+    if service.backup.is_none() && service.status.backup.is_none() && !context.backups.has_unfinished(service) {
+        return Report::default();
+    }
+    let has_quorum = service.recorded.as_ref().is_some_and(|genesis| {
+        observed.members_are_known(genesis)
+            && observed.ready(genesis) >= observed.members(genesis).configuration.quorum()
+    });
+    let is_available = has_quorum && !is_restoring && !service.is_stopped();
+    run(&Cluster { context, service }, is_available, &report::now(), state).await
+}
+
+async fn run(cluster: &Cluster<'_>, is_available: bool, now: &Time, state: &mut State) -> Report {
+    let service = cluster.service;
+    let advanced = advance(cluster, is_available, now, state).await;
+    let archiver = archiver::reconcile(cluster, now).await;
+    let Some(settings) = &service.backup else {
+        return Report { summary: service.status.backup.clone().filter(|_| archiver.is_err()), health: None };
+    };
+    let summary = health::summary(service, settings, advanced.as_deref().unwrap_or_default(), now);
+    let health = match (advanced, archiver) {
+        (Ok(backups), Ok(archiver)) => health::assess(service, settings, &summary, &backups, archiver, now),
+        (Err(error), _) | (_, Err(error)) => Health { reason: BACKUPS_UNAVAILABLE, message: cluster::explain(&error) },
+    };
+    Report { summary: Some(summary), health: Some(health) }
+}
+
+/// Advances the service's backups, and returns them as they were before, oldest first.
+async fn advance(
+    cluster: &Cluster<'_>,
+    is_available: bool,
+    now: &Time,
+    state: &mut State,
+) -> Result<Vec<ReplicatedServiceBackup>, Error> {
+    let (service, backups) = (cluster.service, cluster.backups().await?);
+    let current = plan::current(&backups);
+    let job = match current.and_then(plan::job_name) {
+        Some(name) => cluster.job(&name, now).await,
+        None => Ok(None),
+    };
+    let result = async {
+        let job = job?;
+        let steps = plan::plan(service, &backups, job.as_ref().map(|job| &job.progress), is_available, now);
+        state.recheck = if steps.is_empty() { job.map(|job| job.recheck()) } else { Some(AFTER_STEP) };
+        cluster.carry_out(&backups, steps).await
+    };
+    match result.await {
+        Err(error) if !error.is_conflict() => {
+            state.recheck = None;
+            // A manual backup of a service without `spec.backup` has no other place for the error.
+            let started = current.filter(|backup| backup.phase() != Phase::Pending);
+            let note: Option<Step> = started.and_then(|backup| plan::note(backup, Some(cluster::explain(&error))));
+            cluster.carry_out(&backups, note.into_iter().collect()).await.and(Err(error))
+        }
+        Ok(()) | Err(_) => Ok(backups),
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,99 @@
+//! The commands that backup pods run, and the access that each needs.
+
+use lockstep_api::resource::{Restore, Store, SurvivingVolume};
+
+/// The directory at which the volume of a store, or a surviving volume, is mounted.
+pub const VOLUME: &str = "/volume";
+
+/// One command of `lockstep`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Task<'a> {
+    /// Take the backup `name`.
+    Create { store: &'a Store, name: &'a str },
+    /// Restore the backup `name` in memory, and compare it with `digest`.
+    Verify { store: &'a Store, name: &'a str, digest: &'a str },
+    /// Remove the backups of `service` with this `prefix` that are neither among the newest `keep` nor recent.
+    Prune { store: &'a Store, service: &'a str, prefix: String, keep: usize, keep_for: Option<&'a str> },
+    /// Copy committed blocks until stopped.
+    Archive { store: &'a Store },
+    /// Import a state into the new service.
+    Restore(&'a Restore),
+}
+
+impl Task<'_> {
+    /// Returns the store that the command uses.
+    pub fn store(&self) -> Option<&Store> {
+        match self {
+            Task::Create { store, .. }
+            | Task::Verify { store, .. }
+            | Task::Prune { store, .. }
+            | Task::Archive { store } => Some(store),
+            Task::Restore(restore) => restore.store.as_ref(),
+        }
+    }
+
+    /// Returns the replica's volume that the command reads.
+    pub fn surviving_volume(&self) -> Option<&SurvivingVolume> {
+        if let Task::Restore(restore) = self { restore.volume.as_ref() } else { None }
+    }
+
+    /// Returns true if the command writes to its store.
+    pub fn writes(&self) -> bool {
+        matches!(self, Task::Create { .. } | Task::Prune { .. } | Task::Archive { .. })
+    }
+
+    /// Returns true if the command calls the replicas, for which it needs the admin's credentials.
+    pub fn calls_replicas(&self) -> bool {
+        matches!(self, Task::Create { .. } | Task::Archive { .. } | Task::Restore(_))
+    }
+
+    /// Returns true if the command holds the whole state in memory.
+    pub fn holds_state(&self) -> bool {
+        matches!(self, Task::Verify { .. } | Task::Restore(_))
+    }
+
+    /// Returns the arguments, apart from those that reach the replicas.
+    pub fn arguments(&self) -> Vec<String> {
+        let given = |text: &str| Some(text.to_owned());
+        let (words, options) = match self {
+            Task::Create { name, .. } => (vec!["backup", "create"], vec![("name", given(name))]),
+            Task::Verify { name, digest, .. } => (vec!["backup", "verify", name], vec![("expect", given(digest))]),
+            Task::Prune { service, prefix, keep, keep_for, .. } => {
+                let options = vec![
+                    ("service", given(service)),
+                    ("name-prefix", given(prefix)),
+                    ("keep", Some(keep.to_string())),
+                    ("keep-for", keep_for.map(str::to_owned)),
+                ];
+                (vec!["backup", "prune"], options)
+            }
+            Task::Archive { .. } => (vec!["backup", "archive"], vec![]),
+            Task::Restore(Restore { volume: Some(volume), .. }) => {
+                (vec!["recover", VOLUME, "--yes"], vec![("expect-block", given(&volume.block))])
+            }
+            Task::Restore(restore) => {
+                let options = vec![
+                    ("name", restore.backup.clone()),
+                    ("service", restore.service_id.clone()),
+                    ("to-height", restore.to_height.map(|height| height.to_string())),
+                    ("to-time", restore.to_time.clone()),
+                ];
+                (vec!["backup", "restore"], options)
+            }
+        };
+        let common = [("store", self.store().and_then(url)), ("report", given("/dev/termination-log"))];
+        let options =
+            options.into_iter().chain(common).filter_map(|(name, value)| Some(format!("--{name}={}", value?)));
+        words.into_iter().map(str::to_owned).chain(options).collect()
+    }
+}
+
+/// Returns the store as a pod addresses it.
+fn url(store: &Store) -> Option<String> {
+    let s3 = store.s3.as_ref().map(|s3| (format!("s3://{}", s3.bucket), &s3.prefix));
+    let (root, path) = s3.or_else(|| store.volume.as_ref().map(|volume| (VOLUME.to_owned(), &volume.path)))?;
+    Some(match path {
+        Some(path) => format!("{root}/{}", path.trim_end_matches('/')),
+        None => root,
+    })
+}

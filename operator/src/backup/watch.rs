@@ -1,0 +1,78 @@
+//! Watches the backup resources, so that a service without `spec.backup` learns of a manual backup without a request.
+//!
+//! The watch is separate from the controller's. It fails for as long as the CRD or the permission is missing, and the
+//! controller would then delay the events of all its watches.
+
+use std::sync::OnceLock;
+
+use futures::StreamExt;
+use kube::core::DeserializeGuard;
+use kube::runtime::reflector::{self, Store};
+use kube::runtime::{WatchStreamExt, watcher};
+use kube::{Api, ResourceExt};
+use lockstep_api::backup::ReplicatedServiceBackup as Backup;
+
+use super::cluster;
+use super::plan::{self, Step};
+use crate::context::Context;
+use crate::validate::Service;
+
+/// The backups that the watch has seen. It is empty until the watch works.
+#[derive(Default)]
+pub struct Cache(OnceLock<Store<DeserializeGuard<Backup>>>);
+
+impl Cache {
+    /// Returns true if a backup of `service` is waiting or running.
+    pub fn has_unfinished(&self, service: &Service) -> bool {
+        let is_own = |backup: &Backup| {
+            backup.spec.service == service.name && backup.metadata.namespace.as_ref() == Some(&service.namespace)
+        };
+        self.unfinished().iter().any(is_own)
+    }
+
+    fn unfinished(&self) -> Vec<Backup> {
+        let all = self.0.get().map(Store::state).unwrap_or_default();
+        all.iter().filter_map(|guard| guard.0.as_ref().ok()).filter(|backup| !backup.is_finished()).cloned().collect()
+    }
+}
+
+/// Keeps the cache of `context` up to date. `exists` tells whether a namespace has a service of a name. Never returns.
+pub async fn run(
+    context: &Context,
+    api: Api<DeserializeGuard<Backup>>,
+    config: watcher::Config,
+    exists: impl Fn(&str, &str) -> bool,
+) {
+    let (store, writer) = reflector::store();
+    context.backups.0.get_or_init(|| store);
+    let events = watcher(api, config).default_backoff().modify(|backup| backup.managed_fields_mut().clear());
+    let mut is_failing = false;
+    let watching = events.reflect(writer).for_each(|event| {
+        match event {
+            Err(error) if !std::mem::replace(&mut is_failing, true) => {
+                tracing::warn!(%error, "failed to watch ReplicatedServiceBackups; retrying");
+            }
+            Ok(watcher::Event::InitDone) => is_failing = false,
+            Ok(_) | Err(_) => {}
+        }
+        std::future::ready(())
+    });
+    tokio::join!(watching, report_orphans(context, exists));
+}
+
+/// Tells the backups whose service does not exist, because no reconcile does.
+async fn report_orphans(context: &Context, exists: impl Fn(&str, &str) -> bool) {
+    loop {
+        tokio::time::sleep(context.poll).await;
+        for backup in context.backups.unfinished() {
+            let service = &backup.spec.service;
+            if !exists(&backup.namespace().unwrap_or_default(), service)
+                && let Some(Step::Record(_, status)) =
+                    plan::note(&backup, Some(format!("this namespace has no ReplicatedService {service}")))
+                && let Err(error) = cluster::record(context, &backup, *status).await
+            {
+                tracing::debug!(%error, "failed to report a backup without a service");
+            }
+        }
+    }
+}
