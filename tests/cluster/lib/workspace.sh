@@ -5,13 +5,24 @@
 # because another selection would change the features of shared dependencies and build them again. The caller sets
 # $repository and $target.
 build_workspace() { # [PROFILE [PACKAGE…]]
-  local profile=${1:-release} packages=(lockstep lockstep-kubectl lockstep-operator lockstep-replica "${@:2}") triple folder
+  local more=("${@:2}")
+  build_static "$target" "${1:-release}" --bins "${more[@]/#/--package=}"
+}
+
+# Builds a replica that can misbehave, and prints its folder. The build shares its intermediate files with
+# build_workspace, but has an output folder of its own, so that it can never end up in the image.
+build_faulty_replica() {
+  CARGO_BUILD_BUILD_DIR=$target build_static "$target/faulty" release --bin lockstep-replica --features lockstep-replica/faulty
+}
+
+build_static() { # OUTPUT PROFILE CARGO-ARGUMENT…
+  local output=$1 profile=$2 packages=(lockstep lockstep-kubectl lockstep-operator lockstep-replica) triple folder
   command -v cargo >/dev/null || { echo "cargo is missing: install Rust" >&2 && return 1; }
   # A target that is named keeps the flags from build scripts and macros, which cannot be static.
   triple=$(rustc -vV | sed -n 's/^host: //p') || return
-  RUSTFLAGS="${RUSTFLAGS:-} -C target-feature=+crt-static" CARGO_TARGET_DIR=$target \
+  RUSTFLAGS="${RUSTFLAGS:-} -C target-feature=+crt-static" CARGO_TARGET_DIR=$output \
     cargo build --locked --manifest-path "$repository/Cargo.toml" --target "$triple" --profile "$profile" \
-    "${packages[@]/#/--package=}" --bins >&2 || return
+    "${packages[@]/#/--package=}" "${@:3}" >&2 || return
   [[ $profile != dev ]] || folder=debug # the one that is not named after its profile
-  echo "$target/$triple/${folder:-$profile}"
+  echo "$output/$triple/${folder:-$profile}"
 }

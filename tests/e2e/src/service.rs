@@ -104,9 +104,13 @@ impl Service {
 
     /// Applies the resource again, with `more` in its spec.
     pub async fn change(&self, more: &str) -> Result {
-        let manifest = manifest(&self.name, self.replicas, more);
+        self.scope.apply(&self.manifest(more)).await
+    }
+
+    /// Returns the manifest of this service, with `more` in its spec.
+    pub fn manifest(&self, more: &str) -> String {
         let model = if self.is_byzantine { "faultModel: Byzantine" } else { "faultModel: Crash" };
-        self.scope.apply(&manifest.replace("faultModel: Crash", model)).await
+        manifest(&self.name, self.replicas, more).replace("faultModel: Crash", model)
     }
 
     /// Deletes the resource, and waits until its pods are gone.

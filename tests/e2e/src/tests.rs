@@ -6,6 +6,7 @@ mod bank;
 mod blocked;
 mod budget;
 mod byzantine;
+mod byzantine_liar;
 mod catch_up;
 mod deleted_claim;
 mod divergence;
@@ -211,6 +212,20 @@ pub const TESTS: &[Test] = &[
         suite: Suite::Long,
         concurrent: false,
         run: |scope, _| Box::pin(byzantine::scale(scope)),
+    },
+    Test {
+        name: "byzantine-liar",
+        description: "a replica that lies is reported and replaced, while a verifying client loses no write",
+        suite: Suite::Long,
+        concurrent: false,
+        run: |scope, _| Box::pin(byzantine_liar::run(scope)),
+    },
+    Test {
+        name: "byzantine-code",
+        description: "the operator activates code from a ConfigMap and from an upload in a Byzantine service",
+        suite: Suite::Long,
+        concurrent: false,
+        run: |scope, _| Box::pin(byzantine::code(scope)),
     },
     Test {
         name: "catch-up",

@@ -11,7 +11,7 @@ use tempfile::NamedTempFile;
 
 use crate::cluster::{condition, number, text};
 use crate::scope::Scope;
-use crate::service::{READY_WITHIN, Service, manifest};
+use crate::service::{READY_WITHIN, Service};
 use crate::{Result, ensure, wait};
 
 /// Timeout for the operator to act on a change of the code. It covers a retry after the longest backoff.
@@ -59,7 +59,7 @@ impl Service {
     /// Applies the resource again, with other code.
     pub async fn ask_for(&self, code: &Code, more: &str) -> Result {
         let wasm = format!("wasm: {{sha256: '{}', {more}}}", code.sha256());
-        self.scope.apply(&manifest(&self.name, self.replicas, "").replace("builtin: KeyValue", &wasm)).await
+        self.scope.apply(&self.manifest("").replace("builtin: KeyValue", &wasm)).await
     }
 
     /// Runs `kubectl lockstep machine upload`.

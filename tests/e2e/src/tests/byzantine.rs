@@ -1,18 +1,23 @@
 //! A Byzantine service keeps serving a client that verifies every reply, through faults, a rollout and scaling.
+//! The operator also delivers WebAssembly code to one.
 
 use std::time::{Duration, Instant};
 
+use lockstep_guests::probe;
+
 use super::faults::replaced;
 use super::rollout::{TEMPLATE, all_replaced};
+use super::sources::{config_map, create_config_map, serves};
 use crate::client_pod::ClientPod;
 use crate::cluster::{items, number, text};
 use crate::scope::Scope;
 use crate::service::Service;
+use crate::wasm::Code;
 use crate::{Result, ensure, wait};
 
 /// Timeout for a restart, a replacement, a rollout or scaling.
-const CHANGES_WITHIN: Duration = Duration::from_secs(180);
-const WITHIN: Duration = Duration::from_secs(45);
+pub const CHANGES_WITHIN: Duration = Duration::from_secs(180);
+pub const WITHIN: Duration = Duration::from_secs(45);
 /// The number of writes that must succeed after each step.
 const WRITES: u64 = 20;
 /// Every replica verifies each request and each vote, and the whole cluster shares a few cores.
@@ -86,7 +91,25 @@ pub async fn scale(scope: &Scope) -> Result {
     .await
 }
 
-async fn start(scope: &Scope) -> Result<(Service, ClientPod)> {
+pub async fn code(scope: &Scope) -> Result {
+    let service = Service { scope: scope.clone(), name: "probe".to_owned(), replicas: 4, is_byzantine: true };
+    let (first, second) = (Code(probe(1)), Code(probe(2)));
+    create_config_map(scope, "first", &first.gzip()?).await?;
+    service.ask_for(&first, &config_map("first")).await?;
+    service.until_ready(CHANGES_WITHIN).await?;
+    service.until_active(&first, 1).await?;
+    serves(&service, "1").await?;
+
+    service.ask_for(&second, "").await?;
+    service.until_code_reason("WaitingForUpload").await?;
+    service.upload(&second).await?;
+    service.until_active(&second, 2).await?;
+    serves(&service, "2").await?;
+    service.until_ready(CHANGES_WITHIN).await?;
+    service.until_equal(WITHIN).await.map(drop)
+}
+
+pub async fn start(scope: &Scope) -> Result<(Service, ClientPod)> {
     let service = Service { scope: scope.clone(), name: "kv".to_owned(), replicas: 4, is_byzantine: true };
     service.change("").await?;
     service.until_ready(CHANGES_WITHIN).await?;
@@ -97,7 +120,7 @@ async fn start(scope: &Scope) -> Result<(Service, ClientPod)> {
 }
 
 /// Waits until the pod `name` has another UID and the service is ready.
-async fn until_recreated(service: &Service, name: &str, uid: &str) -> Result {
+pub async fn until_recreated(service: &Service, name: &str, uid: &str) -> Result {
     wait::until(&format!("{name} back"), CHANGES_WITHIN, async || {
         let is_new = service.pods().await?.iter().any(|pod| pod.name == name && pod.uid != uid);
         ensure!(is_new, "the pod has not been recreated yet");
@@ -106,13 +129,13 @@ async fn until_recreated(service: &Service, name: &str, uid: &str) -> Result {
     .await
 }
 
-async fn served(client: &ClientPod, step: &str, began: Instant) -> Result {
+pub async fn served(client: &ClientPod, step: &str, began: Instant) -> Result {
     println!("        {step} after {:.1} s", began.elapsed().as_secs_f64());
     client.until_more(WRITES, WITHIN).await.map(drop)
 }
 
 /// Checks that every write was executed once, and that no correct replica was accused.
-async fn finish(service: &Service, client: ClientPod) -> Result {
+pub async fn finish(service: &Service, client: ClientPod) -> Result {
     let report = client.stop().await?;
     println!("        {} writes acknowledged, longest gap {} ms", report.acknowledged, report.longest_gap_ms);
     service.until_equal(WITHIN).await?;

@@ -92,17 +92,17 @@ async fn bundle(scope: &Scope, plugin: &Plugin<'_>) -> Result {
 }
 
 /// `kubectl lockstep` in the namespace of a test.
-struct Plugin<'a> {
-    scope: &'a Scope,
+pub struct Plugin<'a> {
+    pub scope: &'a Scope,
 }
 
 impl Plugin<'_> {
-    async fn run(&self, arguments: &[&str]) -> Result<process::Output> {
+    pub async fn run(&self, arguments: &[&str]) -> Result<process::Output> {
         let arguments = [&["lockstep", "--namespace", &self.scope.namespace], arguments].concat();
         self.scope.cluster.try_kubectl(&arguments, None).await
     }
 
-    async fn succeed(&self, arguments: &[&str]) -> Result<String> {
+    pub async fn succeed(&self, arguments: &[&str]) -> Result<String> {
         let output = self.run(arguments).await?;
         if !output.ok {
             fail!("kubectl lockstep {} fails: {} {}", arguments.join(" "), output.out, output.err.trim());

@@ -90,18 +90,18 @@ async fn refused(service: &Service, code: &Code, source: &str, reason: &str, tex
     serves(service, "1").await
 }
 
-async fn serves(service: &Service, variant: &str) -> Result {
+pub async fn serves(service: &Service, variant: &str) -> Result {
     let arguments = ["lockstep", "query", "variant", "-s", &service.name, "-n", &service.scope.namespace];
     let reply = service.scope.cluster.kubectl(&arguments).await?;
     ensure!(reply.trim() == variant, "variant {} replies in place of {variant}", reply.trim());
     Ok(())
 }
 
-fn config_map(name: &str) -> String {
+pub fn config_map(name: &str) -> String {
     format!("configMap: {{name: {name}, key: code}}")
 }
 
-async fn create_config_map(scope: &Scope, name: &str, content: &[u8]) -> Result {
+pub async fn create_config_map(scope: &Scope, name: &str, content: &[u8]) -> Result {
     let file = temporary(content)?;
     scope
         .kubectl(&["create", "configmap", name, &format!("--from-file=code={}", file.path().display())])
