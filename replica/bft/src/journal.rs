@@ -38,7 +38,7 @@ pub(crate) enum Entry {
 }
 
 /// The content of a [`Record::Note`].
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Note {
     /// An entry with its height and its index. Writing it again has no effect.
     Entry(Height, u32, Entry),

@@ -35,6 +35,8 @@ mod ballots;
 mod catch_up;
 mod driver;
 mod effects;
+#[cfg(test)]
+mod frozen;
 mod journal;
 mod mempool;
 mod message;

@@ -1,4 +1,4 @@
-//! Compatibility tests for version 1 of the client and admin messages, which every later release must decode. The
+//! Compatibility tests for the client and admin messages, which every later release must decode. The
 //! fixtures of peer messages are tested next to their decoder, in `lockstep-replica`.
 
 use std::fmt::Debug;
@@ -240,5 +240,35 @@ fn v1_hello_decodes() {
         direct_address: String::new(),
     };
     check(&frozen, "first-frame", v1::PeerFrame { hello: Some(hello), messages: Vec::new() });
+    frozen.finish();
+}
+
+/// The signed values inside these messages have fixtures of their own.
+#[test]
+fn v4_envelopes_decode() {
+    use v1::submit_response::{Hint, Result as Answer};
+    let frozen = Fixtures::of("v4", "envelope");
+    let response = |answer| v1::SubmitResponse { id: 6, result: Some(answer) };
+    let changes = || vec![text("first"), text("second")];
+    check(&frozen, "submit", v1::SubmitRequest { id: 6, service_id: id(9), timeout_ms: 500, frame: text("frame") });
+    check(&frozen, "receipt", response(Answer::Receipt(text("receipt"))));
+    for (name, hint) in [
+        ("hint-invalid", Hint::Invalid),
+        ("hint-unauthorized", Hint::Unauthorized),
+        ("hint-overloaded", Hint::Overloaded),
+        ("hint-unavailable", Hint::Unavailable),
+        ("hint-deadline", Hint::Deadline),
+        ("hint-wrong-service", Hint::WrongService),
+    ] {
+        check(&frozen, name, response(Answer::Hint(hint.into())));
+    }
+    check(&frozen, "get-epochs", v1::GetEpochsRequest { epoch: 3 });
+    check(&frozen, "epochs", v1::GetEpochsResponse { changes: changes() });
+    check(&frozen, "get-blocks", v1::GetBlocksRequest { after: 11 });
+    check(&frozen, "blocks", v1::GetBlocksResponse { blocks: vec![text("block")], base: 9, head: 17 });
+    check(&frozen, "status", v1::ByzantineStatus { round: 2, evidence: vec![text("evidence")] });
+    check(&frozen, "epoch-page", v1::EpochPage { service_id: id(9), epoch: 3, changes: changes() });
+    let message = Some(v1::peer_message::Message::Byzantine(text("message")));
+    check(&frozen, "peer-message", v1::PeerMessage { epoch: 3, message });
     frozen.finish();
 }

@@ -7,20 +7,20 @@ use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
-use std::process::{Command, Output};
+use std::process::{Command, Output, Stdio};
 
-use lockstep_guests::probe;
+use lockstep_guests::{failing_migration, probe};
 use lockstep_tidy::{read, root};
 use lockstep_types::kv::KvRequest;
-use lockstep_wasm::Module;
-use rustix::process::Signal;
+use rustix::process::{Signal, kill_process};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
+use crate::machine::hash;
 use crate::support::*;
 
 /// The directory from which `lockstep dev` runs a service with four replicas.
-struct Service {
+pub struct Service {
     dir: TempDir,
     base: u16,
 }
@@ -32,43 +32,57 @@ impl Service {
         service
     }
 
-    fn key_value() -> Self {
+    pub fn key_value() -> Self {
         Self::of(&read(&root().join("examples/byzantine.yaml")))
     }
 
-    fn write(&self, name: &str, bytes: impl AsRef<[u8]>) {
+    /// Returns a service that starts with `bank.wasm`. Its next version is `next.wasm`.
+    fn webassembly() -> Self {
+        let resource = read(&root().join("examples/bank.yaml")).replace(&"0".repeat(64), &hash(&probe(1)));
+        let resource = resource.replace("  faultModel: Crash\n", "");
+        let service = Service::of(&resource.replace("replicas: 3", "replicas: 4\n  faultModel: Byzantine"));
+        service.write("bank.wasm", probe(1));
+        service.write("next.wasm", probe(2));
+        service
+    }
+
+    pub fn write(&self, name: &str, bytes: impl AsRef<[u8]>) {
         fs::write(self.dir.path().join(name), bytes).unwrap();
     }
 
-    fn read(&self, name: &str) -> Vec<u8> {
+    pub fn read(&self, name: &str) -> Vec<u8> {
         fs::read(self.dir.path().join(name)).unwrap()
     }
 
-    fn dev(&self, options: &[&str]) -> Dev {
+    pub fn dev(&self, options: &[&str]) -> Dev {
         let mut dev = Dev::run(&mut command_of("service.yaml".as_ref(), &self.dir, self.base, options));
         dev.wait_for("ready after");
         dev
     }
 
-    /// Runs a shell command in which `lockstep` is the program under test.
-    fn run(&self, line: &str) -> Output {
+    /// Returns a shell command in which `lockstep` is the program under test.
+    fn command(&self, line: &str) -> Command {
         let programs = Path::new(env!("CARGO_BIN_EXE_lockstep")).parent().unwrap();
         let path = format!("{}:{}", programs.display(), std::env::var("PATH").unwrap());
         let endpoints = [0, 10, 20, 30].map(|offset| format!("127.0.0.1:{}", self.base + offset)).join(",");
         let mut command = Command::new("sh");
         command.args(["-c", line]).current_dir(self.dir.path()).env("PATH", path).env("LOCKSTEP_ENDPOINTS", endpoints);
-        command.output().unwrap()
+        command
+    }
+
+    fn run(&self, line: &str) -> Output {
+        self.command(line).output().unwrap()
     }
 
     #[track_caller]
-    fn ok(&self, line: &str) -> String {
+    pub fn ok(&self, line: &str) -> String {
         let Output { status, stdout, stderr } = self.run(line);
         assert!(status.success(), "{line}: {}", String::from_utf8_lossy(&stderr));
         String::from_utf8(stdout).unwrap()
     }
 
     #[track_caller]
-    fn json(&self, line: &str) -> Value {
+    pub fn json(&self, line: &str) -> Value {
         serde_json::from_str(&self.ok(&format!("{line} -o json"))).unwrap()
     }
 
@@ -79,16 +93,28 @@ impl Service {
         assert!(result.status.code() == Some(code) && stderr.contains(message), "{line}: {}: {stderr}", result.status);
     }
 
+    /// Runs the command with which `why` replaces a faulty replica, and returns its output.
+    pub fn replace_liar(&self) -> String {
+        self.ok(&until("why advises the replacement", || {
+            let diagnosis: Value = serde_json::from_slice(&self.run("lockstep why -o json").stdout).ok()?;
+            let finding = diagnosis["findings"].as_array()?.iter().find(|it| it["reason"] == "Equivocated")?;
+            Some(finding["command"].as_str()?.to_owned())
+        }))
+    }
+
+    /// Exports the blocks from height `from` up to the block of a receipt. Returns what the receipt proves.
+    pub fn export_up_to(&self, receipt: &str, from: u64, file: &str) -> Value {
+        let proven = self.json(&format!("lockstep receipt verify {receipt} --genesis genesis.json"));
+        let export = format!("rm -f {file}; lockstep chain export {file} --from {from} --to {}", proven["height"]);
+        until("f+1 replicas report the block", || (self.json(&export)["last"] == proven["height"]).then_some(()));
+        proven
+    }
+
     /// Checks that a replay of the chain up to a receipt arrives at the state that the voters signed.
     /// `earlier` is the file and the last height of an export that the new one continues.
     fn assert_replay_matches(&self, receipt: &str, earlier: Option<(&str, u64)>) {
         let (earlier, after) = earlier.unwrap_or_default();
-        let proven = self.json(&format!("lockstep receipt verify {receipt} --genesis genesis.json"));
-        until("f+1 replicas report the block", || {
-            let range = format!("--from {} --to {}", after + 1, proven["height"]);
-            let export = format!("rm -f chain.bin; lockstep chain export chain.bin {range}");
-            (self.json(&export)["last"] == proven["height"]).then_some(())
-        });
+        let proven = self.export_up_to(receipt, after + 1, "chain.bin");
         let replayed = self.json(&format!("lockstep chain verify {earlier} chain.bin --genesis genesis.json --replay"));
         assert_eq!((&replayed["first"], &replayed["lastHash"]), (&json!(1), &proven["block"]));
         assert_eq!(replayed["executionDigest"], proven["executionDigest"]);
@@ -143,12 +169,7 @@ fn long_byzantine_demo_catches_a_liar_that_one_command_replaces() {
     assert_eq!(demo.exit_code(), Some(0));
 
     let _dev = service.dev(&[]);
-    let replacement = until("why advises the replacement", || {
-        let diagnosis: Value = serde_json::from_slice(&service.run("lockstep why -o json").stdout).ok()?;
-        let finding = diagnosis["findings"].as_array()?.iter().find(|it| it["reason"] == "Equivocated")?;
-        Some(finding["command"].as_str()?.to_owned())
-    });
-    assert!(service.ok(&replacement).contains("is a voter: epoch 4, 4 voters; it has replaced r"));
+    assert!(service.replace_liar().contains("is a voter: epoch 4, 4 voters; it has replaced r"));
     service.fails("lockstep members remove r5", 1, "at least four voters");
     service.ok("lockstep genesis > genesis.json && lockstep evidence export evidence.json");
     let verified = service.json("lockstep evidence verify evidence.json --genesis genesis.json");
@@ -160,12 +181,7 @@ fn long_byzantine_demo_catches_a_liar_that_one_command_replaces() {
 
 #[test]
 fn long_byzantine_webassembly_machine_is_called_and_replayed() {
-    let hash = Module::from_file(&probe(1)).unwrap().id().to_string();
-    let resource = read(&root().join("examples/bank.yaml")).replace(&"0".repeat(64), &hash);
-    let resource = resource.replace("  faultModel: Crash\n", "");
-    let service = Service::of(&resource.replace("replicas: 3", "replicas: 4\n  faultModel: Byzantine"));
-    service.write("bank.wasm", probe(1));
-    service.write("next.wasm", probe(2));
+    let service = Service::webassembly();
     let _dev = service.dev(&[]);
     assert_eq!(service.ok("lockstep genesis > genesis.json && lockstep call increment"), "1\n");
     // Each activation takes a snapshot, and the second snapshot lets the replicas drop the first blocks.
@@ -175,6 +191,66 @@ fn long_byzantine_webassembly_machine_is_called_and_replayed() {
     let proven = service.json("lockstep receipt verify call.json --genesis genesis.json");
     assert_eq!((&proven["request"], &proven["reply"]), (&json!("increment"), &json!("2")));
     service.assert_replay_matches("call.json", Some(("first.bin", exported)));
+}
+
+#[test]
+fn long_byzantine_client_key_queries_and_watches_across_a_restart() {
+    let service = Service::webassembly();
+    let dev = service.dev(&[]);
+    service.ok("lockstep key create app && lockstep key add app");
+    let line = |command: &str| format!("exec lockstep {command} --credentials app --timeout 60s");
+    service.ok(&line("call 'emit a one'"));
+    let mut watch = Dev::run(&mut service.command(&line("watch --after 0 --topic a --count 3")));
+    assert_eq!(watch.next_line(), "1\ta\tone");
+    dev.children().into_iter().for_each(|replica| kill_process(replica, Signal::KILL).unwrap());
+    for request in ["emit a two", "emit b other", "emit a three", "increment"] {
+        service.ok(&line(&format!("call '{request}'")));
+    }
+    assert_eq!([watch.next_line(), watch.next_line()], ["2\ta\ttwo", "4\ta\tthree"]);
+    assert_eq!(watch.exit_code(), Some(0));
+    let event = service.json(&line("watch --after 2 --count 1"));
+    assert_eq!(event, json!({"sequence": 3, "topic": "b", "payload": "other"}));
+    service.fails(&line("watch --after 99"), 1, "the watch was refused");
+
+    assert_eq!(service.ok(&line("query count --receipt query.json")), "1\n");
+    let proven = service.json("lockstep receipt verify query.json --genesis app");
+    assert_eq!([&proven["kind"], &proven["request"], &proven["reply"]], ["query", "count", "1"]);
+    service.fails(&line("query increment"), 1, "send the request with `call`");
+
+    let mut watch = Dev::run(service.command(&line("watch --after 3")).stderr(Stdio::piped()));
+    watch.next_line();
+    service.ok("lockstep key revoke app");
+    assert_eq!(watch.exit_code(), Some(1));
+    let errors = watch.errors();
+    assert!(errors.contains("not authorized") && errors.contains("resume with --after 4"), "{errors}");
+    service.fails(&line("query count"), 1, "not authorized");
+}
+
+#[test]
+fn long_byzantine_code_is_activated_only_with_the_admin_key() {
+    let service = Service::webassembly();
+    let _dev = service.dev(&[]);
+    let (first, second) = (hash(&probe(1)), hash(&probe(2)));
+    service.ok("lockstep key create app && lockstep key add app && lockstep machine upload next.wasm --no-activate");
+    until("the upload is shown", || service.ok("lockstep machine status").contains(&second).then_some(()));
+    let activate = format!("lockstep machine activate {} --steps 5000", &second[..8]);
+    service.fails(&format!("{activate} --credentials app"), 2, "needs the admin key");
+    assert_eq!(service.ok("lockstep query variant"), "1\n");
+    for _ in 0..2 {
+        assert_eq!(service.ok(&activate), format!("code {second} is active\n"));
+    }
+    assert_eq!(service.ok("lockstep query variant"), "2\n");
+    service.fails("lockstep call 'spin 6000'", 1, "limit of steps");
+
+    service.ok(&format!("lockstep machine activate {first}"));
+    let status = until("the third version is shown", || {
+        Some(service.json("lockstep machine status")).filter(|status| status["version"] == 3)
+    });
+    assert_eq!((&status["active"]["sha256"], &status["limits"]["steps"]), (&json!(first), &json!(5000)));
+    service.write("failing.wasm", failing_migration(3));
+    service.fails("lockstep machine upload failing.wasm", 1, "migration refused");
+    service.fails(&format!("lockstep machine activate {}", "f".repeat(64)), 1, "does not have code");
+    assert_eq!(service.ok("lockstep query variant"), "1\n");
 }
 
 #[test]

@@ -19,7 +19,7 @@ struct Project {
     base: u16,
 }
 
-fn hash(code: &[u8]) -> String {
+pub fn hash(code: &[u8]) -> String {
     Module::from_file(code).unwrap().id().to_string()
 }
 

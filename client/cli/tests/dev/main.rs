@@ -12,6 +12,7 @@
 //! | `examples`, `documents` | the examples in the help texts, the tutorial and the README |
 //! | `machine` | services that run WebAssembly code |
 //! | `byzantine` | keys, receipts, the chain and evidence of a Byzantine service |
+//! | `format_v4` | the frozen files of a Byzantine service |
 //! | `validation` | rejected ports, directories and resources |
 //! | `support` | shared helpers |
 
@@ -19,6 +20,7 @@ mod byzantine;
 mod damage;
 mod documents;
 mod examples;
+mod format_v4;
 mod interruption;
 mod keys;
 mod machine;

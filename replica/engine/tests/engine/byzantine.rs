@@ -29,11 +29,11 @@ fn failure(outcome: Result<Outcome, FrameRefusal>) -> FailureCode {
     }
 }
 
-fn has_precommit(message: &Message) -> bool {
+pub fn has_precommit(message: &Message) -> bool {
     matches!(message, Message::Ballots(ballots) if ballots.iter().any(|it| it.ballot.step == Step::Precommit))
 }
 
-fn run(group: &mut Group, milliseconds: u32) {
+pub fn run(group: &mut Group, milliseconds: u32) {
     (0..milliseconds).for_each(|_| group.turn());
 }
 

@@ -8,6 +8,7 @@ mod divergence;
 mod divergence_without_quorum;
 mod feature_level;
 mod format_v1;
+mod format_v4;
 mod forwarding;
 mod group;
 mod identity;

@@ -4,6 +4,7 @@ mod calls;
 mod code;
 mod format_v2;
 mod format_v3;
+mod format_v4;
 mod format_v5;
 mod idempotency;
 mod import;

@@ -78,11 +78,17 @@ impl Session {
 impl Group {
     /// Starts four voters. The hosts of three more replicas stay down.
     pub fn byzantine(options: EngineOptions) -> Group {
+        let mut group = Group::stopped_byzantine(options);
+        (1..=4).for_each(|number| group.up(number));
+        group.until_ready(&[1, 2, 3, 4]);
+        group
+    }
+
+    /// Like [`Self::byzantine`], with all replicas down.
+    pub fn stopped_byzantine(options: EngineOptions) -> Group {
         let mut group = Group::stopped_in(tempfile::tempdir().unwrap(), 7, options);
         group.genesis.voters = (1..=4).map(|number| signer(number).public_key().replica_id()).collect();
         group.genesis = AdminPin::seal(group.genesis.clone(), &signer(ADMIN).public_key());
-        (1..=4).for_each(|number| group.up(number));
-        group.until_ready(&[1, 2, 3, 4]);
         group
     }
 
