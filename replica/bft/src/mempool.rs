@@ -302,3 +302,33 @@ impl Replica {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use lockstep_proof::SecretKey;
+    use lockstep_types::ServiceId;
+
+    use super::*;
+
+    #[test]
+    fn leader_is_blamed_only_for_frames_that_were_overdue_while_it_led() {
+        let at = |timeouts: u64| Moment::from_micros(timeouts * 1000 + 1);
+        let (service, key) = (ServiceId::from_bytes([1; 16]), SecretKey::from_seed([1; 32]));
+        let frame = Frame::sign(service, &key, [0; 16], 0, &["request".into()]).unwrap();
+        let (with, without) = (Body { frames: vec![frame.clone()], ..Body::default() }, Body::default());
+        let mut mempool = Mempool::new(Moment::from_micros(0), 1000);
+        mempool.insert(at(0), Slot::new(1), frame, SHARE_BYTES).unwrap();
+        assert!(!mempool.is_censored(at(25), &without, false), "the leader may never have received the frame");
+
+        mempool.queue.values_mut().for_each(|pending| pending.relayed_at = Some(Moment::from_micros(0)));
+        assert!(!mempool.is_censored(at(OVERDUE - 1), &without, false));
+        assert!(mempool.is_censored(at(OVERDUE), &without, false));
+        assert!(!mempool.is_censored(at(OVERDUE), &with, false));
+        // Full blocks excuse the leader only for a while.
+        assert!(!mempool.is_censored(at(OVERDUE), &without, true));
+        assert!(mempool.is_censored(at(OVERDUE_WHEN_FULL), &without, true));
+
+        mempool.leader_since = at(OVERDUE_WHEN_FULL);
+        assert!(!mempool.is_censored(at(OVERDUE_WHEN_FULL + 1), &without, false));
+    }
+}

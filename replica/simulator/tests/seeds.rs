@@ -102,6 +102,8 @@ fn regression_seeds_pass() {
     let disabled = ["machines", "misreads", "broken-transfers", "damaged-quorums"].map(str::to_owned);
     run_all([72_098, 97_968, 114_076, 129_251, 246_549, 499_310, 955_117], Scenario::Short, &disabled);
     run_all([73_558, 335_167, 404_012, 833_207], Scenario::Short, &disabled[..1]);
+    // A replica floods a peer with proposals that each hold a large old frame.
+    run_all([62_594], Scenario::Byzantine, &[]);
 }
 
 #[test]

@@ -114,7 +114,12 @@ impl World {
     /// Checks that what each correct replica buffers is explained by the clients' frames and a fixed share per peer.
     fn check_buffers(&self) -> Result<(), Violation> {
         // A frame can be pending, and in the deferred proposals of several rounds.
-        let limit = 8 * self.checkers.signed_bytes() + self.hosts.len() * DEFERRED_MAX * (size_of::<Message>() + 16);
+        let frames = 8 * self.checkers.signed_bytes();
+        // A faulty replica can put an old frame into each proposal of a flood.
+        let faulty = self.hosts.iter().filter(|host| !host.is_correct()).count();
+        let one_from_each =
+            self.hosts.len() * (size_of::<Message>() + 16) + faulty * self.checkers.largest_frame_bytes();
+        let limit = frames + DEFERRED_MAX * one_from_each;
         for host in self.hosts.iter().filter(|host| host.is_correct()) {
             let status = host.engine().and_then(|engine| engine.status(host.local(self.now)).byzantine);
             let bytes = status.map_or(0, |status| status.buffered_bytes);

@@ -22,6 +22,7 @@ pub(super) struct Frames {
     /// The frames that clients and the admin have signed for this service.
     signed: BTreeSet<Digest>,
     signed_bytes: usize,
+    largest_bytes: usize,
     decided: BTreeSet<Digest>,
     /// The client keys after each block. A request for them sees all changes of its own block.
     listings: BTreeMap<Height, Bytes>,
@@ -30,7 +31,7 @@ pub(super) struct Frames {
 impl Frames {
     pub fn new(admin: PublicKey) -> Self {
         let (keys, signed, decided, listings) = Default::default();
-        Frames { admin, admin_sequence: 0, keys, signed, signed_bytes: 0, decided, listings }
+        Frames { admin, admin_sequence: 0, keys, signed, signed_bytes: 0, largest_bytes: 0, decided, listings }
     }
 
     /// Executes a frame of the admin.
@@ -64,12 +65,18 @@ impl SignedCheckers {
     pub fn on_signed(&mut self, frame: &Frame) -> Result<(), Violation> {
         self.frames.signed.insert(frame.id());
         self.frames.signed_bytes += frame.as_bytes().len();
+        self.frames.largest_bytes = self.frames.largest_bytes.max(frame.as_bytes().len());
         frame.requests().iter().filter_map(command).try_for_each(|command| self.clients.on_submit(&command))
     }
 
     /// Returns the size of all those frames.
     pub fn signed_bytes(&self) -> usize {
         self.frames.signed_bytes
+    }
+
+    /// Returns the size of the largest of them.
+    pub fn largest_frame_bytes(&self) -> usize {
+        self.frames.largest_bytes
     }
 
     pub fn is_authorized(&self, key: &PublicKey) -> bool {
