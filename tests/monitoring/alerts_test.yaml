@@ -295,6 +295,29 @@ tests:
     promql_expr_test:
       - { expr: 'ALERTS{alertname="LockstepNotFaultTolerant"}', eval_time: 20m, exp_samples: [] }
 
+  - name: certificates that are not renewed
+    interval: 1m
+    input_series:
+      - { series: 'lockstep_tls_certificate_start_timestamp_seconds{namespace="apps",service="kv",pod="plaintext"}', values: "0x70" }
+      - { series: 'lockstep_tls_certificate_expiry_timestamp_seconds{namespace="apps",service="kv",pod="plaintext"}', values: "0x70" }
+      - { series: 'lockstep_tls_ca_expiry_timestamp_seconds{namespace="apps",service="kv",pod="plaintext"}', values: "0x70" }
+      - { series: 'lockstep_tls_certificate_start_timestamp_seconds{namespace="apps",service="kv",pod="renewed"}', values: "0x39 2400x30" }
+      - { series: 'lockstep_tls_certificate_expiry_timestamp_seconds{namespace="apps",service="kv",pod="renewed"}', values: "3600x39 6000x30" }
+      - { series: 'lockstep_tls_ca_expiry_timestamp_seconds{namespace="apps",service="kv",pod="renewed"}', values: "9000000x70" }
+      - { series: 'lockstep_tls_certificate_start_timestamp_seconds{namespace="apps",service="kv",pod="stuck"}', values: "0x70" }
+      - { series: 'lockstep_tls_certificate_expiry_timestamp_seconds{namespace="apps",service="kv",pod="stuck"}', values: "3600x70" }
+      - { series: 'lockstep_tls_ca_expiry_timestamp_seconds{namespace="apps",service="kv",pod="stuck"}', values: "9000000x70" }
+      - { series: 'lockstep_tls_certificate_start_timestamp_seconds{namespace="apps",service="kv",pod="old-ca"}', values: "0x70" }
+      - { series: 'lockstep_tls_certificate_expiry_timestamp_seconds{namespace="apps",service="kv",pod="old-ca"}', values: "9000000x70" }
+      - { series: 'lockstep_tls_ca_expiry_timestamp_seconds{namespace="apps",service="kv",pod="old-ca"}', values: "606600x70" }
+    promql_expr_test:
+      - { expr: 'ALERTS{alertname="LockstepCertificateExpiring"}', eval_time: 29m, exp_samples: [] }
+      - expr: 'count by (pod) (ALERTS{alertname="LockstepCertificateExpiring",alertstate="firing"})'
+        eval_time: 65m
+        exp_samples:
+          - { labels: '{pod="old-ca"}', value: 1 }
+          - { labels: '{pod="stuck"}', value: 1 }
+
   - name: no operator is scraped at all
     interval: 30s
     promql_expr_test:

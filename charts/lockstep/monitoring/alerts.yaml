@@ -185,6 +185,23 @@ groups:
             Replicas of {{ $labels.namespace }}/{{ $labels.service }} have refused more than 1% of requests for five
             minutes. Clients retry until their deadline.
           runbook_url: docs/runbooks.md#locksteprequestsrefused
+      - alert: LockstepCertificateExpiring
+        # Certificates are renewed after two thirds of their lifetime, which may be hours or months. A replica without
+        # certificates reports 0.
+        expr: >-
+          (lockstep_tls_certificate_expiry_timestamp_seconds{namespace=~".*"} > 0) - time()
+          < (lockstep_tls_certificate_expiry_timestamp_seconds{namespace=~".*"}
+          - lockstep_tls_certificate_start_timestamp_seconds{namespace=~".*"}) / 6
+          or (lockstep_tls_ca_expiry_timestamp_seconds{namespace=~".*"} > 0) - time() < 7 * 86400
+        for: 5m
+        labels:
+          severity: critical
+        annotations:
+          summary: "A certificate of replica {{ $labels.namespace }}/{{ $labels.pod }} is about to expire"
+          description: >-
+            The certificate or the CA of pod {{ $labels.pod }} has not been renewed, and has
+            {{ $value | humanizeDuration }} left. Once the certificate has expired, peers and clients refuse the replica.
+          runbook_url: docs/runbooks.md#lockstepcertificateexpiring
   - name: lockstep-disk
     rules:
       - alert: LockstepLogDamaged

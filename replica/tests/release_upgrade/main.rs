@@ -3,6 +3,9 @@
 //! The test needs the previous release's executable, so `cargo test` does not include it. The script `run` beside this
 //! file builds that executable and runs the test.
 
+#[allow(dead_code, reason = "the other test binary uses the rest of the helpers")]
+#[path = "../replica/certificates.rs"]
+mod certificates;
 #[allow(dead_code, reason = "the other test binary uses the rest of the harness")]
 #[path = "../replica/service.rs"]
 mod service;
@@ -73,6 +76,24 @@ async fn roll_forward(service: &mut Service, (old, new): (&Path, &Path), written
     for replica in &service.replicas {
         assert_eq!(keyed_put(replica).await.expect("a quorum is up"), version);
     }
+}
+
+#[tokio::test]
+async fn replicas_with_optional_tls_work_with_the_previous_release() {
+    let old = PathBuf::from(std::env::var_os("PREVIOUS_REPLICA").expect("run replica/tests/release_upgrade/run"));
+    let mut service = Service::stopped(3);
+    certificates::Ca::new().equip(&mut service.replicas[0]);
+    service.replicas[0].option("--tls-peers=optional");
+    service.replicas[0].option("--tls-clients=optional");
+    service.replicas[0].credentials = None;
+    service.replicas[1..].iter_mut().for_each(|replica| replica.program.clone_from(&old));
+    service.replicas.iter_mut().for_each(Replica::start);
+    service.bootstrap().await;
+    for leader in [0, 1] {
+        lead(&mut service, leader).await;
+        service.replicas[1 - leader].put("key", "value").await.expect("the follower forwards the write");
+    }
+    service.digests_agree().await;
 }
 
 #[tokio::test]

@@ -14,7 +14,7 @@ use tonic_health::pb::HealthCheckRequest;
 use tonic_health::pb::health_check_response::ServingStatus;
 use tonic_health::pb::health_client::HealthClient;
 
-use crate::certificates::{Ca, HOUR, install, service_name, tls_dir};
+use crate::certificates::{Ca, HOUR, install, reload, service_name, tls_dir};
 use crate::http;
 use crate::http2::{PING, PREFACE, frame};
 use crate::probe::{exports, logs};
@@ -155,18 +155,19 @@ async fn replica_without_certificates_ends_a_handshake_at_once() {
 
 #[tokio::test]
 async fn required_peer_and_plaintext_peer_both_log_the_cause() {
-    let mut service = Service::stopped(2);
+    let mut service = Service::stopped(3);
     Ca::new().equip(&mut service.replicas[0]);
     service.replicas.iter_mut().for_each(Replica::start);
     service.bootstrap().await;
     logs(&service.replicas[0], "TLS handshake failed: the other end does not speak TLS").await;
     logs(&service.replicas[1], "the peer requires TLS; start this replica with --tls-dir").await;
-    assert!(service.replicas.iter().all(|replica| !replica.log().contains("peer stream established")));
+    let log = service.replicas[0].log();
+    assert!(!log.contains("peer stream established") && !log.contains("accepted an incoming peer stream"));
 }
 
 #[tokio::test]
 async fn optional_peer_does_not_fall_back_after_a_bad_certificate() {
-    let mut service = Service::stopped(2);
+    let mut service = Service::stopped(3);
     for replica in &mut service.replicas {
         Ca::new().equip(replica);
         replica.option("--tls-peers=optional");
@@ -177,6 +178,17 @@ async fn optional_peer_does_not_fall_back_after_a_bad_certificate() {
         logs(replica, "peer stream refused").await;
         logs(replica, "certificate comes from a CA that is not in ca.crt").await;
         assert!(!replica.log().contains("peer stream established"));
+    }
+}
+
+#[tokio::test]
+async fn byzantine_peers_keep_their_raw_keys() {
+    // Peers that used these certificates would not trust each other.
+    let equip = |replicas: &mut [Replica]| replicas.iter_mut().for_each(|replica| Ca::new().equip(replica));
+    let service = crate::signing::bootstrapped(equip).await;
+    for replica in &service.replicas {
+        exports(replica, "lockstep_peers_connected 3").await;
+        assert!(tls_status(replica).await.peers_required);
     }
 }
 
@@ -222,7 +234,7 @@ async fn bad_files_are_reported_once_and_change_nothing() {
     }
     exports(replica, "lockstep_tls_reload_failures_total 1").await;
     assert_eq!(replica.log().matches("failed to reload the certificates").count(), 1);
-    crate::certificates::reload(replica, &ca.replica_files()).await;
+    reload(replica, &ca.replica_files()).await;
     let after = tls_status(replica).await;
     assert!(after.reload_error.is_empty() && after.certificate != before.certificate, "{after:?}");
 }

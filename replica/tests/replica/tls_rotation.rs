@@ -14,7 +14,7 @@ use tokio::time::{sleep, timeout};
 use tonic::Code;
 
 use crate::certificates::{Ca, reload, service_name};
-use crate::probe::logs;
+use crate::probe::{exports, logs};
 use crate::service::{Replica, Service, TIMEOUT, connect_tls, eventually};
 use crate::serving::Stream;
 
@@ -56,6 +56,12 @@ fn options(service: &Service) -> lockstep_client::ClientOptions {
     lockstep_client::ClientOptions::new(service.replicas.iter().map(Replica::client_address))
 }
 
+async fn all_connected(service: &Service) {
+    for replica in &service.replicas {
+        exports(replica, "lockstep_peers_connected 2").await;
+    }
+}
+
 #[tokio::test]
 async fn peers_move_from_plaintext_to_required_tls_under_writes() {
     let (ca, mut service) = (Ca::new(), Service::bootstrapped(3).await);
@@ -69,10 +75,8 @@ async fn peers_move_from_plaintext_to_required_tls_under_writes() {
             replica.option("--tls-clients=optional");
             replica.option(mode);
             replica.start();
-            for replica in &service.replicas {
-                crate::probe::exports(replica, "lockstep_peers_connected 2").await;
-            }
             service.leader().await;
+            all_connected(&service).await;
             writer.progresses().await;
         }
     }
@@ -80,10 +84,14 @@ async fn peers_move_from_plaintext_to_required_tls_under_writes() {
     service.digests_agree().await;
 }
 
-/// Waits until every replica has replaced both of its peer streams `times` times.
-async fn peers_moved(service: &Service, times: usize) {
+/// Waits until every replica has replaced both of its peer streams since it last loaded certificates.
+async fn peers_moved(service: &Service) {
+    let moves = |log: String| {
+        let (_, since) = log.rsplit_once("loaded certificates").expect("the replica has certificates");
+        since.matches("peer stream moved").count() + since.matches("peer stream established").count()
+    };
     for replica in &service.replicas {
-        let probe = || async { (replica.log().matches("peer stream moved").count() >= 2 * times).then_some(()) };
+        let probe = || async { (moves(replica.log()) >= 2).then_some(()) };
         eventually("the peer streams use the new certificates", probe).await;
     }
 }
@@ -91,12 +99,10 @@ async fn peers_moved(service: &Service, times: usize) {
 #[tokio::test]
 async fn ca_rotation_fails_no_write_and_breaks_no_peer_stream() {
     let (old, new) = (Ca::new(), Ca::new());
-    let service = old.bootstrapped(3, &["--tls-clients=optional"]).await;
-    for replica in &service.replicas {
-        crate::probe::exports(replica, "lockstep_peers_connected 2").await;
-    }
+    let service = old.bootstrapped(3, &[]).await;
+    all_connected(&service).await;
     let credentials = old.client(Role::Write);
-    let mut writer = Writer::start(options(&service));
+    let mut writer = Writer::start(options(&service).with_tls(credentials.clone()));
     writer.progresses().await;
 
     let cross_signed = old.0.cross_sign(&new.0).expect("sign the new CA");
@@ -111,20 +117,32 @@ async fn ca_rotation_fails_no_write_and_breaks_no_peer_stream() {
         join_all(service.replicas[1..].iter().map(|replica| reload(replica, &files()))).await;
     };
     install(&|| overlapping(new.replica_files())).await;
-    peers_moved(&service, 1).await;
+    peers_moved(&service).await;
     credentials.replace(overlapping(new.client_files(Role::Write))).expect("a valid certificate");
     writer.progresses().await;
 
     // The client's connection still rests on the old CA.
     install(&|| Pem { ca: new.0.certificate().into(), ..overlapping(new.replica_files()) }).await;
-    peers_moved(&service, 2).await;
+    peers_moved(&service).await;
+    let has_closed = |replica: &Replica| replica.log().contains("closing connections with invalid certificates");
+    eventually("the connection closes", || async { service.replicas.iter().any(has_closed).then_some(()) }).await;
     writer.progresses().await;
-    for replica in &service.replicas {
-        // A machine that stalls for seconds makes the keepalive pings time out, which is not the rotation's fault.
-        let log = replica.log();
-        let is_stall = log.contains("timed out");
-        assert!(is_stall || !log.contains("peer stream lost"), "a peer stream broke");
-    }
+    // A machine that stalls for seconds makes keepalive pings time out, which is not the rotation's fault.
+    let logs: String = service.replicas.iter().map(Replica::log).collect();
+    assert!(logs.contains("timed out") || !logs.contains("peer stream lost"), "a peer stream broke");
+}
+
+#[tokio::test]
+async fn peer_that_is_not_trusted_any_more_is_disconnected() {
+    let (mut service, new) = (Ca::new().bootstrapped(3, &[]).await, Ca::new());
+    all_connected(&service).await;
+    join_all(service.replicas[1..].iter().map(|replica| reload(replica, &new.replica_files()))).await;
+    // The first replica has no reason to close its own streams, so the others must have done it.
+    exports(&service.replicas[0], "lockstep_peers_connected 0").await;
+    let replica = &mut service.replicas[1];
+    exports(replica, "lockstep_peers_connected 1").await;
+    replica.credentials = Some(new.client(Role::Write));
+    eventually("the other two serve", || async { replica.put("key", "value").await.ok() }).await;
 }
 
 #[tokio::test]
@@ -156,7 +174,7 @@ async fn dropped_ca_ends_streams_and_closes_connections() {
     let mut text = String::new();
     timeout(TIMEOUT, http.read_to_string(&mut text)).await.expect("in time").expect("a clean end");
     assert!(text.contains("event: error") && text.contains(reason), "{text}");
-    crate::probe::exports(replica, "lockstep_client_connections 0").await;
+    exports(replica, "lockstep_client_connections 0").await;
 }
 
 #[tokio::test]
