@@ -90,7 +90,8 @@ metadata:
         let _ = fs::remove_dir_all(&folder).await;
         fs::create_dir_all(&folder).await?;
         let here = ["--namespace", &self.namespace];
-        let every = "replicatedservices,statefulsets,pods,services,persistentvolumeclaims,poddisruptionbudgets,leases";
+        let every = "replicatedservices,replicatedservicebackups,statefulsets,jobs,deployments,pods,services,\
+                     persistentvolumeclaims,poddisruptionbudgets,leases";
         let wide =
             self.kubectl_text(&[&["get", "replicatedservices,pods", "--output", "wide"][..], &here].concat()).await;
         for (file, arguments) in [
