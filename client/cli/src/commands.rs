@@ -9,7 +9,7 @@ use crate::credentials::{self, Need};
 use crate::options::{ServiceOptions, TokenOptions};
 use crate::{
     CliError, bench, bundle, call, chain, completion, dev, evidence, gateway, genesis, key, kv, load, machine, members,
-    quota, receipt, snapshot, status, transfer, watch, why,
+    quota, receipt, recover, snapshot, status, transfer, watch, why,
 };
 
 /// Read, write and inspect a Lockstep service, or run one locally.
@@ -118,6 +118,15 @@ Examples:
 Example (with `lockstep dev` running):
   lockstep snapshot --admin-token-file .lockstep/kv/admin-token")]
     Snapshot(snapshot::SnapshotArgs),
+    /// Recover a service that has lost its quorum from the data directories of its surviving replicas.
+    ///
+    /// The command says which writes may be lost, asks for confirmation, and restores the most advanced state into the
+    /// new service at --endpoints. It never changes the directories.
+    #[command(after_help = "\
+Examples:
+  lockstep recover --inspect .lockstep/kv/r1 .lockstep/kv/r2
+  lockstep recover .lockstep/kv/r1")]
+    Recover(recover::RecoverArgs),
     /// Show the size of the state and its quota, or set the quota.
     ///
     /// Above the quota, writes that grow the state fail. Reads and deletes continue.
@@ -240,6 +249,7 @@ impl Command {
             Command::Kv(args) => Some(&mut args.service),
             Command::Status(args) => Some(&mut args.service),
             Command::Snapshot(args) => Some(&mut args.service),
+            Command::Recover(args) => (!args.inspect).then_some(&mut args.service),
             Command::Quota(args) => Some(&mut args.service),
             Command::Transfer(args) => Some(&mut args.service),
             Command::Members(args) => Some(&mut args.service),
@@ -270,6 +280,7 @@ impl Command {
             Command::Snapshot(_) | Command::Quota(_) | Command::Members(_) | Command::Machine(_) if has_token => {
                 Need::AdminKey
             }
+            Command::Recover(_) => Need::AdminKey,
             Command::Key(args) => args.need(),
             Command::Genesis(_) | Command::Chain(_) => Need::Genesis,
             _ => Need::Nothing,
@@ -280,6 +291,7 @@ impl Command {
     pub fn token_mut(&mut self) -> Option<&mut TokenOptions> {
         match self {
             Command::Snapshot(args) => Some(&mut args.token),
+            Command::Recover(args) => (!args.inspect).then_some(&mut args.token),
             Command::Quota(args) => args.token_mut(),
             Command::Transfer(args) => Some(&mut args.token),
             Command::Members(args) => args.token_mut(),
@@ -367,6 +379,7 @@ pub async fn execute(mut command: Command) -> Result<(), CliError> {
         Command::Kv(args) => kv::run(args).await,
         Command::Status(args) => status::run(args).await,
         Command::Snapshot(args) => snapshot::run(args).await,
+        Command::Recover(args) => recover::run(args).await,
         Command::Quota(args) => quota::run(args).await,
         Command::Transfer(args) => transfer::run(args).await,
         Command::Members(args) => members::run(args).await,

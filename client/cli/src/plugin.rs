@@ -8,6 +8,7 @@ pub use crate::machine::Operator;
 pub use crate::options::duration;
 pub use crate::output::has_colours;
 pub use crate::progress::spinner;
+pub use crate::recover::confirm;
 pub use crate::replica_messages::{is_disk_full, last_log_error};
 pub use crate::survey::Row;
 pub use crate::table::{Cell, Tone, render};

@@ -11,7 +11,7 @@ use std::time::Duration;
 use lockstep_client::proof::Evidence;
 use lockstep_client::{
     AdminClient, AdminError, ConnectionsStatus, Corruption, MachineStatus, Membership, NotReadyCode, ReplicaStatus,
-    Role, Routes, TimerFailure, Usage, Way,
+    RestoreStatus, Role, Routes, TimerFailure, Usage, Way,
 };
 use lockstep_types::{Genesis, ReplicaId, ServiceId, Slot};
 use tokio::task::JoinSet;
@@ -43,6 +43,8 @@ pub struct Row {
     pub corruption: Option<Corruption>,
     /// The most recent failure of a timer handler.
     pub timer_failure: Option<TimerFailure>,
+    /// The progress of a restore, if the service waits for one or has had one.
+    pub restore: Option<RestoreStatus>,
     /// Set if the replica was started for the Byzantine fault model.
     pub byzantine: bool,
     /// The evidence that the replica holds, as far as its signatures are valid.
@@ -62,6 +64,7 @@ impl Row {
             connections: None,
             corruption: None,
             timer_failure: None,
+            restore: None,
             byzantine: false,
             evidence: Vec::new(),
         }
@@ -311,6 +314,7 @@ pub async fn query(routes: Routes, address: String, timeout: Duration) -> (Row, 
             connections: report.connections,
             corruption: report.corruption,
             timer_failure: report.timer_failure,
+            restore: report.restore,
             ..Row::new(address, Some(report.status.replica), Ok(report.status))
         },
         Err(error) => Row::new(address, None, Err(error_message(error))),

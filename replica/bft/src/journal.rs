@@ -97,6 +97,11 @@ pub struct Recovered {
 }
 
 impl Recovered {
+    /// Returns the certified membership changes, oldest first. They have not been verified.
+    pub fn epoch_changes(&self) -> impl Iterator<Item = &EpochChange> {
+        self.epochs.values()
+    }
+
     /// Replays a [`Record::Note`].
     ///
     /// # Errors

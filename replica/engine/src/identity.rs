@@ -266,7 +266,7 @@ impl Identity {
         sealed::overwrite(disk, FILE, out.finish()).map_err(|source| IdentityError::Disk { action: "write", source })
     }
 
-    fn load(disk: &impl Disk) -> Result<Option<Self>, IdentityError> {
+    pub(crate) fn load(disk: &impl Disk) -> Result<Option<Self>, IdentityError> {
         match sealed::load(disk, FILE).map_err(|source| IdentityError::Disk { action: "read", source })? {
             Sealed::Missing => Ok(None),
             Sealed::Damaged(reason) => Err(IdentityError::Damaged { reason: reason.to_owned() }),

@@ -41,7 +41,7 @@
 //!
 //! The remaining modules define the data that crosses the engine's boundary ([`client`], [`message`], [`output`],
 //! [`status`], [`damage`]) and the files in the data directory ([`identity`], [`key`], [`log`], [`snapshot_files`],
-//! [`fence`], [`sealed`]).
+//! [`fence`], [`sealed`]). [`salvage`] reads such a directory without an engine.
 
 pub mod client;
 pub mod consensus;
@@ -62,6 +62,7 @@ mod receipts;
 mod recovery;
 mod requests;
 pub mod rollback;
+pub mod salvage;
 pub mod scrubbing;
 pub mod sealed;
 pub mod snapshot_files;

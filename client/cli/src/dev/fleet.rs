@@ -125,7 +125,12 @@ pub(super) enum Process {
 impl Fleet {
     /// Starts all replicas. Must be called on the main thread, because the kernel kills a replica when the thread that
     /// spawned it exits.
-    pub fn start(directory: &ServiceDir, service: &ReplicatedService, ports: Ports) -> Result<Self, CliError> {
+    pub fn start(
+        directory: &ServiceDir,
+        service: &ReplicatedService,
+        ports: Ports,
+        await_restore: bool,
+    ) -> Result<Self, CliError> {
         let failed = |error| CliError::Failed(format!("failed to read the admin token: {error}"));
         let token = directory.token().map_err(failed)?;
         let signals =
@@ -147,6 +152,7 @@ impl Fleet {
                 "--shutdown-delay-ms=0".to_owned(),
                 format!("--parent-pid={}", std::process::id()),
             ];
+            options.extend(await_restore.then(|| "--await-restore".to_owned()));
             if service.spec.fault_model == FaultModel::Byzantine {
                 options.push("--fault-model=byzantine".to_owned());
             }

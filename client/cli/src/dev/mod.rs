@@ -14,6 +14,7 @@
 //! | [`monitor`] | polls the replicas and prints what changes |
 //! | [`code`] | uploads and upgrades a user's state machine |
 //! | [`quota`] | applies `spec.quota` |
+//! | [`restore`] | waits for a restore |
 //! | [`guest_log`] | prints that state machine's log |
 //! | [`faults`] | decides which replicas must be replaced |
 //! | [`process`] | spawns a replica and handles signals |
@@ -36,6 +37,7 @@ mod ports;
 mod process;
 mod quota;
 mod resource;
+mod restore;
 mod running;
 mod twin;
 
@@ -88,6 +90,9 @@ pub struct DevArgs {
     /// Client port of the first replica. Its peer and metrics ports are the next two. Each further replica adds 10.
     #[arg(long, default_value_t = 7400, value_name = "PORT")]
     port_base: u16,
+    /// Refuse requests until `lockstep recover` or `lockstep backup restore` has restored a state into the new service.
+    #[arg(long, conflicts_with = "demo")]
+    await_restore: bool,
     /// Write continuously while killing the leader repeatedly, verify that no write was lost or duplicated, then exit.
     /// Overwrites the keys demo/0 to demo/63 and leaves them in place.
     ///
@@ -121,7 +126,8 @@ pub async fn run(args: DevArgs) -> Result<(), CliError> {
     if let Some(code) = &mut code {
         code.record_in(directory.path());
     }
-    if let (Some(code), None) = (&mut code, &saved) {
+    // A restored state contains its code.
+    if let (Some(code), None, false) = (&mut code, &saved, args.await_restore) {
         code.prepare()?;
     }
     ports.check_free().map_err(CliError::Failed)?;
@@ -132,7 +138,7 @@ pub async fn run(args: DevArgs) -> Result<(), CliError> {
     print_line!("service {name}: {replicas} {noun}, data in {}{origin}", directory.path().display());
     let started = Instant::now();
     let machine = code.map(|code| (code, GuestLog::open((0..replicas).map(|index| directory.log(index)))));
-    let mut fleet = Fleet::start(&directory, &service, ports)?;
+    let mut fleet = Fleet::start(&directory, &service, ports, args.await_restore)?;
     let result = match (bootstrap(&service, &directory, saved, &mut fleet).await, machine) {
         (Ok(genesis), Some((code, mut log))) => {
             let result = tokio::select! {
@@ -219,6 +225,7 @@ async fn serve(
 ) -> Result<(), StopReason> {
     let leader = fleet.leader(genesis, STARTUP_TIMEOUT).await?;
     quota::apply(fleet, leader, quota).await?;
+    restore::wait(args, fleet).await?;
     print_ready(args, fleet, leader, started.elapsed(), &["kv put colour blue", "kv get colour", "status"]);
     if args.demo && genesis.fault_model == FaultModel::Byzantine {
         twin::run(fleet, genesis.configuration().liars_max()).await?;
@@ -242,6 +249,7 @@ async fn serve_code(
     // After a restart, a replica is ready only once it has compiled the active code.
     let leader = fleet.leader(genesis, COMPILE_TIMEOUT).await?;
     quota::apply(fleet, leader, quota).await?;
+    restore::wait(args, fleet).await?;
     let admins = fleet.replicas.iter().map(|replica| replica.admin.clone().with_timeout(UPLOAD_CODE_TIMEOUT));
     let deployer = Deployer { admins: admins.collect(), signed: fleet.signed_admin()?, timeout: STARTUP_TIMEOUT };
     fleet.supervise_until(code.start(&deployer)).await??;
@@ -296,6 +304,15 @@ fn print_ready(args: &DevArgs, fleet: &Fleet, leader: usize, took: Duration, exa
     if args.demo {
         return;
     }
+    print_environment(args, fleet);
+    for example in examples {
+        print_line!("  lockstep {example}");
+    }
+    print_line!("Replicas restart if you kill them. Ctrl-C stops the service and keeps its data.\n");
+}
+
+/// Prints the variables with which other commands reach the service.
+fn print_environment(args: &DevArgs, fleet: &Fleet) {
     let endpoints: Vec<String> = (0..fleet.len()).map(|index| fleet.ports().client(index).to_string()).collect();
     print_line!("\nIn another terminal:");
     print_line!("  export LOCKSTEP_ENDPOINTS={}", endpoints.join(","));
@@ -306,10 +323,6 @@ fn print_ready(args: &DevArgs, fleet: &Fleet, leader: usize, took: Duration, exa
             print_line!("  export LOCKSTEP_CREDENTIALS={}", quoted(absolute(&directory).display()));
         }
     }
-    for example in examples {
-        print_line!("  lockstep {example}");
-    }
-    print_line!("Replicas restart if you kill them. Ctrl-C stops the service and keeps its data.\n");
 }
 
 /// Encodes `bytes` as lowercase hexadecimal.

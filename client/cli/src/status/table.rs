@@ -8,7 +8,7 @@ use crate::machine::file::short;
 use crate::replica_messages::{describe_storage_error, with_subject};
 use crate::survey::{self, Row};
 use crate::table::{Cell, Tone, lag_tone, render};
-use crate::{agreement, evidence, quota};
+use crate::{agreement, evidence, quota, restore_status};
 
 const COLUMNS: usize = 10;
 const HEADER: [&str; COLUMNS] =
@@ -37,6 +37,7 @@ pub(crate) fn table(rows: &[Row], colours: bool) -> String {
             text += &format!("  epoch {}{settled}", newest.configuration.epoch().get());
         }
         text.extend(quota::newest_usage(rows).map(|usage| format!("\n{}", quota::describe(&usage))));
+        text.extend(restore_status::unfinished(rows).map(|it| format!("\n{}", restore_status::describe(it))));
         text += "\n\n";
     }
     let lines: Vec<[Cell; COLUMNS]> = rows.iter().map(|row| cells(row, newest)).collect();

@@ -35,6 +35,7 @@ pub(crate) fn value(row: &Row, newest: Option<&Membership>) -> Value {
         "stateMachine": status.state_machine,
         "machine": row.machine.as_ref().map(status_value),
         "usage": row.usage.map(crate::quota::usage_value),
+        "restore": row.restore.as_ref().map(crate::restore_status::value),
         "snapshots": snapshots_value(&status.snapshots),
         "divergence": status.divergence.as_ref().map(divergence_value),
         "uptimeMs": u64::try_from(status.uptime.as_millis()).unwrap_or(u64::MAX),

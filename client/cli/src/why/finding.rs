@@ -35,6 +35,8 @@ pub enum Reason {
     StateInDoubt,
     /// A member of a Byzantine service signed conflicting ballots.
     Equivocated,
+    /// The service waits for a restore, or is being restored.
+    Restoring,
     /// The service has no active code.
     NoCode,
     /// The migration of new code failed.

@@ -5,11 +5,22 @@ use lockstep_client::{Deployment, FailedMigration, NotReadyCode};
 use super::context::Context;
 use super::finding::{Finding, Reason, Severity};
 use crate::machine::file::short;
+use crate::restore_status;
 use crate::survey::{self, Row};
 use crate::text::one_line;
 
-/// Returns the findings about the service's code.
+/// Returns the findings about the service's code, or about the restore that brings it.
 pub fn findings(rows: &[Row], context: &Context) -> Vec<Finding> {
+    if let Some(restore) = restore_status::unfinished(rows) {
+        let message = format!("every request fails, because the service is {}", restore_status::describe(restore));
+        let next = match context.has_operator {
+            true => "wait for the restore Job; if it fails, the resource's conditions say why",
+            false => {
+                "run or repeat `lockstep backup restore` or `lockstep recover`; a restore continues where it stopped"
+            }
+        };
+        return vec![Finding::new(Severity::Down, Reason::Restoring, &context.service, message, next)];
+    }
     let Some(machine) = survey::machine(rows).filter(|_| survey::is_wasm(rows)) else { return Vec::new() };
     let (deployment, service) = (&machine.deployment, &context.service);
     let mut found: Vec<Finding> = failing_timer(rows, context).into_iter().collect();

@@ -102,7 +102,8 @@ fn check_service(
             "{reachable_voters} of {voters} voters reachable, but a quorum is {quorum}; reads and writes are blocked"
         );
         let next = format!(
-            "restore at least {} of the unreachable voters, with their original disks",
+            "restore at least {} of the unreachable voters, with their original disks; if those are lost, see \
+             docs/recovery.md",
             quorum - reachable_voters
         );
         found.push(

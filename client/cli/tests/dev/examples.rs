@@ -30,6 +30,7 @@ fn is_runnable(example: &str) -> bool {
         "lockstep gateway",
         "lockstep genesis",
         "lockstep receipt ",
+        "lockstep recover .",
         "lockstep chain ",
         "lockstep evidence ",
         "lockstep machine ",

@@ -7,6 +7,7 @@
 //! | `quota` | the quota in the resource and on the command line |
 //! | `members` | leadership transfer and membership changes |
 //! | `damage` | damaged, lost and copied data |
+//! | `recovery` | recovery from a lost quorum |
 //! | `interruption` | signals, hung replicas and closed pipes |
 //! | `output` | structured output and benchmarks |
 //! | `examples`, `documents` | the examples in the help texts, the tutorial and the README |
@@ -27,6 +28,7 @@ mod machine;
 mod members;
 mod output;
 mod quota;
+mod recovery;
 mod serving;
 mod support;
 mod validation;

@@ -47,6 +47,8 @@ use std::fmt::Display;
 use lockstep_consensus::Moment;
 use lockstep_types::{Height, Slot, SnapshotRef, planted};
 
+pub(crate) use startup::read_all_manifests;
+
 use crate::consensus::ConsensusView;
 use crate::damage::Damage;
 use crate::snapshot_files::manifest::Manifest;

@@ -4,7 +4,7 @@
 //! reuse their chunks. Leaving them to the scrubber is not enough, because a replica that restarts often never
 //! completes a scrubbing pass.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use lockstep_consensus::Recovered;
 use lockstep_machine::Executor;
@@ -224,6 +224,24 @@ impl Snapshots {
             out.start_job(Job::Verify { chunks, rest });
         }
     }
+}
+
+/// Returns the intact manifests of a directory, with or without chunks, lowest first.
+pub(crate) fn read_all_manifests(disk: &impl Disk, service: ServiceId) -> Result<Vec<Manifest>, SnapshotError> {
+    let mut manifests = BTreeMap::new();
+    for file in with_context("list", "the data directory", disk.list())? {
+        let condition = match &file {
+            file if manifest::is_manifest(file) => Condition::Complete,
+            file if manifest::is_base_manifest(file) => Condition::ManifestOnly,
+            _ => continue,
+        };
+        match read_manifest(disk, &file, condition, service) {
+            Ok(manifest) => drop(manifests.insert(manifest.block.height, manifest)),
+            Err(error @ (SnapshotError::Newer { .. } | SnapshotError::Disk { .. })) => return Err(error),
+            Err(_) => {}
+        }
+    }
+    Ok(manifests.into_values().collect())
 }
 
 /// Reads a manifest and checks that it belongs to `service` and matches its file name.

@@ -1,0 +1,115 @@
+//! Recovery from a lost quorum: reads the surviving data directories, and never changes them (`docs/recovery.md`).
+//!
+//! [`Survivor`] inspects one directory and can load its state. [`plan`] ranks the [`VolumeReport`]s, which may also come
+//! from other processes as JSON, and explains what a recovery would lose. [`restore`](crate::restore) does the rest.
+
+mod overlay;
+mod plan;
+mod report;
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::{io, thread};
+
+use lockstep_engine::salvage::Salvage;
+use lockstep_machine::{Code, Executor, Instance, STACK_BYTES, StateMachine, Unavailable, by_name};
+use lockstep_types::Genesis;
+use lockstep_wasm::{Options, WasmMachine};
+use thiserror::Error;
+
+use overlay::Overlay;
+pub use plan::{Plan, plan};
+pub use report::{Inspection, VolumeReport};
+
+/// The reason why a service cannot be recovered.
+#[derive(Debug, Error)]
+#[non_exhaustive]
+pub enum RecoverError {
+    /// A directory cannot be listed.
+    #[error("failed to read the directory {}: {source}", path.display())]
+    Directory {
+        /// The directory.
+        path: PathBuf,
+        /// The cause.
+        source: io::Error,
+    },
+    /// No volume yields a state.
+    #[error("no volume is usable; restore a backup instead\n{reasons}")]
+    NoUsableVolume {
+        /// One line for each volume.
+        reasons: String,
+    },
+    /// The volumes belong to different services.
+    #[error("the volumes belong to different services; name only those of one service\n{services}")]
+    DifferentServices {
+        /// One line for each volume.
+        services: String,
+    },
+    /// The chosen volume's state cannot be loaded.
+    #[error("failed to load the state of {path}: {reason}; repeat the command without this volume")]
+    Load {
+        /// The volume.
+        path: String,
+        /// The cause.
+        reason: String,
+    },
+}
+
+/// A surviving data directory. It is opened without a lock, and only for reading.
+pub struct Survivor {
+    report: VolumeReport,
+    salvage: Option<Salvage<Overlay>>,
+}
+
+impl Survivor {
+    /// Inspects a directory without loading its state. If it is unusable, the report says why.
+    ///
+    /// # Errors
+    /// The directory does not exist or cannot be listed.
+    pub fn open(path: &Path) -> Result<Self, RecoverError> {
+        let disk = Overlay::open(path).map_err(|source| RecoverError::Directory { path: path.to_owned(), source })?;
+        let path = path.display().to_string();
+        Ok(match Salvage::open(Arc::new(disk)) {
+            Ok(salvage) => Survivor { report: VolumeReport::of(path, &salvage), salvage: Some(salvage) },
+            Err(error) => Survivor { report: VolumeReport::unusable(path, error.to_string()), salvage: None },
+        })
+    }
+
+    /// Returns what the directory holds.
+    pub fn report(&self) -> &VolumeReport {
+        &self.report
+    }
+
+    /// Loads the newest snapshot, and executes the whole log above it, including its uncommitted end. This blocks.
+    ///
+    /// # Errors
+    /// The directory is unusable, a file cannot be read, or the machine's code cannot be compiled.
+    pub fn load(self) -> Result<Executor, RecoverError> {
+        let VolumeReport { path, error, .. } = self.report;
+        let failed = |reason: String| RecoverError::Load { path: path.clone(), reason };
+        let salvage = self.salvage.ok_or_else(|| failed(error.unwrap_or_default()))?;
+        let machine = match salvage.genesis.machine.as_str() {
+            // The replicas have logged these lines before.
+            Genesis::WASM => Arc::new(Compiling(WasmMachine::new(Options::default().with_log(|_| {})))),
+            name => by_name(name).map_err(|error| failed(error.to_string()))?,
+        };
+        let replay = thread::Builder::new().stack_size(STACK_BYTES).spawn(move || salvage.replay(machine));
+        let replayed = replay.map_err(|error| failed(error.to_string()))?.join();
+        replayed.unwrap_or_else(|panic| std::panic::resume_unwind(panic)).map_err(|error| failed(error.to_string()))
+    }
+}
+
+/// A WebAssembly machine that waits for the compiler, where a replica would stall and ask again.
+#[derive(Debug)]
+struct Compiling(WasmMachine);
+
+impl StateMachine for Compiling {
+    fn instantiate(&self, code: Option<&Code>) -> Result<Box<dyn Instance>, Unavailable> {
+        code.map_or(Ok(()), |code| self.0.load(code))?;
+        self.0.instantiate(code)
+    }
+
+    fn runs_code(&self) -> bool {
+        true
+    }
+}

@@ -1,0 +1,40 @@
+//! `lockstep dev --await-restore`: waits until a state has been restored into the new service.
+
+use std::time::Duration;
+
+use tokio::time::sleep;
+
+use super::console::print_line;
+use super::fleet::{Fleet, StopReason};
+use super::{DevArgs, print_environment};
+
+/// The interval at which the replicas are asked.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Returns once no replica that responds is waiting for the restore.
+pub async fn wait(args: &DevArgs, fleet: &mut Fleet) -> Result<(), StopReason> {
+    if !args.await_restore {
+        return Ok(());
+    }
+    let admins: Vec<_> = fleet.replicas.iter().map(|replica| replica.admin.clone()).collect();
+    let is_restored = async || {
+        let mut answers = Vec::new();
+        for admin in &admins {
+            let report = admin.status_report().await.ok().filter(|report| report.status.is_ready());
+            answers.extend(report.map(|report| report.restore.is_none_or(|restore| restore.finished)));
+        }
+        !answers.is_empty() && !answers.contains(&false)
+    };
+    if fleet.supervise_until(is_restored()).await? {
+        return Ok(());
+    }
+    print_environment(args, fleet);
+    print_line!("  lockstep recover DIR...    # or: lockstep backup restore --store URL");
+    print_line!("waiting to be restored");
+    let restored = async {
+        while !is_restored().await {
+            sleep(POLL_INTERVAL).await;
+        }
+    };
+    fleet.supervise_until(restored).await
+}

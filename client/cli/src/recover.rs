@@ -1,0 +1,129 @@
+//! `lockstep recover`: starts a new service from the surviving data directories of one that has lost its quorum.
+
+use std::io::{IsTerminal as _, stdin};
+use std::path::PathBuf;
+
+use clap::Args;
+use lockstep_backup::recover::{Inspection, RecoverError, Survivor, VolumeReport, plan};
+use lockstep_backup::{Target, restore};
+use lockstep_client::{ClientOptions, Credentials};
+use lockstep_types::Digest;
+use serde_json::{Value, json};
+use tokio::task::spawn_blocking;
+
+use crate::options::{ServiceOptions, TokenOptions};
+use crate::output::OutputOptions;
+use crate::{CliError, progress};
+
+/// Arguments of `recover`.
+#[derive(Debug, Args)]
+pub struct RecoverArgs {
+    /// The data directories of all surviving replicas. They are only read.
+    #[arg(value_name = "DIR", required = true)]
+    directories: Vec<PathBuf>,
+    /// Only describe the directories and what a recovery would lose.
+    #[arg(long, conflicts_with_all = ["yes", "expect_block"])]
+    pub(crate) inspect: bool,
+    /// Do not ask for confirmation.
+    #[arg(long)]
+    yes: bool,
+    /// Fail unless the most advanced directory ends with this block, as --inspect has shown it.
+    #[arg(long, value_name = "HASH", value_parser = block_hash)]
+    expect_block: Option<Digest>,
+    /// Also write the result or the error to this file, as JSON.
+    #[arg(long, value_name = "FILE")]
+    pub(crate) report: Option<PathBuf>,
+    #[command(flatten)]
+    pub(crate) service: ServiceOptions,
+    #[command(flatten)]
+    pub(crate) token: TokenOptions,
+    #[command(flatten)]
+    output: OutputOptions,
+}
+
+/// Inspects the directories, and restores the most advanced state unless `--inspect` is given.
+///
+/// # Errors
+/// Fails if no directory is usable, the user does not confirm, or the new service refuses the state.
+pub async fn run(args: RecoverArgs) -> Result<(), CliError> {
+    let result = recover(&args).await;
+    if let Some(file) = &args.report {
+        let report = result.as_ref().map_or_else(|error| json!({"error": error.to_string()}), |(_, it)| it.clone());
+        std::fs::write(file, report.to_string())
+            .map_err(|error| CliError::Failed(format!("failed to write {}: {error}", file.display())))?;
+    }
+    let (text, value) = result?;
+    args.output.output.print(text.as_bytes(), &value)
+}
+
+async fn recover(args: &RecoverArgs) -> Result<(String, Value), CliError> {
+    let mut survivors = open(args.directories.clone()).await?;
+    let mut inspection = Inspection::default();
+    inspection.volumes = survivors.iter().map(|survivor| survivor.report().clone()).collect();
+    let plan = plan(&inspection.volumes);
+    if args.inspect {
+        let text = plan.map_or_else(|error| error.to_string(), |plan| plan.explanation);
+        return Ok((text, serde_json::to_value(&inspection).map_err(CliError::failed)?));
+    }
+
+    let (plan, target) = (plan.map_err(CliError::failed)?, target(args)?);
+    let VolumeReport { service: source, height, block, time, .. } = &inspection.volumes[plan.chosen];
+    if let Some(expected) = args.expect_block.map(|hash| hash.to_hex()).filter(|expected| expected != block) {
+        return Err(CliError::Failed(format!(
+            "the most advanced volume ends with block {block} at height {height}, not with {expected}; a replica may \
+             still be writing to it; inspect it again"
+        )));
+    }
+    eprintln!("{}\n", plan.explanation);
+    if !args.yes {
+        confirm(&format!("Recover this state into the new service at {}?", args.service.endpoints().join(","))).await?;
+    }
+
+    let (survivor, loading) = (survivors.swap_remove(plan.chosen), progress::spinner("loading the state"));
+    let state = spawn_blocking(|| survivor.load()).await.map_err(CliError::failed)?.map_err(CliError::failed)?;
+    drop(loading);
+    let bar = progress::bar("restoring", 0);
+    let show = |done, parts| {
+        bar.set_length(parts);
+        bar.set_position(done);
+    };
+    let service = restore(&state, &target, show).await.map_err(CliError::failed)?.service.to_string();
+    let text = format!("recovered service {source} at height {height} ({time}) as service {service}");
+    Ok((text, json!({"service": service, "sourceService": source, "height": height, "time": time})))
+}
+
+async fn open(directories: Vec<PathBuf>) -> Result<Vec<Survivor>, CliError> {
+    let _spinner = progress::spinner("inspecting the directories");
+    let opened = spawn_blocking(move || directories.iter().map(|path| Survivor::open(path)).collect());
+    let survivors: Result<_, RecoverError> = opened.await.map_err(CliError::failed)?;
+    survivors.map_err(|error| CliError::Usage(error.to_string()))
+}
+
+fn target(args: &RecoverArgs) -> Result<Target, CliError> {
+    let ServiceOptions { service_id, timeout, routes, .. } = args.service.clone();
+    let target = Target::new(ClientOptions { endpoints: args.service.endpoints(), service_id, timeout, routes });
+    Ok(match &args.service.credentials {
+        Some(credentials) => target.with_credentials(Credentials::clone(credentials)),
+        None => target.with_token(args.token.token()?),
+    })
+}
+
+/// Asks a question on the terminal, and succeeds if the answer is `yes`.
+///
+/// # Errors
+/// Fails on any other answer, or if standard input is not a terminal.
+pub async fn confirm(question: &str) -> Result<(), CliError> {
+    if !stdin().is_terminal() {
+        return Err(CliError::Usage("standard input is not a terminal; confirm the recovery with --yes".to_owned()));
+    }
+    eprint!("{question} Type yes to continue: ");
+    let answer = spawn_blocking(|| stdin().lines().next()).await.map_err(CliError::failed)?;
+    match answer {
+        Some(Ok(answer)) if answer.trim().eq_ignore_ascii_case("yes") => Ok(()),
+        _ => Err(CliError::Failed("the recovery was not confirmed; nothing was changed".to_owned())),
+    }
+}
+
+fn block_hash(text: &str) -> Result<Digest, &'static str> {
+    Digest::from_hex(text).ok_or("expected 64 hexadecimal digits")
+}
