@@ -16,7 +16,7 @@ use tonic_health::pb::health_client::HealthClient;
 
 use crate::certificates::{Ca, HOUR, install, reload, service_name, tls_dir};
 use crate::http;
-use crate::http2::{PING, PREFACE, frame};
+use crate::http2::{PING, PREFACE, frame, idle_connections};
 use crate::probe::{exports, logs};
 use crate::service::{Replica, Service, TIMEOUT, channel, connect_tls, eventually};
 
@@ -95,6 +95,27 @@ async fn both_http_versions_work_with_and_without_alpn() {
             received.push(timeout(TIMEOUT, stream.read_u8()).await.expect("in time").expect("the ping is answered"));
         }
     }
+}
+
+#[tokio::test]
+async fn long_tls_connections_that_stall_are_closed() {
+    let ca = Ca::new();
+    let service = ca.start(1, &[]);
+    let replica = &service.replicas[0];
+    replica.up().await;
+    // These stall before the first byte, in the handshake, and after the answer to plaintext.
+    let mut plain = Vec::new();
+    for start in [&b""[..], b"\x16\x03\x01\x01", PREFACE] {
+        plain.extend(idle_connections(start, replica.client_address(), 1).await);
+    }
+    let mut secured = Vec::new();
+    for protocols in [vec![b"h2".to_vec()], Vec::new()] {
+        let mut config = ClientConfig::clone(&presenting(&ca.client_files(Role::Read)));
+        config.alpn_protocols = protocols;
+        secured.push(connect_tls(&replica.client_address(), Arc::new(config)).await.expect("TLS is accepted"));
+    }
+    exports(replica, "lockstep_client_connections 0").await;
+    exports(replica, "lockstep_tls_handshake_failures_total{port=\"clients\"} 2").await;
 }
 
 #[tokio::test]
