@@ -14,7 +14,7 @@ use tokio::sync::{mpsc, oneshot};
 use crate::driver::{Call, Driver, Reply};
 use crate::rotation::Replicas;
 use crate::signed::{Recording, Signing};
-use crate::{ClientError, Kv, Machine, Routes, endpoint};
+use crate::{ClientError, Kv, Machine, Routes, denial, endpoint};
 
 /// How long a resolve waits beyond its own timeout. The session completes concurrent resolves of one ticket together,
 /// at the latest deadline, so each caller also needs a timer of its own.
@@ -94,7 +94,7 @@ impl Client {
     /// out. A call fails earlier if TLS fails with every replica.
     ///
     /// # Errors
-    /// There is no endpoint, or an endpoint is not `host:port`.
+    /// There is no endpoint, an endpoint is not `host:port`, or the certificate is a replica's.
     pub fn connect(options: ClientOptions) -> Result<Self, ClientError> {
         Self::start(options, None)
     }
@@ -106,6 +106,9 @@ impl Client {
         for endpoint in &options.endpoints {
             endpoint::endpoint(endpoint)
                 .map_err(|reason| ClientError::Endpoint { endpoint: endpoint.clone(), reason })?;
+        }
+        if let Some(certificates) = options.routes.tls() {
+            denial::check_certificate(certificates.current().identity(), signing.is_some())?;
         }
         let (calls, receiver) = mpsc::unbounded_channel();
         tokio::spawn(Driver::new(&options, signing.clone(), receiver).run());

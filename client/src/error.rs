@@ -61,7 +61,8 @@ pub enum ClientError {
         /// The reason why the outcome was lost.
         reason: String,
     },
-    /// The request is invalid or was cancelled. It was not executed and never will be.
+    /// The request is invalid, was cancelled or was [denied](Self::is_permission_denied). It was not executed and never
+    /// will be.
     #[error("the request was rejected and not executed: {reason}")]
     Rejected {
         /// The reason for the rejection.

@@ -27,6 +27,7 @@ mod documented {}
 mod admin;
 mod client;
 mod connection;
+mod denial;
 mod dial;
 mod driver;
 mod endpoint;

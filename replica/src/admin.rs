@@ -1,5 +1,5 @@
 //! The admin service: status, bootstrap, leadership transfer, snapshots, membership changes ([`members`]) and code
-//! ([`upload`], [`activate`]). Every call except `Status` requires the admin token.
+//! ([`upload`], [`activate`]). Every call except `Status` requires an admin certificate or the admin token.
 
 mod activate;
 mod import;
@@ -28,6 +28,7 @@ use tonic::{Request, Response, Status, Streaming};
 pub(crate) use token::AdminToken;
 pub(crate) use upload::UPLOAD_MESSAGE_BYTES_MAX;
 
+use crate::access::Access;
 use crate::process::{POLL_INTERVAL, Process, Running, Stage, hand_over};
 use crate::{clients, peers};
 
@@ -85,7 +86,7 @@ impl AdminService {
     }
 
     /// Returns the status of this replica, whether or not its engine is running.
-    async fn current_status(&self) -> StatusReport {
+    async fn current_status(&self, access: &Access) -> StatusReport {
         let process = &self.process;
         let base = ReplicaStatus {
             uptime: process.clock.uptime(),
@@ -93,7 +94,7 @@ impl AdminService {
             ..ReplicaStatus::unborn(process.startup_identity.replica, process.startup_identity.boot)
         };
         if let Some(running) = process.running() {
-            return self.status_of(running, base).await;
+            return self.status_of(running, base, access).await;
         }
         let Some(genesis) = process.genesis().await else {
             return StatusReport::new(base, Some(NotReadyCode::NotBootstrapped));
@@ -114,8 +115,9 @@ impl AdminService {
     }
 
     /// Adds the running engine's status to `base`.
-    async fn status_of(&self, running: &Running, base: ReplicaStatus) -> StatusReport {
-        let status = running.core.fresh_status().await;
+    async fn status_of(&self, running: &Running, base: ReplicaStatus, access: &Access) -> StatusReport {
+        let mut status = running.core.fresh_status().await;
+        access.redact_status(&mut status);
         let usage = quota::usage(&status);
         let byzantine = status.byzantine.as_ref().map(|byzantine| v1::ByzantineStatus {
             round: byzantine.round,
@@ -171,6 +173,7 @@ impl AdminService {
         report.byzantine = byzantine;
         report.timer_failure = running.core.timer_failure.get();
         report.machine = running.core.view().map(|view| view.status().clone());
+        access.redact_machine(&mut report);
         report
     }
 
@@ -238,8 +241,8 @@ impl AdminService {
 
 #[tonic::async_trait]
 impl v1::admin_server::Admin for AdminService {
-    async fn status(&self, _request: Request<v1::StatusRequest>) -> Result<Response<v1::StatusResponse>, Status> {
-        let mut report = self.current_status().await;
+    async fn status(&self, request: Request<v1::StatusRequest>) -> Result<Response<v1::StatusResponse>, Status> {
+        let mut report = self.current_status(Access::of(request.extensions())).await;
         report.connections = Some(self.process.connections.status());
         report.tls = self.process.tls.as_ref().map(|tls| tls.status());
         report.restore = clients::restore_status(&self.process);

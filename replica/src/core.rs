@@ -282,6 +282,7 @@ impl<D: Disk> Core<D> {
                     let _ = reply.send(admitted);
                 }
                 Control::Status(reply) => drop(reply.send(self.conduct.status(&self.engine, now))),
+                Control::Session(session, reply) => drop(reply.send(self.engine.session(session))),
                 Control::Epochs(changes, reply) => {
                     self.learn_epochs(now, &changes);
                     let _ = reply.send(());

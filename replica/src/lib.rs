@@ -43,6 +43,7 @@
 //! | `machine`, `task_runner` | The service's state machine, and the thread that runs it |
 //! | `peers` | Streams to and from the other replicas |
 //! | `clients` | Client streams, unary calls, event streams, signed frames, the HTTP API and the [`Gateway`] |
+//! | `access` | What each client certificate may do |
 //! | `admin` | Status, bootstrap, leadership transfer, membership changes, snapshots and code |
 //! | `health`, `metrics` | Kubernetes probes and Prometheus metrics |
 //! | `trace` | Debug logging of individual requests |
@@ -58,6 +59,7 @@
 
 pub mod args;
 
+mod access;
 mod admin;
 mod budget;
 mod client_limits;

@@ -168,8 +168,16 @@ struct FromLabel {
 const COMMAND: &str = "command";
 const READ: &str = "read";
 /// The refusal reasons that are exported from the start.
-const REFUSAL_REASONS: [&str; 7] =
-    ["overloaded", "no_leader", "fenced", "deadline", "not_started", "stopping", "wrong_service"];
+const REFUSAL_REASONS: [&str; 8] = [
+    "overloaded",
+    "no_leader",
+    "fenced",
+    "deadline",
+    "not_started",
+    "stopping",
+    "wrong_service",
+    crate::access::REFUSAL_REASON,
+];
 
 /// The kind of a client request. Commands go through the log; reads do not.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -146,6 +146,9 @@ fn print(output: Output, result: Result<Bytes, MachineError>) -> Result<(), CliE
 fn explain(error: MachineError) -> CliError {
     match error {
         MachineError::Failed(failure) if failure.code == FailureCode::Rejected => CliError::Unmet(failure.to_string()),
+        MachineError::Failed(failure) if failure.code == FailureCode::PermissionDenied => {
+            CliError::Denied(failure.to_string())
+        }
         MachineError::Failed(failure) => {
             let advice = match failure.code {
                 FailureCode::OutOfSteps => "; the limit is spec.stateMachine.wasm.limits.steps",

@@ -25,6 +25,7 @@ Exit codes:
   1    failure
   2    usage error
   3    key not found, condition not met, or request rejected by the state machine
+  4    permission denied
   130  interrupted (128 plus the signal number)
   141  broken pipe
 

@@ -1,7 +1,9 @@
 //! Command errors and their exit codes.
 
-use lockstep_client::ClientError;
+use lockstep_client::{AdminError, ClientError, Code};
 use thiserror::Error;
+
+use crate::text::one_line;
 
 /// The reason why a command failed. The message is shown to the user verbatim.
 #[derive(Debug, Error)]
@@ -12,6 +14,9 @@ pub enum CliError {
     /// The service responded, but the key does not exist or a condition was not met. Exit code 3.
     #[error("{0}")]
     Unmet(String),
+    /// The client certificate does not permit the command. Exit code 4.
+    #[error("{0}")]
+    Denied(String),
     /// The arguments are invalid. Exit code 2.
     #[error("{0}")]
     Usage(String),
@@ -43,6 +48,7 @@ impl CliError {
             CliError::Failed(_) | CliError::Reported => 1,
             CliError::Usage(_) => 2,
             CliError::Unmet(_) => 3,
+            CliError::Denied(_) => 4,
             CliError::Interrupted { code, .. } => *code,
             CliError::OutputClosed => 141,
         }
@@ -63,6 +69,7 @@ impl From<ClientError> for CliError {
     fn from(error: ClientError) -> Self {
         match error {
             ClientError::Endpoint { .. } | ClientError::NoEndpoint => CliError::Usage(error.to_string()),
+            ClientError::Rejected { ref reason } if error.is_permission_denied() => CliError::Denied(reason.clone()),
             ClientError::NeverSent { .. }
             | ClientError::Unanswered { .. }
             | ClientError::Unknown { .. }
@@ -70,6 +77,15 @@ impl From<ClientError> for CliError {
             | ClientError::Rejected { .. }
             | ClientError::Reply { .. }
             | ClientError::Closed => CliError::Failed(describe_client_error(&error)),
+        }
+    }
+}
+
+impl From<AdminError> for CliError {
+    fn from(error: AdminError) -> Self {
+        match error {
+            AdminError::Refused { code: Code::PermissionDenied, message, .. } => CliError::Denied(one_line(message)),
+            error => CliError::failed(error),
         }
     }
 }

@@ -124,8 +124,13 @@ async fn set(service: &ServiceOptions, rows: &[Row], token: &str, bytes: Option<
         let client = service.admin(address, Some(token)).map_err(CliError::failed)?;
         match client.with_timeout(service.timeout).set_quota(bytes).await {
             Ok(()) => return Ok(()),
-            Err(error @ AdminError::Refused { code: Code::Unauthenticated | Code::FailedPrecondition, .. }) => {
-                return Err(CliError::failed(error));
+            Err(
+                error @ AdminError::Refused {
+                    code: Code::Unauthenticated | Code::PermissionDenied | Code::FailedPrecondition,
+                    ..
+                },
+            ) => {
+                return Err(error.into());
             }
             Err(error) => tried.push(format!("{address} ({})", survey::error_message(error))),
         }

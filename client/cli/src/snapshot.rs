@@ -97,8 +97,8 @@ async fn request_snapshot(
         }
         match client.with_timeout(remaining).take_snapshot().await {
             Ok(height) => return Ok(height),
-            Err(error @ AdminError::Refused { code: Code::Unauthenticated, .. }) => {
-                return Err(CliError::failed(error));
+            Err(error @ AdminError::Refused { code: Code::Unauthenticated | Code::PermissionDenied, .. }) => {
+                return Err(error.into());
             }
             Err(error) => tried.push(format!("{address} ({})", survey::error_message(error))),
         }

@@ -38,7 +38,7 @@ pub async fn run(args: TransferArgs) -> Result<(), CliError> {
     }
     let client = args.service.admin(&row.address, Some(&token)).map_err(CliError::failed)?;
     let client = client.with_timeout(args.service.timeout);
-    let leader = client.hand_over(target.map(|voter| voter.replica)).await.map_err(CliError::failed)?;
+    let leader = client.hand_over(target.map(|voter| voter.replica)).await?;
 
     let voter = voters.iter().find(|voter| voter.replica == leader);
     let name = voter.map_or_else(|| leader.to_string(), Named::names);

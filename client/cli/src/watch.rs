@@ -72,6 +72,7 @@ fn render(output: Output, MachineEvent { sequence, topic, payload }: &MachineEve
 
 fn explain(error: &WatchError, watch: Option<&Watch>) -> CliError {
     CliError::Failed(match (error, watch) {
+        (WatchError::Denied(_), _) => return CliError::Denied(error.to_string()),
         (WatchError::Compacted { compacted, .. }, _) => {
             format!("{error}; --after {compacted} starts at the oldest remaining event")
         }

@@ -18,7 +18,7 @@ use super::{MachineError, Retry};
 use crate::client::{check_size, outcome_of};
 use crate::connection::describe_status;
 use crate::rotation::{Replica, Rotation};
-use crate::{Client, ClientError};
+use crate::{Client, ClientError, denial};
 
 /// The timeout of the first attempt. It doubles with each attempt that exceeds it.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -51,6 +51,9 @@ pub(super) async fn call(client: &Client, key: &str, body: Bytes) -> Result<Byte
                     }
                 }
                 Ok(Err(failure)) => return Err(MachineError::Failed(failure)),
+                Err(status) if status.code() == Code::PermissionDenied && !uncertain => {
+                    return Err(MachineError::Failed(denial::from_status(&status)));
+                }
                 Err(status) => match refusal(&status) {
                     Some(reason) if !uncertain => return Err(ClientError::Rejected { reason }.into()),
                     _ => {
@@ -59,8 +62,9 @@ pub(super) async fn call(client: &Client, key: &str, body: Bytes) -> Result<Byte
                             timeout = timeout.saturating_mul(2);
                         }
                         rotation.failed(&replica, describe_status(&status));
-                        // The service's feature level has no idempotency keys, so retries would fail too.
-                        if status.code() == Code::FailedPrecondition {
+                        // The service's feature level has no idempotency keys, or the request is denied, so retries
+                        // would fail too.
+                        if matches!(status.code(), Code::FailedPrecondition | Code::PermissionDenied) {
                             break;
                         }
                     }

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use lockstep_tls::Certificates;
-use lockstep_types::{MachineEvent, ServiceId};
+use lockstep_types::{Failure, MachineEvent, ServiceId};
 use lockstep_wire::v1::admin_client::AdminClient;
 use lockstep_wire::v1::machine_client::MachineClient;
 use lockstep_wire::{convert, limits, v1};
@@ -18,7 +18,7 @@ use super::polling::Poller;
 use crate::client::whole_millis;
 use crate::connection::describe_status;
 use crate::rotation::{Replica, Rotation};
-use crate::{Client, endpoint};
+use crate::{Client, denial, endpoint};
 
 /// How long one replica may take to confirm the start of a watch.
 const START_TIMEOUT: Duration = Duration::from_secs(3);
@@ -67,6 +67,9 @@ pub enum WatchError {
         /// The replica's explanation.
         reason: String,
     },
+    /// The client's certificate does not permit a watch.
+    #[error(transparent)]
+    Denied(Failure),
     /// No replica served the watch within the client's timeout. [`Watch::next`] can be called again.
     #[error(
         "no replica served the watch within {waited:?}; tried {tried}; \
@@ -244,6 +247,7 @@ async fn classify(status: &Status, position: u64, channel: Channel) -> OpenError
             Err(status) => OpenError::Transient(describe_status(&status)),
         },
         Code::InvalidArgument => refused(status.message()),
+        Code::PermissionDenied => OpenError::Final(WatchError::Denied(denial::from_status(status))),
         Code::Unimplemented => OpenError::Transient("the replica's release does not support watches".to_owned()),
         _ => OpenError::Transient(describe_status(status)),
     }

@@ -85,7 +85,7 @@ impl Client {
     ///
     /// # Errors
     /// As for [`Client::connect`]. [`ClientError::Rejected`] if the genesis has the crash fault model, or belongs to
-    /// another service than [`ClientOptions::service_id`].
+    /// another service than [`ClientOptions::service_id`], or if the TLS certificate may not write all keys.
     pub fn connect_signed(options: ClientOptions, credentials: Credentials) -> Result<Self, ClientError> {
         Self::connect_signed_with(options, credentials, SigningOptions::default())
     }

@@ -1,4 +1,4 @@
-//! The admin token, which all mutating admin calls require.
+//! The admin token, which a caller without a certificate needs for all mutating admin calls.
 
 use std::path::PathBuf;
 
@@ -6,6 +6,7 @@ use lockstep_types::Digest;
 use tonic::Status;
 use tonic::metadata::MetadataMap;
 
+use crate::access::Access;
 use crate::args::Args;
 use crate::error::RunError;
 
@@ -28,8 +29,12 @@ impl AdminToken {
         }
     }
 
-    /// Checks the token in the metadata of a call.
+    /// Checks that a call has an admin certificate or the token. The router has already
+    /// [denied](Access::admit) other certificates, so the token is of no use to them.
     pub async fn authorize(&self, metadata: &MetadataMap) -> Result<(), Status> {
+        if Access::is_admin(metadata) {
+            return Ok(());
+        }
         let metadata = metadata.get("authorization").and_then(|value| value.to_str().ok());
         let token = metadata.and_then(|value| value.strip_prefix("Bearer ")).unwrap_or_default();
         match self.matches(token).await {

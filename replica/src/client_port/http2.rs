@@ -14,6 +14,7 @@ use std::time::Duration;
 use futures::FutureExt;
 use h2::server::{Builder, SendResponse};
 use h2::{Ping, PingPong, Reason, RecvStream};
+use lockstep_tls::Identity;
 use tokio::task::yield_now;
 use tokio::time::{MissedTickBehavior, interval, timeout};
 use tonic::Status;
@@ -25,9 +26,10 @@ use super::inbox::{Filler, Inbox};
 use super::interrupt;
 use super::respond::{Call, Chunk, respond};
 use super::router::{Router, Target};
+use crate::access::Access;
 use crate::budget::{Account, Charge, Exhausted};
 use crate::clients::{HttpApi, not_executed};
-use crate::listen::{Connection, PREFACE_TIMEOUT, ReadLimit, Seat};
+use crate::listen::{Caller, Connection, PREFACE_TIMEOUT, ReadLimit, Seat};
 use crate::process::{Process, Stage};
 use crate::transport::{Lease, LeaseState, Secured};
 
@@ -60,7 +62,7 @@ pub(super) async fn serve(
     account: Account,
 ) -> Result<(), h2::Error> {
     let process = Arc::clone(&router.process);
-    let (seat, lease) = (connection.connect_info().seat, connection.lease().cloned());
+    let (Caller { seat, identity, .. }, lease) = (connection.connect_info(), connection.lease().cloned());
     // Nothing resets the limit during the handshake, and the preface may arrive in a TLS record of the largest size.
     let read_limit = connection.limit_reads(2 * STEP_BYTES);
     let handshake = timeout(PREFACE_TIMEOUT, settings(&process).handshake(connection));
@@ -70,8 +72,20 @@ pub(super) async fn serve(
     let pings = h2.ping_pong();
     let tables = account.empty_charge();
     let (fillers, open_calls) = Default::default();
-    let mut server =
-        Server { h2, router, seat, lease, read_limit, account, tables, fillers, open_calls, pings, silence: 0 };
+    let mut server = Server {
+        h2,
+        router,
+        seat,
+        identity,
+        lease,
+        read_limit,
+        account,
+        tables,
+        fillers,
+        open_calls,
+        pings,
+        silence: 0,
+    };
 
     let (mut is_draining, mut ticks) = (false, interval(PING_INTERVAL));
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -131,6 +145,7 @@ struct Server {
     h2: h2::server::Connection<Secured<Connection>, Chunk>,
     router: Arc<Router>,
     seat: Arc<Seat>,
+    identity: Option<Arc<Identity>>,
     lease: Option<Lease>,
     read_limit: ReadLimit,
     account: Account,
@@ -198,7 +213,8 @@ impl Server {
             self.fillers.push(filler);
         }
         let lease = self.lease.clone();
-        let request = interrupt::request(target, Request::from_parts(head, Body::new(inbox)), lease.as_ref());
+        let mut request = interrupt::request(target, Request::from_parts(head, Body::new(inbox)), lease.as_ref());
+        Access::attach(&self.router.process, self.identity.as_ref(), &mut request);
         let (router, account) = (Arc::clone(&self.router), self.account.clone());
         let call = Call::new(charge, Arc::clone(&self.open_calls));
         tokio::spawn(async move {

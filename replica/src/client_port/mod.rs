@@ -36,6 +36,7 @@ use tonic::transport::server::Connected;
 pub(crate) use limit::ConnectionLimit;
 pub(crate) use router::{PROBE_BYTES_MAX, Target, reflection};
 
+use crate::access::Access;
 use crate::budget::Account;
 use crate::clients::{HttpApi, OpenStream};
 use crate::listen::{self, Caller, Connection, PREFACE_TIMEOUT, Seats};
@@ -101,7 +102,9 @@ async fn secure_and_serve(router: Arc<Router>, connection: Connection) -> Result
 async fn serve_http1(router: &Router, connection: Secured<Connection>, account: Account) -> hyper::Result<()> {
     let (caller, lease) = (connection.connect_info(), connection.lease().cloned());
     let (process, seat, account, lease) = (&router.process, &caller.seat, &account, lease.as_ref());
-    let service = service_fn(|request: Request<hyper::body::Incoming>| async move {
+    let identity = caller.identity.as_ref();
+    let service = service_fn(|mut request: Request<hyper::body::Incoming>| async move {
+        Access::attach(process, identity, &mut request);
         let target = Target::of(&request);
         let response = if target.is_for_operators() || process.connections.promote(seat) {
             interrupt::response(target, router.http.serve(request.map(Body::new), account).await, lease)

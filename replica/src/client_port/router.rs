@@ -20,6 +20,7 @@ use tonic::codegen::http::{HeaderValue, Request, Response};
 use tonic::service::Routes;
 use tonic_health::pb::health_server::HealthServer;
 
+use crate::access::Access;
 use crate::admin::{AdminService, UPLOAD_MESSAGE_BYTES_MAX};
 use crate::budget::Account;
 use crate::clients::{
@@ -179,6 +180,9 @@ impl Router {
         mut request: Request<Body>,
         account: &Account,
     ) -> Result<Response<Body>, Infallible> {
+        if let Err(denial) = Access::of(request.extensions()).admit(&self.process, request.uri().path()) {
+            return Ok(Status::from(denial).into_http());
+        }
         let messages = match messages::take_encoding(request.headers_mut()) {
             Ok(encoding) => {
                 Messages::new(std::mem::take(request.body_mut()), encoding, target.message_bytes_max(), account)
@@ -191,7 +195,7 @@ impl Router {
                 return Ok(not_executed(Status::invalid_argument(UNSIGNED_REQUEST)).into_http());
             }
             Target::Submit => return Ok(self.frames.serve_submit(messages, account)),
-            Target::Exchange => return Ok(self.streams.stream(request.headers(), messages, account)),
+            Target::Exchange => return Ok(self.streams.stream(&request, messages, account)),
             Target::Watch => return Ok(Box::pin(self.watches.serve_watch(messages)).await),
             _ => {}
         }

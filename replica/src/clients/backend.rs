@@ -13,6 +13,7 @@ use lockstep_wire::Refusal;
 use super::call::{Call, CallError};
 use super::gateway::Gateway;
 use super::watch::{Batch, Watch, WatchError};
+use crate::access::Access;
 use crate::process::Process;
 
 /// The executor of requests that have no session.
@@ -55,6 +56,7 @@ impl Backend {
 /// The context of one call.
 pub(super) struct Context<'a> {
     pub backend: &'a Backend,
+    pub access: &'a Access,
     pub timeout: Duration,
     pub request_id: Option<&'a str>,
 }
@@ -63,18 +65,18 @@ pub(super) struct Context<'a> {
 impl Context<'_> {
     /// Answers a linearizable query.
     pub async fn read(&self, body: Bytes) -> Result<Bytes, CallError> {
-        let Context { backend, timeout, request_id } = *self;
+        let Context { backend, access, timeout, request_id } = *self;
         match backend {
-            Backend::Replica(process) => Call { process, timeout, request_id }.read(body).await,
+            Backend::Replica(process) => Call { process, access, timeout, request_id }.read(body).await,
             Backend::Gateway(gateway) => Box::pin(gateway.read(body, timeout)).await,
         }
     }
 
     /// Executes a request, at most once for the idempotency key if there is one.
     pub async fn write(&self, key: Option<Bytes>, body: Bytes) -> Result<Bytes, CallError> {
-        let Context { backend, timeout, request_id } = *self;
+        let Context { backend, access, timeout, request_id } = *self;
         match backend {
-            Backend::Replica(process) => Call { process, timeout, request_id }.write(key, body).await,
+            Backend::Replica(process) => Call { process, access, timeout, request_id }.write(key, body).await,
             Backend::Gateway(gateway) => Box::pin(gateway.write(key, body, timeout)).await,
         }
     }

@@ -12,6 +12,7 @@ use tokio::time::{Instant, sleep};
 use tonic::Status;
 use tonic::metadata::MetadataValue;
 
+use crate::access::{Access, Denial};
 use crate::clients::{self, unary};
 use crate::process::{Process, Stage};
 
@@ -25,6 +26,7 @@ const FAILURE: &str = "lockstep-failure";
 /// The context of one call.
 pub(super) struct Call<'a> {
     pub process: &'a Process,
+    pub access: &'a Access,
     pub timeout: Duration,
     pub request_id: Option<&'a str>,
 }
@@ -34,6 +36,8 @@ pub(super) struct Call<'a> {
 pub(super) enum CallError {
     #[error(transparent)]
     Failed(Failure),
+    #[error(transparent)]
+    Denied(#[from] Denial),
     #[error("{}", .0.message)]
     Refused(Refusal),
     #[error("the request is larger than the limit of {REQUEST_BYTES_MAX} bytes")]
@@ -51,15 +55,17 @@ impl Call<'_> {
     /// Answers a linearizable query.
     pub async fn read(&self, body: Bytes) -> Result<Bytes, CallError> {
         self.check(&body)?;
+        self.access.check_read(&body)?;
         self.submit(Operation::Read(body), self.timeout).await
     }
 
     /// Executes a request, at most once for the idempotency key if there is one.
     pub async fn write(&self, key: Option<Bytes>, body: Bytes) -> Result<Bytes, CallError> {
         self.check(&body)?;
+        self.access.check_write(&body)?;
         let (has_key, started) = (key.is_some(), Instant::now());
         let command = match key {
-            Some(key) => Command::Idempotent { key, body }.encode(),
+            Some(key) => Command::Idempotent { key: self.access.idempotency_key(key), body }.encode(),
             None => Command::Plain { body }.encode(),
         };
         match self.submit(Operation::Command(command.clone()), self.timeout).await {
@@ -117,22 +123,25 @@ impl From<CallError> for Status {
     fn from(error: CallError) -> Self {
         match error {
             // Only `KeyValue` reports a failure as a status. The other services have a field for it.
-            CallError::Failed(failure) => {
-                let mut status = match failure.code {
-                    FailureCode::Busy | FailureCode::QuotaExceeded | FailureCode::DiskFull => {
-                        Status::resource_exhausted(failure.to_string())
-                    }
-                    FailureCode::KeyReused => Status::already_exists(failure.to_string()),
-                    FailureCode::NotAuthorized => Status::permission_denied(failure.to_string()),
-                    _ => Status::internal(failure.to_string()),
-                };
-                status.metadata_mut().insert(FAILURE, MetadataValue::from_static(failure.code.name()));
-                status
-            }
+            CallError::Failed(failure) => failure_status(&failure),
+            CallError::Denied(denial) => denial.into(),
             CallError::Refused(refusal) => unary::status(refusal),
             CallError::TooLarge => Status::invalid_argument(error.to_string()),
             CallError::KeysUnavailable => Status::failed_precondition(error.to_string()),
             CallError::Unexpected(_) => Status::internal(error.to_string()),
         }
     }
+}
+
+/// Converts a failure to a gRPC status.
+pub(crate) fn failure_status(failure: &Failure) -> Status {
+    let message = failure.to_string();
+    let mut status = match failure.code {
+        FailureCode::Busy | FailureCode::QuotaExceeded | FailureCode::DiskFull => Status::resource_exhausted(message),
+        FailureCode::KeyReused => Status::already_exists(message),
+        FailureCode::NotAuthorized | FailureCode::PermissionDenied => Status::permission_denied(message),
+        _ => Status::internal(message),
+    };
+    status.metadata_mut().insert(FAILURE, MetadataValue::from_static(failure.code.name()));
+    status
 }

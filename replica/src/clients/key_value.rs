@@ -6,8 +6,9 @@ use lockstep_types::Genesis;
 use lockstep_types::kv::{KvReply, KvRequest};
 use lockstep_wire::v1;
 use tonic::metadata::MetadataMap;
-use tonic::{Request, Response, Status};
+use tonic::{Extensions, Request, Response, Status};
 
+use crate::access::Access;
 use crate::clients::backend::{Backend, Context};
 use crate::clients::{idempotency, unary};
 
@@ -17,12 +18,25 @@ pub(crate) struct KeyValueService {
 }
 
 impl KeyValueService {
-    async fn execute(&self, metadata: &MetadataMap, request: KvRequest) -> Result<KvReply, Status> {
+    async fn execute(
+        &self,
+        metadata: &MetadataMap,
+        extensions: &Extensions,
+        request: KvRequest,
+    ) -> Result<KvReply, Status> {
         let id = unary::request_id(metadata.as_ref());
-        self.answer(metadata, request, id).await.map_err(|status| unary::with_request_id(id, status))
+        self.answer(metadata, Access::of(extensions), request, id)
+            .await
+            .map_err(|status| unary::with_request_id(id, status))
     }
 
-    async fn answer(&self, metadata: &MetadataMap, request: KvRequest, id: Option<&str>) -> Result<KvReply, Status> {
+    async fn answer(
+        &self,
+        metadata: &MetadataMap,
+        access: &Access,
+        request: KvRequest,
+        id: Option<&str>,
+    ) -> Result<KvReply, Status> {
         if self.backend.accepting(None).map_err(unary::status)?.machine == Genesis::WASM {
             return Err(Status::failed_precondition(
                 "this service runs a WebAssembly state machine, not the key-value store; call lockstep.v1.Machine",
@@ -34,7 +48,8 @@ impl KeyValueService {
         drop(request);
         let key = if reads { None } else { idempotency::key(metadata.as_ref())? };
         let has_key = key.is_some();
-        let call = Context { backend: &self.backend, timeout: unary::timeout(metadata.as_ref()), request_id: id };
+        let timeout = unary::timeout(metadata.as_ref());
+        let call = Context { backend: &self.backend, access, timeout, request_id: id };
         let reply = if reads { call.read(body).await? } else { call.write(key, body).await? };
         match KvReply::decode(reply) {
             Ok(KvReply::Invalid) => Err(Status::invalid_argument("the state machine rejected the request as invalid")),
@@ -65,16 +80,16 @@ fn unexpected(reply: &KvReply) -> Status {
 #[tonic::async_trait]
 impl v1::key_value_server::KeyValue for KeyValueService {
     async fn put(&self, request: Request<v1::PutRequest>) -> Result<Response<v1::PutResponse>, Status> {
-        let (metadata, _, put) = request.into_parts();
-        match self.execute(&metadata, put.into()).await? {
+        let (metadata, extensions, put) = request.into_parts();
+        match self.execute(&metadata, &extensions, put.into()).await? {
             KvReply::Written { version } => Ok(Response::new(v1::PutResponse { version })),
             reply => Err(unexpected(&reply)),
         }
     }
 
     async fn get(&self, request: Request<v1::GetRequest>) -> Result<Response<v1::GetResponse>, Status> {
-        let (metadata, _, get) = request.into_parts();
-        match self.execute(&metadata, get.into()).await? {
+        let (metadata, extensions, get) = request.into_parts();
+        match self.execute(&metadata, &extensions, get.into()).await? {
             KvReply::Found(found) => Ok(Response::new(Some(found).into())),
             KvReply::Missing => Ok(Response::new(None.into())),
             reply => Err(unexpected(&reply)),
@@ -82,8 +97,8 @@ impl v1::key_value_server::KeyValue for KeyValueService {
     }
 
     async fn delete(&self, request: Request<v1::DeleteRequest>) -> Result<Response<v1::DeleteResponse>, Status> {
-        let (metadata, _, delete) = request.into_parts();
-        match self.execute(&metadata, delete.into()).await? {
+        let (metadata, extensions, delete) = request.into_parts();
+        match self.execute(&metadata, &extensions, delete.into()).await? {
             KvReply::Deleted => Ok(Response::new(v1::DeleteResponse { deleted: true })),
             KvReply::Missing => Ok(Response::new(v1::DeleteResponse { deleted: false })),
             reply => Err(unexpected(&reply)),
@@ -94,8 +109,8 @@ impl v1::key_value_server::KeyValue for KeyValueService {
         &self,
         request: Request<v1::CompareAndSetRequest>,
     ) -> Result<Response<v1::CompareAndSetResponse>, Status> {
-        let (metadata, _, set) = request.into_parts();
-        let (written, version, value) = match self.execute(&metadata, set.try_into()?).await? {
+        let (metadata, extensions, set) = request.into_parts();
+        let (written, version, value) = match self.execute(&metadata, &extensions, set.try_into()?).await? {
             KvReply::Written { version } => (true, version, Bytes::new()),
             KvReply::Mismatch { current: Some(current) } => (false, current.version, current.value),
             KvReply::Mismatch { current: None } => (false, 0, Bytes::new()),
@@ -105,8 +120,8 @@ impl v1::key_value_server::KeyValue for KeyValueService {
     }
 
     async fn scan(&self, request: Request<v1::ScanRequest>) -> Result<Response<v1::ScanResponse>, Status> {
-        let (metadata, _, scan) = request.into_parts();
-        match self.execute(&metadata, scan.into()).await? {
+        let (metadata, extensions, scan) = request.into_parts();
+        match self.execute(&metadata, &extensions, scan.into()).await? {
             KvReply::Scanned(page) => Ok(Response::new(page.into())),
             reply => Err(unexpected(&reply)),
         }
@@ -116,8 +131,8 @@ impl v1::key_value_server::KeyValue for KeyValueService {
         &self,
         request: Request<v1::TransactionRequest>,
     ) -> Result<Response<v1::TransactionResponse>, Status> {
-        let (metadata, _, transaction) = request.into_parts();
-        match self.execute(&metadata, transaction.try_into()?).await? {
+        let (metadata, extensions, transaction) = request.into_parts();
+        match self.execute(&metadata, &extensions, transaction.try_into()?).await? {
             KvReply::Transaction(done) => Ok(Response::new(done.into())),
             reply => Err(unexpected(&reply)),
         }

@@ -12,6 +12,7 @@ use tonic::codegen::http;
 use tonic::metadata::MetadataMap;
 use tonic::{Request, Response, Status};
 
+use crate::access::Access;
 use crate::clients::backend::{Backend, Context};
 use crate::clients::call::CallError;
 use crate::clients::watch::{Batch, WatchError};
@@ -34,9 +35,9 @@ impl MachineService {
         started.await.map_or_else(Status::into_http, |batches| framing::response(batches.into_inner()))
     }
 
-    fn context<'a>(&'a self, metadata: &'a MetadataMap) -> Context<'a> {
-        let headers = metadata.as_ref();
-        Context { backend: &self.backend, timeout: unary::timeout(headers), request_id: unary::request_id(headers) }
+    fn context<'a>(&'a self, metadata: &'a MetadataMap, access: &'a Access) -> Context<'a> {
+        let (backend, headers) = (&self.backend, metadata.as_ref());
+        Context { backend, access, timeout: unary::timeout(headers), request_id: unary::request_id(headers) }
     }
 }
 
@@ -54,16 +55,16 @@ impl v1::machine_server::Machine for MachineService {
     type WatchStream = Pin<Box<dyn Stream<Item = Result<v1::WatchResponse, Status>> + Send>>;
 
     async fn call(&self, request: Request<v1::MachineRequest>) -> Result<Response<v1::MachineResponse>, Status> {
-        let (metadata, _, request) = request.into_parts();
-        let call = self.context(&metadata);
+        let (metadata, extensions, request) = request.into_parts();
+        let call = self.context(&metadata, Access::of(&extensions));
         let key = idempotency::key(metadata.as_ref());
         let key = key.map_err(|error| unary::with_request_id(call.request_id, error.into()))?;
         respond(&call, call.write(key, request.body).await)
     }
 
     async fn query(&self, request: Request<v1::MachineRequest>) -> Result<Response<v1::MachineResponse>, Status> {
-        let (metadata, _, request) = request.into_parts();
-        let call = self.context(&metadata);
+        let (metadata, extensions, request) = request.into_parts();
+        let call = self.context(&metadata, Access::of(&extensions));
         // Copy the body, because a slice would keep the whole message alive while the read waits.
         let body = Bytes::copy_from_slice(&request.body);
         drop(request);

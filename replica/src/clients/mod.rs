@@ -27,9 +27,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use lockstep_consensus::Moment;
-use lockstep_engine::{Answer, Operation};
+use lockstep_engine::{Answer, Operation, SessionState};
 use lockstep_machine::MachineView;
-use lockstep_types::{Command, Height, Outcome, ServiceId, Slot};
+use lockstep_types::{Command, Height, Outcome, ServiceId, SessionId, Slot};
 use lockstep_wire::convert::{self, service_id};
 use lockstep_wire::v1::refusal::Reason;
 use lockstep_wire::{Refusal, limits, v1};
@@ -40,6 +40,7 @@ use tonic::{Request, Response, Status, Streaming};
 
 pub(crate) use backend::Backend;
 pub(crate) use byzantine::{ByzantineService, FrameVerifier, UNSIGNED_ADMIN_CALL, UNSIGNED_REQUEST};
+pub(crate) use call::failure_status;
 pub(crate) use call_timeout::CallTimeout;
 pub(crate) use http_api::HttpApi;
 pub(crate) use key_value::KeyValueService;
@@ -49,6 +50,7 @@ pub(crate) use stream::OpenStream;
 pub(crate) use unary::{not_executed, status};
 
 use self::failures::AcceptsFailures;
+use crate::access::{Access, Screen, Verdict};
 use crate::budget::Account;
 use crate::messages::Messages;
 use crate::process::{Process, Running, Stage};
@@ -56,6 +58,9 @@ use call::{Call, CallError};
 
 /// The bytes that a request is charged in addition to its body.
 const REQUEST_OVERHEAD: usize = 128;
+
+/// The id of a session that cannot exist, because no block has the height 0.
+pub(crate) const PLACEHOLDER_SESSION: SessionId = SessionId { height: Height::ZERO, index: 0 };
 
 /// The implementation of `lockstep.v1.Client`.
 pub(crate) struct ClientService {
@@ -69,44 +74,59 @@ impl ClientService {
     }
 
     /// Serves `Exchange` in place of the generated server. [`framing`] explains why.
-    pub fn stream(&self, headers: &http::HeaderMap, requests: Messages, account: &Account) -> http::Response<Body> {
+    pub fn stream(&self, call: &http::Request<Body>, requests: Messages, account: &Account) -> http::Response<Body> {
         let number = self.streams.fetch_add(1, Ordering::Relaxed);
-        let failures = AcceptsFailures::of(headers);
-        framing::response(stream::serve(Arc::clone(&self.process), number, requests, account, failures))
+        let (failures, screen) = (AcceptsFailures::of(call.headers()), Screen::of(Access::of(call.extensions())));
+        framing::response(stream::serve(Arc::clone(&self.process), number, requests, account, failures, screen))
     }
 
     async fn answer(
         &self,
         metadata: &MetadataMap,
+        access: &Access,
         request: v1::Request,
         request_id: Option<&str>,
     ) -> Result<v1::Response, Status> {
         let limit = unary::grpc_timeout(metadata.as_ref());
         let id = request.id;
-        let plain = match &request.operation {
-            Some(v1::request::Operation::Plain(plain)) => Some(plain.body.clone()),
-            _ => None,
-        };
         let (operation, timeout) = match prepare(&self.process, request) {
             Prepared::Submit { operation, timeout } => (operation, limit.map_or(timeout, |limit| limit.min(timeout))),
             Prepared::Refused(refusal) => return Err(status(refusal)),
             Prepared::Invalid(reason) => return Err(Status::invalid_argument(reason)),
         };
-        let outcome = match plain {
-            Some(body) => {
-                // `write` encodes the command itself, because the encoding depends on the key.
-                drop(operation);
-                let call = Call { process: &self.process, timeout, request_id };
+        let call = Call { process: &self.process, access, timeout, request_id };
+        let outcome = match operation {
+            lockstep_wire::Operation::Command(Command::Plain { body }) => {
                 match call.write(idempotency::key(metadata.as_ref())?, body).await {
                     Ok(reply) => Outcome::Replied { reply },
                     Err(CallError::Failed(failure)) => Outcome::Failed { failure },
                     Err(error) => return Err(error.into()),
                 }
             }
-            None => unary::submit(&self.process, operation, timeout, request_id).await.map_err(status)?,
+            operation => screen_and_submit(&call, operation).await?,
         };
         let outcome = AcceptsFailures::of(metadata.as_ref()).adapt(outcome);
         Ok(convert::response(id, lockstep_wire::Answer::Outcome(outcome)))
+    }
+}
+
+/// Submits a read or a session's command from a unary call, as far as the caller may.
+async fn screen_and_submit(call: &Call<'_>, operation: lockstep_wire::Operation) -> Result<Outcome, Status> {
+    let verdict = match Screen::of(call.access) {
+        Some(mut screen) => Box::pin(screen.screen(operation)).await,
+        None => Verdict::Submit(operation),
+    };
+    let (operation, denial) = match verdict {
+        Verdict::Submit(operation) => (operation, None),
+        Verdict::Cancel(resolve, denial) => (resolve, Some(denial)),
+        Verdict::Denied(denial) | Verdict::Foreign(denial) => return Err(denial.into()),
+        Verdict::Decided(outcome) => return Ok(outcome),
+        Verdict::Refused(refusal) => return Err(status(refusal)),
+    };
+    let submitted = unary::submit(call.process, canonical(operation), call.timeout, call.request_id);
+    match (submitted.await.map_err(status)?, denial) {
+        (Outcome::Cancelled, Some(denial)) => Err(denial.into()),
+        (outcome, _) => Ok(outcome),
     }
 }
 
@@ -122,9 +142,9 @@ impl v1::client_server::Client for ClientService {
     }
 
     async fn call(&self, request: Request<v1::Request>) -> Result<Response<v1::Response>, Status> {
-        let (metadata, _, request) = request.into_parts();
+        let (metadata, extensions, request) = request.into_parts();
         let id = unary::request_id(metadata.as_ref());
-        let answered = self.answer(&metadata, request, id).await;
+        let answered = self.answer(&metadata, Access::of(&extensions), request, id).await;
         answered.map(Response::new).map_err(|status| unary::with_request_id(id, status))
     }
 
@@ -143,8 +163,8 @@ impl v1::client_server::Client for ClientService {
 
 /// The result of validating a request.
 enum Prepared {
-    /// The request is valid and goes to the engine.
-    Submit { operation: Operation, timeout: Duration },
+    /// The request is valid.
+    Submit { operation: lockstep_wire::Operation, timeout: Duration },
     /// The request is for another service, or this replica is not accepting requests.
     Refused(Refusal),
     /// The request is malformed.
@@ -160,7 +180,7 @@ fn prepare(process: &Process, request: v1::Request) -> Prepared {
         return Prepared::Refused(refusal);
     }
     match convert::operation(request.operation) {
-        Ok(operation) => Prepared::Submit { operation: canonical(operation), timeout: timeout_of(request.timeout_ms) },
+        Ok(operation) => Prepared::Submit { operation, timeout: timeout_of(request.timeout_ms) },
         Err(error) => Prepared::Invalid(error.to_string()),
     }
 }
@@ -203,6 +223,27 @@ pub(crate) async fn current_view(process: &Process, timeout: Duration) -> Result
     unary::submit(process, Operation::Barrier, timeout, None).await?;
     // The engine publishes a view before it answers a barrier, unless its state is suspect.
     running.core.view().ok_or_else(|| explain(process, lockstep_engine::Refusal::Fenced))
+}
+
+/// Looks up a session. If this replica lags, it first waits until it has applied everything that is committed, so
+/// [`SessionState::Unknown`] means that the session has not been opened.
+pub(crate) async fn session_state(
+    process: &Process,
+    session: SessionId,
+    timeout: Duration,
+) -> Result<SessionState, Refusal> {
+    let core = &check_accepting(process, None)?.core;
+    let look_up = || async { core.session(session).await.map_err(|_| stopping(process)) };
+    let state = look_up().await?;
+    if state != SessionState::Unknown {
+        return Ok(state);
+    }
+    unary::submit(process, Operation::Barrier, timeout, None).await.map_err(|refusal| Refusal {
+        message: format!("this replica has not caught up with session {session}; retry, or try another replica"),
+        never_proposed: true,
+        ..refusal
+    })?;
+    look_up().await
 }
 
 /// Commits a command on behalf of an authorized admin call. The command is resent if the leader changes, so it must be

@@ -7,12 +7,14 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use lockstep_engine::Answer;
-use lockstep_wire::{convert, limits, v1};
+use lockstep_types::{Failure, Outcome};
+use lockstep_wire::{Operation, convert, limits, v1};
 use prometheus_client::metrics::gauge::Gauge;
 use prost::Message as _;
 use tokio::sync::{mpsc, oneshot};
 use tonic::Status;
 
+use crate::access::{Cancellations, Screen, Verdict};
 use crate::budget::Account;
 use crate::clients::failures::AcceptsFailures;
 use crate::clients::framing::Responses;
@@ -32,21 +34,25 @@ pub(super) fn serve(
     requests: Messages,
     account: &Account,
     failures: AcceptsFailures,
+    screen: Option<Box<Screen>>,
 ) -> Responses<v1::ServerFrame> {
     let (answers, engine) = mpsc::unbounded_channel();
     let (refusals, refused) = mpsc::unbounded_channel();
     let (end, ended) = oneshot::channel();
     let slots = Arc::new(Slots::new(process.args.max_stream_requests, account));
+    let cancellations = screen.is_some().then(Cancellations::default);
     let reader = Reader {
         process: Arc::clone(&process),
         sink: Arc::new(Sink { number, answers, response_budget: process.response_budget.per_stream() }),
         refusals,
         slots: Arc::clone(&slots),
+        screen: screen.zip(cancellations.clone()),
     };
     tokio::spawn(reader.read(requests, end));
     let open = OpenStream::new(&process.metrics.client_streams);
     let (ended, ready) = (Some(ended), VecDeque::new());
-    let writer = Writer { process, failures, engine, refused, ended, slots, sending: 0, ready, _open: open };
+    let writer =
+        Writer { process, failures, cancellations, engine, refused, ended, slots, sending: 0, ready, _open: open };
     Box::pin(futures::stream::unfold(Some(writer), |writer| async move {
         let mut writer = writer?;
         match writer.next().await {
@@ -80,12 +86,14 @@ struct Reader {
     /// Responses to requests that never reach the engine.
     refusals: mpsc::UnboundedSender<v1::Response>,
     slots: Arc<Slots>,
+    /// Set if the client may not write all keys.
+    screen: Option<(Box<Screen>, Cancellations)>,
 }
 
 impl Reader {
     /// Reads requests until the client closes its side or disconnects, or this replica starts draining. Requests in
     /// flight are still answered.
-    async fn read(self, mut requests: Messages, end: oneshot::Sender<Status>) {
+    async fn read(mut self, mut requests: Messages, end: oneshot::Sender<Status>) {
         let draining = self.process.reached(Stage::Draining);
         tokio::pin!(draining);
         loop {
@@ -111,7 +119,7 @@ impl Reader {
     }
 
     /// Validates the requests of a frame and queues them for the core thread.
-    async fn take(&self, mut message: Message) -> Result<(), Status> {
+    async fn take(&mut self, mut message: Message) -> Result<(), Status> {
         let frame: v1::ClientFrame = lockstep_wire::decode(message.bytes())?;
         let count = frame.requests.len();
         if count > limits::FRAME_REQUESTS_MAX {
@@ -120,6 +128,9 @@ impl Reader {
         }
         // The requests refer to the message's buffer, so it stays charged until all of them are queued.
         let decoded_bytes = message.charge.bytes() + frame.requests.capacity() * size_of::<v1::Request>();
+        if let Some((screen, _)) = &mut self.screen {
+            screen.start_frame();
+        }
         let mut requests = Vec::new();
         let (mut bytes, mut free) = (0, 0);
         for (index, request) in frame.requests.into_iter().enumerate() {
@@ -141,6 +152,7 @@ impl Reader {
             }
             match clients::prepare(&self.process, request) {
                 Prepared::Submit { operation, timeout } => {
+                    let Some(operation) = self.screen(id, operation).await.map(clients::canonical) else { continue };
                     bytes += clients::bytes_of(&operation);
                     let deadline = clients::deadline(&self.process, timeout);
                     let reply = ReplyTo::Stream { sink: Arc::clone(&self.sink), id };
@@ -151,6 +163,25 @@ impl Reader {
             }
         }
         self.submit(&mut requests, &mut bytes).await
+    }
+
+    /// Returns the operation to submit for a request, or answers the request.
+    async fn screen(&mut self, id: u64, operation: Operation) -> Option<Operation> {
+        let Some((screen, cancellations)) = &mut self.screen else { return Some(operation) };
+        let answer = match screen.screen(operation).await {
+            Verdict::Submit(operation) => return Some(operation),
+            Verdict::Cancel(resolve, denial) => {
+                cancellations.insert(id, denial);
+                return Some(resolve);
+            }
+            Verdict::Denied(denial) => lockstep_wire::Answer::Outcome(Outcome::Failed { failure: denial.into() }),
+            // A failure would be final. After this answer, the library opens a new session.
+            Verdict::Foreign(denial) => lockstep_wire::Answer::Invalid { reason: Failure::from(denial).to_string() },
+            Verdict::Decided(outcome) => lockstep_wire::Answer::Outcome(outcome),
+            Verdict::Refused(refusal) => lockstep_wire::Answer::Refused(refusal),
+        };
+        self.answer(id, answer);
+        None
     }
 
     async fn wait_for_slots(&self) -> Result<(), Status> {
@@ -180,6 +211,7 @@ impl Reader {
 struct Writer {
     process: Arc<Process>,
     failures: AcceptsFailures,
+    cancellations: Option<Cancellations>,
     engine: mpsc::UnboundedReceiver<Vec<(u64, Answer)>>,
     refused: mpsc::UnboundedReceiver<v1::Response>,
     /// The status to end the stream with after the last response. None is sent if the client closed its side normally.
@@ -216,7 +248,10 @@ impl Writer {
     }
 
     fn take(&mut self, answers: Vec<(u64, Answer)>) {
-        for (id, answer) in answers {
+        for (id, mut answer) in answers {
+            if let Some(cancellations) = &self.cancellations {
+                answer = cancellations.explain(id, answer);
+            }
             let answer = match answer {
                 Answer::Outcome(outcome) => Answer::Outcome(self.failures.adapt(outcome)),
                 answer => answer,

@@ -11,10 +11,12 @@ use std::time::Duration;
 
 use lockstep_bft::Fault;
 use lockstep_consensus::{Moment, Reject};
-use lockstep_engine::{Answer, BootReport, Event, JobDone, Operation, PeerMessage, Rollback, Status, TaskDone};
+use lockstep_engine::{
+    Answer, BootReport, Event, JobDone, Operation, PeerMessage, Rollback, SessionState, Status, TaskDone,
+};
 use lockstep_machine::MachineView;
 use lockstep_proof::{EpochChange, Verified};
-use lockstep_types::{Change, Epoch, FeatureLevel, Height, NotReadyCode, ReplicaId, Slot};
+use lockstep_types::{Change, Epoch, FeatureLevel, Height, NotReadyCode, ReplicaId, SessionId, Slot};
 use lockstep_wal::BatchSeq;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot, watch};
 use tokio::time::Sleep;
@@ -49,6 +51,8 @@ pub(crate) enum Control {
     CheckPeer(PeerProcess, oneshot::Sender<Result<(), Rollback>>),
     /// Return the engine's current status.
     Status(oneshot::Sender<Status>),
+    /// Look up a session in the applied state.
+    Session(SessionId, oneshot::Sender<SessionState>),
     /// Learn these membership changes of a Byzantine service.
     Epochs(Vec<Verified<EpochChange>>, oneshot::Sender<()>),
     /// Read the certified blocks above this height.
@@ -253,6 +257,11 @@ impl CoreHandle {
     /// Checks a peer's boot report. The inner error means that the peer was rolled back and must be refused.
     pub async fn check_peer(&self, peer: PeerProcess) -> Result<Result<(), Rollback>, CoreStopped> {
         self.ask(|reply| Control::CheckPeer(peer, reply)).await
+    }
+
+    /// Looks up a session in the applied state.
+    pub async fn session(&self, session: SessionId) -> Result<SessionState, CoreStopped> {
+        self.ask(|reply| Control::Session(session, reply)).await
     }
 
     /// Passes in membership changes, and waits until the peer table has them.

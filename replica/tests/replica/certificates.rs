@@ -4,9 +4,11 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
+use lockstep_client::{Client, ClientOptions};
 use lockstep_tls::{Authority, CertificateInfo, Certificates, Grant, Identity, Pem, Role, ServiceName, Validity};
+use tonic::transport::Channel;
 
-use crate::service::{Replica, Service, eventually};
+use crate::service::{Replica, Service, TIMEOUT, channel, eventually};
 
 pub const HOUR: Duration = Duration::from_secs(3600);
 
@@ -40,6 +42,26 @@ impl Ca {
         Certificates::from_pem(self.client_files(grant)).expect("a valid certificate")
     }
 
+    /// Returns credentials whose identity ends in `holder`, such as `replica` or `write?prefix=a/`.
+    pub fn holder(&self, holder: &str) -> Certificates {
+        let identity = format!("lockstep://{}/{holder}", service_name()).parse().expect("an identity");
+        let files = self.issue(&identity, Validity::starting(SystemTime::now(), HOUR));
+        Certificates::from_pem(files).expect("a valid certificate")
+    }
+
+    pub fn channel(&self, holder: &str, replica: &Replica) -> Channel {
+        channel(replica.client_address(), Some(self.holder(holder)))
+    }
+
+    pub fn options(&self, holder: &str, service: &Service) -> ClientOptions {
+        let options = ClientOptions::new(service.replicas.iter().map(Replica::client_address));
+        options.with_timeout(TIMEOUT).with_tls(self.holder(holder))
+    }
+
+    pub fn library(&self, holder: &str, service: &Service) -> Client {
+        Client::connect(self.options(holder, service)).expect("valid options")
+    }
+
     /// Gives a replica certificates from its next start, and makes the test connect to it as an admin.
     pub fn equip(&self, replica: &mut Replica) {
         install(&tls_dir(replica), &self.replica_files());
@@ -65,6 +87,15 @@ impl Ca {
         service.leader().await;
         service
     }
+}
+
+/// Starts a service with this state machine and a new CA. Its client port also accepts plaintext.
+pub async fn with_machine(count: usize, machine: &str) -> (Ca, Service) {
+    let ca = Ca::new();
+    let mut service = ca.start(count, &["--tls-clients=optional"]);
+    service.bootstrap_with(|genesis| genesis.machine = machine.to_owned()).await;
+    service.leader().await;
+    (ca, service)
 }
 
 pub fn tls_dir(replica: &Replica) -> PathBuf {

@@ -4,6 +4,8 @@
 //! |---|---|
 //! | [`serving`] | Requests through any replica, including during crashes and restarts |
 //! | [`admin`] | Bootstrap, admin tokens, leadership transfer, health and metrics |
+//! | [`roles`] | Which certificate may make which call |
+//! | [`isolation`] | Sessions, idempotency keys and statuses of certificates with prefixes |
 //! | [`grpc`] | What gRPC clients expect: reflection, health by name, gzip, cancellation and backpressure |
 //! | [`connections`] | The limits on connections and open files |
 //! | [`client_memory`] | The memory that all clients together can hold |
@@ -52,12 +54,14 @@ mod grpc;
 mod http;
 mod http2;
 mod idempotency;
+mod isolation;
 mod limits;
 mod members;
 mod observability;
 mod peers;
 mod probe;
 mod quota;
+mod roles;
 mod service;
 mod serving;
 mod shutdown;

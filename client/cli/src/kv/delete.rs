@@ -67,7 +67,10 @@ pub async fn run(kv: &Kv, range: Scan, format: Format) -> Result<(), CliError> {
     let outcome = || format!("deleted at least {}; run the command again to delete the rest", keys(deleted.position()));
     tokio::select! {
         result = delete(kv, range, &deleted) => {
-            result.map_err(|error| CliError::Failed(format!("{}; {}", describe_client_error(&error), outcome())))?;
+            result.map_err(|error| match error.is_permission_denied() && deleted.position() == 0 {
+                true => error.into(),
+                false => CliError::Failed(format!("{}; {}", describe_client_error(&error), outcome())),
+            })?;
         }
         Ok(()) = tokio::signal::ctrl_c() => {
             return Err(CliError::Interrupted { code: 130, message: format!("interrupted; {}", outcome()) });

@@ -102,6 +102,7 @@ impl Deployer {
             for admin in &self.admins {
                 match call(admin).await {
                     Ok(result) => return Ok(result),
+                    Err(error @ AdminError::Refused { code: Code::PermissionDenied, .. }) => return Err(error.into()),
                     Err(error) if is_final(&error) => return Err(CliError::Failed(one_line(error.to_string()))),
                     Err(error) => errors.insert(admin.address(), survey::error_message(error)),
                 };
@@ -145,8 +146,5 @@ async fn activate_signed(
 }
 
 fn is_final(error: &AdminError) -> bool {
-    matches!(
-        error,
-        AdminError::Refused { code: Code::InvalidArgument | Code::Unauthenticated | Code::PermissionDenied, .. }
-    )
+    matches!(error, AdminError::Refused { code: Code::InvalidArgument | Code::Unauthenticated, .. })
 }

@@ -39,7 +39,7 @@ pub(super) async fn add(service: &ServiceOptions, output: Output, args: AddArgs)
         // at the same address and give that one the wrong slot.
         if found.genesis.is_none() {
             let joining = newcomer.clone().with_timeout(service.timeout);
-            joining.join(&genesis, slot).await.map_err(CliError::failed)?;
+            joining.join(&genesis, slot).await?;
         }
         let named = Named { slot, replica: found.replica, address: Some(args.address.clone()) };
         let joined = loop {
@@ -238,7 +238,7 @@ async fn change(
                 let client = service.admin(&row.address, Some(token)).map_err(CliError::failed)?;
                 match client.change_members(change, epoch).await {
                     Ok(result) => return Ok(result),
-                    Err(error) if is_final(&client, &error).await => return Err(CliError::failed(error)),
+                    Err(error) if is_final(&client, &error).await => return Err(error.into()),
                     Err(error) => CliError::failed(error),
                 }
             }

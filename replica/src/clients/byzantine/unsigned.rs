@@ -1,7 +1,9 @@
 //! The refusal of unsigned requests, which a Byzantine service cannot tell from those that a faulty replica invents.
 
-use lockstep_types::{Height, Outcome, SessionId};
+use lockstep_types::Outcome;
 use lockstep_wire::{Answer, v1};
+
+use crate::clients::PLACEHOLDER_SESSION;
 
 /// The message for a data call.
 pub(crate) const UNSIGNED_REQUEST: &str = "this service has the Byzantine fault model and accepts only signed \
@@ -18,7 +20,7 @@ pub(crate) const UNSIGNED_ADMIN_CALL: &str = "this service has the Byzantine fau
 pub(crate) fn answer_unsigned(request: &v1::Request) -> Answer {
     match request.operation {
         Some(v1::request::Operation::OpenSession(_)) => {
-            Answer::Outcome(Outcome::SessionOpened { session: SessionId { height: Height::ZERO, index: 0 } })
+            Answer::Outcome(Outcome::SessionOpened { session: PLACEHOLDER_SESSION })
         }
         _ => Answer::Invalid { reason: UNSIGNED_REQUEST.to_owned() },
     }

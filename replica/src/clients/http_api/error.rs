@@ -9,6 +9,7 @@ use serde_json::{Value, json};
 use tonic::body::Body;
 
 use super::{insert_bytes, json_response};
+use crate::access::Denial;
 use crate::clients::call::CallError;
 use crate::clients::watch::WatchError;
 use crate::process::reason_label;
@@ -37,6 +38,7 @@ impl ApiError {
     pub fn of_query(error: CallError) -> Self {
         match error {
             CallError::Failed(failure) => failure.into(),
+            CallError::Denied(denial) => denial.into(),
             CallError::Refused(refusal) => refusal.into(),
             CallError::TooLarge => ApiError::new(StatusCode::PAYLOAD_TOO_LARGE, "request_too_large", error),
             CallError::KeysUnavailable => ApiError::new(StatusCode::SERVICE_UNAVAILABLE, "keys_unavailable", error),
@@ -50,7 +52,7 @@ impl ApiError {
             CallError::Failed(failure) => has_key && matches!(failure.code, FailureCode::Busy | FailureCode::NoCode),
             CallError::KeysUnavailable | CallError::Unexpected(_) => true,
             CallError::Refused(refusal) => !refusal.never_proposed,
-            CallError::TooLarge => false,
+            CallError::Denied(_) | CallError::TooLarge => false,
         };
         ApiError::of_query(error).with("may_have_executed", may_have_executed)
     }
@@ -88,6 +90,12 @@ impl From<Failure> for ApiError {
             insert_bytes(&mut error.json, "detail", &detail);
         }
         error
+    }
+}
+
+impl From<Denial> for ApiError {
+    fn from(denial: Denial) -> Self {
+        ApiError::new(StatusCode::FORBIDDEN, FailureCode::PermissionDenied.name(), denial)
     }
 }
 

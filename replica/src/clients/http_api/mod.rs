@@ -16,6 +16,7 @@ use lockstep_types::kv::KvRequest;
 use serde_json::{Value, json};
 use tonic::body::Body;
 
+use crate::access::Access;
 use crate::budget::Account;
 use crate::clients::backend::{Backend, Context};
 use crate::clients::gateway::Gateway;
@@ -112,6 +113,10 @@ impl HttpApi {
             response.headers_mut().extend(method.as_str().parse().map(|method| (ALLOW, method)));
             return Ok(response);
         }
+        let access = Access::of(&request.extensions);
+        if let Backend::Replica(process) = &self.backend {
+            access.admit(process, request.uri.path())?;
+        }
         match route {
             Route::Call | Route::Query | Route::Events if self.backend.needs_signatures() => {
                 Err(ApiError::new(StatusCode::FORBIDDEN, "signature_required", clients::UNSIGNED_REQUEST))
@@ -119,7 +124,7 @@ impl HttpApi {
             Route::Call | Route::Query => self.execute(route, request, body, account).await,
             Route::Events => events::serve(&self.backend, request).await,
             Route::Status => match &self.backend {
-                Backend::Replica(process) => Self::status(process),
+                Backend::Replica(process) => Self::status(process, access),
                 Backend::Gateway(gateway) => Ok(Self::gateway_status(gateway).await),
             },
         }
@@ -139,8 +144,8 @@ impl HttpApi {
                  use `lockstep put` and `lockstep get`, or the gRPC service lockstep.v1.KeyValue",
             ));
         }
-        let request_id = unary::request_id(&request.headers);
-        let call = Context { backend: &self.backend, timeout: clients::timeout_of(0), request_id };
+        let (access, request_id) = (Access::of(&request.extensions), unary::request_id(&request.headers));
+        let call = Context { backend: &self.backend, access, timeout: clients::timeout_of(0), request_id };
         let reply = if route == Route::Query {
             call.read(body).await.map_err(ApiError::of_query)?
         } else {
@@ -152,9 +157,10 @@ impl HttpApi {
     }
 
     /// Describes this replica from its last published state, without asking the leader.
-    fn status(process: &Process) -> Result<Response<Body>, ApiError> {
+    fn status(process: &Process, access: &Access) -> Result<Response<Body>, ApiError> {
         let running = clients::check_running(process, None)?;
-        let status = running.core.status.borrow().clone();
+        let mut status = running.core.status.borrow().clone();
+        access.redact_status(&mut status);
         let machine = running.core.view().map(|view| machine_json(view.status()));
         let status = json!({
             "service": running.genesis.service.to_string(),
