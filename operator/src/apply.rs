@@ -25,7 +25,7 @@ use crate::context::Context;
 use crate::decide::{Action, Removal, ReplaceReason};
 use crate::error::Error;
 use crate::object::{Kind, MANAGER, NO_PRUNING, Object, REPLACING, SERVICE_ID, STRANDED};
-use crate::observed::{Observed, Token};
+use crate::observed::Observed;
 use crate::state::ServiceState;
 use crate::stranded::Outage;
 use crate::validate::Service;
@@ -60,14 +60,14 @@ pub struct Executor<'a> {
     pub context: &'a Context,
     /// The service to act on.
     pub service: &'a Service,
-    /// The observation that provides the replicas' addresses and the admin token.
+    /// The observation that provides the replicas' addresses and the credentials.
     pub observed: &'a Observed,
 }
 
 impl Executor<'_> {
     /// Carries out `action`. Objects are taken from `desired`, and their applied versions are recorded in `state`.
     pub async fn apply(&self, action: &Action, desired: &[Object], state: &mut ServiceState) -> Result<Applied, Error> {
-        let (client, addresses, token) = (&self.context.client, &self.observed.addresses, self.token());
+        let (client, link) = (&self.context.client, |ordinal: &usize| self.observed.link(*ordinal));
         state.client_service_failed = false;
         match action {
             Action::Adopt(keys) => {
@@ -93,12 +93,12 @@ impl Executor<'_> {
             // The status write that precedes every action has already recorded it.
             Action::RecordGenesis { .. } => {}
             Action::SendGenesis { genesis, targets } => {
-                let addresses: Vec<_> = targets.iter().filter_map(|target| addresses.get(target).cloned()).collect();
-                replicas::send_genesis(&addresses, token, genesis).await.map_err(Error::Replica)?;
+                let targets: Vec<_> = targets.iter().filter_map(link).collect();
+                replicas::send_genesis(&targets, genesis).await.map_err(Error::Replica)?;
             }
             Action::HandOver { leader, target, .. } => {
-                if let Some(address) = addresses.get(leader) {
-                    replicas::hand_over(address, token, *target).await.map_err(Error::Replica)?;
+                if let Some(leader) = link(leader) {
+                    replicas::hand_over(&leader, *target).await.map_err(Error::Replica)?;
                 }
             }
             Action::ChangeMembers { leader, change, epoch, .. } => {
@@ -107,8 +107,8 @@ impl Executor<'_> {
                 }
             }
             Action::Join { ordinal, slot, genesis, .. } => {
-                if let Some(address) = addresses.get(ordinal) {
-                    replicas::join(address, token, genesis, *slot).await.map_err(Error::Replica)?;
+                if let Some(replica) = link(ordinal) {
+                    replicas::join(&replica, genesis, *slot).await.map_err(Error::Replica)?;
                 }
             }
             Action::ReplacePod { ordinal, uid, by, .. } => return self.replace_pod(*ordinal, uid, *by).await,
@@ -146,13 +146,6 @@ impl Executor<'_> {
             Action::GrowVolumes { claims, .. } => self.grow_volumes(claims).await?,
         }
         Ok(Applied::Completed)
-    }
-
-    fn token(&self) -> &str {
-        match &self.observed.token {
-            Token::Present(token) => token.trim(),
-            Token::Missing | Token::Malformed => "",
-        }
     }
 
     async fn create_token(&self) -> Result<(), Error> {

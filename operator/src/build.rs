@@ -2,7 +2,8 @@
 //!
 //! A service has a ServiceAccount, two Services, a PodDisruptionBudget and a StatefulSet, plus a Secret that is
 //! created once. All are named after the resource and owned by it. The StatefulSet creates the pods and volume claims.
-//! A Byzantine service also has a Secret for its admin key, which no pod mounts.
+//! A Byzantine service also has a Secret for its admin key, which no pod mounts. The Secrets with certificates and
+//! the NetworkPolicy are written by [`tls`](crate::tls) and [`network_policy`](mod@crate::network_policy).
 //!
 //! Changing the pod template restarts the replicas of every service when the operator is upgraded. A test pins the
 //! hashes of the objects, so that this cannot happen by accident.
@@ -10,7 +11,9 @@
 mod metadata;
 mod network;
 mod pod;
+mod policy;
 mod set;
+mod tls;
 
 use std::collections::BTreeMap;
 
@@ -32,7 +35,9 @@ pub use metadata::{POD_NAME_LABEL, has_labels, selector_text};
 use metadata::{int, meta, replica_selector};
 pub use pod::template as pod_template;
 pub use pod::{CLIENT_PORT, CONTAINER, PEER_PORT, TOKEN_KEY};
+pub use policy::network_policy;
 pub use set::ClaimTemplate;
+pub use tls::{TlsMode, certificate_secret};
 
 /// The values in the objects that depend on the service's current membership.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -44,10 +49,13 @@ pub struct Sizing {
 }
 
 /// Builds the objects, in the order in which they are applied. `existing` is the StatefulSet in the cluster, whose
-/// claim template cannot be changed.
-pub fn build(service: &Service, sizing: Sizing, existing: Option<&StatefulSet>) -> Vec<Object> {
+/// claim template cannot be changed. `tls` is `None` for pods without certificates.
+pub fn build(service: &Service, sizing: Sizing, existing: Option<&StatefulSet>, tls: Option<&TlsMode>) -> Vec<Object> {
     let template = existing.and_then(ClaimTemplate::read).unwrap_or_else(|| ClaimTemplate::new(service));
-    let set = await_restore(set::stateful_set(service, sizing.pods, template), service, existing);
+    let mut set = await_restore(set::stateful_set(service, sizing.pods, template), service, existing);
+    if let Some((tls, pod)) = tls.zip(set.spec.as_mut().and_then(|spec| spec.template.spec.as_mut())) {
+        tls.add_to(pod, service);
+    }
     vec![
         Object::ServiceAccount(with_hash(account(service))),
         Object::Service(with_hash(network::peers(service))),
@@ -125,9 +133,15 @@ pub mod tests {
         decide::sizing(&Service { recorded: None, ..service.clone() }, &Observed::default())
     }
 
-    /// Returns the objects of a new service.
+    /// Returns the objects of a new service with the default TLS settings.
+    pub fn new_objects(service: &Service) -> Vec<Object> {
+        let tls = TlsMode { secret: "kv-tls".to_owned(), clients_required: false, peers_required: true };
+        build(service, initial_sizing(service), None, Some(&tls))
+    }
+
+    /// Returns the objects of a service without certificates.
     pub fn objects(service: &Service) -> Vec<Object> {
-        build(service, initial_sizing(service), None)
+        build(service, initial_sizing(service), None, None)
     }
 
     fn with_replicas(replicas: usize) -> Service {
@@ -150,7 +164,7 @@ pub mod tests {
         let template = json!({"spec": {"resources": {"requests": {"storage": "512Mi"}}}});
         let existing = serde_json::from_value(json!({"spec": {"volumeClaimTemplates": [template]}})).expect("a set");
         assert_eq!(
-            hashes(build(&example(), Sizing { pods: 4, min_available: 3 }, Some(&existing)))[4],
+            hashes(build(&example(), Sizing { pods: 4, min_available: 3 }, Some(&existing), None))[4],
             "154caca6abb0caf2"
         );
     }
@@ -195,7 +209,7 @@ pub mod tests {
 
     #[test]
     fn sizing_overrides_the_spec() {
-        let objects = build(&example(), Sizing { pods: 4, min_available: 3 }, None);
+        let objects = build(&example(), Sizing { pods: 4, min_available: 3 }, None, None);
         assert_eq!(objects.iter().find_map(Object::min_available), Some(3));
         assert_eq!(objects.iter().find_map(Object::replicas), Some(4));
     }

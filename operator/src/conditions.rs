@@ -11,6 +11,7 @@ mod evidence;
 mod health;
 mod operation;
 mod problems;
+pub mod tls;
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 use lockstep_api::resource::Status;

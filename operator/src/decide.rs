@@ -74,7 +74,7 @@ pub use change::Blocker;
 pub use change::{ChangeStep, MemberChange, Purpose};
 pub use decision::{Action, Decision, Removal, ReplaceReason};
 pub use liveness::unreachable_pods;
-pub use ownership::service_to_adopt;
+pub use ownership::{owns_objects, service_to_adopt};
 pub use refusal::Refusal;
 use text::PodReasons;
 pub use wait::Wait;

@@ -5,8 +5,8 @@
 //!
 //! [`controller`] watches the cluster and triggers [`reconcile`], which is the place to start reading. The logic is in
 //! pure functions: [`validate`], [`build`], [`decide`] and [`conditions`]. Within a reconcile, only [`observe`],
-//! [`obstacles`], [`report`] and [`apply`] talk to the API server or to replicas. [`code`] delivers WebAssembly code in
-//! the background, and [`backup`] runs the Jobs of backups and restores.
+//! [`tls`], [`network_policy`], [`obstacles`], [`report`] and [`apply`] talk to the API server or to replicas. [`code`]
+//! delivers WebAssembly code in the background, and [`backup`] runs the Jobs of backups and restores.
 
 mod admin;
 mod admission;
@@ -30,6 +30,7 @@ mod history;
 mod introductions;
 mod lease;
 mod metrics;
+mod network_policy;
 mod object;
 mod observe;
 mod observed;
@@ -42,6 +43,7 @@ mod rollout_limit;
 mod server;
 mod state;
 mod stranded;
+mod tls;
 mod validate;
 
 use std::io::IsTerminal;

@@ -1,6 +1,6 @@
 //! The operator's Prometheus metrics. Their names call a reconcile a "pass".
 
-use std::time::Duration;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
@@ -67,6 +67,7 @@ pub struct Metrics {
     faulty: Family<[(&'static str, String); 2], Gauge>,
     backed_up: Family<[(&'static str, String); 2], Gauge>,
     last_backup: Family<[(&'static str, String); 2], Gauge>,
+    expiry: Family<[(&'static str, String); 2], Gauge>,
 }
 
 impl Default for Metrics {
@@ -86,6 +87,7 @@ impl Default for Metrics {
             faulty: Family::default(),
             backed_up: Family::default(),
             last_backup: Family::default(),
+            expiry: Family::default(),
         }
     }
 }
@@ -123,11 +125,23 @@ impl Metrics {
         }
     }
 
+    /// Sets the time at which the first certificate of a resource expires. `None` removes the series.
+    pub fn set_certificate_expiry(&self, namespace: &str, name: &str, time: Option<SystemTime>) {
+        let labels = resource_labels(namespace, name);
+        let seconds = time.and_then(|time| i64::try_from(time.duration_since(UNIX_EPOCH).ok()?.as_secs()).ok());
+        if let Some(seconds) = seconds {
+            self.expiry.get_or_create(&labels).set(seconds);
+        } else {
+            self.expiry.remove(&labels);
+        }
+    }
+
     /// Removes the series of a deleted resource.
     pub fn remove_resource(&self, namespace: &str, name: &str) {
         self.ready.remove(&resource_labels(namespace, name));
         self.faulty.remove(&resource_labels(namespace, name));
         self.set_backups(namespace, name, None, None);
+        self.expiry.remove(&resource_labels(namespace, name));
     }
 
     /// Counts a write to the API server.
@@ -178,6 +192,11 @@ impl Metrics {
             "Unix time at which a service's newest verified backup started; exported only by the lease holder",
             self.last_backup.clone(),
         );
+        registry.register(
+            "resource_certificate_expiry_timestamp_seconds",
+            "Time at which the first certificate in a service's Secrets expires; exported only by the lease holder",
+            self.expiry.clone(),
+        );
         root
     }
 }
@@ -222,6 +241,7 @@ mod tests {
         metrics.set_ready("apps", "kv", true);
         metrics.set_faulty("apps", "kv", 0);
         metrics.set_backups("apps", "kv", Some(true), Some(1));
+        metrics.set_certificate_expiry("apps", "kv", Some(UNIX_EPOCH));
         metrics.observe_duration(Duration::from_millis(7));
         lockstep_telemetry::assert_matches_golden(&page(&metrics), "operator");
     }

@@ -4,12 +4,15 @@ use std::fmt;
 
 use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod, Secret, Service, ServiceAccount};
+use k8s_openapi::api::networking::v1::NetworkPolicy;
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use k8s_openapi::{Metadata, Resource};
 use kube::core::ApiResource;
 use serde_json::Value;
+
+use crate::{build, validate};
 
 /// The operator's field manager name, and the value of the label `app.kubernetes.io/managed-by`.
 pub const MANAGER: &str = "lockstep-operator";
@@ -35,6 +38,8 @@ pub const RETRIED_AT: &str = "lockstep.dev/retried-at";
 pub const APPLIED_LABELS: &str = "lockstep.dev/applied-labels";
 /// The same for `spec.service.annotations`. A restored Service has no other record of what came from the resource.
 pub const APPLIED_ANNOTATIONS: &str = "lockstep.dev/applied-annotations";
+/// The annotation of a Secret in which the operator keeps a certificate. It overwrites no other Secret.
+pub const CERTIFICATE: &str = "lockstep.dev/certificate";
 /// The claim annotations that keep Argo CD from pruning it. With label tracking, Argo CD takes a claim for its own if
 /// the application has the resource's name, because both use the label `app.kubernetes.io/instance`.
 pub const NO_PRUNING: [(&str, &str); 2] = [
@@ -45,6 +50,7 @@ pub const NO_PRUNING: [(&str, &str); 2] = [
 /// A kind of object that the operator writes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Kind {
+    NetworkPolicy,
     PersistentVolumeClaim,
     Pod,
     PodDisruptionBudget,
@@ -59,6 +65,7 @@ impl Kind {
     /// Returns the name of the kind in the Kubernetes API.
     pub fn as_str(self) -> &'static str {
         match self {
+            Kind::NetworkPolicy => NetworkPolicy::KIND,
             Kind::PersistentVolumeClaim => PersistentVolumeClaim::KIND,
             Kind::Pod => Pod::KIND,
             Kind::PodDisruptionBudget => PodDisruptionBudget::KIND,
@@ -172,6 +179,32 @@ impl Object {
         match budget.spec.as_ref()?.min_available.as_ref()? {
             IntOrString::Int(pods) => usize::try_from(*pods).ok(),
             IntOrString::String(_) => None,
+        }
+    }
+}
+
+/// The relation between a resource and an object that has the name of one of its objects.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Ownership {
+    /// The resource controls the object.
+    Ours,
+    /// The object has no controller and has the resource's labels, so the resource may adopt it.
+    Orphan,
+    /// The object is being deleted, or will be because it belongs to an earlier resource of this name.
+    Former,
+    /// The object belongs to someone else.
+    Foreign,
+}
+
+impl Ownership {
+    /// Classifies an object.
+    pub fn of(service: &validate::Service, metadata: &ObjectMeta) -> Self {
+        match controller(metadata) {
+            _ if metadata.deletion_timestamp.is_some() => Ownership::Former,
+            Some(owner) if owner.uid == service.owner.uid => Ownership::Ours,
+            Some(owner) if owner.kind == lockstep_api::KIND && owner.name == service.name => Ownership::Former,
+            None if build::has_labels(service, metadata) => Ownership::Orphan,
+            Some(_) | None => Ownership::Foreign,
         }
     }
 }

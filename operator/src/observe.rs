@@ -1,6 +1,7 @@
 //! Observes a service: reads its objects from the API server and asks its replicas for their status.
 //!
-//! All reads bypass the watch cache, so that a decision never rests on state older than its own reconcile.
+//! All reads bypass the watch cache, so that a decision never rests on state older than its own reconcile. Only
+//! the Secrets with certificates are cached, by [`tls`].
 
 mod nodes;
 
@@ -18,14 +19,15 @@ use lockstep_api::resource::ReplicatedService;
 use lockstep_types::{FaultModel, ReplicaId, ServiceId};
 use serde::de::DeserializeOwned;
 
-use crate::byzantine::{self, AdminKey, Epochs};
+use crate::byzantine::{self, AdminKey};
 use crate::context::Context;
 use crate::error::Error;
 use crate::object::{MADE_FOR, NO_PRUNING, Object, REPLACING, REPLICA_ID, SERVICE_ID, STRANDED, annotation};
 use crate::observed::{Claim, Details, Observed, Owner, Pod, Revision, Token, set_uid};
+use crate::state::ServiceState;
 use crate::stranded::Outage;
 use crate::validate::Service;
-use crate::{build, replicas};
+use crate::{build, replicas, tls};
 
 /// Reads the resource. Returns `None` if it does not exist.
 pub async fn resource(
@@ -37,19 +39,19 @@ pub async fn resource(
     api.get_opt(name).await.map_err(Error::kube("failed to read the resource"))
 }
 
-/// Observes everything that belongs to `service`. `epochs` holds what earlier observations have verified.
-pub async fn observe(context: &Context, service: &Service, epochs: &mut Epochs) -> Result<Observed, Error> {
-    let mut observed = as_reported(context, service).await?;
+/// Observes everything that belongs to `service`. `state` holds what earlier observations have read and verified.
+pub async fn observe(context: &Context, service: &Service, state: &mut ServiceState) -> Result<Observed, Error> {
+    let mut observed = as_reported(context, service, &mut state.tls).await?;
     if service.fault_model == FaultModel::Byzantine {
-        let secret = get::<Secret>(context, service, &service.admin_key_name()).await?;
+        let secret = secret(context, service, &service.admin_key_name()).await?;
         observed.admin_key = AdminKey::read(service, secret.as_deref());
-        byzantine::examine(service, &mut observed, epochs).await;
+        byzantine::examine(service, &mut observed, &mut state.epochs).await;
     }
     Ok(observed)
 }
 
 /// Reads the objects, and takes the replicas at their word.
-async fn as_reported(context: &Context, service: &Service) -> Result<Observed, Error> {
+async fn as_reported(context: &Context, service: &Service, secrets: &mut tls::Store) -> Result<Observed, Error> {
     let ((token, objects), labelled, raw_claims) =
         tokio::try_join!(objects(context, service), pods(context, service), claims(context, service))?;
     let lookalikes = lookalikes(service, &labelled);
@@ -61,8 +63,15 @@ async fn as_reported(context: &Context, service: &Service) -> Result<Observed, E
     let set_uid = set.and_then(|set| set_uid(set, &service.owner.uid));
     let now = Timestamp::now();
     let (mut own_pods, mut foreign_pods) = (BTreeMap::new(), BTreeMap::new());
-    for (ordinal, pod) in by_ordinal(labelled, &names) {
-        let owner = Owner::read(&pod.metadata, (&service.name, set_uid), now);
+    let named = by_ordinal(labelled, &names);
+    let owner = |pod: &KubernetesPod| Owner::read(&pod.metadata, (&service.name, set_uid), now);
+    let lasting = named.iter().filter(|(_, pod)| matches!(owner(pod), Owner::Set | Owner::Orphan));
+    let mut tls = tls::Seen::read(set, lasting.map(|(ordinal, pod)| (*ordinal, pod)));
+    if tls::is_enabled(service, &tls) {
+        tls.admin = secrets.refresh(context, service).await?;
+    }
+    for (ordinal, pod) in named {
+        let owner = owner(&pod);
         if owner == Owner::Set {
             own_pods.insert(ordinal, pod);
         } else {
@@ -73,7 +82,7 @@ async fn as_reported(context: &Context, service: &Service) -> Result<Observed, E
     // Terminating pods are asked too, because a pod must not be deleted by force while its replica responds.
     let address = |pod: &KubernetesPod| Some(replicas::address(pod.status.as_ref()?.pod_ip.as_ref()?));
     let addresses = own_pods.iter().filter_map(|(ordinal, pod)| Some((*ordinal, address(pod)?))).collect();
-    let reports = replicas::statuses(&addresses).await;
+    let reports = tls::contact_pods(service, &addresses, &mut tls).await;
 
     let mut pods = BTreeMap::new();
     for (ordinal, pod) in &own_pods {
@@ -101,6 +110,7 @@ async fn as_reported(context: &Context, service: &Service) -> Result<Observed, E
         details: Details { pods: own_pods, claims: raw_claims, reports },
         admin_key: AdminKey::Missing,
         byzantine: None,
+        tls,
     })
 }
 
@@ -108,7 +118,7 @@ async fn as_reported(context: &Context, service: &Service) -> Result<Observed, E
 async fn objects(context: &Context, service: &Service) -> Result<(Token, Vec<Object>), Error> {
     let (name, token_name, peers_name) = (&service.name, service.token_name(), service.peers_name());
     let (secret, account, peers, clients, budget, set) = tokio::try_join!(
-        get::<Secret>(context, service, &token_name),
+        secret(context, service, &token_name),
         get(context, service, name),
         get(context, service, &peers_name),
         get(context, service, name),
@@ -125,6 +135,16 @@ async fn objects(context: &Context, service: &Service) -> Result<(Token, Vec<Obj
         set.map(Object::StatefulSet),
     ];
     Ok((token, objects.into_iter().flatten().collect()))
+}
+
+/// Reads a Secret of the service's namespace. Returns `None` if it does not exist.
+pub async fn secret(context: &Context, service: &Service, name: &str) -> Result<Option<Box<Secret>>, Error> {
+    get(context, service, name).await.map_err(|error| match &error {
+        Error::Kube { source, .. } if matches!(&**source, kube::Error::Api(status) if status.code == 403) => {
+            Error::SecretForbidden(name.to_owned())
+        }
+        _ => error,
+    })
 }
 
 async fn get<K>(context: &Context, service: &Service, name: &str) -> Result<Option<Box<K>>, Error>

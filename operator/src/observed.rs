@@ -18,6 +18,7 @@ use lockstep_types::{Configuration, Deployment, Genesis, NotReadyCode, ReplicaId
 use crate::byzantine::{AdminKey, Facts};
 use crate::object::{Kind, Object, ObjectKey, controller};
 use crate::stranded::{Outage, Stranded};
+use crate::tls;
 pub use details::Details;
 
 /// The time after which a pod that is not ready, or is past its deletion deadline, counts as overdue. An election takes
@@ -56,6 +57,8 @@ pub struct Observed {
     pub admin_key: AdminKey,
     /// What is proven about a Byzantine service. `None` in the crash model.
     pub byzantine: Option<Facts>,
+    /// The pods' use of TLS, and the operator's certificate.
+    pub tls: tls::Seen,
     /// The sources of the fields above.
     pub details: Details,
 }

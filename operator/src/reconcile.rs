@@ -8,7 +8,8 @@
 //!    get [`introductions`] to the others. The reports of a [`byzantine`](crate::byzantine) service are verified.
 //! 4. **Track** the observation in the resource's [`ServiceState`], which yields the
 //!    [`History`](crate::history::History).
-//! 5. **Build** the desired objects, sized for the observed membership ([`build`](mod@crate::build)).
+//! 5. **Build** the desired objects, sized for the observed membership ([`build`](mod@crate::build)). Before that,
+//!    issue and check the certificates that they need ([`tls`]), and update the NetworkPolicy.
 //! 6. **Decide** on at most one action ([`decide`](mod@crate::decide)).
 //! 7. **Admit** the action under the limit on concurrent rollouts.
 //! 8. **Deliver** WebAssembly code: start or check the background task that does so ([`code`](crate::code)). Also
@@ -17,7 +18,7 @@
 //!    [`report`]).
 //! 10. **Apply** the action ([`apply`](crate::apply)).
 //!
-//! Phases 2, 5 and 6 are pure functions, and no phase modifies the result of an earlier one.
+//! Validating, building and deciding are pure functions, and no phase modifies the result of an earlier one.
 //!
 //! The status is written before the action is applied, and this matters for safety. The genesis of a new service is
 //! recorded by that write, so it is durable before any replica receives it. The write fails if the resource has
@@ -39,8 +40,8 @@ use crate::error::Error;
 use crate::observed::Observed;
 use crate::obstacles::Obstacles;
 use crate::state::ServiceState;
-use crate::validate::{Service, validate};
-use crate::{backup, build, conditions, introductions, observe, obstacles, quota, report};
+use crate::validate::{Invalid, Service, validate};
+use crate::{backup, build, conditions, introductions, observe, obstacles, quota, report, tls};
 
 /// The result of a reconcile that did not fail.
 #[derive(Debug, PartialEq, Eq)]
@@ -83,16 +84,17 @@ pub async fn reconcile(context: &Context, target: &Target, state: &mut ServiceSt
     let service = match validate(&resource, &context.defaults) {
         Ok(service) => service,
         Err(invalid) => {
-            let previous = resource.status.clone().unwrap_or_default();
-            let status = conditions::invalid(&previous, resource.metadata.generation, &invalid, &report::now());
-            report::status(context, &resource, status).await?;
-            context.metrics.set_ready(namespace, name, false);
+            report_invalid(context, target, &resource, &invalid).await?;
             return Ok(Outcome::Invalid);
         }
     };
 
     // 3. Observe. A pod may have responded during a failed observation, so its misses are not consecutive any more.
-    let observed = observe::observe(context, &service, &mut state.epochs).await;
+    let observed = observe::observe(context, &service, state).await;
+    if let Err(Error::SecretForbidden(_)) = &observed {
+        state.reset_failure_detector();
+        report_invalid(context, target, &resource, &Invalid::SecretsForbidden(namespace.clone())).await?;
+    }
     let observed = observed.inspect_err(|_| state.reset_failure_detector())?;
     introductions::send(&observed);
     introductions::resend_genesis(&service, &observed);
@@ -103,10 +105,15 @@ pub async fn reconcile(context: &Context, target: &Target, state: &mut ServiceSt
     let history = state.history(&observed, context.rollouts().is_full(uid, now), now);
 
     // 5. Build.
-    let desired = build::build(&service, decide::sizing(&service, &observed), observed.stateful_set());
+    let tls = tls::step(context, &resource, &service, &observed, &mut state.tls).await?;
+    let owns_objects = decide::owns_objects(&service, &observed);
+    let policy_problem = if owns_objects { state.policy.apply(context, &service).await } else { None };
+    let sizing = decide::sizing(&service, &observed);
+    let desired = build::build(&service, sizing, observed.stateful_set(), tls.mode.as_ref());
 
     // 6. Decide.
     let decision = decide::decide(&service, &desired, &observed, &history, ServiceId::from_bytes(rand::random()));
+    let decision = tls.gate(&observed, decision);
     tracing::debug!(service = %name, %namespace, %decision, "decided");
 
     // 7. Admit.
@@ -135,6 +142,8 @@ pub async fn reconcile(context: &Context, target: &Target, state: &mut ServiceSt
         find_obstacles(context, &service, &observed, &subject, state, now).await;
     problems.extend(conditions::add_evidence(&mut status, &service, &observed, &time));
     problems.extend(quota_problem);
+    problems.extend(tls.problems(&subject).into_iter().chain(policy_problem));
+    status.tls = tls.status;
     conditions::add_problems(&mut status, &service, &observed, &problems, &time);
     if matches!(&*subject, Decision::Wait(Wait::Stopping(_) | Wait::Stopped)) {
         // A stopped service must not raise the alert for services that are not ready.
@@ -142,6 +151,7 @@ pub async fn reconcile(context: &Context, target: &Target, state: &mut ServiceSt
     } else {
         context.metrics.set_ready(namespace, name, conditions::is_ready(&status));
         backups.export(&context.metrics, &service);
+        context.metrics.set_certificate_expiry(namespace, name, tls.not_after);
         if let Some(facts) = observed.byzantine.as_ref().filter(|facts| facts.is_confirmed) {
             context.metrics.set_faulty(namespace, name, facts.faulty.len());
         }
@@ -162,6 +172,19 @@ pub async fn reconcile(context: &Context, target: &Target, state: &mut ServiceSt
         Decision::Refuse(_) => Ok(Outcome::Refused),
         Decision::Converged => Ok(Outcome::Converged),
     }
+}
+
+/// Reports that the operator leaves a resource alone.
+async fn report_invalid(
+    context: &Context,
+    target: &Target,
+    resource: &ReplicatedService,
+    invalid: &Invalid,
+) -> Result<(), Error> {
+    let previous = resource.status.clone().unwrap_or_default();
+    let status = conditions::invalid(&previous, resource.metadata.generation, invalid, &report::now());
+    context.metrics.set_ready(&target.namespace, &target.name, false);
+    report::status(context, resource, status).await
 }
 
 /// Finds what blocks the service's pods and claims, or the wait in `decision`.

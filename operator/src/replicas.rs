@@ -1,15 +1,15 @@
 //! Calls to the replicas' admin API.
 
-use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::time::Duration;
 
 use futures::future::join_all;
-use lockstep_client::{AdminClient, AdminError, ReplicaStatus, Role, StateDoubt, StatusReport};
+use lockstep_client::{AdminError, ReplicaStatus, Role, StateDoubt, StatusReport};
 use lockstep_types::{Genesis, NotReadyCode, ReplicaId, Slot};
 
 use crate::build::CLIENT_PORT;
 use crate::observed::{Diverged, Members, Replica};
+use crate::tls::Link;
 
 /// The timeout of a status call. A replica answers without consulting its peers, so this only allows for a busy node.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
@@ -27,18 +27,10 @@ pub fn address(pod: &str) -> String {
     }
 }
 
-/// Fetches the status of all replicas concurrently. Omits those that do not respond.
-pub async fn statuses(addresses: &BTreeMap<usize, String>) -> BTreeMap<usize, StatusReport> {
-    let responses = join_all(addresses.iter().map(async |(ordinal, address)| {
-        let client = AdminClient::connect(address, None).map(|client| client.with_timeout(STATUS_TIMEOUT));
-        let report = match client {
-            Ok(client) => client.status_report().await,
-            Err(error) => Err(error),
-        };
-        let report = report.inspect_err(|error| tracing::debug!(%error, "status call failed")).ok()?;
-        Some((*ordinal, report))
-    }));
-    responses.await.into_iter().flatten().collect()
+/// Fetches the status of a replica.
+pub async fn status(link: &Link) -> Result<StatusReport, AdminError> {
+    let report = link.connect()?.with_timeout(STATUS_TIMEOUT).status_report().await;
+    report.inspect_err(|error| tracing::debug!(%error, "status call failed"))
 }
 
 /// Returns the parts of a report that decisions depend on.
@@ -47,23 +39,20 @@ pub fn replica(report: StatusReport) -> Replica {
     Replica { deployment, ..read(report.status, report.not_ready_code) }
 }
 
-/// Sends the genesis to all `addresses` concurrently. Idempotent.
-pub async fn send_genesis(addresses: &[String], token: &str, genesis: &Genesis) -> Result<(), AdminError> {
-    let responses =
-        join_all(addresses.iter().map(async |address| {
-            AdminClient::connect(address, Some(token))?.genesis(genesis).await.map(|_created| ())
-        }));
-    responses.await.into_iter().collect()
+/// Sends the genesis to all `replicas` concurrently. Idempotent.
+pub async fn send_genesis(replicas: &[Link], genesis: &Genesis) -> Result<(), AdminError> {
+    let calls = replicas.iter().map(async |link| link.connect()?.genesis(genesis).await.map(|_created| ()));
+    join_all(calls).await.into_iter().collect()
 }
 
-/// Asks the leader at `address` to transfer leadership to `target`. Returns once another replica leads.
-pub async fn hand_over(address: &str, token: &str, target: ReplicaId) -> Result<(), AdminError> {
-    AdminClient::connect(address, Some(token))?.hand_over(Some(target)).await.map(|_leader| ())
+/// Asks the leader to transfer leadership to `target`. Returns once another replica leads.
+pub async fn hand_over(leader: &Link, target: ReplicaId) -> Result<(), AdminError> {
+    leader.connect()?.hand_over(Some(target)).await.map(|_leader| ())
 }
 
-/// Tells the replica at `address` to join the service in `slot`. Idempotent.
-pub async fn join(address: &str, token: &str, genesis: &Genesis, slot: Slot) -> Result<(), AdminError> {
-    AdminClient::connect(address, Some(token))?.join(genesis, slot).await.map(|_created| ())
+/// Tells a replica to join the service in `slot`. Idempotent.
+pub async fn join(replica: &Link, genesis: &Genesis, slot: Slot) -> Result<(), AdminError> {
+    replica.connect()?.join(genesis, slot).await.map(|_created| ())
 }
 
 fn read(status: ReplicaStatus, not_ready_code: Option<NotReadyCode>) -> Replica {

@@ -65,6 +65,13 @@ pub async fn action_completed(context: &Context, resource: &ReplicatedService, s
     publish(context, &resource.object_ref(&()), pod, EventType::Normal, reason, &note).await;
 }
 
+/// Logs a routine change that is not an action of the decision, and publishes an event for it.
+pub async fn routine(context: &Context, resource: &ReplicatedService, reason: &str, note: &str) {
+    let (service, namespace) = (resource.name_any(), resource.namespace().unwrap_or_default());
+    tracing::info!(service, namespace, reason, detail = note, "action completed");
+    publish(context, &resource.object_ref(&()), None, EventType::Normal, reason, note).await;
+}
+
 /// Reports a resource that cannot be deserialized, in its status and in one event.
 ///
 /// The resource does not fit its Rust type, so the status is patched as JSON.

@@ -9,8 +9,10 @@ use crate::byzantine::Epochs;
 use crate::code::Driver;
 use crate::failure_detector::FailureDetector;
 use crate::history::History;
+use crate::network_policy::Policy;
 use crate::object::{HASH, ObjectKey, annotation};
 use crate::observed::Observed;
+use crate::tls;
 
 /// The shortest interval between two prompts to create a missing pod.
 const RETRY_INTERVAL: Duration = Duration::from_secs(30);
@@ -24,6 +26,10 @@ pub struct ServiceState {
     pub backup: crate::backup::State,
     /// The verified membership changes of a Byzantine service.
     pub epochs: Epochs,
+    /// The Secrets that hold certificates.
+    pub tls: tls::Store,
+    /// What is known about the NetworkPolicy.
+    pub policy: Policy,
     /// True if the last action failed to apply the client Service.
     pub client_service_failed: bool,
     detector: FailureDetector,

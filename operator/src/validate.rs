@@ -10,7 +10,7 @@ use std::time::Duration;
 use jiff::SignedDuration;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use kube::Resource;
-use lockstep_api::resource::{ReplicatedService, SecurityContext, ServiceSettings, Status};
+use lockstep_api::resource::{NetworkPolicySettings, ReplicatedService, SecurityContext, ServiceSettings, Status};
 use lockstep_api::rules;
 use lockstep_api::spec::{ImagePullPolicy, OnDelete, PodOptions};
 use lockstep_types::{FaultModel, Genesis, ServiceId};
@@ -19,6 +19,7 @@ use thiserror::Error;
 use lockstep_api::quantity::Amount;
 
 use crate::code::Wanted;
+use crate::tls;
 
 /// The values for fields that a resource leaves unset.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -84,6 +85,10 @@ pub struct Service {
     pub security: Option<SecurityContext>,
     /// The user's settings for the client Service.
     pub network: ServiceSettings,
+    /// The TLS settings.
+    pub tls: tls::Settings,
+    /// The sources that the NetworkPolicy admits. `None` if the service has no policy.
+    pub network_policy: Option<NetworkPolicySettings>,
     /// The genesis recorded in the status. `None` before bootstrap.
     pub recorded: Option<Genesis>,
     /// The status as last written.
@@ -159,6 +164,12 @@ pub enum Invalid {
          volumes, and create it again with spec.serviceId"
     )]
     Genesis(String),
+    /// The operator's role does not cover this namespace. Unlike the other errors, this one is retried.
+    #[error(
+        "the operator may not read Secrets in the namespace {0}, so it does not manage this service; add the namespace \
+         to the chart's value secretNamespaces"
+    )]
+    SecretsForbidden(String),
 }
 
 impl Invalid {
@@ -167,6 +178,7 @@ impl Invalid {
         match self {
             Invalid::Spec(_) => "InvalidSpec",
             Invalid::Genesis(_) => "GenesisUnreadable",
+            Invalid::SecretsForbidden(_) => "SecretsForbidden",
         }
     }
 }
@@ -192,9 +204,13 @@ pub fn validate(resource: &ReplicatedService, defaults: &Defaults) -> Result<Ser
         .map_err(|_| Invalid::Spec(vec![format!("spec.replicas: {}", rules::REPLICAS_ODD.1)]))?;
     let code = spec.state_machine.wasm.as_ref().map(Wanted::read).transpose();
     let pod = spec.pod.clone().unwrap_or_default();
+    let name = meta.name.clone().ok_or_else(|| missing("name"))?;
+    let namespace = meta.namespace.clone().ok_or_else(|| missing("namespace"))?;
     Ok(Service {
-        name: meta.name.clone().ok_or_else(|| missing("name"))?,
-        namespace: meta.namespace.clone().ok_or_else(|| missing("namespace"))?,
+        tls: tls::Settings::read(&namespace, &name, spec.tls.as_ref()).map_err(|wrong| Invalid::Spec(vec![wrong]))?,
+        network_policy: spec.network_policy.clone(),
+        name,
+        namespace,
         owner: resource.controller_owner_ref(&()).ok_or_else(|| missing("uid"))?,
         generation: meta.generation,
         replicas,

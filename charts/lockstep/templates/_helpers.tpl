@@ -76,11 +76,14 @@ helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version | replace "+" "_" }}
 - apiGroups: [policy]
   resources: [poddisruptionbudgets]
   verbs: [get, list, watch, create, patch{{ if $enforced }}, delete{{ end }}]
+- apiGroups: [networking.k8s.io]
+  resources: [networkpolicies]
+  verbs: [get, create, patch, delete]
 # ConfigMaps that hold code or certificate authorities are read by name, and never listed or watched.
 - apiGroups: [""]
   resources: [configmaps]
   verbs: [get]
-# Each service's admin token and pull secret are read by name. Secrets are never listed or watched.
+# Each service's admin token, certificates and pull secret are read by name. Secrets are never listed or watched.
 - apiGroups: [""]
   resources: [secrets]
   verbs: [get, create, patch{{ if $enforced }}, delete{{ end }}]
@@ -114,4 +117,26 @@ helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version | replace "+" "_" }}
 - apiGroups: [events.k8s.io]
   resources: [events]
   verbs: [create, patch]
+{{- end -}}
+
+{{/*
+With secretNamespaces, the operator's permissions in all other namespaces. It can watch objects and report a condition.
+It cannot create workloads there either, because a pod can mount any Secret of its namespace.
+*/}}
+{{- define "lockstep.observerRules" -}}
+{{- $rules := list -}}
+{{- range include "lockstep.rules" . | fromYamlArray -}}
+{{- $reports := or (has "events.k8s.io" .apiGroups) (hasSuffix "/status" (first .resources)) -}}
+{{- $verbs := list -}}
+{{- range .verbs -}}
+{{- if or $reports (has . (list "get" "list" "watch")) -}}
+{{- $verbs = append $verbs . -}}
+{{- end -}}
+{{- end -}}
+{{- $resources := without .resources "secrets" "configmaps" -}}
+{{- if and $verbs $resources -}}
+{{- $rules = append $rules (dict "apiGroups" .apiGroups "resources" $resources "verbs" $verbs) -}}
+{{- end -}}
+{{- end -}}
+{{- toYaml $rules -}}
 {{- end -}}

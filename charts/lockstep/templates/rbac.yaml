@@ -1,3 +1,6 @@
+{{- if and .Values.watchNamespace .Values.secretNamespaces }}
+{{- fail "set either watchNamespace or secretNamespaces: watchNamespace already limits access to one namespace" }}
+{{- end }}
 {{- if .Values.rbac.create }}
 # Permissions in the watched namespace, or in all namespaces.
 apiVersion: rbac.authorization.k8s.io/v1
@@ -12,7 +15,33 @@ metadata:
   name: {{ include "lockstep.clustername" . }}
 {{- end }}
   labels: {{- include "lockstep.labels" . | nindent 4 }}
-rules: {{- include "lockstep.rules" . | nindent 2 }}
+rules: {{- include (empty .Values.secretNamespaces | ternary "lockstep.rules" "lockstep.observerRules") . | nindent 2 }}
+{{- range .Values.secretNamespaces }}
+---
+# Permissions in a namespace whose services the operator manages.
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata:
+  name: {{ include "lockstep.clustername" $ }}
+  namespace: {{ quote . }}
+  labels: {{- include "lockstep.labels" $ | nindent 4 }}
+rules: {{- include "lockstep.rules" $ | nindent 2 }}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata:
+  name: {{ include "lockstep.clustername" $ }}
+  namespace: {{ quote . }}
+  labels: {{- include "lockstep.labels" $ | nindent 4 }}
+roleRef:
+  apiGroup: rbac.authorization.k8s.io
+  kind: Role
+  name: {{ include "lockstep.clustername" $ }}
+subjects:
+  - kind: ServiceAccount
+    name: {{ include "lockstep.account" $ }}
+    namespace: {{ $.Release.Namespace }}
+{{- end }}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 {{- if .Values.watchNamespace }}

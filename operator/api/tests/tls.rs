@@ -13,6 +13,12 @@ fn empty_settings_are_the_defaults() {
 }
 
 #[test]
+fn production_example_requires_tls() {
+    let tls = resource::parse(include_str!("../../../examples/production.yaml")).expect("valid").spec.tls;
+    assert_eq!(tls.map(|tls| tls.clients), Some(resource::TlsMode::Required));
+}
+
+#[test]
 fn valid_settings_are_accepted() {
     for field in [
         "tls: {clients: Required, certificateLifetime: 60m, caOverlap: 1s, extraHosts: ['*.a.example', '::1']}",

@@ -41,7 +41,9 @@ pub fn clients(service: &Service) -> KubernetesService {
             metadata.annotations.get_or_insert_default().insert(record.to_owned(), keys.join(","));
         }
     }
-    let port = port("client", CLIENT_PORT, settings.app_protocol.as_deref().unwrap_or("kubernetes.io/h2c"));
+    // A proxy that expects plaintext HTTP/2 would break the clients' TLS.
+    let protocol = if service.tls.is_explicit { "tcp" } else { "kubernetes.io/h2c" };
+    let port = port("client", CLIENT_PORT, settings.app_protocol.as_deref().unwrap_or(protocol));
     KubernetesService {
         metadata,
         spec: Some(ServiceSpec {
@@ -103,6 +105,12 @@ mod tests {
         }
         assert_eq!(built["spec"]["ports"][0]["nodePort"], 30400);
         assert_eq!(peers(&service), peers(&example()));
+    }
+
+    #[test]
+    fn client_service_with_tls_does_not_declare_plaintext() {
+        let protocol = |service| serde_json::json!(clients(&service))["spec"]["ports"][0]["appProtocol"].clone();
+        assert_eq!([example(), crate::tls::fixtures::with_tls("{}")].map(protocol), ["kubernetes.io/h2c", "tcp"]);
     }
 
     #[test]

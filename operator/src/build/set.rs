@@ -144,7 +144,7 @@ mod tests {
     #[test]
     fn claim_template_of_an_existing_stateful_set_is_preserved() {
         let built = |service: &Service, existing: Option<&StatefulSet>| {
-            let objects = build(service, initial_sizing(service), existing);
+            let objects = build(service, initial_sizing(service), existing, None);
             objects.last().and_then(|set| set.as_stateful_set()).expect("the StatefulSet").clone()
         };
         let first = ClaimTemplate::new(&example());

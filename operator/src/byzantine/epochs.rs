@@ -6,11 +6,12 @@
 use std::time::Duration;
 
 use futures::future::join_all;
+use lockstep_client::StatusReport;
 use lockstep_client::proof::{Ed25519, EpochChange, History, verify};
-use lockstep_client::{AdminClient, StatusReport};
 use lockstep_types::{Configuration, Epoch, Genesis, ServiceId};
 
 use crate::observed::Observed;
+use crate::tls::Link;
 
 /// The timeout for one page of changes. A faulty replica can delay each reconcile by this much.
 const TIMEOUT: Duration = Duration::from_secs(2);
@@ -27,8 +28,8 @@ impl Epochs {
         loop {
             let known = history.newest().epoch();
             let ahead = observed.details.reports.iter().filter(|(_, report)| is_ahead(report, known));
-            let addresses = ahead.filter_map(|(ordinal, _)| observed.addresses.get(ordinal));
-            for page in join_all(addresses.map(|address| fetch(address, known))).await {
+            let links = ahead.filter_map(|(ordinal, _)| observed.link(*ordinal));
+            for page in join_all(links.map(|link| fetch(link, known))).await {
                 extend(history, *service, page);
             }
             if history.newest().epoch() == known {
@@ -42,8 +43,8 @@ fn is_ahead(report: &StatusReport, known: Epoch) -> bool {
     report.status.membership.as_ref().is_some_and(|membership| membership.configuration.epoch() > known)
 }
 
-async fn fetch(address: &str, known: Epoch) -> Vec<EpochChange> {
-    let page = async { AdminClient::connect(address, None)?.with_timeout(TIMEOUT).epochs(known).await };
+async fn fetch(link: Link, known: Epoch) -> Vec<EpochChange> {
+    let page = async { link.connect()?.with_timeout(TIMEOUT).epochs(known).await };
     page.await.inspect_err(|error| tracing::debug!(%error, "failed to fetch membership changes")).unwrap_or_default()
 }
 

@@ -9,8 +9,8 @@ use lockstep_types::{FaultModel, ServiceId};
 use super::decision::{Action, Decision};
 use super::refusal::Refusal;
 use super::wait::Wait;
-use crate::build::{self, ClaimTemplate};
-use crate::object::controller;
+use crate::build::ClaimTemplate;
+use crate::object::Ownership;
 use crate::observed::Observed;
 use crate::validate::Service;
 
@@ -18,17 +18,14 @@ use crate::validate::Service;
 pub fn next(service: &Service, observed: &Observed) -> Option<Decision> {
     let (mut foreign, mut orphans) = (vec![], vec![]);
     for (key, object) in &observed.objects {
-        let metadata = object.metadata();
-        let owner = controller(metadata);
-        let ours = owner.is_some_and(|owner| owner.uid == service.owner.uid);
-        let same_name = owner.is_some_and(|owner| owner.kind == lockstep_api::KIND && owner.name == service.name);
-        if metadata.deletion_timestamp.is_some() || (same_name && !ours) {
-            return Some(Decision::Wait(Wait::FormerObject { kind: key.kind, name: key.name.clone(), overdue: false }));
-        }
-        match owner {
-            Some(_) if ours => {}
-            None if build::has_labels(service, metadata) => orphans.push(key.clone()),
-            Some(_) | None => foreign.push(key.clone()),
+        match Ownership::of(service, object.metadata()) {
+            Ownership::Ours => {}
+            Ownership::Orphan => orphans.push(key.clone()),
+            Ownership::Foreign => foreign.push(key.clone()),
+            Ownership::Former => {
+                let wait = Wait::FormerObject { kind: key.kind, name: key.name.clone(), overdue: false };
+                return Some(Decision::Wait(wait));
+            }
         }
     }
     if !foreign.is_empty() {
@@ -45,6 +42,11 @@ pub fn next(service: &Service, observed: &Observed) -> Option<Decision> {
         }
     }
     Some(Decision::Act(Action::Adopt(orphans)))
+}
+
+/// Returns true if the resource owns all of its objects that exist.
+pub fn owns_objects(service: &Service, observed: &Observed) -> bool {
+    next(service, observed).is_none()
 }
 
 /// Returns true if the StatefulSet was created for an earlier resource.

@@ -5,6 +5,7 @@
 use lockstep_types::{Genesis, ReplicaId, ServiceId};
 
 use super::text::names;
+use crate::conditions::Problem;
 use crate::object::ObjectKey;
 use crate::validate::Service;
 
@@ -16,6 +17,8 @@ pub enum Refusal {
         /// The objects.
         objects: Vec<ObjectKey>,
     },
+    /// The service cannot use TLS as its spec asks.
+    Tls(Problem),
     /// The Secret holds no token.
     TokenMalformed,
     /// The Secret for the admin key of a new Byzantine service exists, but holds no key.
@@ -107,6 +110,7 @@ impl Refusal {
     pub fn reason(&self) -> &'static str {
         match self {
             Refusal::NameTaken { .. } => "NameTaken",
+            Refusal::Tls(problem) => problem.reason,
             Refusal::TokenMalformed => "TokenMalformed",
             Refusal::AdminKeyMalformed => "AdminKeyMalformed",
             Refusal::AdminKeyMissing { .. } => "AdminKeyMissing",
@@ -146,6 +150,7 @@ impl Refusal {
                     names(objects.iter().map(ToString::to_string))
                 )
             }
+            Refusal::Tls(problem) => problem.message.clone(),
             Refusal::TokenMalformed => format!(
                 "Secret {} has no key \"token\"; delete the Secret and the pods, and the operator creates a new one",
                 service.token_name()

@@ -243,7 +243,7 @@ fn cluster_of_pods(pods: &[(State, bool)]) -> Cluster {
 fn run(service: &Service, cluster: &Cluster) -> Decision {
     // The fixtures leave the budget at its value for the spec. The budget tests and the model check cover its changes.
     let sizing = Sizing { pods: size(service, cluster), ..build::tests::initial_sizing(service) };
-    let desired = build::build(service, sizing, cluster.stateful_set());
+    let desired = build::build(service, sizing, cluster.stateful_set(), None);
     decide(service, &desired, cluster, &cluster.history, FRESH)
 }
 

@@ -1,6 +1,7 @@
 //! Tests for whole reconciles against a fake API server.
 
 mod blocked;
+mod tls;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -71,10 +72,10 @@ async fn status_is_written_before_the_objects_are_applied() {
     let api = server(new_service(), |_| None);
     let outcome = run(&api, &mut ServiceState::default()).await.expect("the reconcile succeeds");
     assert!(matches!(outcome, Outcome::Acted(Action::Apply(_))), "{outcome:?}");
-    let writes = writes(&api);
+    let writes = Vec::from_iter(writes(&api).into_iter().filter(|(path, _)| !path.ends_with("/secrets")));
     assert_eq!(writes[0].0, format!("{RESOURCE}/status"));
     assert_eq!(writes[0].1["metadata"]["resourceVersion"], "7");
-    let objects = build::tests::objects(&example());
+    let objects = build::tests::new_objects(&example());
     assert_eq!(writes[1..], objects.iter().map(|object| (path(object), object.to_json())).collect::<Vec<_>>());
 }
 
@@ -100,7 +101,7 @@ async fn conflict_on_the_status_prevents_the_action() {
     let api = server(new_service(), |path| path.ends_with("/status").then_some(Reply::Conflict));
     let error = run(&api, &mut ServiceState::default()).await.expect_err("a conflict");
     assert!(error.is_conflict(), "{error}");
-    assert_eq!(writes(&api).len(), 1);
+    assert_eq!(writes(&api).last().map(|(path, _)| path), Some(&format!("{RESOURCE}/status")));
 }
 
 #[tokio::test]

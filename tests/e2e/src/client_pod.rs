@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use serde::Deserialize;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use crate::cluster::{IMAGE, Node, text};
 use crate::failure::Failure;
@@ -20,6 +20,9 @@ const STARTS_WITHIN: Duration = Duration::from_secs(30);
 const REPORTS_WITHIN: Duration = Duration::from_secs(45);
 /// The client counts as making progress if its last acknowledgement is more recent than this.
 const ALIVE: Duration = Duration::from_millis(500);
+
+/// The directory under which a client pod has one directory for each mounted Secret.
+pub const SECRETS: &str = "/secrets";
 
 /// A running client pod.
 #[derive(Debug)]
@@ -91,20 +94,31 @@ impl ClientPod {
 
     /// Like [`Self::start`], with the given options for `lockstep load`.
     pub async fn start_with(service: &Service, name: &str, node: &Node, load: &[&str]) -> Result<Self> {
+        Self::start_mounting(service, name, node, load, &[]).await
+    }
+
+    /// Like [`Self::start_with`], with `secrets` mounted under [`SECRETS`].
+    pub async fn start_mounting(
+        service: &Service,
+        name: &str,
+        node: &Node,
+        load: &[&str],
+        secrets: &[&str],
+    ) -> Result<Self> {
         let client = ClientPod { scope: service.scope.clone(), name: name.to_owned() };
         let endpoints = format!("{},{}", service.peers_endpoint(), service.endpoint());
         let command = ["load", "--endpoints", &endpoints, "--prefix", &format!("{name}/")];
         let mut arguments = [&command[..], &["--progress", "json", "--output", "json"], load].concat();
-        let mut more = format!("  nodeSelector: {{kubernetes.io/hostname: {}}}\n", node.name);
+        let mut mounted: Vec<_> = secrets.iter().map(|name| (name.to_string(), format!("{SECRETS}/{name}"))).collect();
         if service.is_byzantine {
             arguments.extend(["--credentials", "/credentials"]);
-            more = format!(
-                "    volumeMounts: [{{name: credentials, mountPath: /credentials, readOnly: true}}]
-  volumes: [{{name: credentials, secret: {{secretName: {}}}}}]
-{more}",
-                lockstep_api::resource::admin_key_secret(&service.name)
-            );
+            mounted.push((lockstep_api::resource::admin_key_secret(&service.name), "/credentials".to_owned()));
         }
+        let mounts: Value = mounted.iter().map(|(name, path)| json!({"name": name, "mountPath": path})).collect();
+        let volumes: Value =
+            mounted.iter().map(|(name, _)| json!({"name": name, "secret": {"secretName": name}})).collect();
+        let place = json!({"kubernetes.io/hostname": node.name});
+        let more = format!("    volumeMounts: {mounts}\n  volumes: {volumes}\n  nodeSelector: {place}\n");
         let manifest = pod(name, IMAGE, &arguments, &more);
         client.scope.apply(&manifest).await?;
         wait::until(&format!("{name} writes"), STARTS_WITHIN, async || client.writes_beyond(0).await).await?;

@@ -27,6 +27,7 @@ mod scale;
 mod snapshot;
 mod sources;
 mod standby;
+mod tls;
 mod tutorial;
 mod unary;
 
@@ -93,6 +94,13 @@ pub const TESTS: &[Test] = &[
         suite: Suite::Main,
         concurrent: true,
         run: |scope, _| Box::pin(ready::run(scope)),
+    },
+    Test {
+        name: "tls",
+        description: "a plaintext service moves to required TLS and rotates its CA under load, with no failed call",
+        suite: Suite::Long,
+        concurrent: true,
+        run: |scope, _| Box::pin(tls::run(scope)),
     },
     Test {
         name: "quiet",

@@ -56,7 +56,7 @@ fn summary(status: &Status) -> String {
 
 fn awaits(service: &Service, existing: Option<&Observed>) -> bool {
     let sizing = build::tests::initial_sizing(service);
-    let objects = build::build(service, sizing, existing.and_then(Observed::stateful_set));
+    let objects = build::build(service, sizing, existing.and_then(Observed::stateful_set), None);
     objects.iter().any(|object| object.to_json().to_string().contains("LOCKSTEP_AWAIT_RESTORE"))
 }
 
