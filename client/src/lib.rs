@@ -58,7 +58,7 @@ pub use lockstep_types::{
     CodeId, CodeLimits, CodeUpload, Deployment, FailedMigration, Failure, FailureCode, MachineEvent, MachineStatus,
     NotReadyCode, StagedCode,
 };
-pub use lockstep_wire::v1::RestoreStatus;
+pub use lockstep_wire::v1::{RestoreStatus, TlsStatus};
 pub use lockstep_wire::{
     ConnectionLimitSource, ConnectionsStatus, Corruption, Divergence, Leader, MemberStatus, Membership, ReplicaStatus,
     Role, SnapshotFetch, SnapshotsStatus, StateDoubt, StatusReport, TimerFailure, Usage,

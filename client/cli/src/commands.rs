@@ -4,12 +4,13 @@ use std::io::IsTerminal as _;
 use std::process::ExitCode;
 
 use clap::{CommandFactory, Parser, Subcommand};
+use lockstep_client::Routes;
 
 use crate::credentials::{self, Need};
 use crate::options::{ServiceOptions, TokenOptions};
 use crate::{
-    CliError, bench, bundle, call, chain, completion, dev, evidence, gateway, genesis, key, kv, load, machine, members,
-    quota, receipt, recover, snapshot, status, transfer, watch, why,
+    CliError, bench, bundle, call, certificate, chain, completion, dev, evidence, gateway, genesis, key, kv, load,
+    machine, members, quota, receipt, recover, snapshot, status, transfer, watch, why,
 };
 
 /// Read, write and inspect a Lockstep service, or run one locally.
@@ -149,6 +150,11 @@ Examples (with `lockstep dev` running):
 Example:
   lockstep members list")]
     Members(members::MembersArgs),
+    /// Create a CA, and issue TLS certificates for replicas and clients.
+    ///
+    /// Use it for replicas that you run yourself. The operator and `lockstep dev` issue their own certificates.
+    #[command(after_help = "Example:\n  lockstep certificate create-ca ca")]
+    Certificate(certificate::CertificateArgs),
     /// Create, authorize and revoke the keys of a Byzantine service.
     #[command(after_help = "Example:\n  lockstep key list")]
     Key(key::KeyArgs),
@@ -263,7 +269,11 @@ impl Command {
             Command::Gateway(args) => Some(&mut args.service),
             Command::Chain(args) => args.service_mut(),
             Command::Evidence(args) => args.service_mut(),
-            Command::Receipt(_) | Command::Dev(_) | Command::Completion(_) | Command::Replica(_) => None,
+            Command::Certificate(_)
+            | Command::Receipt(_)
+            | Command::Dev(_)
+            | Command::Completion(_)
+            | Command::Replica(_) => None,
         }
     }
 
@@ -303,6 +313,7 @@ impl Command {
             | Command::Watch(_)
             | Command::Kv(_)
             | Command::Status(_)
+            | Command::Certificate(_)
             | Command::Key(_)
             | Command::Genesis(_)
             | Command::Receipt(_)
@@ -384,6 +395,7 @@ pub async fn execute(mut command: Command) -> Result<(), CliError> {
         Command::Quota(args) => quota::run(args).await,
         Command::Transfer(args) => transfer::run(args).await,
         Command::Members(args) => members::run(args).await,
+        Command::Certificate(args) => certificate::run(&args),
         Command::Key(args) => key::run(args).await,
         Command::Genesis(service) => genesis::run(&service).await,
         Command::Receipt(args) => receipt::run(&args),
@@ -400,9 +412,13 @@ pub async fn execute(mut command: Command) -> Result<(), CliError> {
     }
 }
 
-/// Loads the certificates of a command that connects to a service. With them, it needs no admin token.
+/// Loads the given certificates, or else those of a service that `lockstep dev` runs from the current directory. With
+/// them, a command needs no admin token.
 fn attach_certificates(command: &mut Command) -> Result<(), CliError> {
     let Some(service) = command.service_mut() else { return Ok(()) };
+    if service.tls_dir().is_none() && service.routes == Routes::default() {
+        service.tls_dir = dev::tls_dir(service);
+    }
     service.load_tls()?;
     let uses_tls = service.routes.tls().is_some();
     if let Some(token) = command.token_mut() {

@@ -8,6 +8,7 @@ mod arguments;
 mod bench;
 mod bundle;
 mod call;
+mod certificate;
 mod chain;
 mod commands;
 mod completion;

@@ -20,6 +20,12 @@ pub mod bundle {
     };
 }
 
+/// The directories that hold certificates.
+pub mod certificate {
+    pub use crate::certificate::files::{check_replaceable, write_certificate};
+    pub use crate::certificate::timestamp;
+}
+
 /// The building blocks of a diagnosis.
 pub mod why {
     pub use crate::why::{

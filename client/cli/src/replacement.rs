@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use lockstep_types::Slot;
 
-use crate::dev::credentials_beside;
+use crate::dev::{admin_directory, credentials_beside};
 use crate::shell::{absolute, quoted};
 
 /// The replacement of a replica by a new one at the same address.
@@ -57,7 +57,8 @@ pub fn removal(old: Slot, others: &[String], token: Option<&Path>) -> String {
 fn options(others: &[String], token: Option<&Path>) -> String {
     let option = |name: &str, path: &Path| format!(" {name} {}", quoted(absolute(path).display()));
     let credentials = token.and_then(credentials_beside).map(|directory| option("--credentials", &directory));
-    let token = token.map(|token| option("--admin-token-file", token));
+    let tls = token.and_then(Path::parent).and_then(admin_directory).map(|directory| option("--tls", &directory));
+    let token = tls.or_else(|| token.map(|token| option("--admin-token-file", token)));
     format!(" --endpoints {}{}{}", others.join(","), token.unwrap_or_default(), credentials.unwrap_or_default())
 }
 

@@ -11,7 +11,7 @@ use std::time::Duration;
 use lockstep_client::proof::Evidence;
 use lockstep_client::{
     AdminClient, AdminError, ConnectionsStatus, Corruption, MachineStatus, Membership, NotReadyCode, ReplicaStatus,
-    RestoreStatus, Role, Routes, TimerFailure, Usage, Way,
+    RestoreStatus, Role, Routes, TimerFailure, TlsStatus, Usage, Way,
 };
 use lockstep_types::{Genesis, ReplicaId, ServiceId, Slot};
 use tokio::task::JoinSet;
@@ -49,6 +49,10 @@ pub struct Row {
     pub byzantine: bool,
     /// The evidence that the replica holds, as far as its signatures are valid.
     pub evidence: Vec<Evidence>,
+    /// The TLS modes and the certificate, if the replica has one.
+    pub tls: Option<TlsStatus>,
+    /// Set if the replica is unreachable because a certificate was rejected, or only one end uses TLS.
+    pub is_tls_failure: bool,
 }
 
 impl Row {
@@ -67,6 +71,8 @@ impl Row {
             restore: None,
             byzantine: false,
             evidence: Vec::new(),
+            tls: None,
+            is_tls_failure: false,
         }
     }
 
@@ -202,6 +208,9 @@ pub fn check_reachable(rows: &[Row], endpoints: &[String]) -> Result<(), CliErro
     if rows.iter().any(|row| row.response.is_ok()) {
         return Ok(());
     }
+    if let Some(Row { address, response: Err(cause), .. }) = rows.iter().find(|row| row.is_tls_failure) {
+        return Err(CliError::Failed(format!("cannot connect to {address}: {cause}; check --tls (LOCKSTEP_TLS)")));
+    }
     let endpoints = endpoints.join(",");
     Err(CliError::Failed(format!(
         "no replica is reachable at {endpoints}; check --endpoints (LOCKSTEP_ENDPOINTS) and that the service is running"
@@ -315,9 +324,12 @@ pub async fn query(routes: Routes, address: String, timeout: Duration) -> (Row, 
             corruption: report.corruption,
             timer_failure: report.timer_failure,
             restore: report.restore,
+            tls: report.tls,
             ..Row::new(address, Some(report.status.replica), Ok(report.status))
         },
-        Err(error) => Row::new(address, None, Err(error_message(error))),
+        Err(error) => {
+            Row { is_tls_failure: error.is_tls_failure(), ..Row::new(address, None, Err(error_message(error))) }
+        }
     };
     (row, members.map(|member| (member.replica, member.address)).collect())
 }

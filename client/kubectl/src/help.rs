@@ -6,7 +6,7 @@ use clap::{Arg, Command};
 use regex::Regex;
 
 /// The commands that only make sense without a cluster.
-const LOCAL: [&str; 4] = ["completion", "dev", "gateway", "replica"];
+const LOCAL: [&str; 5] = ["certificate", "completion", "dev", "gateway", "replica"];
 /// The options that the plugin sets itself, each with the error for a user who passes it.
 const MANAGED_OPTIONS: [(&str, &str); 4] = [
     ("endpoints", "kubectl lockstep finds the pods itself; select the service with --service"),
@@ -33,8 +33,8 @@ fn adapt_one(command: Command) -> Command {
 
 /// Hides an option in [`MANAGED_OPTIONS`] and makes it fail with an explanation.
 fn reject_if_managed(arg: Arg) -> Arg {
-    // The variable is meant for the service in LOCKSTEP_ENDPOINTS.
-    if arg.get_id() == "credentials_dir" {
+    // These variables are meant for the service in LOCKSTEP_ENDPOINTS.
+    if arg.get_id() == "credentials_dir" || arg.get_id() == "tls_dir" {
         return arg.env(Resettable::Reset);
     }
     let Some((_, why)) = MANAGED_OPTIONS.iter().find(|(id, _)| arg.get_id() == id) else { return arg };

@@ -1,11 +1,12 @@
 //! The `kubectl lockstep` plugin: runs the `lockstep` commands against a service on Kubernetes.
 //!
-//! The plugin finds the service through the user's kubeconfig, reads the admin token and key from their Secrets, and
-//! reaches the replicas through port forwarding (see `k8s`). `help` adapts the command tree, and `list` implements the
-//! one command that only the plugin has. `why` and `bundle` extend those commands with the service's Kubernetes
-//! objects.
+//! The plugin finds the service through the user's kubeconfig, reads the admin's certificate, token and key from their
+//! Secrets, and reaches the replicas through port forwarding (see `k8s`). `help` adapts the command tree. `list` and
+//! `credentials` implement commands that only the plugin has. `why` and `bundle` extend those commands with the
+//! service's Kubernetes objects.
 
 mod bundle;
+mod credentials;
 mod help;
 mod k8s;
 mod list;
@@ -24,8 +25,10 @@ use lockstep_api::resource::{FaultModel, ReplicatedService};
 use lockstep_cli::plugin::why::{Context, Diagnosis, fetch_statuses};
 use lockstep_cli::plugin::{self, Need, Operator, Row, has_colours};
 use lockstep_cli::{Cli, CliError, Command, ServiceOptions};
+use lockstep_client::tls::Certificates;
 use lockstep_types::{ReplicaId, ServiceId};
 
+use crate::credentials::CredentialsArgs;
 use crate::k8s::access::{self, Access, ClusterOptions};
 use crate::k8s::forward::Forwards;
 use crate::k8s::gather::{self, ClusterState};
@@ -53,6 +56,14 @@ enum KubectlCommand {
     /// List the services in the namespace.
     #[command(after_help = "Example: kubectl lockstep list -A")]
     List(ListArgs),
+    /// Have the operator issue a client certificate, and keep it in a Secret.
+    ///
+    /// Adds an entry to spec.tls.clientCertificates, and waits for the Secret. It is safe to repeat.
+    #[command(after_help = "\
+Examples:
+  kubectl lockstep credentials app-tls --role write --prefix orders/
+  kubectl lockstep credentials reports-tls --role read --output-dir reports-tls")]
+    Credentials(CredentialsArgs),
     #[command(flatten)]
     Service(Box<Command>),
 }
@@ -73,11 +84,17 @@ fn main() -> ExitCode {
 async fn run(Kubectl { cluster, command }: Kubectl) -> Result<(), CliError> {
     let mut command = match command {
         KubectlCommand::List(args) => return list(&cluster, &args).await,
+        KubectlCommand::Credentials(args) => return credentials::run(&cluster, &args).await,
         KubectlCommand::Service(command) => *command,
     };
     let is_offline = command.service_mut().is_none();
     match command {
-        Command::Dev(_) | Command::Gateway(_) | Command::Completion(_) | Command::Replica(_) => {
+        Command::Certificate(_)
+        | Command::Dev(_)
+        | Command::Gateway(_)
+        | Command::Completion(_)
+        | Command::Recover(_)
+        | Command::Replica(_) => {
             Err(CliError::Usage("this command runs locally; use `lockstep` instead of `kubectl lockstep`".to_owned()))
         }
         Command::Why(args) => {
@@ -143,7 +160,11 @@ async fn forwarded(cluster: &ClusterOptions, mut command: Command) -> Result<(),
             "the operator sets the quota from spec.quota; to change it, run:\n  {patch}"
         )));
     }
-    if let Some(token) = command.token_mut() {
+    let certificates = match command.service_mut() {
+        Some(options) => k8s::tls::certificates(&access, &service, options).await?,
+        None => None,
+    };
+    if let Some(token) = command.token_mut().filter(|_| certificates.is_none()) {
         token.admin_token_file = None;
         token.admin_token = Some(access.token(&name).await?);
     }
@@ -163,7 +184,7 @@ async fn forwarded(cluster: &ClusterOptions, mut command: Command) -> Result<(),
     }
     let forwards = Forwards::open(&access, &name, &pods).await?;
     if let Some(options) = command.service_mut() {
-        forwards.apply_to(options, &service);
+        forwards.apply_to(options, &service, certificates);
     }
     let result = lockstep_cli::execute(command).await;
     if result.is_err() {
@@ -197,28 +218,41 @@ struct Inspection {
     rows: Result<Vec<Row>, String>,
 }
 
-async fn inspect(cluster: &ClusterOptions, mut options: ServiceOptions) -> Result<Inspection, CliError> {
+async fn inspect(cluster: &ClusterOptions, options: ServiceOptions) -> Result<Inspection, CliError> {
     let access = cluster.access().await?;
     let service = access.service(cluster.service.as_deref()).await?;
     let state = gather::gather(&access, service).await?;
-    let name = state.resource.name_any();
     let pods = known_pods(&state.resource, state.pods.as_deref().unwrap_or_default());
     let rows = if pods.is_empty() && state.pods.is_none() {
         Err("the service's pods are unknown".to_owned())
     } else if pods.is_empty() || state.is_stopped() {
         Ok(Vec::new())
     } else {
-        let forwards = Forwards::open(&access, &name, &pods).await?;
-        forwards.apply_to(&mut options, &state.resource);
-        // Accept replicas of any service, so that the diagnosis can report a mismatch.
-        options.service_id = None;
-        let rows = fetch_statuses(&options).await?;
-        match forwards.refusal().filter(|_| rows.iter().all(|row| row.response.is_err())) {
-            Some(reason) => Err(reason),
-            None => Ok(forwards.explained(rows)),
-        }
+        query_pods(&access, &state.resource, &pods, options).await?
     };
     Ok(Inspection { access, state, rows })
+}
+
+/// Returns the replicas' statuses, or the reason why this user cannot query them.
+async fn query_pods(
+    access: &Access,
+    service: &ReplicatedService,
+    pods: &[String],
+    mut options: ServiceOptions,
+) -> Result<Result<Vec<Row>, String>, CliError> {
+    let certificates = match k8s::tls::certificates(access, service, &mut options).await {
+        Err(CliError::Failed(reason)) => return Ok(Err(reason)),
+        certificates => certificates?,
+    };
+    let forwards = Forwards::open(access, &service.name_any(), pods).await?;
+    forwards.apply_to(&mut options, service, certificates);
+    // Accept replicas of any service, so that the diagnosis can report a mismatch.
+    options.service_id = None;
+    let rows = fetch_statuses(&options).await?;
+    Ok(match forwards.refusal().filter(|_| rows.iter().all(|row| row.response.is_err())) {
+        Some(reason) => Err(reason),
+        None => Ok(forwards.explained(rows)),
+    })
 }
 
 impl Inspection {
@@ -236,9 +270,9 @@ impl Inspection {
 
 impl Forwards {
     /// Routes a command's connections through these forwards, and defaults its service ID to the resource's.
-    fn apply_to(&self, options: &mut ServiceOptions, service: &ReplicatedService) {
+    fn apply_to(&self, options: &mut ServiceOptions, service: &ReplicatedService, tls: Option<Certificates>) {
         options.endpoints.clone_from(&self.endpoints);
-        options.routes = self.routes.clone();
+        options.routes = tls.map_or_else(|| self.routes.clone(), |tls| self.routes.clone().with_tls(tls));
         let known = service.status.as_ref().and_then(|status| status.service_id.as_deref());
         options.service_id = options.service_id.or_else(|| ServiceId::parse(known?));
     }

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use lockstep_client::proof::{AdminPin, SecretKey, Signer as _};
-use lockstep_client::{AdminClient, AdminError, Credentials};
+use lockstep_client::{AdminClient, AdminError, Credentials, Routes};
 use lockstep_types::{FaultModel, Genesis, ServiceId};
 
 use crate::BenchError;
@@ -28,7 +28,20 @@ pub async fn send_genesis(
     check: impl FnMut() -> Result<(), BenchError>,
 ) -> Result<(), BenchError> {
     let adapt = |genesis| Genesis { service, machine: machine.to_owned(), snapshot_bytes, ..genesis };
-    send(clients, token, adapt, check).await.map(drop)
+    send(&Routes::default(), clients, Some(token), adapt, check).await.map(drop)
+}
+
+/// Bootstraps a key-value service through routes that hold an admin certificate.
+///
+/// # Errors
+/// See [`send_genesis`].
+pub async fn send_tls_genesis(
+    routes: &Routes,
+    clients: &[SocketAddr],
+    service: ServiceId,
+    check: impl FnMut() -> Result<(), BenchError>,
+) -> Result<(), BenchError> {
+    send(routes, clients, None, |genesis| Genesis { service, ..genesis }, check).await.map(drop)
 }
 
 /// Bootstraps a Byzantine key-value service with a new admin key, and returns the admin's credentials.
@@ -41,21 +54,23 @@ pub async fn send_byzantine_genesis(
     check: impl FnMut() -> Result<(), BenchError>,
 ) -> Result<Credentials, BenchError> {
     let key = SecretKey::generate();
-    let genesis = send(clients, token, |genesis| AdminPin::seal(genesis, &key.public_key()), check).await?;
+    let seal = |genesis| AdminPin::seal(genesis, &key.public_key());
+    let genesis = send(&Routes::default(), clients, Some(token), seal, check).await?;
     Ok(Credentials::new(genesis, key))
 }
 
 /// Sends the replicas the genesis that `adapt` makes from one with their identities and the default settings.
 async fn send(
+    routes: &Routes,
     clients: &[SocketAddr],
-    token: &str,
+    token: Option<&str>,
     adapt: impl FnOnce(Genesis) -> Genesis,
     mut check: impl FnMut() -> Result<(), BenchError>,
 ) -> Result<Genesis, BenchError> {
     let failed = |error: AdminError| BenchError::Failed(error.to_string());
     let mut admins = Vec::new();
     for client in clients {
-        admins.push(AdminClient::connect(&client.to_string(), Some(token)).map_err(failed)?);
+        admins.push(AdminClient::connect_by(routes, &client.to_string(), token).map_err(failed)?);
     }
     let mut voters = Vec::new();
     let began = Instant::now();

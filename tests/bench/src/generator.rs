@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
+use lockstep_tls::Certificates;
 use lockstep_types::ServiceId;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::time::{ClockId, clock_gettime};
@@ -12,6 +13,7 @@ use rustix::time::{ClockId, clock_gettime};
 use crate::BenchError;
 use crate::api::Api;
 use crate::http2::Connection;
+use crate::socket::Socket;
 use crate::stream::StreamChannel;
 use crate::unary::UnaryChannel;
 use crate::workload::{Request, Source, Values};
@@ -143,9 +145,22 @@ pub(crate) fn run(
     interrupted: &AtomicBool,
     at_edge: &mut dyn FnMut(Edge) -> Result<(), BenchError>,
 ) -> Result<Measured, BenchError> {
+    run_over(None, load, span, values, source, interrupted, at_edge)
+}
+
+/// Like [`run`], over TLS if there are certificates.
+pub(crate) fn run_over(
+    tls: Option<&Certificates>,
+    load: &Load,
+    span: Span,
+    values: &Values,
+    source: Source,
+    interrupted: &AtomicBool,
+    at_edge: &mut dyn FnMut(Edge) -> Result<(), BenchError>,
+) -> Result<Measured, BenchError> {
     let failed = |error: io::Error| BenchError::Failed(error.to_string());
     let mut channels = (0..load.connections)
-        .map(|_| channel(load))
+        .map(|_| Socket::connect(load.address, tls).map(|socket| channel(load, socket)))
         .collect::<io::Result<Vec<_>>>()
         .map_err(|error| BenchError::Failed(format!("failed to connect to {}: {error}", load.address)))?;
     let (warm_up, end) = match span {
@@ -216,15 +231,15 @@ pub(crate) fn run(
     })
 }
 
-fn channel(load: &Load) -> io::Result<Box<dyn Channel>> {
-    Ok(match load.api {
+fn channel(load: &Load, socket: Socket) -> Box<dyn Channel> {
+    match load.api {
         Api::EtcdPut | Api::EtcdRange | Api::UnaryPut | Api::UnaryGet => {
-            Box::new(UnaryChannel::open(load.api, load.address, load.in_flight_each)?)
+            Box::new(UnaryChannel::open(load.api, socket, load.in_flight_each))
         }
         Api::StreamPut | Api::StreamRead | Api::StreamCall => {
-            Box::new(StreamChannel::open(load.api, load.service, load.address, load.in_flight_each)?)
+            Box::new(StreamChannel::open(load.api, load.service, socket, load.in_flight_each))
         }
-    })
+    }
 }
 
 /// Waits until a connection is readable, or writable if it has pending output, and marks those in `ready`.

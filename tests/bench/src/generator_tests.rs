@@ -33,6 +33,8 @@ async fn replica(folder: &Path) -> (SocketAddr, ServiceId, JoinHandle<Result<(),
         peer_listen: address(7401),
         metrics_listen: address(7402),
         admin_token: Some(TOKEN.to_owned()),
+        tls_dir: Some(folder.join("tls")),
+        tls_clients: Some(lockstep_replica::TlsMode::Optional),
         segment_bytes: 8 << 20,
         ..lockstep_replica::Args::default()
     };
@@ -87,6 +89,7 @@ impl Bench {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn generated_writes_are_readable_by_real_clients() {
     let folder = tempfile::tempdir().expect("a folder");
+    let certificates = crate::tls::issue(&folder.path().join("tls")).expect("certificates");
     let (address, service, process) = replica(folder.path()).await;
     let bench = Bench { address, service, values: Values::new() };
 
@@ -96,6 +99,14 @@ async fn generated_writes_are_readable_by_real_clients() {
     let client = Client::connect(ClientOptions::new([address.to_string()])).expect("an address");
     let found = client.kv().get(key(77).to_vec()).await.expect("the read succeeds").expect("the key exists");
     assert_eq!((found.version, bench.values.number(&found.value)), (1, Some(77)), "written once");
+
+    for api in [Api::StreamPut, Api::StreamRead] {
+        let (load, running) =
+            (Load { api, address, service, connections: 2, in_flight_each: 64 }, AtomicBool::new(false));
+        let (tls, keys) = (Some(&certificates), Source::each(1000));
+        let run = || generator::run_over(tls, &load, Span::All, &bench.values, keys, &running, &mut |_| Ok(()));
+        assert_eq!(tokio::task::block_in_place(run).expect("the load runs over TLS").completed, 1000);
+    }
 
     let timed = Span::Timed { warm_up: Duration::from_millis(20), measured: Duration::from_secs(1) };
     tokio::task::block_in_place(|| {

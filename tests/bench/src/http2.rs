@@ -1,12 +1,13 @@
-//! A minimal HTTP/2 client connection for the load generator, with flow control in both directions and no TLS.
+//! A minimal HTTP/2 client connection for the load generator, with flow control in both directions.
 //!
 //! This is a measuring tool rather than a general client. It sends the request headers once and then refers to them by
 //! their HPACK index, and it does not decode response headers. Any frame that it does not support ends the connection
 //! with an error. The `h2` crate is complete, but takes two to five times as much CPU per request.
 
 use std::io::{self, Read, Write};
-use std::net::{SocketAddr, TcpStream};
 use std::os::fd::{AsFd, BorrowedFd};
+
+use crate::socket::Socket;
 
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 const FRAME_HEADER: usize = 9;
@@ -58,7 +59,7 @@ pub(crate) enum Event<'a> {
 
 /// A connection on which all calls use the same method.
 pub(crate) struct Connection {
-    socket: TcpStream,
+    socket: Socket,
     path: String,
     output: Vec<u8>,
     written: usize,
@@ -80,12 +81,9 @@ pub(crate) struct Connection {
 }
 
 impl Connection {
-    /// Connects and queues the preface. `path` is the method of all calls, as `/package.Service/Method`.
-    pub(crate) fn open(address: SocketAddr, path: &str) -> io::Result<Self> {
+    /// Queues the preface. `path` is the method of all calls, as `/package.Service/Method`.
+    pub(crate) fn open(socket: Socket, path: &str) -> Self {
         assert!(path.len() < 127, "the path's length must fit in one HPACK byte");
-        let socket = TcpStream::connect(address)?;
-        socket.set_nodelay(true)?;
-        socket.set_nonblocking(true)?;
         let mut connection = Connection {
             socket,
             path: path.to_owned(),
@@ -110,7 +108,7 @@ impl Connection {
         }
         connection.frame(kind::SETTINGS, 0, 0, &settings);
         connection.frame(kind::WINDOW_UPDATE, 0, 0, &CONNECTION_WINDOW.to_be_bytes());
-        Ok(connection)
+        connection
     }
 
     pub(crate) fn socket(&self) -> BorrowedFd<'_> {
@@ -129,7 +127,7 @@ impl Connection {
 
     /// Returns true if there is output that the socket has not accepted yet.
     pub(crate) fn is_writing(&self) -> bool {
-        self.written < self.output.len()
+        self.written < self.output.len() || self.socket.is_writing()
     }
 
     /// Returns true if flow control allows a unary call with a message of this length.
@@ -199,7 +197,7 @@ impl Connection {
         }
         self.output.clear();
         self.written = 0;
-        Ok(())
+        self.socket.flush()
     }
 
     /// Reads from the socket once and passes each event to `on`.
@@ -379,14 +377,16 @@ fn unexpected(what: String) -> io::Error {
 
 #[cfg(test)]
 mod tests {
-    use std::net::TcpListener;
+    use std::net::{TcpListener, TcpStream};
 
     use super::*;
 
     fn pair() -> (Connection, TcpStream) {
         let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
-        let connection =
-            Connection::open(listener.local_addr().expect("bound"), "/a.B/C").expect("the connection succeeds");
+        let connection = Connection::open(
+            Socket::connect(listener.local_addr().expect("bound"), None).expect("a connection"),
+            "/a.B/C",
+        );
         let (peer, _) = listener.accept().expect("a connection is pending");
         (connection, peer)
     }

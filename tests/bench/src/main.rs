@@ -7,11 +7,13 @@
 //! | [`generator`] | The load generator: a closed loop on one thread |
 //! | [`unary`], [`stream`] | The requests in flight on one connection |
 //! | [`http2`] | HTTP/2 framing and flow control |
+//! | [`socket`] | The generator's socket, with or without TLS |
 //! | [`messages`], [`api`], [`workload`] | Requests, responses, keys and values |
 //! | [`systems`] | Starting and observing the two systems |
 //! | [`floor`], [`grpc_floor`] | Lower bounds on latency on this machine |
 //! | [`failover`] | The write outage after the leader is killed |
 //! | [`machines`] | WebAssembly machines against the built-in one, and that against the released version |
+//! | [`tls`] | Required TLS against plaintext |
 //! | [`byzantine`] | The Byzantine model against CometBFT |
 //! | [`readback`] | Verifying written data through real clients |
 //! | [`samples`], [`report`] | Medians, goals and tables |
@@ -31,8 +33,10 @@ mod readback;
 mod report;
 mod rounds;
 mod samples;
+mod socket;
 mod stream;
 mod systems;
+mod tls;
 mod unary;
 mod workload;
 
@@ -62,7 +66,7 @@ struct Cli {
     replica: PathBuf,
 
     /// The etcd binary
-    #[arg(long, value_name = "FILE", required_unless_present_any = ["kills", "machines", "cometbft"])]
+    #[arg(long, value_name = "FILE", required_unless_present_any = ["kills", "machines", "cometbft", "tls"])]
     etcd: Option<PathBuf>,
 
     /// Measure the Byzantine model instead, against the validator built from tests/bench/go/cometbft
@@ -76,6 +80,10 @@ struct Cli {
     /// Measure state machines instead; the directory holds the guests bench-LANGUAGE.wasm
     #[arg(long, value_name = "DIR", requires = "released", conflicts_with_all = ["etcd", "kills", "only", "summary"])]
     machines: Option<PathBuf>,
+
+    /// Measure required TLS against plaintext instead
+    #[arg(long, conflicts_with_all = ["etcd", "cometbft", "kills", "machines", "only", "summary"])]
+    tls: bool,
 
     /// With --machines: the release build of the released lockstep-replica
     #[arg(long, value_name = "FILE", requires = "machines")]
@@ -150,6 +158,7 @@ fn run(cli: &Cli) -> Result<(), BenchError> {
         tempfile::Builder::new().prefix("run-").tempdir_in(&cli.dir).map_err(failed("create a directory in"))?;
     let interrupted = process::watch_signals()?;
     let (part, text) = match (&cli.cometbft, cli.kills, &cli.etcd, cli.machines.as_ref().zip(cli.released.as_ref())) {
+        _ if cli.tls => (Part::Tls, compare_with_plaintext(cli, folder.path(), &interrupted)?),
         (Some(cometbft), ..) => (Part::Byzantine, compare_with_cometbft(cli, cometbft, folder.path(), &interrupted)?),
         (None, Some(kills), ..) => {
             let start = |runtime: &_| System::lockstep(&cli.replica, folder.path(), runtime, &interrupted);
@@ -160,7 +169,7 @@ fn run(cli: &Cli) -> Result<(), BenchError> {
         (None, None, None, Some((guests, released))) => {
             (Part::Machines, compare_machines(cli, guests, released, folder.path(), &interrupted)?)
         }
-        (None, None, None, None) => unreachable!("clap requires --cometbft, --kills, --etcd or --machines"),
+        (None, None, None, None) => unreachable!("clap requires --cometbft, --kills, --etcd, --machines or --tls"),
     };
     print!("{text}");
     if let Some(file) = &cli.report {
@@ -209,6 +218,18 @@ fn compare_machines(
     };
     let conditions = [machine_of(folder), versions(&[&cli.replica]), plan.text()];
     Ok(machines::measure(&plan, folder, interrupted)?.text(&conditions))
+}
+
+/// Runs the comparison of TLS with plaintext and returns its report.
+fn compare_with_plaintext(cli: &Cli, folder: &Path, interrupted: &AtomicBool) -> Result<String, BenchError> {
+    let plan = tls::Plan {
+        replica: &cli.replica,
+        rounds: cli.rounds,
+        warm_up: Duration::from_secs_f64(cli.warm_up),
+        measured: Duration::from_secs_f64(cli.seconds),
+    };
+    let conditions = [machine_of(folder), versions(&[&cli.replica]), plan.text()];
+    Ok(tls::measure(&plan, folder, interrupted)?.text(&conditions))
 }
 
 /// Runs the comparison with CometBFT and returns its report.

@@ -33,7 +33,7 @@ pub(crate) async fn check(
     first: bool,
 ) -> Result<(), BenchError> {
     let client = || Client::connect(ClientOptions::new([address.to_string()])).map_err(failed);
-    let mut reader = match api {
+    let reader = match api {
         Api::EtcdPut | Api::EtcdRange => {
             let endpoint = Channel::from_shared(format!("http://{address}")).map_err(failed)?;
             Reader::Etcd(Grpc::new(endpoint.connect().await.map_err(failed)?))
@@ -41,6 +41,15 @@ pub(crate) async fn check(
         Api::UnaryPut | Api::UnaryGet | Api::StreamPut | Api::StreamRead => Reader::Lockstep(client()?),
         Api::StreamCall => Reader::Guest(client()?),
     };
+    check_sample(reader, values, keys, first).await
+}
+
+/// Like [`check`] after the initial fill, through a given client of a key-value service.
+pub(crate) async fn check_with(client: Client, values: &Values, keys: u64) -> Result<(), BenchError> {
+    check_sample(Reader::Lockstep(client), values, keys, false).await
+}
+
+async fn check_sample(mut reader: Reader, values: &Values, keys: u64, first: bool) -> Result<(), BenchError> {
     let mut random = Random::new(rand::random());
     for _ in 0..SAMPLE {
         let index = random.next() % keys;

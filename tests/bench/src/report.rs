@@ -20,6 +20,8 @@ pub(crate) enum Part {
     Machines,
     /// The comparison of the Byzantine model with CometBFT.
     Byzantine,
+    /// The comparison of TLS with plaintext.
+    Tls,
 }
 
 impl Part {
@@ -30,6 +32,7 @@ impl Part {
             Part::Summary => ("<!-- make bench, in short: begin -->", "<!-- make bench, in short: end -->"),
             Part::FailOver => ("<!-- make bench-failover: begin -->", "<!-- make bench-failover: end -->"),
             Part::Machines => ("<!-- make bench-machines: begin -->", "<!-- make bench-machines: end -->"),
+            Part::Tls => ("<!-- make bench-tls: begin -->", "<!-- make bench-tls: end -->"),
             Part::Byzantine => ("<!-- make bench-byzantine: begin -->", "<!-- make bench-byzantine: end -->"),
         }
     }

@@ -4,7 +4,6 @@
 //! acknowledged sequence number. Unlike the library, this channel never retries, so a refusal is an error.
 
 use std::io;
-use std::net::SocketAddr;
 
 use bytes::Bytes;
 use lockstep_types::limits::SESSION_WINDOW;
@@ -18,6 +17,7 @@ use crate::api::Api;
 use crate::generator::{Channel, Run};
 use crate::http2::{Connection, Event, MESSAGE_HEADER};
 use crate::messages::{self, Caller, Kind, Position, STREAM_REQUEST_BYTES_MAX};
+use crate::socket::Socket;
 
 /// The maximum number of requests in flight on a stream, which is the session window.
 pub(crate) const SLOTS: usize = SESSION_WINDOW as usize;
@@ -60,10 +60,10 @@ enum Phase {
 }
 
 impl StreamChannel {
-    /// Connects, and opens a session if `api` writes. At most `limit` requests, up to [`SLOTS`], will be in flight.
-    pub(crate) fn open(api: Api, service: ServiceId, address: SocketAddr, limit: usize) -> io::Result<Self> {
+    /// Opens the stream, and a session if `api` writes. At most `limit` requests, up to [`SLOTS`], will be in flight.
+    pub(crate) fn open(api: Api, service: ServiceId, socket: Socket, limit: usize) -> Self {
         assert!(limit <= SLOTS, "a session allows {SLOTS} requests in flight");
-        let mut connection = Connection::open(address, Api::stream_path())?;
+        let mut connection = Connection::open(socket, Api::stream_path());
         connection.open_stream();
         let phase = match api.kind() {
             Kind::Put => {
@@ -85,7 +85,7 @@ impl StreamChannel {
             sent_at: [None; SLOTS],
             input: Vec::new(),
         };
-        Ok(StreamChannel { connection, session, frame: Vec::new() })
+        StreamChannel { connection, session, frame: Vec::new() }
     }
 }
 

@@ -6,14 +6,13 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use lockstep_client::{Client, ClientOptions, Credentials};
+use lockstep_client::{Client, ClientOptions, Credentials, Routes};
 use lockstep_types::{Genesis, ServiceId};
 use lockstep_wire::limits;
 use tokio::runtime::Runtime;
 
-use crate::BenchError;
-use crate::bootstrap;
 use crate::process::{Memory, Metrics, Process, loopback};
+use crate::{BenchError, bootstrap, tls};
 
 /// How long a system may take to start or to elect a leader.
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -36,6 +35,8 @@ pub(crate) struct System {
     pub(crate) token: Option<String>,
     /// The credentials of a Byzantine service.
     credentials: Option<Credentials>,
+    /// Holds an admin certificate if the service requires TLS.
+    pub(crate) routes: Routes,
 }
 
 struct Member {
@@ -97,8 +98,8 @@ impl System {
             let address = |port| SocketAddr::from((loopback(100 + number), port));
             members.push(Member { process: start.process()?, start, client: address(2379), metrics: address(2381) });
         }
-        let mut system =
-            System { members, names: ETCD, service: ServiceId::from_bytes([0; 16]), token: None, credentials: None };
+        let (service, routes) = (ServiceId::from_bytes([0; 16]), Routes::default());
+        let mut system = System { members, names: ETCD, service, token: None, credentials: None, routes };
         system.wait(interrupted)?;
         Ok(system)
     }
@@ -128,6 +129,26 @@ impl System {
         runtime.block_on(bootstrap::send_genesis(&clients, &token, service, machine, snapshot_bytes, || {
             system.check(interrupted)
         }))?;
+        system.wait(interrupted)?;
+        Ok(system)
+    }
+
+    /// Starts a key-value service that requires TLS on its client and peer ports. See also [`Self::with_machine`].
+    pub(crate) fn with_tls(
+        program: &Path,
+        index: u8,
+        folder: &Path,
+        runtime: &Runtime,
+        interrupted: &AtomicBool,
+    ) -> Result<Self, BenchError> {
+        let directory = folder.join("tls");
+        let routes = Routes::default().with_tls(tls::issue(&directory)?);
+        let [clients, peers] = ["clients", "peers"].map(|port| format!("--tls-{port}=required"));
+        let options = [format!("--tls-dir={}", directory.display()), clients, peers];
+        let (mut system, _) = System::replicas(program, index * MEMBERS, MEMBERS, &options, folder)?;
+        let (clients, service) = (system.clients().collect::<Vec<_>>(), system.service);
+        runtime.block_on(bootstrap::send_tls_genesis(&routes, &clients, service, || system.check(interrupted)))?;
+        system.routes = routes;
         system.wait(interrupted)?;
         Ok(system)
     }
@@ -181,14 +202,15 @@ impl System {
             let start = Launch::new(format!("replica {name}"), program, &options, folder.join(format!("{name}.log")));
             members.push(Member { process: start.process()?, start, client, metrics });
         }
-        let service = ServiceId::from_bytes(rand::random());
-        Ok((System { members, names: LOCKSTEP, service, token: Some(token.clone()), credentials: None }, token))
+        let (service, routes) = (ServiceId::from_bytes(rand::random()), Routes::default());
+        Ok((System { members, names: LOCKSTEP, service, token: Some(token.clone()), credentials: None, routes }, token))
     }
 
     /// Returns a client of Lockstep. That of a Byzantine service signs its requests and verifies each receipt.
     pub(crate) fn connect(&self, runtime: &Runtime, timeout: Duration) -> Result<Client, BenchError> {
         let _inside = runtime.enter();
         let options = ClientOptions::new(self.clients().map(|address| address.to_string())).with_timeout(timeout);
+        let options = ClientOptions { routes: self.routes.clone(), ..options };
         let client = match &self.credentials {
             Some(credentials) => Client::connect_signed(options, credentials.clone()),
             None => Client::connect(options),

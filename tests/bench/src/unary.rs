@@ -1,12 +1,12 @@
 //! Concurrent unary calls on one connection, each on its own HTTP/2 stream.
 
 use std::io;
-use std::net::SocketAddr;
 
 use crate::api::Api;
 use crate::generator::{Channel, Run};
 use crate::http2::{Connection, Event, MESSAGE_HEADER};
 use crate::messages::{self, Kind, UNARY_PUT_BYTES};
+use crate::socket::Socket;
 use crate::workload::Request;
 
 /// The size of the table of calls, indexed by stream id. It is far above the number of calls in flight.
@@ -37,11 +37,11 @@ struct Slot {
 
 impl UnaryChannel {
     /// Connects. At most `limit` calls will be in flight.
-    pub(crate) fn open(api: Api, address: SocketAddr, limit: usize) -> io::Result<Self> {
+    pub(crate) fn open(api: Api, socket: Socket, limit: usize) -> Self {
         assert!(limit <= SLOTS / 2, "the limit must leave spare slots");
-        let connection = Connection::open(address, api.path())?;
+        let connection = Connection::open(socket, api.path());
         let calls = Calls { slots: vec![Slot::default(); SLOTS], in_flight: 0 };
-        Ok(UnaryChannel { connection, api, limit, calls })
+        UnaryChannel { connection, api, limit, calls }
     }
 
     fn call(&mut self, run: &mut Run, request: Request) {

@@ -2,7 +2,7 @@
 //!
 //! It holds `service.json`, `genesis`, `admin-token`, and `rN/` and `rN.log` for each replica. `LOCK` is locked while
 //! the service runs and contains its base port, which [`running`](super::running) reads for other commands. A
-//! Byzantine service also has `credentials/`, with the admin key.
+//! Byzantine service also has `credentials/`, with the admin key. A service with `spec.tls` has [`tls/`](super::tls).
 
 use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io::{self, Write};
@@ -15,10 +15,11 @@ use lockstep_types::Genesis;
 use super::{hex, unhex};
 
 pub(super) const LOCK: &str = "LOCK";
-const SERVICE: &str = "service.json";
+pub(super) const SERVICE: &str = "service.json";
 pub(super) const GENESIS: &str = "genesis";
 pub(super) const TOKEN: &str = "admin-token";
 pub(super) const CREDENTIALS: &str = "credentials";
+pub(super) const TLS: &str = "tls";
 /// The hash of the code that the resource names. Only a WebAssembly service has this file.
 pub(super) const WANTED_CODE: &str = "wanted-code";
 

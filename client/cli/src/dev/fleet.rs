@@ -24,6 +24,7 @@ use super::directory::ServiceDir;
 use super::faults::Fault;
 use super::ports::Ports;
 use super::process::{Interrupt, Signals, exit_reason, spawn};
+use super::tls::LocalTls;
 use crate::CliError;
 
 /// The timeout for admin calls. A live replica on this machine responds well within it.
@@ -63,6 +64,8 @@ pub struct Fleet {
     pub(super) token: PathBuf,
     /// The admin credentials of a Byzantine service, once it has a genesis.
     pub(super) credentials: Option<Credentials>,
+    /// The certificates, if the resource has `spec.tls`.
+    pub(super) tls: Option<LocalTls>,
     /// Set until the service first has a ready leader. During startup, exits are collected for the startup error
     /// instead of being printed one by one.
     pub(super) starting: bool,
@@ -130,6 +133,7 @@ impl Fleet {
         service: &ReplicatedService,
         ports: Ports,
         await_restore: bool,
+        tls: Option<LocalTls>,
     ) -> Result<Self, CliError> {
         let failed = |error| CliError::Failed(format!("failed to read the admin token: {error}"));
         let token = directory.token().map_err(failed)?;
@@ -137,6 +141,7 @@ impl Fleet {
             Signals::new().map_err(|error| CliError::Failed(format!("failed to listen for signals: {error}")))?;
         let peers: Vec<String> = (0..ports.replicas).map(|index| ports.peer(index).to_string()).collect();
         let retain = service.spec.snapshots.retain_log().map_err(CliError::Usage)?;
+        let routes = secured(Routes::default(), tls.as_ref());
         let mut replicas = Vec::new();
         for index in 0..ports.replicas {
             let mut options = vec![
@@ -160,8 +165,9 @@ impl Fleet {
                 // `guest_log` reads the state machine's lines from the log.
                 options.push("--log-format=json".to_owned());
             }
-            let admin =
-                AdminClient::connect(&ports.client(index).to_string(), Some(&token)).map_err(CliError::failed)?;
+            options.extend(tls.iter().flat_map(|tls| tls.replica_options.clone()));
+            let address = ports.client(index).to_string();
+            let admin = AdminClient::connect_by(&routes, &address, Some(&token)).map_err(CliError::failed)?;
             replicas.push(Replica {
                 admin: admin.with_timeout(ADMIN_TIMEOUT),
                 options,
@@ -180,7 +186,7 @@ impl Fleet {
             });
         }
         let (directory, token) = (directory.path().to_owned(), directory.token_file());
-        let mut fleet = Fleet { replicas, ports, directory, token, credentials: None, starting: true, signals };
+        let mut fleet = Fleet { replicas, ports, directory, token, credentials: None, tls, starting: true, signals };
         fleet.start_due()?;
         Ok(fleet)
     }
@@ -193,10 +199,15 @@ impl Fleet {
         self.ports
     }
 
+    /// Returns the routes for direct calls to the replicas.
+    pub fn routes(&self) -> Routes {
+        secured(Routes::default(), self.tls.as_ref())
+    }
+
     /// Creates a client for the service. It signs with the admin key if the service is Byzantine.
     pub fn client(&self, routes: Routes) -> Result<Client, CliError> {
         let endpoints = (0..self.len()).map(|index| self.ports.client(index).to_string());
-        let options = ClientOptions { routes, ..ClientOptions::new(endpoints) };
+        let options = ClientOptions { routes: secured(routes, self.tls.as_ref()), ..ClientOptions::new(endpoints) };
         Ok(match self.credentials.clone() {
             Some(credentials) => Client::connect_signed(options, credentials)?,
             None => Client::connect(options)?,
@@ -387,6 +398,14 @@ impl Fleet {
                 }
             }
         }
+    }
+}
+
+/// Adds the admin's certificates, if the service has any.
+fn secured(routes: Routes, tls: Option<&LocalTls>) -> Routes {
+    match tls {
+        Some(tls) => routes.with_tls(tls.admin.clone()),
+        None => routes,
     }
 }
 

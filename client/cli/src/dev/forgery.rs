@@ -29,6 +29,10 @@ type Liar = Arc<OnceLock<usize>>;
 /// # Errors
 /// Fails if the client accepts the altered value, or gets none.
 pub async fn run(fleet: &mut Fleet) -> Result<(), StopReason> {
+    if fleet.tls.is_some() {
+        print_line!("skipping the forged reply: a relay cannot alter a TLS connection; remove spec.tls to see it");
+        return Ok(());
+    }
     let writer = fleet.client(Routes::default())?;
     fleet.supervise_until(writer.kv().put(KEY, TRUTH)).await?.map_err(CliError::from)?;
     let (liar, mut relays, mut routes) = (Liar::default(), JoinSet::new(), Vec::new());

@@ -9,6 +9,7 @@
 //! | [`resource`] | reads the resource file |
 //! | [`directory`] | the files that persist between runs |
 //! | [`credentials`] | the admin key of a Byzantine service |
+//! | [`tls`] | the certificates of a service with `spec.tls` |
 //! | [`running`] | lets other commands find a running service |
 //! | [`fleet`] | starts, restarts and stops the replica processes |
 //! | [`monitor`] | polls the replicas and prints what changes |
@@ -39,6 +40,7 @@ mod quota;
 mod resource;
 mod restore;
 mod running;
+mod tls;
 mod twin;
 
 use std::num::NonZeroU64;
@@ -65,8 +67,9 @@ use ports::Ports;
 pub use process::Signals;
 pub use resource::read_service;
 pub use running::{
-    LocalReplica, RunningService, SERVICES_DIR, credentials_beside, has_credentials, service_of, token_file,
+    LocalReplica, RunningService, SERVICES_DIR, credentials_beside, has_credentials, service_of, tls_dir, token_file,
 };
+pub use tls::admin_directory;
 
 /// The timeout for the replicas to start, and again for them to elect a leader.
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(30);
@@ -131,6 +134,7 @@ pub async fn run(args: DevArgs) -> Result<(), CliError> {
         code.prepare()?;
     }
     ports.check_free().map_err(CliError::Failed)?;
+    let tls = tls::prepare(directory.path(), &service)?;
     directory.save_port(args.port_base).map_err(CliError::Failed)?;
 
     let origin = if saved.is_some() { ", from an earlier run" } else { "" };
@@ -138,7 +142,7 @@ pub async fn run(args: DevArgs) -> Result<(), CliError> {
     print_line!("service {name}: {replicas} {noun}, data in {}{origin}", directory.path().display());
     let started = Instant::now();
     let machine = code.map(|code| (code, GuestLog::open((0..replicas).map(|index| directory.log(index)))));
-    let mut fleet = Fleet::start(&directory, &service, ports, args.await_restore)?;
+    let mut fleet = Fleet::start(&directory, &service, ports, args.await_restore, tls)?;
     let result = match (bootstrap(&service, &directory, saved, &mut fleet).await, machine) {
         (Ok(genesis), Some((code, mut log))) => {
             let result = tokio::select! {
@@ -300,6 +304,9 @@ fn print_ready(args: &DevArgs, fleet: &Fleet, leader: usize, took: Duration, exa
             fleet.log(index).display()
         );
     }
+    for (role, directory) in fleet.tls.iter().flat_map(|tls| &tls.clients) {
+        print_line!("  certificate with the role {role} in {}", directory.display());
+    }
     print_line!("ready after {:.1} s", took.as_secs_f64());
     if args.demo {
         return;
@@ -321,6 +328,9 @@ fn print_environment(args: &DevArgs, fleet: &Fleet) {
         print_line!("  export LOCKSTEP_ADMIN_TOKEN_FILE={}", quoted(absolute(&fleet.token).display()));
         if let Some(directory) = credentials_beside(&fleet.token) {
             print_line!("  export LOCKSTEP_CREDENTIALS={}", quoted(absolute(&directory).display()));
+        }
+        if let Some(directory) = admin_directory(&fleet.directory) {
+            print_line!("  export LOCKSTEP_TLS={}", quoted(absolute(&directory).display()));
         }
     }
 }

@@ -1,13 +1,14 @@
 //! Lets other commands find a running `lockstep dev` service through its directory.
 
 use std::fs::{self, File, TryLockError};
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 use lockstep_types::{CodeId, Genesis, ReplicaId, ServiceId};
 
 use super::directory::{CREDENTIALS, GENESIS, LOCK, TOKEN, WANTED_CODE};
 use super::ports::Ports;
-use super::unhex;
+use super::{admin_directory, unhex};
 use crate::options::ServiceOptions;
 use crate::survey::survey_service;
 
@@ -79,6 +80,19 @@ pub async fn token_file(service: &ServiceOptions) -> Option<PathBuf> {
     let rows = survey_service(service).await.ok()?;
     let id = rows.iter().find_map(|row| row.status()?.service)?;
     RunningService::find(services, id).map(|running| running.token)
+}
+
+/// Returns the admin's certificate directory, if a service with TLS runs at the endpoints from the current directory.
+/// It is found by its ports, because such a service may not reveal its ID to a client without a certificate.
+pub fn tls_dir(service: &ServiceOptions) -> Option<PathBuf> {
+    let endpoints = service.endpoints();
+    let endpoint_of = |directory: &Path| {
+        let ports = Ports::new(port_in(directory)?, genesis_in(directory).ok()?.voters.len()).ok()?;
+        let names = |client: SocketAddr| [client.to_string(), format!("localhost:{}", client.port())];
+        (0..ports.replicas).flat_map(|index| names(ports.client(index))).find(|name| endpoints.contains(name))
+    };
+    let directories = fs::read_dir(SERVICES_DIR).ok()?.flatten().map(|entry| entry.path());
+    directories.filter(|directory| endpoint_of(directory).is_some()).find_map(|found| admin_directory(&found))
 }
 
 /// Returns the base port if a service is running from the directory.

@@ -90,7 +90,7 @@ impl Twin<'_> {
             format!("--peers={address}"),
         ];
         let mut process = self.spawn(fleet, &isolated)?;
-        let admin = AdminClient::connect(&address.to_string(), None).map_err(CliError::failed)?;
+        let admin = AdminClient::connect_by(&fleet.routes(), &address.to_string(), None).map_err(CliError::failed)?;
         let has_loaded = async || admin.status().await.ok()?.membership;
         fleet.supervise_until(poll(STARTUP_TIMEOUT, has_loaded)).await?;
         request_block(fleet, address, self.timeout).await?;
@@ -107,9 +107,9 @@ impl Twin<'_> {
         fleet.supervise_until(poll(STARTUP_TIMEOUT, are_free)).await?;
         let mut process = self.spawn(fleet, &[])?;
         let offender = lockstep_replica::identity_of(self.data).map(|identity| identity.replica);
-        let address = fleet.ports().client(witness).to_string();
+        let (address, routes) = (fleet.ports().client(witness).to_string(), fleet.routes());
         let reported = async || {
-            let (row, _) = survey::query(Routes::default(), address.clone(), ADMIN_TIMEOUT).await;
+            let (row, _) = survey::query(routes.clone(), address.clone(), ADMIN_TIMEOUT).await;
             row.evidence.into_iter().find(|evidence| Some(evidence.offender()) == offender)
         };
         let evidence = fleet.supervise_until(poll(10 * self.timeout, reported)).await?;

@@ -1,8 +1,10 @@
 //! `lockstep status`: shows the status of every replica, including unreachable ones.
 //!
 //! [`table`] formats the text output, [`value`] builds the structured output, and [`watch`] implements `--watch`.
+//! [`tls`] describes the certificates for both outputs.
 
 pub(crate) mod table;
+pub(crate) mod tls;
 pub(crate) mod value;
 mod watch;
 

@@ -1,9 +1,10 @@
-//! The text output of `lockstep status`: one row per replica, followed by any storage errors, quota warnings,
-//! divergences and evidence.
+//! The text output of `lockstep status`: one row per replica, followed by any storage errors, quota and
+//! certificate warnings, divergences and evidence.
 
 use lockstep_client::{Membership, SnapshotsStatus};
 use lockstep_types::ReplicaId;
 
+use super::tls;
 use crate::machine::file::short;
 use crate::replica_messages::{describe_storage_error, with_subject};
 use crate::survey::{self, Row};
@@ -38,6 +39,7 @@ pub(crate) fn table(rows: &[Row], colours: bool) -> String {
         }
         text.extend(quota::newest_usage(rows).map(|usage| format!("\n{}", quota::describe(&usage))));
         text.extend(restore_status::unfinished(rows).map(|it| format!("\n{}", restore_status::describe(it))));
+        text.extend(tls::summary(rows).map(|summary| format!("\n{summary}")));
         text += "\n\n";
     }
     let lines: Vec<[Cell; COLUMNS]> = rows.iter().map(|row| cells(row, newest)).collect();
@@ -47,7 +49,7 @@ pub(crate) fn table(rows: &[Row], colours: bool) -> String {
         let separator = if index == 0 { "\n" } else { "" };
         text += &format!("{separator}{}: {}\n", row.name(), describe_storage_error(error));
     }
-    for (index, warning) in quota::warnings(rows).into_iter().enumerate() {
+    for (index, warning) in quota::warnings(rows).into_iter().chain(tls::warnings(rows)).enumerate() {
         let separator = if index == 0 { "\n" } else { "" };
         text += &format!("{separator}{warning}\n");
     }

@@ -38,6 +38,7 @@ pub(crate) fn value(row: &Row, newest: Option<&Membership>) -> Value {
         "restore": row.restore.as_ref().map(crate::restore_status::value),
         "snapshots": snapshots_value(&status.snapshots),
         "divergence": status.divergence.as_ref().map(divergence_value),
+        "tls": row.tls.as_ref().map(super::tls::value),
         "uptimeMs": u64::try_from(status.uptime.as_millis()).unwrap_or(u64::MAX),
     })
 }

@@ -25,6 +25,8 @@ pub enum Reason {
     Stopped,
     /// No replica is reachable.
     NoAnswer,
+    /// No replica is reachable, because a certificate was rejected or only one end uses TLS.
+    TlsFailed,
     /// Fewer than a quorum of voters are reachable.
     QuorumLost,
     /// The service is not bootstrapped.
@@ -67,6 +69,10 @@ pub enum Reason {
     QuotaAboveCapacity,
     /// A replica refuses new connections.
     ConnectionLimit,
+    /// A replica cannot use its current certificate files.
+    CertificateNotLoaded,
+    /// A replica's certificate expires soon, or has expired.
+    CertificateExpiring,
     /// An image cannot be pulled.
     ImageNotPulled,
     /// A pod cannot be scheduled.
@@ -117,6 +123,8 @@ pub enum Reason {
     Progressing,
     /// Replicas run different releases.
     ReleasesDiffer,
+    /// The replicas have certificates, but their client ports also accept plaintext.
+    PlaintextAccepted,
     /// Some information could not be read.
     Unread,
 }

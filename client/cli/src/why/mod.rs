@@ -13,6 +13,7 @@
 //! | [`replacing`] | findings about unreachable members and their replacements |
 //! | [`byzantine`] | findings about evidence |
 //! | [`resources`] | findings about disks, connections, corruption and the quota |
+//! | [`tls`] | findings about certificates and plaintext |
 //! | [`machine`] | findings about a user's state machine |
 //! | [`tools`] | the prefixes of the commands in the advice |
 //! | [`redundancy`] | the safety check before any advice to delete data |
@@ -27,6 +28,7 @@ mod redundancy;
 mod replacing;
 mod replicas;
 mod resources;
+mod tls;
 mod tools;
 
 pub use command::{WhyArgs, fetch_statuses, print, run};

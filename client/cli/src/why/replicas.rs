@@ -10,7 +10,7 @@ use lockstep_types::Configuration;
 use super::context::Context;
 use super::finding::{Finding, Reason, Severity};
 use super::redundancy::Redundancy;
-use super::{byzantine, machine, replacing, resources};
+use super::{byzantine, machine, replacing, resources, tls};
 use crate::agreement;
 use crate::replica_messages::{describe_storage_error, is_disk_full, is_log_recovery};
 use crate::survey::{self, Row, is_voter};
@@ -22,7 +22,7 @@ const LAG_THRESHOLD: u64 = 1024;
 pub fn findings(rows: &[Row], context: &Context, redundancy: &Redundancy) -> Vec<Finding> {
     let reachable: Vec<(&Row, &ReplicaStatus)> = rows.iter().filter_map(|row| Some((row, row.status()?))).collect();
     if reachable.is_empty() {
-        return vec![all_unreachable(rows, context)];
+        return vec![tls::refusal(rows, context).unwrap_or_else(|| all_unreachable(rows, context))];
     }
     let newest = survey::membership(rows);
     let mut found = check_service(&reachable, newest, rows, context);
@@ -31,6 +31,7 @@ pub fn findings(rows: &[Row], context: &Context, redundancy: &Redundancy) -> Vec
         found.extend(check_replica(row, status, rows, newest, context, redundancy));
     }
     found.extend(resources::findings(rows, context));
+    found.extend(tls::findings(rows, context));
     found.extend(machine::findings(rows, context));
     found.extend(check_consistency(&reachable, context));
     if agreement::is_byzantine(rows) { byzantine::complete(found, rows, context, redundancy) } else { found }

@@ -14,6 +14,7 @@
 //! | `machine` | services that run WebAssembly code |
 //! | `byzantine` | keys, receipts, the chain and evidence of a Byzantine service |
 //! | `format_v4` | the frozen files of a Byzantine service |
+//! | `tls` | services with certificates, and the command that issues them |
 //! | `validation` | rejected ports, directories and resources |
 //! | `support` | shared helpers |
 
@@ -31,6 +32,7 @@ mod quota;
 mod recovery;
 mod serving;
 mod support;
+mod tls;
 mod validation;
 
 /// Returns a command that runs `lockstep`.

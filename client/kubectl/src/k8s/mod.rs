@@ -8,6 +8,7 @@
 //! | [`kubeconfig`] | reads and updates the kubeconfig files |
 //! | [`oidc`] | refreshes OIDC tokens |
 //! | [`proxy`] | selects the proxy for a URL |
+//! | [`tls`] | selects the certificates for the replicas |
 //! | [`transport`] | builds HTTP clients with a proxy and timeouts |
 
 pub mod access;
@@ -16,4 +17,5 @@ pub mod gather;
 mod kubeconfig;
 mod oidc;
 mod proxy;
+pub mod tls;
 mod transport;

@@ -4,7 +4,7 @@
 use std::fs;
 use std::net::{Ipv4Addr, TcpListener};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 
 use futures::{SinkExt, StreamExt};
 use k8s_openapi::ByteString;
@@ -29,6 +29,29 @@ pub struct Cluster {
     pub log: String,
     /// The waiting reason of the last pod's container, if any.
     pub waiting_reason: Option<&'static str>,
+    /// The service's certificates, if it has any.
+    pub tls: Option<Tls>,
+}
+
+/// The certificates of the fake cluster's service.
+#[derive(Clone)]
+pub struct Tls {
+    /// The directory in which `lockstep dev` keeps them.
+    pub directory: PathBuf,
+    /// The value of `status.tls.clients`.
+    pub clients: &'static str,
+    /// False if every request for a Secret is forbidden.
+    pub may_read_secrets: bool,
+    /// The last patch of the resource. The Secret `app` exists while there is one.
+    pub applied: Arc<Mutex<Option<Value>>>,
+}
+
+impl Tls {
+    fn secret(&self, holder: &str) -> Value {
+        let file = |name: &str| ByteString(fs::read(self.directory.join(holder).join(name)).unwrap());
+        json!({"kind": "Secret", "apiVersion": "v1", "metadata": {},
+               "data": {"tls.crt": file("tls.crt"), "tls.key": file("tls.key"), "ca.crt": file("ca.crt")}})
+    }
 }
 
 /// Starts a server that runs until the test process exits, and returns the path of a kubeconfig for it.
@@ -64,10 +87,20 @@ async fn connection(mut stream: TcpStream, cluster: Arc<Cluster>) {
     if path.contains("/portforward") {
         return forward(stream, &path, &cluster).await;
     }
-    // Requests have no body, so the peeked bytes are the whole request.
-    let mut request = vec![0; bytes];
+    let length = head.lines().find_map(|line| line.strip_prefix("content-length: ")?.parse().ok()).unwrap_or(0);
+    let body_start = head.find("\r\n\r\n").map_or(bytes, |end| end + 4);
+    let mut request = vec![0; body_start + length];
     stream.read_exact(&mut request).await.unwrap();
+    if let Some(tls) = cluster.tls.as_ref().filter(|_| head.contains("application/apply-patch+yaml")) {
+        *tls.applied.lock().unwrap() = serde_json::from_slice(&request[body_start..]).ok();
+    }
+    let is_forbidden = path.contains("/secrets/") && cluster.tls.as_ref().is_some_and(|tls| !tls.may_read_secrets);
     let (status, body) = match cluster.response(path.split('?').next().unwrap_or_default()) {
+        _ if is_forbidden => (
+            "403 Forbidden",
+            json!({"kind": "Status", "status": "Failure", "reason": "Forbidden", "message": "forbidden", "code": 403})
+                .to_string(),
+        ),
         Some(body) => ("200 OK", body),
         None => (
             "404 Not Found",
@@ -145,6 +178,10 @@ impl Cluster {
                 json!({"kind": "Secret", "apiVersion": "v1", "metadata": {"name": "kv-admin-key"},
                        "data": {"genesis.json": file("genesis.json")?, "key.pem": file("key.pem")?}})
             }
+            (Some("secrets/kv-admin-tls"), _) => self.tls.as_ref()?.secret("admin"),
+            (Some("secrets/app"), _) => {
+                self.tls.as_ref().filter(|tls| tls.applied.lock().unwrap().is_some())?.secret("clients/app")
+            }
             (Some("secrets/kv-admin"), _) => {
                 let token = ByteString(self.token.clone().into_bytes());
                 json!({"kind": "Secret", "apiVersion": "v1", "metadata": {"name": "kv-admin"},
@@ -173,6 +210,9 @@ impl Cluster {
                            "message": "all 3 are ready", "lastTransitionTime": "2027-01-15T08:00:00Z"});
         service["status"] =
             json!({"observedGeneration": 1, "readyReplicas": 3, "leader": "kv-0", "conditions": [ready]});
+        if let Some(tls) = &self.tls {
+            service["status"]["tls"] = json!({"clients": tls.clients, "adminSecret": "kv-admin-tls"});
+        }
         service
     }
 

@@ -6,6 +6,7 @@ mod network;
 #[allow(dead_code, reason = "the tests of `lockstep dev` use the rest")]
 #[path = "../../../cli/tests/dev/support.rs"]
 mod support;
+mod tls;
 
 use std::fs::{self, File};
 use std::io::Read;
@@ -46,7 +47,7 @@ fn stdout_of(kubeconfig: &Path, args: &[&str]) -> String {
 fn cluster(dir: &TempDir, base: u16, waiting_reason: Option<&'static str>) -> Cluster {
     let token = fs::read_to_string(dir.path().join(".lockstep/kv/admin-token")).unwrap().trim().to_owned();
     let log = format!("{{\"level\":\"INFO\"}}\na caller came with {token}\n");
-    Cluster { base, token, code: None, credentials: None, log, waiting_reason }
+    Cluster { base, token, code: None, credentials: None, log, waiting_reason, tls: None }
 }
 
 #[test]
