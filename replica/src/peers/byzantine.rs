@@ -25,6 +25,8 @@ const CONNECTIONS_MAX: usize = 4;
 const BATCHES_MAX: usize = 2;
 /// The shortest interval between two changes of the addresses that a member states.
 const MOVE_INTERVAL: Duration = Duration::from_secs(1);
+/// The pause before each `SyncEpochs` call of a caller that is not a known member. Such calls take turns.
+const STRANGER_PAUSE: Duration = Duration::from_millis(10);
 /// The length limit of an address in a Hello: a DNS name and a port.
 const ADDRESS_BYTES_MAX: usize = 260;
 
@@ -36,6 +38,8 @@ pub(crate) struct ByzantinePeers {
     /// A copy of the engine's history.
     history: Mutex<Arc<History>>,
     shares: Mutex<BTreeMap<Slot, Share>>,
+    /// The one turn that all callers share who are not known members.
+    strangers: Arc<Semaphore>,
 }
 
 /// What one member occupies.
@@ -54,8 +58,8 @@ impl Default for Share {
 
 impl ByzantinePeers {
     pub fn new(service: ServiceId, history: History) -> Self {
-        let history = Mutex::new(Arc::new(history));
-        ByzantinePeers { service, verifier: Arc::default(), history, shares: Mutex::default() }
+        let (history, strangers) = (Mutex::new(Arc::new(history)), Arc::new(Semaphore::new(1)));
+        ByzantinePeers { service, verifier: Arc::default(), history, shares: Mutex::default(), strangers }
     }
 
     pub fn history(&self) -> Arc<History> {
@@ -102,6 +106,17 @@ impl ByzantinePeers {
     pub(super) async fn turn(&self, slot: Slot) -> OwnedSemaphorePermit {
         let batches = Arc::clone(&lock(&self.shares).entry(slot).or_default().batches);
         batches.acquire_owned().await.expect("the semaphore is never closed")
+    }
+
+    /// Waits until the owner of `key` may exchange membership changes. Anyone can make a key, so strangers have a
+    /// common rate limit, which does not delay the members.
+    pub(super) async fn epochs_turn(&self, key: PublicKey) -> OwnedSemaphorePermit {
+        if let Some(slot) = self.history().newest().slot_of(key.replica_id()) {
+            return self.turn(slot).await;
+        }
+        let turn = Arc::clone(&self.strangers).acquire_owned().await.expect("the semaphore is never closed");
+        tokio::time::sleep(STRANGER_PAUSE).await;
+        turn
     }
 
     /// Verifies the signatures of a member's messages in one batch, and returns the events in the order of the

@@ -57,6 +57,7 @@ pub(super) async fn serve(
         let theirs = theirs.map_or_else(|| "none".to_owned(), |service| service.to_string());
         return Err(HelloError::OtherService { replica: key.replica_id(), theirs, ours }.into());
     }
+    let _turn = byzantine.epochs_turn(key).await;
     learn(running, byzantine, request.changes).await?;
     Ok(page(ours, &byzantine.history(), Some(Epoch::new(request.epoch))))
 }

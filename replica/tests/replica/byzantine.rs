@@ -23,7 +23,7 @@ use crate::admin::{health, metrics};
 use crate::service::{Replica, Service, TIMEOUT, TOKEN, eventually, genesis, offer, with_token};
 use crate::signing::{self, SigningClient, admin_key};
 
-async fn join(client: &SigningClient, replica: &Replica, slot: Slot) {
+pub async fn join(client: &SigningClient, replica: &Replica, slot: Slot) {
     let request = JoinRequest { genesis: client.genesis.encode().into(), slot: slot.get() };
     replica.admin().join(with_token(request, TOKEN)).await.expect("the replica has no genesis");
 }

@@ -15,6 +15,7 @@
 //! | [`members`] | Adding, replacing and removing members under write load |
 //! | [`peers`] | Admission of peer streams and handling of bad peer messages |
 //! | [`byzantine`] | Signed frames, receipts, keys and membership in the Byzantine model |
+//! | [`long_history`] | Byzantine replicas and clients that have missed many membership changes |
 //! | [`gateway`] | Unsigned calls to a Byzantine service through a gateway |
 //! | [`attacks`] | Clients and peers that try to exhaust memory, connections or CPU time |
 //! | [`limits`] | Oversized, excessive and malformed input |
@@ -56,6 +57,7 @@ mod http2;
 mod idempotency;
 mod isolation;
 mod limits;
+mod long_history;
 mod members;
 mod observability;
 mod peers;

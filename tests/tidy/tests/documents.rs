@@ -79,7 +79,8 @@ fn number(text: &str) -> Option<u64> {
 
 /// Evaluates an expression such as `64 << 20`, `10_000` or `Duration::from_secs(10)`. A name gives `None`.
 fn value(expression: &str) -> Option<u64> {
-    let expression = expression.trim().trim_start_matches("Duration::from_secs(").trim_end_matches(')');
+    let expression = expression.trim().trim_start_matches("Duration::from_secs(");
+    let expression = expression.trim_start_matches("Duration::from_millis(").trim_end_matches(')');
     let part = |text: &str| text.trim().replace('_', "").parse::<u64>().ok();
     match expression.split_once("<<") {
         Some((left, right)) => Some(part(left)? << part(right)?),

@@ -95,3 +95,14 @@ fn bad_message_does_not_affect_its_batch() {
         ]
     ));
 }
+
+#[tokio::test(start_paused = true)]
+async fn strangers_share_a_rate_of_epoch_calls_that_does_not_delay_members() {
+    let (peers, began) = (peers(), tokio::time::Instant::now());
+    let call = async |number: u8| {
+        let _turn = peers.byzantine().unwrap().epochs_turn(key(number).public_key()).await;
+        began.elapsed()
+    };
+    let (strangers, member) = tokio::join!(futures::future::join_all((10..60).map(&call)), call(2));
+    assert_eq!((strangers.into_iter().max(), member), (Some(50 * STRANGER_PAUSE), Duration::ZERO));
+}
