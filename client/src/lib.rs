@@ -25,6 +25,7 @@
 mod documented {}
 
 mod admin;
+mod backup;
 mod client;
 mod connection;
 mod denial;
@@ -44,6 +45,7 @@ pub use admin::{
     ACTIVATE_CODE_TIMEOUT, ADMIN_TIMEOUT, Activation, AdminClient, HAND_OVER_TIMEOUT, Health, Located,
     SET_QUOTA_TIMEOUT, TAKE_SNAPSHOT_TIMEOUT, UPLOAD_CODE_TIMEOUT, health,
 };
+pub use backup::{LogPage, SnapshotReader};
 pub use client::{Client, ClientOptions, Resolution, TIMEOUT};
 pub use error::{AdminError, ClientError};
 pub use kv::{CasOutcome, Kv};

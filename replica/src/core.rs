@@ -288,6 +288,9 @@ impl<D: Disk> Core<D> {
                     let _ = reply.send(());
                 }
                 Control::Blocks(after, reply) => drop(reply.send(self.read_blocks(now, after)?)),
+                Control::Pin(min_height, reply) => drop(reply.send(self.engine.pin_snapshot(min_height))),
+                Control::PinnedReadFailed(chunk, error) => self.engine.on_pinned_read_failed(chunk, &error),
+                Control::Committed(after, reply) => drop(reply.send(self.engine.committed_blocks(now, after)?)),
                 Control::Stop => return Ok(ControlFlow::Break(())),
             }
         }

@@ -19,11 +19,12 @@ use crate::core::CoreHandle;
 use crate::process::{Process, Stage};
 
 /// The gRPC services of the client port, and the condition under which each is serving.
-pub(crate) const SERVICES: [(&str, Condition); 7] = [
+pub(crate) const SERVICES: [(&str, Condition); 8] = [
     ("lockstep.v1.Client", Condition::ReadyUnsigned),
     ("lockstep.v1.KeyValue", Condition::ReadyKeyValue),
     ("lockstep.v1.Machine", Condition::ReadyUnsigned),
     ("lockstep.v1.Admin", Condition::Live),
+    ("lockstep.v1.Backup", Condition::Live),
     ("grpc.health.v1.Health", Condition::Live),
     ("grpc.reflection.v1.ServerReflection", Condition::Live),
     ("grpc.reflection.v1alpha.ServerReflection", Condition::Live),

@@ -52,7 +52,7 @@ pub(crate) struct Process {
     pub metrics: Arc<Metrics>,
     pub client_address: String,
     pub token: AdminToken,
-    disk: Arc<FileDisk>,
+    pub disk: Arc<FileDisk>,
     pub key: OwnKey,
     pub tls: Option<Arc<Tls>>,
     /// The transport of peer connections.

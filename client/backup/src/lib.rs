@@ -1,6 +1,54 @@
 //! Backups of Lockstep services in object storage, their verification, and restores.
+//!
+//! A backup is an agreed snapshot: its chunks, which are stored under their digests and shared between backups, and a
+//! record with the genesis and the manifest. The archive holds the committed blocks after the backups, so that the
+//! states between them can be rebuilt too.
+//!
+//! | Module | Contents |
+//! |---|---|
+//! | `store`, `s3` | Buckets and directories |
+//! | `format`, `record`, `segment`, `choice` | The layout of a store, and its objects |
+//! | `catalog` | What a store holds of a service, and how to reach a height or a time from it |
+//! | `service`, `snapshot`, `tail` | Reading snapshots and blocks from the replicas |
+//! | `create`, `upload`, `archive` | Writing backups and the archive |
+//! | `prune`, `lease` | Removing them while others are being written |
+//! | `load` | Rebuilding and verifying a state in memory |
+//! | `restore` | Importing a state into a new service |
+//! | [`recover`] | Reading the data directories of a service that has lost its quorum |
 
+mod archive;
+mod catalog;
+mod choice;
+mod create;
+mod error;
+mod format;
+mod lease;
+mod load;
+mod progress;
+mod prune;
+mod record;
 pub mod recover;
 mod restore;
+mod s3;
+mod segment;
+mod service;
+mod snapshot;
+mod store;
+mod tail;
+#[cfg(test)]
+mod tests;
+mod upload;
 
+pub use archive::{ArchiveEvent, archive};
+pub use catalog::{Catalog, Plan, Point, Range};
+pub use create::{Created, create};
+pub use error::BackupError;
+pub use format::format_time;
+pub use load::{Loaded, load, machine_of};
+pub use progress::Progress;
+pub use prune::{Pruned, Retention, prune};
+pub use record::{Backup, Name};
 pub use restore::{RestoreError, Restored, Target, restore};
+pub use s3::Environment;
+pub use service::{Service, Survey};
+pub use store::Store;

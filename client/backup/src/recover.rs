@@ -12,11 +12,10 @@ use std::sync::Arc;
 use std::{io, thread};
 
 use lockstep_engine::salvage::Salvage;
-use lockstep_machine::{Code, Executor, Instance, STACK_BYTES, StateMachine, Unavailable, by_name};
-use lockstep_types::Genesis;
-use lockstep_wasm::{Options, WasmMachine};
+use lockstep_machine::{Executor, STACK_BYTES};
 use thiserror::Error;
 
+use crate::machine_of;
 use overlay::Overlay;
 pub use plan::{Plan, plan};
 pub use report::{Inspection, VolumeReport};
@@ -88,28 +87,9 @@ impl Survivor {
         let VolumeReport { path, error, .. } = self.report;
         let failed = |reason: String| RecoverError::Load { path: path.clone(), reason };
         let salvage = self.salvage.ok_or_else(|| failed(error.unwrap_or_default()))?;
-        let machine = match salvage.genesis.machine.as_str() {
-            // The replicas have logged these lines before.
-            Genesis::WASM => Arc::new(Compiling(WasmMachine::new(Options::default().with_log(|_| {})))),
-            name => by_name(name).map_err(|error| failed(error.to_string()))?,
-        };
+        let machine = machine_of(&salvage.genesis).map_err(|error| failed(error.to_string()))?;
         let replay = thread::Builder::new().stack_size(STACK_BYTES).spawn(move || salvage.replay(machine));
         let replayed = replay.map_err(|error| failed(error.to_string()))?.join();
         replayed.unwrap_or_else(|panic| std::panic::resume_unwind(panic)).map_err(|error| failed(error.to_string()))
-    }
-}
-
-/// A WebAssembly machine that waits for the compiler, where a replica would stall and ask again.
-#[derive(Debug)]
-struct Compiling(WasmMachine);
-
-impl StateMachine for Compiling {
-    fn instantiate(&self, code: Option<&Code>) -> Result<Box<dyn Instance>, Unavailable> {
-        code.map_or(Ok(()), |code| self.0.load(code))?;
-        self.0.instantiate(code)
-    }
-
-    fn runs_code(&self) -> bool {
-        true
     }
 }

@@ -8,9 +8,10 @@ use lockstep_client::Routes;
 
 use crate::credentials::{self, Need};
 use crate::options::{ServiceOptions, TokenOptions};
+use crate::report::ReportOptions;
 use crate::{
-    CliError, bench, bundle, call, certificate, chain, completion, dev, evidence, gateway, genesis, key, kv, load,
-    machine, members, quota, receipt, recover, snapshot, status, transfer, watch, why,
+    CliError, backup, bench, bundle, call, certificate, chain, completion, dev, evidence, gateway, genesis, key, kv,
+    load, machine, members, quota, receipt, recover, snapshot, status, transfer, watch, why,
 };
 
 /// Read, write and inspect a Lockstep service, or run one locally.
@@ -114,8 +115,8 @@ Examples:
     /// Take a snapshot on every replica, and wait until a quorum has it.
     ///
     /// Replicas take snapshots automatically as the log grows. Use this command to take one now, for example before an
-    /// upgrade or to allow log compaction. Writes continue in the meantime. A snapshot is not a backup: it stays in
-    /// each replica's data directory.
+    /// upgrade or to allow log compaction. Writes continue in the meantime. A snapshot stays in each replica's data
+    /// directory; `backup create` copies one to a store.
     #[command(after_help = "\
 Example (with `lockstep dev` running):
   lockstep snapshot --admin-token-file .lockstep/kv/admin-token")]
@@ -129,6 +130,14 @@ Examples:
   lockstep recover --inspect .lockstep/kv/r1 .lockstep/kv/r2
   lockstep recover .lockstep/kv/r1")]
     Recover(recover::RecoverArgs),
+    /// Create, list, verify, prune and restore backups, and archive blocks.
+    ///
+    /// A store is an S3 bucket or a directory. Each backup uploads only the chunks that have changed.
+    #[command(after_help = "\
+Examples:
+  lockstep backup create --store backups
+  lockstep backup list --store backups")]
+    Backup(backup::BackupArgs),
     /// Show the size of the state and its quota, or set the quota.
     ///
     /// Above the quota, writes that grow the state fail. Reads and deletes continue.
@@ -257,6 +266,7 @@ impl Command {
             Command::Status(args) => Some(&mut args.service),
             Command::Snapshot(args) => Some(&mut args.service),
             Command::Recover(args) => (!args.inspect).then_some(&mut args.service),
+            Command::Backup(args) => args.service_mut(),
             Command::Quota(args) => Some(&mut args.service),
             Command::Transfer(args) => Some(&mut args.service),
             Command::Members(args) => Some(&mut args.service),
@@ -288,7 +298,13 @@ impl Command {
             | Command::Load(_)
             | Command::Gateway(_)
             | Command::Bench(_) => Need::ClientKey,
-            Command::Snapshot(_) | Command::Quota(_) | Command::Members(_) | Command::Machine(_) if has_token => {
+            Command::Snapshot(_)
+            | Command::Backup(_)
+            | Command::Quota(_)
+            | Command::Members(_)
+            | Command::Machine(_)
+                if has_token =>
+            {
                 Need::AdminKey
             }
             Command::Recover(_) => Need::AdminKey,
@@ -303,6 +319,7 @@ impl Command {
         match self {
             Command::Snapshot(args) => Some(&mut args.token),
             Command::Recover(args) => (!args.inspect).then_some(&mut args.token),
+            Command::Backup(args) => args.token_mut(),
             Command::Quota(args) => args.token_mut(),
             Command::Transfer(args) => Some(&mut args.token),
             Command::Members(args) => args.token_mut(),
@@ -379,7 +396,16 @@ fn advise_through(program: &str, message: &str) -> String {
 ///
 /// # Errors
 /// Returns the command's error.
-pub async fn execute(mut command: Command) -> Result<(), CliError> {
+pub async fn execute(command: Command) -> Result<(), CliError> {
+    let report = match &command {
+        Command::Backup(args) => args.report.clone(),
+        Command::Recover(args) => args.report.clone(),
+        _ => ReportOptions::default(),
+    };
+    dispatch(command).await.inspect_err(|error| report.write_error(error))
+}
+
+async fn dispatch(mut command: Command) -> Result<(), CliError> {
     attach_certificates(&mut command)?;
     credentials::attach(&mut command).await?;
     default_to_dev_token(&mut command).await;
@@ -392,6 +418,7 @@ pub async fn execute(mut command: Command) -> Result<(), CliError> {
         Command::Status(args) => status::run(args).await,
         Command::Snapshot(args) => snapshot::run(args).await,
         Command::Recover(args) => recover::run(args).await,
+        Command::Backup(args) => backup::run(args).await,
         Command::Quota(args) => quota::run(args).await,
         Command::Transfer(args) => transfer::run(args).await,
         Command::Members(args) => members::run(args).await,

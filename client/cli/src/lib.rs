@@ -5,6 +5,7 @@
 
 mod agreement;
 mod arguments;
+mod backup;
 mod bench;
 mod bundle;
 mod call;
@@ -38,6 +39,7 @@ mod receipt;
 mod recover;
 mod replacement;
 mod replica_messages;
+mod report;
 mod restore_status;
 mod shell;
 mod snapshot;

@@ -249,7 +249,8 @@ fn path(text: &str) -> Result<PathBuf, std::convert::Infallible> {
     Ok(PathBuf::from(text))
 }
 
-fn service_id(text: &str) -> Result<ServiceId, String> {
+/// Parses a service ID.
+pub(crate) fn service_id(text: &str) -> Result<ServiceId, String> {
     ServiceId::parse(text).ok_or_else(|| format!("{text:?} is not a valid service ID; expected 32 hexadecimal digits"))
 }
 

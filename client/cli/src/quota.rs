@@ -208,7 +208,7 @@ pub(crate) fn usage_value(usage: Usage) -> Value {
 }
 
 /// Formats a size with the largest binary unit that it reaches.
-fn size(bytes: u64) -> String {
+pub(crate) fn size(bytes: u64) -> String {
     let units = ["KiB", "MiB", "GiB", "TiB", "PiB", "EiB"];
     match bytes.checked_ilog(1024) {
         None | Some(0) => format!("{bytes} B"),

@@ -13,6 +13,7 @@ use tokio::task::spawn_blocking;
 
 use crate::options::{ServiceOptions, TokenOptions};
 use crate::output::OutputOptions;
+use crate::report::ReportOptions;
 use crate::{CliError, progress};
 
 /// Arguments of `recover`.
@@ -30,9 +31,8 @@ pub struct RecoverArgs {
     /// Fail unless the most advanced directory ends with this block, as --inspect has shown it.
     #[arg(long, value_name = "HASH", value_parser = block_hash)]
     expect_block: Option<Digest>,
-    /// Also write the result or the error to this file, as JSON.
-    #[arg(long, value_name = "FILE")]
-    pub(crate) report: Option<PathBuf>,
+    #[command(flatten)]
+    pub(crate) report: ReportOptions,
     #[command(flatten)]
     pub(crate) service: ServiceOptions,
     #[command(flatten)]
@@ -46,13 +46,8 @@ pub struct RecoverArgs {
 /// # Errors
 /// Fails if no directory is usable, the user does not confirm, or the new service refuses the state.
 pub async fn run(args: RecoverArgs) -> Result<(), CliError> {
-    let result = recover(&args).await;
-    if let Some(file) = &args.report {
-        let report = result.as_ref().map_or_else(|error| json!({"error": error.to_string()}), |(_, it)| it.clone());
-        std::fs::write(file, report.to_string())
-            .map_err(|error| CliError::Failed(format!("failed to write {}: {error}", file.display())))?;
-    }
-    let (text, value) = result?;
+    let (text, value) = recover(&args).await?;
+    args.report.write(&value)?;
     args.output.output.print(text.as_bytes(), &value)
 }
 
@@ -66,7 +61,7 @@ async fn recover(args: &RecoverArgs) -> Result<(String, Value), CliError> {
         return Ok((text, serde_json::to_value(&inspection).map_err(CliError::failed)?));
     }
 
-    let (plan, target) = (plan.map_err(CliError::failed)?, target(args)?);
+    let (plan, target) = (plan.map_err(CliError::failed)?, target(&args.service, &args.token)?);
     let VolumeReport { service: source, height, block, time, .. } = &inspection.volumes[plan.chosen];
     if let Some(expected) = args.expect_block.map(|hash| hash.to_hex()).filter(|expected| expected != block) {
         return Err(CliError::Failed(format!(
@@ -99,12 +94,16 @@ async fn open(directories: Vec<PathBuf>) -> Result<Vec<Survivor>, CliError> {
     survivors.map_err(|error| CliError::Usage(error.to_string()))
 }
 
-fn target(args: &RecoverArgs) -> Result<Target, CliError> {
-    let ServiceOptions { service_id, timeout, routes, .. } = args.service.clone();
-    let target = Target::new(ClientOptions { endpoints: args.service.endpoints(), service_id, timeout, routes });
-    Ok(match &args.service.credentials {
+/// Returns the new service at the endpoints.
+///
+/// # Errors
+/// Fails if there is neither a token nor credentials nor a certificate.
+pub fn target(service: &ServiceOptions, token: &TokenOptions) -> Result<Target, CliError> {
+    let ServiceOptions { service_id, timeout, routes, .. } = service.clone();
+    let target = Target::new(ClientOptions { endpoints: service.endpoints(), service_id, timeout, routes });
+    Ok(match &service.credentials {
         Some(credentials) => target.with_credentials(Credentials::clone(credentials)),
-        None => target.with_token(args.token.token()?),
+        None => target.with_token(token.token()?),
     })
 }
 

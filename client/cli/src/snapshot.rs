@@ -79,7 +79,7 @@ pub async fn run(args: SnapshotArgs) -> Result<(), CliError> {
 
 /// Requests a snapshot point from each replica in turn and returns its height. The leader comes first, because the
 /// others would forward the request to it.
-async fn request_snapshot(
+pub(crate) async fn request_snapshot(
     service: &ServiceOptions,
     rows: &[Row],
     token: &str,

@@ -37,6 +37,10 @@ fn reject_if_managed(arg: Arg) -> Arg {
     if arg.get_id() == "credentials_dir" || arg.get_id() == "tls_dir" {
         return arg.env(Resettable::Reset);
     }
+    // The plugin's own --service names a resource.
+    if arg.get_id() == "stored_service" {
+        return arg.long("stored-service");
+    }
     let Some((_, why)) = MANAGED_OPTIONS.iter().find(|(id, _)| arg.get_id() == id) else { return arg };
     let arg = arg.hide(true).env(Resettable::Reset).default_value(Resettable::Reset);
     let id = arg.get_id().to_string();
@@ -53,7 +57,7 @@ fn adapt_examples(help: &str) -> String {
     let program = Regex::new(r"(^|[^\w/.`-])lockstep (\w)").expect("a pattern");
     let dev_hint = Regex::new(r" \(with `lockstep dev` running\)").expect("a pattern");
     let text = dev_hint.replace_all(help, "");
-    let text = options.replace_all(&text, "");
+    let text = options.replace_all(&text, "").replace("backups --service ", "backups --stored-service ");
     program.replace_all(&text, "${1}kubectl lockstep $2").into_owned()
 }
 

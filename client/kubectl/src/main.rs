@@ -124,6 +124,7 @@ async fn run(Kubectl { cluster, command }: Kubectl) -> Result<(), CliError> {
         | Command::Kv(_)
         | Command::Status(_)
         | Command::Snapshot(_)
+        | Command::Backup(_)
         | Command::Quota(_)
         | Command::Transfer(_)
         | Command::Members(_)

@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use lockstep_wire::limits;
 use lockstep_wire::v1::admin_server::AdminServer;
+use lockstep_wire::v1::backup_server::BackupServer;
 use lockstep_wire::v1::byzantine_server::ByzantineServer;
 use lockstep_wire::v1::client_server::ClientServer;
 use lockstep_wire::v1::key_value_server::KeyValueServer;
@@ -24,8 +25,8 @@ use crate::access::Access;
 use crate::admin::{AdminService, UPLOAD_MESSAGE_BYTES_MAX};
 use crate::budget::Account;
 use crate::clients::{
-    Backend, ByzantineService, CallTimeout, ClientService, HttpApi, KeyValueService, MachineService, UNSIGNED_REQUEST,
-    not_executed,
+    BACKUP_REQUEST_BYTES_MAX, Backend, BackupService, ByzantineService, CallTimeout, ClientService, HttpApi,
+    KeyValueService, MachineService, UNSIGNED_REQUEST, not_executed,
 };
 use crate::health::{self, HealthService};
 use crate::messages::{self, Messages};
@@ -50,6 +51,7 @@ pub(crate) enum Target {
     Byzantine,
     Admin,
     Upload,
+    Backup,
     Health,
     /// Reflection, or a service that does not exist.
     Other,
@@ -75,6 +77,7 @@ impl Target {
             ("lockstep.v1.Byzantine", _) => Target::Byzantine,
             ("lockstep.v1.Admin", "UploadCode" | "Import") => Target::Upload,
             ("lockstep.v1.Admin", _) => Target::Admin,
+            ("lockstep.v1.Backup", _) => Target::Backup,
             ("grpc.health.v1.Health", _) => Target::Health,
             _ => Target::Other,
         }
@@ -83,9 +86,13 @@ impl Target {
     /// Returns whether the request is served even at the connection limit.
     pub fn is_for_operators(self) -> bool {
         match self {
-            Target::Locate | Target::Byzantine | Target::Admin | Target::Upload | Target::Health | Target::Other => {
-                true
-            }
+            Target::Locate
+            | Target::Byzantine
+            | Target::Admin
+            | Target::Upload
+            | Target::Backup
+            | Target::Health
+            | Target::Other => true,
             Target::KeyValue | Target::Machine | Target::Watch | Target::Client | Target::Exchange | Target::Submit => {
                 false
             }
@@ -99,7 +106,7 @@ impl Target {
             Target::KeyValue | Target::Machine | Target::Client | Target::Locate => 6 << 10,
             Target::Admin | Target::Byzantine => 8 << 10,
             Target::Watch | Target::Exchange | Target::Submit | Target::Upload | Target::Http { .. } => 16 << 10,
-            Target::Health => 24 << 10,
+            Target::Backup | Target::Health => 24 << 10,
             Target::Other => 96 << 10,
         }
     }
@@ -108,6 +115,7 @@ impl Target {
         match self {
             Target::Admin => 2 * limits::GENESIS_BYTES_MAX,
             Target::Upload => UPLOAD_MESSAGE_BYTES_MAX,
+            Target::Backup => BACKUP_REQUEST_BYTES_MAX,
             Target::Submit => lockstep_proof::FRAME_BYTES_MAX + SUBMIT_FIELDS_BYTES,
             Target::Byzantine | Target::Health | Target::Other => PROBE_BYTES_MAX,
             _ => limits::FRAME_BYTES_MAX,
@@ -127,6 +135,7 @@ pub(super) struct Router {
     frames: ByzantineService,
     byzantine: ByzantineServer<ByzantineService>,
     admin: AdminServer<AdminService>,
+    backup: BackupServer<BackupService>,
     health: HealthServer<HealthService>,
     reflection: Routes,
 }
@@ -149,6 +158,7 @@ impl Router {
             frames: ByzantineService { process: process() },
             byzantine: ByzantineServer::new(ByzantineService { process: process() }),
             admin: AdminServer::new(AdminService { process: process() }),
+            backup: BackupServer::new(BackupService { process: process() }),
             health: HealthServer::new(HealthService::start(process())),
             reflection,
             streams,
@@ -208,6 +218,7 @@ impl Router {
             Target::Client | Target::Locate => self.client.clone().call(request),
             Target::Byzantine => self.byzantine.clone().call(request),
             Target::Admin | Target::Upload => self.admin.clone().call(request),
+            Target::Backup => self.backup.clone().call(request),
             Target::Health => self.health.clone().call(request),
             _ => {
                 let mut routes = self.reflection.clone();

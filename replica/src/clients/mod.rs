@@ -5,6 +5,7 @@
 //! under the id that the client chose.
 
 mod backend;
+mod backup;
 mod byzantine;
 mod call;
 mod call_timeout;
@@ -39,6 +40,7 @@ use tonic::metadata::MetadataMap;
 use tonic::{Request, Response, Status, Streaming};
 
 pub(crate) use backend::Backend;
+pub(crate) use backup::{BACKUP_REQUEST_BYTES_MAX, BackupService};
 pub(crate) use byzantine::{ByzantineService, FrameVerifier, UNSIGNED_ADMIN_CALL, UNSIGNED_REQUEST};
 pub(crate) use call::failure_status;
 pub(crate) use call_timeout::CallTimeout;

@@ -12,11 +12,12 @@ use std::time::Duration;
 use lockstep_bft::Fault;
 use lockstep_consensus::{Moment, Reject};
 use lockstep_engine::{
-    Answer, BootReport, Event, JobDone, Operation, PeerMessage, Rollback, SessionState, Status, TaskDone,
+    Answer, BackupRefusal, BootReport, CommittedBlocks, Event, JobDone, Operation, PeerMessage, Rollback, SessionState,
+    SnapshotError, SnapshotPin, Status, TaskDone,
 };
 use lockstep_machine::MachineView;
 use lockstep_proof::{EpochChange, Verified};
-use lockstep_types::{Change, Epoch, FeatureLevel, Height, NotReadyCode, ReplicaId, SessionId, Slot};
+use lockstep_types::{Change, Digest, Epoch, FeatureLevel, Height, NotReadyCode, ReplicaId, SessionId, Slot};
 use lockstep_wal::BatchSeq;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot, watch};
 use tokio::time::Sleep;
@@ -57,6 +58,12 @@ pub(crate) enum Control {
     Epochs(Vec<Verified<EpochChange>>, oneshot::Sender<()>),
     /// Read the certified blocks above this height.
     Blocks(Height, oneshot::Sender<BlockPage>),
+    /// Pin the newest agreed snapshot, unless it is below this height.
+    Pin(Height, oneshot::Sender<Result<SnapshotPin, BackupRefusal>>),
+    /// A backup failed to read this chunk.
+    PinnedReadFailed(Digest, Box<SnapshotError>),
+    /// Read the committed blocks above this height.
+    Committed(Height, oneshot::Sender<Result<CommittedBlocks, BackupRefusal>>),
     /// Stop the core loop.
     Stop,
 }
@@ -274,7 +281,8 @@ impl CoreHandle {
         self.ask(|reply| Control::Blocks(after, reply)).await
     }
 
-    async fn ask<T>(&self, question: impl FnOnce(oneshot::Sender<T>) -> Control) -> Result<T, CoreStopped> {
+    /// Sends a control event that has a reply, and waits for the reply.
+    pub async fn ask<T>(&self, question: impl FnOnce(oneshot::Sender<T>) -> Control) -> Result<T, CoreStopped> {
         let (reply, answer) = oneshot::channel();
         self.control.send(question(reply)).map_err(|_| CoreStopped)?;
         answer.await.map_err(|_| CoreStopped)

@@ -85,6 +85,7 @@ async fn both_versions_of_reflection_describe_all_services() {
             "grpc.reflection.v1.ServerReflection",
             "grpc.reflection.v1alpha.ServerReflection",
             "lockstep.v1.Admin",
+            "lockstep.v1.Backup",
             "lockstep.v1.Client",
             "lockstep.v1.KeyValue",
             "lockstep.v1.Machine",

@@ -25,6 +25,7 @@
 //! | [`events`] | Event streams over gRPC and HTTP |
 //! | [`http`] | Calls, queries and errors of the HTTP API |
 //! | [`snapshots`] | Taking, serving and installing snapshots |
+//! | [`backup`] | Reading snapshots and blocks for backups |
 //! | [`quota`] | The state quota, and volumes that fill up |
 //! | [`divergence`] | A replica whose state differs from the others' |
 //! | [`startup`] | Startup failures and their messages |
@@ -39,6 +40,7 @@
 mod addresses;
 mod admin;
 mod attacks;
+mod backup;
 mod bystander;
 mod byzantine;
 mod certificates;

@@ -15,10 +15,12 @@
 //! | [`machines`] | WebAssembly machines against the built-in one, and that against the released version |
 //! | [`tls`] | Required TLS against plaintext |
 //! | [`byzantine`] | The Byzantine model against CometBFT |
+//! | [`backup`] | The cost of a backup under load, and the size of the next one |
 //! | [`readback`] | Verifying written data through real clients |
 //! | [`samples`], [`report`] | Medians, goals and tables |
 
 mod api;
+mod backup;
 mod byzantine;
 mod failover;
 mod floor;
@@ -66,7 +68,7 @@ struct Cli {
     replica: PathBuf,
 
     /// The etcd binary
-    #[arg(long, value_name = "FILE", required_unless_present_any = ["kills", "machines", "cometbft", "tls"])]
+    #[arg(long, value_name = "FILE", required_unless_present_any = ["kills", "machines", "cometbft", "tls", "backup"])]
     etcd: Option<PathBuf>,
 
     /// Measure the Byzantine model instead, against the validator built from tests/bench/go/cometbft
@@ -92,6 +94,18 @@ struct Cli {
     /// With --machines: the number of keys [default: 100000]
     #[arg(long, value_name = "COUNT", requires = "machines", value_parser = clap::value_parser!(u64).range(1..=KEYS))]
     keys: Option<u64>,
+
+    /// Measure backups instead, with this release build of lockstep
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["etcd", "cometbft", "kills", "machines", "only", "summary", "tls"])]
+    backup: Option<PathBuf>,
+
+    /// With --backup: the size of the state [default: 1024]
+    #[arg(long, value_name = "COUNT", requires = "backup", value_parser = clap::value_parser!(u64).range(1..=8192))]
+    mebibytes: Option<u64>,
+
+    /// With --backup: the store [default: a directory under --dir]
+    #[arg(long, value_name = "URL", requires = "backup")]
+    store: Option<String>,
 
     /// Directory on the disk to test; the data written there is removed at the end
     #[arg(long, value_name = "DIR", default_value = "target/bench")]
@@ -159,6 +173,9 @@ fn run(cli: &Cli) -> Result<(), BenchError> {
     let interrupted = process::watch_signals()?;
     let (part, text) = match (&cli.cometbft, cli.kills, &cli.etcd, cli.machines.as_ref().zip(cli.released.as_ref())) {
         _ if cli.tls => (Part::Tls, compare_with_plaintext(cli, folder.path(), &interrupted)?),
+        _ if let Some(program) = &cli.backup => {
+            (Part::Backup, measure_backups(cli, program, folder.path(), &interrupted)?)
+        }
         (Some(cometbft), ..) => (Part::Byzantine, compare_with_cometbft(cli, cometbft, folder.path(), &interrupted)?),
         (None, Some(kills), ..) => {
             let start = |runtime: &_| System::lockstep(&cli.replica, folder.path(), runtime, &interrupted);
@@ -251,6 +268,18 @@ fn compare_with_cometbft(
     let conditions = [machine_of(folder), versions(&[&cli.replica, cometbft]), plan.text()];
     let results = byzantine::measure(&plan, folder, interrupted)?;
     Ok(if cli.only.is_some() { String::new() } else { results.text(&conditions) })
+}
+
+/// Measures backups and returns the report.
+fn measure_backups(cli: &Cli, program: &Path, folder: &Path, interrupted: &AtomicBool) -> Result<String, BenchError> {
+    let plan = backup::Plan {
+        replica: &cli.replica,
+        cli: program,
+        store: cli.store.as_deref(),
+        mebibytes: cli.mebibytes.unwrap_or(1024),
+        baseline: Duration::from_secs_f64(cli.seconds),
+    };
+    backup::measure(&plan, &[machine_of(folder), versions(&[&cli.replica])], folder, interrupted)
 }
 
 /// Describes the conditions of the measurement.

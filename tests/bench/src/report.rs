@@ -22,6 +22,8 @@ pub(crate) enum Part {
     Byzantine,
     /// The comparison of TLS with plaintext.
     Tls,
+    /// The cost of backups.
+    Backup,
 }
 
 impl Part {
@@ -33,6 +35,7 @@ impl Part {
             Part::FailOver => ("<!-- make bench-failover: begin -->", "<!-- make bench-failover: end -->"),
             Part::Machines => ("<!-- make bench-machines: begin -->", "<!-- make bench-machines: end -->"),
             Part::Tls => ("<!-- make bench-tls: begin -->", "<!-- make bench-tls: end -->"),
+            Part::Backup => ("<!-- make bench-backup: begin -->", "<!-- make bench-backup: end -->"),
             Part::Byzantine => ("<!-- make bench-byzantine: begin -->", "<!-- make bench-byzantine: end -->"),
         }
     }

@@ -303,6 +303,11 @@ impl System {
         Ok(sum)
     }
 
+    /// Returns the resident memory of each member.
+    pub(crate) fn resident_bytes(&self) -> Result<Vec<u64>, BenchError> {
+        self.members.iter().map(|member| Ok(member.process.memory()?.resident)).collect()
+    }
+
     /// Returns the memory of the member with the largest resident set.
     pub(crate) fn memory(&self) -> Result<Memory, BenchError> {
         let all = self.members.iter().map(|member| member.process.memory()).collect::<Result<Vec<_>, _>>()?;

@@ -3,14 +3,13 @@
 use std::fs::File;
 use std::io::{self, BufReader, Read};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::thread;
 
 use clap::Args;
-use lockstep_machine::{Code, Executor, Instance, StateMachine, Unavailable};
+use lockstep_machine::Executor;
 use lockstep_types::block::decode_body;
 use lockstep_types::{Block, Genesis, ServiceId};
-use lockstep_wasm::{Compiler, Options, STACK_BYTES, WasmMachine};
+use lockstep_wasm::STACK_BYTES;
 use serde_json::json;
 
 use super::audit::Audit;
@@ -109,11 +108,7 @@ impl Progress {
 }
 
 fn executor_for(genesis: &Genesis) -> Result<Executor, String> {
-    if genesis.machine != Genesis::WASM {
-        return Executor::new(genesis).map_err(|error| error.to_string());
-    }
-    let machine = WasmMachine::new(Options::default().with_compiler(Compiler::ChildProcess).with_log(|_| {}));
-    Ok(Executor::with_machine(genesis, Arc::new(WaitingMachine(machine))))
+    Ok(Executor::with_machine(genesis, lockstep_backup::machine_of(genesis).map_err(|error| error.to_string())?))
 }
 
 fn execute(executor: &mut Executor, block: &Block) -> Result<(), String> {
@@ -127,19 +122,4 @@ fn execute(executor: &mut Executor, block: &Block) -> Result<(), String> {
     let failed = |cause: String| format!("failed to execute block {height}: {cause}");
     let entries = decode_body(&**block.body()).map_err(|error| failed(error.to_string()))?;
     executor.try_apply(block.header(), block.hash(), &entries).map(drop).map_err(|error| failed(error.to_string()))
-}
-
-/// Waits for the compiler. A replica has other work to do meanwhile, but a replay does not.
-#[derive(Debug)]
-struct WaitingMachine(WasmMachine);
-
-impl StateMachine for WaitingMachine {
-    fn instantiate(&self, code: Option<&Code>) -> Result<Box<dyn Instance>, Unavailable> {
-        code.map_or(Ok(()), |code| self.0.load(code))?;
-        self.0.instantiate(code)
-    }
-
-    fn runs_code(&self) -> bool {
-        true
-    }
 }

@@ -26,6 +26,7 @@ fn is_runnable(example: &str) -> bool {
         "lockstep members add ",
         "lockstep members promote ",
         "lockstep members replace ",
+        "lockstep backup ",
         "lockstep key ",
         "lockstep gateway",
         "lockstep genesis",

@@ -15,9 +15,11 @@
 //! | `byzantine` | keys, receipts, the chain and evidence of a Byzantine service |
 //! | `format_v4` | the frozen files of a Byzantine service |
 //! | `tls` | services with certificates, and the command that issues them |
+//! | `backup` | backups, the archive and restores |
 //! | `validation` | rejected ports, directories and resources |
 //! | `support` | shared helpers |
 
+mod backup;
 mod byzantine;
 mod damage;
 mod documents;

@@ -22,9 +22,11 @@
 //! | `resources` | Measurements of the memory and the disk |
 //! | `execute` | Applying blocks and answering reads |
 //! | `blocks` | Serving and compacting blocks |
+//! | `backup` | Snapshots and blocks for backups |
 //! | `state` | Actions that span snapshots, divergence and the executor |
 //! | `status` | Status and readiness |
 
+mod backup;
 mod blocks;
 mod byzantine;
 mod events;
@@ -60,6 +62,7 @@ use crate::snapshots::Snapshots;
 use crate::space::Space;
 use crate::ticker::Ticker;
 
+pub use backup::CommittedBlocks;
 use byzantine::SignedState;
 pub use events::Event;
 pub use options::{BatchLimits, EngineOptions};

@@ -25,6 +25,7 @@
 //! | `fetcher`, `transfer` | Fetching a snapshot, and retrying after a failure |
 //! | `base_fetch` | Fetching only a manifest, so that a fenced replica can compact its log |
 //! | `repairer` | Scheduling the repair of damaged chunks |
+//! | `pins` | The snapshots that backups are reading |
 //! | `sweeper` | Scheduling the removal of unused files |
 
 mod agreement;
@@ -33,6 +34,7 @@ mod base_fetch;
 mod catalog;
 mod events;
 mod fetcher;
+mod pins;
 mod poll;
 mod repairer;
 mod server;
@@ -58,6 +60,8 @@ use agreement::{Announcements, ProposalLimiter};
 use base_fetch::BaseFetch;
 pub(crate) use catalog::{Catalog, SuspectRange};
 use fetcher::Fetcher;
+use pins::Pinned;
+pub use pins::{BackupRefusal, SnapshotPin};
 pub(crate) use poll::Audience;
 use repairer::Repairer;
 use server::Server;
@@ -153,6 +157,7 @@ pub(crate) struct Snapshots {
     base_fetch: BaseFetch,
     repairer: Repairer,
     sweeper: Sweeper,
+    pins: Vec<Pinned>,
 
     last_error: Option<String>,
     /// Damage that has not been reported to the host yet.

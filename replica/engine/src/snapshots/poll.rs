@@ -1,5 +1,7 @@
 //! The work that the snapshot component does in a poll. The engine calls these methods in the order of this file.
 
+use std::sync::Arc;
+
 use lockstep_consensus::Moment;
 use lockstep_machine::Executor;
 use lockstep_types::{Height, SnapshotRef, planted};
@@ -74,11 +76,14 @@ impl Snapshots {
         true
     }
 
-    /// Serves the requests of peers and releases the snapshots that they have stopped fetching.
+    /// Serves the requests of peers and releases the snapshots that they and backups have stopped reading.
     pub fn serve(&mut self, now: Moment, health: StateHealth, out: &mut Outbox) {
         self.server.serve(now, &self.catalog, health.fenced, self.options.serve_bytes_per_second, out);
         if self.server.expire_idle(now) {
             self.prune();
+        }
+        if !self.pins.is_empty() {
+            self.release_pins(health);
         }
     }
 
@@ -135,7 +140,8 @@ impl Snapshots {
         if awaits_manifest || self.writer.is_busy() || self.fetcher.is_installing() || self.base_fetch.is_storing() {
             return;
         }
-        let retained = self.catalog.start_sweep(fetching.flatten().cloned(), self.sweeper.keeps_loose());
+        let mut retained = self.catalog.start_sweep(fetching.flatten().cloned(), self.sweeper.keeps_loose());
+        retained.snapshots.extend(self.pins.iter().map(|pin| Arc::clone(&pin.snapshot)));
         self.sweeper.start();
         out.start_job(Job::Sweep(Sweep::Scan(retained)));
     }

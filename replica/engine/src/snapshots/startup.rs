@@ -54,6 +54,7 @@ impl Snapshots {
             base_fetch: Default::default(),
             repairer: Default::default(),
             sweeper: Default::default(),
+            pins: Vec::new(),
             last_error: None,
             unreported: Vec::new(),
         };

@@ -2,6 +2,7 @@
 
 mod background;
 mod backlog;
+mod backup;
 mod byzantine;
 mod corruption;
 mod divergence;

@@ -1,0 +1,80 @@
+//! The errors of backups and their stores.
+
+use thiserror::Error;
+
+/// The reason why an operation on backups failed.
+#[derive(Clone, Debug, PartialEq, Eq, Error)]
+#[non_exhaustive]
+pub enum BackupError {
+    /// The store's URL or settings are invalid. No request was sent.
+    #[error("{0}")]
+    Settings(String),
+    /// The store failed a request, even after retries.
+    #[error("failed to {action} {object}: {cause}")]
+    Store {
+        /// What the request was to do.
+        action: &'static str,
+        /// The location of the object.
+        object: String,
+        /// The store's error.
+        cause: String,
+    },
+    /// The store rejected the credentials.
+    #[error(
+        "permission to {action} {object} was denied; check AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and the \
+         bucket's policy: {cause}"
+    )]
+    Denied {
+        /// What the request was to do.
+        action: &'static str,
+        /// The location of the object.
+        object: String,
+        /// The store's error.
+        cause: String,
+    },
+    /// An object is corrupt or missing.
+    #[error("{object} is damaged: {cause}")]
+    Damaged {
+        /// The location of the object, or the name of the backup.
+        object: String,
+        /// What is wrong with it.
+        cause: String,
+    },
+    /// A later release wrote an object.
+    #[error(
+        "{object} was written by a newer release of Lockstep: it has format {found}, and this one reads up to {known}"
+    )]
+    Newer {
+        /// The location of the object, or the name of the backup.
+        object: String,
+        /// Its format version.
+        found: u16,
+        /// The newest version that this release reads.
+        known: u16,
+    },
+    /// The store has no such backup or state, or several.
+    #[error("{0}")]
+    Selection(String),
+    /// A prune removed nothing, because it cannot tell which chunks are in use.
+    #[error("nothing was removed, because {0}")]
+    NotPruned(Box<BackupError>),
+    /// The process could not renew its lease, so others may no longer know that it is running.
+    #[error("failed to renew the lease {0} in time; run the command again")]
+    LeaseLost(String),
+    /// The replicas did not deliver the data. A retry may succeed.
+    #[error("{0}")]
+    Unavailable(String),
+    /// The service cannot be backed up like this. A retry does not help.
+    #[error("{0}")]
+    Refused(String),
+    /// The state could not be rebuilt in this process.
+    #[error("{0}")]
+    Execution(String),
+}
+
+impl BackupError {
+    /// Returns whether a retry may succeed without a change.
+    pub fn is_transient(&self) -> bool {
+        matches!(self, BackupError::Store { .. } | BackupError::LeaseLost(_) | BackupError::Unavailable(_))
+    }
+}

@@ -1,0 +1,175 @@
+//! Rebuilds a state in memory from a backup and from archived blocks, and verifies backups that way.
+
+use std::pin::pin;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures::{StreamExt, TryStreamExt, stream};
+use lockstep_engine::snapshot_files::manifest::{Chunk, Manifest};
+use lockstep_machine::{ChunkSizes, Code, Executor, Instance, RestoreError, Restoring, StateMachine, Unavailable};
+use lockstep_types::block::decode_body;
+use lockstep_types::{Block, Digest, Genesis, LogTime};
+use lockstep_wasm::{Compiler, Options, STACK_BYTES, WasmMachine};
+use tokio::runtime::Handle;
+use tokio::sync::oneshot;
+
+use crate::format::{ARCHIVE, CHUNKS, DAMAGED};
+use crate::segment::Segment;
+use crate::store::CONCURRENCY;
+use crate::{Backup, BackupError, Plan, Progress, Store};
+
+/// A state that was rebuilt from a store.
+#[non_exhaustive]
+pub struct Loaded {
+    /// The state.
+    pub state: Executor,
+    /// The time of its last block.
+    pub time: LogTime,
+}
+
+/// Loads the backup of a plan, checks it against the agreed manifest, and executes the plan's archived blocks.
+///
+/// A program that loads WebAssembly services must call [`lockstep_wasm::run_compiler_if_requested`] at its start.
+///
+/// # Errors
+/// The store fails, or an object is missing, corrupt or of a newer format. Corrupt chunks are marked in the store, so
+/// that the next backup does not reuse them.
+pub async fn load(store: &Store, plan: &Plan, progress: &Progress) -> Result<Loaded, BackupError> {
+    let (store, plan, progress, runtime) = (store.clone(), plan.clone(), progress.clone(), Handle::current());
+    let (sender, result) = oneshot::channel();
+    let work = async move {
+        let mut state = read_snapshot(&store, &plan.backup, &progress).await?;
+        progress.report("checking the state", 0, 0);
+        check(&state, &plan.backup)?;
+        let time = replay(&store, &plan, &mut state, &progress).await?;
+        Ok(Loaded { state, time })
+    };
+    // The work blocks on the processor, and WebAssembly needs a large stack.
+    let thread = std::thread::Builder::new().name("load".to_owned()).stack_size(STACK_BYTES);
+    let started = thread.spawn(move || drop(sender.send(runtime.block_on(work))));
+    started.map_err(|error| BackupError::Execution(format!("failed to start a thread: {error}")))?;
+    result.await.map_err(|_| BackupError::Execution("the thread that rebuilds the state panicked".to_owned()))?
+}
+
+async fn read_snapshot(store: &Store, backup: &Backup, progress: &Progress) -> Result<Executor, BackupError> {
+    let invalid = |error: RestoreError| match error.newer_version() {
+        Some((found, known)) => BackupError::Newer { object: format!("backup {}", backup.name), found, known },
+        None => damaged(backup, error.to_string()),
+    };
+    let mut restoring = Restoring::with_machine(&backup.genesis, machine_of(&backup.genesis)?, ChunkSizes::default());
+    let (folder, listed) = (store.folder(backup.service(), CHUNKS), &backup.manifest.chunks);
+    let get = |digest: Digest| {
+        let folder = folder.clone();
+        async move { folder.get(&digest.to_hex()).await.map(|bytes| (digest, bytes)) }
+    };
+    let digests: Vec<Digest> = listed.iter().map(|chunk| chunk.digest).collect();
+    let mut chunks = stream::iter(digests).map(get).buffered(CONCURRENCY);
+    let (mut missing, mut corrupt, mut done) = (Vec::new(), Vec::new(), 0);
+    // The loop continues after a bad chunk, so that one backup can replace all of them.
+    while let Some((digest, bytes)) = chunks.try_next().await? {
+        match bytes {
+            None => missing.push(digest),
+            Some(bytes) if Digest::of(&bytes) != digest => corrupt.push(digest),
+            Some(bytes) if missing.is_empty() && corrupt.is_empty() => restoring.chunk(bytes).map_err(invalid)?,
+            Some(_) => {}
+        }
+        done += 1;
+        progress.report("reading chunks", done, listed.len() as u64);
+    }
+    let Some(first) = corrupt.first().or(missing.first()) else { return restoring.finish().map_err(invalid) };
+    let remedy = match mark(store, backup, &corrupt).await {
+        Ok(()) => "the next backup uploads them again if the service still has them".to_owned(),
+        Err(error) => format!("delete the corrupt chunks, or later backups will reuse them ({error})"),
+    };
+    let (missing, corrupt, total, first) = (missing.len(), corrupt.len(), listed.len(), folder.locate(&first.to_hex()));
+    Err(damaged(
+        backup,
+        format!("{missing} missing and {corrupt} corrupt of {total} chunks, such as {first}; {remedy}"),
+    ))
+}
+
+/// Marks chunks as corrupt. They are not deleted, because the fault may lie in the read and not in the object.
+async fn mark(store: &Store, backup: &Backup, corrupt: &[Digest]) -> Result<(), BackupError> {
+    for digest in corrupt {
+        store.folder(backup.service(), DAMAGED).put(&digest.to_hex(), Bytes::new()).await?;
+    }
+    Ok(())
+}
+
+/// Takes a snapshot of the restored state, and compares its manifest with the one on which the replicas agreed.
+fn check(state: &Executor, backup: &Backup) -> Result<(), BackupError> {
+    let chunks = state.freeze().chunks(ChunkSizes::default()).map(|bytes| Chunk::of(&bytes)).collect();
+    let restored = Manifest { digest: state.digest(), chunks, ..backup.manifest.clone() }.reference().manifest;
+    if restored == backup.digest() && state.applied() == backup.height() {
+        return Ok(());
+    }
+    let (restored, agreed) = (restored.to_hex(), backup.digest().to_hex());
+    Err(damaged(backup, format!("the restored state has the digest {restored}, but the replicas agreed on {agreed}")))
+}
+
+fn damaged(backup: &Backup, cause: String) -> BackupError {
+    BackupError::Damaged { object: format!("backup {}", backup.name), cause }
+}
+
+/// Executes the archived blocks up to the plan's limit, and returns the time of the last one.
+async fn replay(store: &Store, plan: &Plan, state: &mut Executor, progress: &Progress) -> Result<LogTime, BackupError> {
+    let (service, first, (last, until)) = (plan.backup.service(), plan.backup.height(), plan.limit);
+    let (mut parent, mut time) = (plan.backup.manifest.block.hash, plan.backup.time);
+    let read = |name| async move { (name, Segment::read(store, service, name).await) };
+    let mut segments = pin!(stream::iter(plan.segments.clone()).map(read).buffered(CONCURRENCY));
+    while let Some((name, segment)) = segments.next().await {
+        let segment = segment?;
+        for block in segment.blocks.iter().skip(state.applied().above(name.after) as usize) {
+            if block.height() > last || segment.time_of(block) > until {
+                return Ok(time);
+            }
+            if block.header().parent != parent || block.height() != state.applied().next() {
+                let object = store.folder(service, ARCHIVE).locate(&name.to_string());
+                let cause = format!("block {} does not continue the blocks before it", block.height());
+                return Err(BackupError::Damaged { object, cause });
+            }
+            execute(state, block)?;
+            (parent, time) = (block.hash(), time.max(segment.time_of(block)));
+        }
+        // The next segment starts after this time, and it need not be readable.
+        if name.until >= until {
+            break;
+        }
+        progress.report("executing blocks", state.applied().above(first), last.above(first));
+    }
+    Ok(time)
+}
+
+fn execute(state: &mut Executor, block: &Block) -> Result<(), BackupError> {
+    let failed = |cause: String| BackupError::Execution(format!("failed to execute block {}: {cause}", block.height()));
+    let commands = decode_body(&**block.body()).map_err(|error| failed(error.to_string()))?;
+    state.try_apply(block.header(), block.hash(), &commands).map(drop).map_err(|error| failed(error.to_string()))
+}
+
+/// Returns the state machine of a service, for execution outside a replica.
+///
+/// # Errors
+/// This release does not have the machine.
+pub fn machine_of(genesis: &Genesis) -> Result<Arc<dyn StateMachine>, BackupError> {
+    if genesis.machine != Genesis::WASM {
+        return lockstep_machine::by_name(&genesis.machine).map_err(|error| BackupError::Execution(error.to_string()));
+    }
+    // The replicas have logged the guest's lines before.
+    let options = Options::default().with_compiler(Compiler::ChildProcess).with_log(|_| {});
+    Ok(Arc::new(WaitingMachine(WasmMachine::new(options))))
+}
+
+/// Waits for the compiler. A replica has other work to do meanwhile, but a replay does not.
+#[derive(Debug)]
+struct WaitingMachine(WasmMachine);
+
+impl StateMachine for WaitingMachine {
+    fn instantiate(&self, code: Option<&Code>) -> Result<Box<dyn Instance>, Unavailable> {
+        code.map_or(Ok(()), |code| self.0.load(code))?;
+        self.0.instantiate(code)
+    }
+
+    fn runs_code(&self) -> bool {
+        true
+    }
+}

@@ -1,0 +1,80 @@
+//! A segment of the archive: consecutive committed blocks in one immutable object.
+//!
+//! The name has the heights and the time up to which the archive was current, so a listing shows what can be restored.
+//! Segments of two archivers may overlap. A segment without blocks says that the service was idle until its time.
+
+use std::fmt;
+
+use bytes::Bytes;
+use lockstep_types::{Block, Configuration, Height, LogTime, ServiceId};
+
+use crate::format::{self, ARCHIVE};
+use crate::{BackupError, Store};
+
+/// The name of a segment. Names sort by their first block.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct SegmentName {
+    /// The height below the first block.
+    pub after: Height,
+    /// The height of the last block, or `after` if there is none.
+    pub last: Height,
+    /// No block above `last` was committed before this time.
+    pub until: LogTime,
+}
+
+impl SegmentName {
+    pub fn parse(text: &str) -> Option<Self> {
+        let numbers: Vec<u64> = text.split('-').map(|part| part.parse().ok()).collect::<Option<_>>()?;
+        let [after, last, until] = numbers[..] else { return None };
+        let name =
+            SegmentName { after: Height::new(after), last: Height::new(last), until: LogTime::from_millis(until) };
+        (after <= last && name.to_string() == text).then_some(name)
+    }
+}
+
+impl fmt::Display for SegmentName {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:020}-{:020}-{:015}", self.after.get(), self.last.get(), self.until.as_millis())
+    }
+}
+
+/// The contents of a segment.
+#[derive(Debug)]
+pub(crate) struct Segment {
+    /// The blocks were not committed before this time.
+    pub not_before: LogTime,
+    /// The configuration above the last block, with which an archiver checks the next certificates.
+    pub configuration: Configuration,
+    pub blocks: Vec<Block>,
+}
+
+impl Segment {
+    /// Returns the time of a block. After an outage, log time lags behind the real time, and the archiver's observation
+    /// corrects it. Otherwise a restore to some time could include much later writes.
+    pub fn time_of(&self, block: &Block) -> LogTime {
+        block.header().log_time.max(self.not_before)
+    }
+
+    pub fn encode(&self) -> Bytes {
+        format::seal(|out| {
+            out.u64(self.not_before.as_millis()).bytes(&self.configuration.encode()).list(&self.blocks, Block::write);
+        })
+    }
+
+    /// Reads a segment, and checks that it has the heights in its name.
+    pub async fn read(store: &Store, service: ServiceId, name: SegmentName) -> Result<Self, BackupError> {
+        let (folder, file) = (store.folder(service, ARCHIVE), name.to_string());
+        let damaged = |cause: &str| BackupError::Damaged { object: folder.locate(&file), cause: cause.to_owned() };
+        let bytes = folder.get(&file).await?.ok_or_else(|| damaged("it is missing"))?;
+        let segment = format::open(folder.locate(&file), bytes, |reader| {
+            let not_before = reader.log_time("time")?;
+            let configuration = Configuration::decode(reader.bytes("configuration")?)?;
+            let blocks = (0..reader.u32("block count")?).map(|_| Block::read(reader)).collect::<Result<_, _>>()?;
+            Ok(Segment { not_before, configuration, blocks })
+        })?;
+        if !segment.blocks.iter().map(|block| block.height().prev().get()).eq(name.after.get()..name.last.get()) {
+            return Err(damaged("it does not have the blocks in its name"));
+        }
+        Ok(segment)
+    }
+}

@@ -1,0 +1,90 @@
+//! The running service, as a backup sees it.
+
+use lockstep_client::{AdminClient, AdminError, Code, ReplicaStatus, Role};
+use lockstep_types::{Configuration, FaultModel, Genesis, Height};
+
+use crate::BackupError;
+
+/// A way to reach a running service.
+pub trait Service {
+    /// Finds the replicas and asks each for its status. For a Byzantine service, the genesis and the configuration must
+    /// be those on which f+1 replicas agree.
+    fn survey(&self) -> impl Future<Output = Result<Survey, BackupError>>;
+
+    /// Commits a snapshot point and returns its height.
+    fn request_snapshot(&self) -> impl Future<Output = Result<Height, BackupError>>;
+}
+
+/// The voters that responded to a status call.
+#[derive(Debug)]
+pub struct Survey {
+    pub(crate) genesis: Genesis,
+    pub(crate) configuration: Configuration,
+    /// The followers come first, because the leader has the most other work.
+    pub(crate) voters: Vec<(AdminClient, ReplicaStatus)>,
+}
+
+impl Survey {
+    /// Keeps one entry for each voter of `configuration`. The clients must be authorized for admin calls.
+    pub fn new(genesis: Genesis, configuration: Configuration, mut voters: Vec<(AdminClient, ReplicaStatus)>) -> Self {
+        let mut missing: Vec<_> = configuration.voters().values().copied().collect();
+        voters.retain(|(_, status)| {
+            let index = missing.iter().position(|voter| *voter == status.replica);
+            index
+                .filter(|_| status.genesis.as_ref() == Some(&genesis))
+                .map(|index| missing.swap_remove(index))
+                .is_some()
+        });
+        voters.sort_by_key(|(_, status)| (!status.is_ready(), status.role == Role::Leader));
+        Survey { genesis, configuration, voters }
+    }
+
+    pub(crate) fn is_byzantine(&self) -> bool {
+        self.genesis.fault_model == FaultModel::Byzantine
+    }
+
+    /// Returns whether so many voters include a correct one.
+    pub(crate) fn is_enough(&self, voters: usize) -> bool {
+        voters > self.configuration.liars_max()
+    }
+
+    /// Returns a height that no block exceeds that was committed before the survey, if a quorum has responded. Every
+    /// quorum has a voter with that block.
+    pub(crate) fn committed_max(&self) -> Option<Height> {
+        let mut heads: Vec<Height> = self.voters.iter().map(|(_, status)| status.head).collect();
+        heads.sort_unstable();
+        heads.get(self.configuration.quorum() - 1).copied()
+    }
+
+    /// Fails if the endpoints now lead to another service than that of `genesis`.
+    pub(crate) fn expect(self, genesis: &Genesis) -> Result<Self, BackupError> {
+        if self.genesis == *genesis {
+            return Ok(self);
+        }
+        let (old, new) = (genesis.service, self.genesis.service);
+        Err(BackupError::Refused(format!("the endpoints served service {old}, but now they serve {new}")))
+    }
+
+    /// Returns the error for `what`, which too few voters delivered. It is permanent if too few others are left.
+    pub(crate) fn failure(&self, what: &str, errors: &[AdminError]) -> BackupError {
+        let code = |error: &AdminError| if let AdminError::Refused { code, .. } = error { Some(*code) } else { None };
+        let describe = |error: &AdminError| match error {
+            AdminError::Refused { address, code: Code::Unimplemented, .. } => {
+                format!("replica {address} runs a release without backups")
+            }
+            error => error.to_string(),
+        };
+        let causes: Vec<String> = errors.iter().map(describe).collect();
+        let message = match causes.is_empty() {
+            true => format!("failed to read {what}: too few voters responded with the same data"),
+            false => format!("failed to read {what}: {}", causes.join("; ")),
+        };
+        let is_final =
+            |code: &Code| matches!(code, Code::Unauthenticated | Code::PermissionDenied | Code::Unimplemented);
+        let refusals = errors.iter().filter_map(code).filter(is_final).count();
+        if self.is_enough(refusals) && !self.is_enough(self.voters.len().saturating_sub(refusals)) {
+            return BackupError::Refused(message);
+        }
+        BackupError::Unavailable(message)
+    }
+}

@@ -1,0 +1,117 @@
+//! Has a service take a snapshot, and opens it on a replica.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use futures::future::join_all;
+use lockstep_client::{AdminClient, AdminError, ReplicaStatus, Role, SnapshotReader};
+use lockstep_engine::snapshot_files::manifest::Manifest;
+use lockstep_types::Height;
+use tokio::time::{Instant, sleep};
+
+use crate::{BackupError, Service, Survey};
+
+/// The time within which the replicas must write a snapshot and agree on it.
+const AGREEMENT_TIMEOUT: Duration = Duration::from_secs(600);
+/// The time for which all replicas may be unreachable meanwhile.
+const OUTAGE_TIMEOUT: Duration = Duration::from_secs(30);
+/// The time after which the snapshot point is repeated if nothing has happened. A replica that restarts loses it.
+const REPEAT_INTERVAL: Duration = Duration::from_secs(60);
+/// The time for which followers get to finish a snapshot that the leader could already serve.
+const FOLLOWER_GRACE: Duration = Duration::from_secs(1);
+/// The shortest and the longest time between two surveys.
+const POLL_INTERVALS: (Duration, Duration) = (Duration::from_millis(20), Duration::from_secs(1));
+
+/// Requests a snapshot point and waits until it or a later one is agreed. Returns its height.
+pub(crate) async fn take(service: &impl Service, mut survey: Survey) -> Result<Height, BackupError> {
+    let height = service.request_snapshot().await?;
+    let began = Instant::now();
+    let (mut requested, mut surveyed, mut servable) = (began, began, None);
+    loop {
+        sleep((began.elapsed() / 4).clamp(POLL_INTERVALS.0, POLL_INTERVALS.1)).await;
+        let before = match service.survey().await {
+            Ok(next) => {
+                let next = next.expect(&survey.genesis)?;
+                std::mem::replace(&mut survey, next)
+            }
+            Err(error) if error.is_transient() && surveyed.elapsed() < OUTAGE_TIMEOUT => continue,
+            Err(error) => return Err(error),
+        };
+        surveyed = Instant::now();
+        let agreed = || survey.voters.iter().filter(|(_, status)| status.snapshots.agreed >= Some(height));
+        if survey.is_enough(agreed().count()) {
+            let followers = agreed().filter(|(_, status)| status.role != Role::Leader).count();
+            let has_waited = servable.get_or_insert(surveyed).elapsed() >= FOLLOWER_GRACE;
+            if survey.is_enough(followers) || agreed().count() == survey.voters.len() || has_waited {
+                return Ok(height);
+            }
+        } else if began.elapsed() >= AGREEMENT_TIMEOUT {
+            return Err(not_agreed(&survey, height));
+        } else if may_have_skipped(&before, &survey, height) || requested.elapsed() >= REPEAT_INTERVAL {
+            requested = Instant::now();
+            if let Err(error) = service.request_snapshot().await {
+                tracing::debug!(%error, "failed to repeat the snapshot point");
+            }
+        }
+    }
+}
+
+/// Returns whether a voter has just finished a snapshot below `height`. A replica skips a point
+/// while it writes an earlier snapshot, and an idle service reaches no further one by itself.
+fn may_have_skipped(before: &Survey, after: &Survey, height: Height) -> bool {
+    let has_finished = |(_, status): &&(AdminClient, ReplicaStatus)| {
+        let earlier = before.voters.iter().find(|(_, earlier)| earlier.replica == status.replica);
+        earlier.is_some_and(|(_, earlier)| earlier.snapshots.newest != status.snapshots.newest)
+    };
+    after.voters.iter().filter(has_finished).any(|(_, status)| status.snapshots.newest < Some(height))
+}
+
+fn not_agreed(survey: &Survey, height: Height) -> BackupError {
+    let describe = |(replica, status): &(AdminClient, ReplicaStatus)| {
+        Some(format!("; {}: {}", replica.address(), status.snapshots.trouble.as_ref()?))
+    };
+    let causes: String = survey.voters.iter().filter_map(describe).collect();
+    BackupError::Unavailable(format!(
+        "no quorum has the snapshot at height {height} after {AGREEMENT_TIMEOUT:?}{causes}"
+    ))
+}
+
+/// Opens an agreed snapshot at or above `height`, preferably on the replica with the fewest `failures`. In a Byzantine
+/// service, f+1 voters must return the same manifest.
+pub(crate) async fn open(
+    survey: &Survey,
+    height: Height,
+    failures: &BTreeMap<String, u32>,
+) -> Result<(Manifest, SnapshotReader), BackupError> {
+    let mut voters: Vec<&AdminClient> = survey.voters.iter().map(|(replica, _)| replica).collect();
+    voters.sort_by_key(|replica| failures.get(replica.address()));
+    let mut errors = Vec::new();
+    // Under load the newest snapshot changes quickly, so the voters that must match are asked at the same time.
+    for group in voters.chunks(if survey.is_byzantine() { voters.len().max(1) } else { 1 }) {
+        let results = join_all(group.iter().map(|replica| open_on(replica, survey, height))).await;
+        let mut opened: Vec<_> =
+            results.into_iter().filter_map(|it| it.map_err(|error| errors.push(error)).ok()).collect();
+        let is_vouched = |manifest: &Manifest| survey.is_enough(opened.iter().filter(|(it, _)| it == manifest).count());
+        if let Some(index) = opened.iter().position(|(manifest, _)| is_vouched(manifest)) {
+            return Ok(opened.swap_remove(index));
+        }
+    }
+    Err(survey.failure("the snapshot", &errors))
+}
+
+async fn open_on(
+    replica: &AdminClient,
+    survey: &Survey,
+    height: Height,
+) -> Result<(Manifest, SnapshotReader), AdminError> {
+    let invalid = |reason: String| AdminError::Other { address: replica.address().to_owned(), reason };
+    let reader = replica.read_snapshot(height).await?;
+    let manifest = Manifest::decode(reader.manifest().clone()).map_err(|error| invalid(error.to_string()))?;
+    if *reader.genesis() != survey.genesis
+        || manifest.service != survey.genesis.service
+        || manifest.block.height < height
+    {
+        return Err(invalid("it opened a snapshot of another service, or an older one".to_owned()));
+    }
+    Ok((manifest, reader))
+}

@@ -1,0 +1,238 @@
+//! A store of backups: an S3 bucket or a directory, behind the few operations that both provide.
+//!
+//! A put is atomic and durable. A get or a listing reflects every put and delete that completed before it began.
+
+use std::fs::{self, DirBuilder, File};
+use std::io;
+use std::os::unix::fs::DirBuilderExt;
+use std::path::{Path as FilePath, PathBuf};
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+
+use bytes::Bytes;
+use futures::{StreamExt, TryStreamExt, stream};
+use lockstep_types::ServiceId;
+use object_store::local::LocalFileSystem;
+use object_store::path::Path;
+use object_store::{ObjectStore, ObjectStoreExt, PutMode};
+
+use crate::BackupError;
+use crate::s3::{self, Environment};
+
+/// The number of requests that one operation keeps in flight.
+pub(crate) const CONCURRENCY: usize = 8;
+
+/// A bucket with a prefix, or a directory. Cloning is cheap.
+#[derive(Clone)]
+pub struct Store {
+    objects: Arc<dyn ObjectStore>,
+    prefix: Path,
+    url: String,
+    directory: Option<PathBuf>,
+}
+
+/// An entry of a listing.
+pub(crate) struct Listed {
+    pub name: String,
+    pub bytes: u64,
+    /// The time of the last put, by the store's clock.
+    pub modified: SystemTime,
+}
+
+/// The objects of one kind that belong to one service.
+#[derive(Clone)]
+pub(crate) struct Folder {
+    store: Store,
+    path: Path,
+    /// The path below the store's prefix.
+    relative: String,
+}
+
+impl Store {
+    /// Opens `s3://BUCKET/PREFIX` or an existing directory. This sends no request.
+    ///
+    /// # Errors
+    /// The URL or a setting is invalid, the credentials are missing, or the directory does not exist.
+    pub fn open(url: &str, environment: Environment<'_>) -> Result<Self, BackupError> {
+        Store::connect(url, environment, false).map_err(BackupError::Settings)
+    }
+
+    /// Like [`Store::open`], but creates a missing directory.
+    ///
+    /// # Errors
+    /// As for [`Store::open`].
+    pub fn open_or_create(url: &str, environment: Environment<'_>) -> Result<Self, BackupError> {
+        Store::connect(url, environment, true).map_err(BackupError::Settings)
+    }
+
+    fn connect(url: &str, environment: Environment<'_>, create: bool) -> Result<Self, String> {
+        match url.split_once("://") {
+            Some((scheme, rest)) if scheme.eq_ignore_ascii_case("s3") => {
+                let (bucket, prefix) = rest.split_once('/').unwrap_or((rest, ""));
+                let prefix = Path::parse(prefix).map_err(|error| format!("the prefix of {url} is invalid: {error}"))?;
+                Ok(Store { prefix, ..Store::of(s3::connect(bucket, environment)?, url) })
+            }
+            None if !url.is_empty() && !url.starts_with("s3:") => {
+                let unusable = |cause: String| format!("failed to open the directory {url}: {cause}");
+                let directory = prepare(FilePath::new(url), create).map_err(|error| unusable(error.to_string()))?;
+                let files = LocalFileSystem::new_with_prefix(&directory).map_err(|error| unusable(describe(&error)))?;
+                Ok(Store { directory: Some(directory), ..Store::of(files.with_fsync(true), url) })
+            }
+            _ => Err(format!(
+                "{url:?} is not a store; use s3://BUCKET/PREFIX or a directory, and put a server's address in \
+                 AWS_ENDPOINT_URL"
+            )),
+        }
+    }
+
+    pub(crate) fn of(objects: impl ObjectStore, url: &str) -> Self {
+        let url = url.trim_end_matches('/').to_owned();
+        Store { objects: Arc::new(objects), prefix: Path::default(), url, directory: None }
+    }
+
+    /// Returns the URL or the directory, as given.
+    pub fn url(&self) -> &str {
+        &self.url
+    }
+
+    /// Returns the services that have objects in the store.
+    pub(crate) async fn services(&self) -> Result<Vec<ServiceId>, BackupError> {
+        let listed = self.objects.list_with_delimiter(Some(&self.prefix)).await;
+        let folders = listed.map_err(|error| failed("list", self.url.clone(), &error))?.common_prefixes;
+        Ok(folders.iter().filter_map(|folder| ServiceId::parse(folder.filename()?)).collect())
+    }
+
+    pub(crate) fn folder(&self, service: ServiceId, kind: &str) -> Folder {
+        let path = self.prefix.clone().join(service.to_string()).join(kind);
+        Folder { store: self.clone(), path, relative: format!("{service}/{kind}") }
+    }
+}
+
+/// Returns the absolute path of a directory, which it creates durably if `create` is set.
+fn prepare(directory: &FilePath, create: bool) -> io::Result<PathBuf> {
+    let missing = directory.ancestors().take_while(|path| !path.as_os_str().is_empty() && !path.exists()).count();
+    if create {
+        // Backups hold all data of a service, so other users get no access.
+        DirBuilder::new().recursive(true).mode(0o770).create(directory)?;
+    }
+    let directory = directory.canonicalize()?;
+    directory.ancestors().skip(1).take(missing).try_for_each(|parent| File::open(parent)?.sync_all())?;
+    fs::read_dir(&directory)?;
+    Ok(directory)
+}
+
+impl Folder {
+    /// Returns the location of an object, for messages.
+    pub fn locate(&self, name: &str) -> String {
+        format!("{}/{}/{name}", self.store.url, self.relative)
+    }
+
+    fn path(&self, name: &str) -> Path {
+        self.path.clone().join(name)
+    }
+
+    /// Lists the objects, in any order.
+    pub async fn list(&self) -> Result<Vec<Listed>, BackupError> {
+        let entries = self.store.objects.list(Some(&self.path)).try_filter_map(|entry| {
+            let name = entry.location.filename().filter(|name| entry.location == self.path(name)).map(str::to_owned);
+            let modified = entry.last_modified.into();
+            std::future::ready(Ok(name.map(|name| Listed { name, bytes: entry.size, modified })))
+        });
+        entries.try_collect().await.map_err(|error| failed("list", self.locate(""), &error))
+    }
+
+    /// Returns an object, or `None` if it does not exist.
+    pub async fn get(&self, name: &str) -> Result<Option<Bytes>, BackupError> {
+        match async { self.store.objects.get(&self.path(name)).await?.bytes().await }.await {
+            Ok(bytes) => Ok(Some(bytes)),
+            Err(object_store::Error::NotFound { .. }) => Ok(None),
+            Err(error) => Err(failed("read", self.locate(name), &error)),
+        }
+    }
+
+    /// Creates or replaces an object.
+    pub async fn put(&self, name: &str, bytes: Bytes) -> Result<(), BackupError> {
+        let put = self.store.objects.put(&self.path(name), bytes.into()).await;
+        put.map(drop).map_err(|error| failed("write", self.locate(name), &error))
+    }
+
+    /// Creates an object unless it exists, and returns the contents that it has now. A store without conditional writes
+    /// gets a get and a put, which can race with another process.
+    pub async fn put_if_absent(&self, name: &str, bytes: Bytes) -> Result<Bytes, BackupError> {
+        if self.store.objects.put_opts(&self.path(name), bytes.clone().into(), PutMode::Create.into()).await.is_ok() {
+            return Ok(bytes);
+        }
+        match self.get(name).await? {
+            Some(existing) => Ok(existing),
+            None => self.put(name, bytes.clone()).await.map(|()| bytes),
+        }
+    }
+
+    /// Durably deletes objects. A missing one is no error.
+    pub async fn delete(&self, names: &[String]) -> Result<(), BackupError> {
+        let delete = |name: String| async move {
+            match self.store.objects.delete(&self.path(&name)).await {
+                Ok(()) | Err(object_store::Error::NotFound { .. }) => Ok(()),
+                Err(error) => Err(failed("delete", self.locate(&name), &error)),
+            }
+        };
+        stream::iter(names.iter().cloned()).map(Ok).try_for_each_concurrent(CONCURRENCY, delete).await?;
+        if names.is_empty() {
+            return Ok(());
+        }
+        // `object_store` does not sync deletes. After a power failure, a record could return without its chunks.
+        self.in_directory("sync", |directory| File::open(directory)?.sync_all()).await
+    }
+
+    /// Deletes the temporary files of puts that were killed more than `age` ago. Listings do not show them.
+    pub async fn delete_partial(&self, age: Duration) -> Result<(), BackupError> {
+        let clean = move |directory: &FilePath| {
+            for entry in fs::read_dir(directory)? {
+                let entry = entry?;
+                let is_old =
+                    || entry.metadata().and_then(|it| it.modified()).is_ok_and(|at| at + age < SystemTime::now());
+                if entry.file_name().as_encoded_bytes().contains(&b'#') && is_old() {
+                    fs::remove_file(entry.path())?;
+                }
+            }
+            Ok(())
+        };
+        self.in_directory("clean", clean).await
+    }
+
+    /// Runs blocking work on the folder's directory, if the store is a directory and the folder exists.
+    async fn in_directory(
+        &self,
+        action: &'static str,
+        work: impl FnOnce(&FilePath) -> io::Result<()> + Send + 'static,
+    ) -> Result<(), BackupError> {
+        let Some(directory) = self.store.directory.as_ref().map(|root| root.join(&self.relative)) else {
+            return Ok(());
+        };
+        match tokio::task::spawn_blocking(move || work(&directory)).await.unwrap_or_else(|error| Err(error.into())) {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => {
+                Err(BackupError::Store { action, object: self.locate(""), cause: error.to_string() })
+            }
+            _ => Ok(()),
+        }
+    }
+}
+
+fn failed(action: &'static str, object: String, error: &object_store::Error) -> BackupError {
+    let cause = describe(error);
+    // A failed listing has no typed status.
+    match cause.contains("403 Forbidden") || cause.contains("401 Unauthorized") {
+        true => BackupError::Denied { action, object, cause },
+        false => BackupError::Store { action, object, cause },
+    }
+}
+
+/// Returns the innermost cause of an error, because the outer ones only repeat the request. An S3 error document is
+/// reduced to its code and its message.
+pub(crate) fn describe(error: &object_store::Error) -> String {
+    let causes = std::iter::successors(Some(error as &dyn std::error::Error), |error| error.source());
+    let cause = causes.last().map(ToString::to_string).unwrap_or_default();
+    let element = |tag: &str| Some(cause.split_once(&format!("<{tag}>"))?.1.split_once('<')?.0);
+    let status = cause.split('<').next().unwrap_or_default().trim_end_matches([':', ' ', '\n']);
+    [Some(status), element("Code"), element("Message")].into_iter().flatten().collect::<Vec<_>>().join(": ")
+}

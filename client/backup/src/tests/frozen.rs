@@ -1,0 +1,28 @@
+//! Reads the store in `tests/fixtures/v5/backup`, which every later release must be able to restore.
+//!
+//! It holds a key-value service. `colour` is `blue` in the backup `first`, and an archived block sets it to `red`.
+
+use lockstep_fixtures::Fixtures;
+use lockstep_types::kv::{KvReply, KvRequest};
+
+use super::*;
+use crate::{Point, load};
+
+#[tokio::test]
+async fn frozen_store_is_restored() {
+    let (directory, store) = directory();
+    let fixtures = Fixtures::of("v5", "backup");
+    for entry in fixtures.folder().read_dir().unwrap() {
+        let service = entry.unwrap().file_name().into_string().unwrap();
+        for kind in ["backups", "chunks", "archive"].map(|kind| format!("{service}/{kind}")) {
+            fixtures.thaw_folder(&kind, &directory.path().join(&kind));
+        }
+    }
+    let catalog = Catalog::read_all(&store, None).await.unwrap().remove(0);
+    for (point, colour) in [(Point::Backup, "blue"), (Point::Newest, "red")] {
+        let plan = catalog.plan(Some(&"first".parse().unwrap()), point).unwrap();
+        let state = load(&store, &plan, &Progress::default()).await.unwrap().state;
+        let reply = state.query(&KvRequest::Get { key: "colour".into() }.encode()).unwrap();
+        assert!(format!("{:?}", KvReply::decode(reply).unwrap()).contains(colour), "{point:?}");
+    }
+}

@@ -1,0 +1,119 @@
+//! Writes a backup to a store: the chunks that the store lacks, and then the record. `lease` explains the order.
+
+use std::cell::Cell;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::{Stream, TryStreamExt};
+use lockstep_engine::snapshot_files::manifest::Chunk;
+use lockstep_types::{Digest, ServiceId};
+
+use crate::format::{BACKUPS, CHUNKS, DAMAGED};
+use crate::lease::{self, Lease};
+use crate::store::CONCURRENCY;
+use crate::{Backup, BackupError, Progress, Store};
+
+/// The time between two checks whether a prune has ended.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+/// The chunks of one service in a store.
+pub(crate) struct Inventory {
+    pub sizes: BTreeMap<Digest, u64>,
+    pub damaged: BTreeSet<Digest>,
+}
+
+impl Inventory {
+    pub async fn read(store: &Store, service: ServiceId) -> Result<Self, BackupError> {
+        let (chunks, damaged) =
+            (store.folder(service, CHUNKS).list().await?, store.folder(service, DAMAGED).list().await?);
+        Ok(Inventory {
+            sizes: chunks.iter().filter_map(|entry| Some((Digest::from_hex(&entry.name)?, entry.bytes))).collect(),
+            damaged: damaged.iter().filter_map(|entry| Digest::from_hex(&entry.name)).collect(),
+        })
+    }
+
+    /// Returns whether the store has the chunk, and nothing suggests that it is corrupt.
+    pub fn has(&self, chunk: &Chunk) -> bool {
+        self.sizes.get(&chunk.digest) == Some(&u64::from(chunk.bytes)) && !self.damaged.contains(&chunk.digest)
+    }
+}
+
+/// One attempt to write a backup.
+pub(crate) struct Upload<'a> {
+    pub store: &'a Store,
+    pub backup: &'a Backup,
+    /// The bytes of the chunks that have been written, including those of earlier attempts.
+    pub uploaded: &'a Cell<u64>,
+    pub progress: &'a Progress,
+}
+
+impl Upload<'_> {
+    /// Writes the backup. `fetch` must deliver the requested chunks, verified. Returns the backup that now has the name,
+    /// which is another one if a concurrent process was faster.
+    pub async fn run<S>(&self, fetch: impl FnOnce(Vec<Digest>) -> S) -> Result<Backup, BackupError>
+    where
+        S: Stream<Item = Result<(Digest, Bytes), BackupError>>,
+    {
+        let lease = Lease::take(self.store, self.backup.service(), lease::BACKUP, self.backup.encode()).await?;
+        let result = async {
+            lease.guard(self.wait_for_prunes(&lease)).await?;
+            lease.guard(self.write_chunks(fetch)).await?;
+            self.write_record(&lease).await
+        };
+        let result = result.await;
+        lease.release().await;
+        result
+    }
+
+    /// Waits for the prunes that may not have seen the lease.
+    async fn wait_for_prunes(&self, lease: &Lease) -> Result<(), BackupError> {
+        let mut prunes = lease.others().await?.live;
+        prunes.retain(|name| name.starts_with(lease::PRUNE));
+        while !prunes.is_empty() {
+            self.progress.report("waiting for a prune to end", 0, 0);
+            tokio::time::sleep(POLL_INTERVAL).await;
+            let live = lease.others().await?.live;
+            prunes.retain(|name| live.contains(name));
+        }
+        Ok(())
+    }
+
+    async fn write_chunks<S>(&self, fetch: impl FnOnce(Vec<Digest>) -> S) -> Result<(), BackupError>
+    where
+        S: Stream<Item = Result<(Digest, Bytes), BackupError>>,
+    {
+        let (store, service) = (self.store, self.backup.service());
+        let inventory = &Inventory::read(store, service).await?;
+        let missing =
+            self.backup.manifest.chunks.iter().filter(|chunk| !inventory.has(chunk)).map(|chunk| chunk.digest);
+        let missing: Vec<Digest> = missing.collect::<BTreeSet<_>>().into_iter().collect();
+        let (done, total) = (&Cell::new(0), missing.len() as u64);
+        let write = |(digest, bytes): (Digest, Bytes)| async move {
+            let size = bytes.len() as u64;
+            store.folder(service, CHUNKS).put(&digest.to_hex(), bytes).await?;
+            if inventory.damaged.contains(&digest) {
+                store.folder(service, DAMAGED).delete(&[digest.to_hex()]).await?;
+            }
+            self.uploaded.set(self.uploaded.get() + size);
+            done.set(done.get() + 1);
+            self.progress.report("uploading chunks", done.get(), total);
+            Ok(())
+        };
+        fetch(missing).try_for_each_concurrent(CONCURRENCY, write).await
+    }
+
+    async fn write_record(&self, lease: &Lease) -> Result<Backup, BackupError> {
+        let (service, name, record) = (self.backup.service(), &self.backup.name, self.backup.encode());
+        let folder = self.store.folder(service, BACKUPS);
+        let stored = folder.put_if_absent(name.as_str(), record.clone()).await?;
+        if stored == record
+            && let Err(lost) = lease.check()
+        {
+            // A prune may have deleted chunks while the record was on its way.
+            folder.delete(&[name.to_string()]).await?;
+            return Err(lost);
+        }
+        Backup::decode(service, name.clone(), folder.locate(name.as_str()), stored)
+    }
+}

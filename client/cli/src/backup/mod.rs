@@ -1,0 +1,79 @@
+//! `lockstep backup`: the command line of `lockstep-backup`.
+//!
+//! | Module | Purpose |
+//! |---|---|
+//! | [`args`] | the subcommands and their options |
+//! | [`source`] | finds the replicas of the service that is backed up |
+//! | [`mod@write`] | `create`, `archive` and `prune` |
+//! | [`read`] | `list`, `verify`, and the choice of a service in the store |
+//! | [`restore`] | `restore` |
+
+mod args;
+mod read;
+mod restore;
+mod source;
+mod write;
+
+use std::sync::Mutex;
+
+use lockstep_backup::{Backup, BackupError, Progress, format_time};
+use serde_json::{Value, json};
+
+pub use args::BackupArgs;
+use args::BackupCommand;
+
+use crate::CliError;
+use crate::progress::{self, ProgressBar};
+use crate::text::one_line;
+
+/// Runs one `backup` command.
+///
+/// # Errors
+/// Fails if the store or the service does, or a backup is damaged.
+pub async fn run(BackupArgs { output, report, command }: BackupArgs) -> Result<(), CliError> {
+    let (text, value) = match command {
+        BackupCommand::Create(args) => write::create(args).await?,
+        BackupCommand::List(args) => read::list(args).await?,
+        BackupCommand::Verify(args) => read::verify(args).await?,
+        BackupCommand::Prune(args) => write::prune(args).await?,
+        BackupCommand::Archive(args) => write::archive(args).await?,
+        BackupCommand::Restore(args) => restore::run(args).await?,
+    };
+    report.write(&value)?;
+    output.output.print(text.as_bytes(), &value)
+}
+
+/// The result of a command, as text and in structured form.
+type Printed = (String, Value);
+
+impl From<BackupError> for CliError {
+    fn from(error: BackupError) -> Self {
+        // The message may quote a store or a faulty replica.
+        let message = one_line(error.to_string());
+        if matches!(error, BackupError::Settings(_)) { CliError::Usage(message) } else { CliError::Failed(message) }
+    }
+}
+
+fn describe(backup: &Backup) -> Value {
+    json!({
+        "name": backup.name.as_str(),
+        "service": backup.service().to_string(),
+        "height": backup.height().get(),
+        "time": format_time(backup.time),
+        "digest": backup.digest().to_hex(),
+        "bytes": backup.bytes(),
+    })
+}
+
+/// Shows one bar or spinner for each activity. The last one disappears with the last clone of the result.
+fn show_progress() -> Progress {
+    let current: Mutex<Option<(&str, ProgressBar)>> = Mutex::default();
+    Progress::new(move |activity, done, total| {
+        let Ok(mut current) = current.lock() else { return };
+        current.take_if(|(shown, _)| *shown != activity);
+        let start = || if total == 0 { progress::spinner(activity) } else { progress::bar(activity, total) };
+        let (_, bar) = current.get_or_insert_with(|| (activity, start()));
+        bar.set_length(total);
+        bar.set_position(done);
+    })
+}

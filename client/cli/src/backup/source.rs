@@ -1,0 +1,78 @@
+//! Gives a backup the replicas of the service at the endpoints.
+
+use lockstep_backup::{BackupError, Service, Survey};
+use lockstep_types::{Genesis, Height};
+use tokio::time::Instant;
+
+use super::args::Connection;
+use crate::options::ServiceOptions;
+use crate::survey::{self, Row, STATUS_TIMEOUT};
+use crate::{CliError, agreement, snapshot};
+
+/// A running service.
+pub struct Source {
+    options: ServiceOptions,
+    token: String,
+}
+
+impl Source {
+    pub(super) fn new(Connection { options, token }: Connection) -> Result<Self, CliError> {
+        Ok(Source { token: token.token()?, options })
+    }
+
+    async fn find_voters(&self) -> Result<Survey, CliError> {
+        let (rows, genesis) = find(&self.options).await?;
+        let configuration = agreement::require_membership(&rows)?.configuration.clone();
+        let mut voters = Vec::new();
+        for Row { address, response, .. } in rows {
+            let Ok(status) = response else { continue };
+            voters.push((self.options.admin(&address, Some(&self.token)).map_err(CliError::failed)?, status));
+        }
+        Ok(Survey::new(genesis, configuration, voters))
+    }
+
+    async fn commit_snapshot_point(&self) -> Result<Height, CliError> {
+        if let Some(admin) = self.options.signed_admin()? {
+            return admin.take_snapshot().await.map_err(CliError::failed);
+        }
+        let (rows, _) = find(&self.options).await?;
+        snapshot::request_snapshot(&self.options, &rows, &self.token, Instant::now() + self.options.timeout).await
+    }
+}
+
+impl Service for Source {
+    async fn survey(&self) -> Result<Survey, BackupError> {
+        self.find_voters().await.map_err(convert)
+    }
+
+    async fn request_snapshot(&self) -> Result<Height, BackupError> {
+        self.commit_snapshot_point().await.map_err(convert)
+    }
+}
+
+/// Surveys the replicas, and returns those of the service with its genesis.
+pub async fn find(options: &ServiceOptions) -> Result<(Vec<Row>, Genesis), CliError> {
+    let mut rows = survey::survey(options, options.timeout.min(STATUS_TIMEOUT)).await?;
+    survey::check_reachable(&rows, &options.endpoints())?;
+    survey::check_any_service_id(&rows, options.service_id)?;
+    let expected = options.credentials.as_ref().map(|credentials| credentials.genesis().service).or(options.service_id);
+    rows.retain(|row| expected.is_none_or(|expected| row.status().and_then(|status| status.service) == Some(expected)));
+    let unknown = || CliError::failed("too few replicas report the service's genesis; run `lockstep why` for details");
+    let genesis = agreement::genesis(&rows).ok_or_else(unknown)?;
+    // The credentials, and not the replicas, say which fault model protects the backup.
+    let is_other = |row: &Row| row.status().and_then(|status| status.genesis.as_ref()).is_some_and(|it| it != genesis);
+    if options.credentials.as_ref().is_some_and(|it| it.genesis() != genesis) || rows.iter().any(is_other) {
+        return Err(CliError::Usage(
+            "the endpoints and credentials name more than one service; pass --service-id".to_owned(),
+        ));
+    }
+    let genesis = genesis.clone();
+    Ok((rows, genesis))
+}
+
+fn convert(error: CliError) -> BackupError {
+    match error {
+        CliError::Usage(message) => BackupError::Settings(message),
+        error => BackupError::Unavailable(error.to_string()),
+    }
+}
