@@ -2,9 +2,10 @@
 
 use futures::future::join_all;
 use http_body_util::BodyExt;
-use lockstep_client::{ClientError, Scan};
+use lockstep_client::{Client, ClientError, Scan};
+use lockstep_tls::{Grant, Role};
 use lockstep_types::kv::KvReply;
-use lockstep_types::{Command, FailureCode, Height, Invalid, Outcome, SessionId};
+use lockstep_types::{Command, FailureCode, Genesis, Height, Invalid, Outcome, SessionId};
 use lockstep_wire::v1::admin_client::AdminClient;
 use lockstep_wire::v1::client_client::ClientClient;
 use lockstep_wire::v1::key_value_client::KeyValueClient;
@@ -19,6 +20,7 @@ use tonic::{Code, Status};
 use tower::ServiceExt;
 
 use crate::certificates::with_machine;
+use crate::probe::{activate, call, deploy, id_of, upload};
 use crate::roles::{get, put};
 use crate::service::{eventually, with_key};
 use crate::serving::{Stream, command, request};
@@ -101,10 +103,10 @@ async fn denied_request_consumes_its_sequence_number() {
     }
     assert_eq!(service.replicas[0].get("b/1").await.expect("the replica is up"), None);
 
-    for expected in [Outcome::SessionClosed, Outcome::SessionClosed] {
+    for _ in 0..2 {
         assert_eq!(
             unary(&channel, Command::CloseSession { session }).await.expect("allowed"),
-            Answer::Outcome(expected)
+            Answer::Outcome(Outcome::SessionClosed)
         );
     }
     assert_eq!(
@@ -164,6 +166,22 @@ async fn library_reports_denials_and_carries_on() {
 }
 
 #[tokio::test]
+async fn library_opens_a_new_session_after_its_prefixes_change() {
+    let (ca, mut service) = with_machine(1, "KeyValue").await;
+    let grant = |prefixes: &[&str]| Grant::new(Role::Write, prefixes.iter().copied()).expect("valid prefixes");
+    let certificates = ca.client(grant(&["a/"]));
+    let writer = Client::connect(ca.options("write", &service).with_tls(certificates.clone())).expect("options").kv();
+    assert_eq!(writer.put("a/1", "value").await, Ok(1));
+
+    certificates.replace(ca.client_files(grant(&["a/", "b/"]))).expect("a valid certificate");
+    service.replicas[0].kill();
+    service.replicas[0].start();
+    service.leader().await;
+    eventually("a write succeeds", || async { writer.put("b/1", "value").await.ok() }).await;
+    assert_eq!(writer.put("a/1", "value").await, Ok(2));
+}
+
+#[tokio::test]
 async fn idempotency_keys_are_separate_for_each_set_of_prefixes() {
     let (ca, service) = with_machine(1, "KeyValue").await;
     let (one, other) = ("write?prefix=a/", "write?prefix=b/");
@@ -197,4 +215,23 @@ async fn status_shows_a_diverged_key_only_to_those_who_may_read_all_keys() {
             assert!(status.contains("is fenced") && !status.contains("fault/"), "{holder}: {status}");
         }
     }
+}
+
+#[tokio::test]
+async fn status_shows_the_errors_of_a_machine_only_to_those_who_may_read_all_keys() {
+    let (ca, service) = with_machine(1, Genesis::WASM).await;
+    let (replica, failing) = (&service.replicas[0], lockstep_guests::failing_migration(2));
+    deploy(replica, &lockstep_guests::probe(1)).await;
+    assert_eq!(call(replica, "timer fail 1").await, "ok");
+    upload(replica, id_of(&failing), &failing).await.expect("the file is valid");
+    activate(replica, id_of(&failing), 0).await.expect("the replica is up");
+    let shown = |holder| {
+        let mut admin = AdminClient::new(ca.channel(holder, replica));
+        async move {
+            let status = admin.status(v1::StatusRequest {}).await.expect("a status").into_inner();
+            [status.timer_failure.is_some(), format!("{status:?}").contains("migration refused")]
+        }
+    };
+    eventually("a reader sees both errors", || async { (shown("read").await == [true; 2]).then_some(()) }).await;
+    assert_eq!(shown("read?prefix=a/").await, [false; 2]);
 }

@@ -54,6 +54,16 @@ fn dev_requires_tls_and_commands_find_the_admin_certificate() {
     assert_eq!(app.current().identity().to_string(), "lockstep://default/kv/write?prefix=a/");
 
     // With this timeout, a command that waited for it would outlast the test.
+    for (line, cause) in [
+        ("put b/1 c", r#"permission denied: the key "b/1" is outside the certificate's prefixes ("a/")"#),
+        ("kv scan", "the scan reaches beyond"),
+        ("kv delete --prefix b/", "the scan reaches beyond"),
+        ("snapshot", "has the role write, and this call needs the role admin"),
+        ("transfer", "needs the role admin"),
+        ("quota set 1Gi", "needs the role admin"),
+    ] {
+        fails(elsewhere, base, &format!("{line} --timeout 1h --tls {tls}/clients/app"), 4, cause);
+    }
     fails(elsewhere, base, "put a/1 c --timeout 1h", 1, "this replica requires TLS");
     fails(elsewhere, base, "status", 1, "client certificate of its service; check --tls");
     fails(elsewhere, base, "get a/1 --tls absent", 2, "cannot use the certificate in absent");
