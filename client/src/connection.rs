@@ -1,6 +1,6 @@
 //! A connection to one replica: it connects, checks the replica's service, then exchanges frames until the stream ends.
 
-mod signed;
+pub(crate) mod signed;
 
 use std::net::SocketAddr;
 use std::time::Duration;

@@ -10,8 +10,8 @@ use crate::credentials::{self, Need};
 use crate::options::{ServiceOptions, TokenOptions};
 use crate::report::ReportOptions;
 use crate::{
-    CliError, backup, bench, bundle, call, certificate, chain, completion, dev, evidence, gateway, genesis, key, kv,
-    load, machine, members, quota, receipt, recover, snapshot, status, transfer, watch, why,
+    CliError, backup, bench, bootstrap, bundle, call, certificate, chain, completion, dev, evidence, gateway, genesis,
+    key, kv, load, machine, members, quota, receipt, recover, snapshot, status, transfer, watch, why,
 };
 
 /// Read, write and inspect a Lockstep service, or run one locally.
@@ -240,6 +240,14 @@ Examples:
   lockstep dev --demo --kills 2
   lockstep dev examples/kv.yaml --port-base 9000 --data-dir .lockstep/other")]
     Dev(dev::DevArgs),
+    /// Make empty replicas a new service, without the operator or `lockstep dev`.
+    ///
+    /// List every replica in --endpoints. Their --fault-model decides that of the service. The command is safe to
+    /// repeat with the same directory.
+    #[command(after_help = "\
+Example:
+  lockstep bootstrap admin --endpoints a:7400,b:7400,c:7400 --admin-token-file token")]
+    Bootstrap(bootstrap::BootstrapArgs),
     /// Print a shell completion script.
     #[command(after_help = "\
 Examples:
@@ -267,6 +275,7 @@ impl Command {
             Command::Snapshot(args) => Some(&mut args.service),
             Command::Recover(args) => (!args.inspect).then_some(&mut args.service),
             Command::Backup(args) => args.service_mut(),
+            Command::Bootstrap(args) => Some(&mut args.service),
             Command::Quota(args) => Some(&mut args.service),
             Command::Transfer(args) => Some(&mut args.service),
             Command::Members(args) => Some(&mut args.service),
@@ -320,6 +329,7 @@ impl Command {
             Command::Snapshot(args) => Some(&mut args.token),
             Command::Recover(args) => (!args.inspect).then_some(&mut args.token),
             Command::Backup(args) => args.token_mut(),
+            Command::Bootstrap(args) => Some(&mut args.token),
             Command::Quota(args) => args.token_mut(),
             Command::Transfer(args) => Some(&mut args.token),
             Command::Members(args) => args.token_mut(),
@@ -380,7 +390,7 @@ pub fn block_on(program: &str, work: impl Future<Output = Result<(), CliError>>)
         Ok(()) => ExitCode::SUCCESS,
         Err(error @ (CliError::OutputClosed | CliError::Reported)) => ExitCode::from(error.code()),
         Err(error) => {
-            eprintln!("{program}: {}", advise_through(program, &error.to_string()));
+            eprintln!("{program}: {}", advise_through(program, &credentials::with_remedy(error.to_string())));
             ExitCode::from(error.code())
         }
     }
@@ -433,6 +443,7 @@ async fn dispatch(mut command: Command) -> Result<(), CliError> {
         Command::Why(args) => why::run(args).await,
         Command::Bundle(args) => bundle::run(args).await,
         Command::Bench(args) => bench::run(args).await,
+        Command::Bootstrap(args) => bootstrap::run(args).await,
         Command::Dev(args) => dev::run(args).await,
         Command::Completion(args) => completion::run(&args, Cli::command()),
         Command::Replica(_) => unreachable!("`run` starts replicas outside the runtime"),

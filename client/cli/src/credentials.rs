@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use lockstep_client::Credentials;
 use lockstep_client::proof::Signer;
-use lockstep_types::ServiceId;
+use lockstep_types::{FailureCode, ServiceId};
 use tokio::task::JoinSet;
 
 use crate::dev::{RunningService, SERVICES_DIR, has_credentials};
@@ -59,6 +59,12 @@ pub async fn attach(command: &mut Command) -> Result<(), CliError> {
 /// # Errors
 /// Fails if a file is missing or invalid.
 fn load(directory: &Path) -> Result<Credentials, CliError> {
+    if directory.is_file() {
+        return Err(CliError::Usage(format!(
+            "{} is a file; --credentials takes the directory that holds genesis.json and key.pem",
+            directory.display()
+        )));
+    }
     // Unlike `Credentials::load`, these functions also read UTF-16, and their errors name the file.
     Ok(Credentials::new(genesis::read(&directory.join(Credentials::GENESIS_FILE))?, key::read_key(directory)?))
 }
@@ -70,6 +76,14 @@ pub fn missing() -> CliError {
          `lockstep dev` keeps the admin's in .lockstep/NAME/credentials, and the operator in the Secret NAME-admin-key"
             .to_owned(),
     )
+}
+
+/// Adds the next step to an error message about a key that is not authorized. Any signed request can fail that way.
+pub fn with_remedy(message: String) -> String {
+    if !message.contains(FailureCode::NotAuthorized.description()) {
+        return message;
+    }
+    format!("{message}; the admin can authorize the key with `lockstep key add`, and `lockstep key show DIR` prints it")
 }
 
 /// Returns the error for `what`, which the crash model does not have.

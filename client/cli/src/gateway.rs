@@ -41,6 +41,12 @@ pub async fn run(args: GatewayArgs) -> Result<(), CliError> {
     if !address.ip().is_loopback() {
         eprintln!("lockstep: warning: anyone who reaches {address} can read and write with the gateway's key");
     }
+    if args.service.credentials.as_ref().is_some_and(|credentials| credentials.is_admin()) {
+        eprintln!(
+            "lockstep: warning: the gateway holds the admin key, which cannot be rotated; give it a key of its own with \
+             `lockstep key create`"
+        );
+    }
     // The service may start later, as when the gateway is a sidecar.
     if let Err(error) = gateway.machine_status().await {
         eprintln!("lockstep: warning: the gateway is not ready: {error}");

@@ -61,7 +61,7 @@ struct CreateArgs {
     /// Take the genesis from this file, and connect to no service.
     #[arg(long, value_name = "FILE")]
     genesis: Option<PathBuf>,
-    /// Create only a key, as the admin key of a service that you bootstrap yourself.
+    /// Create only a key, as the admin key for `lockstep bootstrap`.
     #[arg(long, conflicts_with = "genesis")]
     admin: bool,
     #[command(flatten)]
@@ -110,6 +110,7 @@ pub async fn run(KeyArgs { output: OutputOptions { output }, command }: KeyArgs)
             print_key(output, read_key(&directory)?.public_key(), genesis.as_ref())
         }
         KeyCommand::Add(ChangeArgs { key, service }) => {
+            check_same_service(Path::new(&key), &service)?;
             let key = public_key(&key)?;
             require_admin(&service).await?.add_client_key(key).await.map_err(CliError::failed)?;
             output.print(
@@ -151,14 +152,31 @@ async fn create(args: &CreateArgs, output: Output) -> Result<(), CliError> {
     print_key(output, key.public_key(), genesis.as_ref())
 }
 
-/// Writes a key into a credentials directory that has no genesis yet.
+/// Creates a credentials directory that only its owner can read, unless it exists.
 ///
 /// # Errors
-/// Fails if the directory is not writable, or holds a key.
-pub fn write_key(directory: &Path, key: &SecretKey) -> Result<(), CliError> {
+/// Fails if its parent is not writable.
+pub fn create_directory(directory: &Path) -> Result<(), CliError> {
     let created = DirBuilder::new().recursive(true).mode(0o700).create(directory);
-    created.map_err(|error| CliError::Usage(format!("cannot create {}: {error}", directory.display())))?;
+    created.map_err(|error| CliError::Usage(format!("cannot create {}: {error}", directory.display())))
+}
+
+/// Writes a key into a credentials directory that has no genesis yet.
+fn write_key(directory: &Path, key: &SecretKey) -> Result<(), CliError> {
+    create_directory(directory)?;
     NewFile::reserve(&directory.join(Credentials::KEY_FILE))?.write(&key.to_pem())
+}
+
+/// Makes `genesis` a Byzantine one, whose admin key is that in `directory`. A missing key is created and stored first,
+/// so that no service exists without it.
+///
+/// # Errors
+/// Fails if the key cannot be written or read.
+pub fn seal(genesis: Genesis, directory: &Path) -> Result<Genesis, CliError> {
+    if !directory.join(Credentials::KEY_FILE).exists() {
+        write_key(directory, &SecretKey::generate())?;
+    }
+    Ok(AdminPin::seal(genesis, &read_key(directory)?.public_key()))
 }
 
 async fn revoke(service: &ServiceOptions, key: PublicKey, output: Output) -> Result<(), CliError> {
@@ -172,6 +190,23 @@ async fn revoke(service: &ServiceOptions, key: PublicKey, output: Output) -> Res
     }
     admin.revoke_client_key(key).await.map_err(CliError::failed)?;
     output.print(format!("key {key} is revoked").as_bytes(), &json!({"key": key.to_string(), "authorized": false}))
+}
+
+/// Fails if `directory` holds credentials for another service, with which the added key would be useless.
+fn check_same_service(directory: &Path, service: &ServiceOptions) -> Result<(), CliError> {
+    let (Ok(theirs), Some(admin)) = (genesis::read(&directory.join(Credentials::GENESIS_FILE)), &service.credentials)
+    else {
+        return Ok(());
+    };
+    let (theirs, ours) = (theirs.service, admin.genesis().service);
+    if theirs == ours {
+        return Ok(());
+    }
+    Err(CliError::Usage(format!(
+        "{} holds credentials for service {theirs}, not for {ours}; to use the key here, replace its genesis.json with \
+         the output of `lockstep genesis`",
+        directory.display()
+    )))
 }
 
 /// Resolves the argument of `add` and `revoke`. The error does not quote it, because it may be a secret key.

@@ -7,6 +7,7 @@ mod agreement;
 mod arguments;
 mod backup;
 mod bench;
+mod bootstrap;
 mod bundle;
 mod call;
 mod certificate;

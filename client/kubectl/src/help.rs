@@ -6,7 +6,7 @@ use clap::{Arg, Command};
 use regex::Regex;
 
 /// The commands that only make sense without a cluster.
-const LOCAL: [&str; 5] = ["certificate", "completion", "dev", "gateway", "replica"];
+const LOCAL: [&str; 6] = ["bootstrap", "certificate", "completion", "dev", "gateway", "replica"];
 /// The options that the plugin sets itself, each with the error for a user who passes it.
 const MANAGED_OPTIONS: [(&str, &str); 4] = [
     ("endpoints", "kubectl lockstep finds the pods itself; select the service with --service"),

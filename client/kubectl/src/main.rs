@@ -89,7 +89,8 @@ async fn run(Kubectl { cluster, command }: Kubectl) -> Result<(), CliError> {
     };
     let is_offline = command.service_mut().is_none();
     match command {
-        Command::Certificate(_)
+        Command::Bootstrap(_)
+        | Command::Certificate(_)
         | Command::Dev(_)
         | Command::Gateway(_)
         | Command::Completion(_)

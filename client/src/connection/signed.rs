@@ -24,6 +24,8 @@ const QUEUED_RESPONSES_MAX: usize = 64;
 const RESPONSE_BYTES_MAX: usize = FRAME_BYTES_MAX + 2 * RECEIPT_BYTES_TARGET;
 /// The timeout of a `GetEpochs` call.
 const EPOCHS_TIMEOUT: Duration = Duration::from_secs(5);
+/// The status of a replica that has refused the client's key.
+pub(crate) const UNAUTHORIZED: &str = "it reports that the client's key is not authorized";
 
 impl Link {
     /// Queues a frame. If the replica has stopped reading, the frame is dropped and its requests time out.
@@ -76,7 +78,7 @@ fn hint_response(number: FrameNumber, hint: WireHint) -> (Response, Option<&'sta
     let (hint, status) = match hint {
         WireHint::Invalid => (Hint::Foreign, "it reports an invalid frame or signature"),
         WireHint::WrongService => (Hint::Foreign, "it serves another service"),
-        WireHint::Unauthorized => (Hint::Unauthorized, "it reports that the client's key is not authorized"),
+        WireHint::Unauthorized => (Hint::Unauthorized, UNAUTHORIZED),
         WireHint::Overloaded => (Hint::Unavailable, "it is overloaded"),
         WireHint::Unavailable => (Hint::Unavailable, "it is starting, stopping or not executing blocks"),
         WireHint::Deadline => (Hint::Unavailable, "it obtained no receipt in time"),

@@ -21,7 +21,7 @@ impl Driver {
         self.active = true;
         match status {
             Some(status) => self.pool.record_status(target, status),
-            None => self.pool.answered(target),
+            None => self.pool.answered_signed(target),
         }
         if let (Protocol::Signed(session, _), Response::Hint(_, Hint::Unauthorized)) = (&mut self.protocol, &response) {
             session.set_connecting(self.pool.is_connecting());

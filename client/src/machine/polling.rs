@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use lockstep_proof::{Encoding, EventPage, Request, decode_machine_status};
-use lockstep_types::{DecodeError, MachineEvent};
+use lockstep_types::{DecodeError, FailureCode, MachineEvent};
 use tokio::time::{Instant, sleep_until};
 
 use super::WatchError;
@@ -62,7 +62,9 @@ async fn read<T>(
     decode: fn(Bytes) -> Result<T, DecodeError>,
 ) -> Result<T, WatchError> {
     match client.inspect(request, decode).await {
-        Ok(value) => Ok(value),
+        Ok(Ok(value)) => Ok(value),
+        Ok(Err(failure)) if failure.code == FailureCode::NotAuthorized => Err(WatchError::Denied(failure)),
+        Ok(Err(failure)) => Err(WatchError::Refused { reason: failure.to_string() }),
         Err(ClientError::Closed | ClientError::Lost { .. }) => Err(WatchError::Closed),
         Err(ClientError::Unanswered { waited, tried }) => Err(WatchError::Unavailable { waited, tried }),
         Err(ClientError::Rejected { reason } | ClientError::Reply { reason }) => Err(WatchError::Refused { reason }),

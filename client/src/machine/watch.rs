@@ -67,7 +67,7 @@ pub enum WatchError {
         /// The replica's explanation.
         reason: String,
     },
-    /// The client's certificate does not permit a watch.
+    /// The client's certificate or key does not permit a watch.
     #[error(transparent)]
     Denied(Failure),
     /// No replica served the watch within the client's timeout. [`Watch::next`] can be called again.

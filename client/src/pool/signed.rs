@@ -8,7 +8,8 @@ use lockstep_types::Epoch;
 use lockstep_types::limits::BYZANTINE_VOTERS_MAX;
 use lockstep_wire::v1;
 
-use super::{Peer, Pool, State};
+use super::{CONNECTED, Peer, Pool, State};
+use crate::connection::signed::UNAUTHORIZED;
 use crate::connection::{Link, Located};
 
 /// The number of addresses that are used of a reported name: one for each IP version.
@@ -54,6 +55,14 @@ impl Pool {
     pub(crate) fn is_connecting(&self) -> bool {
         self.names.values().any(|name| name.addresses.is_empty() && name.error.is_none())
             || self.peers.values().any(|peer| peer.failures == 0 && !matches!(peer.state, State::Up { .. }))
+    }
+
+    /// Records a response that is not a refusal. Earlier refusals of the key are then outdated, whoever sent them.
+    pub(crate) fn answered_signed(&mut self, target: Target) {
+        self.answered(target);
+        for peer in self.peers.values_mut().filter(|peer| peer.last_status == UNAUTHORIZED) {
+            CONNECTED.clone_into(&mut peer.last_status);
+        }
     }
 
     /// Returns the address of a peer, as the application knows it.

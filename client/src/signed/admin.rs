@@ -92,7 +92,10 @@ impl SignedAdmin {
     /// # Errors
     /// See [`SignedAdminError`].
     pub async fn client_keys(&self) -> Result<Vec<PublicKey>, SignedAdminError> {
-        Ok(self.client.inspect(Request::ClientKeys, |reply| decode_client_keys(&reply)).await?)
+        self.client
+            .inspect(Request::ClientKeys, |reply| decode_client_keys(&reply))
+            .await?
+            .map_err(SignedAdminError::Failed)
     }
 
     /// Returns the state machine's code, events and timers.
@@ -100,7 +103,7 @@ impl SignedAdmin {
     /// # Errors
     /// See [`SignedAdminError`].
     pub async fn machine_status(&self) -> Result<MachineStatus, SignedAdminError> {
-        Ok(self.client.inspect(Request::MachineStatus, decode_machine_status).await?)
+        self.client.inspect(Request::MachineStatus, decode_machine_status).await?.map_err(SignedAdminError::Failed)
     }
 
     /// Returns the current members.

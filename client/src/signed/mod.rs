@@ -15,7 +15,7 @@ use bytes::Bytes;
 use lockstep_proof::{Ed25519, Request};
 use lockstep_session::signed::{SignedOptions, SignedSession, Submission};
 use lockstep_session::{Options, Ticket};
-use lockstep_types::{DecodeError, FaultModel};
+use lockstep_types::{DecodeError, Failure, FaultModel};
 
 pub use self::admin::{SignedAdmin, SignedAdminError};
 pub use self::chain::Blocks;
@@ -152,10 +152,15 @@ impl Client {
         &self,
         request: Request,
         decode: fn(Bytes) -> Result<T, DecodeError>,
-    ) -> Result<T, ClientError> {
+    ) -> Result<Result<T, Failure>, ClientError> {
         let (ticket, reply) = self.submit(Submission::Read(request), Instant::now() + self.timeout(), false).await?;
-        decode(outcome_of(ticket, reply, self.timeout())?)
-            .map_err(|error| ClientError::Reply { reason: error.to_string() })
+        if let lockstep_session::Outcome::Rejected { reason: lockstep_session::Rejection::Failed { failure } } =
+            reply.outcome
+        {
+            return Ok(Err(failure));
+        }
+        let decoded = decode(outcome_of(ticket, reply, self.timeout())?);
+        decoded.map(Ok).map_err(|error| ClientError::Reply { reason: error.to_string() })
     }
 
     pub(crate) async fn submit(

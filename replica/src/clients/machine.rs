@@ -87,6 +87,7 @@ impl From<WatchError> for Status {
     fn from(error: WatchError) -> Self {
         match error {
             WatchError::Compacted { .. } | WatchError::BeyondNewest { .. } => Status::out_of_range(error.to_string()),
+            WatchError::Denied(_) => Status::permission_denied(error.to_string()),
             WatchError::InvalidPrefix => Status::invalid_argument(error.to_string()),
             WatchError::TooManyWatchers => Status::resource_exhausted(error.to_string()),
             WatchError::Refused(refusal) if refusal.reason == Reason::Overloaded => unary::status(refusal),

@@ -60,6 +60,8 @@ pub(super) enum WatchError {
     Refused(Refusal),
     #[error("this replica {0}; resume on another replica")]
     Unavailable(&'static str),
+    #[error(transparent)]
+    Denied(lockstep_types::Failure),
 }
 
 /// One client's stream of events.

@@ -63,6 +63,8 @@ async fn key_value_calls_work_once_the_key_is_authorized() {
     let mut kv = KeyValueClient::new(gateway.channel.clone());
     let put = || v1::PutRequest { key: "colour".into(), value: "blue".into() };
     assert_eq!(kv.put(put()).await.expect_err("the key is unknown").code(), Code::PermissionDenied);
+    let watched = MachineClient::new(gateway.channel.clone()).watch(v1::WatchRequest::default()).await;
+    assert_eq!(watched.expect_err("the key is unknown").code(), Code::PermissionDenied);
     reports(&gateway, ServingStatus::NotServing).await;
 
     admin.add_client_key(key.public_key()).await.expect("the service is up");

@@ -96,6 +96,9 @@ pub fn has_leader(rows: &[Row]) -> bool {
 /// # Errors
 /// Fails if too few replicas agree on one.
 pub fn require_membership(rows: &[Row]) -> Result<&Membership, CliError> {
+    if rows.iter().all(|row| row.status().is_some_and(|status| status.genesis.is_none())) {
+        return Err(CliError::failed("the service is not bootstrapped yet; see `lockstep why`"));
+    }
     survey::membership(rows).ok_or_else(|| CliError::Failed(format!("{}; {RESTORE_ADVICE}", describe_shortage(rows))))
 }
 

@@ -73,6 +73,9 @@ impl Audit {
             None => (header.height.get() <= 1).then_some((Height::ZERO, BlockRef::GENESIS.hash)),
         };
         match parent {
+            Some((height, _)) if header.height <= height => {
+                return Err(format!("it follows block {height}; pass the files oldest first, without overlaps"));
+            }
             Some((height, _)) if header.height != height.next() => return Err(format!("it follows block {height}")),
             Some((height, hash)) if header.parent != hash => return Err(format!("its parent is not block {height}")),
             _ => {}

@@ -3,19 +3,10 @@
 use std::path::Path;
 
 use lockstep_client::Credentials;
-use lockstep_client::proof::{AdminPin, SecretKey, Signer};
 use lockstep_types::Genesis;
 
 use crate::CliError;
-use crate::key::{read_key, write_key};
-
-/// Makes `genesis` a Byzantine one. The admin key is stored first, so that no service exists without it.
-pub fn seal(genesis: Genesis, directory: &Path) -> Result<Genesis, CliError> {
-    if !directory.join(Credentials::KEY_FILE).exists() {
-        write_key(directory, &SecretKey::generate())?;
-    }
-    Ok(AdminPin::seal(genesis, &read_key(directory)?.public_key()))
-}
+use crate::key::read_key;
 
 /// Returns the admin credentials, and writes the genesis beside the key.
 pub fn complete(genesis: &Genesis, directory: &Path) -> Result<Credentials, CliError> {

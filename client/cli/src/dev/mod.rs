@@ -287,7 +287,7 @@ fn new_genesis(
         snapshot_bytes: service.spec.snapshots.every().map_err(CliError::Usage)?,
     };
     match genesis.fault_model {
-        FaultModel::Byzantine => credentials::seal(genesis, &directory.credentials()),
+        FaultModel::Byzantine => crate::key::seal(genesis, &directory.credentials()),
         _ => Ok(genesis),
     }
 }

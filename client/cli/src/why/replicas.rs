@@ -88,7 +88,7 @@ fn check_service(
         let next = if context.has_operator {
             "wait; the operator bootstraps the service once it reaches all replicas"
         } else {
-            "`lockstep dev` bootstraps the service once all replicas are up; check the logs of those that are not"
+            "once all replicas are up, `lockstep dev` bootstraps its own service; for others, run `lockstep bootstrap`"
         };
         return vec![Finding::new(down, Reason::NoGenesis, service, message, next)];
     };

@@ -131,6 +131,10 @@ fn keys_receipts_and_chain_work_across_a_restart() {
     service.fails("lockstep key create app", 2, "already holds another key");
     service.fails("cd app && lockstep kv get colour", 2, "pass --credentials DIR");
     service.fails("cd app && lockstep snapshot", 2, "pass --credentials DIR");
+    service.fails("lockstep kv get colour --credentials app/key.pem", 2, "takes the directory");
+    let foreign = root().join("tests/fixtures/v4/files/genesis.json");
+    service.ok(&format!("lockstep key create foreign --genesis '{}'", foreign.display()));
+    service.fails("lockstep key add foreign", 2, "holds credentials for service");
     service.fails("lockstep key add app --credentials app", 2, "needs the admin key");
     let pasted = service.run("lockstep key add \"$(cat app/key.pem)\"");
     assert!(pasted.status.code() == Some(2) && !String::from_utf8(pasted.stderr).unwrap().contains("PRIVATE KEY"));
@@ -140,7 +144,7 @@ fn keys_receipts_and_chain_work_across_a_restart() {
     service.fails("lockstep kv count --receipt count.json", 2, "a receipt proves one request");
     service.ok("lockstep key revoke app");
     service.fails("lockstep key revoke app", 3, "is not authorized");
-    service.fails("lockstep kv get colour --credentials app", 1, "authorized");
+    service.fails("lockstep kv get colour --credentials app", 1, "lockstep key add");
     service.fails("lockstep evidence export evidence.json", 3, "no evidence");
     service.assert_replay_matches("put.json", None);
     dev.signal(Signal::INT);
@@ -157,6 +161,32 @@ fn keys_receipts_and_chain_work_across_a_restart() {
     assert_eq!(service.ok("lockstep kv get colour"), "blue\n");
     service.ok("lockstep quota set 8Mi && lockstep snapshot");
     assert_eq!(service.json("lockstep quota")["quotaBytes"], 8 << 20);
+}
+
+#[test]
+fn bootstrap_makes_empty_replicas_a_service() {
+    let service = Service::key_value();
+    service.write("token", "a token that is long enough");
+    let ports = [0, 10, 20, 30].map(|offset| service.base + offset);
+    let peers = ports.map(|port| format!("127.0.0.1:{}", port + 1)).join(",");
+    let _replicas = ports.map(|port| {
+        let (peer, metrics) = (port + 1, port + 2);
+        Dev::run(&mut service.command(&format!(
+            "exec lockstep replica --fault-model byzantine --data-dir r{port} --admin-token-file token --peers {peers} \
+             --client-listen 127.0.0.1:{port} --peer-listen 127.0.0.1:{peer} --metrics-listen 127.0.0.1:{metrics} \
+             --log-level error"
+        )))
+    });
+    until("all replicas are up", || {
+        String::from_utf8_lossy(&service.run("lockstep status").stderr).contains("not bootstrapped yet").then_some(())
+    });
+    let bootstrap = "lockstep bootstrap --admin-token-file token";
+    service.fails(&format!("{bootstrap} admin --endpoints 127.0.0.1:{}", ports[0]), 2, "requires 4, 7 or 10 voters");
+    service.fails("lockstep bootstrap admin --admin-token wrong", 1, "repeat this command");
+    let created = service.json(&format!("{bootstrap} admin"));
+    assert_eq!(service.json(&format!("{bootstrap} admin")), created);
+    service.fails(&format!("{bootstrap} other"), 2, "already belongs to service");
+    assert_eq!(service.ok("lockstep kv put colour blue --credentials admin --timeout 1m"), "1\n");
 }
 
 #[test]

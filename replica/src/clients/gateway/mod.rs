@@ -159,6 +159,7 @@ fn call_error(error: MachineError) -> CallError {
 fn watch_error(error: ClientWatchError) -> WatchError {
     match error {
         ClientWatchError::Compacted { position, compacted, .. } => WatchError::Compacted { after: position, compacted },
+        ClientWatchError::Denied(failure) => WatchError::Denied(failure),
         error => WatchError::Refused(not_executed(Reason::NoLeader, error.to_string())),
     }
 }

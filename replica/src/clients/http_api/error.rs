@@ -118,6 +118,7 @@ impl From<WatchError> for ApiError {
             WatchError::BeyondNewest { newest, .. } => {
                 ApiError::new(StatusCode::BAD_REQUEST, "unknown_event", error).with("last_event", newest)
             }
+            WatchError::Denied(ref failure) => ApiError::new(StatusCode::FORBIDDEN, failure.code.name(), error),
             WatchError::InvalidPrefix => ApiError::invalid(error),
             WatchError::TooManyWatchers => ApiError::new(StatusCode::SERVICE_UNAVAILABLE, "too_many_watchers", error),
             WatchError::Refused(refusal) => refusal.into(),
