@@ -151,7 +151,7 @@ fn overlap_starts_only_when_the_secrets_are_written() {
 }
 
 #[test]
-fn generation_that_rises_during_a_rotation_or_after_a_decrease_rotates_again() {
+fn long_tls_generation_that_rises_during_a_rotation_or_after_a_decrease_rotates_again() {
     let mut world = World::new();
     world.set("caGeneration: 2");
     world.settle();
@@ -178,7 +178,7 @@ fn old_ca_is_rotated_and_expired_certificates_are_replaced() {
 }
 
 #[test]
-fn deleted_ca_is_replaced_without_a_failed_handshake() {
+fn long_tls_deleted_ca_is_replaced_without_a_failed_handshake() {
     for is_rotating in [false, true] {
         let mut world = World::new();
         let (old, generation) = (world.app.clone(), 1 + i64::from(is_rotating));
