@@ -1,7 +1,7 @@
 //! Reads the committed blocks of a running service from whichever replica delivers them.
 //!
-//! Every block must continue the hash chain. In a Byzantine service it also needs the certificate of its epoch's voters.
-//! Those follow from the configuration in the backup's manifest, on which f+1 voters agreed.
+//! Every block must continue the hash chain. In a Byzantine service it also needs the certificate of its epoch's
+//! voters. Those follow from the configuration in the backup's manifest, on which f+1 voters agreed.
 
 use std::collections::VecDeque;
 use std::time::Duration;

@@ -49,8 +49,8 @@ pub(crate) struct Upload<'a> {
 }
 
 impl Upload<'_> {
-    /// Writes the backup. `fetch` must deliver the requested chunks, verified. Returns the backup that now has the name,
-    /// which is another one if a concurrent process was faster.
+    /// Writes the backup. `fetch` must deliver the requested chunks, verified. Returns the backup that now has the
+    /// name, which is another one if a concurrent process was faster.
     pub async fn run<S>(&self, fetch: impl FnOnce(Vec<Digest>) -> S) -> Result<Backup, BackupError>
     where
         S: Stream<Item = Result<(Digest, Bytes), BackupError>>,

@@ -150,8 +150,8 @@ fn report(plan: &Plan<'_>, conditions: &[String], [idle, busy]: [&Period; 2], [f
     let mut text: String = conditions.iter().map(|condition| format!("- {condition}\n")).collect();
     text += &format!(
         "- The state has {} MiB in values of {VALUE_BYTES} bytes, and the store is {store}.\n\
-         - The load is {WRITERS} puts of {WRITE_BYTES} bytes in flight. It ran for {:.0} s without a backup, and for the \
-         {:.1} s that the first backup took.\n\n\
+         - The load is {WRITERS} puts of {WRITE_BYTES} bytes in flight. It ran for {:.0} s without a backup, and for \
+         the {:.1} s that the first backup took.\n\n\
          | Measurement | Result | Goal | Met |\n|---|---|---|---|\n",
         plan.mebibytes,
         idle.length.as_secs_f64(),

@@ -4,6 +4,7 @@ mod catalog;
 mod certificates;
 mod frozen;
 mod races;
+mod replay;
 mod settings;
 
 use std::cell::Cell;

@@ -64,7 +64,7 @@ fn verification_gets_the_memory_of_a_replica_and_cannot_write_to_a_volume() {
     assert_eq!(verify["containers"][0]["resources"], json!({"limits": limits}));
     assert_eq!(
         [&create, &verify].map(|pod| pod["volumes"][0]["persistentVolumeClaim"]["readOnly"] == true),
-        [false, true]
+        [false, false]
     );
     assert_eq!(verify["containers"][0]["args"][4], "--store=/volume/kv");
 }

@@ -1,7 +1,7 @@
 //! Keeps the chunks of the snapshots that backups are reading.
 //!
-//! A pin affects only sweeps. The snapshot leaves the catalog as usual, so a backup holds back neither the compaction of
-//! the log nor newer snapshots. The engine revokes a pin if its state becomes suspect, or if it needs the disk space.
+//! A pin affects only sweeps. The snapshot leaves the catalog as usual, so a backup holds back neither the compaction
+//! of the log nor newer snapshots. The engine revokes a pin if its state becomes suspect, or if it needs the space.
 
 use std::sync::{Arc, Weak};
 
