@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::{Stream, stream};
+use lockstep_proof::{Encoding, Signature};
 use lockstep_types::{Block, Digest, Genesis, Height};
 use lockstep_wire::v1::backup_client::BackupClient;
 use lockstep_wire::{limits, v1};
@@ -37,6 +38,7 @@ pub struct SnapshotReader {
     replica: AdminClient,
     genesis: Genesis,
     manifest: Bytes,
+    endorsement: Option<Signature>,
     requests: mpsc::UnboundedSender<v1::ReadSnapshotRequest>,
     responses: Streaming<v1::ReadSnapshotResponse>,
 }
@@ -52,9 +54,10 @@ impl AdminClient {
         let _ = requests.send(v1::ReadSnapshotRequest { min_height: min_height.get(), chunks: Vec::new() });
         let request = self.authorized(UnboundedReceiverStream::new(queue));
         let mut responses = self.call(READ_TIMEOUT, self.backup().read_snapshot(request)).await?;
-        let v1::ReadSnapshotResponse { genesis, manifest, .. } = self.next_response(&mut responses).await?;
+        let v1::ReadSnapshotResponse { genesis, manifest, endorsement, .. } = self.next_response(&mut responses).await?;
         let genesis = Genesis::decode(genesis).map_err(|error| self.other(format!("invalid response: {error}")))?;
-        Ok(SnapshotReader { replica: self.clone(), genesis, manifest, requests, responses })
+        let endorsement = Signature::decode(endorsement).ok();
+        Ok(SnapshotReader { replica: self.clone(), genesis, manifest, endorsement, requests, responses })
     }
 
     /// Returns the next retained committed blocks above `after`. The caller must check their hash links. The call needs
@@ -97,6 +100,11 @@ impl SnapshotReader {
     /// Returns the canonical encoding of the snapshot's manifest.
     pub fn manifest(&self) -> &Bytes {
         &self.manifest
+    }
+
+    /// Returns a Byzantine replica's signature on the manifest. It is not verified.
+    pub fn endorsement(&self) -> Option<Signature> {
+        self.endorsement
     }
 
     /// Returns these chunks in order. Each one is checked against its digest. The stream ends after an error.

@@ -42,6 +42,9 @@ pub async fn load(store: &Store, plan: &Plan, progress: &Progress) -> Result<Loa
         progress.report("checking the state", 0, 0);
         check(&state, &plan.backup)?;
         let time = replay(&store, &plan, &mut state, &progress).await?;
+        if state.import_state().is_running() {
+            return Err(damaged(&plan.backup, "the service was still being restored at that point".to_owned()));
+        }
         Ok(Loaded { state, time })
     };
     // The work blocks on the processor, and WebAssembly needs a large stack.

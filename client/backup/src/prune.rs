@@ -25,7 +25,8 @@ pub struct Retention {
     pub keep: Option<u64>,
     /// Keep the backups that are at most this old.
     pub keep_for: Option<Duration>,
-    /// Count only the backups whose names start with this, and remove only those and the archiver's own.
+    /// Count only the backups whose names start with this, and remove only those. The archiver's own backups go too,
+    /// if they are older than a matching one that stays.
     pub name_prefix: String,
 }
 
@@ -50,12 +51,12 @@ impl Retention {
         is_intact: impl Fn(&Backup) -> bool,
         now: LogTime,
     ) -> (Vec<&'a Backup>, Vec<&'a Backup>) {
-        let (mut counted, mut has_intact) = (0, false);
+        let (mut counted, mut has_intact, mut has_successor) = (0, false, false);
         let is_kept = |backup: &&Backup| {
             let (name, is_intact) = (backup.name.as_str(), is_intact(backup));
             let age = Duration::from_millis(now.as_millis().saturating_sub(backup.time.as_millis()));
             let matches = name.starts_with(&self.name_prefix);
-            let is_exempt = !matches && !name.starts_with(ARCHIVER_PREFIX);
+            let is_exempt = !(matches || (has_successor && name.starts_with(ARCHIVER_PREFIX)));
             let is_wanted = match (self.keep, self.keep_for) {
                 (None, None) => true,
                 (keep, keep_for) => keep.is_some_and(|it| counted < it) || keep_for.is_some_and(|it| age <= it),
@@ -64,6 +65,7 @@ impl Retention {
                 backups.last().is_some_and(|newest| newest.name == backup.name) || (is_intact && !has_intact);
             counted += u64::from(matches && is_intact);
             has_intact |= is_intact;
+            has_successor |= matches && is_intact && (is_wanted || is_newest);
             is_exempt || is_wanted || is_newest
         };
         backups.iter().rev().partition(is_kept)

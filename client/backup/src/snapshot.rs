@@ -4,9 +4,10 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures::future::join_all;
+use lockstep_client::proof::{Ed25519, History, is_endorsed, verify};
 use lockstep_client::{AdminClient, AdminError, ReplicaStatus, Role, SnapshotReader};
 use lockstep_engine::snapshot_files::manifest::Manifest;
-use lockstep_types::Height;
+use lockstep_types::{Configuration, Height};
 use tokio::time::{Instant, sleep};
 
 use crate::{BackupError, Service, Survey};
@@ -77,7 +78,8 @@ fn not_agreed(survey: &Survey, height: Height) -> BackupError {
 }
 
 /// Opens an agreed snapshot at or above `height`, preferably on the replica with the fewest `failures`. In a Byzantine
-/// service, f+1 voters must return the same manifest.
+/// service, f+1 voters must sign the same manifest. Counting responses would not do, because one faulty replica can
+/// answer at several addresses.
 pub(crate) async fn open(
     survey: &Survey,
     height: Height,
@@ -86,17 +88,38 @@ pub(crate) async fn open(
     let mut voters: Vec<&AdminClient> = survey.voters.iter().map(|(replica, _)| replica).collect();
     voters.sort_by_key(|replica| failures.get(replica.address()));
     let mut errors = Vec::new();
+    let certified = if survey.is_byzantine() { Some(certified_members(survey).await) } else { None };
     // Under load the newest snapshot changes quickly, so the voters that must match are asked at the same time.
     for group in voters.chunks(if survey.is_byzantine() { voters.len().max(1) } else { 1 }) {
         let results = join_all(group.iter().map(|replica| open_on(replica, survey, height))).await;
         let mut opened: Vec<_> =
             results.into_iter().filter_map(|it| it.map_err(|error| errors.push(error)).ok()).collect();
-        let is_vouched = |manifest: &Manifest| survey.is_enough(opened.iter().filter(|(it, _)| it == manifest).count());
+        let is_vouched = |manifest: &Manifest| {
+            let (service, digest) = (survey.genesis.service, manifest.reference().manifest);
+            let signatures = opened.iter().filter_map(|(_, reader)| reader.endorsement());
+            certified.as_ref().is_none_or(|members| is_endorsed(service, &Ed25519::default(), members, digest, signatures))
+        };
         if let Some(index) = opened.iter().position(|(manifest, _)| is_vouched(manifest)) {
             return Ok(opened.swap_remove(index));
         }
     }
     Err(survey.failure("the snapshot", &errors))
+}
+
+/// Returns the newest members of a Byzantine service that certificates prove, whichever replica delivers them.
+async fn certified_members(survey: &Survey) -> Configuration {
+    let (service, mut history) = (survey.genesis.service, History::new(&survey.genesis));
+    loop {
+        let known = history.newest().epoch();
+        let pages = join_all(survey.voters.iter().map(|(replica, _)| replica.epochs(known))).await;
+        for page in pages.into_iter().flatten() {
+            // The rest of a page cannot follow an invalid change.
+            let _ = page.into_iter().try_for_each(|change| history.extend(&*verify(service, &Ed25519::default(), change)?).map(drop));
+        }
+        if history.newest().epoch() == known {
+            return history.newest().clone();
+        }
+    }
 }
 
 async fn open_on(

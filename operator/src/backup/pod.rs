@@ -104,7 +104,8 @@ impl Builder {
             self.add_s3(s3);
         }
         if let Some(volume) = task.store().and_then(|store| store.volume.as_ref()) {
-            self.add_claim(&volume.claim_name, !task.writes());
+            // Every command writes: a verification marks corrupt chunks, and a restore records which state it chose.
+            self.add_claim(&volume.claim_name, false);
             // A volume that only one node can attach would otherwise block a Job while the archiver runs.
             let selector = json!({"matchLabels": {BACKUP_OF_LABEL: service.name}});
             let term = json!({"labelSelector": selector, "topologyKey": "kubernetes.io/hostname"});
@@ -139,7 +140,7 @@ impl Builder {
         });
         let settings = [
             ("AWS_ENDPOINT_URL", s3.endpoint.clone()),
-            ("AWS_REGION", s3.region.clone()),
+            ("AWS_REGION", Some(s3.region.clone().unwrap_or_else(|| "us-east-1".to_owned()))),
             ("LOCKSTEP_S3_CA_FILE", authority),
         ];
         for (name, value) in settings.into_iter().filter(|(_, value)| value.is_some()) {

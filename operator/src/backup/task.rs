@@ -37,11 +37,6 @@ impl Task<'_> {
         if let Task::Restore(restore) = self { restore.volume.as_ref() } else { None }
     }
 
-    /// Returns true if the command writes to its store. A verification marks corrupt chunks there.
-    pub fn writes(&self) -> bool {
-        matches!(self, Task::Create { .. } | Task::Verify { .. } | Task::Prune { .. } | Task::Archive { .. })
-    }
-
     /// Returns true if the command calls the replicas, for which it needs the admin's credentials.
     pub fn calls_replicas(&self) -> bool {
         matches!(self, Task::Create { .. } | Task::Archive { .. } | Task::Restore(_))

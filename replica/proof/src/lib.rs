@@ -17,6 +17,7 @@
 
 mod ballot;
 mod ed25519;
+mod endorsement;
 mod error;
 mod evidence;
 mod frame;
@@ -29,6 +30,7 @@ mod signature;
 
 pub use ballot::{Ballot, Certificate, CertifiedBlock, SignedBallot, Step};
 pub use ed25519::{Ed25519, KeyError, SecretKey};
+pub use endorsement::{endorse, is_endorsed};
 pub use error::ProofError;
 pub use evidence::Evidence;
 pub use frame::{Body, FRAME_BYTES_MAX, FRAME_REQUESTS_MAX, Frame, FrameParts};

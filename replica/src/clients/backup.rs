@@ -10,6 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::StreamExt;
 use lockstep_engine::{BackupRefusal, SnapshotPin};
+use lockstep_proof::{Encoding, endorse};
 use lockstep_types::{Digest, Height};
 use lockstep_wire::v1;
 use tokio::sync::mpsc;
@@ -48,7 +49,9 @@ impl v1::backup_server::Backup for BackupService {
         let pin = running.core.ask(|reply| Control::Pin(Height::new(first.min_height), reply)).await;
         let pin = pin.map_err(|_| stopping())?.map_err(refused)?;
         let (genesis, manifest) = (running.genesis.encode().into(), pin.manifest().encode());
-        let description = v1::ReadSnapshotResponse { genesis, manifest, chunk: Bytes::new() };
+        let signature = self.process.key.get().map(|key| endorse(running.genesis.service, &**key, Digest::of(&manifest)));
+        let endorsement = signature.map(|signature| signature.encode()).unwrap_or_default();
+        let description = v1::ReadSnapshotResponse { genesis, manifest, endorsement, chunk: Bytes::new() };
 
         let (chunks, mut queue) = mpsc::channel(1);
         let reader = Reader { process: Arc::clone(&self.process), pin, chunks };

@@ -25,7 +25,7 @@ pub struct Plan {
 pub fn plan(volumes: &[VolumeReport]) -> Result<Plan, RecoverError> {
     let usable = || volumes.iter().enumerate().filter(|(_, volume)| volume.error.is_none());
     // Of equal volumes, `max_by_key` returns the last one.
-    let Some((index, chosen)) = usable().rev().max_by_key(|(_, volume)| rank(volume)) else {
+    let Some((index, chosen)) = usable().rev().max_by_key(|(_, volume)| rank(volumes, volume)) else {
         return Err(RecoverError::NoUsableVolume { reasons: lines(volumes.iter().map(describe)) });
     };
     if usable().any(|(_, volume)| (&volume.service, &volume.genesis) != (&chosen.service, &chosen.genesis)) {
@@ -52,11 +52,24 @@ pub fn plan(volumes: &[VolumeReport]) -> Result<Plan, RecoverError> {
     Ok(Plan { chosen: index, is_complete, explanation: lines(text.into_iter()) })
 }
 
-/// Orders logs by view and then by height. A Byzantine log has only decided blocks, so its height suffices. Of equal
-/// logs, an undamaged one is better.
-fn rank(volume: &VolumeReport) -> impl Ord + use<> {
+/// Orders logs by view and then by height. A Byzantine log has only decided blocks, so its view does not matter, but a
+/// proven state outranks one that may be forged. Of equal logs, an undamaged one is better.
+fn rank(volumes: &[VolumeReport], volume: &VolumeReport) -> impl Ord + use<> {
     let view = if volume.is_byzantine() { (0, 0) } else { (volume.view_round, volume.view_leader) };
-    (view, volume.height, volume.warning.is_none(), volume.snapshot.is_none())
+    let is_proven = !volume.is_byzantine() || volume.snapshot.is_none() || holders(volumes, volume) > liars(volumes);
+    (is_proven, view, volume.height, volume.warning.is_none(), volume.snapshot.is_none())
+}
+
+/// Returns how many voters' volumes hold the snapshot on which `volume` rests.
+fn holders(volumes: &[VolumeReport], volume: &VolumeReport) -> usize {
+    let Some(snapshot) = &volume.snapshot else { return 0 };
+    let holders = volumes.iter().filter(|other| other.snapshots.contains(snapshot) || *other == volume);
+    holders.map(|other| &other.replica).filter(|replica| volume.voters.contains(replica)).collect::<BTreeSet<_>>().len()
+}
+
+/// Returns the number of replicas that may lie. A faulty volume cannot lower it by showing an old membership.
+fn liars(volumes: &[VolumeReport]) -> usize {
+    volumes.iter().map(|volume| FaultModel::Byzantine.tolerated(volume.voters.len())).fold(1, usize::max)
 }
 
 fn describe(volume: &VolumeReport) -> String {
@@ -105,14 +118,15 @@ fn byzantine_losses(volumes: &[VolumeReport], chosen: &VolumeReport) -> Vec<Stri
         "A volume cannot prove that the voters decided no later block.".to_owned(),
         "Writes that were decided but never confirmed to a client may appear.".to_owned(),
     ];
+    if volumes.iter().any(|volume| volume.error.is_none() && volume.height > chosen.height) {
+        text.push("A volume with a greater height was passed over, because its snapshot may be forged.".to_owned());
+    }
     let Some(snapshot) = &chosen.snapshot else {
         text.push("Certificates prove every block since the genesis that the volume holds.".to_owned());
         return text;
     };
     let height = snapshot.split(':').next().unwrap_or_default();
-    let holders = volumes.iter().filter(|volume| volume.snapshots.contains(snapshot) || *volume == chosen);
-    let holders = holders.map(|volume| &volume.replica).filter(|replica| chosen.voters.contains(replica));
-    let (found, liars) = (holders.collect::<BTreeSet<_>>().len(), FaultModel::Byzantine.tolerated(chosen.voters.len()));
+    let (found, liars) = (holders(volumes, chosen), liars(volumes));
     text.push(format!("Certificates prove only the blocks above the snapshot at height {height}."));
     text.push(match found > liars {
         true => {
@@ -187,6 +201,15 @@ mod tests {
             ..volume(replica, "abcd", 1, 9)
         });
         assert!(plan(&[a.clone(), a.clone()]).unwrap().explanation.contains("Nothing proves that snapshot"));
+        let forged = VolumeReport {
+            snapshot: Some("99:00".to_owned()),
+            snapshots: Vec::new(),
+            voters: vec!["c".to_owned()],
+            ..VolumeReport { replica: "c".to_owned(), height: 99, ..a.clone() }
+        };
+        assert!(plan(std::slice::from_ref(&forged)).unwrap().explanation.contains("Nothing proves that snapshot"));
+        let with_liar = plan(&[forged, a.clone(), b.clone()]).unwrap();
+        assert!(with_liar.chosen == 1 && with_liar.explanation.contains("passed over"), "{with_liar:?}");
         let both = plan(&[a, b]).unwrap();
         assert!(!both.is_complete && both.explanation.contains("volumes of 2 voters hold that snapshot"), "{both:?}");
     }

@@ -36,7 +36,7 @@ pub struct VolumeReport {
     pub fault_model: String,
     /// The epoch of the newest members.
     pub epoch: u64,
-    /// The ids of the newest voters.
+    /// The ids of the newest voters. Empty if the service is Byzantine and no certificates prove them.
     pub voters: Vec<String>,
     /// The voters before the last membership change, if that change may not be committed.
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -88,7 +88,7 @@ impl VolumeReport {
             machine: genesis.machine.clone(),
             fault_model: if is_byzantine { "Byzantine" } else { "Crash" }.to_owned(),
             epoch: salvage.configuration().epoch().get(),
-            voters: voters(salvage.configuration()),
+            voters: if salvage.has_proven_members { voters(salvage.configuration()) } else { Vec::new() },
             previous_voters: salvage.previous_configuration().filter(|_| !is_byzantine).map(voters).unwrap_or_default(),
             view_round: head.view.round,
             view_leader: head.view.leader.get(),

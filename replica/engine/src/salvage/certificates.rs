@@ -9,8 +9,8 @@ use super::SalvageError;
 use crate::log::Log;
 
 /// Verifies the membership changes from the genesis on, and then the certificate of the last block. The hashes of the
-/// parents extend that certificate to the earlier blocks.
-pub(super) fn verify<D: Disk>(genesis: &Genesis, log: &mut Log<D>, chain: &Chain) -> Result<(), SalvageError> {
+/// parents extend that certificate to the earlier blocks. Returns the verified history.
+pub(super) fn verify<D: Disk>(genesis: &Genesis, log: &mut Log<D>, chain: &Chain) -> Result<History, SalvageError> {
     let (base, head, verifier) = (chain.base().height, chain.head().height, Ed25519::default());
     let mut changes: Vec<EpochChange> = log.take_notes().epoch_changes().cloned().collect();
     let decided = |height: Height| {
@@ -34,7 +34,7 @@ pub(super) fn verify<D: Disk>(genesis: &Genesis, log: &mut Log<D>, chain: &Chain
         certificate.check_decides(&header, voters).map_err(|error| invalid(head, &error))?;
         lockstep_proof::verify(genesis.service, &verifier, certificate).map_err(|error| invalid(head, &error))?;
     }
-    Ok(())
+    Ok(history)
 }
 
 fn invalid(height: Height, error: &ProofError) -> SalvageError {

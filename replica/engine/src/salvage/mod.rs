@@ -11,6 +11,7 @@ use std::sync::Arc;
 
 use lockstep_consensus::Chain;
 use lockstep_machine::{ChunkSizes, Executor, StateMachine};
+use lockstep_proof::History;
 use lockstep_types::{BlockRef, Configuration, FaultModel, Genesis, Height, LogTime, ReplicaId, SnapshotRef, block};
 use lockstep_wal::Disk;
 use thiserror::Error;
@@ -67,6 +68,8 @@ pub struct Salvage<D: Disk> {
     pub caveats: Vec<Caveat>,
     /// All snapshots of which the directory has a manifest, oldest first.
     pub snapshots: Vec<SnapshotRef>,
+    /// False if no certificates lead to [`Salvage::configuration`], which a faulty replica may then have invented.
+    pub has_proven_members: bool,
     fence: Option<Fence>,
     /// The snapshot from which the replay starts, or `None` for the genesis.
     start: Option<Manifest>,
@@ -111,15 +114,16 @@ impl<D: Disk> Salvage<D> {
             }
             (Err(open::Unopened::Fatal(error)), _) => return Err(error),
         };
-        if genesis.fault_model == FaultModel::Byzantine
-            && let Some(log) = &mut log
-        {
-            certificates::verify(&genesis, log, &chain)?;
+        let (is_byzantine, mut history) = (genesis.fault_model == FaultModel::Byzantine, History::new(&genesis));
+        if is_byzantine && let Some(log) = &mut log {
+            history = certificates::verify(&genesis, log, &chain)?;
             // Certificates cover the blocks, but no snapshot.
             start = start.filter(|_| chain.base() != BlockRef::GENESIS);
         }
         let snapshots = manifests.iter().map(Manifest::reference).collect();
-        Ok(Salvage { disk, replica: identity.replica, genesis, caveats, snapshots, fence, start, chain, log })
+        let has_proven_members = !is_byzantine || history.configuration(chain.newest().epoch()) == Some(chain.newest());
+        let replica = identity.replica;
+        Ok(Salvage { disk, replica, genesis, caveats, snapshots, has_proven_members, fence, start, chain, log })
     }
 
     /// Returns the last block, which need not be committed in the crash model.
