@@ -54,7 +54,8 @@ impl AdminClient {
         let _ = requests.send(v1::ReadSnapshotRequest { min_height: min_height.get(), chunks: Vec::new() });
         let request = self.authorized(UnboundedReceiverStream::new(queue));
         let mut responses = self.call(READ_TIMEOUT, self.backup().read_snapshot(request)).await?;
-        let v1::ReadSnapshotResponse { genesis, manifest, endorsement, .. } = self.next_response(&mut responses).await?;
+        let v1::ReadSnapshotResponse { genesis, manifest, endorsement, .. } =
+            self.next_response(&mut responses).await?;
         let genesis = Genesis::decode(genesis).map_err(|error| self.other(format!("invalid response: {error}")))?;
         let endorsement = Signature::decode(endorsement).ok();
         Ok(SnapshotReader { replica: self.clone(), genesis, manifest, endorsement, requests, responses })

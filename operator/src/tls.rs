@@ -32,7 +32,7 @@ use crate::conditions::tls::{CERTIFICATE_REJECTED, TLS_UNSUPPORTED};
 use crate::context::Context;
 use crate::decide::{self, Action, Decision, Refusal, Wait};
 use crate::error::Error;
-use crate::object::Kind;
+use crate::object::{Kind, Ownership};
 use crate::observed::Observed;
 use crate::validate::Service;
 use link::Contact;
@@ -105,8 +105,10 @@ pub async fn step(
     observed: &Observed,
     store: &mut Store,
 ) -> Result<Step, Error> {
-    // The objects may belong to a running service that this resource will refuse to adopt.
-    if !decide::owns_objects(service, observed) {
+    // The objects may belong to a running service that this resource will refuse to adopt. Pods that it owns need their
+    // certificates renewed, whatever has happened to its other objects.
+    let owns_pods = observed.stateful_set().is_some_and(|set| Ownership::of(service, &set.metadata) == Ownership::Ours);
+    if !owns_pods && !decide::owns_objects(service, observed) {
         return Ok(Step { mode: observed.tls.current(), status: service.status.tls.clone(), ..Step::default() });
     }
     if !is_enabled(service, &observed.tls) {
@@ -194,7 +196,7 @@ fn rejections(service: &Service, observed: &Observed) -> Vec<Problem> {
                      replaced, this ends when the kubelet updates the pod's files"
                 ),
             }),
-            Contact::NoHandshake if state.overdue || state.stuck.is_some() => Some(Problem {
+            Contact::NoHandshake if state.was_ready || state.overdue || state.stuck.is_some() => Some(Problem {
                 reason: TLS_UNSUPPORTED,
                 message: format!(
                     "pod {name} does not speak TLS, but the service requires it; use a newer image, or see \

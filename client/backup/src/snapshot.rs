@@ -97,7 +97,9 @@ pub(crate) async fn open(
         let is_vouched = |manifest: &Manifest| {
             let (service, digest) = (survey.genesis.service, manifest.reference().manifest);
             let signatures = opened.iter().filter_map(|(_, reader)| reader.endorsement());
-            certified.as_ref().is_none_or(|members| is_endorsed(service, &Ed25519::default(), members, digest, signatures))
+            certified
+                .as_ref()
+                .is_none_or(|members| is_endorsed(service, &Ed25519::default(), members, digest, signatures))
         };
         if let Some(index) = opened.iter().position(|(manifest, _)| is_vouched(manifest)) {
             return Ok(opened.swap_remove(index));
@@ -114,7 +116,9 @@ async fn certified_members(survey: &Survey) -> Configuration {
         let pages = join_all(survey.voters.iter().map(|(replica, _)| replica.epochs(known))).await;
         for page in pages.into_iter().flatten() {
             // The rest of a page cannot follow an invalid change.
-            let _ = page.into_iter().try_for_each(|change| history.extend(&*verify(service, &Ed25519::default(), change)?).map(drop));
+            let _ = page
+                .into_iter()
+                .try_for_each(|change| history.extend(&*verify(service, &Ed25519::default(), change)?).map(drop));
         }
         if history.newest().epoch() == known {
             return history.newest().clone();

@@ -89,7 +89,7 @@ mod tests {
     use crate::validate::tests::{byzantine, example};
 
     fn pod(service: &Service, clients_required: bool, peers_required: bool) -> (TlsMode, PodSpec) {
-        let mode = TlsMode { secret: "kv-tls".to_owned(), clients_required, peers_required };
+        let mode = TlsMode { secret: "kv.lockstep-replica".to_owned(), clients_required, peers_required };
         let mut pod = template(service).spec.expect("a spec");
         assert_eq!(TlsMode::read(&pod), None);
         mode.add_to(&mut pod, service);
@@ -114,7 +114,7 @@ mod tests {
             for probe in ["startupProbe", "livenessProbe", "readinessProbe"] {
                 assert_eq!(pod["containers"][0][probe]["grpc"]["port"], port);
             }
-            assert_eq!(pod["volumes"][1]["secret"], json!({"secretName": "kv-tls", "defaultMode": 0o440}));
+            assert_eq!(pod["volumes"][1]["secret"], json!({"secretName": "kv.lockstep-replica", "defaultMode": 0o440}));
         }
     }
 }

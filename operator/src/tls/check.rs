@@ -59,6 +59,11 @@ impl Holder {
         verifier.is_ok_and(|verifier| verifier.verify_caller(Port::Clients, own, now).is_ok())
     }
 
+    /// Returns true if the certificate of `other` is valid under this holder's CAs.
+    fn trusts(&self, other: &Holder, now: SystemTime) -> bool {
+        self.material.verify_caller(Port::Clients, &other.chain, now).is_ok()
+    }
+
     /// Checks that this client and `replica` accept each other.
     pub fn can_call(&self, replica: &Holder, now: SystemTime) -> Result<(), rustls::Error> {
         self.material.verify_server(&replica.chain, now)?;
@@ -100,7 +105,8 @@ pub fn secrets(service: &Service, seen: &Seen, secrets: &Secrets, now: SystemTim
     let (settings, identity) = (&service.tls, service.tls.admin_identity());
     let (replica_name, admin_name) = (&settings.replica_secret, &settings.admin_secret);
     let replica = replica(service, secrets, now)?;
-    holder(secrets, admin_name, &identity, now)?.can_call(&replica, now).map_err(|_| {
+    let admin = holder(secrets, admin_name, &identity, now)?;
+    admin.can_call(&replica, now).map_err(|_| {
         invalid(format!(
             "the certificates in the Secrets {replica_name} and {admin_name} do not accept each other; each ca.crt \
              must hold the CA of the other, and the admin's certificate needs the usage client auth"
@@ -110,10 +116,13 @@ pub fn secrets(service: &Service, seen: &Seen, secrets: &Secrets, now: SystemTim
     let in_use = service.status.tls.as_ref().and_then(|status| status.admin_secret.as_ref());
     let in_use = in_use.filter(|name| *name != admin_name && seen.pods.values().any(|pod| pod.mode.is_some()));
     let former = in_use.and_then(|name| holder(secrets, name, &identity, now).ok());
-    if former.is_some_and(|former| former.can_call(&replica, now).is_err()) {
+    let fits = |former: &Holder| {
+        former.can_call(&replica, now).is_ok() && former.trusts(&admin, now) && admin.trusts(former, now)
+    };
+    if former.is_some_and(|former| !fits(&former)) {
         let message = format!(
-            "the running replicas have another CA than Secret {replica_name}, so they keep their certificates; to \
-             change the CA, set spec.replicas to 0 until the pods are gone"
+            "the running replicas have another CA than Secret {replica_name} or {admin_name}, so they keep their \
+             certificates; to change the CA, set spec.replicas to 0 until the pods are gone"
         );
         return Err(Unusable { is_switch: true, ..invalid(message) });
     }

@@ -16,7 +16,7 @@ use crate::validate::tests::{byzantine, example, genesis};
 const OWN: &str = "{secrets: {replica: own, admin: own-admin}}";
 
 fn mode(clients_required: bool, peers_required: bool) -> Option<TlsMode> {
-    Some(TlsMode { secret: "kv-tls".to_owned(), clients_required, peers_required })
+    Some(TlsMode { secret: "kv.lockstep-replica".to_owned(), clients_required, peers_required })
 }
 
 /// Returns `size` pods that have this template and respond.
@@ -112,7 +112,9 @@ fn deleted_stateful_set_returns_with_the_mode_of_its_service() {
 /// Returns the Secrets of [`OWN`], from a CA of their own.
 fn own_secrets(now: SystemTime) -> Secrets {
     let issued = issued(&example(), now);
-    [("own", "kv-tls"), ("own-admin", "kv-admin-tls")].map(|(name, from)| (name.into(), issued[from].clone())).into()
+    [("own", "kv.lockstep-replica"), ("own-admin", "kv.lockstep-admin")]
+        .map(|(name, from)| (name.into(), issued[from].clone()))
+        .into()
 }
 
 fn refusal(step: &Step) -> String {
@@ -168,7 +170,7 @@ fn another_ca_is_accepted_only_while_no_pod_runs() {
 
     let step = assess(&service, &observed, &secrets, Plan::default(), now);
     assert!(refusal(&step).contains("set spec.replicas to 0") && !step.prevents_restarts, "{}", refusal(&step));
-    assert_eq!(used(step), ("kv-tls".into(), Some("kv-admin-tls".into())));
+    assert_eq!(used(step), ("kv.lockstep-replica".into(), Some("kv.lockstep-admin".into())));
     let stopped = running(0, mode(false, true), Contact::Unknown);
     assert_eq!(
         used(assess(&service, &stopped, &secrets, Plan::default(), now)),
@@ -176,8 +178,25 @@ fn another_ca_is_accepted_only_while_no_pod_runs() {
     );
 }
 
+#[test]
+fn admin_certificate_that_the_running_pods_would_reject_is_not_used() {
+    let (mut service, now) = (with_tls(OWN), SystemTime::now());
+    let (observed, mut secrets) = (running(3, mode(false, true), Contact::Tls), issued(&example(), now));
+    service.status.tls = assess(&example(), &observed, &secrets, Plan::default(), now).status;
+    // Both new Secrets trust both CAs, but only the replicas' certificate comes from the old one.
+    let (mut replica, mut admin) = (secrets["kv.lockstep-replica"].clone(), own_secrets(now)["own-admin"].clone());
+    let both = [&replica, &admin].map(|secret| store::entry(secret, "ca.crt").expect("a CA").to_vec()).concat();
+    for secret in [&mut replica, &mut admin] {
+        secret.data.get_or_insert_default().insert("ca.crt".into(), k8s_openapi::ByteString(both.clone()));
+    }
+    secrets.extend([("own".into(), replica), ("own-admin".into(), admin)]);
+    let step = assess(&service, &observed, &secrets, Plan::default(), now);
+    assert!(refusal(&step).contains("set spec.replicas to 0"), "{}", refusal(&step));
+    assert_eq!(step.status.and_then(|status| status.admin_secret).as_deref(), Some("kv.lockstep-admin"));
+}
+
 fn admin() -> Certificates {
-    let holder = Holder::read(&issued(&example(), SystemTime::now())["kv-admin-tls"]).expect("usable files");
+    let holder = Holder::read(&issued(&example(), SystemTime::now())["kv.lockstep-admin"]).expect("usable files");
     Certificates::from_pem(holder.pem).expect("a valid certificate")
 }
 

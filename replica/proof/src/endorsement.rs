@@ -26,7 +26,8 @@ pub fn is_endorsed(
     signatures: impl IntoIterator<Item = Signature>,
 ) -> bool {
     let digest = endorsed_digest(service, manifest);
-    let valid = signatures.into_iter().filter(|signature| verifier.are_valid(&[Check { digest, signature: *signature }]));
+    let valid =
+        signatures.into_iter().filter(|signature| verifier.are_valid(&[Check { digest, signature: *signature }]));
     let voters: BTreeSet<_> = valid.filter_map(|signature| signature.signer.voter_in(configuration).ok()).collect();
     voters.len() > configuration.liars_max()
 }

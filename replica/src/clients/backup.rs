@@ -49,7 +49,8 @@ impl v1::backup_server::Backup for BackupService {
         let pin = running.core.ask(|reply| Control::Pin(Height::new(first.min_height), reply)).await;
         let pin = pin.map_err(|_| stopping())?.map_err(refused)?;
         let (genesis, manifest) = (running.genesis.encode().into(), pin.manifest().encode());
-        let signature = self.process.key.get().map(|key| endorse(running.genesis.service, &**key, Digest::of(&manifest)));
+        let signature =
+            self.process.key.get().map(|key| endorse(running.genesis.service, &**key, Digest::of(&manifest)));
         let endorsement = signature.map(|signature| signature.encode()).unwrap_or_default();
         let description = v1::ReadSnapshotResponse { genesis, manifest, endorsement, chunk: Bytes::new() };
 

@@ -178,7 +178,7 @@ impl Cluster {
                 json!({"kind": "Secret", "apiVersion": "v1", "metadata": {"name": "kv-admin-key"},
                        "data": {"genesis.json": file("genesis.json")?, "key.pem": file("key.pem")?}})
             }
-            (Some("secrets/kv-admin-tls"), _) => self.tls.as_ref()?.secret("admin"),
+            (Some("secrets/kv.lockstep-admin"), _) => self.tls.as_ref()?.secret("admin"),
             (Some("secrets/app"), _) => {
                 self.tls.as_ref().filter(|tls| tls.applied.lock().unwrap().is_some())?.secret("clients/app")
             }
@@ -211,7 +211,7 @@ impl Cluster {
         service["status"] =
             json!({"observedGeneration": 1, "readyReplicas": 3, "leader": "kv-0", "conditions": [ready]});
         if let Some(tls) = &self.tls {
-            service["status"]["tls"] = json!({"clients": tls.clients, "adminSecret": "kv-admin-tls"});
+            service["status"]["tls"] = json!({"clients": tls.clients, "adminSecret": "kv.lockstep-admin"});
         }
         service
     }

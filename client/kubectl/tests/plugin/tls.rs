@@ -42,7 +42,11 @@ fn plugin_uses_the_admin_secret_and_issues_credentials() {
     assert!(stdout_of(&admin, &["snapshot"]).contains("a quorum has it"));
     assert_eq!(stdout_of(&with("Optional", false).0, &["get", "a/1"]), "b\n");
     let (viewer, _) = with("Required", false);
-    fails(&viewer, "get a/1", "requires TLS, but you are not allowed to get secrets/kv-admin-tls in namespace apps");
+    fails(
+        &viewer,
+        "get a/1",
+        "requires TLS, but you are not allowed to get secrets/kv.lockstep-admin in namespace apps",
+    );
 
     let copy = dir.path().join("copy").display().to_string();
     let text = stdout_of(&admin, &["credentials", "app", "--role", "write", "--prefix", "a/", "--output-dir", &copy]);

@@ -11,20 +11,22 @@ use serde::{Deserialize, Serialize};
 
 use crate::rules;
 
+// A service's name has no dot, so these names collide neither with another service's nor with the usual NAME-tls.
+
 /// Returns the name of the Secret that holds the CA of the service `service`. No pod mounts it.
 pub fn ca_secret(service: &str) -> String {
-    format!("{service}-ca")
+    format!("{service}.lockstep-ca")
 }
 
 /// Returns the name of the Secret with the certificate that the operator issues to the replicas.
 pub fn replica_tls_secret(service: &str) -> String {
-    format!("{service}-tls")
+    format!("{service}.lockstep-replica")
 }
 
 /// Returns the name of the Secret with the admin certificate that the operator issues. Clients should use
 /// [`TlsStatus::admin_secret`], which also covers a Secret that the user supplies.
 pub fn admin_tls_secret(service: &str) -> String {
-    format!("{service}-admin-tls")
+    format!("{service}.lockstep-admin")
 }
 
 /// Settings for mutual TLS.

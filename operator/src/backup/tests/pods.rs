@@ -48,10 +48,13 @@ fn pod_is_as_restricted_as_a_replica_but_is_not_selected_as_one() {
 fn only_a_pod_that_calls_the_replicas_gets_their_secrets() {
     let mut service = with("backup: {S3}");
     assert_eq!(mounted_secrets(&create_and_verify(&service)[0]), ["kv-admin"]);
-    service.status.tls.get_or_insert_default().admin_secret = Some("kv-admin-tls".into());
+    service.status.tls.get_or_insert_default().admin_secret = Some("kv.lockstep-admin".into());
     service.fault_model = lockstep_types::FaultModel::Byzantine;
     let [create, verify] = create_and_verify(&service);
-    assert_eq!((mounted_secrets(&create), mounted_secrets(&verify)), (vec!["kv-admin-tls", "kv-admin-key"], vec![]));
+    assert_eq!(
+        (mounted_secrets(&create), mounted_secrets(&verify)),
+        (vec!["kv.lockstep-admin", "kv-admin-key"], vec![])
+    );
 }
 
 #[test]

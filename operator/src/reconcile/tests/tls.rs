@@ -30,10 +30,13 @@ async fn new_service_gets_its_certificates_before_its_pods_and_only_mounts_its_o
     let api = server(new_service(), |_| None);
     run(&api, &mut ServiceState::default()).await.expect("the reconcile succeeds");
     let names: Vec<_> = writes(&api).into_iter().take(3).map(|(_, body)| body["metadata"]["name"].clone()).collect();
-    assert_eq!(names, ["kv-ca", "kv-tls", "kv-admin-tls"]);
+    assert_eq!(names, ["kv.lockstep-ca", "kv.lockstep-replica", "kv.lockstep-admin"]);
     let pod = written(&api, STATEFUL_SET).expect("the StatefulSet")["spec"]["template"]["spec"].clone();
     let volumes = pod["volumes"].as_array().expect("volumes");
-    assert_eq!(Vec::from_iter(volumes.iter().map(|volume| &volume["secret"]["secretName"])), ["kv-admin", "kv-tls"]);
+    assert_eq!(
+        Vec::from_iter(volumes.iter().map(|volume| &volume["secret"]["secretName"])),
+        ["kv-admin", "kv.lockstep-replica"]
+    );
     assert_eq!(pod["containers"][0]["env"][3], json!({"name": "LOCKSTEP_TLS_PEERS", "value": "required"}));
 }
 
@@ -56,14 +59,28 @@ async fn steady_service_neither_writes_nor_reads_its_certificates() {
 }
 
 #[tokio::test]
+async fn certificates_are_renewed_while_another_object_is_foreign() {
+    let mut store = with_spec(new_service(), "tls", json!({}));
+    store.extend(build::tests::new_objects(&example()).iter().map(|object| (path(object), object.to_json())));
+    let budget = store.iter_mut().find(|(path, _)| path.contains("poddisruptionbudgets")).expect("a budget").1;
+    budget["metadata"] = json!({"name": "kv", "namespace": "apps", "uid": "other", "resourceVersion": "1"});
+    let api = server(store, |_| None);
+    assert_eq!(run(&api, &mut ServiceState::default()).await.expect("no error"), Outcome::Refused);
+    assert!(writes(&api).iter().any(|(_, body)| body["metadata"]["name"] == "kv.lockstep-replica"));
+}
+
+#[tokio::test]
 async fn no_pod_is_created_without_usable_certificates() {
     let own = with_spec(new_service(), "tls", json!({"secrets": {"replica": "own", "admin": "own-admin"}}));
     let mut taken = new_service();
-    taken.insert(format!("{SECRETS}/kv-tls"), json!({"metadata": {"name": "kv-tls"}}));
+    taken.insert(format!("{SECRETS}/kv.lockstep-replica"), json!({"metadata": {"name": "kv.lockstep-replica"}}));
     for (api, expected) in [
         (server(own, |_| None), "CertificateInvalid: Secret own is not usable: it does not exist"),
-        (server(taken, |_| None), "NameTaken: Secret kv-tls exists and does not belong"),
-        (server(new_service(), |path| (path == SECRETS).then_some(Reply::Forbidden)), "failed to write Secret kv-ca"),
+        (server(taken, |_| None), "NameTaken: Secret kv.lockstep-replica exists and does not belong"),
+        (
+            server(new_service(), |path| (path == SECRETS).then_some(Reply::Forbidden)),
+            "failed to write Secret kv.lockstep-ca",
+        ),
     ] {
         assert_eq!(run(&api, &mut ServiceState::default()).await.expect("no error"), Outcome::Refused);
         assert_eq!(written(&api, STATEFUL_SET), None);

@@ -28,7 +28,13 @@ impl World {
     fn new() -> Self {
         let (service, now) = (with_tls(&format!("{{{APP}}}")), UNIX_EPOCH + 20_000 * DAY);
         let secrets = issued(&service, now);
-        World { pods: [(); 2].map(|()| secrets["kv-tls"].clone()), app: secrets["app"].clone(), service, secrets, now }
+        World {
+            pods: [(); 2].map(|()| secrets["kv.lockstep-replica"].clone()),
+            app: secrets["app"].clone(),
+            service,
+            secrets,
+            now,
+        }
     }
 
     fn set(&mut self, fields: &str) {
@@ -58,8 +64,8 @@ impl World {
         while let Some(name) = write_one(&self.service, &mut self.secrets, &loaded, self.now) {
             names.push(name);
             assert!(names.len() < 20, "the plan does not settle: {names:?}");
-            let servers: Vec<_> = self.pods.iter().chain(self.secrets.get("kv-tls")).map(holder).collect();
-            let stored = ["kv-admin-tls", "app"].into_iter().filter_map(|name| self.secrets.get(name));
+            let servers: Vec<_> = self.pods.iter().chain(self.secrets.get("kv.lockstep-replica")).map(holder).collect();
+            let stored = ["kv.lockstep-admin", "app"].into_iter().filter_map(|name| self.secrets.get(name));
             let clients: Vec<_> = stored.chain([&self.app]).map(holder).collect();
             for caller in clients.iter().chain(&servers) {
                 servers.iter().for_each(|server| assert_eq!(caller.can_call(server, self.now), Ok(()), "{names:?}"));
@@ -69,7 +75,8 @@ impl World {
     }
 
     fn load_all(&mut self) {
-        (self.pods, self.app) = ([(); 2].map(|()| self.secrets["kv-tls"].clone()), self.secrets["app"].clone());
+        (self.pods, self.app) =
+            ([(); 2].map(|()| self.secrets["kv.lockstep-replica"].clone()), self.secrets["app"].clone());
     }
 
     fn waits_for(&mut self, what: &str) {
@@ -99,15 +106,18 @@ impl World {
 #[test]
 fn new_service_gets_its_identities_and_hosts_once() {
     let mut world = World::new();
-    assert_eq!(Vec::from_iter(world.secrets.keys()), ["app", "kv-admin-tls", "kv-ca", "kv-tls"]);
-    let uris =
-        ["kv-tls", "kv-admin-tls", "app"].map(|name| holder(&world.secrets[name]).material.identity().to_string());
+    assert_eq!(
+        Vec::from_iter(world.secrets.keys()),
+        ["app", "kv.lockstep-admin", "kv.lockstep-ca", "kv.lockstep-replica"]
+    );
+    let uris = ["kv.lockstep-replica", "kv.lockstep-admin", "app"]
+        .map(|name| holder(&world.secrets[name]).material.identity().to_string());
     assert_eq!(uris, ["replica", "admin", "write?prefix=orders/"].map(|end| format!("lockstep://apps/kv/{end}")));
     assert!(world.settle().is_empty());
 
     world.set("extraHosts: [kv.example.com, '0::1', localhost]");
-    assert_eq!(world.settle(), ["kv-tls"]);
-    let hosts = holder(&world.secrets["kv-tls"]).material.certificate().hosts.clone();
+    assert_eq!(world.settle(), ["kv.lockstep-replica"]);
+    let hosts = holder(&world.secrets["kv.lockstep-replica"]).material.certificate().hosts.clone();
     for host in ["kv", "kv.apps.svc", "*.kv-peers.apps.svc.cluster.local", "127.0.0.1", "kv.example.com", "::1"] {
         assert!(hosts.contains(&host.to_owned()), "{hosts:?} lacks {host}");
     }
@@ -119,7 +129,7 @@ fn certificates_are_renewed_at_two_thirds_and_when_the_lifetime_shrinks() {
     world.now += 60 * DAY - Duration::from_secs(1);
     assert!(world.settle().is_empty());
     world.now += Duration::from_secs(1);
-    assert_eq!(world.settle(), ["kv-tls", "kv-admin-tls", "app"]);
+    assert_eq!(world.settle(), ["kv.lockstep-replica", "kv.lockstep-admin", "app"]);
     world.set("certificateLifetime: 3h");
     assert_eq!(world.settle().len(), 3);
     assert_eq!(holder(&world.secrets["app"]).material.certificate().not_after, world.now + 3 * HOUR);
@@ -131,7 +141,7 @@ fn rotation_waits_for_every_replica_and_for_the_overlap() {
     let old = world.app.clone();
     world.set("caGeneration: 2");
     world.waits_for("kv-0 has loaded");
-    (world.pods[0], world.app) = (world.secrets["kv-tls"].clone(), world.secrets["app"].clone());
+    (world.pods[0], world.app) = (world.secrets["kv.lockstep-replica"].clone(), world.secrets["app"].clone());
     world.waits_for("kv-1 has loaded");
     world.now += HOUR;
     world.waits_for("kv-1 has loaded");
@@ -145,7 +155,7 @@ fn rotation_waits_for_every_replica_and_for_the_overlap() {
 fn overlap_starts_only_when_the_secrets_are_written() {
     let mut world = World::new();
     world.set("caGeneration: 2");
-    assert_eq!(write_one(&world.service, &mut world.secrets, &[], world.now).as_deref(), Some("kv-ca"));
+    assert_eq!(write_one(&world.service, &mut world.secrets, &[], world.now).as_deref(), Some("kv.lockstep-ca"));
     world.now += DAY;
     world.end_phase();
 }
@@ -161,7 +171,7 @@ fn long_tls_generation_that_rises_during_a_rotation_or_after_a_decrease_rotates_
     world.end_phase();
     world.finishes(3, &second);
     world.set("caGeneration: 1");
-    assert_eq!(world.settle(), ["kv-ca"]);
+    assert_eq!(world.settle(), ["kv.lockstep-ca"]);
     world.set("caGeneration: 2");
     world.waits_for("kv-0 has loaded");
 }
@@ -169,10 +179,10 @@ fn long_tls_generation_that_rises_during_a_rotation_or_after_a_decrease_rotates_
 #[test]
 fn old_ca_is_rotated_and_expired_certificates_are_replaced() {
     let mut world = World::new();
-    let old = world.secrets["kv-ca"].clone();
+    let old = world.secrets["kv.lockstep-ca"].clone();
     world.now += 2500 * DAY;
     while write_one(&world.service, &mut world.secrets, &[], world.now).is_some() {}
-    assert_ne!(entry(&old, "tls.key"), entry(&world.secrets["kv-ca"], "tls.key"));
+    assert_ne!(entry(&old, "tls.key"), entry(&world.secrets["kv.lockstep-ca"], "tls.key"));
     world.load_all();
     assert_eq!(holder(&world.app).can_call(&holder(&world.pods[0]), world.now), Ok(()));
 }
@@ -184,7 +194,7 @@ fn long_tls_deleted_ca_is_replaced_without_a_failed_handshake() {
         let (old, generation) = (world.app.clone(), 1 + i64::from(is_rotating));
         world.set(&format!("caGeneration: {generation}"));
         world.settle();
-        world.secrets.remove("kv-ca");
+        world.secrets.remove("kv.lockstep-ca");
         world.end_phase();
         world.end_phase();
         world.finishes(generation, &old);
@@ -194,11 +204,11 @@ fn long_tls_deleted_ca_is_replaced_without_a_failed_handshake() {
 #[test]
 fn deleted_or_damaged_certificate_is_issued_again() {
     let mut world = World::new();
-    world.secrets.remove("kv-tls");
+    world.secrets.remove("kv.lockstep-replica");
     let data = world.secrets.get_mut("app").and_then(|secret| secret.data.as_mut()).expect("entries");
     data.insert("tls.key".to_owned(), ByteString(b"junk".to_vec()));
     let names: Vec<_> = world.plan().writes.into_iter().map(|write| write.secret).collect();
-    assert_eq!(names, ["kv-tls", "app"]);
+    assert_eq!(names, ["kv.lockstep-replica", "app"]);
 }
 
 #[test]
@@ -215,7 +225,9 @@ fn secret_of_someone_else_is_reported_and_never_written() {
     type Edit = fn(&mut Secret);
     let unmarked: Edit = |secret| secret.metadata.annotations = None;
     let unlabelled: Edit = |secret| (secret.metadata.labels, secret.metadata.owner_references) = (None, None);
-    for (name, edit) in [("kv-ca", unlabelled), ("kv-tls", unlabelled), ("app", unlabelled), ("app", unmarked)] {
+    for (name, edit) in
+        [("kv.lockstep-ca", unlabelled), ("kv.lockstep-replica", unlabelled), ("app", unlabelled), ("app", unmarked)]
+    {
         let mut world = World::new();
         edit(world.secrets.get_mut(name).expect("the Secret"));
         world.now += 61 * DAY;
@@ -237,7 +249,7 @@ fn damaged_ca_and_invalid_entries_are_reported() {
     assert!(plan.problems[0].message.contains("uses the name kv-admin for another Secret"), "{:?}", plan.problems);
     assert!(plan.problems[1].message.contains("1 to 256 bytes"), "{:?}", plan.problems);
 
-    world.secrets.get_mut("kv-ca").expect("the CA").data = None;
+    world.secrets.get_mut("kv.lockstep-ca").expect("the CA").data = None;
     let plan = world.plan();
     assert!(plan.writes.is_empty() && plan.problems[0].message.contains("it has no entry tls.crt"));
 }
