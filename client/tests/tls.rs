@@ -15,6 +15,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::TlsAcceptor;
 
 const HOUR: Duration = Duration::from_secs(3600);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 fn authority() -> Authority {
     Authority::generate(Validity::starting(SystemTime::now(), HOUR)).unwrap()
@@ -53,15 +54,14 @@ async fn secure(replica: &Replica, authority: &Authority) -> SocketAddr {
     address
 }
 
-/// Returns a client whose calls would outlast the test if they waited for their deadline.
 fn connect(addresses: &[SocketAddr], certificates: Certificates) -> Client {
     let options = ClientOptions::new(addresses.iter().map(ToString::to_string));
-    Client::connect(options.with_timeout(HOUR).with_tls(certificates)).unwrap()
+    Client::connect(options.with_timeout(TIMEOUT).with_tls(certificates)).unwrap()
 }
 
 fn admin(address: SocketAddr, certificates: Certificates) -> AdminClient {
     let routes = Routes::default().with_tls(certificates);
-    AdminClient::connect_by(&routes, &address.to_string(), None).unwrap().with_timeout(HOUR)
+    AdminClient::connect_by(&routes, &address.to_string(), None).unwrap().with_timeout(TIMEOUT)
 }
 
 #[test]
@@ -128,7 +128,7 @@ async fn rejected_client_fails_early_and_recovers_with_new_files() {
     let watch = machine.watch(WatchOptions::default());
     let (put, get, keyed, watch) = tokio::join!(kv.put("a", "b"), kv.get("a"), machine.call_with_key("k", "b"), watch);
     let (put, keyed) = (put.unwrap_err(), keyed.unwrap_err());
-    assert!(matches!(put, ClientError::NeverSent { waited, .. } if waited < HOUR) && keyed.is_certain(), "{put}");
+    assert!(matches!(put, ClientError::NeverSent { waited, .. } if waited < TIMEOUT) && keyed.is_certain(), "{put}");
     for error in [put.to_string(), get.unwrap_err().to_string(), keyed.to_string(), watch.unwrap_err().to_string()] {
         assert!(error.contains("rejected this certificate: it comes from an untrusted CA"), "{error}");
     }

@@ -1,6 +1,8 @@
 //! Adapts the `lockstep` command tree to the kubectl plugin. It hides the local-only commands, rejects the options that
 //! the plugin sets itself, and rewrites the examples.
 
+use std::sync::LazyLock;
+
 use clap::builder::Resettable;
 use clap::{Arg, Command};
 use regex::Regex;
@@ -53,9 +55,13 @@ fn reject_if_managed(arg: Arg) -> Arg {
 
 /// Rewrites the examples in a help text for the plugin.
 fn adapt_examples(help: &str) -> String {
-    let options = Regex::new(r"\s+--(?:endpoints|admin-token-file|admin-token|data-dir)[ =]\S+").expect("a pattern");
-    let program = Regex::new(r"(^|[^\w/.`-])lockstep (\w)").expect("a pattern");
-    let dev_hint = Regex::new(r" \(with `lockstep dev` running\)").expect("a pattern");
+    // Every start of the plugin rewrites all commands, so the patterns are compiled only once.
+    static PATTERNS: LazyLock<[Regex; 3]> = LazyLock::new(|| {
+        let options = r"\s+--(?:endpoints|admin-token-file|admin-token|data-dir)[ =]\S+";
+        let (program, dev_hint) = (r"(^|[^\w/.`-])lockstep (\w)", r" \(with `lockstep dev` running\)");
+        [options, program, dev_hint].map(|pattern| Regex::new(pattern).expect("a pattern"))
+    });
+    let [options, program, dev_hint] = &*PATTERNS;
     let text = dev_hint.replace_all(help, "");
     let text = options.replace_all(&text, "").replace("backups --service ", "backups --stored-service ");
     program.replace_all(&text, "${1}kubectl lockstep $2").into_owned()

@@ -17,6 +17,18 @@ use crate::{CliError, credentials};
 /// The delay before the endpoints are queried again.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
+/// The number of rounds in which TLS must fail at every endpoint before the command gives up. One is not enough,
+/// because a load balancer may lead to another replica next time.
+const TLS_FAILURES_MIN: u32 = 4;
+
+/// The result of querying each endpoint once.
+enum Round {
+    /// A replica knows the name of the state machine.
+    Named(String),
+    TlsFailedEverywhere,
+    Unanswered,
+}
+
 /// The kind of a command's first request. It selects the error for a service that does not respond.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Access {
@@ -62,18 +74,28 @@ async fn name(service: &ServiceOptions, access: Access) -> Result<String, CliErr
     survey::check_service(service).await?;
     let mut errors = BTreeMap::new();
     let asked = async {
-        loop {
-            if let Some(name) = ask(service, access, &mut errors).await? {
-                return Ok(name);
-            }
+        let mut tls_failures = 0;
+        while tls_failures < TLS_FAILURES_MIN {
+            tls_failures = match ask(service, access, &mut errors).await? {
+                Round::Named(name) => return Ok(Some(name)),
+                Round::TlsFailedEverywhere => tls_failures + 1,
+                Round::Unanswered => 0,
+            };
             sleep(RETRY_DELAY).await;
         }
+        Ok::<_, CliError>(None)
     };
-    if let Ok(name) = timeout(service.timeout, asked).await {
-        return name;
+    let answer = timeout(service.timeout, asked).await.ok().transpose()?;
+    if let Some(Some(name)) = answer {
+        return Ok(name);
     }
     let tried: Vec<String> = errors.iter().map(|(address, error)| format!("{address} ({error})")).collect();
     let (waited, tried) = (service.timeout, if tried.is_empty() { service.endpoints() } else { tried }.join(", "));
+    if answer.is_some() {
+        return Err(CliError::Failed(format!(
+            "cannot connect to {tried}; nothing was sent; check --tls (LOCKSTEP_TLS)"
+        )));
+    }
     Err(CliError::from(match access {
         Access::Status | Access::Read => ClientError::Unanswered { waited, tried },
         Access::Write => ClientError::NeverSent { waited, tried },
@@ -85,26 +107,27 @@ async fn ask(
     service: &ServiceOptions,
     access: Access,
     errors: &mut BTreeMap<String, String>,
-) -> Result<Option<String>, CliError> {
+) -> Result<Round, CliError> {
     let (addresses, unresolved) = survey::resolve(service).await?;
     errors.extend(unresolved.into_iter().filter_map(|row| Some((row.address, row.response.err()?))));
-    let mut queries = JoinSet::new();
+    let (mut queries, mut has_tls_failed) = (JoinSet::new(), !addresses.is_empty());
     for address in addresses {
         errors.entry(address.clone()).or_insert_with(|| "no answer yet".to_owned());
         queries.spawn(survey::query(service.routes.clone(), address, STATUS_TIMEOUT));
     }
     while let Some(queried) = queries.join_next().await {
-        let (Row { address, response, byzantine, .. }, _) = queried.map_err(CliError::failed)?;
+        let (Row { address, response, byzantine, is_tls_failure, .. }, _) = queried.map_err(CliError::failed)?;
+        has_tls_failed &= is_tls_failure;
         let error = match response {
             Ok(status) => match (status.service, service.service_id) {
                 (None, _) => "the replica is not bootstrapped".to_owned(),
                 (Some(found), Some(wanted)) if found != wanted => format!("it serves service {found}, not {wanted}"),
                 (Some(_), _) if byzantine && access != Access::Status => return Err(credentials::missing()),
-                (Some(_), _) => return Ok(Some(status.state_machine)),
+                (Some(_), _) => return Ok(Round::Named(status.state_machine)),
             },
             Err(error) => error,
         };
         errors.insert(address, error);
     }
-    Ok(None)
+    Ok(if has_tls_failed { Round::TlsFailedEverywhere } else { Round::Unanswered })
 }

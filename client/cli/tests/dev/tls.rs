@@ -53,7 +53,6 @@ fn dev_requires_tls_and_commands_find_the_admin_certificate() {
     let app = Certificates::from_directory(format!("{tls}/clients/app")).unwrap();
     assert_eq!(app.current().identity().to_string(), "lockstep://default/kv/write?prefix=a/");
 
-    // With this timeout, a command that waited for it would outlast the test.
     for (line, cause) in [
         ("put b/1 c", r#"permission denied: the key "b/1" is outside the certificate's prefixes ("a/")"#),
         ("kv scan", "the scan reaches beyond"),
@@ -62,9 +61,10 @@ fn dev_requires_tls_and_commands_find_the_admin_certificate() {
         ("transfer", "needs the role admin"),
         ("quota set 1Gi", "needs the role admin"),
     ] {
-        fails(elsewhere, base, &format!("{line} --timeout 1h --tls {tls}/clients/app"), 4, cause);
+        fails(elsewhere, base, &format!("{line} --timeout 1m --tls {tls}/clients/app"), 4, cause);
     }
-    fails(elsewhere, base, "put a/1 c --timeout 1h", 1, "this replica requires TLS");
+    // A command that waited for its timeout would print another message.
+    fails(elsewhere, base, "put a/1 c --timeout 1m", 1, "client certificate of its service); nothing was sent");
     fails(elsewhere, base, "status", 1, "client certificate of its service; check --tls");
     fails(elsewhere, base, "get a/1 --tls absent", 2, "cannot use the certificate in absent");
     succeeds(elsewhere, base, "certificate create-ca ca");
