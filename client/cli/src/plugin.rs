@@ -26,6 +26,21 @@ pub mod certificate {
     pub use crate::certificate::timestamp;
 }
 
+/// The building blocks of a recovery.
+pub mod recover {
+    pub use lockstep_backup::recover::{Inspection, VolumeReport, plan};
+
+    pub use crate::text::one_line;
+
+    /// Prints `text` and a newline to standard output.
+    ///
+    /// # Errors
+    /// Fails if standard output is closed.
+    pub fn print(text: &str) -> Result<(), crate::CliError> {
+        crate::output::print_raw(format!("{text}\n").as_bytes())
+    }
+}
+
 /// The building blocks of a diagnosis.
 pub mod why {
     pub use crate::why::{

@@ -19,7 +19,8 @@ const MANAGED_OPTIONS: [(&str, &str); 4] = [
 
 /// Adapts all subcommands of `command`.
 pub fn adapt(command: Command) -> Command {
-    command.mut_subcommands(adapt_one)
+    let replace = |local: Command| crate::recover::command().display_order(local.get_display_order());
+    command.mut_subcommands(adapt_one).mut_subcommand(crate::recover::NAME, replace)
 }
 
 fn adapt_one(command: Command) -> Command {
@@ -87,6 +88,7 @@ mod tests {
             "kubectl-lockstep kv put hello world --service kv --context prod",
             "kubectl-lockstep members list -s kv --kubeconfig file",
             "kubectl-lockstep list -A",
+            "kubectl-lockstep recover -s kv --name kv2 --replicas 5 --yes",
         ] {
             let parsed = parse(line).map(drop).map_err(|error| error.to_string());
             assert_eq!(parsed, Ok(()), "{line}");

@@ -3,13 +3,14 @@
 //! The plugin finds the service through the user's kubeconfig, reads the admin's certificate, token and key from their
 //! Secrets, and reaches the replicas through port forwarding (see `k8s`). `help` adapts the command tree. `list` and
 //! `credentials` implement commands that only the plugin has. `why` and `bundle` extend those commands with the
-//! service's Kubernetes objects.
+//! service's Kubernetes objects, and `recover` replaces the command of that name.
 
 mod bundle;
 mod credentials;
 mod help;
 mod k8s;
 mod list;
+mod recover;
 mod why;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -77,6 +78,11 @@ fn main() -> ExitCode {
     let command = help::adapt(<Kubectl as clap::CommandFactory>::command());
     let arguments = plugin::normalize(&command, std::env::args_os());
     let matches = command.get_matches_from(arguments);
+    if let Some(options) = matches.subcommand_matches(recover::NAME) {
+        let cluster = ClusterOptions::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
+        let args = recover::RecoverArgs::from_arg_matches(options).unwrap_or_else(|error| error.exit());
+        return lockstep_cli::block_on("kubectl lockstep", recover::run(&cluster, &args));
+    }
     let kubectl = Kubectl::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
     lockstep_cli::block_on("kubectl lockstep", run(kubectl))
 }

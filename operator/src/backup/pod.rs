@@ -157,6 +157,8 @@ impl Builder {
     /// Gives the pod the replicas' address and the admin's credentials.
     fn add_admin(&mut self, service: &Service) {
         self.add_option("endpoints", &format!("{}.{}.svc:{CLIENT_PORT}", service.peers_name(), service.namespace));
+        // The default is meant for a person who waits. A Job should outlast a rollout.
+        self.add_option("timeout", "2m");
         if let Some(genesis) = &service.recorded {
             self.add_option("service-id", &genesis.service.to_string());
         }

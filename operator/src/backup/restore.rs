@@ -88,7 +88,7 @@ fn job_name(service: &Service) -> String {
     format!("{}-restore", service.name)
 }
 
-/// Takes the next step without waiting for anything. Returns `None` for a service that has nothing to do with a restore.
+/// Takes the next step without waiting for anything. Returns `None` for a service without a restore.
 pub async fn step(context: &Context, service: &Service, observed: &Observed, state: &mut State) -> Option<Report> {
     state.recheck = None;
     let recorded = service.status.restore.clone().filter(|status| status.phase == RestorePhase::Completed);

@@ -264,7 +264,7 @@ impl Refusal {
             ),
             Refusal::ReplicaLost { pods } => format!(
                 "{} came up empty, and the remaining voters have no quorum to admit a replacement; restore a lost \
-                 volume, or move to a new service",
+                 volume, or start a new service from a backup or with kubectl lockstep recover",
                 claims(&mut pods.iter().copied()).join(", ")
             ),
         }

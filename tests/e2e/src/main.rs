@@ -12,6 +12,7 @@ mod forward;
 mod process;
 mod recovery;
 mod registry;
+mod s3;
 mod scope;
 mod service;
 mod teller;

@@ -1,6 +1,7 @@
 //! The list of tests, and the setup and cleanup that they share.
 
 mod all_at_once;
+mod backup;
 mod bad_image;
 mod bank;
 mod blocked;
@@ -21,6 +22,7 @@ mod node_lost;
 mod operator;
 mod quiet;
 mod ready;
+mod recover;
 mod retained_volumes;
 mod rollout;
 mod scale;
@@ -318,6 +320,20 @@ pub const TESTS: &[Test] = &[
         suite: Suite::Long,
         concurrent: false,
         run: |scope, _| Box::pin(full::run(scope)),
+    },
+    Test {
+        name: "backup",
+        description: "a service is backed up to S3 under load, and restored to a time after its namespace is deleted",
+        suite: Suite::Long,
+        concurrent: false,
+        run: |scope, _| Box::pin(backup::run(scope)),
+    },
+    Test {
+        name: "recover",
+        description: "two of three volumes are destroyed, and the plugin starts a new service from the third",
+        suite: Suite::Long,
+        concurrent: true,
+        run: |scope, _| Box::pin(recover::run(scope)),
     },
     // This test is last because it restricts the operator to one namespace.
     Test {

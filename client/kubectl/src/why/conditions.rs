@@ -15,7 +15,7 @@ pub fn degraded<'a>(state: &'a ClusterState, reason: &str) -> Option<&'a str> {
     (condition.status == "True" && condition.reason == reason).then_some(condition.message.as_str())
 }
 
-/// Returns findings for the Degraded and Progressing conditions. `has_problem` is set if a specific cause is known.
+/// Returns findings for Degraded, BackedUp and Progressing. `has_problem` is set if a specific cause is known.
 pub fn findings(state: &ClusterState, context: &Context, has_problem: bool) -> Vec<Finding> {
     let Some(status) = &state.resource.status else { return Vec::new() };
     let holds = |type_| status.condition(type_).filter(|condition| condition.status == "True");
@@ -25,7 +25,15 @@ pub fn findings(state: &ClusterState, context: &Context, has_problem: bool) -> V
         let (name, next) = (state.resource.name_any(), "wait; no action is needed");
         Finding::new(Severity::Note, Reason::Progressing, &name, progressing.message.clone(), next)
     });
-    degraded.into_iter().chain(progressing).collect()
+    let backups = status.condition("BackedUp").filter(|it| it.status != "True" && it.reason != "NoBackup").map(|it| {
+        let (name, next) = (state.resource.name_any(), "see docs/backups-kubernetes.md#fix-a-failed-backup");
+        Finding::new(Severity::Wrong, Reason::Warned, &name, it.message.clone(), next).with_command(format!(
+            "{} get rsbackup -n {} -o wide",
+            context.kubectl,
+            state.namespace()
+        ))
+    });
+    degraded.into_iter().chain(backups).chain(progressing).collect()
 }
 
 fn of_degraded(

@@ -58,7 +58,7 @@ fn only_a_pod_that_calls_the_replicas_gets_their_secrets() {
 }
 
 #[test]
-fn verification_gets_the_memory_of_a_replica_and_cannot_write_to_a_volume() {
+fn only_verification_reserves_the_memory_of_a_replica() {
     let store = "store: {volume: {claimName: c, path: kv}}";
     let service = with(&format!("backup: {{{store}}}\n  pod: {{resources: {{limits: {{memory: 4Gi}}}}}}"));
     let [create, verify] = create_and_verify(&service).map(|mut template| template["spec"].take());

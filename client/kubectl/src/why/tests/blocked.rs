@@ -90,3 +90,9 @@ fn stopped_service_has_one_finding_that_says_how_to_start_it() {
     assert_eq!(reasons(&diagnosis), [Reason::Stopped]);
     assert_eq!(commands(&diagnosis), ["kubectl scale replicatedservice kv -n apps --replicas=3"]);
 }
+
+#[test]
+fn failed_backup_is_a_problem_but_waiting_for_the_first_is_not() {
+    let with = |reason| on_cluster(&state(&[], &[condition("BackedUp", "False", reason, "why")]), &healthy());
+    assert_eq!((reasons(&with("BackupFailed")), reasons(&with("NoBackup"))), (vec![Reason::Warned], vec![]));
+}
