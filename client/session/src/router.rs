@@ -77,6 +77,11 @@ impl Router {
         true
     }
 
+    /// Switches to a target that has just answered.
+    pub(crate) fn switch_to(&mut self, target: Target) {
+        self.current = Some(target);
+    }
+
     /// Handles a lost connection to the current target. Each other target is tried immediately; after that, backoff
     /// applies.
     pub(crate) fn disconnected(&mut self, now: Micros, target: Target, options: &Options, random: &mut Random) {

@@ -42,6 +42,12 @@ pub struct Session {
     next_order: u64,
     /// The time of the last answer to a session command.
     pub(crate) used_at: Micros,
+    /// The age below which an attempt that times out is not repeated. It sets `is_overdue` instead, and the signed
+    /// session looks for the cause. It is 0 in the crash model.
+    pub(crate) patience: Micros,
+    pub(crate) is_overdue: bool,
+    /// The time at which `is_overdue` was last set.
+    overdue_at: Micros,
     wake_at: Option<Micros>,
     pub(crate) closing: Closing,
 }
@@ -145,6 +151,9 @@ impl Session {
             next_attempt: 1,
             next_order: 0,
             used_at: 0,
+            patience: 0,
+            is_overdue: false,
+            overdue_at: 0,
             wake_at: None,
             closing: Closing::No,
         }
@@ -315,13 +324,20 @@ impl Session {
             self.deadlines.pop_first();
             self.expire_ticket(ticket, out);
         }
-        if let Some(oldest) = self.current.first()
-            && self.attempts[oldest].sent_at + self.router.attempt_timeout(&self.options) <= now
-        {
-            let target = self.attempts[oldest].target;
-            self.router.timed_out(now, target, &self.options);
-            self.resend_all();
+        match self.current.first().map(|id| &self.attempts[id]).filter(|oldest| self.timeout_of(oldest) <= now) {
+            Some(oldest) if now < oldest.sent_at + self.patience => (self.is_overdue, self.overdue_at) = (true, now),
+            Some(&Attempt { target, .. }) => {
+                self.router.timed_out(now, target, &self.options);
+                self.resend_all();
+            }
+            None => {}
         }
+    }
+
+    /// Returns the time at which an attempt times out. One that was overdue times out again after half of its age.
+    fn timeout_of(&self, attempt: &Attempt) -> Micros {
+        let age = self.overdue_at.saturating_sub(attempt.sent_at);
+        attempt.sent_at + age + self.router.attempt_timeout(&self.options).max(age / 2)
     }
 
     fn expire_ticket(&mut self, ticket: Ticket, out: &mut Vec<Action>) {
@@ -409,8 +425,7 @@ impl Session {
             return;
         }
         let deadline = self.deadlines.first().map(|(deadline, _)| *deadline);
-        let attempt =
-            self.current.first().map(|id| self.attempts[id].sent_at + self.router.attempt_timeout(&self.options));
+        let attempt = self.current.first().map(|id| self.timeout_of(&self.attempts[id]));
         let wants_to_send = !self.due.is_empty() || (!self.waiting.is_empty() && self.window.has_capacity());
         let resume = wants_to_send.then(|| self.router.not_before()).filter(|at| *at > now);
         let closing = match self.closing {

@@ -43,17 +43,17 @@ fn rejected_read_leaves_no_attempt_behind() {
     session.flush(600_000);
     // The second read times out, so the hint for its first frame does not concern the current replica.
     let (second, late_hint) = read(&mut session, 600_000, 2);
-    session.step(5_000_000, Input::Tick);
-    session.step(5_600_000, Input::Tick);
-    session.flush(5_600_000);
-    let (third, hint) = read(&mut session, 5_600_000, 3);
+    session.step(35_000_000, Input::Tick);
+    session.step(35_600_000, Input::Tick);
+    session.flush(35_600_000);
+    let (third, hint) = read(&mut session, 35_600_000, 3);
     assert!(first != second && second != third);
 
     let is_rejection =
         |action: &&SignedAction| matches!(action, SignedAction::Complete { outcome: Outcome::Rejected { .. }, .. });
-    assert_eq!(session.receive(5_600_000, second, late_hint).iter().filter(is_rejection).count(), 3);
-    session.receive(5_600_000, third, hint);
-    for now in [20_000_000, 21_000_000] {
+    assert_eq!(session.receive(35_600_000, second, late_hint).iter().filter(is_rejection).count(), 3);
+    session.receive(35_600_000, third, hint);
+    for now in [80_000_000, 81_000_000] {
         session.step(now, Input::Tick);
         assert!(session.flush(now).iter().all(|action| !matches!(action, SignedAction::Send { .. })));
     }

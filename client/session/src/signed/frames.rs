@@ -25,7 +25,7 @@ pub(super) struct Queued {
 pub(super) struct Sent {
     pub target: Target,
     pub frame: Frame,
-    /// The attempt of each request.
+    /// The attempt of each request. It is empty for a probe.
     pub attempts: Vec<AttemptId>,
     /// The number of requests that have a receipt.
     pub answered: usize,
@@ -37,14 +37,21 @@ pub(super) struct Sent {
     pub sent_at: Micros,
 }
 
+impl Sent {
+    pub fn is_probe(&self) -> bool {
+        self.attempts.is_empty()
+    }
+}
+
 impl SignedSession {
     /// Signs the pending attempts, in as few frames as possible.
     pub fn flush(&mut self, now: Micros) -> Vec<SignedAction> {
         if self.session.closing == Closing::Ended {
             self.queued.clear();
+            self.session.is_overdue = false;
         }
-        if !self.queued.is_empty() {
-            self.leave_slow_replica(now);
+        let is_sending = !self.queued.is_empty();
+        if is_sending {
             self.drop_superseded(now);
             let mut queued = std::mem::take(&mut self.queued);
             let mut rest = &queued[..];
@@ -55,8 +62,9 @@ impl SignedSession {
             }
             queued.clear();
             self.queued = queued;
-            self.forget_useless_frames();
+            self.forget_useless_frames(now);
         }
+        self.probe_if_needed(now, is_sending);
         std::mem::take(&mut self.out)
     }
 
@@ -107,18 +115,11 @@ impl SignedSession {
 
     fn sign(&mut self, now: Micros, queued: &[Queued]) {
         let Queued { target, alone, .. } = queued[0];
-        let number = FrameNumber(self.next_frame);
-        self.next_frame += 1;
         let admin_sequence = alone.and_then(|ticket| self.extras.get_mut(&ticket)).map_or(0, |extra| {
             extra.is_signed = true;
             extra.admin_sequence
         });
-        let nonce = Digest::of_parts(&[b"lockstep frame nonce", &self.options.secret, &number.0.to_be_bytes()]);
-        let nonce = *nonce.as_bytes().first_chunk().expect("a digest has 32 bytes");
         let requests: Vec<Bytes> = queued.iter().map(|queued| queued.request.clone()).collect();
-        let frame = Frame::sign(self.service, &*self.signer, nonce, admin_sequence, &requests)
-            .expect("the size of each request was checked when it was submitted");
-
         let attempts: Vec<AttemptId> = queued.iter().map(|queued| queued.id).collect();
         // Whatever a replica says about the frame, it can execute it at any later time.
         for attempt in attempts.iter().filter_map(|id| self.session.attempts.get(id)) {
@@ -129,18 +130,43 @@ impl SignedSession {
             }
         }
         let timeout = queued.iter().map(|queued| queued.timeout).fold(self.options.session.attempt_timeout, u64::max);
+        let (number, sent) = self.send(now, target, timeout, admin_sequence, &requests);
+        self.sent.insert(number, Sent { attempts, alone, ..sent });
+        self.pace.sent(now, target, number);
+    }
+
+    pub(super) fn send_probe(&mut self, now: Micros, target: Target, request: Bytes) {
+        let (number, sent) = self.send(now, target, self.session.patience, 0, &[request]);
+        self.sent.insert(number, sent);
+    }
+
+    /// Signs and sends a frame. Returns its record, which has no attempts yet.
+    fn send(
+        &mut self,
+        now: Micros,
+        target: Target,
+        timeout: Micros,
+        admin_sequence: u64,
+        requests: &[Bytes],
+    ) -> (FrameNumber, Sent) {
+        let number = FrameNumber(self.next_frame);
+        self.next_frame += 1;
+        let nonce = Digest::of_parts(&[b"lockstep frame nonce", &self.options.secret, &number.0.to_be_bytes()]);
+        let nonce = *nonce.as_bytes().first_chunk().expect("a digest has 32 bytes");
+        let frame = Frame::sign(self.service, &*self.signer, nonce, admin_sequence, requests)
+            .expect("the size of each request was checked when it was submitted");
         self.out.push(SignedAction::Send { target, number, timeout, frame: frame.clone() });
-        self.pace.sent(target, number);
-        let epoch = self.history.newest().epoch();
-        self.sent
-            .insert(number, Sent { target, frame, attempts, answered: 0, epoch, admin_sequence, alone, sent_at: now });
+        let (epoch, attempts) = (self.history.newest().epoch(), Vec::new());
+        (number, Sent { target, frame, attempts, answered: 0, epoch, admin_sequence, alone: None, sent_at: now })
     }
 
     /// Bounds the memory for frames that a replica never answers. The slack keeps the search rare.
-    fn forget_useless_frames(&mut self) {
-        let attempts = &self.session.attempts;
+    fn forget_useless_frames(&mut self, now: Micros) {
+        let (attempts, patience) = (&self.session.attempts, self.session.patience);
         if self.sent.len() > 2 * attempts.len() + 16 {
-            self.sent.retain(|_, sent| sent.attempts.iter().any(|id| attempts.contains_key(id)));
+            let is_recent_probe = |sent: &Sent| sent.is_probe() && now < sent.sent_at + patience;
+            self.sent
+                .retain(|_, sent| is_recent_probe(sent) || sent.attempts.iter().any(|id| attempts.contains_key(id)));
         }
     }
 }

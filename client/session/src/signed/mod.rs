@@ -26,7 +26,7 @@
 //! | `frames` | Packing attempts into frames |
 //! | `receipts` | Verifying receipts, and following the membership |
 //! | `outcomes` | Turning proven outcomes and hints into answers for the session |
-//! | `pace` | Leaving a slow replica |
+//! | `pace` | Telling a slow replica from a slow service, and leaving it |
 
 mod frames;
 mod outcomes;
@@ -47,7 +47,7 @@ use lockstep_types::{DecodeError, Epoch, FailureCode, Genesis, ServiceId};
 use thiserror::Error;
 
 use self::frames::{Queued, Sent};
-use self::pace::Pace;
+use self::pace::{PATIENCE, Pace};
 use self::receipts::Postponed;
 use crate::{Action, Input, Micros, Options, Outcome, Rejection, Session, Target, Ticket, UnknownReason};
 
@@ -253,8 +253,10 @@ impl SignedSession {
         verifier: Arc<dyn Verifier + Send + Sync>,
         options: SignedOptions,
     ) -> Self {
+        let mut session = Session::new(options.session.clone());
+        session.patience = PATIENCE * options.session.attempt_timeout;
         SignedSession {
-            session: Session::new(options.session.clone()),
+            session,
             options,
             service: genesis.service,
             is_admin: AdminPin::of(genesis).is_some_and(|admin| admin.matches(&signer.public_key())),

@@ -13,6 +13,9 @@ impl SignedSession {
     pub(super) fn on_proven(&mut self, now: Micros, number: FrameNumber, receipt: Receipt) {
         let mut sent = self.sent.remove(&number).expect("the receipt was checked against its frame");
         self.doubters.clear();
+        if sent.is_probe() {
+            return self.on_probe(now, number, &sent);
+        }
         if sent.answered == 0 {
             self.pace.answered(now, number, now - sent.sent_at);
         }
@@ -42,7 +45,8 @@ impl SignedSession {
 
     /// Returns the answer that an outcome justifies, or `None` if the session does not wait for the attempt any more.
     fn answer(&mut self, id: AttemptId, admin_sequence: u64, outcome: LogOutcome) -> Option<Answer> {
-        let subject = self.session.attempts.get(&id).filter(|_| self.session.closing != Closing::Ended)?.subject;
+        let attempt = self.session.attempts.get(&id).filter(|_| self.session.closing != Closing::Ended)?;
+        let (subject, acknowledged) = (attempt.subject, attempt.acknowledged);
         let failure = match &outcome {
             LogOutcome::Failed { failure } => Some(failure.code),
             _ => None,
@@ -58,6 +62,11 @@ impl SignedSession {
             }
             // The block had too many repeated replies. A faulty leader could arrange that for every attempt.
             (Subject::Sequence(_), _) if matches!(outcome, LogOutcome::OverWindow { .. }) => {
+                refused(RefusalKind::Unavailable)
+            }
+            // All later writes in flight meet the same gap, so they are repeated together. Single retries would stay
+            // out of order with new writes, and each of those would be sent twice.
+            (Subject::Sequence(_), _) if matches!(outcome, LogOutcome::Gap { expected } if expected > acknowledged) => {
                 refused(RefusalKind::Unavailable)
             }
             (Subject::Open, Some(FailureCode::NotAuthorized)) => {

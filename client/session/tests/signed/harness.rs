@@ -27,6 +27,8 @@ pub struct Sent {
     pub target: Target,
     pub number: FrameNumber,
     pub frame: Frame,
+    /// The time until which the replica waits for the receipt.
+    pub expires_at: Micros,
 }
 
 pub struct Harness {
@@ -86,6 +88,13 @@ impl Harness {
         panic!("the session sends nothing; outcomes: {:?}", self.outcomes);
     }
 
+    /// Returns the frames that the session sends now.
+    pub fn take_sent(&mut self) -> Vec<Sent> {
+        let actions = self.session.flush(self.now);
+        self.record(actions);
+        self.sent.drain(..).collect()
+    }
+
     pub fn wake(&mut self) {
         self.now = self.now.max(self.wake_at);
         self.step(Input::Tick);
@@ -127,7 +136,9 @@ impl Harness {
     fn record(&mut self, actions: Vec<SignedAction>) {
         for action in actions {
             match action {
-                SignedAction::Send { target, number, frame, .. } => self.sent.push_back(Sent { target, number, frame }),
+                SignedAction::Send { target, number, timeout, frame } => {
+                    self.sent.push_back(Sent { target, number, frame, expires_at: self.now + timeout });
+                }
                 SignedAction::FetchEpochs { target, epoch } => {
                     self.receive(target, Response::Epochs(self.service.epochs(epoch)));
                 }

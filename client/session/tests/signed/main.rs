@@ -1,6 +1,7 @@
 //! Tests of the signed session against the real executor and a replica that lies.
 
 mod harness;
+mod overload;
 mod service;
 
 use std::sync::atomic::Ordering;
@@ -251,22 +252,30 @@ fn no_replica_holds_the_session() {
         fault(&mut harness, &sent);
         harness.step(Input::Prefer { target: sent.target });
         harness.submit(2, read(), 500_000);
-        assert_ne!(harness.next().target, sent.target);
+        while !harness.outcomes.contains_key(&2) {
+            let next = harness.next();
+            if next.target != sent.target {
+                harness.serve(&next);
+            }
+        }
+        assert_eq!(harness.outcomes[&2], committed(0));
     }
 }
 
 #[test]
 fn slow_service_does_not_make_the_session_wander() {
-    let (mut harness, mut targets) = (Harness::new(ADMIN), Vec::new());
-    for ticket in 0..12 {
+    let (mut harness, mut targets, mut probes) = (Harness::new(ADMIN), Vec::new(), 0);
+    for ticket in 0..40 {
         harness.submit(ticket, read(), 10_000_000);
-        let sent = harness.next();
+        let frames = harness.take_sent();
         harness.now += 300_000;
-        harness.serve(&sent);
-        targets.push(sent.target);
+        frames.iter().for_each(|sent| harness.serve(sent));
+        targets.push(frames[0].target);
+        probes += frames.len() - 1;
     }
     targets.dedup();
-    assert_eq!(targets.len(), 4, "each replica is tried once");
+    assert_eq!(targets.len(), 1);
+    assert!((3..=8).contains(&probes), "the other replicas got {probes} probes");
 }
 
 #[test]
