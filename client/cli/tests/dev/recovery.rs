@@ -138,6 +138,9 @@ fn service_is_recovered_after_two_of_three_directories_are_destroyed() {
     site.fails("recover .lockstep/old/r3", 2, &format!("Writes after height {} (", report["height"]));
     site.fails("recover .lockstep/old/r2 .lockstep/old/r3 --yes", 2, "failed to read the directory .lockstep/old/r2");
     site.fails(&format!("recover .lockstep/old/r3 --yes --expect-block {}", "0".repeat(64)), 1, "inspect it again");
+    site.ok("quota set 1Mi");
+    site.fails("recover .lockstep/old/r3 --yes", 1, "but the service's quota is 1048576 bytes");
+    site.ok("quota set auto");
 
     // All replicas are killed in the middle of the restore.
     let options = ClientOptions::new([format!("127.0.0.1:{}", site.base)]).with_timeout(TIMEOUT);
@@ -168,7 +171,7 @@ fn service_is_recovered_after_two_of_three_directories_are_destroyed() {
 }
 
 #[test]
-fn data_of_the_first_release_is_recovered_only_into_an_empty_service_with_space() {
+fn data_of_the_first_release_is_recovered_only_into_an_empty_service() {
     let site = Site::new("kv.yaml", |resource| resource.replace("replicas: 3", "replicas: 1"));
     site.thaw("2", "released");
     let used = site.start_old();
@@ -181,9 +184,6 @@ fn data_of_the_first_release_is_recovered_only_into_an_empty_service_with_space(
 
     let _new = site.start_new();
     site.fails("recover released --yes --admin-token wrong", 1, "invalid admin token");
-    site.ok("quota set 1Ki");
-    site.fails("recover released --yes", 1, "but the service's quota is 1024 bytes");
-    site.ok("quota set 1Mi");
     assert_eq!(site.json("recover released --yes")["height"], 72);
     assert_eq!((site.ok("get session"), site.ok("kv count")), ("second".to_owned(), "28".to_owned()));
     assert_eq!(site.json("status")[0]["restore"]["finished"], true);
@@ -209,8 +209,12 @@ fn damaged_directories_are_used_as_far_as_they_are_intact() {
     let segment = |directory: &Path, from_end: usize| files(directory, "wal-").into_iter().nth_back(from_end).unwrap();
     let remove = |directory: &Path, prefix| files(directory, prefix).iter().for_each(|it| fs::remove_file(it).unwrap());
 
-    // The space after the last batch is unused, so a write that was cut short lands there.
-    assert_eq!(damaged("torn", &|it| overwrite(&segment(it, 0), 32 << 10, b"half a batch")), (72, String::new()));
+    // A torn write leaves the last batch incomplete and without its sync marker.
+    let (height, warning) = damaged("torn", &|it| {
+        overwrite(&segment(it, 0), 0x2040, &[0; 512]);
+        overwrite(&segment(it, 0), 0xa000, &[0; 4096]);
+    });
+    assert!(height >= 71 && warning.is_empty(), "{height}: {warning}");
     assert_eq!(damaged("old-segment", &|it| overwrite(&files(it, "wal-")[0], 4200, b"rot")), (72, String::new()));
     let (height, warning) = damaged("tail", &|it| overwrite(&segment(it, 0), 4200, b"rot"));
     assert!((63..72).contains(&height) && warning.contains("used only up to a damage"), "{height}: {warning}");

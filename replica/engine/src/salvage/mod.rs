@@ -99,21 +99,9 @@ impl<D: Disk> Salvage<D> {
             fence.is_none_or(|fence| manifest.block.height < fence.block)
                 && manifest.chunks.iter().all(|chunk| read_chunk(&*disk, chunk.digest).is_ok())
         };
-        let mut start = manifests.iter().rev().find(is_usable).cloned();
-        let snapshot = start.as_ref().map_or(BlockRef::GENESIS, |manifest| manifest.block);
         let opener = open::Opener { disk: &disk, genesis: &genesis, replica: identity.replica, manifests: &manifests };
-        let (mut log, chain) = match (opener.open(snapshot, &mut caveats), &start) {
-            (Ok((log, chain)), _) => (Some(log), chain),
-            (Err(open::Unopened::Damaged(error)), Some(it)) => {
-                caveats.push(Caveat::OnlySnapshot(error));
-                (None, Chain::above(it.block, it.log_time, it.configuration.clone()))
-            }
-            (Err(open::Unopened::Damaged(error)), None) => {
-                let condition = if fence.is_some() { "from before its replica was fenced" } else { "that is readable" };
-                return Err(SalvageError(format!("{error}, and it has no snapshot {condition}")));
-            }
-            (Err(open::Unopened::Fatal(error)), _) => return Err(error),
-        };
+        let open::Opened { mut start, mut log, chain } =
+            opener.open_best(manifests.iter().rev().filter(is_usable), &mut caveats)?;
         let (is_byzantine, mut history) = (genesis.fault_model == FaultModel::Byzantine, History::new(&genesis));
         if is_byzantine && let Some(log) = &mut log {
             history = certificates::verify(&genesis, log, &chain)?;

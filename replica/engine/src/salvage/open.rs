@@ -11,7 +11,7 @@ use crate::log::{Log, LogError, wal_id};
 use crate::snapshot_files::manifest::Manifest;
 
 /// The reason why no part of the log continues the snapshot.
-pub(super) enum Unopened {
+enum Unopened {
     /// The blocks are lost.
     Damaged(SalvageError),
     /// The blocks may be intact, so the directory must not be used without them.
@@ -22,7 +22,7 @@ impl From<LogError> for Unopened {
     fn from(error: LogError) -> Self {
         match error {
             LogError::SnapshotNotInLog { .. } => {
-                Unopened::Damaged(SalvageError::of("its log does not reach the state"))
+                Unopened::Damaged(SalvageError::of("its log does not continue a usable state"))
             }
             error if error.damage().is_some() => Unopened::Damaged(SalvageError::of(error)),
             error => Unopened::Fatal(SalvageError::of(error)),
@@ -36,6 +36,13 @@ impl From<std::io::Error> for Unopened {
     }
 }
 
+/// A snapshot, or `None` for the genesis, and the blocks that continue it.
+pub(super) struct Opened<D: Disk> {
+    pub start: Option<Manifest>,
+    pub log: Option<Log<D>>,
+    pub chain: Chain,
+}
+
 pub(super) struct Opener<'a, D> {
     pub disk: &'a Arc<D>,
     pub genesis: &'a Genesis,
@@ -45,8 +52,38 @@ pub(super) struct Opener<'a, D> {
 }
 
 impl<D: Disk> Opener<'_, D> {
+    /// Opens the log on top of the first of the `usable` snapshots, which come newest first.
+    pub fn open_best<'a>(
+        &self,
+        mut usable: impl Iterator<Item = &'a Manifest>,
+        caveats: &mut Vec<Caveat>,
+    ) -> Result<Opened<D>, SalvageError> {
+        let mut open = |start: Option<&Manifest>| {
+            let (log, chain) = self.open(start.map_or(BlockRef::GENESIS, |manifest| manifest.block), caveats)?;
+            Ok(Opened { start: start.cloned(), log: Some(log), chain })
+        };
+        let newest = usable.next();
+        let (error, newest) = match (open(newest), newest) {
+            (Ok(opened), _) => return Ok(opened),
+            (Err(Unopened::Fatal(error)), _) => return Err(error),
+            (Err(Unopened::Damaged(error)), Some(newest)) => (error, newest),
+            (Err(Unopened::Damaged(error)), None) => {
+                let is_fenced = caveats.iter().any(|caveat| matches!(caveat, Caveat::Fenced(_)));
+                let condition = if is_fenced { "from before its replica was fenced" } else { "that is readable" };
+                return Err(SalvageError(format!("{error}, and it has no snapshot {condition}")));
+            }
+        };
+        // The fault may be in the manifest, whose earliest format has no checksum.
+        if let Some(opened) = open(usable.next()).ok().filter(|it| it.chain.head().rank() > newest.block.rank()) {
+            return Ok(opened);
+        }
+        caveats.push(Caveat::OnlySnapshot(error));
+        let chain = Chain::above(newest.block, newest.log_time, newest.configuration.clone());
+        Ok(Opened { start: Some(newest.clone()), log: None, chain })
+    }
+
     /// Returns a log whose chain contains `snapshot`.
-    pub fn open(&self, snapshot: BlockRef, caveats: &mut Vec<Caveat>) -> Result<(Log<D>, Chain), Unopened> {
+    fn open(&self, snapshot: BlockRef, caveats: &mut Vec<Caveat>) -> Result<(Log<D>, Chain), Unopened> {
         let mut truncated_at = None;
         loop {
             let (error, at) = match self.open_as_it_is(snapshot) {

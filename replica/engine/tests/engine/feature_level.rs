@@ -1,6 +1,7 @@
 //! Tests of the conditions under which a leader raises the feature level of a service with the built-in machine.
 
 use lockstep_engine::{Answer, Event, Operation};
+use lockstep_machine::{Executor, Export};
 use lockstep_types::kv::{KvReply, KvRequest};
 use lockstep_types::{Change, Command, FeatureLevel, Invalid, Outcome, ReplicaId};
 
@@ -42,6 +43,18 @@ fn level_is_raised_only_when_a_command_needs_it() {
     assert_eq!(put_with_key(&mut group, follower), written_once());
     assert_eq!(levels(&mut group), [FeatureLevel::MACHINES; 3]);
     assert_eq!(put_with_key(&mut group, leader), written_once());
+}
+
+#[test]
+fn import_raises_the_level_only_of_an_unused_service() {
+    for (writes, level) in [(0, FeatureLevel::IMPORTS), (1, FeatureLevel::BASE)] {
+        let (mut group, leader, follower) = group_with_unknown_follower();
+        group.deliver(leader, Event::PeerConnected(slot(follower), FeatureLevel::LATEST));
+        group.write(writes);
+        let begin = Command::Import(Export::new(&Executor::new(&group.genesis).unwrap()).begin());
+        assert_eq!(group.ask(follower, Operation::Command(begin.encode())) == REFUSED, writes > 0);
+        assert_eq!(levels(&mut group), [level; 3]);
+    }
 }
 
 #[test]

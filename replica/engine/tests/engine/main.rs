@@ -21,6 +21,7 @@ mod quota;
 mod readiness;
 mod replaced_block;
 mod rollback;
+mod salvage;
 mod scripted;
 mod single_voter;
 mod snapshot_corruption;
