@@ -73,6 +73,14 @@ pub enum RestoreError {
     /// The service cannot take this state.
     #[error("failed to restore: {0}")]
     Refused(#[from] ImportRefusal),
+    /// The service runs another state machine than the one that wrote the state.
+    #[error("failed to restore: the service runs the state machine {service:?}, but the state belongs to {state:?}")]
+    OtherMachine {
+        /// The service's machine.
+        service: String,
+        /// The state's machine.
+        state: String,
+    },
     /// The state is that of a service whose own restore had not finished.
     #[error("failed to restore: the state is incomplete, because its service was still being restored itself")]
     Incomplete,
@@ -104,7 +112,12 @@ pub async fn restore(
     }
     let (export, timeout) = (Export::new(state), target.options.timeout);
     let (mut importer, parts) = (Importer::new(target, export.part_count())?, export.part_count());
-    let mut done = importer.commit(&[export.begin()], timeout).await?;
+    let mut done = match importer.commit(&[export.begin()], timeout).await {
+        Err(RestoreError::Refused(ImportRefusal::OtherMachine { machine })) => {
+            return Err(RestoreError::OtherMachine { service: machine, state: export.machine().to_owned() });
+        }
+        begun => begun?,
+    };
     progress(done, parts);
 
     let (mut remaining, mut batch) = (export.parts(), Vec::new());

@@ -67,6 +67,11 @@ impl Export {
         self.source
     }
 
+    /// Returns the name of the state machine.
+    pub fn machine(&self) -> &str {
+        &self.machine
+    }
+
     /// Returns the number of parts. It is 0 for an empty state.
     pub fn part_count(&self) -> u64 {
         self.parts

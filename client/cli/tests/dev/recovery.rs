@@ -1,4 +1,6 @@
 //! Tests of `lockstep recover`, and of the restore into a service that waits for one.
+//!
+//! `tests/run` leaves the `long_*` tests to its long suite.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -138,6 +140,8 @@ fn service_is_recovered_after_two_of_three_directories_are_destroyed() {
     site.fails("recover .lockstep/old/r3", 2, &format!("Writes after height {} (", report["height"]));
     site.fails("recover .lockstep/old/r2 .lockstep/old/r3 --yes", 2, "failed to read the directory .lockstep/old/r2");
     site.fails(&format!("recover .lockstep/old/r3 --yes --expect-block {}", "0".repeat(64)), 1, "inspect it again");
+    site.thaw("1", "other");
+    site.fails("recover other --yes", 1, r#"machine "KeyValue", but the state belongs to "KeyValueWithFaults""#);
     site.ok("quota set 1Mi");
     site.fails("recover .lockstep/old/r3 --yes", 1, "but the service's quota is 1048576 bytes");
     site.ok("quota set auto");
@@ -172,7 +176,9 @@ fn service_is_recovered_after_two_of_three_directories_are_destroyed() {
 
 #[test]
 fn data_of_the_first_release_is_recovered_only_into_an_empty_service() {
-    let site = Site::new("kv.yaml", |resource| resource.replace("replicas: 3", "replicas: 1"));
+    let site = Site::new("kv.yaml", |resource| {
+        resource.replace("replicas: 3", "replicas: 1").replace("builtin: KeyValue", "builtin: KeyValueWithFaults")
+    });
     site.thaw("2", "released");
     let used = site.start_old();
     site.ok("put colour blue");
@@ -255,7 +261,7 @@ fn recover_probe(replicas: usize, fault_model: &str) -> String {
 }
 
 #[test]
-fn recovered_code_runs_and_remembers_idempotency_keys() {
+fn long_recovered_code_runs_and_remembers_idempotency_keys() {
     assert!(recover_probe(1, "Crash").contains("No acknowledged write is lost"));
 }
 
