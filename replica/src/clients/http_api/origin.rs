@@ -1,6 +1,6 @@
 //! Refuses requests that a web page from another site has caused.
 //!
-//! The client port has no authentication, and any page can make a browser post a form to a service on `localhost`.
+//! Plaintext has no authentication, and any page can make a browser post a form to a service on `localhost`.
 //! Browsers name the page's site in the `Origin` header. Other clients do not send it.
 
 use std::net::IpAddr;
