@@ -34,7 +34,7 @@ pub fn is_endorsed(
 
 #[cfg(test)]
 mod tests {
-    use lockstep_types::FaultModel;
+    use lockstep_types::{FaultModel, Genesis};
 
     use super::*;
     use crate::{Ed25519, SecretKey};
@@ -42,9 +42,17 @@ mod tests {
     #[test]
     fn one_voter_cannot_endorse_a_manifest() {
         let keys = [1, 2, 3, 4, 5].map(|seed| SecretKey::from_seed([seed; 32]));
-        let voters: Vec<_> = keys[..4].iter().map(|key| key.public_key().replica_id()).collect();
-        let configuration = Configuration::first(FaultModel::Byzantine, &voters);
         let (service, manifest) = (ServiceId::from_bytes([1; 16]), Digest::of(b"manifest"));
+        let genesis = Genesis {
+            service,
+            fault_model: FaultModel::Byzantine,
+            voters: keys[..4].iter().map(|key| key.public_key().replica_id()).collect(),
+            machine: String::new(),
+            sessions_max: 0,
+            reply_bytes_max: 0,
+            snapshot_bytes: 0,
+        };
+        let configuration = genesis.configuration();
         let by = |index: usize| endorse(service, &keys[index], manifest);
         let suffices = |second| is_endorsed(service, &Ed25519::default(), &configuration, manifest, [by(0), second]);
 
