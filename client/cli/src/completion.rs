@@ -51,7 +51,10 @@ mod tests {
         let names = names(&Cli::command());
         assert!(names.len() > 15 && names.contains(&"promote".to_owned()), "{names:?}");
         for name in names {
-            assert!(script.split(|c: char| !c.is_alphanumeric()).any(|word| word == name), "{name} is missing");
+            assert!(
+                script.split(|c: char| !c.is_alphanumeric() && c != '-').any(|word| word == name),
+                "{name} is missing"
+            );
         }
     }
 

@@ -22,8 +22,8 @@ fn fault(root: &Command, line: &str) -> Option<String> {
     while let Some(name) = words.next_if(|word| command.has_subcommands() && is_name(word)) {
         match command.find_subcommand(name) {
             Some(inner) => command = inner,
-            // Only the plugin has this command.
-            None if name == "list" && std::ptr::eq(command, root) => return None,
+            // Only the plugin has these commands.
+            None if ["list", "credentials"].contains(&name) && std::ptr::eq(command, root) => return None,
             None => return Some(format!("no command {name}")),
         }
     }

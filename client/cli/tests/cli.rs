@@ -153,7 +153,7 @@ fn snapshot_and_transfer_without_a_token_are_usage_errors() {
             stderr(&output),
             "lockstep: this command needs the service's admin token: pass --admin-token-file or set \
              LOCKSTEP_ADMIN_TOKEN_FILE; `lockstep dev` stores it in .lockstep/NAME/admin-token, \
-             and the operator in the Secret NAME-admin\n"
+             and the operator in the Secret NAME-admin; an admin certificate in --tls replaces it\n"
         );
     }
 }

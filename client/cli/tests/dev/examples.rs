@@ -27,6 +27,7 @@ fn is_runnable(example: &str) -> bool {
         "lockstep members promote ",
         "lockstep members replace ",
         "lockstep backup ",
+        "lockstep bootstrap ",
         "lockstep key ",
         "lockstep gateway",
         "lockstep genesis",
