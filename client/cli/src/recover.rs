@@ -1,7 +1,7 @@
 //! `lockstep recover`: starts a new service from the surviving data directories of one that has lost its quorum.
 
 use std::io::{IsTerminal as _, stdin};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use clap::Args;
 use lockstep_backup::recover::{Inspection, RecoverError, Survivor, VolumeReport, plan};
@@ -51,7 +51,18 @@ pub async fn run(args: RecoverArgs) -> Result<(), CliError> {
     args.output.output.print(text.as_bytes(), &value)
 }
 
+/// Fails for a directory that holds the replicas' directories. It would otherwise look like a lost volume.
+fn refuse_parent(directory: &Path) -> Result<(), CliError> {
+    let is_replica = |directory: &Path| directory.join("identity").is_file();
+    let children = std::fs::read_dir(directory).into_iter().flatten().flatten().map(|entry| entry.path());
+    match children.filter(|child| is_replica(child)).min().filter(|_| !is_replica(directory)) {
+        Some(child) => Err(CliError::Usage(format!("pass the directory of each replica, such as {}", child.display()))),
+        None => Ok(()),
+    }
+}
+
 async fn recover(args: &RecoverArgs) -> Result<(String, Value), CliError> {
+    args.directories.iter().try_for_each(|directory| refuse_parent(directory))?;
     let mut survivors = open(args.directories.clone()).await?;
     let mut inspection = Inspection::default();
     inspection.volumes = survivors.iter().map(|survivor| survivor.report().clone()).collect();

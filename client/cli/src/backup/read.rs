@@ -53,10 +53,19 @@ fn tables(catalog: &Catalog) -> String {
         let (since, until) = (format_time(range.since), format_time(range.until));
         text += &format!("recoverable: heights {} to {}, {since} to {until}\n", range.first, range.last);
     }
+    if let Some(gap) = gap(catalog) {
+        text += &format!("not recoverable: {gap}\n");
+    }
     for (_, error) in &catalog.unreadable {
         text += &format!("unreadable: {}\n", one_line(error.to_string()));
     }
     text
+}
+
+/// Describes the archived blocks to which no backup leads.
+pub(super) fn gap(catalog: &Catalog) -> Option<String> {
+    let height = catalog.unreachable_height()?;
+    Some(format!("the archive reaches height {height}, but a gap lies between it and the last backup"))
 }
 
 pub(super) async fn verify(args: VerifyArgs) -> Result<Printed, CliError> {
@@ -67,7 +76,11 @@ pub(super) async fn verify(args: VerifyArgs) -> Result<Printed, CliError> {
     if catalogs.iter().any(has_digest) {
         catalogs.retain(has_digest);
     }
-    let plan = select(&store, catalogs, name)?.plan(name, if args.replay { Point::Newest } else { Point::Backup })?;
+    let catalog = select(&store, catalogs, name)?;
+    if let Some(gap) = gap(&catalog).filter(|_| args.replay) {
+        return Err(CliError::Failed(format!("{gap}; take a new backup")));
+    }
+    let plan = catalog.plan(name, if args.replay { Point::Newest } else { Point::Backup })?;
     let (backup, digest) = (plan.backup(), plan.backup().digest().to_hex());
     if let Some(expected) = args.expect.map(|expected| expected.to_hex()).filter(|expected| *expected != digest) {
         return Err(CliError::Failed(format!("backup {} has the digest {digest}, not {expected}", backup.name)));

@@ -107,10 +107,8 @@ async fn newest_or_chosen(
     if has_begun && let Some(height) = store.choice(catalog.service, new).await? {
         return Ok(Point::Height(height));
     }
-    if let Some(height) = catalog.unreachable_height() {
-        eprintln!(
-            "lockstep: warning: the archive reaches height {height}, but a gap lies between it and the last backup"
-        );
+    if let Some(gap) = super::read::gap(catalog) {
+        eprintln!("lockstep: warning: {gap}");
     }
     Ok(Point::Newest)
 }

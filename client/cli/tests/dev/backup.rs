@@ -269,6 +269,13 @@ fn archive_is_restored_to_a_time() {
     assert_eq!(target.value("colour"), "blue");
     fails(target.at(store.command(&["restore", "--to-height", &stopped["height"].to_string()])), 1, "another state");
     assert_eq!(target.value("colour"), "blue");
+
+    let entries = |folder: &std::path::Path| fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path());
+    let mut segments: Vec<_> = entries(&entries(&store.files).next().unwrap().join("archive")).collect();
+    segments.sort();
+    segments.pop();
+    segments.iter().for_each(|segment| fs::remove_file(segment).unwrap());
+    fails(store.command(&["verify", "--replay"]), 1, "a gap lies between");
 }
 
 #[test]

@@ -194,6 +194,7 @@ fn data_of_the_first_release_is_recovered_only_into_an_empty_service() {
     assert_eq!((site.ok("get session"), site.ok("kv count")), ("second".to_owned(), "28".to_owned()));
     assert_eq!(site.json("status")[0]["restore"]["finished"], true);
     site.fails("recover .lockstep/old/r1 --yes", 1, "has imported or is importing another state");
+    site.fails("recover --inspect .lockstep/old", 2, "such as .lockstep/old/r1");
 }
 
 #[test]
@@ -261,7 +262,7 @@ fn recover_probe(replicas: usize, fault_model: &str) -> String {
 }
 
 #[test]
-fn long_recovered_code_runs_and_remembers_idempotency_keys() {
+fn long_backup_recovered_code_runs_and_remembers_idempotency_keys() {
     assert!(recover_probe(1, "Crash").contains("No acknowledged write is lost"));
 }
 
