@@ -3,7 +3,7 @@
 use std::io::Write;
 
 use clap::Args;
-use lockstep_client::{MachineEvent, Watch, WatchError, WatchOptions};
+use lockstep_client::{FailureCode, MachineEvent, Watch, WatchError, WatchOptions};
 use serde_json::{Map, json};
 
 use crate::CliError;
@@ -72,7 +72,9 @@ fn render(output: Output, MachineEvent { sequence, topic, payload }: &MachineEve
 
 fn explain(error: &WatchError, watch: Option<&Watch>) -> CliError {
     CliError::Failed(match (error, watch) {
-        (WatchError::Denied(_), _) => return CliError::Denied(error.to_string()),
+        (WatchError::Denied(failure), _) if failure.code == FailureCode::PermissionDenied => {
+            return CliError::Denied(error.to_string());
+        }
         (WatchError::Compacted { compacted, .. }, _) => {
             format!("{error}; --after {compacted} starts at the oldest remaining event")
         }
