@@ -254,7 +254,8 @@ impl Driver {
                 // Update the targets first, so that the retry does not go to the lost replica.
                 self.step(Input::Targets(self.pool.targets()));
                 self.step(Input::Disconnected { target, unsent });
-                // Calls fail only after a new attempt, which has reread the certificates. That also paces their retries.
+                // Calls fail only after a new attempt, which has reread the certificates. That also paces their
+                // retries.
                 if self.pool.is_denied() {
                     self.step(Input::Expire);
                 }

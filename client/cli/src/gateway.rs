@@ -43,8 +43,8 @@ pub async fn run(args: GatewayArgs) -> Result<(), CliError> {
     }
     if args.service.credentials.as_ref().is_some_and(|credentials| credentials.is_admin()) {
         eprintln!(
-            "lockstep: warning: the gateway holds the admin key, which cannot be rotated; give it a key of its own with \
-             `lockstep key create`"
+            "lockstep: warning: the gateway holds the admin key, which cannot be rotated; give it a key of its own \
+             with `lockstep key create`"
         );
     }
     // The service may start later, as when the gateway is a sidecar.

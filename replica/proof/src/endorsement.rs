@@ -1,4 +1,5 @@
-//! A voter's signature on a snapshot. A backup needs it, because a client cannot tell replicas apart by their addresses.
+//! A voter's signature on a snapshot. A backup needs it, because a client cannot tell replicas apart by their
+//! addresses.
 
 use std::collections::BTreeSet;
 

@@ -115,7 +115,8 @@ impl<D: Disk> Opener<'_, D> {
         Ok((log, recovered.chain().clone()))
     }
 
-    /// Tries the log as if it had been compacted past a damaged segment. That succeeds if the snapshot covers the damage.
+    /// Tries the log as if it had been compacted past a damaged segment. That succeeds if the snapshot covers the
+    /// damage.
     fn open_above(&self, damaged: u64, snapshot: BlockRef) -> Result<Option<(Log<D>, Chain)>, Unopened> {
         let (last, hidden) = (segment_file(damaged), |file: &str| format!("hidden-{file}"));
         let files: Vec<String> =
