@@ -4,8 +4,6 @@ use std::time::SystemTime;
 
 use k8s_openapi::api::core::v1::Secret;
 use lockstep_tls::{CA_FILE, CERTIFICATE_FILE, CertificateInfo, Identity, KEY_FILE, Material, Pem, Port, TlsError};
-use rustls::pki_types::CertificateDer;
-use rustls::pki_types::pem::PemObject;
 
 use super::link::Seen;
 use super::store::{Secrets, entry};
@@ -21,7 +19,6 @@ pub struct Holder {
     pub pem: Pem,
     /// Their meaning.
     pub material: Material,
-    chain: Vec<CertificateDer<'static>>,
 }
 
 impl Holder {
@@ -30,9 +27,7 @@ impl Holder {
         let file = |name| entry(secret, name).map(<[u8]>::to_vec);
         let pem = Pem { certificate: file(CERTIFICATE_FILE)?, key: file(KEY_FILE)?, ca: file(CA_FILE)? };
         let material = Material::new(&pem).map_err(|error| error.to_string())?;
-        let text = String::from_utf8_lossy(&pem.certificate).replace('\u{feff}', "");
-        let chain = CertificateDer::pem_slice_iter(text.as_bytes()).filter_map(Result::ok).collect();
-        Ok(Holder { pem, material, chain })
+        Ok(Holder { pem, material })
     }
 
     /// Parses a Secret, and checks that it is usable by `identity` at `now`.
@@ -55,19 +50,19 @@ impl Holder {
     /// Returns true if the CA with this certificate has signed the holder's own certificate.
     pub fn is_issued_by(&self, authority: &str, now: SystemTime) -> bool {
         let verifier = Material::new(&Pem { ca: authority.into(), ..self.pem.clone() });
-        let own = self.chain.get(..1).unwrap_or_default();
+        let own = self.material.chain().get(..1).unwrap_or_default();
         verifier.is_ok_and(|verifier| verifier.verify_caller(Port::Clients, own, now).is_ok())
     }
 
     /// Returns true if the certificate of `other` is valid under this holder's CAs.
     fn trusts(&self, other: &Holder, now: SystemTime) -> bool {
-        self.material.verify_caller(Port::Clients, &other.chain, now).is_ok()
+        self.material.verify_caller(Port::Clients, other.material.chain(), now).is_ok()
     }
 
     /// Checks that this client and `replica` accept each other.
     pub fn can_call(&self, replica: &Holder, now: SystemTime) -> Result<(), rustls::Error> {
-        self.material.verify_server(&replica.chain, now)?;
-        replica.material.verify_caller(Port::Clients, &self.chain, now).map(drop)
+        self.material.verify_server(replica.material.chain(), now)?;
+        replica.material.verify_caller(Port::Clients, self.material.chain(), now).map(drop)
     }
 }
 

@@ -98,13 +98,22 @@ fn host(name: &GeneralName) -> Option<String> {
 /// Returns the certificates in a PEM file. There is at least one.
 pub(crate) fn parse_certificates(file: &'static str, pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, TlsError> {
     let invalid = |problem: String| TlsError::Pem { file, problem };
-    let certificates: Vec<_> = CertificateDer::pem_slice_iter(&without_boms(pem))
+    let certificates: Vec<_> = CertificateDer::pem_slice_iter(&plain_text(pem))
         .collect::<Result<_, _>>()
         .map_err(|error| invalid(error.to_string()))?;
     if certificates.is_empty() { Err(invalid("it contains no PEM certificate".to_owned())) } else { Ok(certificates) }
 }
 
-/// Removes byte order marks. A bundle that was concatenated from several files can have one before each certificate.
-pub(crate) fn without_boms(pem: &[u8]) -> Vec<u8> {
-    String::from_utf8_lossy(pem).replace('\u{feff}', "").into_bytes()
+/// Converts UTF-16, which Windows tools write, to UTF-8, and removes byte order marks. A bundle that was concatenated
+/// from several files can have one before each certificate.
+pub(crate) fn plain_text(pem: &[u8]) -> Vec<u8> {
+    let utf16 = |unit: fn([u8; 2]) -> u16| {
+        String::from_utf16_lossy(&pem.as_chunks().0.iter().copied().map(unit).collect::<Vec<_>>())
+    };
+    let text = match pem {
+        [0xff, 0xfe, ..] => utf16(u16::from_le_bytes),
+        [0xfe, 0xff, ..] => utf16(u16::from_be_bytes),
+        _ => String::from_utf8_lossy(pem).into_owned(),
+    };
+    text.replace('\u{feff}', "").into_bytes()
 }

@@ -16,7 +16,7 @@ use rustls::{ClientConfig, RootCertStore, ServerConfig};
 
 use crate::error::TlsError;
 use crate::identity::{Identity, Principal};
-use crate::info::{CertificateInfo, parse_certificates, without_boms};
+use crate::info::{CertificateInfo, parse_certificates, plain_text};
 use crate::verify::Verifier;
 use crate::{CA_FILE, CERTIFICATE_FILE, KEY_FILE};
 
@@ -90,7 +90,7 @@ impl Material {
         let chain = parse_certificates(CERTIFICATE_FILE, &pem.certificate)?;
         let certificate = CertificateInfo::from_der(&chain[0])?;
         let identity = certificate.identity()?;
-        let key = PrivateKeyDer::from_pem_slice(&without_boms(&pem.key)).map_err(|_| TlsError::Pem {
+        let key = PrivateKeyDer::from_pem_slice(&plain_text(&pem.key)).map_err(|_| TlsError::Pem {
             file: KEY_FILE,
             problem: "it contains no unencrypted PEM private key".to_owned(),
         })?;
@@ -135,6 +135,11 @@ impl Material {
     /// Describes the holder's certificate.
     pub fn certificate(&self) -> &CertificateInfo {
         &self.certificate
+    }
+
+    /// Returns the holder's certificate, followed by its intermediate certificates.
+    pub fn chain(&self) -> &[CertificateDer<'static>] {
+        &self.chain
     }
 
     /// Describes the trusted CA certificates.

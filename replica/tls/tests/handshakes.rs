@@ -135,4 +135,12 @@ fn reload_keeps_the_old_certificates_until_the_new_ones_are_usable() {
     write(&Pem { certificate: windows(&second.certificate), key: windows(&second.key), ca: windows(&second.ca) });
     assert!(certificates.reload().unwrap());
     assert_ne!(fingerprint(), original);
+
+    for unit_bytes in [u16::to_le_bytes, u16::to_be_bytes] {
+        let utf16 =
+            |pem: &[u8]| [0xfeff].into_iter().chain(pem.iter().copied().map(u16::from)).flat_map(unit_bytes).collect();
+        write(&Pem { certificate: utf16(&first.certificate), key: utf16(&first.key), ca: utf16(&first.ca) });
+        assert!(certificates.reload().unwrap());
+        assert_eq!(fingerprint(), original);
+    }
 }
