@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use lockstep_client::{Credentials, genesis_from_json, genesis_to_json};
+use lockstep_client::{Credentials, genesis_to_json};
 use lockstep_types::{FaultModel, Genesis, ServiceId};
 use serde_json::json;
 
@@ -11,7 +11,7 @@ use crate::new_file::NewFile;
 use crate::options::{ServiceOptions, TokenOptions};
 use crate::output::OutputOptions;
 use crate::survey::{self, Row, STATUS_TIMEOUT};
-use crate::{CliError, input, key};
+use crate::{CliError, genesis, key};
 
 /// Arguments of `bootstrap`.
 #[derive(Debug, Args)]
@@ -39,7 +39,7 @@ pub async fn run(args: BootstrapArgs) -> Result<(), CliError> {
     let token = args.token.token()?;
     let rows = replicas(&args.service).await?;
     let file = args.directory.join(Credentials::GENESIS_FILE);
-    let genesis = if file.exists() { read(&file)? } else { record(&args, &rows, &file)? };
+    let genesis = if file.exists() { genesis::read_any(&file)? } else { record(&args, &rows, &file)? };
     if let Some(stranger) = rows.iter().find(|row| row.replica.is_none_or(|id| !genesis.voters.contains(&id))) {
         return Err(CliError::Usage(format!(
             "{} is not a voter of the genesis in {}; use another directory for another service",
@@ -72,12 +72,6 @@ async fn replicas(service: &ServiceOptions) -> Result<Vec<Row>, CliError> {
         Some((address, error)) => Err(CliError::Failed(format!("every replica must be up, but {address}: {error}"))),
         None => Ok(rows),
     }
-}
-
-fn read(file: &Path) -> Result<Genesis, CliError> {
-    let unusable = |cause: String| CliError::Usage(format!("failed to read {}: {cause}", file.display()));
-    let text = input::text(file).map_err(|error| unusable(error.to_string()))?;
-    genesis_from_json(text).map_err(|error| unusable(error.to_string()))
 }
 
 /// Creates the genesis of the replicas in `rows`, and writes it to `file`.

@@ -33,13 +33,24 @@ impl GenesisFile {
 /// Fails if the file is unreadable or invalid.
 pub fn read(path: &Path) -> Result<Genesis, CliError> {
     let path = if path.is_dir() { &path.join(Credentials::GENESIS_FILE) } else { path };
-    let unusable = |cause: String| CliError::Usage(format!("failed to read {}: {cause}", input::name(path)));
-    let text = input::text(path).map_err(|error| unusable(error.to_string()))?;
-    let genesis = genesis_from_json(text).map_err(|error| unusable(error.to_string()))?;
+    let genesis = read_any(path)?;
     match genesis.fault_model {
         FaultModel::Byzantine => Ok(genesis),
-        _ => Err(unusable("its faultModel is not Byzantine".to_owned())),
+        _ => Err(unusable(path, "its faultModel is not Byzantine")),
     }
+}
+
+/// Reads a genesis file of either fault model.
+///
+/// # Errors
+/// Fails if the file is unreadable or invalid.
+pub fn read_any(file: &Path) -> Result<Genesis, CliError> {
+    let text = input::text(file).map_err(|error| unusable(file, error))?;
+    genesis_from_json(text).map_err(|error| unusable(file, error))
+}
+
+fn unusable(file: &Path, cause: impl std::fmt::Display) -> CliError {
+    CliError::Usage(format!("failed to read {}: {cause}", input::name(file)))
 }
 
 /// Surveys a Byzantine service. The genesis is that of the credentials, or else the one that f+1 replicas report.
