@@ -195,7 +195,7 @@ impl<S: Service> Archiver<'_, S> {
                     Ok(()) => break,
                     Err(error) => Err(error),
                 },
-                // The service may be gone for good, so the blocks in memory must not wait for it.
+                // The service may never return, so the blocks in memory must not wait for it.
                 Err(error) => self.flush(writer, None).await.and(Err::<(), _>(error)),
             };
             if let Err(error) = written {

@@ -70,7 +70,7 @@ impl Catalog {
     /// Reads the records and lists the archive of a service.
     ///
     /// # Errors
-    /// The store fails. A record that cannot be decoded is no error; see [`Catalog::unreadable`].
+    /// The store fails. A record that cannot be decoded is listed in [`Catalog::unreadable`].
     pub async fn read(store: &Store, service: ServiceId) -> Result<Self, BackupError> {
         let folder = &store.folder(service, BACKUPS);
         let names = folder.list().await?.into_iter().filter_map(|entry| entry.name.parse::<Name>().ok());

@@ -2,7 +2,7 @@
 //!
 //! Each service has a folder that is named after its id, with the subfolders below. Chunks are stored as the replicas
 //! wrote them. Every other object with contents has an envelope: a magic number and the format version, then the body,
-//! then the digest of all that. Later formats must keep the envelope, so that a newer object can be told from a corrupt
+//! then the digest of all that. Later formats must keep the envelope, so that a newer object differs from a corrupt
 //! one.
 
 use bytes::Bytes;

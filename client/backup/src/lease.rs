@@ -14,7 +14,7 @@
 //! deadlock.
 //!
 //! A holder puts its lease again every [`RENEW_INTERVAL`]. The others ignore a lease that is [`EXPIRY`] older than
-//! their own, so a dead process blocks nobody for long. Both times come from the store, and no clocks need to agree. A
+//! their own, so a dead process delays others briefly. Both times come from the store, and no clocks need to agree. A
 //! holder that has not renewed for [`VALIDITY`] by its own clock sends no further request and fails. The protocol
 //! assumes that a request takes effect within the rest of the expiry time or never.
 

@@ -168,7 +168,7 @@ impl Folder {
         }
     }
 
-    /// Durably deletes objects. A missing one is no error.
+    /// Durably deletes objects. Missing ones are ignored.
     pub async fn delete(&self, names: &[String]) -> Result<(), BackupError> {
         let delete = |name: String| async move {
             match self.store.objects.delete(&self.path(&name)).await {

@@ -69,7 +69,7 @@ impl Session {
     }
 
     fn send(&mut self, now: Micros, target: Target, subject: Subject, out: &mut Vec<Action>) {
-        let background_timeout = (4 * self.options.attempt_timeout).max(self.patience);
+        let background_timeout = (4 * self.options.attempt_timeout).max(self.repeat_after);
         let mut executes = false;
         let (operation, timeout) = match subject {
             Subject::Open => {

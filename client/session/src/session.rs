@@ -44,7 +44,7 @@ pub struct Session {
     pub(crate) used_at: Micros,
     /// The age below which an attempt that times out is not repeated. It sets `is_overdue` instead, and the signed
     /// session looks for the cause. It is 0 in the crash model.
-    pub(crate) patience: Micros,
+    pub(crate) repeat_after: Micros,
     pub(crate) is_overdue: bool,
     /// The time at which `is_overdue` was last set.
     overdue_at: Micros,
@@ -151,7 +151,7 @@ impl Session {
             next_attempt: 1,
             next_order: 0,
             used_at: 0,
-            patience: 0,
+            repeat_after: 0,
             is_overdue: false,
             overdue_at: 0,
             wake_at: None,
@@ -325,7 +325,9 @@ impl Session {
             self.expire_ticket(ticket, out);
         }
         match self.current.first().map(|id| &self.attempts[id]).filter(|oldest| self.timeout_of(oldest) <= now) {
-            Some(oldest) if now < oldest.sent_at + self.patience => (self.is_overdue, self.overdue_at) = (true, now),
+            Some(oldest) if now < oldest.sent_at + self.repeat_after => {
+                (self.is_overdue, self.overdue_at) = (true, now)
+            }
             Some(&Attempt { target, .. }) => {
                 self.router.timed_out(now, target, &self.options);
                 self.resend_all();

@@ -1,7 +1,7 @@
 //! The certificates of a service whose resource has `spec.tls`.
 //!
 //! The directory `tls` holds `ca/`, `replica/`, `admin/`, and `clients/SECRET/` for each of `clientCertificates`. The
-//! CA is kept between runs, so copies of a certificate stay valid. Every start issues the certificates anew.
+//! CA is kept between runs, so copies of a certificate stay valid. Every start issues new certificates.
 
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -25,7 +25,7 @@ const DEADLINE_SECONDS: i64 = 3600;
 /// Returns a report for each claim that the service has or should have. Its path is the name of the claim.
 ///
 /// # Errors
-/// Fails if the API server rejects a request. A volume that cannot be read is no error.
+/// Fails if the API server rejects a request. An unreadable volume is reported as unusable.
 pub async fn volumes(
     access: &Access,
     service: &ReplicatedService,

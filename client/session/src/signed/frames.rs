@@ -136,7 +136,7 @@ impl SignedSession {
     }
 
     pub(super) fn send_probe(&mut self, now: Micros, target: Target, request: Bytes) {
-        let (number, sent) = self.send(now, target, self.session.patience, 0, &[request]);
+        let (number, sent) = self.send(now, target, self.session.repeat_after, 0, &[request]);
         self.sent.insert(number, sent);
     }
 
@@ -162,9 +162,9 @@ impl SignedSession {
 
     /// Bounds the memory for frames that a replica never answers. The slack keeps the search rare.
     fn forget_useless_frames(&mut self, now: Micros) {
-        let (attempts, patience) = (&self.session.attempts, self.session.patience);
+        let (attempts, repeat_after) = (&self.session.attempts, self.session.repeat_after);
         if self.sent.len() > 2 * attempts.len() + 16 {
-            let is_recent_probe = |sent: &Sent| sent.is_probe() && now < sent.sent_at + patience;
+            let is_recent_probe = |sent: &Sent| sent.is_probe() && now < sent.sent_at + repeat_after;
             self.sent
                 .retain(|_, sent| is_recent_probe(sent) || sent.attempts.iter().any(|id| attempts.contains_key(id)));
         }

@@ -47,7 +47,7 @@ use lockstep_types::{DecodeError, Epoch, FailureCode, Genesis, ServiceId};
 use thiserror::Error;
 
 use self::frames::{Queued, Sent};
-use self::pace::{PATIENCE, Pace};
+use self::pace::{Pace, REPEAT_TIMEOUTS};
 use self::receipts::Postponed;
 use crate::{Action, Input, Micros, Options, Outcome, Rejection, Session, Target, Ticket, UnknownReason};
 
@@ -254,7 +254,7 @@ impl SignedSession {
         options: SignedOptions,
     ) -> Self {
         let mut session = Session::new(options.session.clone());
-        session.patience = PATIENCE * options.session.attempt_timeout;
+        session.repeat_after = REPEAT_TIMEOUTS * options.session.attempt_timeout;
         SignedSession {
             session,
             options,

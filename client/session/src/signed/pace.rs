@@ -12,7 +12,7 @@ use super::{FrameNumber, SignedSession};
 use crate::{Input, Micros, Target};
 
 /// The number of attempt timeouts after which the session repeats a request even though no probe has overtaken it.
-pub(super) const PATIENCE: u64 = 30;
+pub(super) const REPEAT_TIMEOUTS: u64 = 30;
 /// The longest pause between two probes while the latency is high. It starts at `slow`, and doubles with each probe.
 const PAUSE_MAX: Micros = 5_000_000;
 /// The size of unanswered frames at which a replica stops reading a stream. A probe overtakes such a backlog even if
