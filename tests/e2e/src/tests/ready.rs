@@ -1,27 +1,36 @@
 //! The basic path: apply a resource, wait for Ready, put and get.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use crate::client_pod::ClientPod;
 use crate::cluster::{condition, text};
 use crate::scope::Scope;
 use crate::service::Service;
-use crate::{Result, ensure};
+use crate::{Result, ensure, wait};
+
+const IDLE_WITHIN: Duration = Duration::from_secs(30);
+const IDLE_CONDITIONS: [(&str, &str); 5] = [
+    ("Ready", "True"),
+    ("Available", "True"),
+    ("FaultTolerant", "True"),
+    ("Progressing", "False"),
+    ("Degraded", "False"),
+];
 
 pub async fn run(scope: &Scope) -> Result {
     let service = Service::start(scope, "kv", 3).await?;
 
-    let resource = service.resource().await?;
-    for (type_, wanted) in [
-        ("Ready", "True"),
-        ("Available", "True"),
-        ("FaultTolerant", "True"),
-        ("Progressing", "False"),
-        ("Degraded", "False"),
-    ] {
-        let found = condition(&resource, type_).map(|condition| text(condition, "/status"));
-        ensure!(found.as_deref() == Some(wanted), "condition {type_} is {found:?}, not {wanted}");
-    }
+    // A service is Ready while the operator still finishes work that does not affect it, such as marking its claims.
+    let resource = wait::until("the conditions of an idle service", IDLE_WITHIN, async || {
+        let resource = service.resource().await?;
+        for (type_, wanted) in IDLE_CONDITIONS {
+            let found = condition(&resource, type_).cloned().unwrap_or_default();
+            ensure!(found["status"] == wanted, "condition {type_} is not {wanted}: {found}");
+        }
+        Ok(resource)
+    })
+    .await?;
     let (leader, status) = service.leader().await?;
     let id = status.service.map(|id| id.to_string()).unwrap_or_default();
     ensure!(text(&resource, "/status/serviceId") == id, "status.serviceId is not {id}, which the replicas report");
