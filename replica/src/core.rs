@@ -13,6 +13,7 @@ mod callers;
 #[cfg_attr(feature = "faulty", path = "core/faulty.rs")]
 mod conduct;
 mod frames;
+mod inspector;
 mod machine;
 mod queues;
 mod rate_limit;
@@ -40,6 +41,7 @@ use callers::Callers;
 pub(crate) use conduct::Conduct;
 use frames::FrameCallers;
 pub(crate) use frames::{ClientFrame, FrameAnswer, FrameReplyTo, FrameSink};
+use inspector::Inspector;
 use machine::MachineMonitor;
 pub(crate) use queues::{ClientRequest, Control, CoreHandle, PeerProcess, ReplyTo, Sink};
 use queues::{EventBatch, FromPeer, PeerBatch, Queues};
@@ -136,10 +138,12 @@ pub(crate) fn start(parts: CoreParts, runtime: &Handle) -> io::Result<(CoreHandl
     let (publish, status) = watch::channel(engine.status(clock.now()));
     let last_iteration = Arc::new(AtomicU64::new(clock.now().as_micros()));
     let (mut machine, views) = MachineMonitor::new(Arc::clone(&metrics));
+    let inspector = Inspector::default();
     let (handle, queues) = queues::queues(
         QueuedBytes { clients: client_limits.queued_bytes, peers: max_queued_bytes },
         status,
         views,
+        inspector.subscribe(),
         Arc::clone(&last_iteration),
     );
     machine.last_timer_failure = handle.timer_failure.clone();
@@ -166,6 +170,7 @@ pub(crate) fn start(parts: CoreParts, runtime: &Handle) -> io::Result<(CoreHandl
         last_iteration,
         tasks,
         machine,
+        inspector,
         epochs: (Epoch::default(), Epoch::default(), false),
         retire,
         wake_at: clock.now(),
@@ -199,6 +204,7 @@ struct Core<D: Disk> {
     /// The execution thread's queue, if the state machine needs that thread.
     tasks: Option<std::sync::mpsc::Sender<Task>>,
     machine: MachineMonitor,
+    inspector: Inspector,
     callers: Callers,
     frames: FrameCallers,
     /// The engine's membership epochs when `peers` was last updated.
@@ -291,6 +297,7 @@ impl<D: Disk> Core<D> {
                 Control::Pin(min_height, reply) => drop(reply.send(self.engine.pin_snapshot(min_height))),
                 Control::PinnedReadFailed(chunk, error) => self.engine.on_pinned_read_failed(chunk, &error),
                 Control::Committed(after, reply) => drop(reply.send(self.engine.committed_blocks(now, after)?)),
+                Control::Inspect(inspection) => self.inspector.push(inspection),
                 Control::Stop => return Ok(ControlFlow::Break(())),
             }
         }
@@ -422,6 +429,7 @@ impl<D: Disk> Core<D> {
             self.peers.raise_level(view.status().feature_level);
             self.machine.publish(*view);
         }
+        self.inspector.serve(self.engine.state());
         self.callers.answer(now, replies, &mut self.trace);
         self.frames.answer(now, receipts);
     }

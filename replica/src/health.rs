@@ -124,7 +124,10 @@ fn status(process: &Process, condition: Option<Condition>, [live, ready]: [bool;
         Some(Condition::ReadyByzantine) => ready && process.args.is_byzantine(),
         Some(Condition::ReadyUnsigned | Condition::ReadyKeyValue) if process.args.is_byzantine() => false,
         Some(Condition::ReadyUnsigned) => ready,
-        Some(Condition::ReadyKeyValue) => ready && process.running().is_some_and(|running| running.wasm.is_none()),
+        Some(Condition::ReadyKeyValue) => {
+            let machine = process.running().map(|running| running.genesis.machine.as_str());
+            ready && !matches!(machine, None | Some(lockstep_types::Genesis::WASM | lockstep_types::Genesis::ETCD))
+        }
     };
     if is_serving { ServingStatus::Serving } else { ServingStatus::NotServing }
 }

@@ -43,6 +43,7 @@
 //! | `machine`, `task_runner` | The service's state machine, and the thread that runs it |
 //! | `peers` | Streams to and from the other replicas |
 //! | `clients` | Client streams, unary calls, event streams, signed frames, the HTTP API and the [`Gateway`] |
+//! | `etcd` | etcd's v3 API |
 //! | `access` | What each client certificate may do |
 //! | `admin` | Status, bootstrap, leadership transfer, membership changes, snapshots and code |
 //! | `health`, `metrics` | Kubernetes probes and Prometheus metrics |
@@ -69,6 +70,7 @@ mod clock;
 mod core;
 mod data_dir;
 mod error;
+mod etcd;
 mod health;
 mod job_runner;
 mod key;

@@ -9,6 +9,9 @@ use lockstep_wasm::{Compiler, Options, WasmMachine};
 
 /// Returns the machine for the engine. If it runs uploaded code, also returns a handle for compiling that code.
 pub(crate) fn create(genesis: &Genesis) -> Result<(Arc<dyn StateMachine>, Option<WasmMachine>), StartError> {
+    if genesis.machine == Genesis::ETCD {
+        return Ok((Arc::new(lockstep_etcd::Etcd), None));
+    }
     if genesis.machine != Genesis::WASM {
         return Ok((by_name(&genesis.machine)?, None));
     }

@@ -154,6 +154,9 @@ fn execute(state: &mut Executor, block: &Block) -> Result<(), BackupError> {
 /// # Errors
 /// This release does not have the machine.
 pub fn machine_of(genesis: &Genesis) -> Result<Arc<dyn StateMachine>, BackupError> {
+    if genesis.machine == Genesis::ETCD {
+        return Ok(Arc::new(lockstep_etcd::Etcd));
+    }
     if genesis.machine != Genesis::WASM {
         return lockstep_machine::by_name(&genesis.machine).map_err(|error| BackupError::Execution(error.to_string()));
     }

@@ -4,6 +4,7 @@ use std::fmt::Debug;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use lockstep_types::limits::REQUEST_BYTES_MAX;
 use lockstep_types::{CodeId, CodeLimits, Digest, Failure, FeatureLevel, Height, LogTime};
 use thiserror::Error;
 
@@ -72,6 +73,12 @@ pub trait StateMachine: Debug + Send + Sync {
     /// requests without writing them to the log. The result need not be the same in every release.
     fn may_free_space(&self, request: &[u8]) -> bool {
         request.len() <= LOW_DISK_REQUEST_BYTES
+    }
+
+    /// Returns the size limit of a session's request. A larger one is malformed. The limit must be the same in every
+    /// release, and between the default and [`LARGE_REQUEST_BYTES_MAX`](lockstep_types::limits).
+    fn request_bytes_max(&self) -> usize {
+        REQUEST_BYTES_MAX
     }
 
     /// Returns the feature level of a new service. A machine that starts at [`FeatureLevel::BASE`] must not use events
@@ -187,7 +194,8 @@ pub enum MachineError {
     },
 }
 
-/// Returns the built-in machine with this name. The WebAssembly machine is in `lockstep-wasm`.
+/// Returns the built-in machine with this name. The WebAssembly machine is in `lockstep-wasm`, and the etcd
+/// machine is in `lockstep-etcd`.
 ///
 /// # Errors
 /// There is no such machine.

@@ -16,6 +16,8 @@ pub struct Transaction {
     /// The size of the call's writes, events and timers so far.
     bytes: usize,
     bytes_max: usize,
+    /// Whether the call may grow a state that has reached its quota.
+    is_exempt: bool,
 }
 
 /// The events and timer changes of a call, in order. They take effect only if the call succeeds.
@@ -102,6 +104,21 @@ impl Transaction {
         self.change_timer(name, None)
     }
 
+    /// Lifts the limit on the size of this call's writes. A built-in machine that does so must bound them itself.
+    pub fn lift_write_limit(&mut self) {
+        self.bytes_max = usize::MAX;
+    }
+
+    /// Exempts this call from the quota. It is for a built-in machine that has to record a deletion before it can free
+    /// the space.
+    pub fn exempt_from_quota(&mut self) {
+        self.is_exempt = true;
+    }
+
+    pub(crate) fn is_exempt_from_quota(&self) -> bool {
+        self.is_exempt
+    }
+
     /// Iterates over the call's writes so far, in order. Each item is a key and the value that the write replaced.
     pub fn written(&self) -> impl Iterator<Item = (&[u8], Option<&Bytes>)> {
         self.store.uncommitted()
@@ -133,7 +150,7 @@ impl Transaction {
 
     /// Takes over the store for one block.
     pub(crate) fn open(store: Store) -> Self {
-        Transaction { store, effects: Effects::default(), bytes: 0, bytes_max: 0 }
+        Transaction { store, effects: Effects::default(), bytes: 0, bytes_max: 0, is_exempt: false }
     }
 
     /// Returns the store at the end of a block.
@@ -148,7 +165,7 @@ impl Transaction {
 
     /// Starts a call that may write this many bytes.
     pub(crate) fn begin(&mut self, bytes_max: usize) {
-        (self.bytes, self.bytes_max) = (0, bytes_max);
+        (self.bytes, self.bytes_max, self.is_exempt) = (0, bytes_max, false);
     }
 
     /// Returns the size of what the current call has written.

@@ -59,6 +59,15 @@ fn row(path: &str) -> Option<Need> {
         | ("lockstep.v1.Backup", "ReadSnapshot" | "ReadLog")
         | ("lockstep.v1.Byzantine", "GetBlocks") => Need::Role(Admin),
 
+        // A transaction needs the role write only if it can write.
+        ("etcdserverpb.KV", "Range" | "RangeStream" | "Txn")
+        | ("etcdserverpb.Watch", "Watch")
+        | ("etcdserverpb.Lease", "LeaseTimeToLive") => Need::Role(Read),
+        ("etcdserverpb.KV", "Put" | "DeleteRange")
+        | ("etcdserverpb.Lease", "LeaseGrant" | "LeaseRevoke" | "LeaseKeepAlive") => Need::Role(Write),
+        ("etcdserverpb.Lease", "LeaseLeases") => Need::AllKeys(Read),
+        ("etcdserverpb.KV", "Compact") => Need::AllKeys(Write),
+
         _ => return None,
     })
 }

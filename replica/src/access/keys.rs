@@ -12,18 +12,14 @@ const SHOWN_CHARS: usize = 160;
 
 /// Checks every key that a request could read or write, whichever branch it takes.
 pub(super) fn check(grant: &Grant, body: &[u8]) -> Result<(), Denial> {
-    let check_key = |key: &[u8]| match grant.covers(key) {
-        true => Ok(()),
-        false => Err(Denial::Key { key: shown([key]), prefixes: shown(grant.prefixes()) }),
-    };
+    let check_key = |key: &[u8]| check_key(grant, key);
     // A later release may understand such a body, and this replica may be forwarding to one.
     match KvRequest::decode(body).map_err(|_| Denial::Undecodable)? {
         KvRequest::Put { key, .. }
         | KvRequest::Get { key }
         | KvRequest::Delete { key }
         | KvRequest::CompareAndSet { key, .. } => check_key(key),
-        KvRequest::Scan(scan) if covers_range(grant, scan.start, scan.end) => Ok(()),
-        KvRequest::Scan(_) => Err(Denial::Range { prefixes: shown(grant.prefixes()) }),
+        KvRequest::Scan(scan) => check_range(grant, scan.start, scan.end),
         KvRequest::Transaction(transaction) => {
             transaction.compares.iter().try_for_each(|compare| check_key(compare.key))?;
             transaction.then.iter().chain(&transaction.otherwise).try_for_each(|operation| match operation {
@@ -31,6 +27,14 @@ pub(super) fn check(grant: &Grant, body: &[u8]) -> Result<(), Denial> {
             })
         }
     }
+}
+
+pub(super) fn check_key(grant: &Grant, key: &[u8]) -> Result<(), Denial> {
+    if grant.covers(key) { Ok(()) } else { Err(Denial::Key { key: shown([key]), prefixes: shown(grant.prefixes()) }) }
+}
+
+pub(super) fn check_range(grant: &Grant, start: &[u8], end: &[u8]) -> Result<(), Denial> {
+    if covers_range(grant, start, end) { Ok(()) } else { Err(Denial::Range { prefixes: shown(grant.prefixes()) }) }
 }
 
 /// Returns whether the prefixes cover `start` and all keys from there up to `end`. An empty `end` is no bound.

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | [`calls`] | Which certificates may make a call |
 //! | [`keys`] | Whether a request stays within a certificate's prefixes |
+//! | [`etcd`] | The same for etcd's API |
 //! | [`sessions`] | Which sessions a certificate may use |
 //! | [`status`] | Which parts of the status a certificate may see |
 //!
@@ -12,6 +13,7 @@
 
 mod calls;
 mod denial;
+mod etcd;
 mod keys;
 mod sessions;
 mod status;

@@ -28,6 +28,7 @@ use crate::clients::{
     BACKUP_REQUEST_BYTES_MAX, Backend, BackupService, ByzantineService, CallTimeout, ClientService, HttpApi,
     KeyValueService, MachineService, UNSIGNED_REQUEST, not_executed,
 };
+use crate::etcd::{self, EtcdApi};
 use crate::health::{self, HealthService};
 use crate::messages::{self, Messages};
 use crate::process::Process;
@@ -53,6 +54,9 @@ pub(crate) enum Target {
     Upload,
     Backup,
     Health,
+    Etcd {
+        is_stream: bool,
+    },
     /// Reflection, or a service that does not exist.
     Other,
     Http {
@@ -79,6 +83,7 @@ impl Target {
             ("lockstep.v1.Admin", _) => Target::Admin,
             ("lockstep.v1.Backup", _) => Target::Backup,
             ("grpc.health.v1.Health", _) => Target::Health,
+            _ if etcd::is_etcd(path) => Target::Etcd { is_stream: etcd::is_stream(path) },
             _ => Target::Other,
         }
     }
@@ -96,6 +101,7 @@ impl Target {
             Target::KeyValue | Target::Machine | Target::Watch | Target::Client | Target::Exchange | Target::Submit => {
                 false
             }
+            Target::Etcd { .. } => false,
             Target::Http { is_status } => is_status,
         }
     }
@@ -104,7 +110,7 @@ impl Target {
     pub fn overhead(self) -> usize {
         match self {
             Target::KeyValue | Target::Machine | Target::Client | Target::Locate => 6 << 10,
-            Target::Admin | Target::Byzantine => 8 << 10,
+            Target::Admin | Target::Byzantine | Target::Etcd { .. } => 8 << 10,
             Target::Watch | Target::Exchange | Target::Submit | Target::Upload | Target::Http { .. } => 16 << 10,
             Target::Backup | Target::Health => 24 << 10,
             Target::Other => 96 << 10,
@@ -116,6 +122,7 @@ impl Target {
             Target::Admin => 2 * limits::GENESIS_BYTES_MAX,
             Target::Upload => UPLOAD_MESSAGE_BYTES_MAX,
             Target::Backup => BACKUP_REQUEST_BYTES_MAX,
+            Target::Etcd { .. } => etcd::MESSAGE_BYTES_MAX,
             Target::Submit => lockstep_proof::FRAME_BYTES_MAX + SUBMIT_FIELDS_BYTES,
             Target::Byzantine | Target::Health | Target::Other => PROBE_BYTES_MAX,
             _ => limits::FRAME_BYTES_MAX,
@@ -127,6 +134,7 @@ impl Target {
 pub(super) struct Router {
     pub process: Arc<Process>,
     pub http: HttpApi,
+    pub etcd: Arc<EtcdApi>,
     streams: Arc<ClientService>,
     watches: MachineService,
     client: ClientServer<ClientService>,
@@ -151,6 +159,7 @@ impl Router {
         Router {
             process: process(),
             http: HttpApi { backend: backend() },
+            etcd: EtcdApi::new(&process()),
             watches: MachineService { backend: backend() },
             client: ClientServer::from_arc(Arc::clone(&streams)).max_decoding_message_size(most),
             key_value: KeyValueServer::new(KeyValueService { backend: backend() }).max_decoding_message_size(most),
@@ -203,6 +212,10 @@ impl Router {
             // Clients do not retry this code.
             Target::KeyValue | Target::Machine | Target::Watch | Target::Client if self.process.args.is_byzantine() => {
                 return Ok(not_executed(Status::invalid_argument(UNSIGNED_REQUEST)).into_http());
+            }
+            Target::Etcd { .. } => {
+                let served = Box::pin(self.etcd.serve_grpc(request.into_parts().0, messages, account));
+                return Ok(served.await.unwrap_or_else(Status::into_http));
             }
             Target::Submit => return Ok(self.frames.serve_submit(messages, account)),
             Target::Exchange => return Ok(self.streams.stream(&request, messages, account)),

@@ -26,38 +26,61 @@ pub(crate) type Responses<M> = BoxStream<'static, Result<M, Status>>;
 
 /// Returns an HTTP response that carries these frames, followed by the gRPC status.
 pub(super) fn response<M: Message + 'static>(frames: Responses<M>) -> Response<Body> {
-    let mut response = Response::new(Body::new(Outgoing(Some(frames))));
+    with_frames(Outgoing { frames: Some(frames), encode: |message| encode(&message) })
+}
+
+/// Like [`response`], for messages that are already encoded.
+pub(crate) fn encoded_response(frames: Responses<Bytes>) -> Response<Body> {
+    let encode = |message: Bytes| {
+        let mut bytes = with_prefix(message.len());
+        bytes.put_slice(&message);
+        bytes.into()
+    };
+    with_frames(Outgoing { frames: Some(frames), encode })
+}
+
+fn with_frames<M: 'static>(body: Outgoing<M>) -> Response<Body> {
+    let mut response = Response::new(Body::new(body));
     response.headers_mut().insert(header::CONTENT_TYPE, GRPC_CONTENT_TYPE);
     response
 }
 
-/// The response body. It holds `None` once the status has been sent.
-struct Outgoing<M>(Option<Responses<M>>);
+/// The response body.
+struct Outgoing<M> {
+    /// `None` once the status has been sent.
+    frames: Option<Responses<M>>,
+    encode: fn(M) -> Bytes,
+}
 
-impl<M: Message> http_body::Body for Outgoing<M> {
+impl<M> http_body::Body for Outgoing<M> {
     type Data = Bytes;
     type Error = Status;
 
     fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
-        let Some(frames) = &mut self.0 else { return Poll::Ready(None) };
+        let Some(frames) = &mut self.frames else { return Poll::Ready(None) };
         let status = match ready!(frames.poll_next_unpin(cx)) {
-            Some(Ok(frame)) => return Poll::Ready(Some(Ok(Frame::data(encode(&frame))))),
+            Some(Ok(frame)) => return Poll::Ready(Some(Ok(Frame::data((self.encode)(frame))))),
             Some(Err(status)) => status,
             None => Status::ok(""),
         };
-        self.0 = None;
+        self.frames = None;
         let mut trailers = HeaderMap::new();
         Poll::Ready(Some(status.add_header(&mut trailers).map(|()| Frame::trailers(trailers))))
     }
 }
 
 fn encode(message: &impl Message) -> Bytes {
-    let length = message.encoded_len();
+    let mut bytes = with_prefix(message.encoded_len());
+    message.encode(&mut bytes).expect("a vector grows as needed");
+    bytes.into()
+}
+
+/// Returns a buffer that holds the prefix of a message and has room for the message.
+fn with_prefix(length: usize) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(PREFIX_BYTES + length);
     bytes.put_u8(UNCOMPRESSED);
     bytes.put_u32(u32::try_from(length).expect("a frame's length fits in u32"));
-    message.encode(&mut bytes).expect("a vector grows as needed");
-    bytes.into()
+    bytes
 }
 
 #[cfg(test)]

@@ -37,7 +37,13 @@ impl KeyValueService {
         request: KvRequest,
         id: Option<&str>,
     ) -> Result<KvReply, Status> {
-        if self.backend.accepting(None).map_err(unary::status)?.machine == Genesis::WASM {
+        let machine = &self.backend.accepting(None).map_err(unary::status)?.machine;
+        if machine == Genesis::ETCD {
+            return Err(Status::failed_precondition(
+                "this service has etcd's API; use etcdctl or an etcd client library",
+            ));
+        }
+        if machine == Genesis::WASM {
             return Err(Status::failed_precondition(
                 "this service runs a WebAssembly state machine, not the key-value store; call lockstep.v1.Machine",
             ));

@@ -44,12 +44,13 @@ pub(crate) use backup::{BACKUP_REQUEST_BYTES_MAX, BackupService};
 pub(crate) use byzantine::{ByzantineService, FrameVerifier, UNSIGNED_ADMIN_CALL, UNSIGNED_REQUEST};
 pub(crate) use call::failure_status;
 pub(crate) use call_timeout::CallTimeout;
+pub(crate) use framing::encoded_response;
 pub(crate) use http_api::HttpApi;
 pub(crate) use key_value::KeyValueService;
 pub(crate) use machine::MachineService;
 pub(crate) use restoring::{check_restored, restore_status};
 pub(crate) use stream::OpenStream;
-pub(crate) use unary::{not_executed, status};
+pub(crate) use unary::{not_executed, status, submit, timeout as call_timeout};
 
 use self::failures::AcceptsFailures;
 use crate::access::{Access, Screen, Verdict};
@@ -188,7 +189,7 @@ fn prepare(process: &Process, request: v1::Request) -> Prepared {
 }
 
 /// Checks that this replica is accepting requests and, if `requested` is given, that it belongs to that service.
-fn check_accepting(process: &Process, requested: Option<ServiceId>) -> Result<&Running, Refusal> {
+pub(crate) fn check_accepting(process: &Process, requested: Option<ServiceId>) -> Result<&Running, Refusal> {
     let running = check_running(process, requested)?;
     check_restored(process, running).map(|()| running)
 }

@@ -26,7 +26,7 @@ const NEVER_PROPOSED: &str = "lockstep-never-proposed";
 
 /// Submits an operation to the engine and waits for the answer. `id` is the caller's request id. The outcome of a
 /// successful read is [`Outcome::Replied`].
-pub(super) async fn submit(
+pub(crate) async fn submit(
     process: &Process,
     operation: Operation,
     timeout: Duration,
@@ -109,7 +109,7 @@ pub(super) fn with_request_id(id: Option<&str>, mut status: Status) -> Status {
 }
 
 /// Returns the timeout of a call whose request has no field for one.
-pub(super) fn timeout(headers: &HeaderMap) -> Duration {
+pub(crate) fn timeout(headers: &HeaderMap) -> Duration {
     let longest = Duration::from_millis(u64::from(limits::TIMEOUT_MS_MAX));
     grpc_timeout(headers).map_or_else(|| clients::timeout_of(0), |timeout| timeout.min(longest))
 }

@@ -15,7 +15,7 @@ use lockstep_engine::{
     Answer, BackupRefusal, BootReport, CommittedBlocks, Event, JobDone, Operation, PeerMessage, Rollback, SessionState,
     SnapshotError, SnapshotPin, Status, TaskDone,
 };
-use lockstep_machine::MachineView;
+use lockstep_machine::{Executor, MachineView};
 use lockstep_proof::{EpochChange, Verified};
 use lockstep_types::{Change, Digest, Epoch, FeatureLevel, Height, NotReadyCode, ReplicaId, SessionId, Slot};
 use lockstep_wal::BatchSeq;
@@ -64,9 +64,14 @@ pub(crate) enum Control {
     PinnedReadFailed(Digest, Box<SnapshotError>),
     /// Read the committed blocks above this height.
     Committed(Height, oneshot::Sender<Result<CommittedBlocks, BackupRefusal>>),
+    /// Read the applied state after the next poll.
+    Inspect(Inspection),
     /// Stop the core loop.
     Stop,
 }
+
+/// A short read of the state. Its argument is `None` if the replica has no state that it trusts.
+pub(crate) type Inspection = Box<dyn FnOnce(Option<&Executor>) + Send>;
 
 /// The process of another member, as its Hello describes it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -180,6 +185,8 @@ pub(crate) struct CoreHandle {
     /// The machine's last published view, which is `None` until the replica has a state that it trusts. Only new events
     /// count as a change.
     pub views: watch::Receiver<Option<MachineView>>,
+    /// The height that [`CoreHandle::inspect`] sees.
+    pub applied: watch::Receiver<Height>,
     /// The most recent failure of a timer handler.
     pub timer_failure: super::machine::LastTimerFailure,
     /// The time of the last loop iteration, in microseconds on the process clock.
@@ -288,6 +295,14 @@ impl CoreHandle {
         answer.await.map_err(|_| CoreStopped)
     }
 
+    /// Runs `read` on the core thread. Returns `None` if the replica has no state that it trusts.
+    pub async fn inspect<T: Send + 'static>(
+        &self,
+        read: impl FnOnce(&Executor) -> T + Send + 'static,
+    ) -> Result<Option<T>, CoreStopped> {
+        self.ask(|reply| Control::Inspect(Box::new(|state| drop(reply.send(state.map(read)))))).await
+    }
+
     /// Returns the machine's last published view.
     pub fn view(&self) -> Option<MachineView> {
         self.views.borrow().clone()
@@ -309,6 +324,7 @@ pub(super) fn queues(
     limits: QueuedBytes,
     status: watch::Receiver<Status>,
     views: watch::Receiver<Option<MachineView>>,
+    applied: watch::Receiver<Height>,
     last_iteration: Arc<AtomicU64>,
 ) -> (CoreHandle, Queues) {
     let (control, control_queue) = mpsc::unbounded_channel();
@@ -323,6 +339,7 @@ pub(super) fn queues(
         limits,
         status,
         views,
+        applied,
         timer_failure: Default::default(),
         last_iteration,
     };

@@ -22,6 +22,7 @@
 //! | [`observability`] | Request ids in logs, and the metrics port |
 //! | [`code`] | Uploading, activating and running WebAssembly code |
 //! | [`idempotency`] | Idempotency keys, and the feature level that they need |
+//! | [`etcd`] | etcd's API |
 //! | [`events`] | Event streams over gRPC and HTTP |
 //! | [`http`] | Calls, queries and errors of the HTTP API |
 //! | [`snapshots`] | Taking, serving and installing snapshots |
@@ -50,6 +51,7 @@ mod connections;
 mod corrupt_snapshots;
 mod data_loss;
 mod divergence;
+mod etcd;
 mod events;
 mod format_v2;
 mod gateway;

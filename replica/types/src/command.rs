@@ -15,7 +15,7 @@ use crate::codec::{ByteString, DecodeError, Reader, Writer};
 use crate::feature::FeatureLevel;
 use crate::ids::{Digest, Height};
 use crate::import::ImportStep;
-use crate::limits::{IDEMPOTENCY_KEY_BYTES_MAX, REQUEST_BYTES_MAX};
+use crate::limits::{IDEMPOTENCY_KEY_BYTES_MAX, LARGE_REQUEST_BYTES_MAX, REQUEST_BYTES_MAX};
 use crate::quota::Capacity;
 
 /// Identifies a session by the position of its [`Command::OpenSession`] in the log.
@@ -73,7 +73,7 @@ const QUOTA_COMMANDS: core::ops::RangeInclusive<u8> = 12..=15;
 const IMPORT: u8 = 16;
 
 /// The maximum size of an encoded command.
-pub const COMMAND_BYTES_MAX: usize = REQUEST_BYTES_MAX + IDEMPOTENCY_KEY_BYTES_MAX + 128;
+pub const COMMAND_BYTES_MAX: usize = LARGE_REQUEST_BYTES_MAX + 128;
 
 /// One entry of a block. All replicas execute commands in log order. `B` is the type of the request body, which may
 /// borrow from the block.
@@ -273,7 +273,8 @@ impl<B: ByteString> Command<B> {
                 session: read_session(&mut reader)?,
                 sequence: reader.u64("sequence")?,
                 acknowledged: reader.u64("acknowledged")?,
-                body: read_body(&mut reader)?,
+                // The executor applies the limit of its machine.
+                body: read_sized(&mut reader, LARGE_REQUEST_BYTES_MAX)?,
             },
             4 => Command::Resolve { session: read_session(&mut reader)?, sequence: reader.u64("sequence")? },
             PLAIN => Command::Plain { body: read_body(&mut reader)? },
@@ -346,11 +347,12 @@ fn read_session<B: ByteString>(reader: &mut Reader<B>) -> Result<SessionId, Deco
 }
 
 fn read_body<B: ByteString>(reader: &mut Reader<B>) -> Result<B, DecodeError> {
+    read_sized(reader, REQUEST_BYTES_MAX)
+}
+
+fn read_sized<B: ByteString>(reader: &mut Reader<B>, bytes_max: usize) -> Result<B, DecodeError> {
     let body = reader.bytes("request body")?;
-    match body.len() {
-        0..=REQUEST_BYTES_MAX => Ok(body),
-        _ => Err(DecodeError::OutOfRange { what: "request body" }),
-    }
+    if body.len() <= bytes_max { Ok(body) } else { Err(DecodeError::OutOfRange { what: "request body" }) }
 }
 
 fn read_key<B: ByteString>(reader: &mut Reader<B>) -> Result<B, DecodeError> {

@@ -121,7 +121,7 @@ pub enum GenesisError {
         bytes: u64,
     },
     /// This release has no state machine of that name.
-    #[error("unknown state machine {machine:?}; this release has KeyValue and Wasm")]
+    #[error("unknown state machine {machine:?}; this release has KeyValue, Wasm and, for the crash model only, Etcd")]
     Machine {
         /// The name given.
         machine: String,
@@ -162,8 +162,10 @@ impl Genesis {
     pub const SNAPSHOT_BYTES_MIN: u64 = 4096;
     /// The name of the state machine that runs a user's WebAssembly code.
     pub const WASM: &'static str = "Wasm";
+    /// The name of the state machine that serves etcd's API. It needs the crash model.
+    pub const ETCD: &'static str = "Etcd";
     /// The names of the state machines. The second one injects faults for drills and tests.
-    pub const MACHINES: [&'static str; 3] = ["KeyValue", "KeyValueWithFaults", Self::WASM];
+    pub const MACHINES: [&'static str; 4] = ["KeyValue", "KeyValueWithFaults", Self::WASM, Self::ETCD];
 
     /// Checks that a service can start from this genesis.
     ///
@@ -186,7 +188,8 @@ impl Genesis {
         if self.snapshot_bytes < Self::SNAPSHOT_BYTES_MIN {
             return Err(GenesisError::SnapshotBytes { bytes: self.snapshot_bytes });
         }
-        if !Self::MACHINES.contains(&self.machine.as_str()) {
+        let is_byzantine_etcd = self.machine == Self::ETCD && self.fault_model != FaultModel::Crash;
+        if is_byzantine_etcd || !Self::MACHINES.contains(&self.machine.as_str()) {
             return Err(GenesisError::Machine { machine: self.machine.clone() });
         }
         Ok(())

@@ -6,6 +6,9 @@ pub const FORMAT_VERSION: u16 = 1;
 /// The maximum size of a request body.
 pub const REQUEST_BYTES_MAX: usize = 1 << 20;
 
+/// The same limit for a session's request to a built-in machine that accepts larger ones. It fits etcd's 1.5 MiB.
+pub const LARGE_REQUEST_BYTES_MAX: usize = (1536 + 4) << 10;
+
 /// The maximum size of a block body, including the length prefixes of its commands.
 pub const BLOCK_BYTES_MAX: usize = 2 << 20;
 

@@ -79,6 +79,12 @@ impl<D: Disk> Engine<D> {
         self.divergence.status()
     }
 
+    /// Returns the applied state for reads that need not be linearizable. Returns `None` while a task has the state or
+    /// the state is suspect. Call it after a poll, which compares the digests of the new blocks.
+    pub fn state(&self) -> Option<&lockstep_machine::Executor> {
+        self.execution.executor().filter(|_| !self.divergence.is_halted())
+    }
+
     /// Looks up a session in the applied state.
     pub fn session(&self, session: SessionId) -> SessionState {
         match self.execution.executor() {

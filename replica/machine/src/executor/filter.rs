@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use lockstep_types::command::required_level;
-use lockstep_types::limits::BLOCK_COMMANDS_MAX;
+use lockstep_types::limits::{BLOCK_COMMANDS_MAX, REQUEST_BYTES_MAX};
 use lockstep_types::{Command, Digest, Invalid, Outcome, SessionId};
 
 use super::Executor;
@@ -47,6 +47,11 @@ impl Executor {
         match command {
             Command::OpenSession { nonce } => Verdict::Decided(self.sessions.open(at, nonce)),
             Command::CloseSession { session } => Verdict::Decided(self.sessions.close(at, session)),
+            Command::Execute { body, .. }
+                if body.len() > REQUEST_BYTES_MAX && body.len() > self.machine.request_bytes_max() =>
+            {
+                MALFORMED
+            }
             Command::Execute { session, sequence, acknowledged, body } => {
                 match self.sessions.execute(at, session, sequence, acknowledged, batch.work.len()) {
                     Verdict::Execute => batch.push(Work::Request(body), Some((session, sequence))),

@@ -300,7 +300,7 @@ impl Executor {
     }
 
     /// Returns the context of the last call.
-    fn context(&self) -> Context {
+    pub fn context(&self) -> Context {
         let registers = &self.system.registers;
         Context {
             height: self.applied,

@@ -316,7 +316,7 @@ impl Run<'_> {
             [] => self.state_bytes(),
             changes => self.transaction.store().bytes() + self.system.timer_bytes_after(changes),
         };
-        if size <= allowed_size && !planted!("shrinking-refused") {
+        if (size <= allowed_size || self.transaction.is_exempt_from_quota()) && !planted!("shrinking-refused") {
             Ok(())
         } else if size > quota_bytes {
             Err(FailureCode::QuotaExceeded)

@@ -21,10 +21,17 @@ fn unknown_machine_is_an_error() {
 }
 
 #[test]
-fn every_listed_machine_except_wasm_is_built_in() {
+fn every_listed_machine_without_a_crate_of_its_own_is_found_by_name() {
     for name in Genesis::MACHINES {
-        assert_eq!(by_name(name).is_ok(), name != Genesis::WASM, "{name}");
+        assert_eq!(by_name(name).is_ok(), ![Genesis::WASM, Genesis::ETCD].contains(&name), "{name}");
     }
+}
+
+#[test]
+fn request_above_the_limit_of_the_machine_is_malformed() {
+    let body = vec![0; REQUEST_BYTES_MAX + 1].into();
+    let command = Command::Execute { session: SessionId::default(), sequence: 1, acknowledged: 0, body };
+    assert_eq!(Log::new().bytes(&[command.encode()]).outcomes, [Outcome::Invalid { reason: Invalid::Malformed }]);
 }
 
 #[test]

@@ -1,0 +1,69 @@
+//! Compaction. It takes effect for new reads and watches at once, and a timer then removes the events in small steps.
+//!
+//! The removal starts after a delay. A replica may apply a write and a later compaction together, and it still needs the
+//! history to render the write's response and to notify its watchers.
+
+use lockstep_machine::Transaction;
+use lockstep_types::Failure;
+
+use crate::Error;
+use crate::layout::{self, EVENT, HEAD, Head, OVERFLOW, Position};
+use crate::view::View;
+
+/// The name of the timer.
+pub(crate) const TIMER: &[u8] = b"c";
+/// The milliseconds for which compacted events are kept at least.
+const DELAY_MS: u64 = 500;
+/// The number of events that one step visits.
+pub(crate) const STEP_EVENTS: usize = 2048;
+
+pub(crate) fn compact(transaction: &mut Transaction, revision: i64) -> Result<(), Failure> {
+    let before = View::Live(transaction.store()).head();
+    if revision <= before.compacted {
+        return Err(Error::Compacted.into());
+    }
+    if revision > before.revision {
+        return Err(Error::FutureRevision.into());
+    }
+    let head = Head { compacted: revision, ..before };
+    // A removal that is under way continues with the new revision when it has finished.
+    if before.is_compacting() { transaction.put(&[HEAD], head.encode()) } else { schedule(transaction, head) }
+}
+
+/// Stores the head, and starts the delay if there are events to remove.
+fn schedule(transaction: &mut Transaction, mut head: Head) -> Result<(), Failure> {
+    if head.is_compacting() {
+        head.sweep_to = head.compacted;
+        transaction.set_timer(TIMER.to_vec(), DELAY_MS)?;
+    }
+    transaction.put(&[HEAD], head.encode())
+}
+
+/// Visits the next compacted events. Each one makes the previous event of its key obsolete, and a delete is obsolete
+/// itself. The events of the compaction's own revision stay, together with the values that they replaced.
+pub(crate) fn step(transaction: &mut Transaction) -> Result<(), Failure> {
+    let view = View::Live(transaction.store());
+    let mut head = view.head();
+    let end = Position::first(head.sweep_to);
+    let mut events = view.events(head.retained).take_while(|event| event.meta.position < end);
+    let mut obsolete = Vec::new();
+    for event in events.by_ref().take(STEP_EVENTS) {
+        if let Some(previous) = view.event(event.meta.previous) {
+            obsolete.push(previous.meta.position.key(EVENT).to_vec());
+            obsolete.extend(previous.may_overflow().then(|| previous.meta.position.key(OVERFLOW).to_vec()));
+        }
+        if event.meta.is_delete() {
+            obsolete.push(event.meta.position.key(EVENT).to_vec());
+            obsolete.extend((view.newest(event.key) == Some(event.meta)).then(|| layout::key_entry(event.key)));
+        }
+    }
+    let next = events.next().map(|event| event.meta.position);
+    drop(events);
+    obsolete.iter().try_for_each(|key| transaction.delete(key).map(drop))?;
+    head.retained = next.unwrap_or(end).max(head.retained);
+    if next.is_none() {
+        return schedule(transaction, head);
+    }
+    transaction.set_timer(TIMER.to_vec(), 0)?;
+    transaction.put(&[HEAD], head.encode())
+}

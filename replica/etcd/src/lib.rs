@@ -1,0 +1,55 @@
+//! The state machine behind etcd's v3 API (`docs/etcd.md`). The crate does no I/O.
+//!
+//! The machine is a multi-version store. Each change of a key is an *event* with a [`Position`]: the revision of its
+//! request and its index within that request. Events are immutable and link to the previous event of their key, so the
+//! state at any retained position can be read while writes continue.
+//!
+//! A write has two parts:
+//!
+//! 1. Every replica *executes* the [`Request`]. The result is a [`Receipt`] of a few bytes: the revision, the branches
+//!    that were taken and the number of deleted keys.
+//! 2. The replica that received the request *renders* the response from the receipt and the history ([`render`]).
+//!
+//! The ranges and previous values in a response therefore never enter the log, the session table or the execution
+//! digest, and their size is not bounded by those.
+//!
+//! | Module | Contents |
+//! |---|---|
+//! | `machine` | [`Etcd`], which implements the state machine contract |
+//! | `request` | [`Request`] and [`Receipt`], and their encodings |
+//! | `validate` | The checks of a request that need no state |
+//! | `layout` | The entries in the store |
+//! | `view` | [`View`], which reads keys, events and leases |
+//! | `range` | Range requests |
+//! | `plan` | The comparisons of a transaction, and the choice of its operations |
+//! | `write` | Puts and deletes |
+//! | `lease` | Leases and their expiry |
+//! | `compaction` | Compaction, and the removal of compacted events |
+//! | `response` | Responses to reads and writes |
+//! | [`pb`] | etcd's protocol buffers |
+
+mod compaction;
+mod error;
+mod layout;
+mod lease;
+pub mod limits;
+mod machine;
+pub mod pb;
+mod plan;
+mod range;
+mod request;
+mod response;
+mod validate;
+mod view;
+mod write;
+
+pub use error::Error;
+pub use layout::{Head, Lease, Meta, Position};
+pub use machine::Etcd;
+pub use pb::request_op::Request as Operation;
+pub use pb::response_op::Response;
+pub use range::range;
+pub use request::{Receipt, Request};
+pub use response::{header_of, needs_history, read, render};
+pub use validate::{is_read_only, validate};
+pub use view::{Budget, KeyRange, StoredEvent, View};

@@ -1,0 +1,19 @@
+//! The limits of the etcd machine. They decide the outcomes of logged requests, so no release may change them.
+
+/// The maximum size of a request, which is etcd's default.
+pub const REQUEST_BYTES_MAX: usize = 1536 << 10;
+/// The maximum size of a key. etcd has no such limit.
+pub const KEY_BYTES_MAX: usize = 4000;
+/// The maximum number of comparisons, and of operations in each branch, which is etcd's default.
+pub const TXN_OPERATIONS_MAX: usize = 128;
+/// The maximum number of keys that one request deletes, and therefore of the keys of one lease. A request runs on the
+/// consensus thread, so it must end well within an election timeout.
+pub const DELETES_MAX: u64 = 200_000;
+/// The maximum number of keys that the comparisons and deletes of one request examine.
+pub const EXAMINED_MAX: u64 = 1_000_000;
+/// The TTL in seconds to which a shorter one is raised, as in etcd with its default timeouts.
+pub const TTL_MIN: i64 = 2;
+/// The maximum TTL in seconds.
+pub const TTL_MAX: i64 = 9_000_000_000;
+
+const _: () = assert!(REQUEST_BYTES_MAX + 16 <= lockstep_types::limits::LARGE_REQUEST_BYTES_MAX);

@@ -1,0 +1,179 @@
+//! Connects the etcd machine to Lockstep's executor.
+
+use bytes::Bytes;
+use lockstep_machine::{Code, Context, Instance, StateMachine, Store, Transaction, Unavailable};
+use lockstep_types::limits::LARGE_REQUEST_BYTES_MAX;
+use lockstep_types::{Failure, FeatureLevel};
+
+use crate::layout::{self, LEASE};
+use crate::limits::EXAMINED_MAX;
+use crate::plan::Plan;
+use crate::validate::operations;
+use crate::view::{Budget, KeyRange, View};
+use crate::write::Revision;
+use crate::{Error, Operation, Receipt, Request, compaction, is_read_only, lease, read, validate};
+
+/// The steps for examining a key and for deleting one. They end a block after about a third of a second of work.
+const EXAMINE_STEPS: u64 = 200;
+const DELETE_STEPS: u64 = 2000;
+/// The bytes of stored values that one write may compare or copy. Sixteen of those bytes are a step.
+const VALUE_BYTES_MAX: usize = 256 << 20;
+
+/// The answer to a request that is meant for another machine.
+const FOREIGN_REQUEST: &str = "this service has etcd's API; use etcdctl or an etcd client library";
+
+/// The state machine of etcd's v3 API.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Etcd;
+
+impl StateMachine for Etcd {
+    fn instantiate(&self, _: Option<&Code>) -> Result<Box<dyn Instance>, Unavailable> {
+        Ok(Box::new(EtcdInstance::default()))
+    }
+
+    fn check(&self, key: &[u8], value: &[u8]) -> Result<(), &'static str> {
+        if layout::is_valid(key, value) { Ok(()) } else { Err("malformed entry of the etcd machine") }
+    }
+
+    fn runs_inline(&self) -> bool {
+        true
+    }
+
+    fn may_free_space(&self, request: &[u8]) -> bool {
+        match Request::decode(request) {
+            Some(Request::Operation(operation)) => !may_put(&operation),
+            // Refusing a renewal would expire the lease.
+            Some(Request::Compact { .. } | Request::Revoke { .. } | Request::KeepAlive { .. }) => true,
+            Some(Request::Grant { .. }) | None => false,
+        }
+    }
+
+    fn request_bytes_max(&self) -> usize {
+        LARGE_REQUEST_BYTES_MAX
+    }
+
+    fn initial_level(&self) -> FeatureLevel {
+        FeatureLevel::QUOTAS
+    }
+}
+
+fn may_put(operation: &Operation) -> bool {
+    match operation {
+        Operation::RequestPut(_) => true,
+        Operation::RequestRange(_) | Operation::RequestDeleteRange(_) => false,
+        Operation::RequestTxn(txn) => operations(&txn.success).chain(operations(&txn.failure)).any(may_put),
+    }
+}
+
+#[derive(Debug, Default)]
+struct EtcdInstance {
+    steps: u64,
+}
+
+impl Instance for EtcdInstance {
+    fn apply(&mut self, context: &Context, request: &[u8], transaction: &mut Transaction) -> Result<Bytes, Failure> {
+        let request = Request::decode(request).ok_or_else(|| Failure::rejected(FOREIGN_REQUEST))?;
+        let receipt = self.execute(context, &request, transaction)?;
+        Ok(receipt.encode())
+    }
+
+    /// Answers with etcd's `ResponseOp`. It fails with [`Error::ResponseTooLarge`] above [`Budget::INLINE`].
+    fn query(&mut self, _: &Context, request: &[u8], store: &Store) -> Result<Bytes, Failure> {
+        let operation = match Request::decode(request) {
+            Some(Request::Operation(operation)) if is_read_only(&operation) => operation,
+            _ => return Err(Failure::rejected(FOREIGN_REQUEST)),
+        };
+        validate(&operation)?;
+        let mut budget = Budget::INLINE;
+        let response = read(View::Live(store), &operation, &mut budget);
+        self.steps += (Budget::INLINE.entries - budget.entries) * EXAMINE_STEPS;
+        let response = response?;
+        let mut out = Vec::with_capacity(response.encoded_len());
+        response.encode(&mut out);
+        Ok(out.into())
+    }
+
+    fn on_timer(&mut self, context: &Context, name: &[u8], transaction: &mut Transaction) -> Result<(), Failure> {
+        if name == compaction::TIMER {
+            self.steps += compaction::STEP_EVENTS as u64 * EXAMINE_STEPS;
+            transaction.lift_write_limit();
+            transaction.exempt_from_quota();
+            return compaction::step(transaction);
+        }
+        let id = name.strip_prefix(&[LEASE]).and_then(|id| id.try_into().ok()).map(i64::from_be_bytes);
+        match id.filter(|id| View::Live(transaction.store()).lease(*id).is_some()) {
+            Some(id) => self.execute(context, &Request::Revoke { id }, transaction).map(drop),
+            None => Ok(()),
+        }
+    }
+
+    fn steps(&self) -> u64 {
+        self.steps
+    }
+}
+
+impl EtcdInstance {
+    /// Executes a request and counts its work, whether it succeeds or not.
+    fn execute(
+        &mut self,
+        context: &Context,
+        request: &Request,
+        transaction: &mut Transaction,
+    ) -> Result<Receipt, Failure> {
+        transaction.lift_write_limit();
+        let mut revision = Revision::begin(transaction);
+        let mut receipt = Receipt { height: context.height, base: revision.head.revision, ..Receipt::default() };
+        let mut budget = Budget { entries: EXAMINED_MAX, bytes: VALUE_BYTES_MAX };
+        let adds_data = run(context, request, &mut revision, &mut receipt, &mut budget);
+        self.steps += (EXAMINED_MAX - budget.entries) * EXAMINE_STEPS
+            + (VALUE_BYTES_MAX - budget.bytes) as u64 / 16
+            + revision.deletes() * DELETE_STEPS;
+        // A delete adds an event, so it frees space only through a later compaction. A full store must accept both.
+        if !adds_data? {
+            revision.transaction.exempt_from_quota();
+        }
+        receipt.revision = revision.finish()?;
+        Ok(receipt)
+    }
+}
+
+/// Executes a request. Returns whether it has put a key or granted a lease.
+fn run(
+    context: &Context,
+    request: &Request,
+    revision: &mut Revision<'_>,
+    receipt: &mut Receipt,
+    budget: &mut Budget,
+) -> Result<bool, Failure> {
+    match *request {
+        Request::Operation(ref operation) => return run_operation(operation, revision, receipt, budget),
+        Request::Compact { revision: oldest } => compaction::compact(revision.transaction, oldest)?,
+        Request::Grant { id, ttl } => receipt.results.extend(lease::grant(context, revision.transaction, id, ttl)?),
+        Request::Revoke { id } => lease::revoke(revision, id)?,
+        Request::KeepAlive { id } => receipt.results.push(lease::keep_alive(context, revision.transaction, id)?),
+    }
+    Ok(matches!(request, Request::Grant { .. }))
+}
+
+fn run_operation(
+    operation: &Operation,
+    revision: &mut Revision<'_>,
+    receipt: &mut Receipt,
+    budget: &mut Budget,
+) -> Result<bool, Failure> {
+    validate(operation)?;
+    let plan = Plan::new(revision.view(), operation, budget);
+    let plan = plan.map_err(|error| if error == Error::ResponseTooLarge { Error::TooManyKeys } else { error })?;
+    for write in &plan.writes {
+        match write {
+            Operation::RequestPut(put) => revision.put(put, budget)?,
+            Operation::RequestDeleteRange(delete) => {
+                let range = KeyRange { key: &delete.key, end: &delete.range_end };
+                receipt.results.push(revision.delete_range(range, budget)?);
+            }
+            Operation::RequestRange(_) | Operation::RequestTxn(_) => {}
+        }
+    }
+    receipt.branches = plan.branches;
+    Ok(plan.writes.iter().any(|write| may_put(write)))
+}

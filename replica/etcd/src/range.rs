@@ -1,0 +1,127 @@
+//! Answers a range request: it counts the keys, and then filters, sorts and limits them.
+
+use bytes::Bytes;
+
+use crate::layout::{Head, Meta, Position};
+use crate::pb::range_request::{SortOrder, SortTarget};
+use crate::view::{Budget, KeyRange, View, without_value};
+use crate::{Error, pb};
+
+/// The memory of one key in a response, apart from its content.
+pub(crate) const KEY_OVERHEAD: usize = 128;
+
+/// Answers a valid request from the newest state. The header has only the revision.
+///
+/// `count` is the number of keys in the range at the request's revision, if the caller knows it. A page then costs its
+/// own size and not that of the remaining range.
+///
+/// # Errors
+/// The revision is compacted or in the future, or the budget is too small.
+pub fn range(
+    view: View<'_>,
+    request: &pb::RangeRequest,
+    count: Option<i64>,
+    budget: &mut Budget,
+) -> Result<pb::RangeResponse, Error> {
+    let head = view.head();
+    if request.revision > 0 {
+        check_revision(&head, request.revision)?;
+    }
+    let before = Position::after(if request.revision > 0 { request.revision } else { head.revision });
+    Ok(pb::RangeResponse { header: header(head.revision), ..range_before(view, request, before, count, budget)? })
+}
+
+/// Checks that a new read may use a revision.
+pub(crate) fn check_revision(head: &Head, revision: i64) -> Result<(), Error> {
+    match revision {
+        _ if revision > head.revision => Err(Error::FutureRevision),
+        _ if revision < head.compacted => Err(Error::Compacted),
+        _ => Ok(()),
+    }
+}
+
+pub(crate) fn header(revision: i64) -> Option<pb::ResponseHeader> {
+    Some(pb::ResponseHeader { revision, ..pb::ResponseHeader::default() })
+}
+
+/// Answers a request from the state just before a position, without a header.
+pub(crate) fn range_before(
+    view: View<'_>,
+    request: &pb::RangeRequest,
+    before: Position,
+    known_count: Option<i64>,
+    budget: &mut Budget,
+) -> Result<pb::RangeResponse, Error> {
+    let limit = usize::try_from(request.limit).ok().filter(|limit| *limit > 0).unwrap_or(usize::MAX);
+    let (mut selected, mut count, mut memory) = (Vec::new(), 0, *budget);
+    let wanted = wanted(request, limit);
+    for found in view.keys(KeyRange { key: &request.key, end: &request.range_end }, before, budget) {
+        let (key, meta) = found?;
+        count += 1;
+        if selected.len() < wanted && passes_filters(request, &meta) {
+            memory.hold(KEY_OVERHEAD)?;
+            selected.push((key, meta));
+        } else if selected.len() == wanted && known_count.is_some() {
+            break;
+        }
+    }
+    sort(view, request, &mut selected);
+
+    let more = selected.len() > limit;
+    let kvs = selected.iter().take(limit).map(|(key, meta)| {
+        let kv = match request.keys_only {
+            // etcd answers from its index, which has no leases, unless it needs the values for sorting.
+            true if request.sort_target() != SortTarget::Value => {
+                without_value(Bytes::copy_from_slice(key), &Meta { lease: 0, ..*meta })
+            }
+            true => without_value(Bytes::copy_from_slice(key), meta),
+            false => view.load(meta).unwrap_or_default(),
+        };
+        budget.hold(KEY_OVERHEAD + kv.key.len() + kv.value.len()).map(|()| kv)
+    });
+    let kvs = kvs.collect::<Result<_, _>>()?;
+    Ok(pb::RangeResponse { header: None, kvs, more, count: known_count.unwrap_or(count) })
+}
+
+/// Returns the number of keys that take part in sorting. Like etcd, a request that names a sort target without an order
+/// and without filters sorts only the first keys.
+fn wanted(request: &pb::RangeRequest, limit: usize) -> usize {
+    let is_key_order = matches!(
+        (request.sort_target(), request.sort_order()),
+        (_, SortOrder::None) | (SortTarget::Key, SortOrder::Ascend)
+    );
+    let filters =
+        [request.min_mod_revision, request.max_mod_revision, request.min_create_revision, request.max_create_revision];
+    match request.count_only {
+        true => 0,
+        false if is_key_order && (filters == [0; 4] || request.sort_target() == SortTarget::Key) => {
+            limit.saturating_add(1)
+        }
+        false => usize::MAX,
+    }
+}
+
+fn passes_filters(request: &pb::RangeRequest, meta: &Meta) -> bool {
+    let is_within = |revision: i64, min: i64, max: i64| revision >= min && (max == 0 || revision <= max);
+    is_within(meta.position.revision, request.min_mod_revision, request.max_mod_revision)
+        && is_within(meta.create_revision, request.min_create_revision, request.max_create_revision)
+}
+
+/// Sorts keys that are in key order. Equal ones stay in key order.
+fn sort(view: View<'_>, request: &pb::RangeRequest, keys: &mut [(&[u8], Meta)]) {
+    // Reversing before and after an ascending sort gives a descending sort that is stable.
+    let descends = request.sort_order() == SortOrder::Descend;
+    if descends {
+        keys.reverse();
+    }
+    match request.sort_target() {
+        SortTarget::Key => return,
+        SortTarget::Version => keys.sort_by_key(|(_, meta)| meta.version),
+        SortTarget::Create => keys.sort_by_key(|(_, meta)| meta.create_revision),
+        SortTarget::Mod => keys.sort_by_key(|(_, meta)| meta.position.revision),
+        SortTarget::Value => keys.sort_by_key(|(_, meta)| view.load(meta).map(|kv| kv.value)),
+    }
+    if descends {
+        keys.reverse();
+    }
+}

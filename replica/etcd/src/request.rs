@@ -1,0 +1,120 @@
+//! The requests in the log and their receipts. Both encodings are stored, so they must never change.
+
+use bytes::Bytes;
+use lockstep_types::Height;
+use prost::Message;
+
+use crate::layout::{read_number, write_numbers};
+use crate::{Operation, pb};
+
+// The first bytes of the requests. No request of the key-value machine and no ASCII text starts with one of them.
+const OPERATION: u8 = 0xe0;
+const COMPACT: u8 = 0xe1;
+const GRANT: u8 = 0xe2;
+const REVOKE: u8 = 0xe3;
+const KEEP_ALIVE: u8 = 0xe4;
+
+/// A request to the machine.
+#[derive(Clone, Debug, PartialEq)]
+pub enum Request {
+    /// A range, a put, a delete or a transaction.
+    Operation(Operation),
+    /// Compacts the history up to a revision.
+    Compact {
+        /// The oldest revision that stays readable.
+        revision: i64,
+    },
+    /// Grants a lease. The receipt's results are its id and its TTL.
+    Grant {
+        /// The id, or 0 to let the machine choose.
+        id: i64,
+        /// The TTL in seconds.
+        ttl: i64,
+    },
+    /// Revokes a lease and deletes its keys.
+    Revoke {
+        /// The lease.
+        id: i64,
+    },
+    /// Renews a lease. The receipt's result is its TTL, or 0 if it does not exist.
+    KeepAlive {
+        /// The lease.
+        id: i64,
+    },
+}
+
+impl Request {
+    /// Returns the encoding.
+    pub fn encode(&self) -> Bytes {
+        let (tag, numbers) = match self {
+            Request::Operation(operation) => return Request::encode_operation(operation),
+            Request::Compact { revision } => (COMPACT, &[*revision][..]),
+            Request::Grant { id, ttl } => (GRANT, &[*id, *ttl][..]),
+            Request::Revoke { id } => (REVOKE, &[*id][..]),
+            Request::KeepAlive { id } => (KEEP_ALIVE, &[*id][..]),
+        };
+        let mut out = vec![tag];
+        write_numbers(&mut out, numbers.iter().map(|number| number.cast_unsigned()));
+        out.into()
+    }
+
+    /// Returns the encoding of [`Request::Operation`], whose body is etcd's `RequestOp`.
+    pub fn encode_operation(operation: &Operation) -> Bytes {
+        let mut out = Vec::with_capacity(1 + operation.encoded_len());
+        out.push(OPERATION);
+        operation.encode(&mut out);
+        out.into()
+    }
+
+    /// Decodes a request. Returns `None` if it is malformed.
+    pub fn decode(bytes: &[u8]) -> Option<Self> {
+        let (tag, mut rest) = bytes.split_first()?;
+        if *tag == OPERATION {
+            return pb::RequestOp::decode(Bytes::copy_from_slice(rest)).ok()?.request.map(Request::Operation);
+        }
+        let mut number = || read_number(&mut rest).map(u64::cast_signed);
+        let request = match *tag {
+            COMPACT => Request::Compact { revision: number()? },
+            GRANT => Request::Grant { id: number()?, ttl: number()? },
+            REVOKE => Request::Revoke { id: number()? },
+            KEEP_ALIVE => Request::KeepAlive { id: number()? },
+            _ => return None,
+        };
+        rest.is_empty().then_some(request)
+    }
+}
+
+/// The result of an executed request. Together with the history, it determines the response.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Receipt {
+    /// The block that executed the request.
+    pub height: Height,
+    /// The revision before the request.
+    pub base: i64,
+    /// The revision after the request.
+    pub revision: i64,
+    /// For an operation, whether each transaction succeeded, in the order in which they started.
+    pub branches: Vec<bool>,
+    /// For an operation, the number of keys that each delete removed. [`Request`] describes the other results.
+    pub results: Vec<i64>,
+}
+
+impl Receipt {
+    pub(crate) fn encode(&self) -> Bytes {
+        let mut out = Vec::with_capacity(16);
+        let added = (self.revision - self.base).cast_unsigned();
+        write_numbers(&mut out, [self.height.get(), self.base.cast_unsigned(), added, self.branches.len() as u64]);
+        write_numbers(&mut out, self.branches.iter().map(|succeeded| u64::from(*succeeded)));
+        write_numbers(&mut out, self.results.iter().map(|result| result.cast_unsigned()));
+        out.into()
+    }
+
+    /// Decodes the machine's reply. Returns `None` if it is malformed.
+    pub fn decode(mut bytes: &[u8]) -> Option<Self> {
+        let mut numbers = std::iter::from_fn(|| read_number(&mut bytes));
+        let (height, base) = (Height::new(numbers.next()?), numbers.next()?.cast_signed());
+        let revision = base.checked_add_unsigned(numbers.next()?)?;
+        let branches = (0..numbers.next()?).map(|_| Some(numbers.next()? != 0)).collect::<Option<_>>()?;
+        Some(Receipt { height, base, revision, branches, results: numbers.map(u64::cast_signed).collect() })
+    }
+}

@@ -1,0 +1,110 @@
+//! The checks of a request that need no state. They run in etcd's order, so that both report the same error.
+
+use std::collections::BTreeSet;
+
+use crate::limits::{KEY_BYTES_MAX, TXN_OPERATIONS_MAX};
+use crate::pb::range_request::{SortOrder, SortTarget};
+use crate::{Error, Operation, pb};
+
+/// Checks an operation, including both branches of each transaction.
+///
+/// # Errors
+/// The operation is invalid in any state.
+pub fn validate(operation: &Operation) -> Result<(), Error> {
+    check_operation(operation, TXN_OPERATIONS_MAX)?;
+    if let Operation::RequestTxn(txn) = operation {
+        check_overlaps(&txn.success)?;
+        check_overlaps(&txn.failure)?;
+    }
+    Ok(())
+}
+
+/// Returns whether an operation changes nothing, whichever branches it takes.
+pub fn is_read_only(operation: &Operation) -> bool {
+    match operation {
+        Operation::RequestRange(_) => true,
+        Operation::RequestPut(_) | Operation::RequestDeleteRange(_) => false,
+        Operation::RequestTxn(txn) => operations(&txn.success).chain(operations(&txn.failure)).all(is_read_only),
+    }
+}
+
+pub(crate) fn operations(branch: &[pb::RequestOp]) -> impl Iterator<Item = &Operation> {
+    branch.iter().filter_map(|operation| operation.request.as_ref())
+}
+
+fn require(condition: bool, error: Error) -> Result<(), Error> {
+    if condition { Ok(()) } else { Err(error) }
+}
+
+fn check_operation(operation: &Operation, operations_max: usize) -> Result<(), Error> {
+    match operation {
+        Operation::RequestRange(range) => {
+            require(!range.key.is_empty(), Error::EmptyKey)?;
+            let is_known = SortOrder::try_from(range.sort_order).and(SortTarget::try_from(range.sort_target)).is_ok();
+            require(is_known, Error::InvalidSortOption)
+        }
+        Operation::RequestPut(put) => {
+            require(!put.key.is_empty(), Error::EmptyKey)?;
+            require(!put.ignore_value || put.value.is_empty(), Error::ValueProvided)?;
+            require(!put.ignore_lease || put.lease == 0, Error::LeaseProvided)?;
+            require(put.key.len() <= KEY_BYTES_MAX, Error::KeyTooLarge)
+        }
+        Operation::RequestDeleteRange(delete) => require(!delete.key.is_empty(), Error::EmptyKey),
+        Operation::RequestTxn(txn) => {
+            let longest = txn.compare.len().max(txn.success.len()).max(txn.failure.len());
+            let nested_max = operations_max.checked_sub(longest).ok_or(Error::TooManyOperations)?;
+            require(txn.compare.iter().all(|compare| !compare.key.is_empty()), Error::EmptyKey)?;
+            txn.success.iter().chain(&txn.failure).try_for_each(|operation| {
+                check_operation(operation.request.as_ref().ok_or(Error::KeyNotFound)?, nested_max)
+            })
+        }
+    }
+}
+
+/// The keys that a branch may put, and the ranges that it may delete.
+#[derive(Default)]
+struct Writes<'a> {
+    puts: BTreeSet<&'a [u8]>,
+    deletes: Vec<&'a pb::DeleteRangeRequest>,
+}
+
+impl<'a> Writes<'a> {
+    fn add_puts(&mut self, mut keys: BTreeSet<&'a [u8]>) -> Result<(), Error> {
+        // etcd does not treat a zero byte as an open end here, so such a delete conflicts with no put.
+        let is_deleted = self.deletes.iter().any(|delete| match &*delete.range_end {
+            [] => keys.contains(&*delete.key),
+            end => keys.range::<&[u8], _>(&*delete.key..).next().is_some_and(|key| *key < end),
+        });
+        require(!is_deleted && self.puts.is_disjoint(&keys), Error::DuplicateKey)?;
+        if keys.len() > self.puts.len() {
+            std::mem::swap(&mut keys, &mut self.puts);
+        }
+        self.puts.extend(keys);
+        Ok(())
+    }
+}
+
+/// Checks that a branch neither puts a key twice nor puts a key that it deletes.
+fn check_overlaps(branch: &[pb::RequestOp]) -> Result<Writes<'_>, Error> {
+    let mut writes = Writes::default();
+    for operation in operations(branch) {
+        if let Operation::RequestDeleteRange(delete) = operation {
+            writes.deletes.push(delete);
+        }
+    }
+    for operation in operations(branch) {
+        if let Operation::RequestTxn(txn) = operation {
+            let (mut success, failure) = (check_overlaps(&txn.success)?, check_overlaps(&txn.failure)?);
+            // Only one of the two branches runs, so they may put the same key.
+            success.puts.extend(failure.puts);
+            writes.add_puts(success.puts)?;
+            writes.deletes.extend(success.deletes.into_iter().chain(failure.deletes));
+        }
+    }
+    for operation in operations(branch) {
+        if let Operation::RequestPut(put) = operation {
+            writes.add_puts(BTreeSet::from([&*put.key]))?;
+        }
+    }
+    Ok(writes)
+}

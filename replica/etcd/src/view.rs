@@ -1,0 +1,208 @@
+//! Reads keys, events and leases from a live or a frozen store.
+
+use std::ops::Bound;
+
+use bytes::Bytes;
+use lockstep_machine::{FrozenStore, Store};
+
+use crate::layout::{self, ATTACHED, EVENT, HEAD, Head, INLINE_BYTES, KEY, LEASE, Lease, Meta, OVERFLOW, Position};
+use crate::{Error, pb};
+
+/// A set of keys in etcd's notation.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct KeyRange<'a> {
+    /// The first key.
+    pub key: &'a [u8],
+    /// The key after the last. If it is empty, the range is only `key`. A single zero byte means that there is no end.
+    pub end: &'a [u8],
+}
+
+impl KeyRange<'_> {
+    /// Returns whether the range includes a key.
+    pub fn contains(&self, key: &[u8]) -> bool {
+        match self.end {
+            [] => key == self.key,
+            [0] => key >= self.key,
+            end => key >= self.key && key < end,
+        }
+    }
+}
+
+/// The work and the memory that a request may still use.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Budget {
+    /// The number of entries that it may examine.
+    pub entries: u64,
+    /// The bytes of keys and values that it may hold.
+    pub bytes: usize,
+}
+
+impl Budget {
+    /// The budget of a read on the consensus thread. A larger read continues on a frozen store in another thread.
+    pub const INLINE: Budget = Budget { entries: 256, bytes: 64 << 10 };
+
+    /// Charges one entry.
+    ///
+    /// # Errors
+    /// The budget is spent.
+    pub fn examine(&mut self) -> Result<(), Error> {
+        self.entries = self.entries.checked_sub(1).ok_or(Error::ResponseTooLarge)?;
+        Ok(())
+    }
+
+    /// Charges memory.
+    ///
+    /// # Errors
+    /// The budget is spent.
+    pub fn hold(&mut self, bytes: usize) -> Result<(), Error> {
+        self.bytes = self.bytes.checked_sub(bytes).ok_or(Error::ResponseTooLarge)?;
+        Ok(())
+    }
+}
+
+/// An event in the history.
+#[derive(Clone, Copy, Debug)]
+pub struct StoredEvent<'a> {
+    /// The position and the key's metadata.
+    pub meta: Meta,
+    /// The key.
+    pub key: &'a [u8],
+    inline_value: &'a [u8],
+    entry: &'a Bytes,
+}
+
+impl<'a> StoredEvent<'a> {
+    fn decode(entry: &'a Bytes) -> Option<Self> {
+        let (meta, key, inline_value) = layout::decode_event(entry)?;
+        Some(StoredEvent { meta, key, inline_value, entry })
+    }
+
+    /// Returns whether the value may continue in another entry.
+    pub(crate) fn may_overflow(&self) -> bool {
+        self.inline_value.len() == INLINE_BYTES
+    }
+}
+
+type Entries<'a> = Box<dyn Iterator<Item = (&'a [u8], &'a Bytes)> + 'a>;
+
+/// The state of the etcd machine at one height.
+#[derive(Clone, Copy, Debug)]
+pub enum View<'a> {
+    /// The executor's store.
+    Live(&'a Store),
+    /// A frozen copy, which any thread can read. Writes are slower while a copy exists.
+    Frozen(&'a FrozenStore),
+}
+
+impl<'a> View<'a> {
+    /// Returns the revisions of the store.
+    pub fn head(self) -> Head {
+        self.get(&[HEAD]).and_then(|head| Head::decode(head)).unwrap_or_default()
+    }
+
+    /// Iterates over the events from a position on. They are complete if it is at least [`Head::retained`].
+    pub fn events(self, from: Position) -> impl Iterator<Item = StoredEvent<'a>> + use<'a> {
+        self.scan(&from.key(EVENT), &[EVENT + 1]).filter_map(|(_, entry)| StoredEvent::decode(entry))
+    }
+
+    /// Returns the key and value that an event has stored. For a delete, only the key and `mod_revision` are set.
+    pub fn key_value(self, event: &StoredEvent<'_>) -> pb::KeyValue {
+        let overflow = event.may_overflow().then(|| self.get(&event.meta.position.key(OVERFLOW))).flatten();
+        let value = match overflow {
+            Some(rest) => [event.inline_value, rest].concat().into(),
+            None => event.entry.slice_ref(event.inline_value),
+        };
+        pb::KeyValue { value, ..without_value(event.entry.slice_ref(event.key), &event.meta) }
+    }
+
+    /// Returns what an event's key held before the event's revision, which is a watch's `prev_kv`.
+    pub fn previous(self, event: &StoredEvent<'_>) -> Option<pb::KeyValue> {
+        let mut budget = Budget { entries: u64::MAX, bytes: 0 };
+        let previous = self.resolve(event.meta, Position::first(event.meta.position.revision), &mut budget).ok()??;
+        self.load(&previous)
+    }
+
+    /// Returns the key and value of the event that has this metadata.
+    pub fn load(self, meta: &Meta) -> Option<pb::KeyValue> {
+        Some(self.key_value(&self.event(meta.position)?))
+    }
+
+    /// Iterates in key order over the keys of a range that exist just before a position, with their metadata. The
+    /// position must be at least [`Head::retained`]. Each entry that is examined is charged to the budget.
+    pub fn keys<'b>(
+        self,
+        range: KeyRange<'a>,
+        before: Position,
+        budget: &'b mut Budget,
+    ) -> impl Iterator<Item = Result<(&'a [u8], Meta), Error>> + use<'a, 'b> {
+        let (single, several) = match range.end {
+            [] => (self.get(&layout::key_entry(range.key)).map(|entry| (range.key, entry)), None),
+            [0] => (None, Some(self.scan(&layout::key_entry(range.key), &[KEY + 1]))),
+            end => (None, Some(self.scan(&layout::key_entry(range.key), &layout::key_entry(end)))),
+        };
+        let entries = single.into_iter().chain(several.into_iter().flatten().map(|(key, entry)| (&key[1..], entry)));
+        entries.filter_map(move |(key, entry)| {
+            let newest = Meta::read(&mut &**entry)?;
+            let meta = budget.examine().and_then(|()| self.resolve(newest, before, budget));
+            Some(meta.transpose()?.map(|meta| (key, meta)))
+        })
+    }
+
+    /// Returns a lease.
+    pub fn lease(self, id: i64) -> Option<Lease> {
+        Lease::decode(self.get(&layout::lease_entry(LEASE, id))?)
+    }
+
+    /// Iterates over the ids of all leases.
+    pub fn leases(self) -> impl Iterator<Item = i64> + use<'a> {
+        self.scan(&[LEASE], &[LEASE + 1]).filter_map(|(key, _)| Some(i64::from_be_bytes(key[1..].try_into().ok()?)))
+    }
+
+    /// Iterates over the keys of a lease in key order.
+    pub fn attached(self, id: i64) -> impl Iterator<Item = &'a [u8]> + use<'a> {
+        let prefix = layout::lease_entry(ATTACHED, id);
+        self.scan(&prefix, &[ATTACHED + 1]).map_while(move |(key, _)| key.strip_prefix(&prefix))
+    }
+
+    /// Returns the metadata of a key's newest event, which may be a delete.
+    pub(crate) fn newest(self, key: &[u8]) -> Option<Meta> {
+        Meta::read(&mut &**self.get(&layout::key_entry(key))?)
+    }
+
+    pub(crate) fn event(self, position: Position) -> Option<StoredEvent<'a>> {
+        StoredEvent::decode(self.get(&position.key(EVENT))?)
+    }
+
+    /// Follows a key's events back to the last one before a position. Returns `None` if the key did not exist then.
+    fn resolve(self, mut meta: Meta, before: Position, budget: &mut Budget) -> Result<Option<Meta>, Error> {
+        while meta.position >= before {
+            budget.examine()?;
+            let earlier = if meta.shortcut >= before { meta.shortcut } else { meta.previous };
+            // Compaction removes a delete without changing the link to it.
+            let Some(event) = self.event(earlier) else { return Ok(None) };
+            meta = event.meta;
+        }
+        Ok(Some(meta).filter(|meta| !meta.is_delete()))
+    }
+
+    fn get(self, key: &[u8]) -> Option<&'a Bytes> {
+        match self {
+            View::Live(store) => store.get(key),
+            View::Frozen(store) => store.get(key),
+        }
+    }
+
+    fn scan(self, start: &[u8], end: &[u8]) -> Entries<'a> {
+        let bounds = (Bound::Included(start), Bound::Excluded(end));
+        match self {
+            _ if start >= end => Box::new(std::iter::empty()),
+            View::Live(store) => Box::new(store.range(bounds.0, bounds.1)),
+            View::Frozen(store) => Box::new(store.range(bounds.0, bounds.1)),
+        }
+    }
+}
+
+pub(crate) fn without_value(key: Bytes, meta: &Meta) -> pb::KeyValue {
+    let Meta { position, create_revision, version, lease, .. } = *meta;
+    pb::KeyValue { key, create_revision, mod_revision: position.revision, version, value: Bytes::new(), lease }
+}

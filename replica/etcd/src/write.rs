@@ -1,0 +1,129 @@
+//! Appends the events of one revision, and keeps the entries of keys and leases in step with them.
+
+use lockstep_machine::Transaction;
+use lockstep_types::Failure;
+
+use crate::layout::{self, EVENT, HEAD, Head, INLINE_BYTES, LEASE, Meta, OVERFLOW, Position};
+use crate::limits::DELETES_MAX;
+use crate::view::{Budget, KeyRange, View};
+use crate::{Error, pb};
+
+/// The changes of one request.
+pub(crate) struct Revision<'a> {
+    pub transaction: &'a mut Transaction,
+    /// The head before the request.
+    pub head: Head,
+    /// The number of events so far.
+    events: u32,
+    deletes: u64,
+}
+
+impl<'a> Revision<'a> {
+    pub fn begin(transaction: &'a mut Transaction) -> Self {
+        let head = View::Live(transaction.store()).head();
+        Revision { transaction, head, events: 0, deletes: 0 }
+    }
+
+    pub fn view(&self) -> View<'_> {
+        View::Live(self.transaction.store())
+    }
+
+    pub fn put(&mut self, put: &pb::PutRequest, budget: &mut Budget) -> Result<(), Failure> {
+        let newest = self.view().newest(&put.key);
+        let current = newest.filter(|meta| !meta.is_delete());
+        let mut meta = Meta::after(newest.as_ref(), self.next_position());
+        meta.create_revision = current.map_or(meta.position.revision, |current| current.create_revision);
+        meta.version = current.map_or(0, |current| current.version) + 1;
+        // An earlier operation of the transaction may have deleted the key.
+        let kept = || current.ok_or(Error::KeyNotFound);
+        meta.lease = if put.ignore_lease { kept()?.lease } else { put.lease };
+        let kept_value = put.ignore_value.then(|| kept().map(|kept| self.view().load(&kept).unwrap_or_default().value));
+        let kept_value = kept_value.transpose()?;
+        budget.hold(kept_value.as_ref().map_or(0, |value| value.len())).map_err(|_| Error::TooManyKeys)?;
+        self.move_key(&put.key, current.map_or(0, |current| current.lease), meta.lease)?;
+        self.append(&put.key, &meta, kept_value.as_ref().unwrap_or(&put.value))
+    }
+
+    /// Deletes the keys of a range, and returns their number.
+    pub fn delete_range(&mut self, range: KeyRange<'_>, budget: &mut Budget) -> Result<i64, Failure> {
+        let (mut keys, allowed) = (Vec::new(), DELETES_MAX - self.deletes);
+        for found in self.view().keys(range, Position::first(i64::MAX), budget) {
+            let (key, meta) = found.ok().filter(|_| (keys.len() as u64) < allowed).ok_or(Error::TooManyKeys)?;
+            keys.push((key.to_vec(), meta));
+        }
+        keys.iter().try_for_each(|(key, current)| self.delete(key, current))?;
+        Ok(keys.len() as i64)
+    }
+
+    /// Deletes a key that exists.
+    pub fn delete(&mut self, key: &[u8], current: &Meta) -> Result<(), Failure> {
+        self.deletes += 1;
+        self.move_key(key, current.lease, 0)?;
+        self.append(key, &Meta::after(Some(current), self.next_position()), &[])
+    }
+
+    /// Stores the new revision if there were events, and returns the newest revision.
+    pub fn finish(&mut self) -> Result<i64, Failure> {
+        if self.events == 0 {
+            return Ok(self.head.revision);
+        }
+        let head = Head { revision: self.head.revision + 1, ..self.head };
+        self.transaction.put(&[HEAD], head.encode())?;
+        Ok(head.revision)
+    }
+
+    /// Returns the number of deleted keys.
+    pub fn deletes(&self) -> u64 {
+        self.deletes
+    }
+
+    fn next_position(&self) -> Position {
+        Position { revision: self.head.revision + 1, index: self.events }
+    }
+
+    fn append(&mut self, key: &[u8], meta: &Meta, value: &[u8]) -> Result<(), Failure> {
+        self.events += 1;
+        store_event(self.transaction, key, meta, value)
+    }
+
+    /// Moves a key from one lease to another. Either may be 0.
+    fn move_key(&mut self, key: &[u8], from: i64, to: i64) -> Result<(), Failure> {
+        if from == to {
+            return Ok(());
+        }
+        if from != 0 {
+            self.transaction.delete(&layout::attachment(from, key))?;
+            // A lease that is being revoked has no entry any more.
+            if let Some(mut lease) = self.view().lease(from) {
+                lease.keys = lease.keys.saturating_sub(1);
+                self.transaction.put(&layout::lease_entry(LEASE, from), lease.encode())?;
+            }
+        }
+        if to == 0 { Ok(()) } else { attach(self.transaction, to, key) }
+    }
+}
+
+/// Stores an event as the newest one of its key.
+pub(crate) fn store_event(transaction: &mut Transaction, key: &[u8], meta: &Meta, value: &[u8]) -> Result<(), Failure> {
+    let (inline, overflow) = value.split_at(value.len().min(INLINE_BYTES));
+    let mut prefix = meta.encode();
+    // The copies have no spare capacity, which the store would keep.
+    transaction.put(&layout::key_entry(key), prefix.clone())?;
+    layout::write_numbers(&mut prefix, [key.len() as u64]);
+    transaction.put(&meta.position.key(EVENT), [&prefix, key, inline].concat())?;
+    if !overflow.is_empty() {
+        transaction.put(&meta.position.key(OVERFLOW), overflow.to_vec())?;
+    }
+    Ok(())
+}
+
+/// Attaches a key to a lease.
+pub(crate) fn attach(transaction: &mut Transaction, id: i64, key: &[u8]) -> Result<(), Failure> {
+    let mut lease = View::Live(transaction.store()).lease(id).ok_or(Error::LeaseNotFound)?;
+    if lease.keys >= DELETES_MAX {
+        return Err(Error::LeaseFull.into());
+    }
+    lease.keys += 1;
+    transaction.put(&layout::lease_entry(LEASE, id), lease.encode())?;
+    transaction.put(&layout::attachment(id, key), Vec::new())
+}

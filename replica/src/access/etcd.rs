@@ -1,0 +1,48 @@
+//! Checks that a request to etcd's API stays within the role and the prefixes of a certificate.
+
+use lockstep_etcd::{Operation, pb};
+use lockstep_tls::Role;
+
+use super::{Access, Denial, is_limited, keys};
+
+impl Access {
+    /// Returns whether the caller may use only some keys.
+    pub fn is_limited(&self) -> bool {
+        self.0.as_ref().and_then(|holder| holder.grant()).is_some_and(is_limited)
+    }
+
+    /// Checks a read of a range in etcd's notation.
+    pub fn check_etcd_read(&self, key: &[u8], range_end: &[u8]) -> Result<(), Denial> {
+        self.check_etcd_range(Role::Read, key, range_end)
+    }
+
+    /// Checks a write to a range in etcd's notation.
+    pub fn check_etcd_write(&self, key: &[u8], range_end: &[u8]) -> Result<(), Denial> {
+        self.check_etcd_range(Role::Write, key, range_end)
+    }
+
+    /// Checks every key that an operation could read or write, whichever branches it takes.
+    pub fn check_etcd_operation(&self, operation: &Operation) -> Result<(), Denial> {
+        match operation {
+            _ if self.0.is_none() => Ok(()),
+            Operation::RequestRange(range) => self.check_etcd_read(&range.key, &range.range_end),
+            Operation::RequestPut(put) => self.check_etcd_write(&put.key, &[]),
+            Operation::RequestDeleteRange(delete) => self.check_etcd_write(&delete.key, &delete.range_end),
+            Operation::RequestTxn(pb::TxnRequest { compare, success, failure }) => {
+                compare.iter().try_for_each(|compare| self.check_etcd_read(&compare.key, &compare.range_end))?;
+                let mut operations = success.iter().chain(failure).filter_map(|operation| operation.request.as_ref());
+                operations.try_for_each(|operation| self.check_etcd_operation(operation))
+            }
+        }
+    }
+
+    fn check_etcd_range(&self, role: Role, key: &[u8], range_end: &[u8]) -> Result<(), Denial> {
+        let Some(holder) = &self.0 else { return Ok(()) };
+        holder.counted(holder.require(role).and_then(|grant| match range_end {
+            _ if !is_limited(grant) => Ok(()),
+            [] => keys::check_key(grant, key),
+            [0] => keys::check_range(grant, key, &[]),
+            end => keys::check_range(grant, key, end),
+        }))
+    }
+}

@@ -1,0 +1,81 @@
+//! The table of etcd's methods. A path is that of the gRPC call, such as `/etcdserverpb.KV/Range`.
+
+use bytes::Bytes;
+use lockstep_etcd::{Operation, Response};
+use prost::Message;
+use tonic::Status;
+
+use super::{Call, Messages};
+
+/// Returns whether a path belongs to one of etcd's gRPC services.
+pub(crate) fn is_etcd(path: &str) -> bool {
+    ["/etcdserverpb.", "/v3lockpb.", "/v3electionpb."].iter().any(|package| path.starts_with(package))
+}
+
+/// Returns whether a method's responses are a stream.
+pub(crate) fn is_stream(path: &str) -> bool {
+    matches!(
+        path,
+        "/etcdserverpb.KV/RangeStream"
+            | "/etcdserverpb.Watch/Watch"
+            | "/etcdserverpb.Lease/LeaseKeepAlive"
+            | "/etcdserverpb.Maintenance/Snapshot"
+            | "/v3electionpb.Election/Observe"
+    )
+}
+
+impl Call {
+    /// Serves a method that has one request and one response.
+    pub(super) async fn unary(&self, path: &str, request: Bytes) -> Result<Bytes, Status> {
+        self.api.running()?;
+        let operation = match path {
+            "/etcdserverpb.KV/Range" => Operation::RequestRange(decode(request)?),
+            "/etcdserverpb.KV/Put" => Operation::RequestPut(decode(request)?),
+            "/etcdserverpb.KV/DeleteRange" => Operation::RequestDeleteRange(decode(request)?),
+            "/etcdserverpb.KV/Txn" => Operation::RequestTxn(decode(request)?),
+            // The box keeps the rare methods out of the size of every call's task.
+            _ => return Box::pin(self.other_unary(path, request)).await,
+        };
+        Ok(match self.operation(operation).await? {
+            Response::ResponseRange(response) => encode(&response),
+            Response::ResponsePut(response) => encode(&response),
+            Response::ResponseDeleteRange(response) => encode(&response),
+            Response::ResponseTxn(response) => encode(&response),
+        })
+    }
+
+    async fn other_unary(&self, path: &str, request: Bytes) -> Result<Bytes, Status> {
+        Ok(match path {
+            "/etcdserverpb.KV/Compact" => encode(&self.compact(decode(request)?).await?),
+            "/etcdserverpb.Lease/LeaseGrant" => encode(&self.grant(decode(request)?).await?),
+            "/etcdserverpb.Lease/LeaseRevoke" => encode(&self.revoke(decode(request)?).await?),
+            "/etcdserverpb.Lease/LeaseTimeToLive" => encode(&self.time_to_live(decode(request)?).await?),
+            "/etcdserverpb.Lease/LeaseLeases" => encode(&self.leases().await?),
+            _ => return Err(unimplemented()),
+        })
+    }
+
+    /// Serves a method for which [`is_stream`] holds.
+    pub(super) async fn stream(self, path: &str, requests: Messages) -> Result<Messages, Status> {
+        self.api.running()?;
+        match path {
+            "/etcdserverpb.Lease/LeaseKeepAlive" => Ok(self.keep_alive(requests)),
+            _ => Err(unimplemented()),
+        }
+    }
+}
+
+fn unimplemented() -> Status {
+    Status::unimplemented("lockstep: this method of etcd's API is not supported")
+}
+
+pub(super) fn decode<M: Message + Default>(request: Bytes) -> Result<M, Status> {
+    // The error names every enclosing field, which could exceed the size of a header.
+    M::decode(request).map_err(|_| {
+        Status::invalid_argument("lockstep: the request is malformed, or nests transactions more than 48 levels deep")
+    })
+}
+
+pub(super) fn encode(response: &impl Message) -> Bytes {
+    response.encode_to_vec().into()
+}

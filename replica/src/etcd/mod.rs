@@ -1,0 +1,135 @@
+//! etcd's v3 API on the client port (`docs/etcd.md`). The state machine is in [`lockstep_etcd`].
+//!
+//! A call's messages are encoded protocol buffers, so that gRPC and the JSON gateway share the table in [`methods`].
+//!
+//! | Module | Subject |
+//! |---|---|
+//! | [`grpc`] | The gRPC framing |
+//! | [`methods`] | The choice of a handler |
+//! | [`kv`] | Ranges, puts, deletes, transactions and compaction |
+//! | [`lease`] | Leases |
+//! | [`writer`] | Executing a write exactly once, across changes of leader |
+//! | [`state`] | Reading this replica's state |
+
+mod grpc;
+mod kv;
+mod lease;
+mod methods;
+mod state;
+mod writer;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::stream::BoxStream;
+use lockstep_etcd::{Error, pb};
+use lockstep_types::{Genesis, ReplicaId};
+use lockstep_wire::Refusal;
+use lockstep_wire::v1::refusal::Reason;
+use tonic::Status;
+use tonic::codegen::http::{Extensions, HeaderMap};
+
+pub(crate) use grpc::MESSAGE_BYTES_MAX;
+pub(crate) use methods::{is_etcd, is_stream};
+
+use crate::access::Access;
+use crate::budget::Account;
+use crate::clients;
+use crate::process::{Process, Running};
+
+/// The encoded messages of one direction of a stream. An error ends the stream.
+type Messages = BoxStream<'static, Result<Bytes, Status>>;
+
+/// The state that all etcd calls of a replica share.
+pub(crate) struct EtcdApi {
+    process: Arc<Process>,
+    writer: writer::Writer,
+    readers: state::Readers,
+    pages: kv::PageCounts,
+}
+
+impl EtcdApi {
+    /// Creates the API. It refuses all calls unless the service has the etcd machine.
+    pub fn new(process: &Arc<Process>) -> Arc<Self> {
+        Arc::new(EtcdApi {
+            process: Arc::clone(process),
+            writer: writer::Writer::start(process),
+            readers: state::Readers::default(),
+            pages: kv::PageCounts::default(),
+        })
+    }
+
+    /// Returns the running replica, if it has the etcd machine and is accepting requests.
+    fn running(&self) -> Result<&Running, Status> {
+        let running = clients::check_accepting(&self.process, None).map_err(refusal_status)?;
+        if running.genesis.machine == Genesis::ETCD {
+            return Ok(running);
+        }
+        Err(Status::unimplemented(format!(
+            "lockstep: this service runs the state machine {}; etcd's API needs `stateMachine: {{builtin: Etcd}}`",
+            running.genesis.machine
+        )))
+    }
+
+    fn has_leader(&self) -> bool {
+        self.process.running().is_some_and(|running| running.core.status.borrow().leader.is_some())
+    }
+
+    /// Returns the header of a response.
+    fn header(&self, revision: i64) -> Option<pb::ResponseHeader> {
+        let running = self.process.running()?;
+        Some(pb::ResponseHeader {
+            cluster_id: short_id(running.genesis.service.as_bytes()),
+            member_id: member_id(self.process.startup_identity.replica),
+            revision,
+            raft_term: running.core.status.borrow().view.round,
+        })
+    }
+}
+
+/// One call of a client.
+#[derive(Clone)]
+struct Call {
+    api: Arc<EtcdApi>,
+    access: Access,
+    /// The memory of the client's connection.
+    account: Account,
+    /// The time that one read or write may take.
+    timeout: Duration,
+    /// Whether the client prefers an error to waiting while there is no leader.
+    needs_leader: bool,
+}
+
+impl Call {
+    fn new(api: &Arc<EtcdApi>, headers: &HeaderMap, extensions: &Extensions, account: &Account) -> Self {
+        Call {
+            api: Arc::clone(api),
+            access: Access::of(extensions).clone(),
+            account: account.clone(),
+            timeout: clients::call_timeout(headers),
+            needs_leader: headers.get("hasleader").is_some_and(|value| value == "true"),
+        }
+    }
+}
+
+/// Returns etcd's id of a replica.
+fn member_id(replica: ReplicaId) -> u64 {
+    short_id(replica.as_bytes())
+}
+
+/// Returns the first half of an id, so that etcdctl shows a prefix of what `lockstep status` shows.
+fn short_id(id: &[u8; 16]) -> u64 {
+    (u128::from_be_bytes(*id) >> 64) as u64
+}
+
+/// Converts a refusal to the error that etcd has for it. Clients try another replica after `UNAVAILABLE`.
+fn refusal_status(refusal: Refusal) -> Status {
+    match refusal.reason {
+        Reason::Overloaded => Error::TooManyRequests.into(),
+        Reason::NoLeader => Error::NoLeader.into(),
+        Reason::Deadline | Reason::LeaderLost => Error::Timeout.into(),
+        Reason::Stopping => Error::Stopped.into(),
+        _ => Status::unavailable(format!("lockstep: {}", refusal.message)),
+    }
+}

@@ -1,0 +1,219 @@
+//! Executes the writes of etcd's clients exactly once.
+//!
+//! etcd's API has no request ids, so its clients cannot retry a write. The replica that receives a write therefore acts
+//! as a Lockstep client: it submits the write in a session of its own, and repeats it until it has the outcome. A change
+//! of leader is then a pause. One task drives all sessions, and opens another when their windows are full.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use lockstep_engine as engine;
+use lockstep_session::{
+    Action, Answer, AttemptId, Input, Micros, Operation, Options, Outcome, Refusal, RefusalKind, Session, Target,
+    Ticket,
+};
+use lockstep_types::limits::SESSION_WINDOW;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
+use tokio::time::{sleep_until, timeout};
+
+use crate::core::{ClientRequest, ReplyTo, Sink};
+use crate::process::Process;
+
+/// The most sessions of one replica. Further writes queue in the sessions.
+const SESSIONS_MAX: usize = 64;
+/// The bits of a request's id that hold the attempt. The others hold the index of the session.
+const ATTEMPT_BITS: u32 = 56;
+/// The memory of a waiting write, apart from its body.
+const WRITE_OVERHEAD: usize = 512;
+/// The number that distinguishes the writer's responses from those of client streams.
+const SINK_NUMBER: u64 = u64::MAX;
+/// The only replica that the sessions know, which is this one. The engine finds the leader.
+const THIS_REPLICA: Target = Target(0);
+/// The time after which a session repeats an attempt. The engine repeats it sooner if the leader changes.
+const ATTEMPT_TIMEOUT: Micros = 2_000_000;
+/// The longest pause before a session repeats an attempt that was refused.
+const BACKOFF_MAX: Micros = 50_000;
+
+/// The handle of the task.
+pub(super) struct Writer {
+    writes: mpsc::UnboundedSender<Write>,
+    /// The bytes of the writes that have no outcome yet. A write outlives a cancelled call.
+    memory: Arc<Semaphore>,
+}
+
+struct Write {
+    body: Bytes,
+    timeout: Duration,
+    caller: Caller,
+}
+
+struct Caller {
+    reply: oneshot::Sender<Outcome>,
+    _memory: OwnedSemaphorePermit,
+}
+
+impl Writer {
+    pub fn start(process: &Arc<Process>) -> Self {
+        let (writes, queue) = mpsc::unbounded_channel();
+        let (answers, answered) = mpsc::unbounded_channel();
+        let sink = Sink { number: SINK_NUMBER, answers, response_budget: process.response_budget.per_stream() };
+        let driver = Driver {
+            process: Arc::clone(process),
+            sink: Arc::new(sink),
+            sessions: Vec::new(),
+            callers: HashMap::new(),
+            next_ticket: 0,
+            outgoing: Vec::new(),
+            outgoing_bytes: 0,
+        };
+        tokio::spawn(driver.run(queue, answered));
+        Writer { writes, memory: Arc::new(Semaphore::new(process.client_limits.pending_bytes / 2)) }
+    }
+
+    /// Executes a request at most once. Returns `None` if it was not submitted because other writes hold all memory.
+    pub async fn write(&self, body: Bytes, within: Duration) -> Option<Outcome> {
+        let bytes = u32::try_from(WRITE_OVERHEAD + body.len()).ok()?;
+        let _memory = match Arc::clone(&self.memory).try_acquire_many_owned(bytes) {
+            Ok(permit) => permit,
+            Err(_) => Box::pin(timeout(within, Arc::clone(&self.memory).acquire_many_owned(bytes))).await.ok()?.ok()?,
+        };
+        let (reply, outcome) = oneshot::channel();
+        self.writes.send(Write { body, timeout: within, caller: Caller { reply, _memory } }).ok()?;
+        Some(outcome.await.expect("the task answers every write, and runs while it has a handle"))
+    }
+}
+
+struct Driver {
+    process: Arc<Process>,
+    sink: Arc<Sink>,
+    /// The sessions, each with the time at which it needs a tick.
+    sessions: Vec<(Session, Micros)>,
+    callers: HashMap<Ticket, Caller>,
+    next_ticket: u64,
+    /// The requests for the core thread, and their size.
+    outgoing: Vec<ClientRequest>,
+    outgoing_bytes: usize,
+}
+
+impl Driver {
+    async fn run(
+        mut self,
+        mut queue: mpsc::UnboundedReceiver<Write>,
+        mut answered: mpsc::UnboundedReceiver<Vec<(u64, engine::Answer)>>,
+    ) {
+        let mut writes = Vec::new();
+        loop {
+            let wake_at = self.sessions.iter().map(|(_, wake_at)| *wake_at).min().filter(|at| *at != Micros::MAX);
+            let alarm = self.process.clock.instant(lockstep_consensus::Moment::from_micros(wake_at.unwrap_or(0)));
+            tokio::select! {
+                biased;
+                Some(answers) = answered.recv() => self.on_answers(answers),
+                count = queue.recv_many(&mut writes, 1024) => if count == 0 { return },
+                () = sleep_until(alarm.into()), if wake_at.is_some() => {}
+            }
+            let now = self.now();
+            writes.drain(..).for_each(|write| self.submit(now, write));
+            for index in 0..self.sessions.len() {
+                if self.sessions[index].1 <= now {
+                    self.sessions[index].1 = Micros::MAX;
+                    self.step(now, index, Input::Tick);
+                }
+            }
+            if let Some(running) = self.process.running().filter(|_| !self.outgoing.is_empty()) {
+                let (requests, bytes) = (std::mem::take(&mut self.outgoing), std::mem::take(&mut self.outgoing_bytes));
+                // If the core has stopped, the writes end at their deadlines or with the process.
+                let _ = running.core.requests(requests, bytes).await;
+            }
+        }
+    }
+
+    fn now(&self) -> Micros {
+        self.process.clock.now().as_micros()
+    }
+
+    fn submit(&mut self, now: Micros, Write { body, timeout, caller }: Write) {
+        let index = self.choose_session(now);
+        let ticket = Ticket(self.next_ticket);
+        self.next_ticket += 1;
+        self.callers.insert(ticket, caller);
+        let deadline = now.saturating_add(timeout.as_micros().try_into().unwrap_or(Micros::MAX));
+        self.step(now, index, Input::Submit { ticket, body, deadline });
+    }
+
+    /// Returns the first session that has room in its window, or else a new one, or else the least busy one.
+    fn choose_session(&mut self, now: Micros) -> usize {
+        let load = |index: &usize| self.sessions[*index].0.pending() + self.sessions[*index].0.resolving();
+        let count = self.sessions.len();
+        if let Some(index) = (0..count).find(|index| load(index) < SESSION_WINDOW as usize) {
+            return index;
+        }
+        if count == SESSIONS_MAX {
+            return (0..count).min_by_key(load).unwrap_or(0);
+        }
+        let options = Options {
+            attempt_timeout: ATTEMPT_TIMEOUT,
+            backoff_max: BACKOFF_MAX,
+            cooldown: 0,
+            ..Options::new(rand::random())
+        };
+        self.sessions.push((Session::new(options), Micros::MAX));
+        self.step(now, count, Input::Targets(vec![THIS_REPLICA]));
+        count
+    }
+
+    fn on_answers(&mut self, answers: Vec<(u64, engine::Answer)>) {
+        let now = self.now();
+        for (id, answer) in answers {
+            let (index, attempt) = ((id >> ATTEMPT_BITS) as usize, AttemptId(id & ((1 << ATTEMPT_BITS) - 1)));
+            self.step(now, index, Input::Answered { id: attempt, answer: session_answer(answer) });
+        }
+    }
+
+    fn step(&mut self, now: Micros, index: usize, input: Input) {
+        for action in self.sessions[index].0.step(now, input) {
+            match action {
+                Action::Send { id, timeout, operation, .. } => {
+                    self.send((index as u64) << ATTEMPT_BITS | id.0, now.saturating_add(timeout), operation)
+                }
+                Action::Complete { ticket, outcome } => {
+                    if matches!(outcome, Outcome::Unknown { .. }) {
+                        self.step(now, index, Input::Forget { ticket });
+                    }
+                    // The client may have gone away.
+                    self.callers.remove(&ticket).map(|caller| caller.reply.send(outcome));
+                }
+                // A nested step may have asked for an earlier time, and an early tick is harmless.
+                Action::WakeAt(at) => self.sessions[index].1 = self.sessions[index].1.min(at),
+                Action::Closed => {}
+            }
+        }
+    }
+
+    fn send(&mut self, id: u64, deadline: Micros, operation: Operation) {
+        let Operation::Command(command) = operation else { unreachable!("the writer submits no reads") };
+        let command = command.encode();
+        self.outgoing_bytes += command.len();
+        self.outgoing.push(ClientRequest {
+            operation: engine::Operation::Command(command),
+            deadline: lockstep_consensus::Moment::from_micros(deadline),
+            reply: ReplyTo::Stream { sink: Arc::clone(&self.sink), id },
+        });
+    }
+}
+
+fn session_answer(answer: engine::Answer) -> Answer {
+    let refused = |kind, never_proposed| Answer::Refused(Refusal { kind, never_proposed, leader: None });
+    match answer {
+        engine::Answer::Outcome(outcome) => Answer::Outcome(outcome),
+        engine::Answer::Read(reply) => Answer::Outcome(lockstep_types::Outcome::Replied { reply }),
+        engine::Answer::Refused(engine::Refusal::Overloaded) => refused(RefusalKind::Overloaded, true),
+        engine::Answer::Refused(
+            engine::Refusal::NoLeader { never_proposed } | engine::Refusal::Deadline { never_proposed },
+        ) => refused(RefusalKind::Unavailable, never_proposed),
+        engine::Answer::Refused(engine::Refusal::LeaderLost | engine::Refusal::Fenced) => {
+            refused(RefusalKind::Unavailable, false)
+        }
+    }
+}

@@ -1,0 +1,34 @@
+//! etcd's API on real replicas.
+
+mod kv;
+
+use bytes::Bytes;
+use lockstep_etcd::pb;
+use lockstep_etcd::pb::kv_client::KvClient;
+use lockstep_types::Genesis;
+
+use crate::service::{Replica, Service};
+
+/// Starts a service with the etcd machine, and waits for a leader.
+async fn start(replicas: usize) -> Service {
+    Service::bootstrapped_with(replicas, |genesis| genesis.machine = Genesis::ETCD.to_owned()).await
+}
+
+fn bytes(text: &str) -> Bytes {
+    Bytes::copy_from_slice(text.as_bytes())
+}
+
+fn put_request(key: &str, value: &str) -> pb::PutRequest {
+    pb::PutRequest { key: bytes(key), value: bytes(value), ..Default::default() }
+}
+
+/// Puts a value, and returns the revision.
+async fn put(replica: &Replica, key: &str, value: &str) -> i64 {
+    let response = KvClient::new(replica.channel()).put(put_request(key, value)).await.expect("the put succeeds");
+    response.into_inner().header.expect("a header").revision
+}
+
+async fn get(replica: &Replica, key: &str) -> Option<pb::KeyValue> {
+    let request = pb::RangeRequest { key: bytes(key), ..Default::default() };
+    KvClient::new(replica.channel()).range(request).await.expect("the range succeeds").into_inner().kvs.pop()
+}
