@@ -1,8 +1,11 @@
 //! Command-line options of a replica. An option `--some-name` can also be set as `LOCKSTEP_SOME_NAME`.
 
+mod etcd;
+
 use std::io::IsTerminal;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
+use std::time::Duration;
 
 use clap::ValueEnum;
 use clap::builder::{PossibleValuesParser, TypedValueParser};
@@ -10,6 +13,8 @@ use lockstep_types::FaultModel;
 use lockstep_wire::limits;
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::filter::LevelFilter;
+
+pub use etcd::Retention;
 
 use crate::error::RunError;
 
@@ -157,6 +162,21 @@ pub struct Args {
     #[arg(long, env = "LOCKSTEP_SHUTDOWN_DELAY_MS", value_name = "MS")]
     pub shutdown_delay_ms: Option<u64>,
 
+    /// Interval between progress notifications to idle etcd watches that ask for them, such as 5s. At least 100ms
+    #[arg(
+        long,
+        env = "LOCKSTEP_ETCD_PROGRESS_INTERVAL",
+        value_name = "TIME",
+        default_value = "10m",
+        value_parser = etcd::progress_interval
+    )]
+    pub etcd_progress_interval: Duration,
+
+    /// Compact the history of the etcd state machine automatically, and keep this many revisions (10000) or those of
+    /// this time (90s, 30m, 1h). Use the same value on all replicas [default: only clients compact]
+    #[arg(long, env = "LOCKSTEP_ETCD_COMPACTION", value_name = "REVISIONS|TIME", value_parser = etcd::retention)]
+    pub etcd_compaction: Option<Retention>,
+
     /// Exit when this process is not the replica's parent any more
     #[arg(long, hide = true, value_name = "PID")]
     pub parent_pid: Option<i32>,
@@ -225,6 +245,8 @@ impl Default for Args {
             snapshot_bandwidth: 64 << 20,
             retain_bytes: 256 << 20,
             shutdown_delay_ms: None,
+            etcd_progress_interval: Duration::from_secs(600),
+            etcd_compaction: None,
             parent_pid: None,
             #[cfg(feature = "faulty")]
             faulty: None,
@@ -293,15 +315,15 @@ impl Args {
     }
 
     /// Returns the election timeout.
-    pub(crate) fn election(&self) -> std::time::Duration {
-        std::time::Duration::from_millis(self.election_ms)
+    pub(crate) fn election(&self) -> Duration {
+        Duration::from_millis(self.election_ms)
     }
 
     /// Returns the time for which the replica keeps serving after a signal.
-    pub(crate) fn shutdown_delay(&self) -> std::time::Duration {
+    pub(crate) fn shutdown_delay(&self) -> Duration {
         // The kubelet sets this variable in every container, so existing pods need no new argument.
         let in_pod = || std::env::var_os("KUBERNETES_SERVICE_HOST").map(|_| POD_SHUTDOWN_DELAY_MS);
-        std::time::Duration::from_millis(self.shutdown_delay_ms.or_else(in_pod).unwrap_or(0))
+        Duration::from_millis(self.shutdown_delay_ms.or_else(in_pod).unwrap_or(0))
     }
 
     /// Returns the timing options of the consensus core.

@@ -1,0 +1,68 @@
+//! The values of the options for etcd's API.
+
+use std::time::Duration;
+
+/// The shortest interval between the progress notifications of a watch.
+const PROGRESS_INTERVAL_MIN: Duration = Duration::from_millis(100);
+/// The shortest time for which automatic compaction keeps history.
+const RETENTION_MIN: Duration = Duration::from_secs(1);
+
+/// The history that automatic compaction keeps.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Retention {
+    /// This many revisions before the newest one.
+    Revisions(u32),
+    /// All revisions that were current within this time.
+    Time(Duration),
+}
+
+pub(super) fn progress_interval(text: &str) -> Result<Duration, String> {
+    duration(text).filter(|interval| *interval >= PROGRESS_INTERVAL_MIN).ok_or_else(|| {
+        "expected a time of at least 100ms, as a whole number with the unit ms, s, m or h, such as 5s".to_owned()
+    })
+}
+
+pub(super) fn retention(text: &str) -> Result<Retention, String> {
+    let revisions = text.parse::<u32>().ok().filter(|count| *count > 0).map(Retention::Revisions);
+    let time = duration(text).filter(|time| *time >= RETENTION_MIN).map(Retention::Time);
+    revisions.or(time).ok_or_else(|| {
+        "expected a positive number of revisions, such as 10000, or a time of at least 1s, such as 90s, 30m or 1h"
+            .to_owned()
+    })
+}
+
+fn duration(text: &str) -> Option<Duration> {
+    let (number, unit) = text.split_at(text.find(|character: char| !character.is_ascii_digit())?);
+    let unit_ms: u64 = match unit {
+        "ms" => 1,
+        "s" => 1_000,
+        "m" => 60_000,
+        "h" => 3_600_000,
+        _ => return None,
+    };
+    Some(Duration::from_millis(u64::from(number.parse::<u32>().ok()?) * unit_ms))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn retention_is_a_number_of_revisions_or_a_time() {
+        assert_eq!(retention("10000"), Ok(Retention::Revisions(10_000)));
+        for (text, seconds) in [("1000ms", 1), ("90s", 90), ("30m", 1_800), ("1h", 3_600)] {
+            assert_eq!(retention(text), Ok(Retention::Time(Duration::from_secs(seconds))));
+        }
+        for text in ["", "0", "-1", "0s", "999ms", "h", "1d", "1.5h", "1h30m", "1 h", "99999999999h"] {
+            assert!(retention(text).is_err(), "{text:?}");
+        }
+    }
+
+    #[test]
+    fn progress_interval_needs_a_unit_and_has_a_minimum() {
+        assert_eq!(progress_interval("100ms"), Ok(PROGRESS_INTERVAL_MIN));
+        assert!(progress_interval("99ms").is_err());
+        assert!(progress_interval("600").is_err());
+    }
+}
