@@ -328,7 +328,10 @@ impl Process {
         let (machine, wasm) = machine::create(&genesis)?;
         let (runs_inline, machine) = (machine.runs_inline(), Some(machine));
         let (consensus, signer) = (self.args.consensus(), self.key.get().map(|key| Arc::clone(key) as Arc<dyn Signer>));
-        let options = EngineOptions { consensus, wal, snapshots, machine, signer, ..EngineOptions::default() };
+        // etcd's clients wait for the state of the replica that they are connected to.
+        let announces_commits = genesis.machine == Genesis::ETCD;
+        let options =
+            EngineOptions { consensus, wal, snapshots, machine, signer, announces_commits, ..EngineOptions::default() };
         let (disk, copy, clock) = (Arc::clone(&self.disk), identity.clone(), self.clock);
         let (metrics, max_queued_bytes) = (Arc::clone(&self.metrics), self.args.max_queued_bytes);
         let (retire, own_genesis, runtime) = (self.retiring.clone(), genesis.clone(), self.core_runtime.clone());

@@ -30,10 +30,19 @@ pub(crate) fn compact(transaction: &mut Transaction, revision: i64) -> Result<()
     if before.is_compacting() { transaction.put(&[HEAD], head.encode()) } else { schedule(transaction, head) }
 }
 
+/// Extends the removal to the events of the last compaction's own revision.
+pub(crate) fn reclaim(transaction: &mut Transaction) -> Result<(), Failure> {
+    let head = View::Live(transaction.store()).head();
+    if !head.is_reclaimable() || head.sweep_to > head.compacted {
+        return Ok(());
+    }
+    schedule(transaction, Head { sweep_to: head.compacted + 1, ..head })
+}
+
 /// Stores the head, and starts the delay if there are events to remove.
 fn schedule(transaction: &mut Transaction, mut head: Head) -> Result<(), Failure> {
     if head.is_compacting() {
-        head.sweep_to = head.compacted;
+        head.sweep_to = head.sweep_to.max(head.compacted);
         transaction.set_timer(TIMER.to_vec(), DELAY_MS)?;
     }
     transaction.put(&[HEAD], head.encode())

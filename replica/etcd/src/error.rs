@@ -53,9 +53,12 @@ errors! {
     TooManyKeys = 20, InvalidArgument,
         "lockstep: a write may delete 200,000 keys, examine 1,000,000 and read 256 MiB of values; use smaller ranges";
     LeaseFull = 21, ResourceExhausted, "lockstep: the lease has 200,000 keys, which is the limit";
-    TooManyLeases = 22, ResourceExhausted, "lockstep: the service has reached its limit of about 262,000 leases";
+    TooManyLeases = 22, ResourceExhausted, "lockstep: the service has reached its limit of 250,000 leases";
     ResponseTooLarge = 23, ResourceExhausted,
-        "lockstep: the response does not fit this replica's memory for responses; set a limit and read in pages";
+        "lockstep: the read needs more memory or work than this replica allows; set a limit and read in pages";
+    TxnTooLarge = 24, InvalidArgument,
+        "lockstep: a transaction may nest 32 levels deep and have 16,384 operations and comparisons in total";
+    Inconsistent = 25, DataLoss, "lockstep: the imported state contradicts itself, so this key cannot be written";
 }
 
 impl Error {
@@ -64,7 +67,6 @@ impl Error {
         match (failure.code, &*failure.detail) {
             (FailureCode::Rejected, [tag]) => Error::from_tag(*tag),
             (FailureCode::QuotaExceeded | FailureCode::DiskFull, _) => Some(Error::NoSpace),
-            (FailureCode::TooManyTimers, _) => Some(Error::TooManyLeases),
             (FailureCode::Busy, _) => Some(Error::TooManyRequests),
             _ => None,
         }

@@ -7,6 +7,7 @@
 //! | `h` | The [`Head`] |
 //! | `k`, key | The [`Meta`] of the key's newest event |
 //! | `l`, lease id | The [`Lease`] |
+//! | `n` | The number of leases, unless it is 0 |
 //! | `o`, position | The part of an event's value beyond [`INLINE_BYTES`] |
 //!
 //! A snapshot is checked entry by entry, so readers tolerate a missing counterpart.
@@ -20,6 +21,7 @@ pub(crate) const EVENT: u8 = b'e';
 pub(crate) const HEAD: u8 = b'h';
 pub(crate) const KEY: u8 = b'k';
 pub(crate) const LEASE: u8 = b'l';
+pub(crate) const LEASE_COUNT: u8 = b'n';
 pub(crate) const OVERFLOW: u8 = b'o';
 
 /// The largest part of a value that its event holds. etcd's values can be larger than those of the store.
@@ -79,7 +81,7 @@ pub struct Head {
     /// The start of the intact history. Events from here on exist, and so do the values that they replaced. It follows
     /// `compacted` with a delay.
     pub retained: Position,
-    /// The revision up to which compacted events are being removed.
+    /// The revision below which compacted events are being removed.
     pub(crate) sweep_to: i64,
 }
 
@@ -92,7 +94,12 @@ impl Default for Head {
 impl Head {
     /// Returns whether compacted events are waiting to be removed.
     pub fn is_compacting(&self) -> bool {
-        self.retained.revision < self.compacted
+        self.retained.revision < self.compacted.max(self.sweep_to)
+    }
+
+    /// Returns whether [`Request::Reclaim`](crate::Request) has events to remove.
+    pub fn is_reclaimable(&self) -> bool {
+        self.retained.revision <= self.compacted
     }
 
     pub(crate) fn encode(&self) -> Vec<u8> {
@@ -108,7 +115,7 @@ impl Head {
         let is_valid = (1..=NUMBER_MAX).contains(&revision)
             && (-1..=revision).contains(&compacted)
             && (0..=revision + 1).contains(&retained.revision)
-            && (0..=revision).contains(&sweep_to);
+            && (0..=revision + 1).contains(&sweep_to);
         is_valid.then_some(Head { revision, compacted, retained, sweep_to })
     }
 }
@@ -236,6 +243,7 @@ pub(crate) fn is_valid(key: &[u8], mut value: &[u8]) -> bool {
         Some((&HEAD, [])) => Head::decode(value).is_some(),
         Some((&KEY, name)) => is_key(name) && Meta::read(&mut value).is_some() && value.is_empty(),
         Some((&LEASE, id)) => id.len() == 8 && Lease::decode(value).is_some(),
+        Some((&LEASE_COUNT, [])) => value.len() == 4,
         Some((&OVERFLOW, position)) => position.len() == 12 && value.len() <= INLINE_BYTES,
         _ => false,
     }

@@ -5,14 +5,14 @@ use lockstep_machine::{Context, Transaction};
 use lockstep_types::Failure;
 
 use crate::Error;
-use crate::layout::{self, LEASE, Lease};
-use crate::limits::{TTL_MAX, TTL_MIN};
+use crate::layout::{self, LEASE, LEASE_COUNT, Lease};
+use crate::limits::{LEASES_MAX, TTL_MAX, TTL_MIN};
 use crate::view::View;
 use crate::write::Revision;
 
 /// The milliseconds that a lease lasts beyond its TTL. A client starts to count when the response arrives, which is
 /// later than the renewal in the log.
-const GRACE_MS: u64 = 500;
+pub const GRACE_MS: u64 = 500;
 /// A bit that every chosen id has. CoreDNS reads the low 32 bits of a lease id as the TTL of a record.
 const ID_BIT: u64 = 1 << 30;
 
@@ -50,6 +50,9 @@ pub(crate) fn keep_alive(context: &Context, transaction: &mut Transaction, id: i
 /// Stores a lease that expires after `remaining` seconds.
 pub(crate) fn store(transaction: &mut Transaction, id: i64, lease: Lease, remaining: i64) -> Result<(), Failure> {
     let name = layout::lease_entry(LEASE, id);
+    if transaction.store().get(&name).is_none() {
+        change_count(transaction, 1)?;
+    }
     transaction.put(&name, lease.encode())?;
     transaction.set_timer(name.to_vec(), remaining.cast_unsigned() * 1000 + GRACE_MS)
 }
@@ -60,8 +63,18 @@ pub(crate) fn revoke(revision: &mut Revision<'_>, id: i64) -> Result<(), Failure
     if !revision.transaction.delete(&name)? {
         return Err(Error::LeaseNotFound.into());
     }
+    change_count(revision.transaction, -1)?;
     revision.transaction.cancel_timer(name.to_vec())?;
     let view = revision.view();
     let keys: Vec<_> = view.attached(id).filter_map(|key| Some((key.to_vec(), view.newest(key)?))).collect();
     keys.iter().try_for_each(|(key, current)| revision.delete(key, current))
+}
+
+fn change_count(transaction: &mut Transaction, change: i32) -> Result<(), Failure> {
+    let stored = transaction.store().get(&[LEASE_COUNT]).and_then(|count| count.first_chunk().copied());
+    match stored.map_or(0, u32::from_be_bytes).saturating_add_signed(change) {
+        0 => transaction.delete(&[LEASE_COUNT]).map(drop),
+        count if change > 0 && count > LEASES_MAX => Err(Error::TooManyLeases.into()),
+        count => transaction.put(&[LEASE_COUNT], count.to_be_bytes().to_vec()),
+    }
 }

@@ -17,6 +17,7 @@
 //! |---|---|
 //! | `machine` | [`Etcd`], which implements the state machine contract |
 //! | `request` | [`Request`] and [`Receipt`], and their encodings |
+//! | `size` | The size of an encoded transaction |
 //! | `validate` | The checks of a request that need no state |
 //! | `layout` | The entries in the store |
 //! | `view` | [`View`], which reads keys, events and leases |
@@ -39,17 +40,20 @@ mod plan;
 mod range;
 mod request;
 mod response;
+mod size;
 mod validate;
 mod view;
 mod write;
 
 pub use error::Error;
 pub use layout::{Head, Lease, Meta, Position};
+pub use lease::GRACE_MS;
 pub use machine::Etcd;
 pub use pb::request_op::Request as Operation;
 pub use pb::response_op::Response;
 pub use range::range;
 pub use request::{Receipt, Request};
 pub use response::{header_of, needs_history, read, render};
+pub use size::count_in_txn;
 pub use validate::{is_read_only, validate};
 pub use view::{Budget, KeyRange, StoredEvent, View};

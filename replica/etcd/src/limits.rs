@@ -11,9 +11,16 @@ pub const TXN_OPERATIONS_MAX: usize = 128;
 pub const DELETES_MAX: u64 = 200_000;
 /// The maximum number of keys that the comparisons and deletes of one request examine.
 pub const EXAMINED_MAX: u64 = 1_000_000;
+/// The maximum number of operations and comparisons of a transaction, including nested ones. etcd has no such limit.
+pub const TXN_TOTAL_MAX: usize = 16_384;
+/// The maximum number of transactions within each other.
+pub const TXN_DEPTH_MAX: usize = 32;
+/// The maximum number of leases. Each needs a timer, and so does compaction.
+pub const LEASES_MAX: u32 = 250_000;
 /// The TTL in seconds to which a shorter one is raised, as in etcd with its default timeouts.
 pub const TTL_MIN: i64 = 2;
 /// The maximum TTL in seconds.
 pub const TTL_MAX: i64 = 9_000_000_000;
 
+const _: () = assert!((LEASES_MAX as u64) < lockstep_machine::TIMERS_MAX);
 const _: () = assert!(REQUEST_BYTES_MAX + 16 <= lockstep_types::limits::LARGE_REQUEST_BYTES_MAX);

@@ -43,7 +43,9 @@ impl StateMachine for Etcd {
         match Request::decode(request) {
             Some(Request::Operation(operation)) => !may_put(&operation),
             // Refusing a renewal would expire the lease.
-            Some(Request::Compact { .. } | Request::Revoke { .. } | Request::KeepAlive { .. }) => true,
+            Some(Request::Compact { .. } | Request::Reclaim | Request::Revoke { .. } | Request::KeepAlive { .. }) => {
+                true
+            }
             Some(Request::Grant { .. }) | None => false,
         }
     }
@@ -148,6 +150,7 @@ fn run(
     match *request {
         Request::Operation(ref operation) => return run_operation(operation, revision, receipt, budget),
         Request::Compact { revision: oldest } => compaction::compact(revision.transaction, oldest)?,
+        Request::Reclaim => compaction::reclaim(revision.transaction)?,
         Request::Grant { id, ttl } => receipt.results.extend(lease::grant(context, revision.transaction, id, ttl)?),
         Request::Revoke { id } => lease::revoke(revision, id)?,
         Request::KeepAlive { id } => receipt.results.push(lease::keep_alive(context, revision.transaction, id)?),

@@ -66,16 +66,16 @@ fn all_hold(view: View<'_>, compares: &[pb::Compare], budget: &mut Budget) -> Re
 /// Returns whether a comparison holds for every key of its range. An empty range counts as one absent key.
 fn holds(view: View<'_>, compare: &pb::Compare, budget: &mut Budget) -> Result<bool, Error> {
     let range = KeyRange { key: &compare.key, end: &compare.range_end };
-    let (mut is_empty, mut all_hold, mut values) = (true, true, *budget);
+    let (mut result, mut values) = (None, *budget);
     for found in view.keys(range, Position::first(i64::MAX), budget) {
-        (is_empty, all_hold) = (false, accepts(compare, order(view, compare, &found?.1, &mut values)?));
-        if !all_hold {
+        let order = found.and_then(|(_, meta)| order(view, compare, &meta, &mut values));
+        if *result.insert(order.map(|order| accepts(compare, order))) != Ok(true) {
             break;
         }
     }
     budget.bytes = values.bytes;
-    if !is_empty {
-        return Ok(all_hold);
+    if let Some(result) = result {
+        return result;
     }
     let compares_value = compare.target == CompareTarget::Value as i32;
     Ok(!compares_value && accepts(compare, order(view, compare, &Meta::default(), budget)?))

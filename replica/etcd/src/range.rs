@@ -65,6 +65,9 @@ pub(crate) fn range_before(
             break;
         }
     }
+    if request.sort_target() == SortTarget::Value {
+        selected.iter().try_for_each(|(_, meta)| budget.hold(view.load(meta).map_or(0, |kv| kv.value.len())))?;
+    }
     sort(view, request, &mut selected);
 
     let more = selected.len() > limit;
@@ -119,7 +122,7 @@ fn sort(view: View<'_>, request: &pb::RangeRequest, keys: &mut [(&[u8], Meta)]) 
         SortTarget::Version => keys.sort_by_key(|(_, meta)| meta.version),
         SortTarget::Create => keys.sort_by_key(|(_, meta)| meta.create_revision),
         SortTarget::Mod => keys.sort_by_key(|(_, meta)| meta.position.revision),
-        SortTarget::Value => keys.sort_by_key(|(_, meta)| view.load(meta).map(|kv| kv.value)),
+        SortTarget::Value => keys.sort_by_cached_key(|(_, meta)| view.load(meta).map(|kv| kv.value)),
     }
     if descends {
         keys.reverse();

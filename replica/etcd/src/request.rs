@@ -13,6 +13,7 @@ const COMPACT: u8 = 0xe1;
 const GRANT: u8 = 0xe2;
 const REVOKE: u8 = 0xe3;
 const KEEP_ALIVE: u8 = 0xe4;
+const RECLAIM: u8 = 0xe5;
 
 /// A request to the machine.
 #[derive(Clone, Debug, PartialEq)]
@@ -24,6 +25,9 @@ pub enum Request {
         /// The oldest revision that stays readable.
         revision: i64,
     },
+    /// Removes what the last compaction has kept for watches from its own revision. A full store needs this if that
+    /// revision deleted its keys, because no later revision can then be written and compacted.
+    Reclaim,
     /// Grants a lease. The receipt's results are its id and its TTL.
     Grant {
         /// The id, or 0 to let the machine choose.
@@ -49,6 +53,7 @@ impl Request {
         let (tag, numbers) = match self {
             Request::Operation(operation) => return Request::encode_operation(operation),
             Request::Compact { revision } => (COMPACT, &[*revision][..]),
+            Request::Reclaim => (RECLAIM, &[][..]),
             Request::Grant { id, ttl } => (GRANT, &[*id, *ttl][..]),
             Request::Revoke { id } => (REVOKE, &[*id][..]),
             Request::KeepAlive { id } => (KEEP_ALIVE, &[*id][..]),
@@ -70,11 +75,13 @@ impl Request {
     pub fn decode(bytes: &[u8]) -> Option<Self> {
         let (tag, mut rest) = bytes.split_first()?;
         if *tag == OPERATION {
+            crate::size::count_in_operation(rest).ok()?;
             return pb::RequestOp::decode(Bytes::copy_from_slice(rest)).ok()?.request.map(Request::Operation);
         }
         let mut number = || read_number(&mut rest).map(u64::cast_signed);
         let request = match *tag {
             COMPACT => Request::Compact { revision: number()? },
+            RECLAIM => Request::Reclaim,
             GRANT => Request::Grant { id: number()?, ttl: number()? },
             REVOKE => Request::Revoke { id: number()? },
             KEEP_ALIVE => Request::KeepAlive { id: number()? },

@@ -68,7 +68,9 @@ impl<'a> Revision<'a> {
             return Ok(self.head.revision);
         }
         let head = Head { revision: self.head.revision + 1, ..self.head };
-        self.transaction.put(&[HEAD], head.encode())?;
+        let encoded = head.encode();
+        Head::decode(&encoded).ok_or(Error::Inconsistent)?;
+        self.transaction.put(&[HEAD], encoded)?;
         Ok(head.revision)
     }
 
@@ -107,6 +109,8 @@ impl<'a> Revision<'a> {
 pub(crate) fn store_event(transaction: &mut Transaction, key: &[u8], meta: &Meta, value: &[u8]) -> Result<(), Failure> {
     let (inline, overflow) = value.split_at(value.len().min(INLINE_BYTES));
     let mut prefix = meta.encode();
+    // A snapshot with such an entry could not be restored.
+    Meta::read(&mut &*prefix).ok_or(Error::Inconsistent)?;
     // The copies have no spare capacity, which the store would keep.
     transaction.put(&layout::key_entry(key), prefix.clone())?;
     layout::write_numbers(&mut prefix, [key.len() as u64]);

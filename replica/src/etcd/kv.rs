@@ -68,12 +68,17 @@ impl Call {
     /// Executes an authorized request exactly once. Like etcd, it waits until this replica has applied the request, so
     /// that a serializable read on the same connection sees it.
     pub(super) async fn write(&self, body: Bytes) -> Result<Receipt, Status> {
-        let receipt = match self.write_once(body.clone(), self.timeout).await? {
-            Err(error @ (Error::TooManyRequests | Error::NoSpace)) => Box::pin(self.write_again(body, error)).await?,
-            result => result?,
-        };
+        let receipt = self.commit(body).await?;
         self.api.applied(receipt.height, APPLY_TIMEOUT).await;
         Ok(receipt)
+    }
+
+    /// Like [`Call::write`], without waiting for this replica.
+    pub(super) async fn commit(&self, body: Bytes) -> Result<Receipt, Status> {
+        match self.write_once(body.clone(), self.timeout).await? {
+            Err(error @ (Error::TooManyRequests | Error::NoSpace)) => Box::pin(self.write_again(body, error)).await,
+            result => Ok(result?),
+        }
     }
 
     /// Repeats a request that has failed for lack of capacity, if waiting can help.
@@ -86,8 +91,7 @@ impl Call {
                 Error::NoSpace if !has_waited_for_compaction => {
                     has_waited_for_compaction = true;
                     let head = self.until_head(|_| true).await?;
-                    let is_done = |now: &Head| now.retained.revision >= head.compacted;
-                    if !head.is_compacting() || self.until_head(is_done).await.is_err() {
+                    if !head.is_reclaimable() || self.reclaim(head.compacted).await.is_err() {
                         break;
                     }
                 }
@@ -99,6 +103,12 @@ impl Call {
             }
         }
         Err(error.into())
+    }
+
+    /// Frees all space that a compaction can free.
+    async fn reclaim(&self, compacted: i64) -> Result<(), Status> {
+        self.write_once(Request::Reclaim.encode(), self.timeout / 2).await??;
+        self.until_head(|head| head.retained.revision > compacted).await.map(drop)
     }
 
     /// Submits a request. After the inner error, the request has not been executed and never will be.

@@ -1,5 +1,7 @@
 //! The Lease service. Grants and renewals go through the log, so a change of leader does not reset any TTL.
 
+use std::time::{Duration, Instant};
+
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt};
 use lockstep_etcd::{Budget, Error, Request, View, pb};
@@ -38,7 +40,12 @@ impl Call {
     async fn renew(self, request: Bytes) -> Result<Bytes, Status> {
         let id = decode::<pb::LeaseKeepAliveRequest>(request)?.id;
         let _charge = self.account.charge(RENEWAL_BYTES)?;
-        let receipt = self.write(Request::KeepAlive { id }.encode()).await?;
+        let (started, body) = (Instant::now(), Request::KeepAlive { id }.encode());
+        let mut receipt = self.commit(body.clone()).await?;
+        // The client counts the TTL from the response. After a pause, the renewal may be much older than that.
+        if started.elapsed() > Duration::from_millis(lockstep_etcd::GRACE_MS) {
+            receipt = self.commit(body).await?;
+        }
         let ttl = receipt.results.first().copied().unwrap_or(0);
         Ok(encode(&pb::LeaseKeepAliveResponse { header: self.api.header(receipt.revision), id, ttl }))
     }

@@ -7,6 +7,9 @@ use tonic::Status;
 
 use super::{Call, Messages};
 
+/// The memory of a transaction's decoded operation and of its response.
+const OPERATION_BYTES: usize = 512;
+
 /// Returns whether a path belongs to one of etcd's gRPC services.
 pub(crate) fn is_etcd(path: &str) -> bool {
     ["/etcdserverpb.", "/v3lockpb.", "/v3electionpb."].iter().any(|package| path.starts_with(package))
@@ -28,11 +31,15 @@ impl Call {
     /// Serves a method that has one request and one response.
     pub(super) async fn unary(&self, path: &str, request: Bytes) -> Result<Bytes, Status> {
         self.api.running()?;
+        let mut _decoded = None;
         let operation = match path {
             "/etcdserverpb.KV/Range" => Operation::RequestRange(decode(request)?),
             "/etcdserverpb.KV/Put" => Operation::RequestPut(decode(request)?),
             "/etcdserverpb.KV/DeleteRange" => Operation::RequestDeleteRange(decode(request)?),
-            "/etcdserverpb.KV/Txn" => Operation::RequestTxn(decode(request)?),
+            "/etcdserverpb.KV/Txn" => {
+                _decoded = Some(self.account.charge(lockstep_etcd::count_in_txn(&request)? * OPERATION_BYTES)?);
+                Operation::RequestTxn(decode(request)?)
+            }
             // The box keeps the rare methods out of the size of every call's task.
             _ => return Box::pin(self.other_unary(path, request)).await,
         };
@@ -70,10 +77,7 @@ fn unimplemented() -> Status {
 }
 
 pub(super) fn decode<M: Message + Default>(request: Bytes) -> Result<M, Status> {
-    // The error names every enclosing field, which could exceed the size of a header.
-    M::decode(request).map_err(|_| {
-        Status::invalid_argument("lockstep: the request is malformed, or nests transactions more than 48 levels deep")
-    })
+    M::decode(request).map_err(|_| Status::invalid_argument("lockstep: the request is not a valid protocol buffer"))
 }
 
 pub(super) fn encode(response: &impl Message) -> Bytes {

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use lockstep_engine::Operation;
+use lockstep_etcd::limits::EXAMINED_MAX;
 use lockstep_etcd::{Budget, Error, View};
 use lockstep_machine::Executor;
 use lockstep_types::Height;
@@ -22,6 +23,9 @@ use crate::process::blocking;
 const INLINE_READS_MAX: usize = 64;
 /// The large reads that run at a time.
 const LARGE_READS_MAX: usize = 2;
+
+/// The number of times that a large read may pass over the whole store. A transaction can hold thousands of ranges.
+const PASSES_MAX: u64 = 4;
 
 /// The permits for reads.
 pub(super) struct Readers {
@@ -64,12 +68,13 @@ impl EtcdApi {
         read: impl FnOnce(View<'_>, &mut Budget) -> T + Send + 'static,
     ) -> Result<T, Status> {
         let permit = Arc::clone(&self.readers.large).acquire_owned().await;
-        let store = self.inspect(|state| state.store().freeze()).await?;
+        let (store, size) = self.inspect(|state| (state.store().freeze(), state.store().len() as u64)).await?;
+        let entries = EXAMINED_MAX + PASSES_MAX * size;
         let bytes = self.process.client_limits.response_bytes.saturating_sub(self.process.response_budget.used());
         Ok(blocking(move || {
             // The thread keeps the permit even if the call is cancelled.
             let _permit = permit;
-            read(View::Frozen(&store), &mut Budget { entries: u64::MAX, bytes })
+            read(View::Frozen(&store), &mut Budget { entries, bytes })
         })
         .await)
     }

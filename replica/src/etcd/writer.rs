@@ -172,23 +172,22 @@ impl Driver {
     }
 
     fn step(&mut self, now: Micros, index: usize, input: Input) {
+        let mut unknown = Vec::new();
         for action in self.sessions[index].0.step(now, input) {
             match action {
                 Action::Send { id, timeout, operation, .. } => {
                     self.send((index as u64) << ATTEMPT_BITS | id.0, now.saturating_add(timeout), operation)
                 }
                 Action::Complete { ticket, outcome } => {
-                    if matches!(outcome, Outcome::Unknown { .. }) {
-                        self.step(now, index, Input::Forget { ticket });
-                    }
+                    unknown.extend(matches!(outcome, Outcome::Unknown { .. }).then_some(ticket));
                     // The client may have gone away.
                     self.callers.remove(&ticket).map(|caller| caller.reply.send(outcome));
                 }
-                // A nested step may have asked for an earlier time, and an early tick is harmless.
-                Action::WakeAt(at) => self.sessions[index].1 = self.sessions[index].1.min(at),
+                Action::WakeAt(at) => self.sessions[index].1 = at,
                 Action::Closed => {}
             }
         }
+        unknown.into_iter().for_each(|ticket| self.step(now, index, Input::Forget { ticket }));
     }
 
     fn send(&mut self, id: u64, deadline: Micros, operation: Operation) {

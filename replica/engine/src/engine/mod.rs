@@ -94,6 +94,8 @@ pub struct Engine<D: Disk> {
     held: HeldMessages,
     /// Ranges of blocks that lagging peers have requested.
     to_serve: VecDeque<Serve>,
+    /// The last committed height that this replica has announced as the leader, if it announces commits.
+    announced: Option<Height>,
     /// Whether the last poll deferred applying blocks.
     apply_deferred: bool,
     /// Whether a peer announced its snapshots while a task was running.
@@ -132,6 +134,7 @@ impl<D: Disk> Engine<D> {
                 self.step(now, Input::Read(read));
             }
             self.propose(now, wall);
+            self.announce_commit(now);
         }
 
         // 3. Digests from peers are evaluated before anything is applied, because applying a block sends replies.

@@ -28,6 +28,9 @@ pub struct EngineOptions {
     pub digest_interval: u64,
     /// Microseconds between two scrubbing passes.
     pub scrub_pause: u64,
+    /// Whether a leader tells its followers at once when its last block has committed. Otherwise they learn it with the
+    /// next heartbeat, which is too late for clients that wait for a follower's state.
+    pub announces_commits: bool,
     /// The state machine. `None` selects the built-in machine that the genesis names.
     pub machine: Option<Arc<dyn StateMachine>>,
     /// The replica's [key](crate::key). The Byzantine model needs it.
@@ -45,6 +48,7 @@ impl Default for EngineOptions {
             chunks: ChunkSizes::default(),
             digest_interval: 200_000,
             scrub_pause: 3_600_000_000,
+            announces_commits: false,
             machine: None,
             signer: None,
         }

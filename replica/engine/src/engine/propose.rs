@@ -42,6 +42,18 @@ impl<D: Disk> Engine<D> {
         }
     }
 
+    /// Sends the commit pointer to the followers if no further block will carry it. A read round does that, and bounds
+    /// the number of such messages in flight.
+    pub(super) fn announce_commit(&mut self, now: Moment) {
+        let Some(announced) = &mut self.announced else { return };
+        let committed = self.consensus.committed().height;
+        if committed > *announced && committed == self.consensus.chain().head().height && self.consensus.is_leader() {
+            *announced = committed;
+            let read = self.requests.start_empty_read();
+            self.step(now, Input::Read(read));
+        }
+    }
+
     fn plan(&mut self, now: Moment) -> Plan {
         let state = self.execution.summary();
         let supports_quotas = || self.features.allows(FeatureLevel::QUOTAS, state.level, &self.consensus);

@@ -173,6 +173,7 @@ impl<D: Disk> Engine<D> {
             apply_deferred: false,
             snapshots_unchecked: false,
             is_fenced: false,
+            announced: options.announces_commits.then_some(head),
             signed_state: SignedState::default(),
             limits: options.batch_limits,
             ready_lag_max: 2 * window,

@@ -260,6 +260,12 @@ impl Requests {
         self.reads.confirm_for_peer(from, id)
     }
 
+    /// Returns a read for consensus to confirm, for whose result nobody waits.
+    #[must_use]
+    pub fn start_empty_read(&mut self) -> ReadId {
+        self.reads.unused_id()
+    }
+
     /// Handles the leader's reply to a read index request, and sends the next request.
     pub fn on_read_index_reply(
         &mut self,

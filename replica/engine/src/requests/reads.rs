@@ -89,6 +89,12 @@ impl Reads {
         (self.confirming.len() < CONFIRMING_MAX).then(|| self.confirm(Reader::Peer(from, id)))
     }
 
+    /// Returns an id whose decision is ignored.
+    pub fn unused_id(&mut self) -> ReadId {
+        self.last_id += 1;
+        ReadId(self.last_id)
+    }
+
     fn confirm(&mut self, reader: Reader) -> ReadId {
         self.last_id += 1;
         let id = ReadId(self.last_id);

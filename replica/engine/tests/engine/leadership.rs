@@ -1,8 +1,10 @@
 //! Tests of view changes: the requests of a leader that is deposed, and the message order of a follower that votes to
 //! leave its view.
 
+use crate::group::Group;
 use crate::scripted::{Host, SERVICE, from_peer, view};
 use lockstep_consensus::{Message, RoleName};
+use lockstep_engine::EngineOptions;
 use lockstep_engine::{Operation, PeerMessage};
 use lockstep_types::block::encode_body;
 use lockstep_types::kv::KvRequest;
@@ -86,4 +88,21 @@ fn read_during_step_down_goes_to_new_leader() {
         host.sent.iter().any(|message| matches!(message, PeerMessage::ReadIndex { .. })),
         "the read is sent to the new leader"
     );
+}
+
+#[test]
+fn idle_leader_announces_a_commit_only_if_it_is_configured_to() {
+    for announces_commits in [false, true] {
+        let mut group = Group::start_with(3, EngineOptions { announces_commits, ..EngineOptions::default() });
+        group.until_equal();
+        let follower = group.follower();
+        let (leader, _) = group.leader_and_other(follower);
+        let is_prompt = (0..10).all(|number| {
+            group.put(leader, format!("key{number}"), 1);
+            group.turn();
+            group.turn();
+            group.status(follower).applied == group.status(leader).applied
+        });
+        assert_eq!(is_prompt, announces_commits);
+    }
 }

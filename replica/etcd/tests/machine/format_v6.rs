@@ -24,6 +24,7 @@ fn requests() -> Vec<Request> {
         Request::Operation(txn([delete("c", "d"), Operation::RequestRange(everything(2))])),
         Request::KeepAlive { id: -7 },
         Request::Revoke { id: 9 },
+        Request::Reclaim,
         Request::Compact { revision: 5 },
     ]
 }

@@ -28,6 +28,45 @@ fn full_store_accepts_writes_again_after_a_delete_and_a_compaction() {
 }
 
 #[test]
+fn full_store_frees_the_keys_that_its_newest_revision_deleted() {
+    let mut service = Service::new();
+    service.0.command(Command::SetQuota { bytes: NonZeroU64::new(20_000) }).unwrap();
+    assert_eq!((1..100).find_map(|key| service.run(put([key], "", 0)).err()), Some(Error::NoSpace));
+    let revision = service.run(delete([2], [0])).unwrap().revision;
+    service.call(Request::Compact { revision }).unwrap();
+    service.finish_compaction();
+    assert_eq!(service.run(put("key", "", 0)), Err(Error::NoSpace));
+
+    service.call(Request::Reclaim).unwrap();
+    service.finish_compaction();
+    service.0.restart().unwrap();
+    assert_eq!(service.run(put("key", "", 0)).unwrap().revision, revision + 1);
+    assert_eq!(service.all(revision).unwrap().len(), 1);
+}
+
+#[test]
+fn depth_and_size_of_a_transaction_are_checked_before_it_is_decoded() {
+    let count = |operation| match operation {
+        Operation::RequestTxn(txn) => lockstep_etcd::count_in_txn(&prost::Message::encode_to_vec(&txn)),
+        _ => unreachable!("the test counts transactions"),
+    };
+    let nested = |depth| (0..depth).fold(put("a", "", 0), |inner, _| txn([inner]));
+    assert_eq!([count(nested(32)), count(nested(33))], [Ok(32), Err(Error::TxnTooLarge)]);
+    assert!(Service::new().run(nested(32)).is_ok());
+    assert_eq!(count(txn(vec![txn(vec![txn([]); 128]); 128])), Err(Error::TxnTooLarge));
+}
+
+#[test]
+fn values_that_a_read_sorts_count_against_its_budget() {
+    let mut service = Service::new();
+    service.run(put("a", vec![0; 100_000], 0)).unwrap();
+    let sort_target = pb::range_request::SortTarget::Value.into();
+    let request = Operation::RequestRange(pb::RangeRequest { sort_target, keys_only: true, ..crate::everything(0) });
+    let failure = service.0.query(Request::Operation(request).encode()).unwrap_err();
+    assert_eq!(Error::of(&failure), Some(Error::ResponseTooLarge));
+}
+
+#[test]
 fn value_above_the_limit_of_the_store_survives_a_snapshot_and_is_compacted() {
     let (mut service, key) = (Service::new(), [b'k'; KEY_BYTES_MAX]);
     let value: Vec<u8> = (0..=250).cycle().take(1_500_000).collect();

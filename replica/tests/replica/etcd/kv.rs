@@ -11,7 +11,7 @@ use lockstep_etcd::{Error, pb};
 use tonic::Code;
 
 use super::{bytes, get, put, put_request, start};
-use crate::service::{Service, eventually};
+use crate::service::{Service, TOKEN, eventually, with_token};
 
 #[tokio::test]
 async fn leader_kill_fails_no_write_and_repeats_none() {
@@ -112,6 +112,35 @@ async fn lease_expires_on_an_idle_service() {
     let renewals = leases.lease_keep_alive(futures::stream::iter([pb::LeaseKeepAliveRequest { id }])).await;
     let renewal = renewals.expect("a stream").into_inner().message().await.expect("a response");
     assert_eq!(renewal.map(|renewal| (renewal.id, renewal.ttl)), Some((id, 0)));
+}
+
+#[tokio::test]
+async fn full_store_accepts_a_put_right_after_a_delete_and_a_compaction() {
+    let service = start(1).await;
+    let replica = &service.replicas[0];
+    let quota = lockstep_wire::v1::SetQuotaRequest { quota_bytes: 2 << 20 };
+    replica.admin().set_quota(with_token(quota, TOKEN)).await.expect("the quota is set");
+    let (mut kv, value) = (KvClient::new(replica.channel()), "v".repeat(800_000));
+    put(replica, "a", &value).await;
+    put(replica, "b", &value).await;
+    let status = kv.put(put_request("c", &value)).await.expect_err("the store is full");
+    assert_eq!(status.message(), Error::NoSpace.to_string());
+
+    let delete = pb::DeleteRangeRequest { key: bytes("a"), range_end: bytes("c"), prev_kv: false };
+    assert_eq!(kv.delete_range(delete).await.expect("a delete passes").into_inner().deleted, 2);
+    kv.compact(pb::CompactionRequest { revision: 4, physical: false }).await.expect("a compaction passes");
+    assert_eq!(put(replica, "c", &value).await, 5);
+}
+
+#[tokio::test]
+async fn write_without_a_quorum_ends_at_its_deadline() {
+    let mut service = start(3).await;
+    let leader = service.leader().await;
+    put(&service.replicas[leader], "key", "").await;
+    (1..3).for_each(|offset| service.replicas[(leader + offset) % 3].kill());
+    let mut kv = KvClient::new(service.replicas[leader].channel());
+    let status = kv.put(put_request("key", "")).await.expect_err("there is no quorum");
+    assert_eq!(status.code(), Code::Unavailable, "{status}");
 }
 
 #[tokio::test]
