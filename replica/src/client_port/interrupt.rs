@@ -14,6 +14,7 @@ use tonic::codegen::http::{Request, Response};
 
 use super::router::Target;
 use crate::clients::HttpApi;
+use crate::etcd::JsonLines;
 use crate::transport::{Lease, LeaseState};
 
 const REASON: &str = "no longer accepts the certificate of this connection";
@@ -32,6 +33,7 @@ pub(super) fn response(target: Target, response: Response<Body>, lease: Option<&
     let kind = match target {
         Target::Watch | Target::Health | Target::Etcd { is_stream: true } => Kind::GrpcResponses,
         Target::Http { .. } if HttpApi::is_event_stream(&response) => Kind::ServerSentEvents,
+        Target::Http { .. } if response.extensions().get::<JsonLines>().is_some() => Kind::JsonLines,
         _ => return response,
     };
     response.map(|body| wrap(body, lease, kind))
@@ -46,6 +48,7 @@ enum Kind {
     Requests,
     GrpcResponses,
     ServerSentEvents,
+    JsonLines,
 }
 
 struct Interruptible {
@@ -61,6 +64,7 @@ impl Interruptible {
         match self.kind {
             Kind::Requests => Err(status),
             Kind::ServerSentEvents => Ok(Frame::data(HttpApi::last_event(REASON))),
+            Kind::JsonLines => Ok(Frame::data(JsonLines::error(&status))),
             Kind::GrpcResponses => {
                 let mut trailers = Default::default();
                 status.add_header(&mut trailers)?;

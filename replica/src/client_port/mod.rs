@@ -107,7 +107,7 @@ async fn serve_http1(router: &Router, connection: Secured<Connection>, account: 
         Access::attach(process, identity, &mut request);
         let target = Target::of(&request);
         let response = if target.is_for_operators() || process.connections.promote(seat) {
-            interrupt::response(target, router.http.serve(request.map(Body::new), account).await, lease)
+            interrupt::response(target, router.serve_http(request.map(Body::new), account).await, lease)
         } else {
             let mut response = HttpApi::overloaded(process.connections.refusal());
             response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));

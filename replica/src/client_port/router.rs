@@ -133,7 +133,7 @@ impl Target {
 /// The services. Calls bypass tonic's router where they can, because it allocates several times per call.
 pub(super) struct Router {
     pub process: Arc<Process>,
-    pub http: HttpApi,
+    http: HttpApi,
     pub etcd: Arc<EtcdApi>,
     streams: Arc<ClientService>,
     watches: MachineService,
@@ -174,11 +174,19 @@ impl Router {
         }
     }
 
+    /// Serves a request that is not a gRPC call.
+    pub async fn serve_http(&self, request: Request<Body>, account: &Account) -> Response<Body> {
+        if self.etcd.serves_json(request.uri().path()) {
+            return Box::pin(self.etcd.serve_json(request, account)).await;
+        }
+        self.http.serve(request, account).await
+    }
+
     /// Serves an HTTP/2 request.
     pub async fn call(&self, target: Target, request: Request<Body>, account: &Account) -> Response<Body> {
         // The boxes keep rare cases out of the size of every call's task.
         if let Target::Http { .. } = target {
-            return Box::pin(self.http.serve(request, account)).await;
+            return Box::pin(self.serve_http(request, account)).await;
         }
         let names_encoding = request.headers().contains_key(messages::ENCODING);
         let call_timeout = CallTimeout::of(request.headers());

@@ -5,6 +5,7 @@
 //! | Module | Subject |
 //! |---|---|
 //! | [`grpc`] | The gRPC framing |
+//! | [`json`] | The JSON gateway |
 //! | [`methods`] | The choice of a handler |
 //! | [`kv`] | Ranges, puts, deletes, transactions and compaction |
 //! | [`lease`] | Leases |
@@ -12,6 +13,7 @@
 //! | [`state`] | Reading this replica's state |
 
 mod grpc;
+mod json;
 mod kv;
 mod lease;
 mod methods;
@@ -31,6 +33,7 @@ use tonic::Status;
 use tonic::codegen::http::{Extensions, HeaderMap};
 
 pub(crate) use grpc::MESSAGE_BYTES_MAX;
+pub(crate) use json::JsonLines;
 pub(crate) use methods::{is_etcd, is_stream};
 
 use crate::access::Access;

@@ -23,7 +23,7 @@ impl Response {
         self.head.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(": "))
     }
 
-    async fn bytes(mut self) -> Vec<u8> {
+    pub async fn bytes(mut self) -> Vec<u8> {
         let mut body = vec![0; self.header("content-length").expect("a length").parse().expect("a number")];
         timeout(TIMEOUT, self.body.read_exact(&mut body)).await.expect("in time").expect("the body is complete");
         body

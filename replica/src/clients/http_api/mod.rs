@@ -63,7 +63,17 @@ impl HttpApi {
 
     pub async fn serve(&self, request: Request<Body>, account: &Account) -> Response<Body> {
         let (request, body) = request.into_parts();
-        let mut response = self.route(&request, body, account).await.unwrap_or_else(ApiError::into_response);
+        let response = self.route(&request, body, account).await.unwrap_or_else(ApiError::into_response);
+        Self::with_common_headers(&request, response)
+    }
+
+    /// Refuses a request that a web page from another site has caused. The error is the message for the client.
+    pub fn check_origin(request: &Parts) -> Result<(), &'static str> {
+        origin::check(request)
+    }
+
+    /// Adds the headers that every response has.
+    pub fn with_common_headers(request: &Parts, mut response: Response<Body>) -> Response<Body> {
         let headers = response.headers_mut();
         // Replies come from the user's code. A browser must not guess that one is a page or a script.
         headers.insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
@@ -103,7 +113,7 @@ impl HttpApi {
     }
 
     async fn route(&self, request: &Parts, body: Body, account: &Account) -> Result<Response<Body>, ApiError> {
-        origin::check(request)?;
+        origin::check(request).map_err(|reason| ApiError::new(StatusCode::FORBIDDEN, "forbidden_origin", reason))?;
         let Some((method, _, route)) = ROUTES.into_iter().find(|(_, path, _)| *path == request.uri.path()) else {
             return Err(wrong_route(StatusCode::NOT_FOUND, "not_found", "no such path"));
         };

@@ -5,20 +5,17 @@
 
 use std::net::IpAddr;
 
+use axum::http::Uri;
 use axum::http::header::{HOST, ORIGIN};
 use axum::http::request::Parts;
-use axum::http::{StatusCode, Uri};
 
-use super::error::ApiError;
-
-pub(super) fn check(request: &Parts) -> Result<(), ApiError> {
+pub(super) fn check(request: &Parts) -> Result<(), &'static str> {
     let header = request.headers.get(HOST).and_then(|host| host.to_str().ok());
     let host = header.or_else(|| Some(request.uri.authority()?.as_str())).unwrap_or_default();
     if request.headers.get_all(ORIGIN).iter().all(|origin| origin.to_str().is_ok_and(|origin| is_own(origin, host))) {
         return Ok(());
     }
-    let message = "web pages cannot call this API directly; use a proxy that authenticates them and removes Origin";
-    Err(ApiError::new(StatusCode::FORBIDDEN, "forbidden_origin", message))
+    Err("web pages cannot call this API directly; use a proxy that authenticates them and removes Origin")
 }
 
 /// Returns whether the origin is the address to which the request was sent. A DNS name does not count, because its

@@ -1,5 +1,6 @@
 //! etcd's API on real replicas.
 
+mod json;
 mod kv;
 
 use bytes::Bytes;
