@@ -220,6 +220,38 @@ spec:
                   rule: >-
                     has(self.schedule) || (!has(self.keep) && !has(self.keepFor) &&
                     (!has(self.archive) || !self.archive))
+              etcd:
+                description: >-
+                  Settings for the built-in machine Etcd. A change restarts the replicas one at a
+                  time.
+                nullable: true
+                properties:
+                  compaction:
+                    description: |-
+                      The history that automatic compaction keeps: a number of revisions, such as "10000" (YAML needs the quotes), or
+                      a time, such as 1h. Without this field, the history grows until a client compacts it, as kube-apiserver does.
+                    maxLength: 32
+                    nullable: true
+                    type: string
+                    x-kubernetes-validations:
+                    - message: >-
+                        compaction must be a number of revisions from 1 to 999999999, or a whole number
+                        of seconds, minutes or hours, such as 90s, 30m or 1h; omit it to disable
+                        automatic compaction
+                      rule: self.matches('^([1-9][0-9]{0,8}|[1-9][0-9]{0,5}[smh])$')
+                  progressInterval:
+                    description: |-
+                      The interval at which an idle watch receives the current revision, if it asked for progress notifications.
+                      Defaults to 10m.
+                    maxLength: 32
+                    nullable: true
+                    type: string
+                    x-kubernetes-validations:
+                    - message: >-
+                        progressInterval must be a whole number with the unit ms, s, m or h, and at
+                        least 100ms; the default is 10m
+                      rule: self.matches('^([1-9][0-9]{2,5}ms|[1-9][0-9]{0,5}[smh])$')
+                type: object
               faultModel:
                 default: Crash
                 description: |-
@@ -2007,13 +2039,14 @@ spec:
                     default: Wasm
                     description: |-
                       The name of a built-in state machine. KeyValue: put, get, delete, compare-and-set, range scans and transactions.
-                      KeyValueWithFaults: the same with fault injection, for drills and tests only. Omit it if you set wasm. It then
-                      defaults to Wasm, the machine that runs your code. Immutable.
+                      KeyValueWithFaults: the same with fault injection, for drills and tests only. Etcd: etcd's v3 API, for etcdctl
+                      and etcd's client libraries; it needs the Crash fault model. Omit the field if you set wasm. It then defaults to
+                      Wasm, the machine that runs your code. Immutable.
                     maxLength: 63
                     type: string
                     x-kubernetes-validations:
-                    - message: "unknown state machine: set spec.stateMachine.builtin to KeyValue"
-                      rule: self in ['KeyValue', 'KeyValueWithFaults', 'Wasm']
+                    - message: "unknown state machine: set spec.stateMachine.builtin to KeyValue or Etcd"
+                      rule: self in ['KeyValue', 'KeyValueWithFaults', 'Wasm', 'Etcd']
                   wasm:
                     description: |-
                       Your own state machine, as a WebAssembly component. Changing the hash or the limits upgrades the service without
@@ -2149,7 +2182,7 @@ spec:
                       rule: "!has(self.configMap) || !has(self.oci)"
                 type: object
                 x-kubernetes-validations:
-                - message: "stateMachine names no machine: set builtin to KeyValue, or set wasm.sha256 to the hash of your code"
+                - message: "stateMachine names no machine: set builtin to KeyValue or Etcd, or set wasm.sha256 to the hash of your code"
                   rule: self.builtin != 'Wasm' || has(self.wasm)
                 - message: "stateMachine names two machines: remove either builtin or wasm"
                   rule: self.builtin == 'Wasm' || !has(self.wasm)
@@ -2712,6 +2745,12 @@ spec:
         - fieldPath: .spec.replicas
           message: "replicas must be 4, 7 or 10 with faultModel Byzantine: it takes 3f+1 replicas to tolerate f faulty ones; 0 stops the service"
           rule: self.spec.faultModel != 'Byzantine' || self.spec.replicas in [0, 4, 7, 10]
+        - fieldPath: .spec.faultModel
+          message: "the machine Etcd needs faultModel Crash: etcd clients cannot verify receipts, so a single faulty replica could deceive them; use Crash, or the machine KeyValue"
+          rule: self.spec.stateMachine.builtin != 'Etcd' || self.spec.faultModel != 'Byzantine'
+        - fieldPath: .spec.etcd
+          message: "spec.etcd applies only to the machine Etcd: remove it, or create a service with stateMachine.builtin Etcd"
+          rule: "!has(self.spec.etcd) || self.spec.stateMachine.builtin == 'Etcd'"
         - message: "spec.storage.size cannot shrink: set it to at least its previous value, or to status.volumeSize"
           rule: "!(self.spec.storage.size != string(self.spec.storage.size) || isQuantity(self.spec.storage.size)) || !(oldSelf.spec.storage.size != string(oldSelf.spec.storage.size) || isQuantity(oldSelf.spec.storage.size)) || !(self.spec.storage.size == string(self.spec.storage.size) ? quantity(self.spec.storage.size) : quantity('0').add(self.spec.storage.size)).isLessThan((oldSelf.spec.storage.size == string(oldSelf.spec.storage.size) ? quantity(oldSelf.spec.storage.size) : quantity('0').add(oldSelf.spec.storage.size))) || (has(self.status) && has(self.status.unprovisioned) && self.status.unprovisioned) || (has(self.status) && has(self.status.volumeSize) && isQuantity(self.status.volumeSize) && !(self.spec.storage.size == string(self.spec.storage.size) ? quantity(self.spec.storage.size) : quantity('0').add(self.spec.storage.size)).isLessThan(quantity(self.status.volumeSize)))"
         - fieldPath: .spec.storage

@@ -19,7 +19,7 @@ pub struct BootstrapArgs {
     /// The directory in which to record the genesis. For a Byzantine service, it becomes the admin's credentials.
     #[arg(value_name = "DIR")]
     directory: PathBuf,
-    /// The state machine. With Wasm, deploy the code afterwards.
+    /// The state machine. With Wasm, deploy the code afterwards. Etcd needs the crash model.
     #[arg(long, default_value = Genesis::MACHINES[0], value_parser = Genesis::MACHINES, value_name = "NAME")]
     machine: String,
     #[command(flatten)]
@@ -82,6 +82,9 @@ fn record(args: &BootstrapArgs, rows: &[Row], file: &Path) -> Result<Genesis, Cl
     let is_byzantine = rows.iter().any(|row| row.byzantine);
     if let Some(row) = rows.iter().find(|row| row.byzantine != is_byzantine) {
         return Err(CliError::Usage(format!("unlike the others, {} lacks --fault-model byzantine", row.address)));
+    }
+    if is_byzantine && args.machine == Genesis::ETCD {
+        return Err(CliError::Usage(lockstep_api::rules::ETCD_CRASH_ONLY.1.to_owned()));
     }
     let mut genesis = Genesis {
         service: ServiceId::from_bytes(rand::random()),

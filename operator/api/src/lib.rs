@@ -30,5 +30,5 @@ pub const VERSION: &str = "v1alpha1";
 pub const KIND: &str = "ReplicatedService";
 /// The name of the CRD.
 pub const CRD_NAME: &str = "replicatedservices.lockstep.dev";
-/// The built-in state machines of this release.
+/// The built-in state machines of release 0.1.0. Later releases add [`resource::WASM`] and [`resource::ETCD`].
 pub const MACHINES: [&str; 2] = ["KeyValue", "KeyValueWithFaults"];

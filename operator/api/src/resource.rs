@@ -5,6 +5,7 @@
 //! newer fields.
 
 mod backup;
+mod etcd;
 mod fault_model;
 mod pod;
 mod restore;
@@ -18,6 +19,7 @@ mod wasm;
 pub use crate::parse::{Parsed, parse_file, parse_resource as parse};
 pub use crate::validate::{validate_resource as validate, validate_resource_update as validate_update};
 pub use backup::{BACKUP_OF_LABEL, BackupSettings, BackupSummary};
+pub use etcd::EtcdSettings;
 pub use fault_model::{ADMIN_KEY_ENTRY, FaultModel, GENESIS_ENTRY, admin_key_secret};
 pub use pod::{PodSettings, SecurityContext};
 pub use restore::{Restore, RestorePhase, RestoreStatus, SurvivingVolume};
@@ -33,3 +35,5 @@ pub use wasm::{ConfigMapKey, Limits, Oci, Wasm};
 
 /// The value of `spec.stateMachine.builtin` in a service that runs WebAssembly code.
 pub const WASM: &str = "Wasm";
+/// The value of `spec.stateMachine.builtin` in a service with etcd's API.
+pub const ETCD: &str = "Etcd";

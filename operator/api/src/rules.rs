@@ -76,7 +76,12 @@ pub const REPLICAS_BYZANTINE: Rule = (
 
 /// Returns a rule on the whole object whose message refers to `spec.replicas`.
 pub(crate) fn on_replicas(rule: Rule) -> kube::core::Rule {
-    kube::core::Rule::from(rule).field_path(".spec.replicas")
+    on_field(rule, ".spec.replicas")
+}
+
+/// Returns a rule on the whole object whose message refers to the field at `path`.
+pub(crate) fn on_field(rule: Rule, path: &str) -> kube::core::Rule {
+    kube::core::Rule::from(rule).field_path(path)
 }
 
 /// Makes `spec.faultModel` immutable.
@@ -84,8 +89,8 @@ pub const FAULT_MODEL_FIXED: Rule =
     ("self == oldSelf", "faultModel cannot change: it is part of the genesis; create a new service");
 /// Requires `spec.stateMachine.builtin` to name a built-in machine, or to have its default.
 pub const MACHINE_KNOWN: Rule = (
-    "self in ['KeyValue', 'KeyValueWithFaults', 'Wasm']",
-    "unknown state machine: set spec.stateMachine.builtin to KeyValue",
+    "self in ['KeyValue', 'KeyValueWithFaults', 'Wasm', 'Etcd']",
+    "unknown state machine: set spec.stateMachine.builtin to KeyValue or Etcd",
 );
 /// Makes the kind of `spec.stateMachine` immutable.
 pub const MACHINE_FIXED: Rule =
@@ -93,11 +98,33 @@ pub const MACHINE_FIXED: Rule =
 /// Requires `spec.stateMachine.wasm` unless a built-in machine is named.
 pub const MACHINE_CHOSEN: Rule = (
     "self.builtin != 'Wasm' || has(self.wasm)",
-    "stateMachine names no machine: set builtin to KeyValue, or set wasm.sha256 to the hash of your code",
+    "stateMachine names no machine: set builtin to KeyValue or Etcd, or set wasm.sha256 to the hash of your code",
 );
 /// Forbids `spec.stateMachine.wasm` beside a built-in machine.
 pub const MACHINE_SINGLE: Rule =
     ("self.builtin == 'Wasm' || !has(self.wasm)", "stateMachine names two machines: remove either builtin or wasm");
+/// Forbids the machine Etcd in the Byzantine model.
+pub const ETCD_CRASH_ONLY: Rule = (
+    "self.spec.stateMachine.builtin != 'Etcd' || self.spec.faultModel != 'Byzantine'",
+    "the machine Etcd needs faultModel Crash: etcd clients cannot verify receipts, so a single faulty replica could \
+     deceive them; use Crash, or the machine KeyValue",
+);
+/// Allows `spec.etcd` only with the machine Etcd.
+pub const ETCD_SETTINGS: Rule = (
+    "!has(self.spec.etcd) || self.spec.stateMachine.builtin == 'Etcd'",
+    "spec.etcd applies only to the machine Etcd: remove it, or create a service with stateMachine.builtin Etcd",
+);
+/// Checks the format of `spec.etcd.compaction`.
+pub const ETCD_COMPACTION: Rule = (
+    "self.matches('^([1-9][0-9]{0,8}|[1-9][0-9]{0,5}[smh])$')",
+    "compaction must be a number of revisions from 1 to 999999999, or a whole number of seconds, minutes or hours, \
+     such as 90s, 30m or 1h; omit it to disable automatic compaction",
+);
+/// Requires `spec.etcd.progressInterval` to be a duration with one unit, and at least 100 ms.
+pub const ETCD_PROGRESS_INTERVAL: Rule = (
+    "self.matches('^([1-9][0-9]{2,5}ms|[1-9][0-9]{0,5}[smh])$')",
+    "progressInterval must be a whole number with the unit ms, s, m or h, and at least 100ms; the default is 10m",
+);
 /// Checks the format of `spec.stateMachine.wasm.sha256`.
 pub const WASM_SHA256: Rule = (
     "self.matches('^[0-9a-f]{64}$')",

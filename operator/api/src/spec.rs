@@ -82,6 +82,8 @@ use crate::{resource, rules, schema};
     validation = rules::backup::RESTORE_KEPT,
     validation = rules::on_replicas(rules::REPLICAS_ODD),
     validation = rules::on_replicas(rules::REPLICAS_BYZANTINE),
+    validation = rules::on_field(rules::ETCD_CRASH_ONLY, ".spec.faultModel"),
+    validation = rules::on_field(rules::ETCD_SETTINGS, ".spec.etcd"),
     validation = rules::SIZE_GROWS,
     validation = rules::storage_class_fixed()
 )]

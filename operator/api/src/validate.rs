@@ -117,7 +117,7 @@ mod tests {
     #[test]
     fn machine_rule_names_every_machine() {
         let quoted: Vec<String> =
-            crate::MACHINES.iter().chain([&resource::WASM]).map(|name| format!("'{name}'")).collect();
+            crate::MACHINES.iter().chain([&resource::WASM, &resource::ETCD]).map(|name| format!("'{name}'")).collect();
         assert_eq!(rules::MACHINE_KNOWN.0, format!("self in [{}]", quoted.join(", ")));
     }
 

@@ -165,6 +165,7 @@ impl Fleet {
                 // `guest_log` reads the state machine's lines from the log.
                 options.push("--log-format=json".to_owned());
             }
+            options.extend(service.spec.etcd.iter().flat_map(super::etcd::replica_options));
             options.extend(tls.iter().flat_map(|tls| tls.replica_options.clone()));
             let address = ports.client(index).to_string();
             let admin = AdminClient::connect_by(&routes, &address, Some(&token)).map_err(CliError::failed)?;

@@ -14,6 +14,7 @@
 //! | [`fleet`] | starts, restarts and stops the replica processes |
 //! | [`monitor`] | polls the replicas and prints what changes |
 //! | [`code`] | uploads and upgrades a user's state machine |
+//! | [`etcd`] | applies `spec.etcd`, and suggests etcdctl commands |
 //! | [`quota`] | applies `spec.quota` |
 //! | [`restore`] | waits for a restore |
 //! | [`guest_log`] | prints that state machine's log |
@@ -29,6 +30,7 @@ mod console;
 mod credentials;
 mod demo;
 mod directory;
+mod etcd;
 mod faults;
 mod fleet;
 mod forgery;
@@ -56,6 +58,7 @@ use lockstep_types::{FaultModel, Genesis, ServiceId};
 use crate::CliError;
 use crate::machine::deploy::{COMPILE_TIMEOUT, Deployer};
 use crate::machine::file::Target;
+use crate::machine::use_etcdctl;
 use crate::shell::{absolute, quoted};
 use code::CodeSource;
 use console::print_line;
@@ -114,6 +117,9 @@ pub struct DevArgs {
 /// Fails if the service cannot start or the demo fails.
 pub async fn run(args: DevArgs) -> Result<(), CliError> {
     let service = resource::read_with_warnings(args.file.as_deref(), args.name.as_deref())?;
+    if args.demo && service.spec.state_machine.builtin == Genesis::ETCD {
+        return Err(use_etcdctl("dev --demo", "the built-in machine KeyValue"));
+    }
     let mut code = code_source(&args, &service)?;
     let name = service.metadata.name.clone().unwrap_or_default();
     let replicas = usize::try_from(service.spec.replicas).unwrap_or_default();
@@ -230,7 +236,11 @@ async fn serve(
     let leader = fleet.leader(genesis, STARTUP_TIMEOUT).await?;
     quota::apply(fleet, leader, quota).await?;
     restore::wait(args, fleet).await?;
-    print_ready(args, fleet, leader, started.elapsed(), &["kv put colour blue", "kv get colour", "status"]);
+    let examples = match genesis.machine.as_str() {
+        Genesis::ETCD => etcd::examples(fleet),
+        _ => own_commands(&["kv put colour blue", "kv get colour", "status"]),
+    };
+    print_ready(args, fleet, leader, started.elapsed(), &examples);
     if args.demo && genesis.fault_model == FaultModel::Byzantine {
         twin::run(fleet, genesis.configuration().liars_max()).await?;
         forgery::run(fleet).await?;
@@ -258,7 +268,8 @@ async fn serve_code(
     let deployer = Deployer { admins: admins.collect(), signed: fleet.signed_admin()?, timeout: STARTUP_TIMEOUT };
     fleet.supervise_until(code.start(&deployer)).await??;
     let leader = fleet.leader(genesis, COMPILE_TIMEOUT).await?;
-    print_ready(args, fleet, leader, started.elapsed(), &["call REQUEST", "query REQUEST", "watch", "machine status"]);
+    let examples = own_commands(&["call REQUEST", "query REQUEST", "watch", "machine status"]);
+    print_ready(args, fleet, leader, started.elapsed(), &examples);
     tokio::select! {
         result = fleet.watch() => result,
         never = code.follow(&deployer) => match never {},
@@ -292,7 +303,11 @@ fn new_genesis(
     }
 }
 
-fn print_ready(args: &DevArgs, fleet: &Fleet, leader: usize, took: Duration, examples: &[&str]) {
+fn own_commands(commands: &[&str]) -> Vec<String> {
+    commands.iter().map(|command| format!("lockstep {command}")).collect()
+}
+
+fn print_ready(args: &DevArgs, fleet: &Fleet, leader: usize, took: Duration, examples: &[String]) {
     let names: Vec<String> = (0..fleet.len()).map(|index| fleet.name(index)).collect();
     let width = names.iter().map(String::len).max().unwrap_or_default();
     for (index, name) in names.iter().enumerate() {
@@ -313,7 +328,7 @@ fn print_ready(args: &DevArgs, fleet: &Fleet, leader: usize, took: Duration, exa
     }
     print_environment(args, fleet);
     for example in examples {
-        print_line!("  lockstep {example}");
+        print_line!("  {example}");
     }
     print_line!("Replicas restart if you kill them. Ctrl-C stops the service and keeps its data.\n");
 }

@@ -41,13 +41,14 @@ pub enum Access {
 /// Checks that the service is a key-value service. `command` names the command for the error.
 ///
 /// # Errors
-/// Fails if the service runs a user's code, or no replica responds.
+/// Fails if the service runs a user's code or has etcd's API, or no replica responds.
 pub async fn require_key_value(service: &ServiceOptions, command: &str, access: Access) -> Result<(), CliError> {
     match name(service, access).await?.as_str() {
         Genesis::WASM => Err(CliError::Usage(format!(
             "`{command}` needs a key-value service, but this service runs a WebAssembly state machine; nothing was \
              sent; use `call` and `query`"
         ))),
+        Genesis::ETCD => Err(use_etcdctl(command, "the built-in machine KeyValue")),
         _ => Ok(()),
     }
 }
@@ -59,11 +60,19 @@ pub async fn require_key_value(service: &ServiceOptions, command: &str, access: 
 pub async fn require_wasm(service: &ServiceOptions, command: &str, access: Access) -> Result<(), CliError> {
     match name(service, access).await?.as_str() {
         Genesis::WASM => Ok(()),
+        Genesis::ETCD => Err(use_etcdctl(command, "a WebAssembly state machine")),
         other => Err(CliError::Usage(format!(
             "`{command}` needs a WebAssembly state machine, but this service runs the built-in machine {other}; use \
              `kv`"
         ))),
     }
+}
+
+/// Returns the error for a command that needs another machine than Etcd.
+pub fn use_etcdctl(command: &str, needs: &str) -> CliError {
+    CliError::Usage(format!(
+        "`{command}` needs {needs}, but this service has etcd's API; use etcdctl or an etcd client library"
+    ))
 }
 
 /// Returns the name of the state machine from the credentials, or else from the first replica that knows it.

@@ -22,7 +22,7 @@ mod upload;
 
 use clap::{Args, Subcommand};
 
-pub use kind::{Access, require_key_value, require_wasm};
+pub use kind::{Access, require_key_value, require_wasm, use_etcdctl};
 pub use operator::Operator;
 pub use status::{failure_value, status_value};
 

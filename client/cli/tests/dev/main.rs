@@ -12,6 +12,7 @@
 //! | `output` | structured output and benchmarks |
 //! | `examples`, `documents` | the examples in the help texts, the tutorial and the README |
 //! | `machine` | services that run WebAssembly code |
+//! | `etcd` | services with etcd's API |
 //! | `byzantine` | keys, receipts, the chain and evidence of a Byzantine service |
 //! | `format_v4` | the frozen files of a Byzantine service |
 //! | `tls` | services with certificates, and the command that issues them |
@@ -23,6 +24,7 @@ mod backup;
 mod byzantine;
 mod damage;
 mod documents;
+mod etcd;
 mod examples;
 mod format_v4;
 mod interruption;

@@ -5,7 +5,7 @@ use std::num::NonZeroU64;
 use kube::{CustomResource, KubeSchema};
 use serde::{Deserialize, Serialize};
 
-use super::{FaultModel, PodSettings, ServiceSettings, Status, Wasm};
+use super::{EtcdSettings, FaultModel, PodSettings, ServiceSettings, Status, Wasm};
 use super::{NetworkPolicySettings, TlsSettings};
 use crate::quantity::Amount;
 use crate::spec::{ImagePullPolicy, Snapshots, Storage};
@@ -76,6 +76,8 @@ use crate::{rules, schema};
     validation = rules::backup::RESTORE_KEPT,
     validation = rules::on_replicas(rules::REPLICAS_ODD),
     validation = rules::on_replicas(rules::REPLICAS_BYZANTINE),
+    validation = rules::on_field(rules::ETCD_CRASH_ONLY, ".spec.faultModel"),
+    validation = rules::on_field(rules::ETCD_SETTINGS, ".spec.etcd"),
     validation = rules::SIZE_GROWS,
     validation = rules::storage_class_fixed()
 )]
@@ -98,6 +100,10 @@ pub struct Spec {
     /// immutable.
     #[x_kube(validation = rules::MACHINE_FIXED)]
     pub state_machine: StateMachine,
+
+    /// Settings for the built-in machine Etcd. A change restarts the replicas one at a time.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub etcd: Option<EtcdSettings>,
 
     /// The volumes that hold each replica's log and snapshots.
     pub storage: Storage,
@@ -188,8 +194,9 @@ impl Spec {
 #[non_exhaustive]
 pub struct StateMachine {
     /// The name of a built-in state machine. KeyValue: put, get, delete, compare-and-set, range scans and transactions.
-    /// KeyValueWithFaults: the same with fault injection, for drills and tests only. Omit it if you set wasm. It then
-    /// defaults to Wasm, the machine that runs your code. Immutable.
+    /// KeyValueWithFaults: the same with fault injection, for drills and tests only. Etcd: etcd's v3 API, for etcdctl
+    /// and etcd's client libraries; it needs the Crash fault model. Omit the field if you set wasm. It then defaults to
+    /// Wasm, the machine that runs your code. Immutable.
     // The default lets programs for release 0.1.0, in which the field is required, decode every resource.
     #[serde(default = "StateMachine::builtin_default")]
     #[schemars(length(max = 63))]

@@ -14,6 +14,7 @@ pub async fn run(scope: &Scope) -> Result {
         manifest.replace(from, to)
     };
     let wasm = |more: &str| with("builtin: KeyValue", &format!("wasm: {{sha256: {}, {more}}}", "a".repeat(64)));
+    let etcd = |settings: &str| manifest("kv", 3, &format!("  etcd: {{{settings}}}")).replace("KeyValue", "Etcd");
     let long = "n".repeat(rules::NAME_MAX + 1);
     for (what, manifest, rule) in [
         ("an even number of replicas", with("replicas: 3", "replicas: 4"), rules::REPLICAS_ODD.1),
@@ -21,6 +22,14 @@ pub async fn run(scope: &Scope) -> Result {
         ("an unknown machine", with("KeyValue", "Blockchain"), rules::MACHINE_KNOWN.1),
         ("no machine", with("builtin: KeyValue", ""), rules::MACHINE_CHOSEN.1),
         ("two machines", wasm("").replace("wasm:", "builtin: KeyValue, wasm:"), rules::MACHINE_SINGLE.1),
+        (
+            "etcd's API in the Byzantine model",
+            manifest("kv", 4, "").replace("Crash", "Byzantine").replace("KeyValue", "Etcd"),
+            rules::ETCD_CRASH_ONLY.1,
+        ),
+        ("etcd settings for another machine", manifest("kv", 3, "  etcd: {compaction: 1h}"), rules::ETCD_SETTINGS.1),
+        ("an invalid compaction", etcd("compaction: 1d"), rules::ETCD_COMPACTION.1),
+        ("a progress interval that is too short", etcd("progressInterval: 99ms"), rules::ETCD_PROGRESS_INTERVAL.1),
         ("a short hash", with("builtin: KeyValue", "wasm: {sha256: abc}"), rules::WASM_SHA256.1),
         ("two sources", wasm("configMap: {name: a, key: b}, oci: {reference: localhost/a}"), rules::WASM_ONE_SOURCE.1),
         ("no registry", wasm("oci: {reference: team/bank}"), rules::OCI_REFERENCE.1),
