@@ -27,6 +27,7 @@
 //! | `lease` | Leases and their expiry |
 //! | `compaction` | Compaction, and the removal of compacted events |
 //! | `response` | Responses to reads and writes |
+//! | [`watch`] | Watches |
 //! | [`pb`] | etcd's protocol buffers |
 
 mod compaction;
@@ -43,6 +44,7 @@ mod response;
 mod size;
 mod validate;
 mod view;
+pub mod watch;
 mod write;
 
 pub use error::Error;

@@ -19,6 +19,7 @@ mod machine;
 mod restoring;
 mod slots;
 mod stream;
+mod stream_health;
 mod unary;
 mod watch;
 
@@ -50,6 +51,7 @@ pub(crate) use key_value::KeyValueService;
 pub(crate) use machine::MachineService;
 pub(crate) use restoring::{check_restored, restore_status};
 pub(crate) use stream::OpenStream;
+pub(crate) use stream_health::StreamHealth;
 pub(crate) use unary::{not_executed, status, submit, timeout as call_timeout};
 
 use self::failures::AcceptsFailures;

@@ -8,8 +8,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::{Stream, StreamExt, stream};
-use lockstep_consensus::Standing;
-use lockstep_engine::StateDoubt;
 use lockstep_machine::{MachineView, Transaction};
 use lockstep_types::MachineEvent;
 use lockstep_wire::Refusal;
@@ -17,7 +15,7 @@ use thiserror::Error;
 use tokio::sync::{OwnedSemaphorePermit, watch};
 use tokio::time::{Instant, sleep};
 
-use crate::clients;
+use crate::clients::{self, StreamHealth};
 use crate::core::CoreHandle;
 use crate::process::{Process, Stage};
 
@@ -27,8 +25,6 @@ const BATCH_BYTES: usize = 64 << 10;
 const BATCH_EVENTS: usize = 512;
 /// The interval at which an idle watch checks the replica's health.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
-/// A watch ends once this replica has been unable to deliver new events for this long.
-const OUTAGE_MAX: Duration = Duration::from_secs(3);
 /// The shortest interval between two batches that only move the position past events that did not match.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 /// The longest interval between two batches. Proxies close streams that are silent for longer.
@@ -72,8 +68,7 @@ pub(super) struct Watch {
     prefix: String,
     /// The last event that was examined.
     position: u64,
-    /// The start of the current outage, during which this replica cannot deliver new events.
-    outage_since: Option<Instant>,
+    health: StreamHealth,
     _permit: OwnedSemaphorePermit,
 }
 
@@ -84,7 +79,7 @@ impl Watch {
         let _permit = Arc::clone(&process.watchers).try_acquire_owned().map_err(|_| WatchError::TooManyWatchers)?;
         process.metrics.machine.watchers.inc();
         let (process, views) = (Arc::clone(process), core.views.clone());
-        let mut watch = Watch { process, core, views, prefix, position: 0, outage_since: None, _permit };
+        let mut watch = Watch { process, core, views, prefix, position: 0, health: StreamHealth::default(), _permit };
         watch.check_health()?;
 
         // The token may come from a replica that is ahead of this one, so only a barrier can show that it is wrong.
@@ -151,29 +146,7 @@ impl Watch {
 
     /// Returns whether this replica can deliver new events, or an error if the client should go elsewhere.
     fn check_health(&mut self) -> Result<bool, WatchError> {
-        if self.process.stage() >= Stage::Draining {
-            return Err(WatchError::Unavailable("is shutting down"));
-        }
-        let status = self.core.status.borrow();
-        if status.standing == Standing::Removed {
-            return Err(WatchError::Unavailable("was removed from the service"));
-        }
-        if status.divergence.as_ref().is_some_and(|divergence| divergence.state != StateDoubt::Over) {
-            return Err(WatchError::Unavailable("has halted because its state may be wrong"));
-        }
-        let core_idle = Duration::from_micros(self.process.clock.now().since(self.core.last_iteration()));
-        let outages = [
-            (status.leader.is_none(), "has no leader"),
-            (status.stall.is_some(), "cannot execute the state machine's code"),
-            (core_idle >= OUTAGE_MAX, "has an unresponsive core thread"),
-            (self.process.response_budget.is_half_used(), "holds too many responses that clients have not read"),
-        ];
-        let Some((_, reason)) = outages.into_iter().find(|(applies, _)| *applies) else {
-            self.outage_since = None;
-            return Ok(true);
-        };
-        let is_over_limit = self.outage_since.get_or_insert_with(Instant::now).elapsed() >= OUTAGE_MAX;
-        if is_over_limit { Err(WatchError::Unavailable(reason)) } else { Ok(false) }
+        self.health.check(&self.process, &self.core).map_err(WatchError::Unavailable)
     }
 }
 

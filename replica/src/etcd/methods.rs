@@ -66,6 +66,7 @@ impl Call {
     pub(super) async fn stream(self, path: &str, requests: Messages) -> Result<Messages, Status> {
         self.api.running()?;
         match path {
+            "/etcdserverpb.Watch/Watch" => Ok(self.watch(requests)),
             "/etcdserverpb.Lease/LeaseKeepAlive" => Ok(self.keep_alive(requests)),
             _ => Err(unimplemented()),
         }

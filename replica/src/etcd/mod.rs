@@ -9,6 +9,8 @@
 //! | [`methods`] | The choice of a handler |
 //! | [`kv`] | Ranges, puts, deletes, transactions and compaction |
 //! | [`lease`] | Leases |
+//! | [`watch`] | A stream of watches |
+//! | [`watch_hub`] | The task that follows the store for all watches |
 //! | [`writer`] | Executing a write exactly once, across changes of leader |
 //! | [`state`] | Reading this replica's state |
 
@@ -18,6 +20,8 @@ mod kv;
 mod lease;
 mod methods;
 mod state;
+mod watch;
+mod watch_hub;
 mod writer;
 
 use std::sync::Arc;
@@ -50,6 +54,7 @@ pub(crate) struct EtcdApi {
     writer: writer::Writer,
     readers: state::Readers,
     pages: kv::PageCounts,
+    watches: watch_hub::Watches,
 }
 
 impl EtcdApi {
@@ -60,6 +65,7 @@ impl EtcdApi {
             writer: writer::Writer::start(process),
             readers: state::Readers::default(),
             pages: kv::PageCounts::default(),
+            watches: watch_hub::Watches::default(),
         })
     }
 

@@ -2,6 +2,7 @@
 
 mod json;
 mod kv;
+mod watch;
 
 use bytes::Bytes;
 use lockstep_etcd::pb;

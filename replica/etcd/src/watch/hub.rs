@@ -1,0 +1,335 @@
+//! The watches of one replica, and the window of recent events.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
+
+use super::index::Index;
+use super::page::last_begun;
+use super::{Batch, NO_WATCH, Page, Read, Selector};
+use crate::{Position, pb};
+
+/// A read gets this many pages, or as many as its first revision needs.
+const READ_PAGES: usize = 128;
+
+/// Identifies a stream within its hub.
+pub type StreamId = u64;
+
+/// The parameters of a new watch.
+#[derive(Clone, Debug)]
+pub struct Options {
+    /// The keys and the filters.
+    pub selector: Arc<Selector>,
+    /// The first revision, or 0 to start after the newest one.
+    pub start: i64,
+    id: i64,
+    fragment: bool,
+    progress_notify: bool,
+}
+
+impl From<&pb::WatchCreateRequest> for Options {
+    fn from(request: &pb::WatchCreateRequest) -> Self {
+        let pb::WatchCreateRequest { start_revision: start, watch_id: id, fragment, progress_notify, .. } = *request;
+        Options { selector: Arc::new(Selector::new(request)), start, id, fragment, progress_notify }
+    }
+}
+
+/// The next task of a stream.
+#[derive(Debug)]
+pub enum Step {
+    /// Collect a batch. Then call [`Hub::complete`] or [`Hub::cancel`] before anything else for this stream.
+    Read(Read),
+    /// Send a response without events.
+    Progress {
+        /// The watch, or [`NO_WATCH`] for all watches of the stream.
+        id: i64,
+        /// The revision of the header.
+        revision: i64,
+    },
+}
+
+#[derive(Debug)]
+struct Watch {
+    options: Options,
+    /// The watch needs no event before this revision.
+    cursor: i64,
+    /// Whether it needs none of the events that the hub has read. The cursor of such a watch is not updated.
+    is_current: bool,
+    /// The lowest revision that a progress notification may have. A lower one would move the client back.
+    progress_min: i64,
+    /// Whether it has had no events since the last tick.
+    is_quiet: bool,
+}
+
+/// The state of a progress request.
+#[derive(Clone, Copy, Debug)]
+enum Progress {
+    /// The hub has yet to read this revision.
+    Requested(i64),
+    /// The answer has this revision. Later events wait, so that a busy stream gets an answer too.
+    Fixed(i64),
+}
+
+#[derive(Debug)]
+struct Stream<W> {
+    waker: W,
+    watches: BTreeMap<i64, Watch>,
+    next_id: i64,
+    /// The watches that are not current, in the order in which they are served.
+    behind: VecDeque<i64>,
+    /// The watches whose periodic progress notification is due.
+    due: Vec<i64>,
+    progress: Option<Progress>,
+}
+
+impl<W> Stream<W> {
+    /// Notes that a watch may have events in some revisions. Returns whether the stream must be woken.
+    fn mark(&mut self, id: i64, first: i64, last: i64) -> bool {
+        let Some(watch) = self.watches.get_mut(&id).filter(|it| it.is_current && it.cursor <= last) else {
+            return false;
+        };
+        (watch.cursor, watch.is_current) = (watch.cursor.max(first), false);
+        self.behind.push_back(id);
+        self.behind.len() == 1
+    }
+
+    /// Takes the first watch that needs a revision up to `limit`.
+    fn take_behind(&mut self, limit: i64) -> Option<(i64, &Watch)> {
+        let place = self.behind.iter().position(|id| self.watches.get(id).is_some_and(|it| it.cursor <= limit))?;
+        let id = self.behind.remove(place)?;
+        Some((id, self.watches.get(&id)?))
+    }
+
+    fn take_progress(&mut self, revision: i64) -> Option<Step> {
+        if let Some(Progress::Fixed(revision)) = self.progress {
+            self.progress = None;
+            if !self.watches.is_empty() && self.watches.values().all(|watch| watch.progress_min <= revision) {
+                return Some(Step::Progress { id: NO_WATCH, revision });
+            }
+        }
+        let is_idle = |watch: &Watch| watch.is_current && watch.is_quiet && watch.progress_min <= revision;
+        let id = std::iter::from_fn(|| self.due.pop()).find(|id| self.watches.get(id).is_some_and(is_idle))?;
+        Some(Step::Progress { id, revision })
+    }
+}
+
+/// The latest pages.
+#[derive(Debug)]
+struct Window {
+    pages: VecDeque<Arc<Page>>,
+    bytes: usize,
+    bytes_max: usize,
+    /// The pages hold every event from this revision up to `next`.
+    first: i64,
+    next: Position,
+}
+
+impl Window {
+    fn restart(&mut self, next: Position) {
+        self.pages.clear();
+        (self.bytes, self.first, self.next) = (0, next.revision, next);
+    }
+
+    fn push(&mut self, page: Page) {
+        (self.bytes, self.next) = (self.bytes + page.bytes, page.next);
+        self.pages.push_back(Arc::new(page));
+        while self.bytes > self.bytes_max
+            && let Some(oldest) = self.pages.pop_front()
+        {
+            (self.bytes, self.first) = (self.bytes - oldest.bytes, last_begun(oldest.next) + 1);
+        }
+    }
+
+    /// Returns the first pages from a revision on. They hold at least that whole revision, or there are none.
+    fn pages_from(&self, revision: i64) -> Vec<Arc<Page>> {
+        if revision < self.first {
+            return Vec::new();
+        }
+        let start = self.pages.partition_point(|page| last_begun(page.next) < revision);
+        let completing = self.pages.partition_point(|page| page.next.revision <= revision);
+        let end = (start + READ_PAGES).max(completing + 1).min(self.pages.len());
+        self.pages.range(start..end).cloned().collect()
+    }
+}
+
+/// The watches of one replica. `W` is the means to wake a stream, which should then call [`Hub::step`] until that
+/// returns `None`.
+#[derive(Debug)]
+pub struct Hub<W> {
+    streams: BTreeMap<StreamId, Stream<W>>,
+    next_stream: StreamId,
+    index: Index,
+    window: Window,
+    /// The streams that wait for the next page, whatever its keys.
+    waiting: BTreeSet<StreamId>,
+}
+
+impl<W: Clone> Hub<W> {
+    /// Creates a hub whose window occupies at most `window_bytes`.
+    pub fn new(window_bytes: usize) -> Self {
+        let next = Position::first(1);
+        let window = Window { pages: VecDeque::new(), bytes: 0, bytes_max: window_bytes, first: 1, next };
+        Hub { streams: BTreeMap::new(), next_stream: 0, index: Index::default(), window, waiting: BTreeSet::new() }
+    }
+
+    /// Returns the newest revision that the hub has read completely.
+    pub fn revision(&self) -> i64 {
+        self.window.next.revision - 1
+    }
+
+    /// Returns the position of the next page, or `None` if there are no watches.
+    pub fn wanted(&self) -> Option<Position> {
+        (!self.index.is_empty()).then_some(self.window.next)
+    }
+
+    /// Adds the page that [`Hub::wanted`] has asked for. Returns the streams to wake.
+    pub fn append(&mut self, page: Page) -> Vec<W> {
+        if page.from != self.window.next || page.next == page.from {
+            return Vec::new();
+        }
+        let mut woken = std::mem::take(&mut self.waiting);
+        if page.is_gap {
+            // Any watch may have missed events. Its read of the store finds out whether they still exist.
+            for (stream_id, stream) in &mut self.streams {
+                for id in Vec::from_iter(stream.watches.keys().copied()) {
+                    stream.mark(id, page.from.revision, last_begun(page.next));
+                }
+                woken.insert(*stream_id);
+            }
+            self.window.restart(page.next);
+        } else {
+            for (group, revisions) in self.index.matches(&page.records) {
+                for (stream, id) in group {
+                    let (first, last) = (*revisions.start(), *revisions.end());
+                    if self.streams.get_mut(stream).is_some_and(|stream| stream.mark(*id, first, last)) {
+                        woken.insert(*stream);
+                    }
+                }
+            }
+            self.window.push(page);
+        }
+        woken.iter().filter_map(|stream| Some(self.streams.get(stream)?.waker.clone())).collect()
+    }
+
+    /// Ends an interval of `progress_notify`. Returns the streams to wake.
+    pub fn tick(&mut self) -> Vec<W> {
+        for stream in self.streams.values_mut() {
+            stream.due.clear();
+            for (id, watch) in stream.watches.iter_mut().rev().filter(|(_, watch)| watch.options.progress_notify) {
+                if std::mem::replace(&mut watch.is_quiet, true) {
+                    stream.due.push(*id);
+                }
+            }
+        }
+        self.streams.values().filter(|stream| !stream.due.is_empty()).map(|stream| stream.waker.clone()).collect()
+    }
+
+    /// Adds a stream.
+    pub fn open(&mut self, waker: W) -> StreamId {
+        let (watches, behind, due) = Default::default();
+        self.next_stream += 1;
+        self.streams.insert(self.next_stream, Stream { waker, watches, next_id: 0, behind, due, progress: None });
+        self.next_stream
+    }
+
+    /// Removes a stream and its watches.
+    pub fn close(&mut self, stream: StreamId) {
+        self.waiting.remove(&stream);
+        for (id, watch) in self.streams.remove(&stream).into_iter().flat_map(|stream| stream.watches) {
+            self.index.remove(&watch.options.selector, (stream, id));
+        }
+    }
+
+    /// Adds a watch when the store is at `revision`, and returns its id.
+    ///
+    /// # Errors
+    /// The range is empty or the id is in use. The error is etcd's `cancel_reason`.
+    pub fn create(&mut self, stream_id: StreamId, options: Options, revision: i64) -> Result<i64, &'static str> {
+        let stream = self.streams.get_mut(&stream_id).ok_or("lockstep: the stream is closed")?;
+        if options.selector.is_empty() {
+            return Err("mvcc: watcher range is empty");
+        }
+        let mut id = options.id;
+        if id == 0 {
+            while stream.watches.contains_key(&stream.next_id) {
+                stream.next_id += 1;
+            }
+            (id, stream.next_id) = (stream.next_id, stream.next_id + 1);
+        } else if stream.watches.contains_key(&id) {
+            return Err("mvcc: duplicate watch ID provided on the WatchStream");
+        }
+        // The hub does not follow the store while there are no watches.
+        if self.index.is_empty() && self.window.next < Position::after(revision) {
+            self.window.restart(Position::after(revision));
+        }
+        self.index.insert(&options.selector, (stream_id, id));
+        let (cursor, progress_min) = match options.start {
+            0 => (revision + 1, revision),
+            start => (start, start),
+        };
+        stream.watches.insert(id, Watch { options, cursor, is_current: true, progress_min, is_quiet: true });
+        stream.mark(id, cursor, last_begun(self.window.next));
+        Ok(id)
+    }
+
+    /// Removes a watch. Returns whether it existed.
+    pub fn cancel(&mut self, stream_id: StreamId, id: i64) -> bool {
+        let Some(stream) = self.streams.get_mut(&stream_id) else { return false };
+        let Some(watch) = stream.watches.remove(&id) else { return false };
+        if !watch.is_current {
+            stream.behind.retain(|other| *other != id);
+        }
+        self.index.remove(&watch.options.selector, (stream_id, id));
+        true
+    }
+
+    /// Asks for a progress notification of at least `revision`. As in etcd, the request is dropped if a watch of the
+    /// stream is far behind or starts later.
+    pub fn request_progress(&mut self, stream: StreamId, revision: i64) {
+        if let Some(stream) = self.streams.get_mut(&stream).filter(|stream| !stream.watches.is_empty()) {
+            stream.progress = Some(Progress::Requested(revision));
+        }
+    }
+
+    /// Returns the next task of a stream, or `None` if the stream should wait until it is woken.
+    pub fn step(&mut self, stream_id: StreamId) -> Option<Step> {
+        let revision = self.revision();
+        let stream = self.streams.get_mut(&stream_id)?;
+        if matches!(stream.progress, Some(Progress::Requested(requested)) if requested <= revision) {
+            let is_near = |watch: &Watch| watch.is_current || watch.cursor >= self.window.first;
+            stream.progress = stream.watches.values().all(is_near).then_some(Progress::Fixed(revision));
+        }
+        loop {
+            let fixed = if let Some(Progress::Fixed(fixed)) = stream.progress { Some(fixed) } else { None };
+            // A busy watch must not delay the periodic notifications of the others.
+            if let Some(step) = fixed.is_none().then(|| stream.take_progress(revision)).flatten() {
+                return Some(step);
+            }
+            let limit = fixed.unwrap_or(revision);
+            if let Some((id, Watch { options, cursor, .. })) = stream.take_behind(limit) {
+                let pages = self.window.pages_from(*cursor);
+                let to = pages.last().map_or(limit, |page| limit.min(page.next.revision - 1));
+                let (selector, fragment) = (Arc::clone(&options.selector), options.fragment);
+                return Some(Step::Read(Read { id, selector, fragment, from: *cursor, to, pages }));
+            }
+            if fixed.is_none() {
+                break;
+            }
+            if let Some(step) = stream.take_progress(revision) {
+                return Some(step);
+            }
+        }
+        if stream.progress.is_some() || !stream.behind.is_empty() {
+            self.waiting.insert(stream_id);
+        }
+        None
+    }
+
+    /// Moves a watch past a batch, which the stream must send before any later response.
+    pub fn complete(&mut self, stream: StreamId, batch: &Batch) {
+        let Some(stream) = self.streams.get_mut(&stream) else { return };
+        let Some(watch) = stream.watches.get_mut(&batch.id) else { return };
+        (watch.cursor, watch.is_current) = (batch.through + 1, true);
+        watch.is_quiet &= batch.is_empty();
+        stream.mark(batch.id, batch.through + 1, last_begun(self.window.next));
+    }
+}

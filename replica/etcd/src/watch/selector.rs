@@ -1,0 +1,54 @@
+//! The events that a watch wants.
+
+use bytes::Bytes;
+
+use crate::pb::watch_create_request::FilterType;
+use crate::{KeyRange, pb};
+
+/// The keys and the filters of a watch.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Selector {
+    pub(super) key: Bytes,
+    pub(super) end: Bytes,
+    pub(super) prev_kv: bool,
+    puts: bool,
+    deletes: bool,
+}
+
+impl Selector {
+    /// Copies the selector of a request, so that a watch does not keep the request's buffer.
+    pub fn new(request: &pb::WatchCreateRequest) -> Self {
+        Selector {
+            // etcd replaces an empty key with the smallest one.
+            key: Bytes::copy_from_slice(if request.key.is_empty() { &[0] } else { &request.key }),
+            end: Bytes::copy_from_slice(&request.range_end),
+            prev_kv: request.prev_kv,
+            puts: !request.filters.contains(&FilterType::Noput.into()),
+            deletes: !request.filters.contains(&FilterType::Nodelete.into()),
+        }
+    }
+
+    /// Returns the keys.
+    pub fn range(&self) -> KeyRange<'_> {
+        KeyRange { key: &self.key, end: &self.end }
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        !self.range().contains(&self.key)
+    }
+
+    pub(super) fn wants(&self, key: &[u8], is_delete: bool) -> bool {
+        (if is_delete { self.deletes } else { self.puts }) && self.range().contains(key)
+    }
+
+    /// Returns the bytes with which every key of the range starts.
+    pub(super) fn prefix(&self) -> Bytes {
+        let common = self.key.iter().zip(&self.end).take_while(|(a, b)| a == b).count();
+        match (&self.key[common..], &self.end[common..]) {
+            _ if self.end.is_empty() => self.key.clone(),
+            _ if *self.end == [0] => Bytes::new(),
+            ([first, ..], [last]) if first.checked_add(1) == Some(*last) => self.key.slice(..=common),
+            _ => self.key.slice(..common),
+        }
+    }
+}

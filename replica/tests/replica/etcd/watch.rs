@@ -1,0 +1,143 @@
+//! Watches on real replicas.
+
+use std::time::Duration;
+
+use futures::channel::mpsc::{UnboundedSender, unbounded};
+use lockstep_etcd::pb::kv_client::KvClient;
+use lockstep_etcd::pb::watch_client::WatchClient;
+use lockstep_etcd::pb::watch_request::RequestUnion;
+use lockstep_etcd::{Error, pb};
+use lockstep_types::Genesis;
+use tonic::{Code, Request, Status, Streaming};
+
+use super::{bytes, put, start};
+use crate::service::{Replica, Service};
+
+struct Stream {
+    requests: UnboundedSender<pb::WatchRequest>,
+    responses: Streaming<pb::WatchResponse>,
+}
+
+impl Stream {
+    async fn open(replica: &Replica, needs_leader: bool) -> Self {
+        let (requests, receiver) = unbounded();
+        let mut request = Request::new(receiver);
+        request.metadata_mut().insert("hasleader", needs_leader.to_string().parse().expect("a header value"));
+        let responses = WatchClient::new(replica.channel()).watch(request).await.expect("the stream opens");
+        Stream { requests, responses: responses.into_inner() }
+    }
+
+    async fn ask(&mut self, request: RequestUnion) -> pb::WatchResponse {
+        self.requests.unbounded_send(pb::WatchRequest { request_union: Some(request) }).expect("the stream is open");
+        self.next().await.expect("an answer")
+    }
+
+    async fn create(&mut self, request: pb::WatchCreateRequest) -> pb::WatchResponse {
+        let response = self.ask(RequestUnion::CreateRequest(request)).await;
+        assert!(response.created, "{response:?}");
+        response
+    }
+
+    async fn next(&mut self) -> Result<pb::WatchResponse, Status> {
+        let response = tokio::time::timeout(Duration::from_secs(45), self.responses.message()).await;
+        Ok(response.expect("a response in time")?.expect("a watch stream ends only with an error"))
+    }
+}
+
+fn range(key: &str, end: &str) -> pb::WatchCreateRequest {
+    pb::WatchCreateRequest { key: bytes(key), range_end: bytes(end), ..Default::default() }
+}
+
+fn revision(response: &pb::WatchResponse) -> i64 {
+    response.header.expect("a header").revision
+}
+
+#[tokio::test]
+async fn stream_follows_the_protocol() {
+    let mut service = Service::stopped(1);
+    service.replicas[0].option("--etcd-progress-interval=100ms");
+    service.replicas[0].start();
+    service.replicas[0].up().await;
+    service.bootstrap_with(|genesis| genesis.machine = Genesis::ETCD.to_owned()).await;
+    service.leader().await;
+    let replica = &service.replicas[0];
+    let (first, second) = (put(replica, "a", "1").await, put(replica, "a", "2").await);
+    let mut stream = Stream::open(replica, false).await;
+
+    let created =
+        stream.create(pb::WatchCreateRequest { start_revision: first, prev_kv: true, ..range("a", "") }).await;
+    assert_eq!((created.watch_id, revision(&created)), (0, second));
+    let events = stream.next().await.expect("the history").events;
+    assert_eq!((events.len(), &events[1].prev_kv), (2, &events[0].kv));
+
+    let newest = put(replica, "other", "").await;
+    let progress = stream.ask(RequestUnion::ProgressRequest(pb::WatchProgressRequest {})).await;
+    assert_eq!((progress.watch_id, revision(&progress), progress.events.len()), (-1, newest, 0));
+    let canceled = stream.ask(RequestUnion::CancelRequest(pb::WatchCancelRequest { watch_id: 0 })).await;
+    assert_eq!((canceled.watch_id, canceled.canceled), (0, true));
+
+    let empty = stream.create(range("b", "a")).await;
+    assert_eq!((empty.watch_id, empty.canceled, &*empty.cancel_reason), (-1, true, "mvcc: watcher range is empty"));
+    let compaction = pb::CompactionRequest { revision: second, physical: false };
+    KvClient::new(replica.channel()).compact(compaction).await.expect("the compaction succeeds");
+    assert!(!stream.create(pb::WatchCreateRequest { start_revision: first, ..range("a", "") }).await.canceled);
+    let compacted = stream.next().await.expect("a cancellation");
+    assert_eq!((compacted.watch_id, compacted.canceled, compacted.compact_revision), (1, true, second));
+
+    stream.create(pb::WatchCreateRequest { watch_id: 7, progress_notify: true, ..range("idle", "") }).await;
+    stream.requests.close_channel();
+    let newest = put(replica, "other", "").await;
+    loop {
+        let notification = stream.next().await.expect("a notification");
+        assert_eq!((notification.watch_id, notification.events.len()), (7, 0));
+        if revision(&notification) == newest {
+            break;
+        }
+    }
+}
+
+#[tokio::test]
+async fn large_revision_arrives_in_fragments() {
+    let service = start(1).await;
+    let replica = &service.replicas[0];
+    let mut last = 0;
+    for key in ["k1", "k2", "k3"] {
+        last = put(replica, key, &"v".repeat(1_200_000)).await;
+    }
+    let delete = pb::DeleteRangeRequest { key: bytes("k"), range_end: bytes("l"), prev_kv: false };
+    KvClient::new(replica.channel()).delete_range(delete).await.expect("the delete succeeds");
+    let mut stream = Stream::open(replica, false).await;
+    let request = pb::WatchCreateRequest { start_revision: last + 1, prev_kv: true, fragment: true, ..range("k", "l") };
+    stream.create(request).await;
+    for is_fragment in [true, true, false] {
+        let response = stream.next().await.expect("a fragment");
+        let sizes = response.events.iter().map(|event| event.prev_kv.as_ref().map(|kv| kv.value.len()));
+        assert_eq!((response.fragment, sizes.collect()), (is_fragment, vec![Some(1_200_000)]));
+    }
+}
+
+#[tokio::test]
+async fn follower_delivers_events_until_it_has_no_leader() {
+    let mut service = start(3).await;
+    let leader = service.leader().await;
+    let follower = &service.replicas[(leader + 1) % 3];
+    let (mut plain, mut strict) = (Stream::open(follower, false).await, Stream::open(follower, true).await);
+    let before = put(&service.replicas[leader], "k0", "").await;
+    assert_eq!(revision(&plain.create(range("k", "l")).await), before);
+    let (mut written, mut seen) = (Vec::new(), Vec::new());
+    for n in 0..20 {
+        written.push(put(&service.replicas[leader], &format!("k{n}"), "").await);
+    }
+    while seen.len() < written.len() {
+        let events = plain.next().await.expect("events").events;
+        seen.extend(events.into_iter().map(|event| event.kv.expect("a key").mod_revision));
+    }
+    assert_eq!(seen, written);
+
+    service.replicas[leader].kill();
+    service.replicas[(leader + 2) % 3].kill();
+    assert_eq!(strict.next().await.expect_err("the stream ends").message(), Error::NoLeader.to_string());
+    let status = plain.next().await.expect_err("the stream ends");
+    assert_eq!(status.code(), Code::Unavailable);
+    assert_ne!(status.message(), Error::NoLeader.to_string(), "etcd's Go client would not resume");
+}
