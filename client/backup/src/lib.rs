@@ -14,6 +14,7 @@
 //! | `prune`, `lease` | Removing them while others are being written |
 //! | `load` | Rebuilding and verifying a state in memory |
 //! | `restore` | Importing a state into a new service |
+//! | [`etcd`] | Copying a running etcd into a new service |
 //! | [`recover`] | Reading the data directories of a service that has lost its quorum |
 
 mod archive;
@@ -21,6 +22,7 @@ mod catalog;
 mod choice;
 mod create;
 mod error;
+pub mod etcd;
 mod format;
 mod lease;
 mod load;

@@ -46,6 +46,10 @@ impl Target {
     pub fn with_credentials(self, credentials: Credentials) -> Self {
         Target { credentials: Some(credentials), ..self }
     }
+
+    pub(crate) fn options(&self) -> &ClientOptions {
+        &self.options
+    }
 }
 
 impl fmt::Debug for Target {

@@ -1,7 +1,4 @@
-//! The command tree with its help texts, and the code that runs a command and reports its result.
-
-use std::io::IsTerminal as _;
-use std::process::ExitCode;
+//! The command tree with its help texts, and the code that executes a command.
 
 use clap::{CommandFactory, Parser, Subcommand};
 use lockstep_client::Routes;
@@ -11,7 +8,7 @@ use crate::options::{ServiceOptions, TokenOptions};
 use crate::report::ReportOptions;
 use crate::{
     CliError, backup, bench, bootstrap, bundle, call, certificate, chain, completion, dev, evidence, gateway, genesis,
-    key, kv, load, machine, members, quota, receipt, recover, snapshot, status, transfer, watch, why,
+    import, key, kv, load, machine, members, quota, receipt, recover, snapshot, status, transfer, watch, why,
 };
 
 /// Read, write and inspect a Lockstep service, or run one locally.
@@ -138,6 +135,9 @@ Examples:
   lockstep backup create --store backups
   lockstep backup list --store backups")]
     Backup(backup::BackupArgs),
+    /// Copy the data of another store into a new service.
+    #[command(after_help = "Example:\n  lockstep import etcd --from http://127.0.0.1:2379")]
+    Import(import::ImportArgs),
     /// Show the size of the state and its quota, or set the quota.
     ///
     /// Above the quota, writes that grow the state fail. Reads and deletes continue.
@@ -275,6 +275,7 @@ impl Command {
             Command::Snapshot(args) => Some(&mut args.service),
             Command::Recover(args) => (!args.inspect).then_some(&mut args.service),
             Command::Backup(args) => args.service_mut(),
+            Command::Import(args) => Some(&mut args.etcd_mut().service),
             Command::Bootstrap(args) => Some(&mut args.service),
             Command::Quota(args) => Some(&mut args.service),
             Command::Transfer(args) => Some(&mut args.service),
@@ -329,6 +330,7 @@ impl Command {
             Command::Snapshot(args) => Some(&mut args.token),
             Command::Recover(args) => (!args.inspect).then_some(&mut args.token),
             Command::Backup(args) => args.token_mut(),
+            Command::Import(args) => Some(&mut args.etcd_mut().token),
             Command::Bootstrap(args) => Some(&mut args.token),
             Command::Quota(args) => args.token_mut(),
             Command::Transfer(args) => Some(&mut args.token),
@@ -355,51 +357,6 @@ impl Command {
             | Command::Replica(_) => None,
         }
     }
-}
-
-/// Runs a command and prints any error to standard error, prefixed with `program`.
-///
-/// Must be called on the main thread, because the replicas of `lockstep dev` are killed when the thread that spawned
-/// them exits.
-pub fn run(program: &str, command: Command) -> ExitCode {
-    // A replica sets up its own logging and runtime.
-    if let Command::Replica(args) = command {
-        return lockstep_replica::main(args);
-    }
-    block_on(program, execute(command))
-}
-
-/// Sets up logging and a runtime, runs `work`, and reports its result as [`run`] does.
-pub fn block_on(program: &str, work: impl Future<Output = Result<(), CliError>>) -> ExitCode {
-    // The commands report failed Kubernetes API calls themselves.
-    let default_filter = "warn,kube_client=off";
-    let filter = tracing_subscriber::EnvFilter::try_from_default_env().unwrap_or_else(|_| default_filter.into());
-    let colours = std::io::stderr().is_terminal();
-    tracing_subscriber::fmt().with_env_filter(filter).with_ansi(colours).with_writer(std::io::stderr).init();
-    let runtime = match tokio::runtime::Runtime::new() {
-        Ok(runtime) => runtime,
-        Err(error) => {
-            eprintln!("{program}: failed to start the async runtime: {error}");
-            return ExitCode::FAILURE;
-        }
-    };
-    let result = runtime.block_on(work);
-    // Do not wait for blocking tasks, such as a pending DNS lookup.
-    runtime.shutdown_background();
-    match result {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(error @ (CliError::OutputClosed | CliError::Reported)) => ExitCode::from(error.code()),
-        Err(error) => {
-            eprintln!("{program}: {}", advise_through(program, &credentials::with_remedy(error.to_string())));
-            ExitCode::from(error.code())
-        }
-    }
-}
-
-/// Rewrites the commands that a message advises for `program`, because a user of the plugin may not have `lockstep`.
-fn advise_through(program: &str, message: &str) -> String {
-    let advised = message.replace("`lockstep ", &format!("`{program} "));
-    advised.replace(&format!("`{program} dev"), "`lockstep dev")
 }
 
 /// Executes a command on the current runtime.
@@ -429,6 +386,7 @@ async fn dispatch(mut command: Command) -> Result<(), CliError> {
         Command::Snapshot(args) => snapshot::run(args).await,
         Command::Recover(args) => recover::run(args).await,
         Command::Backup(args) => backup::run(args).await,
+        Command::Import(args) => import::run(args).await,
         Command::Quota(args) => quota::run(args).await,
         Command::Transfer(args) => transfer::run(args).await,
         Command::Members(args) => members::run(args).await,
@@ -474,20 +432,5 @@ async fn default_to_dev_token(command: &mut Command) {
     let file = dev::token_file(service).await;
     if let Some(token) = command.token_mut() {
         token.admin_token_file = file;
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn plugin_advises_its_own_commands() {
-        let message = "run `lockstep why`, `kubectl lockstep list` or `lockstep dev`";
-        assert_eq!(advise_through("lockstep", message), message);
-        assert_eq!(
-            advise_through("kubectl lockstep", message),
-            message.replace("`lockstep why", "`kubectl lockstep why")
-        );
     }
 }

@@ -132,6 +132,7 @@ async fn run(Kubectl { cluster, command }: Kubectl) -> Result<(), CliError> {
         | Command::Status(_)
         | Command::Snapshot(_)
         | Command::Backup(_)
+        | Command::Import(_)
         | Command::Quota(_)
         | Command::Transfer(_)
         | Command::Members(_)

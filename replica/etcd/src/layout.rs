@@ -191,7 +191,8 @@ pub(crate) fn decode_event(mut bytes: &[u8]) -> Option<(Meta, &[u8], &[u8])> {
 pub struct Lease {
     /// The granted TTL in seconds.
     pub ttl: i64,
-    /// The time of the service clock at the last renewal, in microseconds.
+    /// The time of the service clock at the last renewal, in microseconds. It wraps around for an imported lease that
+    /// was renewed before the clock started.
     pub(crate) renewed: u64,
     /// The number of attached keys.
     pub keys: u64,
@@ -201,7 +202,7 @@ impl Lease {
     /// Returns the whole seconds that remain at a time of the service clock. As in etcd, a lease that has just been
     /// renewed has one second less than its TTL.
     pub fn remaining(&self, clock: u64) -> i64 {
-        let elapsed = clock.saturating_sub(self.renewed) / 1_000_000;
+        let elapsed = clock.wrapping_sub(self.renewed).cast_signed().max(0).cast_unsigned() / 1_000_000;
         (self.ttl - 1).saturating_sub_unsigned(elapsed).max(0)
     }
 

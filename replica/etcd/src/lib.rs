@@ -25,6 +25,7 @@
 //! | `plan` | The comparisons of a transaction, and the choice of its operations |
 //! | `write` | Puts and deletes |
 //! | `lease` | Leases and their expiry |
+//! | `load` | [`Loader`], which builds a state from the keys of another store |
 //! | `compaction` | Compaction, and the removal of compacted events |
 //! | `response` | Responses to reads and writes |
 //! | [`watch`] | Watches |
@@ -35,6 +36,7 @@ mod error;
 mod layout;
 mod lease;
 pub mod limits;
+mod load;
 mod machine;
 pub mod pb;
 mod plan;
@@ -50,6 +52,7 @@ mod write;
 pub use error::Error;
 pub use layout::{Head, Lease, Meta, Position};
 pub use lease::GRACE_MS;
+pub use load::{LoadError, Loader, quote_key};
 pub use machine::Etcd;
 pub use pb::request_op::Request as Operation;
 pub use pb::response_op::Response;

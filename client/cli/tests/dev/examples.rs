@@ -28,6 +28,7 @@ fn is_runnable(example: &str) -> bool {
         "lockstep members replace ",
         "lockstep backup ",
         "lockstep bootstrap ",
+        "lockstep import ",
         "lockstep key ",
         "lockstep gateway",
         "lockstep genesis",

@@ -17,6 +17,7 @@
 //! | `format_v4` | the frozen files of a Byzantine service |
 //! | `tls` | services with certificates, and the command that issues them |
 //! | `backup` | backups, the archive and restores |
+//! | `import` | imports from etcd's API |
 //! | `validation` | rejected ports, directories and resources |
 //! | `support` | shared helpers |
 
@@ -27,6 +28,7 @@ mod documents;
 mod etcd;
 mod examples;
 mod format_v4;
+mod import;
 mod interruption;
 mod keys;
 mod machine;

@@ -1,0 +1,151 @@
+//! `lockstep import etcd`: copies a running etcd into a new service.
+
+use std::path::{Path, PathBuf};
+
+use clap::{Args, Subcommand};
+use lockstep_backup::Progress;
+use lockstep_backup::etcd::{ImportError, Imported, Source, import};
+use serde_json::json;
+
+use crate::options::{ServiceOptions, TokenOptions};
+use crate::output::OutputOptions;
+use crate::text::one_line;
+use crate::{CliError, input, progress, recover};
+
+/// The environment variable with the password of `--from-user`.
+const PASSWORD_VARIABLE: &str = "LOCKSTEP_FROM_PASSWORD";
+
+/// Arguments of `import`.
+#[derive(Debug, Args)]
+pub struct ImportArgs {
+    #[command(subcommand)]
+    command: ImportCommand,
+}
+
+#[derive(Debug, Subcommand)]
+enum ImportCommand {
+    /// Copy a running etcd into a new, empty service with the state machine Etcd.
+    ///
+    /// The command copies the keys of etcd's newest revision with their revisions, versions and leases, and then
+    /// compares every key. It does not copy older revisions, users or roles, and it never changes etcd.
+    ///
+    /// Stop the clients that write to etcd first. The service would lack their later writes, and would use the same
+    /// revisions for other writes.
+    #[command(after_help = "\
+Examples:
+  lockstep import etcd --from http://127.0.0.1:2379
+  lockstep import etcd --from https://etcd:2379 --from-cacert ca.crt --from-cert tls.crt --from-key tls.key")]
+    Etcd(EtcdArgs),
+}
+
+/// Arguments of `import etcd`.
+#[derive(Debug, Args)]
+pub(crate) struct EtcdArgs {
+    /// The client URL of one etcd member.
+    #[arg(long, value_name = "URL")]
+    from: String,
+    /// File with the CA certificates of etcd. An https URL needs it.
+    #[arg(long, value_name = "FILE")]
+    from_cacert: Option<PathBuf>,
+    /// File with the client certificate for etcd.
+    #[arg(long, value_name = "FILE", requires_all = ["from_key", "from_cacert"])]
+    from_cert: Option<PathBuf>,
+    /// File with the key of that certificate.
+    #[arg(long, value_name = "FILE", requires = "from_cert")]
+    from_key: Option<PathBuf>,
+    /// An etcd user who may read all keys and leases, such as root.
+    #[arg(long, value_name = "NAME")]
+    from_user: Option<String>,
+    /// File with that user's password. Without it, the password is read from LOCKSTEP_FROM_PASSWORD.
+    #[arg(long, value_name = "FILE", requires = "from_user")]
+    from_password_file: Option<PathBuf>,
+    #[command(flatten)]
+    pub(crate) service: ServiceOptions,
+    #[command(flatten)]
+    pub(crate) token: TokenOptions,
+    #[command(flatten)]
+    output: OutputOptions,
+}
+
+impl ImportArgs {
+    pub(crate) fn etcd_mut(&mut self) -> &mut EtcdArgs {
+        let ImportCommand::Etcd(args) = &mut self.command;
+        args
+    }
+}
+
+/// Imports and verifies the state, and warns if etcd has changed meanwhile.
+///
+/// # Errors
+/// Fails if etcd is unreadable or exceeds a limit, the service refuses the state, or the copy differs.
+pub async fn run(ImportArgs { command: ImportCommand::Etcd(args) }: ImportArgs) -> Result<(), CliError> {
+    let (source, target) = (source(&args)?, recover::target(&args.service, &args.token)?);
+    let bar = progress::bar("connecting", 0);
+    let show = Progress::new(move |activity, done, total| {
+        bar.set_prefix(activity);
+        bar.set_length(total);
+        bar.set_position(done);
+    });
+    let imported = import(&source, &target, &show).await;
+    drop(show);
+    let Imported { service, revision, keys, leases, source_revision, .. } = imported.map_err(|error| match error {
+        ImportError::Invalid(message) => CliError::Usage(message),
+        error => CliError::Failed(one_line(error.to_string())),
+    })?;
+    if let Some(warning) = warning(revision, source_revision) {
+        eprintln!("warning: {warning}");
+    }
+    let text =
+        format!("imported and verified revision {revision} as service {service} (keys: {keys}, leases: {leases})");
+    let value = json!({
+        "service": service.to_string(),
+        "revision": revision,
+        "keys": keys,
+        "leases": leases,
+        "sourceRevision": source_revision,
+    });
+    args.output.output.print(text.as_bytes(), &value)
+}
+
+/// Returns a warning unless etcd is still at the imported revision.
+fn warning(imported: i64, source: Option<i64>) -> Option<String> {
+    match source {
+        Some(source) if source == imported => None,
+        Some(source) => Some(format!(
+            "etcd moved from revision {imported} to {source} during the import. The service lacks those changes, and \
+             will use their revisions for other writes. Stop etcd's clients, wait until their short leases have \
+             expired, and import into a new service."
+        )),
+        None => Some(format!("etcd no longer answers, so it may have accepted writes after revision {imported}")),
+    }
+}
+
+fn source(args: &EtcdArgs) -> Result<Source, CliError> {
+    let optional = |path: &Option<PathBuf>| path.as_deref().map(read).transpose();
+    let mut source = Source::new(&args.from);
+    source.ca = optional(&args.from_cacert)?;
+    source.identity = optional(&args.from_cert)?.zip(optional(&args.from_key)?);
+    if let Some(name) = &args.from_user {
+        let from_file = optional(&args.from_password_file)?.map(|text| text.trim_end_matches(['\r', '\n']).to_owned());
+        let password = from_file.or_else(|| std::env::var(PASSWORD_VARIABLE).ok()).filter(|it| !it.is_empty());
+        let missing = format!("--from-user needs a password; pass --from-password-file or set {PASSWORD_VARIABLE}");
+        source.user = Some((name.clone(), password.ok_or(CliError::Usage(missing))?));
+    }
+    Ok(source)
+}
+
+fn read(path: &Path) -> Result<String, CliError> {
+    input::text(path).map_err(|error| CliError::Usage(format!("failed to read {}: {error}", input::name(path))))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn source_that_moved_or_vanished_causes_a_warning() {
+        assert_eq!(warning(7, Some(7)), None);
+        assert!(warning(7, Some(9)).unwrap().contains("from revision 7 to 9"));
+        assert!(warning(7, None).unwrap().contains("after revision 7"));
+    }
+}

@@ -1,0 +1,65 @@
+//! Imports one service with etcd's API into another.
+
+use std::process::Command;
+
+use lockstep_etcd::pb;
+use lockstep_etcd::pb::kv_client::KvClient;
+use lockstep_etcd::pb::lease_client::LeaseClient;
+use lockstep_tidy::read;
+use tempfile::TempDir;
+use tonic::transport::{Channel, Endpoint};
+
+use crate::backup::{Service, ok};
+use crate::support::*;
+
+fn etcd(options: &[&str]) -> Service {
+    let resource = read(&example()).replace("replicas: 3", "replicas: 1").replace("KeyValue", "Etcd");
+    Service::of(&resource, TempDir::new().unwrap(), options)
+}
+
+fn channel(service: &Service) -> Channel {
+    Endpoint::from_shared(format!("http://127.0.0.1:{}", service.base)).unwrap().connect_lazy()
+}
+
+fn import(source: &Service, target: &Service) -> Command {
+    let mut command = crate::program();
+    command.args(["import", "etcd", "--from", &format!("http://127.0.0.1:{}", source.base)]);
+    target.at(command)
+}
+
+/// Puts a key, and returns the new revision.
+async fn put(service: &Service, key: &str, value: Vec<u8>, lease: i64) -> i64 {
+    let request = pb::PutRequest { key: key.to_owned().into(), value: value.into(), lease, ..Default::default() };
+    KvClient::new(channel(service)).put(request).await.unwrap().into_inner().header.unwrap().revision
+}
+
+async fn all_keys(service: &Service) -> Vec<pb::KeyValue> {
+    let request = pb::RangeRequest { key: vec![0].into(), range_end: vec![0].into(), ..Default::default() };
+    KvClient::new(channel(service)).range(request).await.unwrap().into_inner().kvs
+}
+
+#[tokio::test]
+async fn import_copies_keys_revisions_and_leases() {
+    let (source, mut target) = (etcd(&[]), etcd(&["--await-restore"]));
+    LeaseClient::new(channel(&source)).lease_grant(pb::LeaseGrantRequest { id: 7, ttl: 3600 }).await.unwrap();
+    for index in 0..30 {
+        put(&source, &format!("key/{}", index % 20), vec![index], 0).await;
+    }
+    put(&source, "large", vec![1; 1_200_000], 0).await;
+    let revision = put(&source, "leased", Vec::new(), 7).await;
+
+    let imported = ok(import(&source, &target));
+    let numbers = ["revision", "sourceRevision", "keys", "leases"].map(|field| imported[field].as_i64().unwrap());
+    assert_eq!(numbers, [revision, revision, 22, 1]);
+    target.dev.wait_for("ready after");
+    assert!(all_keys(&target).await == all_keys(&source).await);
+    let request = pb::LeaseTimeToLiveRequest { id: 7, keys: true };
+    let lease = LeaseClient::new(channel(&target)).lease_time_to_live(request).await.unwrap().into_inner();
+    assert!(lease.granted_ttl == 3600 && (3000..3600).contains(&lease.ttl) && lease.keys == ["leased"], "{lease:?}");
+    assert_eq!(put(&target, "key/0", Vec::new(), 0).await, revision + 1);
+
+    let refused = import(&target, &source).output().unwrap();
+    let message = String::from_utf8(refused.stderr).unwrap();
+    assert!(refused.status.code() == Some(1) && message.contains("already has data"), "{message}");
+    assert_eq!(all_keys(&source).await[0].value, [20][..]);
+}
