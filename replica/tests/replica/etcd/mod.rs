@@ -1,5 +1,6 @@
 //! etcd's API on real replicas.
 
+mod differential;
 mod json;
 mod kv;
 mod watch;
