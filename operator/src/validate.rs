@@ -10,7 +10,9 @@ use std::time::Duration;
 use jiff::SignedDuration;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use kube::Resource;
-use lockstep_api::resource::{NetworkPolicySettings, ReplicatedService, SecurityContext, ServiceSettings, Status};
+use lockstep_api::resource::{
+    EtcdSettings, NetworkPolicySettings, ReplicatedService, SecurityContext, ServiceSettings, Status,
+};
 use lockstep_api::rules;
 use lockstep_api::spec::{ImagePullPolicy, OnDelete, PodOptions};
 use lockstep_types::{FaultModel, Genesis, ServiceId};
@@ -49,6 +51,8 @@ pub struct Service {
     pub machine: String,
     /// The WebAssembly code. `None` for a built-in state machine.
     pub code: Option<Wanted>,
+    /// The settings of the machine Etcd. They are empty for other machines.
+    pub etcd: EtcdSettings,
     /// The size of each volume, as written in the spec.
     pub size: String,
     /// The size of each volume in bytes.
@@ -220,6 +224,7 @@ pub fn validate(resource: &ReplicatedService, defaults: &Defaults) -> Result<Ser
         },
         machine: spec.state_machine.builtin.clone(),
         code: code.map_err(|wrong| Invalid::Spec(vec![wrong]))?,
+        etcd: spec.etcd.clone().unwrap_or_default(),
         size: spec.storage.size.clone(),
         size_bytes,
         snapshot_bytes: bytes(spec.snapshots.every())?,
@@ -328,6 +333,11 @@ pub mod tests {
     #[test]
     fn wasm_service_names_the_wasm_machine() {
         assert_eq!(service(include_str!("../../examples/bank.yaml")).machine, Genesis::WASM);
+    }
+
+    #[test]
+    fn etcd_service_names_the_etcd_machine() {
+        assert_eq!(service(include_str!("../../examples/etcd.yaml")).machine, Genesis::ETCD);
     }
 
     #[test]

@@ -172,14 +172,20 @@ pub(crate) fn overcommitment(rows: &[Row]) -> Option<String> {
         .then(|| format!("the quota is above the {} that the replicas' memory and volumes hold safely", size(capacity)))
 }
 
+/// Returns the advice for shrinking the state. A delete frees nothing in the etcd machine until it is compacted.
+pub(crate) fn shrink_advice(rows: &[Row]) -> &'static str {
+    if crate::survey::is_etcd(rows) { "compact the history with `etcdctl compaction REVISION`" } else { "delete data" }
+}
+
 /// Returns a line for each problem with the quota or a disk.
 pub(crate) fn warnings(rows: &[Row]) -> Vec<String> {
     let mut lines = Vec::new();
     if let Some(usage) = newest_usage(rows) {
         if usage.is_nearly_full() {
             let position = if usage.quota_bytes < Some(usage.state_bytes) { "above" } else { "near" };
+            let shrink = shrink_advice(rows);
             lines.push(format!(
-                "the state is {position} its quota, which limits its growth; delete data, or raise the quota"
+                "the state is {position} its quota, which limits its growth; {shrink}, or raise the quota"
             ));
         }
         lines.extend(overcommitment(rows));

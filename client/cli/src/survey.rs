@@ -256,6 +256,11 @@ pub fn is_wasm(rows: &[Row]) -> bool {
     rows.iter().filter_map(Row::status).any(|status| status.state_machine == Genesis::WASM)
 }
 
+/// Returns `true` if the service has etcd's API.
+pub fn is_etcd(rows: &[Row]) -> bool {
+    rows.iter().filter_map(Row::status).any(|status| status.state_machine == Genesis::ETCD)
+}
+
 /// Returns `true` if `slot` is a voter in `membership`.
 pub fn is_voter(membership: &Membership, slot: Slot) -> bool {
     membership.configuration.voter(slot).is_some()

@@ -116,17 +116,7 @@ fn container(service: &Service, resources: ResourceRequirements) -> Container {
         image_pull_policy: service.pull_policy.map(|policy| policy.to_string()),
         command: Some(vec!["/bin/lockstep-replica".to_owned()]),
         args: Some(arguments(service)),
-        env: Some(vec![EnvVar {
-            name: "POD_NAME".to_owned(),
-            value_from: Some(EnvVarSource {
-                field_ref: Some(ObjectFieldSelector {
-                    field_path: "metadata.name".to_owned(),
-                    api_version: Some("v1".to_owned()),
-                }),
-                ..Default::default()
-            }),
-            value: None,
-        }]),
+        env: Some(variables(service)),
         ports: Some(vec![port("client", CLIENT_PORT), port("peer", PEER_PORT), port("metrics", METRICS_PORT)]),
         resources: Some(resources),
         volume_mounts: Some(vec![
@@ -155,6 +145,23 @@ fn container(service: &Service, resources: ResourceRequirements) -> Container {
         }),
         ..Default::default()
     }
+}
+
+fn variables(service: &Service) -> Vec<EnvVar> {
+    let field = ObjectFieldSelector { field_path: "metadata.name".to_owned(), api_version: Some("v1".to_owned()) };
+    let pod_name = EnvVar {
+        name: "POD_NAME".to_owned(),
+        value_from: Some(EnvVarSource { field_ref: Some(field), ..Default::default() }),
+        value: None,
+    };
+    let etcd = [
+        ("LOCKSTEP_ETCD_COMPACTION", &service.etcd.compaction),
+        ("LOCKSTEP_ETCD_PROGRESS_INTERVAL", &service.etcd.progress_interval),
+    ]
+    .into_iter()
+    .filter(|(_, value)| value.is_some())
+    .map(|(name, value)| EnvVar { name: name.to_owned(), value: value.clone(), value_from: None });
+    [pod_name].into_iter().chain(etcd).collect()
 }
 
 fn arguments(service: &Service) -> Vec<String> {
@@ -326,6 +333,23 @@ mod tests {
         let changed = service(&bank.replace("0000", "abcd").replace("# oci", "limits: {memory: 1Gi}\n      oci"));
         assert_ne!(changed.code, service(bank).code);
         assert_eq!(template(&changed), template(&service(bank)));
+    }
+
+    #[test]
+    fn etcd_settings_become_variables_only_if_set() {
+        let added = |service: &Service| -> Vec<String> {
+            let variables = spec(service).containers.remove(0).env.expect("variables");
+            variables.into_iter().filter_map(|it| Some(format!("{}={}", it.name, it.value?))).collect()
+        };
+        assert_eq!(
+            added(&service(include_str!("../../../examples/etcd.yaml"))),
+            ["LOCKSTEP_ETCD_COMPACTION=1h", "LOCKSTEP_ETCD_PROGRESS_INTERVAL=5s"]
+        );
+        let plain = include_str!("../../../examples/kv.yaml").replace("KeyValue", "Etcd");
+        let by_revisions = service(&format!("{plain}  etcd: {{compaction: '10000'}}"));
+        assert_eq!(added(&by_revisions), ["LOCKSTEP_ETCD_COMPACTION=10000"]);
+        assert_eq!(template(&service(&plain)), template(&example()));
+        assert_eq!(variables(&example()).len(), 1, "a new variable would restart the pods of existing services");
     }
 
     #[test]

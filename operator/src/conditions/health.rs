@@ -104,8 +104,13 @@ fn quota(service: &Service, observed: &Observed) -> Option<String> {
         true => "raise the memory limit in spec.pod.resources and spec.storage.size, from which the quota is derived",
         false => "raise spec.quota",
     };
+    // A delete frees nothing in the etcd machine until the history is compacted.
+    let shrink = match service.machine.as_str() {
+        lockstep_types::Genesis::ETCD => "compact the history with etcdctl or spec.etcd.compaction",
+        _ => "delete data",
+    };
     Some(format!(
-        "the state has reached {}% of its quota of {}, above which writes that grow it are refused; delete data, or \
+        "the state has reached {}% of its quota of {}, above which writes that grow it are refused; {shrink}, or \
          {raise}",
         Usage::NEARLY_FULL_PERCENT,
         mebibytes(usage.quota_bytes?)

@@ -4,7 +4,7 @@ use lockstep_client::{ConnectionLimitSource, Usage};
 
 use super::context::Context;
 use super::finding::{Finding, Reason, Severity};
-use crate::quota::{newest_usage, overcommitment};
+use crate::quota::{newest_usage, overcommitment, shrink_advice};
 use crate::survey::Row;
 use crate::text::one_line;
 
@@ -33,16 +33,16 @@ fn quota(rows: &[Row], context: &Context) -> Option<Finding> {
         usage.state_bytes,
         usage.quota_bytes?
     );
-    let next = match (context.has_operator, usage.quota_automatic) {
+    let raise = match (context.has_operator, usage.quota_automatic) {
         (true, true) => {
-            "delete data, or raise the memory limit in spec.pod.resources and spec.storage.size, from which the quota \
-             is derived"
+            "raise the memory limit in spec.pod.resources and spec.storage.size, from which the quota is derived"
         }
-        (true, false) => "delete data, or raise spec.quota",
-        (false, true) => "delete data, or give the replicas more memory and disk, from which the quota is derived",
-        (false, false) => "delete data, or raise the quota with `lockstep quota set SIZE`",
+        (true, false) => "raise spec.quota",
+        (false, true) => "give the replicas more memory and disk, from which the quota is derived",
+        (false, false) => "raise the quota with `lockstep quota set SIZE`",
     };
-    Some(Finding::new(Severity::Wrong, Reason::QuotaNearlyFull, &context.service, message, next))
+    let next = format!("{}, or {raise}", shrink_advice(rows));
+    Some(Finding::new(Severity::Wrong, Reason::QuotaNearlyFull, &context.service, message, &next))
 }
 
 fn capacity(rows: &[Row], context: &Context) -> Option<Finding> {
@@ -120,6 +120,17 @@ mod tests {
         assert_eq!(with(899).findings, []);
         let finding = first(&with(950), Severity::Wrong, Reason::QuotaNearlyFull);
         assert!(finding.message.contains("95% of its quota") && finding.next.contains("spec.quota"), "{finding:?}");
+    }
+
+    #[test]
+    fn full_etcd_service_is_advised_to_compact() {
+        let diagnosis = diagnose(true, |row| {
+            let usage = row.usage.get_or_insert_default();
+            (usage.state_bytes, usage.quota_bytes) = (950, Some(1000));
+            row.response.as_mut().expect("a status").state_machine = lockstep_types::Genesis::ETCD.to_owned();
+        });
+        let finding = first(&diagnosis, Severity::Wrong, Reason::QuotaNearlyFull);
+        assert_eq!(finding.next, "compact the history with `etcdctl compaction REVISION`, or raise spec.quota");
     }
 
     #[test]

@@ -72,6 +72,16 @@ fn quota_message_does_not_change_with_the_size_of_the_state() {
 }
 
 #[test]
+fn full_etcd_service_is_advised_to_compact() {
+    let observed = reporting(|report| {
+        let usage = report.usage.get_or_insert_default();
+        (usage.state_bytes, usage.quota_bytes) = (95 << 20, Some(100 << 20));
+    });
+    let text = degraded(service(include_str!("../../../../examples/etcd.yaml")), &observed);
+    assert!(text.contains("compact the history") && !text.contains("delete data"), "{text}");
+}
+
+#[test]
 fn corruption_is_reported_for_an_hour() {
     let found = |seconds| {
         after(|report| {
