@@ -68,6 +68,23 @@ fn row(path: &str) -> Option<Need> {
         ("etcdserverpb.Lease", "LeaseLeases") => Need::AllKeys(Read),
         ("etcdserverpb.KV", "Compact") => Need::AllKeys(Write),
 
+        ("v3electionpb.Election", "Leader" | "Observe") => Need::Role(Read),
+        ("v3lockpb.Lock", "Lock" | "Unlock") | ("v3electionpb.Election", "Campaign" | "Proclaim" | "Resign") => {
+            Need::Role(Write)
+        }
+
+        // No action of `Alarm` changes anything.
+        ("etcdserverpb.Cluster", "MemberList")
+        | ("etcdserverpb.Maintenance", "Status" | "Alarm")
+        | ("etcdserverpb.Auth", "AuthStatus" | "Authenticate") => Need::Role(Read),
+        ("etcdserverpb.Maintenance", "Hash" | "HashKV") => Need::AllKeys(Read),
+        ("etcdserverpb.Maintenance", "Defragment") => Need::AllKeys(Write),
+
+        // These methods only refuse.
+        ("etcdserverpb.Cluster", "MemberAdd" | "MemberRemove" | "MemberUpdate" | "MemberPromote")
+        | ("etcdserverpb.Maintenance", "Snapshot" | "MoveLeader" | "Downgrade")
+        | ("etcdserverpb.Auth", _) => Need::Role(Admin),
+
         _ => return None,
     })
 }
@@ -83,6 +100,7 @@ mod tests {
     fn every_method_has_a_row() {
         let sets = [
             lockstep_wire::FILE_DESCRIPTOR_SET,
+            lockstep_etcd::pb::FILE_DESCRIPTOR_SET,
             tonic_health::pb::FILE_DESCRIPTOR_SET,
             tonic_reflection::pb::v1::FILE_DESCRIPTOR_SET,
             tonic_reflection::pb::v1alpha::FILE_DESCRIPTOR_SET,

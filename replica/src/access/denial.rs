@@ -27,6 +27,8 @@ pub(crate) enum Denial {
     Key { key: String, prefixes: String },
     #[error("the scan reaches beyond the certificate's prefixes ({prefixes}); restrict it to one of them")]
     Range { prefixes: String },
+    #[error("the lease has a key outside the certificate's prefixes; use a lease of your own")]
+    Lease,
     #[error("session {0} was opened with another role or other prefixes; open a new session")]
     Session(SessionId),
     #[error("a Byzantine replica with certificates accepts a genesis only over TLS, with an admin certificate")]

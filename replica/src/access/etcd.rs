@@ -6,6 +6,11 @@ use lockstep_tls::Role;
 use super::{Access, Denial, is_limited, keys};
 
 impl Access {
+    /// Returns whether the call came over TLS, which always needs a client certificate.
+    pub fn has_certificate(&self) -> bool {
+        self.0.is_some()
+    }
+
     /// Returns whether the caller may use only some keys.
     pub fn is_limited(&self) -> bool {
         self.0.as_ref().and_then(|holder| holder.grant()).is_some_and(is_limited)

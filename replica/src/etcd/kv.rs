@@ -32,6 +32,9 @@ impl Call {
             return Err(Error::RequestTooLarge.into());
         }
         self.access.check_etcd_operation(&operation)?;
+        if self.access.is_limited() {
+            Box::pin(self.check_leases_of(&operation)).await?;
+        }
         let mut response = if lockstep_etcd::is_read_only(&operation) {
             self.read(operation, body).await?
         } else {

@@ -1,14 +1,16 @@
 //! The Lease service. Grants and renewals go through the log, so a change of leader does not reset any TTL.
 
+use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt};
-use lockstep_etcd::{Budget, Error, Request, View, pb};
+use lockstep_etcd::{Budget, Error, Operation, Request, View, pb};
 use tonic::Status;
 
 use super::methods::{decode, encode};
 use super::{Call, Messages};
+use crate::access::Denial;
 use crate::process::Stage;
 
 /// The renewals of one stream that are in flight at a time. A client renews all of its leases on one stream.
@@ -24,7 +26,7 @@ impl Call {
     }
 
     pub(super) async fn revoke(&self, request: pb::LeaseRevokeRequest) -> Result<pb::LeaseRevokeResponse, Status> {
-        self.check_lease(request.id).await?;
+        self.check_leases(&[request.id]).await?;
         let receipt = self.write(Request::Revoke { id: request.id }.encode()).await?;
         Ok(pb::LeaseRevokeResponse { header: self.api.header(receipt.revision) })
     }
@@ -40,6 +42,9 @@ impl Call {
     async fn renew(self, request: Bytes) -> Result<Bytes, Status> {
         let id = decode::<pb::LeaseKeepAliveRequest>(request)?.id;
         let _charge = self.account.charge(RENEWAL_BYTES)?;
+        if self.access.is_limited() {
+            Box::pin(self.check_leases(&[id])).await?;
+        }
         let (started, body) = (Instant::now(), Request::KeepAlive { id }.encode());
         let mut receipt = self.commit(body.clone()).await?;
         // The client counts the TTL from the response. After a pause, the renewal may be much older than that.
@@ -59,7 +64,7 @@ impl Call {
         let (revision, lease, clock) =
             self.api.inspect(move |state| look_up(View::Live(state.store()), state.context().clock)).await?;
         let keys = if wants_keys { self.attached(id).await? } else { Vec::new() };
-        keys.iter().try_for_each(|key| self.access.check_etcd_read(key, &[]))?;
+        keys.iter().try_for_each(|key| self.access.check_etcd_read(key, &[])).map_err(|_| Denial::Lease)?;
         let (ttl, granted_ttl) = lease.map_or((-1, 0), |lease| (lease.remaining(clock), lease.ttl));
         Ok(pb::LeaseTimeToLiveResponse { header: self.api.header(revision), id, ttl, granted_ttl, keys })
     }
@@ -84,12 +89,36 @@ impl Call {
         Ok(self.api.read(list).await??)
     }
 
-    /// Checks that a client with prefixes may write all keys of a lease, because revoking it deletes them.
-    async fn check_lease(&self, id: i64) -> Result<(), Status> {
-        if !self.access.is_limited() {
+    /// Checks the leases to which an operation could attach keys.
+    pub(super) async fn check_leases_of(&self, operation: &Operation) -> Result<(), Status> {
+        let mut ids = BTreeSet::new();
+        collect_leases(operation, &mut ids);
+        self.check_leases(&Vec::from_iter(ids)).await
+    }
+
+    /// Checks that a client with prefixes may write all keys of these leases. Whoever revokes or renews a lease decides
+    /// when its keys end, and a foreign key on a lease would deny both to the lease's owner.
+    async fn check_leases(&self, ids: &[i64]) -> Result<(), Status> {
+        if ids.is_empty() || !self.access.is_limited() {
             return Ok(());
         }
         self.barrier().await?;
-        Ok(self.attached(id).await?.iter().try_for_each(|key| self.access.check_etcd_write(key, &[]))?)
+        for id in ids {
+            let keys = self.attached(*id).await?;
+            // The denial of a key would reveal its name.
+            keys.iter().try_for_each(|key| self.access.check_etcd_write(key, &[])).map_err(|_| Denial::Lease)?;
+        }
+        Ok(())
+    }
+}
+
+fn collect_leases(operation: &Operation, ids: &mut BTreeSet<i64>) {
+    match operation {
+        Operation::RequestPut(put) => ids.extend((put.lease != 0).then_some(put.lease)),
+        Operation::RequestTxn(txn) => {
+            let operations = txn.success.iter().chain(&txn.failure).filter_map(|it| it.request.as_ref());
+            operations.for_each(|operation| collect_leases(operation, ids));
+        }
+        Operation::RequestRange(_) | Operation::RequestDeleteRange(_) => {}
     }
 }

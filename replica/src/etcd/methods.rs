@@ -1,10 +1,13 @@
 //! The table of etcd's methods. A path is that of the gRPC call, such as `/etcdserverpb.KV/Range`.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
-use lockstep_etcd::{Operation, Response};
+use lockstep_etcd::{Operation, Response, pb};
 use prost::Message;
 use tonic::Status;
 
+use super::refusals::refusal;
 use super::{Call, Messages};
 
 /// The memory of a transaction's decoded operation and of its response.
@@ -31,6 +34,9 @@ impl Call {
     /// Serves a method that has one request and one response.
     pub(super) async fn unary(&self, path: &str, request: Bytes) -> Result<Bytes, Status> {
         self.api.running()?;
+        if self.needs_leader {
+            Box::pin(self.api.leadership.require()).await?;
+        }
         let mut _decoded = None;
         let operation = match path {
             "/etcdserverpb.KV/Range" => Operation::RequestRange(decode(request)?),
@@ -58,23 +64,44 @@ impl Call {
             "/etcdserverpb.Lease/LeaseRevoke" => encode(&self.revoke(decode(request)?).await?),
             "/etcdserverpb.Lease/LeaseTimeToLive" => encode(&self.time_to_live(decode(request)?).await?),
             "/etcdserverpb.Lease/LeaseLeases" => encode(&self.leases().await?),
-            _ => return Err(unimplemented()),
+            "/etcdserverpb.Cluster/MemberList" => encode(&self.member_list(decode(request)?).await?),
+            "/etcdserverpb.Maintenance/Status" => encode(&self.status().await?),
+            "/etcdserverpb.Maintenance/Alarm" => encode(&self.alarm(decode(request)?).await?),
+            "/etcdserverpb.Maintenance/Defragment" => encode(&self.defragment().await?),
+            "/etcdserverpb.Maintenance/Hash" => encode(&self.hash().await?),
+            "/etcdserverpb.Maintenance/HashKV" => encode(&self.hash_kv(decode(request)?).await?),
+            "/etcdserverpb.Auth/AuthStatus" => {
+                encode(&pb::AuthStatusResponse { header: self.api.header(0), enabled: false, auth_revision: 1 })
+            }
+            "/v3lockpb.Lock/Lock" => encode(&self.lock(decode(request)?).await?),
+            "/v3lockpb.Lock/Unlock" => encode(&self.unlock(decode(request)?).await?),
+            "/v3electionpb.Election/Campaign" => encode(&self.campaign(decode(request)?).await?),
+            "/v3electionpb.Election/Proclaim" => encode(&self.proclaim(decode(request)?).await?),
+            "/v3electionpb.Election/Leader" => encode(&self.leader(decode(request)?).await?),
+            "/v3electionpb.Election/Resign" => encode(&self.resign(decode(request)?).await?),
+            _ => return Err(refusal(path)),
         })
     }
 
     /// Serves a method for which [`is_stream`] holds.
     pub(super) async fn stream(self, path: &str, requests: Messages) -> Result<Messages, Status> {
         self.api.running()?;
+        if !self.needs_leader {
+            return self.open_stream(path, requests).await;
+        }
+        let api = Arc::clone(&self.api);
+        api.leadership.require().await?;
+        Ok(api.leadership.guard(self.open_stream(path, requests).await?))
+    }
+
+    async fn open_stream(self, path: &str, requests: Messages) -> Result<Messages, Status> {
         match path {
             "/etcdserverpb.Watch/Watch" => Ok(self.watch(requests)),
             "/etcdserverpb.Lease/LeaseKeepAlive" => Ok(self.keep_alive(requests)),
-            _ => Err(unimplemented()),
+            "/v3electionpb.Election/Observe" => Ok(self.observe(requests)),
+            _ => Err(refusal(path)),
         }
     }
-}
-
-fn unimplemented() -> Status {
-    Status::unimplemented("lockstep: this method of etcd's API is not supported")
 }
 
 pub(super) fn decode<M: Message + Default>(request: Bytes) -> Result<M, Status> {

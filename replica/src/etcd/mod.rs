@@ -9,16 +9,28 @@
 //! | [`methods`] | The choice of a handler |
 //! | [`kv`] | Ranges, puts, deletes, transactions and compaction |
 //! | [`lease`] | Leases |
+//! | [`concurrency`], [`queue`] | Locks and elections |
+//! | [`cluster`], [`maintenance`] | Members, status, alarms and hashes |
+//! | [`refusals`] | The methods that are not served |
+//! | [`leadership`] | Calls that need a leader |
+//! | [`compactor`] | Automatic compaction |
 //! | [`watch`] | A stream of watches |
 //! | [`watch_hub`] | The task that follows the store for all watches |
 //! | [`writer`] | Executing a write exactly once, across changes of leader |
 //! | [`state`] | Reading this replica's state |
 
+mod cluster;
+mod compactor;
+mod concurrency;
 mod grpc;
 mod json;
 mod kv;
+mod leadership;
 mod lease;
+mod maintenance;
 mod methods;
+mod queue;
+mod refusals;
 mod state;
 mod watch;
 mod watch_hub;
@@ -45,12 +57,16 @@ use crate::budget::Account;
 use crate::clients;
 use crate::process::{Process, Running};
 
+/// The release of etcd whose API is served. Clients choose their features by it.
+pub(super) const VERSION: &str = "3.7.0";
+
 /// The encoded messages of one direction of a stream. An error ends the stream.
 type Messages = BoxStream<'static, Result<Bytes, Status>>;
 
 /// The state that all etcd calls of a replica share.
 pub(crate) struct EtcdApi {
     process: Arc<Process>,
+    leadership: leadership::Leadership,
     writer: writer::Writer,
     readers: state::Readers,
     pages: kv::PageCounts,
@@ -60,13 +76,18 @@ pub(crate) struct EtcdApi {
 impl EtcdApi {
     /// Creates the API. It refuses all calls unless the service has the etcd machine.
     pub fn new(process: &Arc<Process>) -> Arc<Self> {
-        Arc::new(EtcdApi {
+        let api = Arc::new(EtcdApi {
             process: Arc::clone(process),
+            leadership: leadership::Leadership::start(process),
             writer: writer::Writer::start(process),
             readers: state::Readers::default(),
             pages: kv::PageCounts::default(),
             watches: watch_hub::Watches::default(),
-        })
+        });
+        if let Some(retention) = process.args.etcd_compaction {
+            spawn_while_serving(process, compactor::run(Arc::clone(&api), retention));
+        }
+        api
     }
 
     /// Returns the running replica, if it has the etcd machine and is accepting requests.
@@ -120,6 +141,23 @@ impl Call {
             needs_leader: headers.get("hasleader").is_some_and(|value| value == "true"),
         }
     }
+}
+
+/// Runs a task from the start of the engine until the replica stops, if the service has the etcd machine.
+fn spawn_while_serving(process: &Arc<Process>, task: impl Future<Output: Send> + Send + 'static) {
+    let (process, stopped) = (Arc::clone(process), process.stopped());
+    let serving = async move {
+        let has_started = process.started.subscribe().wait_for(|started| *started).await.is_ok();
+        if has_started && process.running().is_some_and(|running| running.genesis.machine == Genesis::ETCD) {
+            task.await;
+        }
+    };
+    tokio::spawn(async move {
+        tokio::select! {
+            () = serving => {}
+            () = stopped => {}
+        }
+    });
 }
 
 /// Returns etcd's id of a replica.

@@ -203,8 +203,8 @@ impl Session {
     async fn execute(&mut self, commands: Vec<Result<Command, Status>>) -> Result<(), Status> {
         let commands: Vec<Command> = commands.into_iter().collect::<Result<_, _>>()?;
         let creates = |command: &Command| matches!(command, Command::Create(..));
-        if self.call.needs_leader && commands.iter().any(creates) && !self.call.api.has_leader() {
-            return Err(Error::NoLeader.into());
+        if self.call.needs_leader && commands.iter().any(creates) {
+            self.call.api.leadership.require().await?;
         }
         let starts_now = |command: &Command| matches!(command, Command::Create(options, _) if options.start == 0);
         let head = self.call.watch_head(commands.iter().any(starts_now)).await?;

@@ -21,7 +21,6 @@ use axum::http::request::Parts;
 use axum::http::{HeaderValue, Method, Request, Response, StatusCode};
 use bytes::Bytes;
 use futures::{Stream, StreamExt, TryStreamExt, stream};
-use lockstep_etcd::Error;
 use lockstep_types::Genesis;
 use prost_reflect::MethodDescriptor;
 use serde_json::{Value, json};
@@ -88,9 +87,6 @@ async fn route(call: Call, request: &Parts, body: Body) -> Result<Response<Body>
     }
     // The message holds its charge until the call has its response.
     let (message, _charge) = requests.only().await?;
-    if call.needs_leader && !call.api.has_leader() {
-        return Err(Error::NoLeader.into());
-    }
     let response = call.api.process.response_budget.charge(call.unary(path, message).await?);
     unary_response(Text::new(method.output(), response))
 }

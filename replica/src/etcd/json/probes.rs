@@ -9,10 +9,8 @@ use tonic::Status;
 use tonic::body::Body;
 
 use super::{JSON, complete};
-use crate::etcd::Call;
+use crate::etcd::{Call, VERSION};
 
-/// The release of etcd whose API this replica serves. Clients choose features by it.
-const VERSION: &str = "3.7.0";
 const TEXT: &str = "text/plain; charset=utf-8";
 
 const SERIALIZABLE_READ: &str = "serializable_read";

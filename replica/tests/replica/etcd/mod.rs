@@ -1,8 +1,11 @@
 //! etcd's API on real replicas.
 
+mod concurrency;
 mod differential;
 mod json;
 mod kv;
+mod roles;
+mod services;
 mod watch;
 
 use bytes::Bytes;
