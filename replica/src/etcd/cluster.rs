@@ -22,7 +22,7 @@ impl Call {
             members.push(pb::Member {
                 id: member_id(member.replica),
                 name: address.as_deref().map(name).unwrap_or_default().to_owned(),
-                peer_ur_ls: Vec::new(),
+                peer_ur_ls: Vec::from_iter(running.peers.address_of(member.slot).map(|peer| format!("http://{peer}"))),
                 client_ur_ls: address.iter().map(|address| format!("{scheme}://{address}")).collect(),
                 is_learner: !member.votes,
             });
