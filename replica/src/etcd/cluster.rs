@@ -19,10 +19,16 @@ impl Call {
         for member in running.core.fresh_status().await.members {
             // etcd's clients skip a member without a name, which suits one that has not told this replica its address.
             let address = running.peers.locate(member.slot).map(|it| it.address).filter(|address| !address.is_empty());
+            let peer = if member.replica == self.api.process.startup_identity.replica {
+                let args = &self.api.process.args;
+                Some(args.advertise_peer.clone().unwrap_or_else(|| args.peer_listen.to_string()))
+            } else {
+                running.peers.address_of(member.slot)
+            };
             members.push(pb::Member {
                 id: member_id(member.replica),
                 name: address.as_deref().map(name).unwrap_or_default().to_owned(),
-                peer_ur_ls: Vec::from_iter(running.peers.address_of(member.slot).map(|peer| format!("http://{peer}"))),
+                peer_ur_ls: peer.iter().map(|peer| format!("http://{peer}")).collect(),
                 client_ur_ls: address.iter().map(|address| format!("{scheme}://{address}")).collect(),
                 is_learner: !member.votes,
             });

@@ -57,6 +57,7 @@ impl World {
             chunks: plan.chunks,
             digest_interval: plan.compare,
             scrub_pause: 6 * SECOND,
+            announces_commits: false,
             machine: Some(Arc::new(TimerMachine { runs_inline: plan.byzantine.task.is_none(), timers })),
             signer: Some(Arc::clone(&host.signer)),
         };

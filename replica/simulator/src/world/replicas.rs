@@ -321,6 +321,7 @@ impl World {
             chunks: self.plan.chunks,
             digest_interval: self.plan.compare,
             scrub_pause: 6 * self.plan.second,
+            announces_commits: false,
             machine: Some(self.new_machine(replica)),
             signer: None,
         };
