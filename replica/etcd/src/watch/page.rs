@@ -25,7 +25,9 @@ pub(super) struct Record {
 
 impl Record {
     pub fn load(view: View<'_>, event: &StoredEvent<'_>, prev_kv: bool) -> Self {
-        let previous = if prev_kv { view.previous(event) } else { None };
+        // As in etcd, a put that creates a key has no previous value, even if the same revision has deleted one.
+        let creates = event.meta.create_revision == event.meta.position.revision;
+        let previous = if prev_kv && !creates { view.previous(event) } else { None };
         Record { kv: view.key_value(event), previous, encoded: Default::default() }
     }
 
