@@ -254,3 +254,18 @@ fn compaction_cancels_a_stalled_watch_and_never_wakes_an_idle_one() {
     world.settle();
     assert_eq!((Vec::from_iter(world.watchers.keys().copied()), world.notifications), (vec![(1, 0)], 1));
 }
+
+#[test]
+fn later_progress_request_does_not_postpone_an_earlier_one() {
+    let mut world = World::new(0);
+    world.create(0, request(("idle", "")));
+    // The second request has seen a revision that the hub has yet to read.
+    world.hub.request_progress(world.streams[0], world.revision);
+    world.hub.request_progress(world.streams[0], world.revision + 1);
+    world.awake.insert(0);
+    world.settle();
+    assert_eq!(world.notifications, 1);
+    world.put("a".into(), Bytes::new());
+    world.settle();
+    assert_eq!(world.notifications, 2);
+}

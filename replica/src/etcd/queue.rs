@@ -27,6 +27,7 @@ const DETACHED_TIMEOUT: Duration = Duration::from_secs(30);
 const TASK_BYTES: usize = 8 << 10;
 
 /// The keys of one lock or election.
+#[derive(Clone)]
 pub(super) struct Queue {
     pub prefix: Bytes,
     pub end: Bytes,
@@ -57,6 +58,27 @@ impl Queue {
     fn ahead_of(&self, created: i64) -> pb::RangeRequest {
         let sort_order = SortOrder::Descend.into();
         pb::RangeRequest { sort_order, max_create_revision: created - 1, keys_only: true, ..self.first() }
+    }
+
+    /// Returns the transaction that undoes a cancelled attempt, which wrote its key at the revision `written`.
+    ///
+    /// Attempts with the same lease share the key, and can commit in any order. The transaction must never delete a key
+    /// for which another attempt has reported success.
+    fn withdrawal(&self, key: &Bytes, created: i64, written: i64) -> pb::TxnRequest {
+        let mut undo = delete(key);
+        if created < written {
+            // An earlier attempt has reported success only if no older key is left.
+            let is_first = pb::Compare {
+                range_end: self.end.clone(),
+                result: CompareResult::Greater.into(),
+                ..equals(&self.prefix, CompareTarget::Create, TargetUnion::CreateRevision(created - 1))
+            };
+            let failure = vec![step(undo)];
+            undo = Operation::RequestTxn(pb::TxnRequest { compare: vec![is_first], success: Vec::new(), failure });
+        }
+        // A later attempt has changed `mod_revision`.
+        let unchanged = equals(key, CompareTarget::Mod, TargetUnion::ModRevision(written));
+        pb::TxnRequest { compare: vec![unchanged], success: vec![step(undo)], failure: Vec::new() }
     }
 }
 
@@ -97,7 +119,7 @@ impl Call {
         let charge = self.account.charge(TASK_BYTES + key.len() + value.len())?;
         let put = pb::PutRequest { key, value, lease, prev_kv: true, ..Default::default() };
         // A write outlives a cancelled call. The task does too, and then drops the withdrawal.
-        let joining = Call { timeout: DETACHED_TIMEOUT, ..self.clone() }.join(put, queue.first(), charge);
+        let joining = Call { timeout: DETACHED_TIMEOUT, ..self.clone() }.join(put, queue.clone(), charge);
         let (mut place, is_first, mut withdrawal) = tokio::spawn(joining).await.map_err(|_| Error::Stopped)??;
         let is_first = is_first || self.advance(queue, &mut place).await?;
         withdrawal.0.take();
@@ -108,11 +130,11 @@ impl Call {
     async fn join(
         self,
         put: pb::PutRequest,
-        first: pb::RangeRequest,
+        queue: Queue,
         charge: Charge,
     ) -> Result<(Place, bool, Withdrawal), Status> {
         let (key, lease) = (put.key.clone(), put.lease);
-        let first = pb::RangeRequest { keys_only: true, ..first };
+        let first = pb::RangeRequest { keys_only: true, ..queue.first() };
         let success = vec![step(Operation::RequestPut(put)), step(Operation::RequestRange(first))];
         let response = self.txn(pb::TxnRequest { success, ..Default::default() }).await?;
         let written = response.header.map_or(0, |header| header.revision);
@@ -121,12 +143,7 @@ impl Call {
             _ => written,
         };
         let is_first = found(&response).is_some_and(|first| first.key == key);
-        // A retry with the same lease changes `mod_revision`, so an earlier attempt cannot remove the retry's key.
-        let unchanged = equals(&key, CompareTarget::Mod, TargetUnion::ModRevision(written));
-        let delete = pb::TxnRequest { compare: vec![unchanged], success: vec![step(delete(&key))], failure: vec![] };
-        // Cancelling a repeated call must not release what an earlier call has acquired.
-        let was_first = is_first && created < written;
-        let withdrawal = Withdrawal((!was_first).then_some((self, delete, charge)));
+        let withdrawal = Withdrawal(Some((self, queue.withdrawal(&key, created, written), charge)));
         Ok((Place { key, lease, created, header: response.header }, is_first, withdrawal))
     }
 
@@ -224,5 +241,37 @@ fn found(response: &pb::TxnResponse) -> Option<&pb::KeyValue> {
     match response.responses.last()?.response.as_ref()? {
         Response::ResponseRange(range) => range.kvs.first(),
         _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use lockstep_etcd::{Budget, Etcd, KeyRange, Position, Request, View};
+    use lockstep_machine::Sandbox;
+
+    use super::*;
+
+    /// Returns whether the key `lock/b` remains after these operations and a withdrawal.
+    fn remains(operations: &[Operation], created: i64, written: i64) -> bool {
+        let withdrawal = Queue::named(b"lock").unwrap().withdrawal(&"lock/b".into(), created, written);
+        let mut service = Sandbox::new(Arc::new(Etcd));
+        for operation in operations.iter().chain([&Operation::RequestTxn(withdrawal)]) {
+            service.call(Request::encode_operation(operation)).unwrap();
+        }
+        let (view, range) = (View::Live(service.executor().store()), KeyRange { key: b"lock/b", end: b"" });
+        view.keys(range, Position::first(i64::MAX), &mut { Budget::INLINE }).count() == 1
+    }
+
+    #[test]
+    fn withdrawal_keeps_a_key_that_another_attempt_may_hold() {
+        let put = |key: &'static str| Operation::RequestPut(pb::PutRequest { key: key.into(), ..Default::default() });
+        // The holder writes at revision 2, and the waiter's two attempts at 3 and 4.
+        let history = [put("lock/a"), put("lock/b"), put("lock/b"), delete(&"lock/a".into())];
+        assert!(!remains(&history[..2], 3, 3), "the only attempt");
+        assert!(remains(&history[..3], 3, 3), "a later attempt waits");
+        assert!(!remains(&history[..3], 3, 4), "no attempt can have succeeded");
+        assert!(remains(&history, 3, 4), "the earlier attempt may hold the lock");
     }
 }

@@ -14,7 +14,7 @@ use lockstep_etcd::watch::{Batch, NO_WATCH, Options, Read, ReadError, Step, Stre
 use lockstep_etcd::{Budget, Error, Head, KeyRange, View, pb};
 use tokio::sync::Notify;
 use tokio::time::sleep;
-use tonic::Status;
+use tonic::{Code, Status};
 
 use super::methods::{decode, encode};
 use super::{Call, Messages};
@@ -52,7 +52,7 @@ impl Call {
             let response = tokio::select! {
                 biased;
                 reason = &mut outage => Err(unavailable(reason, needs_leader)),
-                response = session.next() => response,
+                response = session.next() => response.map_err(resumable),
             };
             Ok(Some((response?, (session, outage))))
         })
@@ -133,6 +133,11 @@ fn unavailable(reason: &str, needs_leader: bool) -> Status {
     Status::unavailable(format!("lockstep: this replica {reason}; resume on another replica"))
 }
 
+/// Converts an overload to an error after which etcd's Go client resumes its watches. It gives up after any other.
+fn resumable(status: Status) -> Status {
+    if status.code() == Code::ResourceExhausted { unavailable("is overloaded", false) } else { status }
+}
+
 struct Session {
     call: Call,
     id: StreamId,
@@ -163,6 +168,10 @@ impl Session {
             let commands = match step {
                 Some(step) => {
                     self.perform(step).await?;
+                    if self.responses.is_empty() {
+                        // A read of the window never waits, so many of them in a row would starve the other clients.
+                        tokio::task::yield_now().await;
+                    }
                     self.commands.next().now_or_never().flatten()
                 }
                 None => tokio::select! {

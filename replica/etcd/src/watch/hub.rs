@@ -79,6 +79,9 @@ struct Stream<W> {
     /// The watches whose periodic progress notification is due.
     due: Vec<i64>,
     progress: Option<Progress>,
+    /// The revision of the newest request behind `progress`. If it replaced that one, frequent requests on a busy hub
+    /// would never be answered.
+    next_progress: Option<i64>,
 }
 
 impl<W> Stream<W> {
@@ -227,7 +230,8 @@ impl<W: Clone> Hub<W> {
     pub fn open(&mut self, waker: W) -> StreamId {
         let (watches, behind, due) = Default::default();
         self.next_stream += 1;
-        self.streams.insert(self.next_stream, Stream { waker, watches, next_id: 0, behind, due, progress: None });
+        let stream = Stream { waker, watches, next_id: 0, behind, due, progress: None, next_progress: None };
+        self.streams.insert(self.next_stream, stream);
         self.next_stream
     }
 
@@ -286,7 +290,8 @@ impl<W: Clone> Hub<W> {
     /// stream is far behind or starts later.
     pub fn request_progress(&mut self, stream: StreamId, revision: i64) {
         if let Some(stream) = self.streams.get_mut(&stream).filter(|stream| !stream.watches.is_empty()) {
-            stream.progress = Some(Progress::Requested(revision));
+            stream.next_progress = stream.progress.map(|_| revision);
+            stream.progress.get_or_insert(Progress::Requested(revision));
         }
     }
 
@@ -294,6 +299,9 @@ impl<W: Clone> Hub<W> {
     pub fn step(&mut self, stream_id: StreamId) -> Option<Step> {
         let revision = self.revision();
         let stream = self.streams.get_mut(&stream_id)?;
+        if stream.progress.is_none() {
+            stream.progress = stream.next_progress.take().map(Progress::Requested);
+        }
         if matches!(stream.progress, Some(Progress::Requested(requested)) if requested <= revision) {
             let is_near = |watch: &Watch| watch.is_current || watch.cursor >= self.window.first;
             stream.progress = stream.watches.values().all(is_near).then_some(Progress::Fixed(revision));
@@ -318,7 +326,7 @@ impl<W: Clone> Hub<W> {
                 return Some(step);
             }
         }
-        if stream.progress.is_some() || !stream.behind.is_empty() {
+        if stream.progress.is_some() || stream.next_progress.is_some() || !stream.behind.is_empty() {
             self.waiting.insert(stream_id);
         }
         None
