@@ -16,6 +16,8 @@ here=$(cd "$(dirname "$0")" && pwd)
 . "$here/lib/network.sh"
 # shellcheck source=lib/init.sh
 . "$here/lib/init.sh"
+# shellcheck source=lib/store.sh
+. "$here/lib/store.sh"
 
 network_addresses "$2"
 init_mounts "$1"
@@ -38,15 +40,21 @@ init_wait_for_device host0
 ip addr add "$net.255.2/30" dev host0
 ip link set host0 up
 
-init_supervise etcd kubernetes etcd --data-dir etcd --unsafe-no-fsync \
-  --listen-client-urls "http://$control_ip:2379" --advertise-client-urls "http://$control_ip:2379" \
-  --listen-peer-urls "http://$control_ip:2380" --initial-advertise-peer-urls "http://$control_ip:2380" \
-  --initial-cluster "default=http://$control_ip:2380" &
-# The API server tries again only after a second.
-until (exec 3<>"/dev/tcp/$control_ip/2379") 2>/dev/null; do sleep 0.02; done
+if [[ -d store ]]; then
+  store_start
+  etcd_servers=$(store_addresses http:// 0)
+else
+  init_supervise etcd kubernetes etcd --data-dir etcd --unsafe-no-fsync \
+    --listen-client-urls "http://$control_ip:2379" --advertise-client-urls "http://$control_ip:2379" \
+    --listen-peer-urls "http://$control_ip:2380" --initial-advertise-peer-urls "http://$control_ip:2380" \
+    --initial-cluster "default=http://$control_ip:2380" &
+  # The API server tries again only after a second.
+  until (exec 3<>"/dev/tcp/$control_ip/2379") 2>/dev/null; do sleep 0.02; done
+  etcd_servers=http://$control_ip:2379
+fi
 
 init_supervise kube-apiserver kubernetes kube-apiserver \
-  --etcd-servers "http://$control_ip:2379" \
+  --etcd-servers "$etcd_servers" \
   --bind-address "$control_ip" --advertise-address "$control_ip" --secure-port 6443 \
   --service-cluster-ip-range "$services_cidr" \
   --tls-cert-file "$pki/apiserver.crt" --tls-private-key-file "$pki/apiserver.key" \

@@ -23,6 +23,7 @@ local_up() {
   cp "$(cluster_images)"/*.tar "$state/images/"
   # A copy, as the checkout may change or be hidden inside the namespaces.
   cp -r "$here"/{control-init.sh,node-init.sh,lib,manifests} "$state/src/"
+  store_install
   pki_make
   sed "s#@CONTROL_IP@#$control_ip#; s#@PKI@#/run/lockstep/state/pki#" "$here/manifests/Corefile" >"$state/Corefile"
 
