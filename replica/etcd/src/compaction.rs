@@ -49,7 +49,8 @@ fn schedule(transaction: &mut Transaction, mut head: Head) -> Result<(), Failure
 }
 
 /// Visits the next compacted events. Each one makes the previous event of its key obsolete, and a delete is obsolete
-/// itself. The events of the compaction's own revision stay, together with the values that they replaced.
+/// itself. The events of the compaction's own revision stay, together with the values that they replaced,
+/// for the watches that have yet to deliver them.
 pub(crate) fn step(transaction: &mut Transaction) -> Result<(), Failure> {
     let view = View::Live(transaction.store());
     let mut head = view.head();

@@ -7,7 +7,7 @@ pub const KEY_BYTES_MAX: usize = 4000;
 /// The maximum number of comparisons, and of operations in each branch, which is etcd's default.
 pub const TXN_OPERATIONS_MAX: usize = 128;
 /// The maximum number of keys that one request deletes, and therefore of the keys of one lease. A request runs on the
-/// consensus thread, so it must end well within an election timeout.
+/// consensus thread, and this many deletes block it for about a second.
 pub const DELETES_MAX: u64 = 200_000;
 /// The maximum number of keys that the comparisons and deletes of one request examine.
 pub const EXAMINED_MAX: u64 = 1_000_000;

@@ -13,7 +13,7 @@ use crate::view::{Budget, KeyRange, View};
 use crate::write::Revision;
 use crate::{Error, Operation, Receipt, Request, compaction, is_read_only, lease, read, validate};
 
-/// The steps for examining a key and for deleting one. They end a block after about a third of a second of work.
+/// The steps for examining a key and for deleting one. A block ends after about one request at the limits.
 const EXAMINE_STEPS: u64 = 200;
 const DELETE_STEPS: u64 = 2000;
 /// The bytes of stored values that one write may compare or copy. Sixteen of those bytes are a step.

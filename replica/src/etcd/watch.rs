@@ -231,7 +231,8 @@ impl Session {
 
     fn create(&mut self, options: Options, charge: Charge, head: &Head) {
         let start = options.start;
-        let created = self.call.api.watches.hub().create(self.id, options, head.revision);
+        let created =
+            self.call.api.watches.hub().create(self.id, options.after_compaction(head.compacted), head.revision);
         let id = match created {
             Ok(id) => id,
             Err(reason) => return self.refuse(reason.to_owned(), head),

@@ -26,6 +26,15 @@ pub struct Options {
     progress_notify: bool,
 }
 
+impl Options {
+    /// Notes the revision of the last compaction before the watch begins.
+    #[must_use]
+    pub fn after_compaction(mut self, revision: i64) -> Self {
+        Arc::make_mut(&mut self.selector).compacted = revision;
+        self
+    }
+}
+
 impl From<&pb::WatchCreateRequest> for Options {
     fn from(request: &pb::WatchCreateRequest) -> Self {
         let pb::WatchCreateRequest { start_revision: start, watch_id: id, fragment, progress_notify, .. } = *request;

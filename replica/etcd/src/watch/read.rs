@@ -51,7 +51,7 @@ impl Read {
             }
             current = revision;
             if revision >= self.from && self.selector.wants(&record.kv.key, record.is_delete()) {
-                batch.push(record.encoded(self.selector.prev_kv));
+                batch.push(record.encoded(self.selector.wants_previous(revision)));
             }
         }
         Some(batch)
@@ -79,8 +79,9 @@ impl Read {
             current = revision;
             budget.examine().map_err(|_| ReadError::TooLarge)?;
             if self.selector.wants(event.key, event.meta.is_delete()) {
-                let record = Record::load(view, &event, self.selector.prev_kv);
-                let encoded = record.encoded(self.selector.prev_kv);
+                let prev_kv = self.selector.wants_previous(revision);
+                let record = Record::load(view, &event, prev_kv);
+                let encoded = record.encoded(prev_kv);
                 budget.hold(encoded.len()).map_err(|_| ReadError::TooLarge)?;
                 batch.push(encoded);
             }

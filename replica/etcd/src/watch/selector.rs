@@ -10,7 +10,9 @@ use crate::{KeyRange, pb};
 pub struct Selector {
     pub(super) key: Bytes,
     pub(super) end: Bytes,
-    pub(super) prev_kv: bool,
+    prev_kv: bool,
+    /// The revision of the last compaction before the watch began.
+    pub(super) compacted: i64,
     puts: bool,
     deletes: bool,
 }
@@ -23,6 +25,7 @@ impl Selector {
             key: Bytes::copy_from_slice(if request.key.is_empty() { &[0] } else { &request.key }),
             end: Bytes::copy_from_slice(&request.range_end),
             prev_kv: request.prev_kv,
+            compacted: 0,
             puts: !request.filters.contains(&FilterType::Noput.into()),
             deletes: !request.filters.contains(&FilterType::Nodelete.into()),
         }
@@ -39,6 +42,12 @@ impl Selector {
 
     pub(super) fn wants(&self, key: &[u8], is_delete: bool) -> bool {
         (if is_delete { self.deletes } else { self.puts }) && self.range().contains(key)
+    }
+
+    /// Returns whether the events of a revision carry the previous value. As in etcd, those of a compaction's own
+    /// revision do not. kube-apiserver takes that as the sign that its resource version is too old.
+    pub(super) fn wants_previous(&self, revision: i64) -> bool {
+        self.prev_kv && revision > self.compacted
     }
 
     /// Returns the bytes with which every key of the range starts.

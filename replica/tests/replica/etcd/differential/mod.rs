@@ -98,10 +98,9 @@ impl Run {
         while self.watches.iter().any(|(request, _)| request.start_revision > self.generator.revision) {
             self.call(Call::Operation(Operation::RequestPut(put_request("a", "")))).await;
         }
-        let Generator { revision, compacted, .. } = self.generator;
+        let revision = self.generator.revision;
         for (request, [etcd, lockstep]) in std::mem::take(&mut self.watches) {
-            let (expected, actual) =
-                tokio::join!(etcd.finish(revision, compacted), lockstep.finish(revision, compacted));
+            let (expected, actual) = tokio::join!(etcd.finish(revision), lockstep.finish(revision));
             self.compare(&request, &expected, &actual);
         }
     }

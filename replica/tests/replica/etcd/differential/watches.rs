@@ -43,7 +43,7 @@ impl Watch {
     }
 
     /// Reads until the watch is canceled or has reached `revision`.
-    pub async fn finish(mut self, revision: i64, compacted: i64) -> Delivered {
+    pub async fn finish(mut self, revision: i64) -> Delivered {
         let (mut delivered, deadline) = (Delivered::default(), Instant::now() + TIMEOUT);
         while delivered.end.is_none() && Instant::now() < deadline {
             let progress = RequestUnion::ProgressRequest(pb::WatchProgressRequest {});
@@ -54,12 +54,6 @@ impl Watch {
                 delivered.end = Some(response);
             } else {
                 delivered.events.extend(response.events.into_iter().map(|event| (response.watch_id, event)));
-            }
-        }
-        for (_, event) in &mut delivered.events {
-            // A deliberate difference: Lockstep keeps the values that the compaction's own revision replaced.
-            if event.kv.as_ref().is_some_and(|kv| kv.mod_revision == compacted) {
-                event.prev_kv = None;
             }
         }
         delivered
