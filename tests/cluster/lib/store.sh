@@ -1,4 +1,4 @@
-# shellcheck shell=bash disable=SC2154 # The scripts that source this one set state, init_state and control_ip.
+# shellcheck shell=bash
 # Lockstep as the store of a local cluster, in place of etcd. Replica N listens on the ports 74N0 to 74N2.
 
 store_replicas=(1 2 3)
