@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use lockstep_consensus::RoleName;
-use lockstep_etcd::{Head, Request, View};
+use lockstep_etcd::{Head, Request};
 use lockstep_session::Outcome;
 use tokio::time::sleep;
 
@@ -25,7 +25,7 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 pub(super) async fn run(api: Arc<EtcdApi>, retention: Retention) {
     let mut schedule = Schedule { retention, samples: VecDeque::new() };
     loop {
-        if let Ok(head) = api.inspect(|state| View::Live(state.store()).head()).await
+        if let Ok(head) = api.head().await
             && let Some(revision) = schedule.due(&head)
             && api.process.running().is_some_and(|running| running.core.status.borrow().role == RoleName::Leader)
         {

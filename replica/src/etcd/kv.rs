@@ -93,7 +93,7 @@ impl Call {
                 Error::TooManyRequests => sleep(BUSY_PAUSE).await,
                 Error::NoSpace if !has_waited_for_compaction => {
                     has_waited_for_compaction = true;
-                    let head = self.until_head(|_| true).await?;
+                    let head = self.api.head().await?;
                     if !head.is_reclaimable() || self.reclaim(head.compacted).await.is_err() {
                         break;
                     }

@@ -48,7 +48,7 @@ impl Call {
 
     /// Waits until the memory of compacted events is free, so that a later status shows the smaller size.
     pub(super) async fn defragment(&self) -> Result<pb::DefragmentResponse, Status> {
-        let compacted = self.api.inspect(|state| View::Live(state.store()).head().compacted).await?;
+        let compacted = self.api.head().await?.compacted;
         let head = self.until_head(|head| head.retained.revision >= compacted).await?;
         Ok(pb::DefragmentResponse { header: self.api.header(head.revision) })
     }

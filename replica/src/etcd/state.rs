@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use lockstep_engine::Operation;
 use lockstep_etcd::limits::EXAMINED_MAX;
-use lockstep_etcd::{Budget, Error, View};
+use lockstep_etcd::{Budget, Error, Head, View};
 use lockstep_machine::Executor;
 use lockstep_types::Height;
 use tokio::sync::Semaphore;
@@ -48,6 +48,11 @@ impl EtcdApi {
         let _permit = self.readers.inline.acquire().await;
         let result = self.running()?.core.inspect(read).await.map_err(|_| Error::Stopped)?;
         result.ok_or_else(|| Status::unavailable("lockstep: this replica's state may be wrong; try another replica"))
+    }
+
+    /// Returns the revisions of this replica's state.
+    pub(super) async fn head(&self) -> Result<Head, Status> {
+        self.inspect(|state| View::Live(state.store()).head()).await
     }
 
     /// Runs `read` with a small budget, and again with a large one if that is not enough.

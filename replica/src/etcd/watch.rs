@@ -88,7 +88,7 @@ impl Call {
             let is_leaderless = status.message() == Error::NoLeader.to_string();
             return Err(if is_leaderless { unavailable(StreamHealth::NO_LEADER, self.needs_leader) } else { status });
         }
-        self.api.inspect(|state| View::Live(state.store()).head()).await
+        self.api.head().await
     }
 
     /// Collects a batch from the cheapest source that has it.

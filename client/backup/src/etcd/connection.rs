@@ -103,7 +103,7 @@ impl Connection {
         self.call(pb::LeaseTimeToLiveRequest { id, keys: false }, send).await
     }
 
-    /// Repeats a call until it succeeds, fails for good or has taken the timeout.
+    /// Repeats a call until it succeeds, fails permanently or times out.
     async fn call<Q: Clone, R, F>(&self, message: Q, send: impl Fn(Channel, Request<Q>) -> F) -> Result<R, Status>
     where
         F: Future<Output = Result<Response<R>, Status>>,

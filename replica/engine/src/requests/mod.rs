@@ -260,10 +260,10 @@ impl Requests {
         self.reads.confirm_for_peer(from, id)
     }
 
-    /// Returns a read for consensus to confirm, for whose result nobody waits.
+    /// Returns a read for consensus to confirm. Its result is ignored.
     #[must_use]
     pub fn start_empty_read(&mut self) -> ReadId {
-        self.reads.unused_id()
+        self.reads.next_id()
     }
 
     /// Handles the leader's reply to a read index request, and sends the next request.

@@ -89,15 +89,14 @@ impl Reads {
         (self.confirming.len() < CONFIRMING_MAX).then(|| self.confirm(Reader::Peer(from, id)))
     }
 
-    /// Returns an id whose decision is ignored.
-    pub fn unused_id(&mut self) -> ReadId {
+    /// Returns a new id. Its decision is ignored unless a reader is registered for it.
+    pub fn next_id(&mut self) -> ReadId {
         self.last_id += 1;
         ReadId(self.last_id)
     }
 
     fn confirm(&mut self, reader: Reader) -> ReadId {
-        self.last_id += 1;
-        let id = ReadId(self.last_id);
+        let id = self.next_id();
         self.confirming.insert(id, reader);
         id
     }

@@ -73,12 +73,12 @@ async fn observer_sees_each_leader_and_its_values() {
     let mut client = ElectionClient::new(replica.channel());
     let name = || LeaderRequest { name: bytes("election") };
     let campaign = |lease, value| CampaignRequest { name: bytes("election"), lease, value: bytes(value) };
-    assert_eq!(client.leader(name()).await.expect_err("nobody leads").message(), "election: no leader");
+    assert_eq!(client.leader(name()).await.expect_err("the election has no leader").message(), "election: no leader");
     let mut observed = client.observe(name()).await.expect("a stream").into_inner();
     let mut next_value =
         async || observed.message().await.expect("no error").and_then(|it| it.kv).expect("a key").value;
 
-    let leader = client.campaign(campaign(0, "first")).await.expect("nobody leads").into_inner().leader;
+    let leader = client.campaign(campaign(0, "first")).await.expect("the election has no leader").into_inner().leader;
     assert_ne!(leader.as_ref().expect("a key").lease, 0, "a candidate without a lease gets one");
     assert_eq!(next_value().await, "first");
     grant(replica, 7).await;
