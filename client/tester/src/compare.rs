@@ -55,7 +55,8 @@ pub(crate) fn stores(expected: &Store, actual: &Store) -> Option<Mismatch> {
     let keys = expected.iter().chain(actual.iter()).map(|(key, _)| key);
     let key = keys.filter(|key| expected.get(key) != actual.get(key)).min()?;
     let subject = Subject::Key(Bytes::copy_from_slice(key));
-    Some(Mismatch::new(subject, Value::of_key(expected.get(key)), Value::of_key(actual.get(key))))
+    let value = |store: &Store| Value::of_key(store.get(key).map(|value| value.to_bytes()).as_ref());
+    Some(Mismatch::new(subject, value(expected), value(actual)))
 }
 
 /// Explains why two executions differ. `earlier` are the calls that the instance of `actual` had already executed.

@@ -52,7 +52,10 @@ impl Effects {
     fn of(transaction: &Transaction) -> Self {
         let mut writes = BTreeMap::new();
         for (key, before) in transaction.written() {
-            let write = || Write { before: before.cloned(), after: transaction.store().get(key).cloned() };
+            let write = || {
+                let [before, after] = [before, transaction.store().get(key)].map(|value| Some(value?.to_bytes()));
+                Write { before, after }
+            };
             writes.entry(Bytes::copy_from_slice(key)).or_insert_with(write);
         }
         writes.retain(|_, write| write.before != write.after);

@@ -3,7 +3,7 @@
 use std::ops::Bound;
 
 use bytes::Bytes;
-use lockstep_machine::{FrozenStore, Store};
+use lockstep_machine::{FrozenStore, Store, Value};
 
 use crate::layout::{self, ATTACHED, EVENT, HEAD, Head, INLINE_BYTES, KEY, LEASE, Lease, Meta, OVERFLOW, Position};
 use crate::{Error, pb};
@@ -68,11 +68,11 @@ pub struct StoredEvent<'a> {
     /// The key.
     pub key: &'a [u8],
     inline_value: &'a [u8],
-    entry: &'a Bytes,
+    entry: &'a Value,
 }
 
 impl<'a> StoredEvent<'a> {
-    fn decode(entry: &'a Bytes) -> Option<Self> {
+    fn decode(entry: &'a Value) -> Option<Self> {
         let (meta, key, inline_value) = layout::decode_event(entry)?;
         Some(StoredEvent { meta, key, inline_value, entry })
     }
@@ -83,7 +83,7 @@ impl<'a> StoredEvent<'a> {
     }
 }
 
-type Entries<'a> = Box<dyn Iterator<Item = (&'a [u8], &'a Bytes)> + 'a>;
+type Entries<'a> = Box<dyn Iterator<Item = (&'a [u8], &'a Value)> + 'a>;
 
 /// The state of the etcd machine at one height.
 #[derive(Clone, Copy, Debug)]
@@ -185,7 +185,7 @@ impl<'a> View<'a> {
         Ok(Some(meta).filter(|meta| !meta.is_delete()))
     }
 
-    fn get(self, key: &[u8]) -> Option<&'a Bytes> {
+    fn get(self, key: &[u8]) -> Option<&'a Value> {
         match self {
             View::Live(store) => store.get(key),
             View::Frozen(store) => store.get(key),

@@ -111,12 +111,11 @@ pub(crate) fn store_event(transaction: &mut Transaction, key: &[u8], meta: &Meta
     let mut prefix = meta.encode();
     // A snapshot with such an entry could not be restored.
     Meta::read(&mut &*prefix).ok_or(Error::Inconsistent)?;
-    // The copies have no spare capacity, which the store would keep.
-    transaction.put(&layout::key_entry(key), prefix.clone())?;
+    transaction.put(&layout::key_entry(key), &prefix)?;
     layout::write_numbers(&mut prefix, [key.len() as u64]);
     transaction.put(&meta.position.key(EVENT), [&prefix, key, inline].concat())?;
     if !overflow.is_empty() {
-        transaction.put(&meta.position.key(OVERFLOW), overflow.to_vec())?;
+        transaction.put(&meta.position.key(OVERFLOW), overflow)?;
     }
     Ok(())
 }

@@ -34,8 +34,7 @@
 //! # Guarantees
 //!
 //! - The same genesis and blocks produce the same outcomes, digests and snapshot chunks on every replica, across
-//!   restarts and restores. The crate reads no clock and iterates over no unordered map. Its one random value, the seed
-//!   of the key index, affects no result.
+//!   restarts and restores. The crate reads no clock and iterates over no unordered map.
 //! - No committed command causes a panic. An undecodable command yields
 //!   [`Invalid::Malformed`](lockstep_types::Invalid), and a call that exceeds a limit fails. A panic means a bug, such
 //!   as a block applied out of order.
@@ -45,7 +44,6 @@
 //! - Malformed snapshot chunks cause an error, never a panic.
 //! - The state shares no memory with a block, so a small value cannot keep a 2 MiB buffer alive.
 
-mod entries;
 pub mod executor;
 mod export;
 pub mod faults;
@@ -71,6 +69,6 @@ pub use key_value::KeyValue;
 pub use machine::{Code, Context, Instance, MachineError, STACK_BYTES, StateMachine, Unavailable, by_name};
 pub use sandbox::Sandbox;
 pub use snapshot::{CHUNK_BYTES_MAX, ChunkSizes, Chunks, Frozen, RestoreError, Restoring};
-pub use store::{Change, FrozenStore, Store, first_difference};
+pub use store::{FrozenStore, Store, Value, first_difference};
 pub use system::{CLIENT_KEYS_MAX, MachineView, Retention, TICK_MAX, TIMER_RETRY_MS, TIMERS_MAX};
 pub use transaction::Transaction;

@@ -8,7 +8,7 @@ use lockstep_types::{
 
 use crate::executor::{Applied, Executor};
 use crate::machine::{Code, Context, Instance, StateMachine, Unavailable};
-use crate::store::{Change, Store};
+use crate::store::Store;
 use crate::transaction::Transaction;
 
 /// Returns a single-voter genesis with these session limits.
@@ -115,7 +115,7 @@ impl Instance for Journal {
     }
 
     fn query(&mut self, _: &Context, _: &[u8], store: &Store) -> Result<Bytes, Failure> {
-        Ok(store.get(b"executed").cloned().unwrap_or_default())
+        Ok(store.get(b"executed").map(|value| value.to_bytes()).unwrap_or_default())
     }
 }
 
@@ -146,9 +146,10 @@ impl<F: Fn(&Context, &mut Transaction) -> Bytes> Instance for FnMachine<F> {
 }
 
 fn journal(request: &[u8], store: &mut Store) -> Bytes {
-    let before = store.update(b"executed", |current| {
+    let before = store.put_with(b"executed", |current, out| {
         let before = current.map_or(0, |current| u64::from_le_bytes(current[..].try_into().expect("eight bytes")));
-        (Change::Put((before + 1).to_le_bytes().to_vec()), before)
+        out.extend_from_slice(&(before + 1).to_le_bytes());
+        before
     });
     match request.is_empty() {
         true => Bytes::new(),

@@ -1,9 +1,8 @@
 //! The effects of one call to a state machine, which are committed or rolled back together.
 
-use bytes::Bytes;
 use lockstep_types::{Failure, FailureCode};
 
-use crate::store::Store;
+use crate::store::{Store, Value};
 
 /// The access that a call has to the replicated state. Reads see the call's own writes.
 ///
@@ -59,7 +58,8 @@ impl Transaction {
     ///
     /// # Errors
     /// The key, the value or the total size of the call's writes exceeds its limit.
-    pub fn put(&mut self, key: &[u8], value: Vec<u8>) -> Result<(), Failure> {
+    pub fn put(&mut self, key: &[u8], value: impl AsRef<[u8]>) -> Result<(), Failure> {
+        let value = value.as_ref();
         require(key.len() <= Store::KEY_BYTES_MAX, FailureCode::KeyTooLarge)?;
         require(value.len() <= Store::VALUE_BYTES_MAX, FailureCode::ValueTooLarge)?;
         self.charge(key.len() + value.len())?;
@@ -120,7 +120,7 @@ impl Transaction {
     }
 
     /// Iterates over the call's writes so far, in order. Each item is a key and the value that the write replaced.
-    pub fn written(&self) -> impl Iterator<Item = (&[u8], Option<&Bytes>)> {
+    pub fn written(&self) -> impl Iterator<Item = (&[u8], Option<&Value>)> {
         self.store.uncommitted()
     }
 

@@ -4,7 +4,7 @@ use core::fmt;
 
 use bytes::Bytes;
 
-use crate::codec::{DecodeError, Reader, Writer};
+use crate::codec::{ByteString, DecodeError, Reader, Writer};
 
 /// A request that failed and changed nothing. Every replica computes the same failure.
 ///
@@ -102,11 +102,12 @@ impl Failure {
     ///
     /// # Errors
     /// The input is truncated or has an unknown code.
-    pub fn read(reader: &mut Reader) -> Result<Self, DecodeError> {
+    pub fn read(reader: &mut Reader<impl ByteString>) -> Result<Self, DecodeError> {
         let tag = reader.u8("failure code")?;
         let code = FailureCode::ALL.iter().copied().find(|code| *code as u8 == tag);
         let code = code.ok_or(DecodeError::UnknownTag { what: "failure code", tag })?;
-        Ok(Failure { code, detail: reader.bytes("failure detail")? })
+        let mut detail = reader.bytes("failure detail")?;
+        Ok(Failure { code, detail: detail.copy_to_bytes(detail.len()) })
     }
 }
 

@@ -195,7 +195,7 @@ fn abort(guest: Guest<'_>, (message,): (List,)) -> Result<()> {
 }
 
 /// Copies the entries that one scan returns.
-fn page<'a>(range: impl Iterator<Item = (&'a [u8], &'a bytes::Bytes)>, limit: u32) -> Vec<Entry> {
+fn page<'a>(range: impl Iterator<Item = (&'a [u8], &'a lockstep_machine::Value)>, limit: u32) -> Vec<Entry> {
     let (mut entries, mut bytes) = (Vec::new(), 0);
     for (key, value) in range.take(limit as usize) {
         entries.push((key.to_vec(), value.to_vec()));

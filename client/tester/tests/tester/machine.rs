@@ -47,7 +47,7 @@ impl Running {
         }
         let fee = u64::from(self.version == "fee" && amount >= 100);
         let total = (self.total(transaction.store()) + amount - fee).to_string();
-        transaction.put(self.total_key(), total.clone().into())?;
+        transaction.put(self.total_key(), &total)?;
         transaction.emit("added".into(), (amount - fee).to_string().into())?;
         Ok(total.into())
     }
@@ -114,7 +114,7 @@ impl Instance for Running {
             b"repeat" => transaction.set_timer(name.into(), 1),
             [b'g', ..] => {
                 self.global += 1;
-                transaction.put(name, self.global.to_string().into())
+                transaction.put(name, self.global.to_string())
             }
             _ => {
                 self.steps += 200_000_000;
@@ -124,9 +124,9 @@ impl Instance for Running {
     }
 
     fn migrate(&mut self, _: &Context, transaction: &mut Transaction) -> Result<(), Failure> {
-        match (&*self.version, transaction.store().get(b"total").cloned()) {
+        match (&*self.version, transaction.store().get(b"total").map(|total| total.to_bytes())) {
             ("broken", _) | ("picky", Some(_)) => return Err(Failure::rejected("cannot migrate")),
-            ("moved-with-migration", Some(total)) => transaction.put(b"sum", total.into())?,
+            ("moved-with-migration", Some(total)) => transaction.put(b"sum", total)?,
             ("warm", _) => self.global = 7,
             _ => {}
         }

@@ -116,7 +116,7 @@ impl Run<'_> {
 
         for (kind, key, value) in &records {
             match *kind {
-                STORE => self.transaction.store_mut().put(key, value.to_vec()),
+                STORE => self.transaction.store_mut().put(key, value),
                 _ => self.system.import_entry(key, value),
             }
         }

@@ -13,7 +13,7 @@ use lockstep_types::{Failure, FeatureLevel};
 
 use crate::machine::{Code, Context, Instance, StateMachine, Unavailable};
 use crate::snapshot::COUNT_MAX;
-use crate::store::{Change, Store};
+use crate::store::{Store, Value};
 use crate::transaction::Transaction;
 
 /// A map from keys to versioned values. Each stored value starts with its 8-byte version, so both share one allocation.
@@ -126,16 +126,10 @@ fn execute(request: KvRequest<&[u8]>, store: &mut Store, budget: &mut ReplyBudge
             true => KvReply::Deleted,
             false => KvReply::Missing,
         },
-        KvRequest::CompareAndSet { key, expected, value } => {
-            let reply = store.update(key, |current| match holds(&expected, current) {
-                true => {
-                    let (stored, version) = write(current, value);
-                    (Change::Put(stored), KvReply::Written { version })
-                }
-                false => (Change::Keep, KvReply::Mismatch { current: current.map(versioned) }),
-            });
-            bounded(reply, budget)
-        }
+        KvRequest::CompareAndSet { key, expected, value } => match store.get(key) {
+            current if holds(&expected, current) => KvReply::Written { version: put(key, value, store) },
+            current => bounded(KvReply::Mismatch { current: current.map(versioned) }, budget),
+        },
         KvRequest::Scan(scan) => scan::scan(&scan, store, budget),
         KvRequest::Transaction(transaction) => transaction::execute(&transaction, store, budget),
     }
@@ -165,13 +159,15 @@ fn get(key: &[u8], store: &Store) -> KvReply {
 
 /// Writes a key and returns its new version.
 fn put(key: &[u8], value: &[u8], store: &mut Store) -> u64 {
-    store.update(key, |current| {
-        let (stored, version) = write(current, value);
-        (Change::Put(stored), version)
+    store.put_with(key, |current, stored| {
+        let version = current.map_or(0, version) + 1;
+        stored.extend_from_slice(&version.to_le_bytes());
+        stored.extend_from_slice(value);
+        version
     })
 }
 
-fn holds(expected: &Expected<&[u8]>, current: Option<&Bytes>) -> bool {
+fn holds(expected: &Expected<&[u8]>, current: Option<&Value>) -> bool {
     match expected {
         Expected::Version(expected) => *expected == current.map_or(0, version),
         Expected::Value(expected) => current.is_some_and(|current| current[VERSION_BYTES..] == **expected),
@@ -179,22 +175,13 @@ fn holds(expected: &Expected<&[u8]>, current: Option<&Bytes>) -> bool {
     }
 }
 
-/// Returns the stored form of a key's next value, and its version.
-fn write(current: Option<&Bytes>, value: &[u8]) -> (Vec<u8>, u64) {
-    let version = current.map_or(0, version) + 1;
-    let mut stored = Vec::with_capacity(VERSION_BYTES + value.len());
-    stored.extend_from_slice(&version.to_le_bytes());
-    stored.extend_from_slice(value);
-    (stored, version)
-}
-
 const VERSION_BYTES: usize = size_of::<u64>();
 
-fn version(stored: &Bytes) -> u64 {
+fn version(stored: &Value) -> u64 {
     let bytes = stored.first_chunk().expect("every stored value starts with its version");
     u64::from_le_bytes(*bytes)
 }
 
-fn versioned(stored: &Bytes) -> Versioned {
-    Versioned { value: stored.slice(VERSION_BYTES..), version: version(stored) }
+fn versioned(stored: &Value) -> Versioned {
+    Versioned { value: stored.slice_ref(&stored[VERSION_BYTES..]), version: version(stored) }
 }

@@ -3,9 +3,9 @@
 use std::ops::Bound;
 
 use bytes::Bytes;
-use lockstep_types::kv::{Entry, KvReply, Page, REPLY_ENTRIES_BYTES_MAX, Scan};
+use lockstep_types::kv::{Entry, KvReply, Page, REPLY_ENTRIES_BYTES_MAX, Scan, Versioned};
 
-use super::{ReplyBudget, versioned};
+use super::{ReplyBudget, version, versioned};
 use crate::store::Store;
 
 /// The overhead charged for each entry, so that tiny entries still count toward the limits.
@@ -20,10 +20,11 @@ pub(super) fn scan(scan: &Scan<&[u8]>, store: &Store, budget: &mut ReplyBudget) 
     let mut page = Page::default();
     let mut bytes = 0;
     for (key, stored) in store.range(Bound::Included(scan.start), end) {
-        let mut found = versioned(stored);
-        if scan.keys_only {
-            found.value = Bytes::new();
-        }
+        let found = if scan.keys_only {
+            Versioned { value: Bytes::new(), version: version(stored) }
+        } else {
+            versioned(stored)
+        };
         let entry = ENTRY_BYTES + key.len() + found.value.len();
         let full = page.entries.len() >= scan.limit as usize
             || (bytes + entry > REPLY_ENTRIES_BYTES_MAX && !page.entries.is_empty());

@@ -186,19 +186,20 @@ impl Chunks {
             STORE => (&self.frozen.store, Cursor::Entries { kind: SYSTEM, after: None }),
             _ => (&self.frozen.system, Cursor::End),
         };
-        let mut out = Writer::default();
+        let expected = store.encoded_bytes().min((self.sizes.cut + self.sizes.cut / 4) as u64);
+        let mut out = Writer::with_capacity(1 + expected as usize);
         out.u8(kind);
         let mut chunker = Chunker::new(self.sizes);
         let start = after.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
         let mut last = None;
         for (key, value) in store.range(start, Bound::Unbounded) {
-            let bytes = 4 + key.len() + 4 + value.len();
+            let bytes = value.record().len();
             if chunker.is_full(bytes) {
                 self.cursor = Cursor::Entries { kind, after: last.map(<[u8]>::to_vec) };
                 return out.finish();
             }
             chunker.add(bytes);
-            out.bytes(key).bytes(value);
+            out.raw(value.record());
             chunker.end_entry(key);
             last = Some(key);
         }

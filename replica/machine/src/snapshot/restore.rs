@@ -1,5 +1,6 @@
 //! Restoring an executor from snapshot chunks. The chunks are untrusted input and are fully validated.
 
+use std::borrow::Cow;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
@@ -14,7 +15,7 @@ use super::{CANCELLED, COUNT_MAX, FAILED, HEAD, Head, Origin, REPLIED, SESSIONS,
 use crate::executor::{Executor, REPLY_BYTES_MAX};
 use crate::machine::{MachineError, StateMachine, by_name};
 use crate::sessions::{Answer, Position, Reply, Session, Sessions};
-use crate::store::Store;
+use crate::store::{Store, Value};
 use crate::system::{Registers, System};
 
 /// A restore in progress. It takes the chunks of one snapshot in order and does not retain them. After one error, every
@@ -36,7 +37,7 @@ pub struct Restoring {
     partial: Option<Partial>,
     store: Store,
     system: System,
-    last_key: Option<Arc<[u8]>>,
+    last_key: Option<Vec<u8>>,
 }
 
 #[derive(Debug)]
@@ -122,7 +123,7 @@ impl Restoring {
         if chunk.len() > CHUNK_BYTES_MAX {
             return Err(Fault::TooLarge { bytes: chunk.len() });
         }
-        let mut reader = Reader::new(chunk);
+        let mut reader = Reader::new(chunk.clone());
         let kind = reader.u8("chunk kind")?;
         let head = match (kind, &self.head) {
             (HEAD, None) => {
@@ -156,14 +157,15 @@ impl Restoring {
         if kind >= STORE && (self.sessions.len() as u64) < sessions {
             return Err(Fault::Missing { what: "sessions", found: self.sessions.len() as u64, expected: sessions });
         }
+        let mut reader = Reader::new(&chunk[1..]);
         while reader.remaining() > 0 {
-            let before = reader.remaining();
+            let rest = &chunk[chunk.len() - reader.remaining()..];
             let name = match kind {
-                SESSIONS => self.session_record(&mut reader, applied, sessions)?,
-                STORE => Some(self.store_entry(&mut reader, keys)?),
-                _ => Some(self.system_entry(&mut reader, system_keys)?),
+                SESSIONS => self.session_record(&mut reader, applied, sessions)?.map(Cow::Owned),
+                STORE => Some(self.store_entry(&mut reader, rest, keys)?.into()),
+                _ => Some(self.system_entry(&mut reader, rest, system_keys)?.into()),
             };
-            let bytes = before - reader.remaining();
+            let bytes = rest.len() - reader.remaining();
             if self.chunker.is_full(bytes) != continues_section {
                 return Err(Fault::Cut);
             }
@@ -179,7 +181,7 @@ impl Restoring {
     /// Reads a session or one of its answers. Returns the session's name once it is complete.
     fn session_record(
         &mut self,
-        reader: &mut Reader,
+        reader: &mut Reader<&[u8]>,
         applied: Height,
         expected: u64,
     ) -> Result<Option<Vec<u8>>, Fault> {
@@ -212,29 +214,44 @@ impl Restoring {
         Ok(Some(session_name(partial.id)))
     }
 
-    /// Reads an entry of the machine's store and returns its key.
-    fn store_entry(&mut self, reader: &mut Reader, expected: u64) -> Result<Vec<u8>, Fault> {
+    /// Reads an entry of the machine's store and returns its key. `rest` is the reader's input.
+    fn store_entry<'a>(
+        &mut self,
+        reader: &mut Reader<&'a [u8]>,
+        rest: &[u8],
+        expected: u64,
+    ) -> Result<&'a [u8], Fault> {
         if self.store.len() as u64 == expected {
             return Err(Fault::More { what: "keys", expected });
         }
-        let (key, value) = self.entry(reader, Store::VALUE_BYTES_MAX)?;
-        self.machine.check(&key, &value).map_err(|reason| Fault::Entry { reason })?;
-        self.store.restore(key.clone(), value);
-        Ok(key.to_vec())
+        let (key, entry) = self.entry(reader, rest, Store::VALUE_BYTES_MAX)?;
+        self.machine.check(key, &entry).map_err(|reason| Fault::Entry { reason })?;
+        self.store.restore(entry);
+        Ok(key)
     }
 
-    /// Reads an entry of the system store and returns its key.
-    fn system_entry(&mut self, reader: &mut Reader, expected: u64) -> Result<Vec<u8>, Fault> {
+    /// The same for the system store.
+    fn system_entry<'a>(
+        &mut self,
+        reader: &mut Reader<&'a [u8]>,
+        rest: &[u8],
+        expected: u64,
+    ) -> Result<&'a [u8], Fault> {
         if self.system.store.len() as u64 == expected {
             return Err(Fault::More { what: "system keys", expected });
         }
-        let (key, value) = self.entry(reader, CHUNK_BYTES_MAX)?;
-        self.system.restore(key.clone(), value).map_err(|reason| Fault::Entry { reason })?;
-        Ok(key.to_vec())
+        let (key, entry) = self.entry(reader, rest, CHUNK_BYTES_MAX)?;
+        self.system.restore(entry).map_err(|reason| Fault::Entry { reason })?;
+        Ok(key)
     }
 
-    /// Reads and copies a key and a value.
-    fn entry(&mut self, reader: &mut Reader, value_bytes_max: usize) -> Result<(Arc<[u8]>, Bytes), Fault> {
+    /// Reads a record, and returns its key and a copy.
+    fn entry<'a>(
+        &mut self,
+        reader: &mut Reader<&'a [u8]>,
+        rest: &[u8],
+        value_bytes_max: usize,
+    ) -> Result<(&'a [u8], Value), Fault> {
         let [key, value] = [reader.bytes("key")?, reader.bytes("value")?];
         if key.len() > Store::KEY_BYTES_MAX {
             return Err(Fault::OutOfRange { what: "key length" });
@@ -242,20 +259,19 @@ impl Restoring {
         if value.len() > value_bytes_max {
             return Err(Fault::OutOfRange { what: "value length" });
         }
-        if self.last_key.as_deref().is_some_and(|last| *key <= *last) {
+        if self.last_key.as_deref().is_some_and(|last| key <= last) {
             return Err(Fault::Order { what: "key" });
         }
-        let key: Arc<[u8]> = (*key).into();
-        self.last_key = Some(key.clone());
-        Ok((key, Bytes::copy_from_slice(&value)))
+        key.clone_into(self.last_key.get_or_insert_default());
+        Ok((key, Value::from_record(&rest[..rest.len() - reader.remaining()])))
     }
 }
 
 /// Reads the first record of a session. Its answers follow in separate records.
-fn session(reader: &mut Reader, applied: Height) -> Result<Partial, Fault> {
+fn session(reader: &mut Reader<&[u8]>, applied: Height) -> Result<Partial, Fault> {
     let id = SessionId { height: reader.height("session height")?, index: reader.u32("session index")? };
     let mut nonce = [0; 16];
-    nonce.copy_from_slice(&reader.raw(16, "nonce")?);
+    nonce.copy_from_slice(reader.raw(16, "nonce")?);
     let acknowledged = reader.u64("acknowledged sequence")?;
     let last_use = Position { height: reader.height("last use")?, index: reader.u32("last use")? };
     let missing = reader.u32("answer count")?;
@@ -281,12 +297,12 @@ fn session(reader: &mut Reader, applied: Height) -> Result<Partial, Fault> {
     Ok(Partial { id, session, missing })
 }
 
-fn answer(reader: &mut Reader) -> Result<Answer, Fault> {
+fn answer(reader: &mut Reader<&[u8]>) -> Result<Answer, Fault> {
     match reader.u8("answer")? {
         REPLIED => {
             let reply = reader.bytes("reply")?;
             match reply.len() {
-                0..=REPLY_BYTES_MAX => Ok(Answer::Replied(Reply::from_slice(&reply))),
+                0..=REPLY_BYTES_MAX => Ok(Answer::Replied(Reply::from_slice(reply))),
                 _ => Err(Fault::OutOfRange { what: "reply length" }),
             }
         }

@@ -14,7 +14,7 @@ pub(super) const REPORTS: u8 = b'r';
 impl System {
     /// Returns the current members, if they differ from those of the genesis.
     fn changed_members(&self) -> Option<Configuration> {
-        Configuration::decode(self.store.get(&[MEMBERS])?.clone()).ok()
+        Configuration::decode(self.store.get(&[MEMBERS])?.to_bytes()).ok()
     }
 
     /// Returns a member's last report and its sequence number.
@@ -35,7 +35,7 @@ impl System {
         if is_member && self.capacity_report(replica).is_none_or(|(last, _)| sequence > last) {
             let mut value = Writer::default();
             report.write(value.raw(&sequence.to_be_bytes()));
-            self.store.put(&key(REPORTS, &[replica.as_bytes()]), value.finish());
+            self.store.put(&key(REPORTS, &[replica.as_bytes()]), &value.finish());
             self.update_capacity(&members);
         }
         is_member
@@ -47,7 +47,7 @@ impl System {
         if let Change::Remove { slot } = change {
             self.store.delete(&key(REPORTS, &[members.removed()[slot].as_bytes()]));
         }
-        self.store.put(&[MEMBERS], members.encode());
+        self.store.put(&[MEMBERS], &members.encode());
         self.update_capacity(&members);
     }
 

@@ -31,7 +31,7 @@ impl System {
         let (sequence, last) = self.counters();
         let number = last.checked_add(1).filter(|_| self.client_keys().count() < CLIENT_KEYS_MAX);
         let number = number.ok_or(FailureCode::TooManyKeys)?;
-        self.store.put(&key(KEYS, &[&client.0]), number.to_be_bytes().into());
+        self.store.put(&key(KEYS, &[&client.0]), &number.to_be_bytes());
         self.set_counters(sequence, number);
         Ok(())
     }
@@ -53,7 +53,7 @@ impl System {
     }
 
     fn set_counters(&mut self, sequence: u64, last_key: u32) {
-        self.store.put(&[COUNTERS], [&sequence.to_be_bytes()[..], &last_key.to_be_bytes()].concat());
+        self.store.put(&[COUNTERS], &[&sequence.to_be_bytes()[..], &last_key.to_be_bytes()].concat());
     }
 }
 

@@ -10,7 +10,7 @@ use lockstep_types::{CodeId, CodeLimits, CodeUpload, Digest, FailedMigration, Fa
 
 use super::{System, key};
 use crate::machine::Code;
-use crate::store::FrozenStore;
+use crate::store::{FrozenStore, Value};
 
 pub(super) const CHUNKS: u8 = b'c';
 
@@ -45,7 +45,7 @@ impl System {
         if offset == 0 {
             self.drop_staged();
         }
-        self.store.put(&chunk_key(upload.id, offset), bytes.to_vec());
+        self.store.put(&chunk_key(upload.id, offset), bytes);
         let staged = StagedCode { upload, received: end as u32 };
         self.registers.deployment.staged = Some(staged);
 
@@ -97,14 +97,14 @@ impl System {
 }
 
 pub(super) fn read(store: &FrozenStore, id: CodeId, limits: CodeLimits) -> Code {
-    Code { id, limits, chunks: chunks(store, id).map(|(_, chunk)| chunk.clone()).collect() }
+    Code { id, limits, chunks: chunks(store, id).map(|(_, chunk)| chunk.to_bytes()).collect() }
 }
 
 pub(super) fn check(key: &[u8]) -> Result<(), &'static str> {
     if key.len() == size_of::<CodeId>() + size_of::<u32>() { Ok(()) } else { Err("malformed chunk of code") }
 }
 
-fn chunks(store: &FrozenStore, id: CodeId) -> impl Iterator<Item = (&[u8], &Bytes)> {
+fn chunks(store: &FrozenStore, id: CodeId) -> impl Iterator<Item = (&[u8], &Value)> {
     store.range(Bound::Included(&chunk_key(id, 0)), Bound::Included(&chunk_key(id, u32::MAX)))
 }
 

@@ -23,7 +23,7 @@ impl System {
         let value = [&[topic_bytes], topic.as_bytes(), payload].concat();
         self.registers.last_event += 1;
         self.count_event(&value);
-        self.store.put(&key(EVENTS, &[&self.registers.last_event.to_be_bytes()]), value);
+        self.store.put(&key(EVENTS, &[&self.registers.last_event.to_be_bytes()]), &value);
     }
 
     /// Drops the oldest events until the history fits its limit.
@@ -77,7 +77,7 @@ pub(super) fn after(store: &FrozenStore, after: u64) -> impl Iterator<Item = Mac
     let after = if planted!("event-repeated") { after.saturating_sub(1) } else { after };
     let start = key(EVENTS, &[&after.to_be_bytes()]);
     let entries = store.range(Bound::Excluded(&start), Bound::Excluded(&[EVENTS + 1]));
-    entries.filter_map(|(key, value)| decode(&key[1..], value))
+    entries.filter_map(|(key, value)| decode(&key[1..], &value.to_bytes()))
 }
 
 fn decode(sequence: &[u8], value: &Bytes) -> Option<MachineEvent> {

@@ -34,7 +34,8 @@ pub(crate) enum Recall {
 impl System {
     /// Looks up a key. If it is new, this makes space for it.
     pub fn recall(&mut self, name: &[u8], request: Digest) -> Recall {
-        if let Some(Ok((first, outcome))) = self.store.get(&key(BY_KEY, &[name])).map(decode) {
+        if let Some(Ok((first, outcome))) = self.store.get(&key(BY_KEY, &[name])).map(|value| decode(&value.to_bytes()))
+        {
             return if first == request || planted!("key-reuse-ignored") {
                 Recall::Executed(outcome)
             } else {
@@ -55,11 +56,11 @@ impl System {
         outcome.write(value.raw(request.as_bytes()));
         let value = value.finish();
         self.count_key(name, &value);
-        self.store.put_unbounded(&key(BY_KEY, &[name]), value);
+        self.store.put_unbounded(&key(BY_KEY, &[name]), &value);
 
         self.registers.last_key += 1;
         let age = [&self.registers.clock.to_be_bytes(), name].concat();
-        self.store.put(&key(BY_AGE, &[&self.registers.last_key.to_be_bytes()]), age);
+        self.store.put(&key(BY_AGE, &[&self.registers.last_key.to_be_bytes()]), &age);
     }
 
     /// Removes a bounded number of keys that have reached the maximum age.

@@ -57,7 +57,7 @@ impl System {
     pub fn set_import(&mut self, progress: ImportProgress) {
         let mut value = Writer::default();
         value.raw(progress.source.as_bytes()).u64(progress.parts_done).u64(progress.parts).u8(progress.finished.into());
-        self.store.put(&[IMPORT], value.finish());
+        self.store.put(&[IMPORT], &value.finish());
         self.import = Some(progress);
         if progress.finished {
             for field in FIELDS {
@@ -68,11 +68,11 @@ impl System {
 
     /// Returns a field, which is empty until it is set.
     pub fn import_field(&self, field: ImportField) -> Bytes {
-        self.store.get(&[IMPORT, field as u8]).cloned().unwrap_or_default()
+        self.store.get(&[IMPORT, field as u8]).map(|value| value.to_bytes()).unwrap_or_default()
     }
 
     pub fn set_import_field(&mut self, field: ImportField, value: &[u8]) {
-        self.store.put_unbounded(&[IMPORT, field as u8], value.to_vec());
+        self.store.put_unbounded(&[IMPORT, field as u8], value);
     }
 
     /// Returns whether [`System::import_entry`] would accept an entry.
@@ -83,7 +83,7 @@ impl System {
     /// Inserts an entry whose key is new, unless it is invalid.
     pub fn import_entry(&mut self, key: &[u8], value: &Bytes) {
         if self.admit(key, value).is_ok() {
-            self.store.put_unbounded(key, value.to_vec());
+            self.store.put_unbounded(key, value);
         }
     }
 

@@ -32,7 +32,6 @@ mod registers;
 mod timers;
 
 use std::ops::Bound;
-use std::sync::Arc;
 
 use bytes::Bytes;
 use lockstep_types::{Failure, FeatureLevel, ImportProgress, ImportState, MachineEvent, MachineStatus};
@@ -44,7 +43,7 @@ pub(crate) use registers::Registers;
 pub use timers::{TICK_MAX, TIMER_RETRY_MS, TIMERS_MAX};
 
 use crate::machine::Code;
-use crate::store::{FrozenStore, Store};
+use crate::store::{FrozenStore, Store, Value};
 use crate::transaction::Effects;
 
 /// How long events and idempotency keys are kept. All replicas must use the same values, in every release.
@@ -117,9 +116,9 @@ impl System {
     }
 
     /// Validates and inserts an entry from a snapshot.
-    pub fn restore(&mut self, key: Arc<[u8]>, value: Bytes) -> Result<(), &'static str> {
-        self.admit(&key, &value)?;
-        self.store.restore(key, value);
+    pub fn restore(&mut self, entry: Value) -> Result<(), &'static str> {
+        self.admit(entry.key(), &entry.to_bytes())?;
+        self.store.restore(entry);
         Ok(())
     }
 
@@ -162,7 +161,7 @@ impl System {
     }
 
     /// Returns the first entry of a table, without the table's byte in the key.
-    fn first(&self, table: u8) -> Option<(&[u8], &Bytes)> {
+    fn first(&self, table: u8) -> Option<(&[u8], &Value)> {
         let (key, value) = self.store.range(Bound::Included(&[table]), Bound::Unbounded).next()?;
         Some((key.strip_prefix(&[table])?, value))
     }

@@ -87,8 +87,8 @@ impl System {
     pub fn set_timer(&mut self, name: &[u8], delay_ms: u64) {
         self.cancel_timer(name);
         let deadline = self.registers.clock.saturating_add(delay_ms.saturating_mul(1000).max(1));
-        self.store.put(&key(BY_NAME, &[name]), deadline.to_be_bytes().to_vec());
-        self.store.put(&deadline_key(deadline, name), Vec::new());
+        self.store.put(&key(BY_NAME, &[name]), &deadline.to_be_bytes());
+        self.store.put(&deadline_key(deadline, name), &[]);
         self.totals.timers += 1;
         self.totals.timer_bytes += timer_bytes(name);
     }

@@ -46,7 +46,7 @@ impl Interpreter {
             let (verb, rest) = operation.split_once(' ').unwrap_or((operation, ""));
             let (first, second) = rest.split_once(' ').unwrap_or((rest, ""));
             match verb {
-                "put" => transaction.put(first.as_bytes(), second.into())?,
+                "put" => transaction.put(first.as_bytes(), second)?,
                 "fill" => transaction.put(first.as_bytes(), vec![0; number(second)])?,
                 "delete" => drop(transaction.delete(first.as_bytes())?),
                 "count" => {
@@ -77,7 +77,7 @@ impl Instance for Interpreter {
     }
 
     fn query(&mut self, _: &Context, key: &[u8], store: &Store) -> Result<Bytes, Failure> {
-        store.get(key).cloned().ok_or_else(|| Failure::rejected("missing"))
+        store.get(key).map(|value| value.to_bytes()).ok_or_else(|| Failure::rejected("missing"))
     }
 
     fn on_timer(&mut self, context: &Context, name: &[u8], transaction: &mut Transaction) -> Result<(), Failure> {

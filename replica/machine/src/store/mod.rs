@@ -1,7 +1,9 @@
 //! The ordered map that holds a state machine's state, and the write set of a block.
 
+mod tree;
+mod value;
+
 use std::ops::Bound;
-use std::sync::Arc;
 
 use bytes::Bytes;
 use lockstep_types::codec::Reader;
@@ -9,38 +11,40 @@ use lockstep_types::kv::KEY_BYTES_MAX;
 use lockstep_types::limits::REQUEST_BYTES_MAX;
 use lockstep_types::quota::ENTRY_OVERHEAD;
 
-use crate::entries::{Entries, Indexed, PREFETCH_BATCH};
+use tree::{PREFETCH_BATCH, Place, Tree};
+pub use value::Value;
+use value::{append_bytes, append_with};
 
 /// A map from byte strings to byte strings, in key order. It also records the writes of the current block, in order.
 ///
 /// The store can be frozen for a snapshot in constant time. Later writes copy only the parts that they share with the
-/// frozen state. `clone` also copies the key index and is meant for tests.
+/// frozen state.
 ///
 /// Keys and values own their memory, and are limited to [`Store::KEY_BYTES_MAX`] and [`Store::VALUE_BYTES_MAX`].
 #[derive(Clone, Debug, Default)]
 pub struct Store {
-    entries: Indexed,
+    entries: Tree,
     /// The writes since [`Store::begin`]. A put is encoded as 1, key, value and a delete as 2, key, with the byte
     /// strings of [`lockstep_types::codec`]. One reusable buffer hashes several times faster than thousands of small
     /// writes would.
     writes: Vec<u8>,
     /// The writes since [`Store::commit`]: the offset of each in `writes`, and the value that it replaced.
-    undo: Vec<(usize, Option<Bytes>)>,
+    undo: Vec<(usize, Option<Value>)>,
 }
 
 /// The entries of a [`Store`] at one moment. A clone takes constant time.
 #[derive(Clone, Debug, Default)]
-pub struct FrozenStore(Entries);
+pub struct FrozenStore(Tree);
 
 impl FrozenStore {
     /// Returns the size of the entries in a snapshot, where each key and each value has a length prefix.
     pub(crate) fn encoded_bytes(&self) -> u64 {
-        self.0.bytes(LENGTH_PREFIXES)
+        self.0.bytes(Value::RECORD_OVERHEAD)
     }
 
     /// Returns the value of `key`.
-    pub fn get(&self, key: &[u8]) -> Option<&Bytes> {
-        self.0.get(key)
+    pub fn get(&self, key: &[u8]) -> Option<&Value> {
+        self.0.find(key).1
     }
 
     /// Iterates over the entries from `start` to `end` in key order.
@@ -48,20 +52,9 @@ impl FrozenStore {
         &'a self,
         start: Bound<&[u8]>,
         end: Bound<&[u8]>,
-    ) -> impl Iterator<Item = (&'a [u8], &'a Bytes)> + use<'a> {
-        self.0.range(start, end).map(|(key, value)| (&**key, value))
+    ) -> impl Iterator<Item = (&'a [u8], &'a Value)> + use<'a> {
+        self.0.range(start, end).map(|entry| (entry.key(), entry))
     }
-}
-
-/// The action that [`Store::update`] takes on a key.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Change {
-    /// Leaves the key unchanged.
-    Keep,
-    /// Sets the key to this value.
-    Put(Vec<u8>),
-    /// Removes the key.
-    Delete,
 }
 
 impl Store {
@@ -74,46 +67,51 @@ impl Store {
     pub const VALUE_BYTES_MAX: usize = REQUEST_BYTES_MAX + 4096;
 
     /// Sets `key` to `value`.
-    pub fn put(&mut self, key: &[u8], value: Vec<u8>) {
-        self.update(key, |_| (Change::Put(value), ()));
-    }
-
-    /// Removes `key` and returns whether it existed.
-    pub fn delete(&mut self, key: &[u8]) -> bool {
-        self.update(key, |current| (Change::Delete, current.is_some()))
-    }
-
-    /// Reads and modifies a key with one lookup. `change` receives the current value and returns the action to take.
-    /// Removing a missing key does not count as a write.
     ///
     /// # Panics
-    /// If the key or the new value exceeds its limit.
-    pub fn update<R>(&mut self, key: &[u8], change: impl FnOnce(Option<&Bytes>) -> (Change, R)) -> R {
-        let (slot, current) = self.entries.find(key).unzip();
-        let (change, result) = change(current);
-        match (change, slot) {
-            (Change::Keep, _) | (Change::Delete, None) => {}
-            (Change::Put(value), slot) => {
-                assert_bounded(key, &value);
-                self.write(key, slot, value);
-            }
-            (Change::Delete, Some(slot)) => {
-                self.undo.push((self.writes.len(), Some(self.entries.remove(slot))));
-                record_delete(&mut self.writes, key);
-            }
-        }
-        result
+    /// If the key or the value exceeds its limit.
+    pub fn put(&mut self, key: &[u8], value: &[u8]) {
+        self.put_with(key, |_, out| out.extend_from_slice(value));
+    }
+
+    /// Like [`Store::put`], with one lookup for a value that depends on the current one. `write` receives that and must
+    /// append the new value to the buffer.
+    #[inline]
+    pub(crate) fn put_with<R>(&mut self, key: &[u8], write: impl FnOnce(Option<&Value>, &mut Vec<u8>) -> R) -> R {
+        self.write(key, |current, out| {
+            let start = out.len();
+            let result = write(current, out);
+            assert_bounded(key, &out[start..]);
+            result
+        })
     }
 
     /// Sets `key` to a value that may exceed [`Store::VALUE_BYTES_MAX`]. It must still fit in a snapshot chunk.
-    pub(crate) fn put_unbounded(&mut self, key: &[u8], value: Vec<u8>) {
-        self.write(key, self.entries.find(key).map(|(slot, _)| slot), value);
+    pub(crate) fn put_unbounded(&mut self, key: &[u8], value: &[u8]) {
+        self.write(key, |_, out| out.extend_from_slice(value));
     }
 
-    fn write(&mut self, key: &[u8], slot: Option<u32>, value: Vec<u8>) {
-        let offset = self.writes.len();
-        record_put(&mut self.writes, key, &value);
-        self.undo.push((offset, self.entries.set(key, slot, value.into())));
+    #[inline]
+    fn write<R>(&mut self, key: &[u8], write: impl FnOnce(Option<&Value>, &mut Vec<u8>) -> R) -> R {
+        let (offset, (place, current)) = (self.writes.len(), self.entries.find(key));
+        self.writes.push(PUT);
+        append_bytes(&mut self.writes, key);
+        let result = append_with(&mut self.writes, |out| write(current, out));
+        self.undo.push((offset, self.entries.set(&place, Value::from_record(&self.writes[offset + 1..]))));
+        result
+    }
+
+    /// Removes `key` and returns whether it existed. Removing a missing key does not count as a write.
+    pub fn delete(&mut self, key: &[u8]) -> bool {
+        let Some(removed) = self.entries.remove(&self.place(key)) else { return false };
+        self.undo.push((self.writes.len(), Some(removed)));
+        self.writes.push(DELETE);
+        append_bytes(&mut self.writes, key);
+        true
+    }
+
+    fn place(&self, key: &[u8]) -> Place {
+        self.entries.find(key).0
     }
 
     /// Makes the writes so far final.
@@ -125,17 +123,17 @@ impl Store {
     pub(crate) fn roll_back(&mut self) {
         while let Some((offset, replaced)) = self.undo.pop() {
             let key = Reader::new(&self.writes[offset + 1..]).bytes("key").expect("a write starts with its key");
-            let slot = self.entries.find(key).map(|(slot, _)| slot);
+            let place = self.place(key);
             match replaced {
-                Some(value) => self.entries.set(key, slot, value),
-                None => slot.map(|slot| self.entries.remove(slot)),
+                Some(value) => self.entries.set(&place, value),
+                None => self.entries.remove(&place),
             };
             self.writes.truncate(offset);
         }
     }
 
     /// Iterates over the keys that were written since [`Store::commit`], each with the value that the write replaced.
-    pub(crate) fn uncommitted(&self) -> impl Iterator<Item = (&[u8], Option<&Bytes>)> {
+    pub(crate) fn uncommitted(&self) -> impl Iterator<Item = (&[u8], Option<&Value>)> {
         self.undo.iter().map(|(offset, replaced)| {
             let key = Reader::new(&self.writes[offset + 1..]).bytes("key").expect("a write starts with its key");
             (key, replaced.as_ref())
@@ -145,16 +143,16 @@ impl Store {
     /// Loads the entries of these keys into the CPU cache. A machine can speed up a block by calling this for
     /// [`Store::PREFETCH_BATCH`] keys at a time before it uses them.
     pub fn prefetch<'a>(&self, keys: impl Iterator<Item = &'a [u8]>) {
-        std::hint::black_box(self.entries.prefetch(keys));
+        self.entries.prefetch(keys);
     }
 
     /// Returns the value of `key`.
-    pub fn get(&self, key: &[u8]) -> Option<&Bytes> {
-        self.entries.find(key).map(|(_, value)| value)
+    pub fn get(&self, key: &[u8]) -> Option<&Value> {
+        self.entries.find(key).1
     }
 
     /// Iterates over all entries in key order.
-    pub fn iter(&self) -> impl Iterator<Item = (&[u8], &Bytes)> {
+    pub fn iter(&self) -> impl Iterator<Item = (&[u8], &Value)> {
         self.range(Bound::Unbounded, Bound::Unbounded)
     }
 
@@ -163,24 +161,24 @@ impl Store {
         &'a self,
         start: Bound<&[u8]>,
         end: Bound<&[u8]>,
-    ) -> impl Iterator<Item = (&'a [u8], &'a Bytes)> + use<'a> {
-        self.entries.entries().range(start, end).map(|(key, value)| (&**key, value))
+    ) -> impl Iterator<Item = (&'a [u8], &'a Value)> + use<'a> {
+        self.entries.range(start, end).map(|entry| (entry.key(), entry))
     }
 
     /// Returns the number of keys.
     pub fn len(&self) -> usize {
-        self.entries.entries().len()
+        self.entries.len()
     }
 
     /// Returns the size of the store as the quota counts it.
     #[inline]
     pub fn bytes(&self) -> u64 {
-        self.entries.entries().bytes(ENTRY_OVERHEAD)
+        self.entries.bytes(ENTRY_OVERHEAD)
     }
 
     /// Returns the size of the entries in a snapshot.
     pub(crate) fn encoded_bytes(&self) -> u64 {
-        self.entries.entries().bytes(LENGTH_PREFIXES)
+        self.entries.bytes(Value::RECORD_OVERHEAD)
     }
 
     /// Returns true if the store is empty.
@@ -190,12 +188,12 @@ impl Store {
 
     /// Returns a frozen copy of the entries, in constant time.
     pub fn freeze(&self) -> FrozenStore {
-        FrozenStore(self.entries.entries().clone())
+        FrozenStore(self.entries.clone())
     }
 
-    /// Inserts a new key from a snapshot, without recording a write.
-    pub(crate) fn restore(&mut self, key: Arc<[u8]>, value: Bytes) {
-        self.entries.insert(key, value);
+    /// Inserts an entry from a snapshot, without recording a write. Its key must be greater than all others.
+    pub(crate) fn restore(&mut self, entry: Value) {
+        self.entries.set(&self.entries.end(), entry);
     }
 
     /// Clears the write set at the start of a block.
@@ -211,8 +209,6 @@ impl Store {
     }
 }
 
-/// The size of the lengths of an entry's key and value in a snapshot.
-const LENGTH_PREFIXES: u64 = 8;
 /// The capacity that the write set keeps between blocks. A migration can grow it to many times that.
 const WRITES_CAPACITY_KEPT: usize = 4 << 20;
 
@@ -227,23 +223,6 @@ fn assert_bounded(key: &[u8], value: &[u8]) {
         value.len(),
         key.len()
     );
-}
-
-fn record_put(writes: &mut Vec<u8>, key: &[u8], value: &[u8]) {
-    writes.push(PUT);
-    record_bytes(writes, key);
-    record_bytes(writes, value);
-}
-
-fn record_delete(writes: &mut Vec<u8>, key: &[u8]) {
-    writes.push(DELETE);
-    record_bytes(writes, key);
-}
-
-fn record_bytes(writes: &mut Vec<u8>, bytes: &[u8]) {
-    let length = u32::try_from(bytes.len()).expect("keys and values are bounded far below 4 GiB");
-    writes.extend_from_slice(&length.to_le_bytes());
-    writes.extend_from_slice(bytes);
 }
 
 /// Returns the key of the first write that differs between two write sets of one block, as returned by
@@ -281,9 +260,9 @@ mod tests {
     #[test]
     fn write_set_keeps_order_and_overwritten_writes() {
         let mut store = Store::default();
-        store.put(b"b", vec![1]);
-        store.put(b"a", vec![2, 3]);
-        store.put(b"b", vec![]);
+        store.put(b"b", &[1]);
+        store.put(b"a", &[2, 3]);
+        store.put(b"b", &[]);
         assert!(store.delete(b"a"));
         let put_b = [1, 1, 0, 0, 0, b'b', 1, 0, 0, 0, 1];
         let put_a = [1, 1, 0, 0, 0, b'a', 2, 0, 0, 0, 2, 3];
@@ -294,12 +273,10 @@ mod tests {
 
     #[test]
     fn write_set_of_no_change_is_empty() {
-        // Neither `Keep` nor deleting a missing key is a write.
         let mut store = Store::default();
-        store.put(b"a", vec![1]);
+        store.put(b"a", &[1]);
         store.begin();
         assert!(!store.delete(b"b"));
-        assert_eq!(store.update(b"a", |current| (Change::Keep, current.cloned())), Some(Bytes::from_static(&[1])));
         assert!(store.writes().is_empty());
     }
 
@@ -307,11 +284,11 @@ mod tests {
     fn first_difference_returns_first_differing_key() {
         let writes = |changes: &[(&[u8], Option<&[u8]>)]| {
             let mut store = Store::default();
-            store.put(b"gone", vec![]);
+            store.put(b"gone", &[]);
             store.begin();
             for (key, value) in changes {
                 match value {
-                    Some(value) => store.put(key, value.to_vec()),
+                    Some(value) => store.put(key, value),
                     None => assert!(store.delete(key)),
                 }
             }
@@ -332,7 +309,7 @@ mod tests {
     fn entries_are_in_key_order() {
         let mut store = Store::default();
         for key in [&b"b"[..], b"", b"ab", b"a"] {
-            store.put(key, key.to_vec());
+            store.put(key, key);
         }
         let keys: Vec<&[u8]> = store.iter().map(|(key, _)| key).collect();
         assert_eq!((keys, store.len()), (vec![&b""[..], b"a", b"ab", b"b"], 4));
@@ -342,33 +319,33 @@ mod tests {
     fn clone_is_independent_of_original() {
         let mut store = Store::default();
         for number in 0..1000u32 {
-            store.put(&number.to_be_bytes(), vec![0]);
+            store.put(&number.to_be_bytes(), &[0]);
         }
-        let before: Vec<(Vec<u8>, Bytes)> = store.iter().map(|(key, value)| (key.to_vec(), value.clone())).collect();
+        let before: Vec<(Vec<u8>, Value)> = store.iter().map(|(key, value)| (key.to_vec(), value.clone())).collect();
         let mut clone = store.clone();
         for number in 0..1000u32 {
             match number % 3 {
-                0 => store.put(&number.to_be_bytes(), vec![1]),
+                0 => store.put(&number.to_be_bytes(), &[1]),
                 1 => assert!(store.delete(&number.to_be_bytes())),
-                _ => store.put(&(number + 5000).to_be_bytes(), vec![2]),
+                _ => store.put(&(number + 5000).to_be_bytes(), &[2]),
             }
         }
         assert!(clone.iter().eq(before.iter().map(|(key, value)| (&**key, value))));
-        clone.put(&2u32.to_be_bytes(), vec![3]);
-        assert_eq!(store.get(&2u32.to_be_bytes()), Some(&Bytes::from_static(&[0])));
+        clone.put(&2u32.to_be_bytes(), &[3]);
+        assert_eq!(store.get(&2u32.to_be_bytes()).unwrap(), &[0]);
     }
 
     #[test]
     #[should_panic(expected = "the machine wrote a value of 1052673 bytes under a key of 1 bytes")]
     fn value_above_the_limit_panics() {
-        Store::default().put(b"k", vec![0; Store::VALUE_BYTES_MAX + 1]);
+        Store::default().put(b"k", &vec![0; Store::VALUE_BYTES_MAX + 1]);
     }
 
     #[test]
     fn range_respects_its_bounds() {
         let mut store = Store::default();
         for key in [&b"a"[..], b"ab", b"b", b"c"] {
-            store.put(key, vec![]);
+            store.put(key, &[]);
         }
         let keys = |start, end| store.range(start, end).map(|(key, _)| key).collect::<Vec<_>>();
         assert_eq!(keys(Bound::Included(b"ab"), Bound::Excluded(b"c")), [&b"ab"[..], b"b"]);
