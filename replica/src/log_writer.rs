@@ -82,12 +82,16 @@ fn write<D: Disk>(
     metrics: &Metrics,
     missing: SyncSender<()>,
 ) {
-    let mut deferred = VecDeque::new();
-    while let Some(work) = deferred.pop_front().or_else(|| next(&mut writer, queue)) {
+    let (mut deferred, mut compacting) = (VecDeque::new(), None);
+    while let Some(work) = deferred
+        .pop_front()
+        .or_else(|| compact_until_work(&mut writer, &mut compacting, queue))
+        .or_else(|| next(&mut writer, queue))
+    {
         let (prepared, commands) = match work {
             Work::Commit { prepared, commands } => (prepared, commands),
             Work::Compact(compaction) => {
-                compact_log(&mut writer, &compaction);
+                compacting = Some(compaction);
                 continue;
             }
             Work::Job(job) => {
@@ -96,6 +100,10 @@ fn write<D: Disk>(
             }
         };
         let started = Instant::now();
+        // The next segment may need the space.
+        if let Some(compaction) = compacting.take_if(|_| prepared.started_segment().is_some()) {
+            compact_log(&mut writer, &compaction);
+        }
         if let Some(segment) = prepared.started_segment()
             && !wait_for_segment(&mut writer, segment, disk, queue, &mut deferred)
         {
@@ -115,6 +123,21 @@ fn write<D: Disk>(
         if writer.needs_spare() {
             // If the channel is full, a request is already pending.
             let _ = missing.try_send(());
+        }
+    }
+}
+
+/// Drops one segment at a time until other work arrives, so that a commit does not wait for a whole compaction.
+fn compact_until_work<D: Disk>(
+    writer: &mut Writer<D>,
+    compacting: &mut Option<Compaction>,
+    queue: &Receiver<Work>,
+) -> Option<Work> {
+    loop {
+        compact_log(writer, &compacting.as_ref()?.keeping(writer.first_segment() + 1));
+        compacting.take_if(|compaction| compaction.first_kept() <= writer.first_segment());
+        if let Ok(work) = queue.try_recv() {
+            return Some(work);
         }
     }
 }
@@ -200,7 +223,7 @@ fn make_next<D: Disk>(allocator: &Allocator<D>) -> bool {
 
 /// Exits the process. After a failed write or sync the contents of the disk are unknown, so the state in memory cannot
 /// be trusted (docs/protocol.md#storage).
-fn stop(error: &CommitError) -> ! {
+pub(crate) fn stop(error: &CommitError) -> ! {
     tracing::error!(%error, "failed to write the log; exiting");
     eprintln!("lockstep replica: {error}");
     std::process::exit(1);

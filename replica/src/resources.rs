@@ -1,6 +1,7 @@
 //! The `resources` thread, which measures the memory limit and the volume for the engine. It also keeps a little disk
 //! space in reserve, and returns freed memory to the system.
 
+mod spares;
 mod trim;
 
 use std::fs::File;
@@ -48,7 +49,8 @@ impl Monitor {
         status: watch::Receiver<Status>,
     ) -> io::Result<Self> {
         let mut meter = Meter { disk, allocator, control, memory_bytes: lockstep_wasm::memory_limit(), ballast: None };
-        meter.report();
+        let snapshot_bytes = status.borrow().machine.snapshot_bytes;
+        meter.report(snapshot_bytes);
         let (stop, stopped) = channel();
         let thread = thread::Builder::new().name("resources".to_owned()).spawn(move || {
             let _guard = ExitOnPanic;
@@ -64,7 +66,8 @@ impl Monitor {
                         trim::release_free_memory();
                     }
                 }
-                meter.report();
+                let snapshot_bytes = status.borrow().machine.snapshot_bytes;
+                meter.report(snapshot_bytes);
             }
         })?;
         Ok(Monitor { stop, thread })
@@ -89,7 +92,7 @@ struct Meter {
 }
 
 impl Meter {
-    fn report(&mut self) {
+    fn report(&mut self, snapshot_bytes: u64) {
         let (disk_total_bytes, disk_free_bytes) = match (self.disk.size(), self.disk.free()) {
             // Some file systems report no size.
             (Ok(0), _) => (0, u64::MAX),
@@ -103,6 +106,8 @@ impl Meter {
         let _ = self.control.send(Control::Measured(resources));
 
         let segment_bytes = self.allocator.segment_bytes();
+        let limit = spares::limit(spare_segments, segment_bytes, snapshot_bytes, disk_free_bytes);
+        self.allocator.keep_spares(limit).unwrap_or_else(|error| crate::log_writer::stop(&error));
         let ballast_bytes = segment_bytes / 16;
         if disk_free_bytes < ballast_bytes {
             self.ballast = None;

@@ -83,6 +83,6 @@ pub use output::{AppliedBlock, Outgoing, Output, RejectedMessage};
 pub use rollback::{BootReport, Rollback};
 pub use scrubbing::ScrubbingCounters;
 pub use snapshot_files::SnapshotError;
-pub use snapshots::{BackupRefusal, SnapshotCounters, SnapshotOptions, SnapshotPin, SnapshotStatus};
+pub use snapshots::{BackupRefusal, SnapshotCounters, SnapshotOptions, SnapshotPin, SnapshotStatus, scaled_interval};
 pub use space::{DiskLevel, ReplicaCapacity, Resources, SpaceReport, Usage};
 pub use status::{ByzantineStatus, MemberStatus, MembershipStatus, Progress, Status};

@@ -61,7 +61,8 @@ mod testing;
 pub mod transaction;
 
 pub use executor::{
-    Applied, BLOCK_OUTPUT_BYTES_MAX, BLOCK_STEPS_MAX, Executor, FailedTimer, REPLY_BYTES_MAX, StateReader, Stats,
+    Applied, BLOCK_OUTPUT_BYTES_MAX, BLOCK_STEPS_MAX, Executor, FailedTimer, REPLY_BYTES_MAX, STEPS_PER_LOG_BYTE,
+    StateReader, Stats,
 };
 pub use export::Export;
 pub use faults::KeyValueWithFaults;

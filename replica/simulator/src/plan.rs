@@ -394,6 +394,7 @@ impl Plan {
                 serve_bytes_per_second: random.pick(&[10_000, 1 << 30]),
                 announce_interval: random.pick(&[200 * MILLISECOND, SECOND]),
                 retain_bytes: random.pick(&[0, 256 << 20]),
+                scaling_interval: 20_000,
             },
             chunks: random.pick(&[
                 ChunkSizes::default(),

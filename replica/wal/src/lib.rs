@@ -101,9 +101,10 @@
 //! It starts with the lowest and makes each step durable before the next, so a crash never leaves a gap. The segment of
 //! the last batch always stays, because it holds the latest metadata.
 //!
-//! Up to [`SPARES`] dropped segments of the configured size are recycled: they are renamed to upcoming segment numbers
-//! and reused without zero-filling. Their old contents cannot be mistaken for new data, because every structure records
-//! its segment number and every batch records the digest of its predecessor (counterexample "recycled-segment").
+//! Dropped segments of the configured size are recycled, up to the limit of [`Allocator::keep_spares`]. They are renamed
+//! to upcoming segment numbers and reused without zero-filling. Their old contents cannot be mistaken for new data,
+//! because every structure records its segment number and every batch records the digest of its predecessor
+//! (counterexample "recycled-segment").
 //!
 //! The log itself cannot tell compaction from the loss of its lowest segments. If [`Recovery::first_segment`] is above
 //! 1, the caller must check that a snapshot covers the missing records. Likewise, if [`Recovery::created`] is true for
@@ -169,7 +170,7 @@ pub const MAX_METADATA: usize = 2560;
 /// The bytes of framing that each record counts against [`Wal::max_batch_bytes`].
 pub const RECORD_OVERHEAD: u64 = format::FRAME as u64;
 
-/// The maximum number of spare segments that [`Writer::compact`] keeps for reuse. It deletes the rest.
+/// The number of spare segments that [`Writer::compact`] keeps for reuse, unless [`Allocator::keep_spares`] raises it.
 pub const SPARES: usize = 2;
 
 /// The owner of a log. Every segment header, batch, record digest, sync marker and seal is bound to it.

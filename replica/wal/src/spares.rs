@@ -23,6 +23,8 @@ struct State {
     active: u64,
     /// The higher segments that exist at their full size.
     ready: BTreeSet<u64>,
+    /// The number of spares up to which compacted segments are recycled.
+    limit: usize,
     /// True while a thread is zero-filling segment `active + 1`, which reserves that number. Files are renamed only
     /// while the lock is held.
     allocating: bool,
@@ -41,7 +43,7 @@ impl State {
 
 impl<D: Disk> Spares<D> {
     pub fn new(disk: Arc<D>, segment_bytes: u64, active: u64, ready: BTreeSet<u64>) -> Arc<Self> {
-        let state = State { active, ready, allocating: false, poison: None };
+        let state = State { active, ready, limit: SPARES, allocating: false, poison: None };
         Arc::new(Spares { disk, segment_bytes, state: Mutex::new(state), allocated: Condvar::new() })
     }
 
@@ -125,7 +127,7 @@ impl<D: Disk> Spares<D> {
         let len = self.disk.len(&name).map_err(IoFailure::of("read the size of", &name))?;
         let mut state = self.state();
         let reserved = state.active + u64::from(state.allocating);
-        if len != self.segment_bytes || state.ready.len() + usize::from(state.allocating) >= SPARES {
+        if len != self.segment_bytes || state.ready.len() + usize::from(state.allocating) >= state.limit {
             return Ok(false);
         }
         let number = state.ready.last().map_or(reserved, |last| reserved.max(*last)) + 1;
@@ -149,6 +151,25 @@ impl<D: Disk> Allocator<D> {
     pub fn spares(&self) -> (u64, u64) {
         let state = self.spares.state();
         (state.active, state.ready.len() as u64)
+    }
+
+    /// Sets the number of spares to keep, which is at least [`SPARES`], and deletes those beyond it.
+    ///
+    /// # Errors
+    /// A file could not be deleted. That poisons the writer.
+    pub fn keep_spares(&self, limit: usize) -> Result<(), CommitError> {
+        loop {
+            // The lock keeps the writer from recycling a segment under the name that is being deleted.
+            let mut state = self.spares.state();
+            state.limit = limit.max(SPARES);
+            if state.ready.len() <= state.limit {
+                return Ok(());
+            }
+            let name = segment_name(state.ready.pop_last().expect("there are more spares than the limit"));
+            let removed = self.spares.disk.remove(&name);
+            drop(state);
+            removed.map_err(|error| self.spares.poison(IoFailure::of("remove", &name)(error)))?;
+        }
     }
 
     /// Returns the size of a new segment.

@@ -110,8 +110,13 @@ impl<D: Disk> Writer<D> {
         Allocator { spares: Arc::clone(&self.spares) }
     }
 
-    /// Drops the compacted segments. Recycles those of the configured size until there are [`crate::SPARES`] spares,
-    /// and deletes the rest. The call is idempotent.
+    /// Returns the lowest segment that has not been dropped.
+    pub fn first_segment(&self) -> u64 {
+        self.first
+    }
+
+    /// Drops the compacted segments. Recycles those of the configured size until there are enough spares, and
+    /// deletes the rest. The call is idempotent.
     ///
     /// A failure poisons the writer. The log then starts at whichever segment the next recovery finds.
     ///

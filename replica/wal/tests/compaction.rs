@@ -176,6 +176,20 @@ fn compaction_recycles_up_to_the_spare_limit() {
 }
 
 #[test]
+fn spare_limit_can_be_raised_and_lowered() {
+    let (disk, mut opened) = opened_log(30);
+    let allocator = opened.writer.allocator();
+    allocator.keep_spares(5).unwrap();
+    let compaction = opened.wal.compact_below(8).unwrap();
+    assert_eq!(opened.writer.compact(&compaction).unwrap(), CompactionStats { recycled: 5, removed: 2 });
+    allocator.keep_spares(4).unwrap();
+    assert_eq!(disk.files(), names(&[8, 9, 10, 11, 12]));
+    allocator.keep_spares(0).unwrap();
+    assert_eq!((disk.files(), allocator.spares()), (names(&[8, 9, 10]), (8, SPARES as u64)));
+    assert_eq!(open(&disk).unwrap().assert_prefix_without(&one_block_batches(30), batches_below(8)), 30);
+}
+
+#[test]
 fn segment_of_another_size_is_removed_and_not_recycled() {
     let disk = log_of(&one_block_batches(5));
     let larger = Options { segment_bytes: (DATA_AT + 16 * BLOCK + TRAILER) as u64 };

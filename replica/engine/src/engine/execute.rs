@@ -150,6 +150,7 @@ impl<D: Disk> Engine<D> {
             self.requests.on_outcomes_lost(reference.height, &mut self.outbox);
             return;
         }
+        self.snapshots.on_block_applied(block.body().len(), applied.steps);
         if let Some(state) = frozen {
             let requested = applied.outcomes.iter().any(|outcome| matches!(outcome, Outcome::SnapshotPoint { .. }));
             self.snapshots.on_snapshot_point(block.header(), reference, requested, self.consensus.chain(), &state);

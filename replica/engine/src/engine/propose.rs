@@ -21,6 +21,9 @@ impl<D: Disk> Engine<D> {
         if !self.consensus.is_leader() {
             return self.space.on_not_leader();
         }
+        if self.snapshots.take_due(self.execution.summary().stats.snapshot_bytes) {
+            self.requests.queue_snapshot_command();
+        }
         while (self.requests.has_queued_commands() || self.is_tick_due(now) || self.space.has_news())
             && self.may_propose()
         {

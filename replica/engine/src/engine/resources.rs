@@ -14,6 +14,7 @@ impl<D: Disk> Engine<D> {
         let (storage, state, is_halted) = (self.storage(), self.execution.summary(), self.divergence.is_halted());
         let (report, is_tight) = self.space.on_measured(now, resources, &storage, state, is_halted, &self.consensus);
         self.snapshots.set_disk_tight(is_tight);
+        self.snapshots.set_disk_bytes(self.space.unreserved_disk_bytes(&resources));
         if let Some(bft) = self.consensus.bft_mut() {
             let capacity = report.to_signed(self.signed_state.capacity);
             if Some(capacity) != self.signed_state.capacity {

@@ -54,12 +54,14 @@ impl<D: Disk> Engine<D> {
         self.snapshots.report_damage(&mut self.outbox);
     }
 
-    /// Returns whether new snapshots are needed to replace damaged files or to free space. A halted replica takes no
-    /// snapshots and does not compact its log, so they would not help it.
+    /// Returns whether new snapshots are overdue, or needed to replace damaged files or to free space. A halted replica
+    /// takes no snapshots and does not compact its log, so they would not help it.
     fn wants_snapshots(&self, now: Moment) -> bool {
         // In the crash model, the space report carries this wish.
         let needs_space = self.is_byzantine() && self.space.wants_snapshot();
-        !self.divergence.is_halted() && (needs_space || self.scrubber.wants_snapshots(now, &self.log, &self.snapshots))
+        let is_overdue = self.snapshots.is_overdue(self.execution.summary().stats.snapshot_bytes);
+        !self.divergence.is_halted()
+            && (needs_space || is_overdue || self.scrubber.wants_snapshots(now, &self.log, &self.snapshots))
     }
 
     pub(super) fn announce_snapshots(&mut self, now: Moment, audience: Audience) {

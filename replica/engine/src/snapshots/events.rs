@@ -17,6 +17,21 @@ use crate::snapshot_files::manifest::{Manifest, Snapshot, chunk_digest};
 
 // Taking snapshots.
 impl Snapshots {
+    /// Counts an applied block toward the next snapshot.
+    pub fn on_block_applied(&mut self, body_bytes: usize, steps: u64) {
+        self.schedule.on_block(body_bytes, steps);
+    }
+
+    /// Returns true if the leader must log a snapshot command now, for a state of this size.
+    pub fn take_due(&mut self, snapshot_bytes: u64) -> bool {
+        !self.writer.is_busy() && self.schedule.take_due(snapshot_bytes)
+    }
+
+    /// Returns whether that command should have been applied by now.
+    pub fn is_overdue(&self, snapshot_bytes: u64) -> bool {
+        self.schedule.is_overdue(snapshot_bytes)
+    }
+
     /// Prepares a snapshot of `state`, which follows `block`, unless the point is skipped. `requested` says that a
     /// command in the block asked for the snapshot.
     pub fn on_snapshot_point(
@@ -27,6 +42,10 @@ impl Snapshots {
         chain: &Chain,
         state: &Frozen,
     ) {
+        if !requested && self.schedule.is_scaled(state.encoded_bytes()) {
+            return;
+        }
+        self.schedule.restart();
         if !self.writer.admit(block.height, requested) {
             return;
         }
@@ -196,6 +215,7 @@ impl Snapshots {
 
     pub fn on_installed(&mut self, snapshot: Arc<Snapshot>) {
         self.fetcher.finish();
+        self.schedule.restart();
         self.catalog.add_installed(snapshot);
         self.on_snapshot_added();
     }

@@ -20,6 +20,7 @@
 //! |---|---|
 //! | `catalog` | The snapshots and chunks on the local disk |
 //! | `agreement` | The snapshots that peers have announced, and the pacing of snapshot commands |
+//! | `schedule` | The interval between the snapshots of a large state |
 //! | `writer`, `backoff` | The snapshot that is being written, and which points to take |
 //! | `server` | The queue of chunk requests from peers |
 //! | `fetcher`, `transfer` | Fetching a snapshot, and retrying after a failure |
@@ -37,6 +38,7 @@ mod fetcher;
 mod pins;
 mod poll;
 mod repairer;
+mod schedule;
 mod server;
 mod startup;
 mod sweeper;
@@ -47,7 +49,7 @@ use std::collections::BTreeSet;
 use std::fmt::Display;
 
 use lockstep_consensus::Moment;
-use lockstep_types::{Height, Slot, SnapshotRef, planted};
+use lockstep_types::{Genesis, Height, Slot, SnapshotRef, planted};
 
 pub(crate) use startup::read_all_manifests;
 
@@ -64,6 +66,8 @@ use pins::Pinned;
 pub use pins::{BackupRefusal, SnapshotPin};
 pub(crate) use poll::Audience;
 use repairer::Repairer;
+use schedule::Schedule;
+pub use schedule::scaled_interval;
 use server::Server;
 use sweeper::Sweeper;
 use writer::Writer;
@@ -82,11 +86,18 @@ pub struct SnapshotOptions {
     /// The bytes of log that a leader retains for a follower that lags but responds. Beyond this, the follower has to
     /// fetch a snapshot.
     pub retain_bytes: u64,
+    /// The one interval in a genesis that is a minimum, and grows with the state. All others are fixed.
+    pub scaling_interval: u64,
 }
 
 impl Default for SnapshotOptions {
     fn default() -> Self {
-        SnapshotOptions { serve_bytes_per_second: 64 << 20, announce_interval: 1_000_000, retain_bytes: 256 << 20 }
+        SnapshotOptions {
+            serve_bytes_per_second: 64 << 20,
+            announce_interval: 1_000_000,
+            retain_bytes: 256 << 20,
+            scaling_interval: Genesis::SNAPSHOT_BYTES,
+        }
     }
 }
 
@@ -151,6 +162,7 @@ pub(crate) struct Snapshots {
     catalog: Catalog,
     announcements: Announcements,
     proposals: ProposalLimiter,
+    schedule: Schedule,
     writer: Writer,
     server: Server,
     fetcher: Fetcher,
@@ -195,6 +207,11 @@ impl Snapshots {
             self.catalog.set_disk_tight(is_tight);
             self.prune();
         }
+    }
+
+    /// Sets the space that the volume has for snapshots and for the log between them.
+    pub fn set_disk_bytes(&mut self, disk_bytes: u64) {
+        self.schedule.set_disk_bytes(disk_bytes);
     }
 
     /// Returns whether all discarded snapshots are gone from the disk.

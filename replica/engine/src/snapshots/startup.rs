@@ -8,10 +8,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use lockstep_consensus::Recovered;
 use lockstep_machine::Executor;
-use lockstep_types::{BlockRef, DecodeError, Height, ServiceId, SnapshotRef};
+use lockstep_types::{BlockRef, DecodeError, FaultModel, Height, ServiceId, SnapshotRef};
 use lockstep_wal::Disk;
 
 use super::catalog::Condition;
+use super::schedule::Schedule;
 use super::{SnapshotOptions, Snapshots};
 use crate::fence::Fence;
 use crate::jobs::Job;
@@ -40,7 +41,11 @@ impl Snapshots {
         fence: Option<Fence>,
         started_before: bool,
     ) -> Result<(Self, Option<Executor>), SnapshotError> {
+        // A Byzantine service has no disk reserve, and its leader cannot be relied on to request snapshots.
+        let base = Some(spec.genesis.snapshot_bytes)
+            .filter(|bytes| *bytes == options.scaling_interval && spec.genesis.fault_model == FaultModel::Crash);
         let mut snapshots = Snapshots {
+            schedule: Schedule::new(base),
             options,
             spec,
             reserve,

@@ -9,7 +9,7 @@ const MIB: u64 = 1 << 20;
 /// The memory that a replica needs without state and clients.
 const PROCESS_BYTES: u64 = 32 * MIB;
 /// The log segments that a volume needs beside its snapshots: the active one and the reserve.
-const LOG_SEGMENTS: u64 = 1 + super::disk::RESERVE_SEGMENTS;
+pub(super) const LOG_SEGMENTS: u64 = 1 + super::disk::RESERVE_SEGMENTS;
 /// The lower bound of [`Capacity::table_bytes`]. It fits the replies of one block of the built-in machine.
 const TABLE_BYTES_MIN: u64 = 8 * MIB;
 /// The fixed limit of the idempotency keys and of the cached replies. A capacity above it has no effect.

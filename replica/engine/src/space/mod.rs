@@ -231,6 +231,14 @@ impl Space {
         consensus.is_quorum(&others.collect())
     }
 
+    /// Returns the size of the volume without the segments that the log always needs.
+    pub fn unreserved_disk_bytes(&self, resources: &Resources) -> u64 {
+        match resources.disk_total_bytes {
+            0 => u64::MAX,
+            total => total.saturating_sub(capacity::LOG_SEGMENTS * self.segment_bytes),
+        }
+    }
+
     /// Returns whether a new snapshot would free space that this replica needs.
     pub fn wants_snapshot(&self) -> bool {
         self.own.is_some_and(|(_, report)| report.wants_snapshot.is_some())

@@ -6,7 +6,7 @@ use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::sync::Arc;
 
-use crate::group::{Group, slot, with_laggard};
+use crate::group::{Group, genesis, slot, with_laggard};
 use lockstep_engine::snapshot_files::manifest::{chunk_digest, is_manifest, is_snapshot_file};
 use lockstep_engine::{Engine, EngineOptions, Event, Identity, Job, PeerMessage, SnapshotOptions};
 use lockstep_types::{Epoch, Height, LogTime};
@@ -27,6 +27,32 @@ fn replicas_take_equal_snapshots_and_compact() {
         let files = |group: &Group, number| group.files(number, is_snapshot_file);
         group.until("they have the same files", |group| files(group, number) == files(group, 1));
     }
+}
+
+#[test]
+fn large_state_has_fewer_snapshots_that_are_still_agreed() {
+    let run = |scaling_interval| {
+        let snapshots = SnapshotOptions { scaling_interval, ..SnapshotOptions::default() };
+        let mut group = Group::start_with(3, EngineOptions { snapshots, ..EngineOptions::default() });
+        group.write_values(50, 8192);
+        let follower = group.follower();
+        let before = group.status(follower).snapshots.counters.taken;
+        // The state has 400 KiB, so these blocks of 12 KiB make three intervals. The restart must not disturb them.
+        group.write_values(75, 8192);
+        let (_, other) = group.leader_and_other(follower);
+        group.down(other);
+        group.up(other);
+        group.write_values(80, 8192);
+        group.until_quiescent();
+        let newest = group.status(follower).snapshots.newest;
+        for number in 1..=3 {
+            let snapshots = group.status(number).snapshots;
+            assert_eq!((snapshots.newest, snapshots.agreed), (newest, newest), "r{number}");
+        }
+        group.status(follower).snapshots.counters.taken - before
+    };
+    let (scaled, fixed) = (run(genesis(3).snapshot_bytes), run(1 << 40));
+    assert!((2..=4).contains(&scaled) && fixed >= 12, "{scaled} and {fixed} snapshots");
 }
 
 #[test]

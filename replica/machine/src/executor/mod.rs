@@ -40,7 +40,7 @@ pub const BLOCK_STEPS_MAX: u64 = 500_000_000;
 pub const BLOCK_OUTPUT_BYTES_MAX: usize = 32 << 20;
 /// The steps that count as one byte of log in the snapshot interval. With the default interval, a restart therefore
 /// repeats at most about a minute of work for each snapshot that it goes back.
-const STEPS_PER_LOG_BYTE: u64 = 128;
+pub const STEPS_PER_LOG_BYTE: u64 = 128;
 /// The maximum number of timers that fire in one block.
 pub const TIMERS_PER_BLOCK: usize = 1024;
 
