@@ -75,6 +75,6 @@ fn change_count(transaction: &mut Transaction, change: i32) -> Result<(), Failur
     match stored.map_or(0, u32::from_be_bytes).saturating_add_signed(change) {
         0 => transaction.delete(&[LEASE_COUNT]).map(drop),
         count if change > 0 && count > LEASES_MAX => Err(Error::TooManyLeases.into()),
-        count => transaction.put(&[LEASE_COUNT], count.to_be_bytes().to_vec()),
+        count => transaction.put(&[LEASE_COUNT], count.to_be_bytes()),
     }
 }

@@ -88,7 +88,7 @@ fn scripted(writes: &'static [(&str, Option<&str>)], reply: &'static str) -> Arc
     Arc::new(FnMachine(move |_: &Context, transaction: &mut Transaction| {
         for (key, value) in writes {
             match value {
-                Some(value) => transaction.put(key.as_bytes(), value.as_bytes().to_vec()).unwrap(),
+                Some(value) => transaction.put(key.as_bytes(), value.as_bytes()).unwrap(),
                 None => drop(transaction.delete(key.as_bytes()).unwrap()),
             }
         }

@@ -69,6 +69,6 @@ impl Instance for TimerInstance {
 
     fn on_timer(&mut self, _: &Context, name: &[u8], transaction: &mut Transaction) -> Result<(), Failure> {
         self.timers.lock().insert(name.to_vec(), true);
-        transaction.put(b"~fired", name.to_vec())
+        transaction.put(b"~fired", name)
     }
 }
