@@ -1,10 +1,11 @@
 //! The gRPC methods that the benchmark compares.
 
+use lockstep_etcd::pb;
 use lockstep_types::kv::KvReply;
 use lockstep_wire::v1;
 use prost::Message as _;
 
-use crate::messages::{Kind, etcd};
+use crate::messages::Kind;
 
 /// A put or read method of one of the two systems.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -13,6 +14,8 @@ pub(crate) enum Api {
     EtcdPut,
     /// etcd's unary linearizable read.
     EtcdRange,
+    /// etcd's transaction that puts a key if its revision is unchanged.
+    EtcdTxn,
     /// Lockstep's unary put, without a session.
     UnaryPut,
     /// Lockstep's unary linearizable read.
@@ -31,6 +34,7 @@ impl Api {
         match self {
             Api::EtcdPut => "/etcdserverpb.KV/Put",
             Api::EtcdRange => "/etcdserverpb.KV/Range",
+            Api::EtcdTxn => "/etcdserverpb.KV/Txn",
             Api::UnaryPut => "/lockstep.v1.KeyValue/Put",
             Api::UnaryGet => "/lockstep.v1.KeyValue/Get",
             Api::StreamPut | Api::StreamRead | Api::StreamCall => Api::stream_path(),
@@ -46,6 +50,7 @@ impl Api {
         match self {
             Api::EtcdPut => "KV.Put, unary",
             Api::EtcdRange => "KV.Range, unary",
+            Api::EtcdTxn => "KV.Txn, unary",
             Api::UnaryPut => "KeyValue.Put, unary",
             Api::UnaryGet => "KeyValue.Get, unary",
             Api::StreamPut | Api::StreamCall => "Client.Exchange, streaming, exactly once",
@@ -55,14 +60,14 @@ impl Api {
 
     pub(crate) fn kind(self) -> Kind {
         match self {
-            Api::EtcdPut | Api::UnaryPut | Api::StreamPut | Api::StreamCall => Kind::Put,
+            Api::EtcdPut | Api::EtcdTxn | Api::UnaryPut | Api::StreamPut | Api::StreamCall => Kind::Put,
             Api::EtcdRange | Api::UnaryGet | Api::StreamRead => Kind::Read,
         }
     }
 
     pub(crate) fn is_etcd(self) -> bool {
         match self {
-            Api::EtcdPut | Api::EtcdRange => true,
+            Api::EtcdPut | Api::EtcdTxn | Api::EtcdRange => true,
             Api::UnaryPut | Api::UnaryGet | Api::StreamPut | Api::StreamRead | Api::StreamCall => false,
         }
     }
@@ -70,7 +75,7 @@ impl Api {
     /// Extracts the value from the response to a read.
     pub(crate) fn value(self, answer: &[u8]) -> Option<Vec<u8>> {
         match self {
-            Api::EtcdRange => etcd::RangeResponse::decode(answer).ok()?.kvs.pop().map(|found| found.value),
+            Api::EtcdRange => pb::RangeResponse::decode(answer).ok()?.kvs.pop().map(|found| found.value.to_vec()),
             Api::UnaryGet => {
                 v1::GetResponse::decode(answer).ok().filter(|found| found.found).map(|found| found.value.to_vec())
             }
@@ -78,7 +83,7 @@ impl Api {
                 let KvReply::Found(found) = KvReply::decode(answer.to_vec().into()).ok()? else { return None };
                 Some(found.value.to_vec())
             }
-            Api::EtcdPut | Api::UnaryPut | Api::StreamPut | Api::StreamCall => None,
+            Api::EtcdPut | Api::EtcdTxn | Api::UnaryPut | Api::StreamPut | Api::StreamCall => None,
         }
     }
 }

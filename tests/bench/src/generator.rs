@@ -16,7 +16,8 @@ use crate::http2::Connection;
 use crate::socket::Socket;
 use crate::stream::StreamChannel;
 use crate::unary::UnaryChannel;
-use crate::workload::{Request, Source, Values};
+use crate::watch::FanOut;
+use crate::workload::{Request, Revisions, Source, Values};
 
 /// One read response in this many is decoded and verified.
 const CHECK_EVERY: u64 = 64;
@@ -40,6 +41,8 @@ pub(crate) trait Channel {
 pub(crate) struct Run<'a> {
     pub(crate) values: &'a Values,
     source: Source,
+    /// Present if there are watchers. A put then completes when all of them have its event.
+    pub(crate) fan_out: Option<FanOut>,
     began: Instant,
     now: u64,
     /// True while new requests may be sent.
@@ -51,25 +54,47 @@ pub(crate) struct Run<'a> {
     latencies: Vec<u32>,
 }
 
-impl Run<'_> {
+impl<'a> Run<'a> {
+    pub(crate) fn new(values: &'a Values, source: Source, fan_out: Option<FanOut>) -> Self {
+        let (latencies, began) = (Vec::with_capacity(1 << 22), Instant::now());
+        Run { values, source, fan_out, began, now: 0, sending: true, measuring: false, completed: 0, latencies }
+    }
+
     /// Returns the time of the current batch, in nanoseconds since the run began.
     pub(crate) fn now(&self) -> u64 {
         self.now
     }
 
-    /// Returns the next request, unless the run is over.
+    /// Returns the next request, unless the run is over or must wait for its watchers.
     pub(crate) fn next(&mut self) -> Option<Request> {
+        if self.fan_out.as_ref().is_some_and(|fan_out| !fan_out.accepts_put()) {
+            return None;
+        }
         let request = if self.sending { self.source.next() } else { None };
         self.sending = request.is_some();
+        if let Some(fan_out) = self.fan_out.as_mut().filter(|_| self.sending) {
+            fan_out.put_sent(self.now);
+        }
         request
+    }
+
+    pub(crate) fn revisions(&self) -> &Revisions {
+        self.source.revisions()
     }
 
     pub(crate) fn is_over(&self) -> bool {
         !self.sending
     }
 
-    /// Records the completion of a request that was sent at `sent_at`.
+    /// Records the response to a request that was sent at `sent_at`.
     pub(crate) fn completed(&mut self, sent_at: u64) {
+        if self.fan_out.is_none() {
+            self.record(sent_at);
+        }
+    }
+
+    /// Counts a request and its latency.
+    pub(crate) fn record(&mut self, sent_at: u64) {
         self.completed += 1;
         if self.measuring {
             self.latencies.push(u32::try_from(self.now - sent_at).unwrap_or(u32::MAX));
@@ -158,18 +183,35 @@ pub(crate) fn run_over(
     interrupted: &AtomicBool,
     at_edge: &mut dyn FnMut(Edge) -> Result<(), BenchError>,
 ) -> Result<Measured, BenchError> {
+    let channels = connect(load.address, tls, load.connections, |socket| channel(load, socket))?;
+    drive(load.api, channels, Run::new(values, source, None), span, interrupted, at_edge)
+}
+
+/// Opens `count` connections, each with the channel that `open` returns.
+pub(crate) fn connect(
+    address: SocketAddr,
+    tls: Option<&Certificates>,
+    count: usize,
+    open: impl Fn(Socket) -> Box<dyn Channel>,
+) -> Result<Vec<Box<dyn Channel>>, BenchError> {
+    let channels = (0..count).map(|_| Socket::connect(address, tls).map(&open)).collect::<io::Result<_>>();
+    channels.map_err(|error| BenchError::Failed(format!("failed to connect to {address}: {error}")))
+}
+
+/// Runs the loop over open channels. `api` names the load in errors.
+pub(crate) fn drive(
+    api: Api,
+    mut channels: Vec<Box<dyn Channel>>,
+    mut run: Run,
+    span: Span,
+    interrupted: &AtomicBool,
+    at_edge: &mut dyn FnMut(Edge) -> Result<(), BenchError>,
+) -> Result<Measured, BenchError> {
     let failed = |error: io::Error| BenchError::Failed(error.to_string());
-    let mut channels = (0..load.connections)
-        .map(|_| Socket::connect(load.address, tls).map(|socket| channel(load, socket)))
-        .collect::<io::Result<Vec<_>>>()
-        .map_err(|error| BenchError::Failed(format!("failed to connect to {}: {error}", load.address)))?;
     let (warm_up, end) = match span {
         Span::All => (0, u64::MAX),
         Span::Timed { warm_up, measured } => (warm_up.as_nanos() as u64, (warm_up + measured).as_nanos() as u64),
     };
-    let latencies = Vec::with_capacity(1 << 22);
-    let began = Instant::now();
-    let mut run = Run { values, source, began, now: 0, sending: true, measuring: false, completed: 0, latencies };
     // The elapsed time and the CPU time at each end of the measured interval.
     let (mut from, mut to) = (None, None);
     let mut progress = (0, 0);
@@ -192,7 +234,7 @@ pub(crate) fn run_over(
             if *ready {
                 channel.receive(&mut run).map_err(failed)?;
             }
-            if *ready || run.is_over() {
+            if *ready || run.is_over() || run.fan_out.is_some() {
                 channel.send(&mut run).map_err(failed)?;
             }
         }
@@ -213,14 +255,14 @@ pub(crate) fn run_over(
         if run.completed != progress.0 {
             progress = (run.completed, run.now);
         } else if run.now - progress.1 > TIMEOUT.as_nanos() as u64 {
-            return Err(BenchError::Failed(format!("{}: no answer for {TIMEOUT:?}", load.api.path())));
+            return Err(BenchError::Failed(format!("{}: no answer for {TIMEOUT:?}", api.path())));
         }
         wait(&channels, &mut ready)?;
     }
     let ((from, cpu_before), (to, cpu_after)) = from.zip(to).expect("a run that is over was measured");
     let mut latencies = run.latencies;
     if latencies.is_empty() {
-        return Err(BenchError::Failed(format!("{}: nothing was answered while measuring", load.api.path())));
+        return Err(BenchError::Failed(format!("{}: nothing was answered while measuring", api.path())));
     }
     Ok(Measured {
         completed: latencies.len() as u64,
@@ -233,7 +275,7 @@ pub(crate) fn run_over(
 
 fn channel(load: &Load, socket: Socket) -> Box<dyn Channel> {
     match load.api {
-        Api::EtcdPut | Api::EtcdRange | Api::UnaryPut | Api::UnaryGet => {
+        Api::EtcdPut | Api::EtcdTxn | Api::EtcdRange | Api::UnaryPut | Api::UnaryGet => {
             Box::new(UnaryChannel::open(load.api, socket, load.in_flight_each))
         }
         Api::StreamPut | Api::StreamRead | Api::StreamCall => {
@@ -269,7 +311,7 @@ pub(crate) fn cpu() -> Duration {
 }
 
 /// Returns a nearest-rank percentile.
-fn percentile(latencies: &mut [u32], percent: usize) -> Duration {
+pub(crate) fn percentile(latencies: &mut [u32], percent: usize) -> Duration {
     let (_, value, _) = latencies.select_nth_unstable(rank(latencies.len(), percent));
     Duration::from_nanos(u64::from(*value))
 }

@@ -4,15 +4,17 @@
 //! | Module | Contents |
 //! |---|---|
 //! | [`rounds`] | The schedule: fresh starts, then interleaved rounds |
+//! | [`rig`] | Filling a system, and sampling its cost under a load |
 //! | [`generator`] | The load generator: a closed loop on one thread |
-//! | [`unary`], [`stream`] | The requests in flight on one connection |
-//! | [`http2`] | HTTP/2 framing and flow control |
+//! | [`unary`], [`stream`], [`watch`] | The requests in flight on one connection |
+//! | [`http2`], [`framing`] | HTTP/2 with flow control, and gRPC messages |
 //! | [`socket`] | The generator's socket, with or without TLS |
 //! | [`messages`], [`api`], [`workload`] | Requests, responses, keys and values |
 //! | [`systems`] | Starting and observing the two systems |
 //! | [`floor`], [`grpc_floor`] | Lower bounds on latency on this machine |
 //! | [`failover`] | The write outage after the leader is killed |
 //! | [`machines`] | WebAssembly machines against the built-in one, and that against the released version |
+//! | [`etcd`] | The Etcd machine against etcd, with the same calls |
 //! | [`tls`] | Required TLS against plaintext |
 //! | [`byzantine`] | The Byzantine model against CometBFT |
 //! | [`backup`] | The cost of a backup under load, and the size of the next one |
@@ -22,8 +24,10 @@
 mod api;
 mod backup;
 mod byzantine;
+mod etcd;
 mod failover;
 mod floor;
+mod framing;
 mod generator;
 #[cfg(test)]
 mod generator_tests;
@@ -33,6 +37,7 @@ mod machines;
 mod messages;
 mod readback;
 mod report;
+mod rig;
 mod rounds;
 mod samples;
 mod socket;
@@ -40,6 +45,7 @@ mod stream;
 mod systems;
 mod tls;
 mod unary;
+mod watch;
 mod workload;
 
 use std::fs::{self, File};
@@ -48,21 +54,25 @@ use std::process::ExitCode;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
-use clap::Parser;
+use clap::{Parser, Subcommand};
 use lockstep_bench::{BenchError, bootstrap, machine, process};
 use lockstep_tally::machine::{describe, first_output_line};
 
 use crate::floor::Floor;
 use crate::grpc_floor::GrpcFloor;
 use crate::report::Part;
+use crate::rig::Rig;
 use crate::rounds::{Bench, Plan};
 use crate::systems::System;
 use crate::workload::KEYS;
 
 /// Compare Lockstep with etcd on this machine. `make bench` builds both and runs this program.
 #[derive(Parser)]
-#[command(name = "lockstep-bench", version)]
+#[command(name = "lockstep-bench", version, subcommand_negates_reqs = true)]
 struct Cli {
+    #[command(subcommand)]
+    command: Option<Command>,
+
     /// The release build of lockstep-replica
     #[arg(long, value_name = "FILE")]
     replica: PathBuf,
@@ -108,7 +118,7 @@ struct Cli {
     store: Option<String>,
 
     /// Directory on the disk to test; the data written there is removed at the end
-    #[arg(long, value_name = "DIR", default_value = "target/bench")]
+    #[arg(long, value_name = "DIR", default_value = "target/bench", global = true)]
     dir: PathBuf,
 
     /// Number of rounds; each round measures every row once
@@ -135,6 +145,29 @@ struct Cli {
     /// Markdown file whose marked section receives the summary
     #[arg(long, value_name = "FILE", conflicts_with_all = ["kills", "only"])]
     summary: Option<PathBuf>,
+}
+
+/// The measurements that have their own options.
+#[derive(Subcommand)]
+enum Command {
+    /// Send the same calls to Lockstep's Etcd machine and to etcd
+    Etcd(etcd::Options),
+}
+
+impl Command {
+    /// Runs the measurement and returns its report.
+    fn run(&self, cli: &Cli, rig: &Rig<'_>) -> Result<(Part, String), BenchError> {
+        let conditions = |others: Option<&Path>| {
+            let programs: Vec<&Path> = [cli.replica.as_path()].into_iter().chain(others).collect();
+            vec![machine_of(rig.folder), versions(&programs)]
+        };
+        match self {
+            Command::Etcd(options) => {
+                let conditions = [conditions(options.etcd.as_deref()), vec![options.text()]].concat();
+                Ok((Part::Etcd, etcd::measure(options, &cli.replica, rig)?.text(&conditions)))
+            }
+        }
+    }
 }
 
 fn seconds(text: &str) -> Result<f64, String> {
@@ -172,6 +205,7 @@ fn run(cli: &Cli) -> Result<(), BenchError> {
         tempfile::Builder::new().prefix("run-").tempdir_in(&cli.dir).map_err(failed("create a directory in"))?;
     let interrupted = process::watch_signals()?;
     let (part, text) = match (&cli.cometbft, cli.kills, &cli.etcd, cli.machines.as_ref().zip(cli.released.as_ref())) {
+        _ if let Some(command) = &cli.command => command.run(cli, &Rig::new(folder.path(), &interrupted)?)?,
         _ if cli.tls => (Part::Tls, compare_with_plaintext(cli, folder.path(), &interrupted)?),
         _ if let Some(program) = &cli.backup => {
             (Part::Backup, measure_backups(cli, program, folder.path(), &interrupted)?)

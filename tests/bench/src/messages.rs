@@ -1,4 +1,4 @@
-//! Allocation-free encoding of requests, and minimal decoding of responses.
+//! Encoding of requests, mostly without allocations, and minimal decoding of responses.
 //!
 //! The tests compare the encoded bytes with those of the generated types, so the generator sends exactly what real
 //! clients send.
@@ -6,52 +6,15 @@
 use std::io;
 
 use bytes::Bytes;
+use lockstep_etcd::pb;
 use lockstep_types::{ServiceId, SessionId};
 use lockstep_wire::v1;
 use prost::Message as _;
 
-use crate::workload::{KEY_BYTES, Request, VALUE_BYTES, Values, key};
+use crate::workload::{Request, Values};
 
 /// The request timeout in milliseconds. It is long because the generator never retries.
 const TIMEOUT_MS: u64 = 10_000;
-
-/// The subset of `etcdserverpb` that the benchmark uses.
-pub(crate) mod etcd {
-    /// Writes a key.
-    #[cfg(test)]
-    #[derive(Clone, PartialEq, prost::Message)]
-    pub(crate) struct PutRequest {
-        #[prost(bytes = "vec", tag = "1")]
-        pub(crate) key: Vec<u8>,
-        #[prost(bytes = "vec", tag = "2")]
-        pub(crate) value: Vec<u8>,
-    }
-
-    /// Reads a key; linearizable unless `serializable`.
-    #[derive(Clone, PartialEq, prost::Message)]
-    pub(crate) struct RangeRequest {
-        #[prost(bytes = "vec", tag = "1")]
-        pub(crate) key: Vec<u8>,
-        #[prost(bool, tag = "7")]
-        pub(crate) serializable: bool,
-    }
-
-    /// The result of a read.
-    #[derive(Clone, PartialEq, prost::Message)]
-    pub(crate) struct RangeResponse {
-        #[prost(message, repeated, tag = "2")]
-        pub(crate) kvs: Vec<KeyValue>,
-    }
-
-    /// `mvccpb.KeyValue`.
-    #[derive(Clone, PartialEq, prost::Message)]
-    pub(crate) struct KeyValue {
-        #[prost(bytes = "vec", tag = "1")]
-        pub(crate) key: Vec<u8>,
-        #[prost(bytes = "vec", tag = "5")]
-        pub(crate) value: Vec<u8>,
-    }
-}
 
 /// The kind of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -72,21 +35,49 @@ impl Kind {
     }
 }
 
-/// The size of a unary put. In both systems, the key is field 1 and the value is field 2.
-pub(crate) const UNARY_PUT_BYTES: usize = 2 + KEY_BYTES + 3 + VALUE_BYTES;
+/// Returns an upper bound on the size of a unary request, or of one request in a [`v1::ClientFrame`].
+pub(crate) fn request_bytes_max(values: &Values) -> usize {
+    3 * values.key_bytes + values.value_bytes + 128
+}
 
-/// Appends `etcdserverpb.PutRequest` or `lockstep.v1.PutRequest`.
+/// Appends `etcdserverpb.PutRequest` or `lockstep.v1.PutRequest`. In both, the key is field 1 and the value field 2.
 pub(crate) fn unary_put(out: &mut Vec<u8>, values: &Values, request: Request) {
-    field(out, 1, KEY_BYTES);
-    out.extend_from_slice(&key(request.key));
-    field(out, 2, VALUE_BYTES);
+    unary_read(out, values, request);
+    field(out, 2, values.value_bytes);
     put_value(out, values, request);
 }
 
 /// Appends `etcdserverpb.RangeRequest` or `lockstep.v1.GetRequest`.
-pub(crate) fn unary_read(out: &mut Vec<u8>, request: Request) {
-    field(out, 1, KEY_BYTES);
-    out.extend_from_slice(&key(request.key));
+pub(crate) fn unary_read(out: &mut Vec<u8>, values: &Values, request: Request) {
+    field(out, 1, values.key_bytes);
+    values.put_key(out, request.key);
+}
+
+/// Appends the transaction with which Kubernetes updates an object: put if the key has this revision, and else get.
+pub(crate) fn etcd_update(out: &mut Vec<u8>, values: &Values, request: Request, revision: i64) {
+    use pb::request_op::Request::{RequestPut, RequestRange};
+    let key = Bytes::from(values.key(request.key));
+    let compare = pb::Compare {
+        target: pb::compare::CompareTarget::Mod.into(),
+        key: key.clone(),
+        target_union: Some(pb::compare::TargetUnion::ModRevision(revision)),
+        ..Default::default()
+    };
+    let put = pb::PutRequest { key: key.clone(), value: values.value(request.number).into(), ..Default::default() };
+    let get = pb::RangeRequest { key, ..Default::default() };
+    let [success, failure] = [RequestPut(put), RequestRange(get)].map(|it| vec![pb::RequestOp { request: Some(it) }]);
+    pb::TxnRequest { compare: vec![compare], success, failure }.encode(out).expect("a vector grows");
+}
+
+/// Decodes the response to [`etcd_update`] into the key's revision and the outcome of the comparison.
+pub(crate) fn etcd_updated(response: &[u8]) -> Option<(i64, bool)> {
+    use pb::response_op::Response::{ResponsePut, ResponseRange};
+    let mut response = pb::TxnResponse::decode(response).ok()?;
+    match (response.succeeded, response.responses.pop()?.response?) {
+        (true, ResponsePut(_)) => Some((response.header?.revision, true)),
+        (false, ResponseRange(range)) => Some((range.kvs.first()?.mod_revision, false)),
+        _ => None,
+    }
 }
 
 /// The fields that all requests of a stream share.
@@ -105,27 +96,21 @@ pub(crate) struct Position {
     pub(crate) acknowledged: u64,
 }
 
-/// An upper bound on the size of one request in a [`v1::ClientFrame`].
-pub(crate) const STREAM_REQUEST_BYTES_MAX: usize = PUT_BODY_BYTES + 128;
-
-/// The size of an encoded `KvRequest::Put`: a tag, then the key and the value, each with a length prefix.
-const PUT_BODY_BYTES: usize = 1 + 4 + KEY_BYTES + 4 + VALUE_BYTES;
-const GET_BODY_BYTES: usize = 1 + 4 + KEY_BYTES;
-
 /// Appends a put with a session to the frame.
 pub(crate) fn stream_put(out: &mut Vec<u8>, caller: &Caller, position: Position, values: &Values, request: Request) {
-    execute(out, caller, position, PUT_BODY_BYTES);
-    body_key(out, 1, request);
-    out.extend_from_slice(&(VALUE_BYTES as u32).to_le_bytes());
+    // A `KvRequest::Put` is a tag, then the key and the value, each with a length prefix.
+    execute(out, caller, position, 1 + 4 + values.key_bytes + 4 + values.value_bytes);
+    body_key(out, 1, values, request);
+    out.extend_from_slice(&(values.value_bytes as u32).to_le_bytes());
     put_value(out, values, request);
 }
 
 /// Appends a request to the benchmark's guest (`tests/machines/guests/bench-rust`) to the frame. The guest's keys have
 /// only 8 bytes. The usual key is therefore part of the value, so that the log and the store are as large as for a put.
 pub(crate) fn stream_call(out: &mut Vec<u8>, caller: &Caller, position: Position, values: &Values, request: Request) {
-    execute(out, caller, position, size_of::<u64>() + KEY_BYTES + VALUE_BYTES);
+    execute(out, caller, position, size_of::<u64>() + values.key_bytes + values.value_bytes);
     out.extend_from_slice(&request.key.to_be_bytes());
-    out.extend_from_slice(&key(request.key));
+    values.put_key(out, request.key);
     put_value(out, values, request);
 }
 
@@ -150,10 +135,11 @@ fn execute(out: &mut Vec<u8>, caller: &Caller, position: Position, body_bytes: u
 }
 
 /// Appends a linearizable read to the frame.
-pub(crate) fn stream_read(out: &mut Vec<u8>, caller: &Caller, id: u64, request: Request) {
-    head(out, caller, id, 9, 1 + varint_bytes(GET_BODY_BYTES as u64) + GET_BODY_BYTES);
-    field(out, 1, GET_BODY_BYTES);
-    body_key(out, 2, request);
+pub(crate) fn stream_read(out: &mut Vec<u8>, caller: &Caller, id: u64, values: &Values, request: Request) {
+    let body_bytes = 1 + 4 + values.key_bytes;
+    head(out, caller, id, 9, 1 + varint_bytes(body_bytes as u64) + body_bytes);
+    field(out, 1, body_bytes);
+    body_key(out, 2, values, request);
 }
 
 /// Encodes a frame with one request through the generated types. For requests that are not measured.
@@ -206,10 +192,10 @@ fn head(out: &mut Vec<u8>, caller: &Caller, id: u64, operation_field: u32, opera
     field(out, operation_field, operation);
 }
 
-fn body_key(out: &mut Vec<u8>, tag: u8, request: Request) {
+fn body_key(out: &mut Vec<u8>, tag: u8, values: &Values, request: Request) {
     out.push(tag);
-    out.extend_from_slice(&(KEY_BYTES as u32).to_le_bytes());
-    out.extend_from_slice(&key(request.key));
+    out.extend_from_slice(&(values.key_bytes as u32).to_le_bytes());
+    values.put_key(out, request.key);
 }
 
 fn put_value(out: &mut Vec<u8>, values: &Values, request: Request) {
@@ -260,6 +246,22 @@ fn expect(bytes: &mut &[u8], tag: u8) -> Option<()> {
     (*first == tag).then(|| *bytes = rest)
 }
 
+/// The value of a field of a protocol buffer.
+pub(crate) enum Field<'a> {
+    Number(u64),
+    Bytes(&'a [u8]),
+}
+
+/// Takes the next field and its number from a message. Returns `None` at the end, and for any other wire type.
+pub(crate) fn take_field<'a>(message: &mut &'a [u8]) -> Option<(u64, Field<'a>)> {
+    let tag = take_varint(message)?;
+    match tag as u32 & 7 {
+        VARINT => Some((tag >> 3, Field::Number(take_varint(message)?))),
+        LENGTH => Some((tag >> 3, Field::Bytes(take_bytes(message)?))),
+        _ => None,
+    }
+}
+
 fn take_varint(bytes: &mut &[u8]) -> Option<u64> {
     let mut value = 0;
     for shift in (0..64).step_by(7) {
@@ -287,6 +289,7 @@ mod tests {
     use lockstep_wire::convert;
 
     use super::*;
+    use crate::workload::key;
 
     const REQUEST: Request = Request { key: 99_999, number: (3 << 32) + 17 };
 
@@ -301,12 +304,12 @@ mod tests {
         let (name, value) = (key(REQUEST.key).to_vec(), values.value(REQUEST.number));
         let mut out = Vec::new();
         unary_put(&mut out, &values, REQUEST);
-        assert_eq!(out.len(), UNARY_PUT_BYTES);
-        assert_eq!(out, etcd::PutRequest { key: name.clone(), value: value.clone() }.encode_to_vec());
+        let put = pb::PutRequest { key: name.clone().into(), value: value.clone().into(), ..Default::default() };
+        assert_eq!(out, put.encode_to_vec());
         assert_eq!(out, v1::PutRequest { key: name.clone().into(), value: value.into() }.encode_to_vec());
         let mut out = Vec::new();
-        unary_read(&mut out, REQUEST);
-        assert_eq!(out, etcd::RangeRequest { key: name.clone(), serializable: false }.encode_to_vec());
+        unary_read(&mut out, &values, REQUEST);
+        assert_eq!(out, pb::RangeRequest { key: name.clone().into(), ..Default::default() }.encode_to_vec());
         assert_eq!(out, v1::GetRequest { key: name.into() }.encode_to_vec());
     }
 
@@ -329,7 +332,7 @@ mod tests {
         for (id, sequence, acknowledged) in positions {
             let before = out.len();
             stream_put(&mut out, &caller(), Position { id, sequence, acknowledged }, &values, REQUEST);
-            assert!(out.len() - before <= STREAM_REQUEST_BYTES_MAX);
+            assert!(out.len() - before <= request_bytes_max(&values));
         }
         let body = KvRequest::Put { key: key(REQUEST.key).to_vec().into(), value: values.value(REQUEST.number).into() }
             .encode();
@@ -344,7 +347,7 @@ mod tests {
     fn stream_calls_match_the_client_library() {
         let (values, mut out) = (Values::new(), Vec::new());
         stream_call(&mut out, &caller(), Position { id: 65, sequence: 2, acknowledged: 1 }, &values, REQUEST);
-        assert!(out.len() <= STREAM_REQUEST_BYTES_MAX);
+        assert!(out.len() <= request_bytes_max(&values));
         let body = [&REQUEST.key.to_be_bytes()[..], &key(REQUEST.key), &values.value(REQUEST.number)].concat().into();
         let command = Command::Execute { session: caller().session, sequence: 2, acknowledged: 1, body };
         assert_eq!(out, library_frame([(65, convert::Operation::Command(command))]));
@@ -354,7 +357,7 @@ mod tests {
     fn stream_reads_match_the_client_library() {
         let mut out = Vec::new();
         for id in [1, 200] {
-            stream_read(&mut out, &caller(), id, REQUEST);
+            stream_read(&mut out, &caller(), id, &Values::new(), REQUEST);
         }
         let body = KvRequest::Get { key: key(REQUEST.key).to_vec().into() }.encode();
         assert_eq!(out, library_frame([1, 200].map(|id| (id, convert::Operation::Read { body: body.clone() }))));

@@ -65,6 +65,11 @@ impl Process {
         }
     }
 
+    /// Returns the process id.
+    pub fn id(&self) -> u32 {
+        self.child.id()
+    }
+
     /// Kills the process and waits for it to exit.
     pub fn kill(&mut self) -> Result<(), BenchError> {
         let ended = self.child.kill().and_then(|()| self.child.wait());

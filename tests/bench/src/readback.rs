@@ -3,15 +3,11 @@
 use std::net::SocketAddr;
 
 use lockstep_client::{Client, ClientOptions};
-use tonic::client::Grpc;
-use tonic::codegen::http::uri::PathAndQuery;
-use tonic::transport::Channel;
-use tonic_prost::ProstCodec;
 
 use crate::BenchError;
 use crate::api::Api;
-use crate::messages::etcd;
-use crate::workload::{Random, Values, key};
+use crate::etcd::EtcdClient;
+use crate::workload::{Random, Values};
 
 /// The number of keys to read.
 const SAMPLE: usize = 1000;
@@ -20,7 +16,7 @@ const SAMPLE: usize = 1000;
 enum Reader {
     Lockstep(Client),
     Guest(Client),
-    Etcd(Grpc<Channel>),
+    Etcd(EtcdClient),
 }
 
 /// Reads a sample of the first `keys` keys from the system that has `api`, and checks that the generator wrote their
@@ -34,10 +30,7 @@ pub(crate) async fn check(
 ) -> Result<(), BenchError> {
     let client = || Client::connect(ClientOptions::new([address.to_string()])).map_err(failed);
     let reader = match api {
-        Api::EtcdPut | Api::EtcdRange => {
-            let endpoint = Channel::from_shared(format!("http://{address}")).map_err(failed)?;
-            Reader::Etcd(Grpc::new(endpoint.connect().await.map_err(failed)?))
-        }
+        Api::EtcdPut | Api::EtcdTxn | Api::EtcdRange => Reader::Etcd(EtcdClient::connect(address).await?),
         Api::UnaryPut | Api::UnaryGet | Api::StreamPut | Api::StreamRead => Reader::Lockstep(client()?),
         Api::StreamCall => Reader::Guest(client()?),
     };
@@ -53,8 +46,8 @@ async fn check_sample(mut reader: Reader, values: &Values, keys: u64, first: boo
     let mut random = Random::new(rand::random());
     for _ in 0..SAMPLE {
         let index = random.next() % keys;
-        let value = reader.read(index).await?;
-        let name = String::from_utf8_lossy(&key(index)).into_owned();
+        let value = reader.read(index, values.key(index)).await?;
+        let name = String::from_utf8_lossy(&values.key(index)).into_owned();
         let value = value.ok_or_else(|| BenchError::Failed(format!("{name} was written but is missing")))?;
         match values.number(&value) {
             Some(number) if !first || number == index => {}
@@ -65,8 +58,7 @@ async fn check_sample(mut reader: Reader, values: &Values, keys: u64, first: boo
 }
 
 impl Reader {
-    async fn read(&mut self, index: u64) -> Result<Option<Vec<u8>>, BenchError> {
-        let key = key(index).to_vec();
+    async fn read(&mut self, index: u64, key: Vec<u8>) -> Result<Option<Vec<u8>>, BenchError> {
         match self {
             Reader::Guest(client) => {
                 // The guest stores a count of the key's writes, and then the rest of the request.
@@ -77,14 +69,7 @@ impl Reader {
                 let found = client.kv().get(key).await.map_err(failed)?;
                 Ok(found.map(|found| found.value.to_vec()))
             }
-            Reader::Etcd(client) => {
-                client.ready().await.map_err(failed)?;
-                let request = tonic::Request::new(etcd::RangeRequest { key, serializable: false });
-                let codec: ProstCodec<etcd::RangeRequest, etcd::RangeResponse> = ProstCodec::default();
-                let path = PathAndQuery::from_static(Api::EtcdRange.path());
-                let response = client.unary(request, path, codec).await.map_err(failed)?;
-                Ok(response.into_inner().kvs.pop().map(|found| found.value))
-            }
+            Reader::Etcd(client) => client.get(key).await,
         }
     }
 }

@@ -24,6 +24,8 @@ pub(crate) enum Part {
     Tls,
     /// The cost of backups.
     Backup,
+    /// The comparison of the Etcd machine with etcd.
+    Etcd,
 }
 
 impl Part {
@@ -36,6 +38,7 @@ impl Part {
             Part::Machines => ("<!-- make bench-machines: begin -->", "<!-- make bench-machines: end -->"),
             Part::Tls => ("<!-- make bench-tls: begin -->", "<!-- make bench-tls: end -->"),
             Part::Backup => ("<!-- make bench-backup: begin -->", "<!-- make bench-backup: end -->"),
+            Part::Etcd => ("<!-- make bench-etcd: begin -->", "<!-- make bench-etcd: end -->"),
             Part::Byzantine => ("<!-- make bench-byzantine: begin -->", "<!-- make bench-byzantine: end -->"),
         }
     }
@@ -53,19 +56,7 @@ pub(crate) fn tables(conditions: &[String], samples: &Samples) -> String {
     for repeated in &samples.repeated {
         line(&mut out, &format!("- A measurement was repeated: {repeated}"));
     }
-    let idle_system = samples.over_all(|sample| sample.other_system);
-    let elsewhere = samples.over_all(|sample| sample.elsewhere);
-    line(
-        &mut out,
-        &format!(
-            "- The idle system used {} of the machine's CPU time, and all other processes used {}.",
-            percent(idle_system),
-            percent(elsewhere)
-        ),
-    );
-    if elsewhere.median > NOISE_MAX {
-        line(&mut out, "- **The machine was not quiet**: the figures and ratios below may be far off.");
-    }
+    noise(&mut out, samples.all());
     out.push('\n');
     table(&mut out, &["goal: ratio of Lockstep to etcd", "target", "measured", ""], goal_rows(samples));
     out.push('\n');
@@ -100,6 +91,28 @@ pub(crate) fn tables(conditions: &[String], samples: &Samples) -> String {
     line(&mut out, "Resident memory of the largest member in MiB; after the semicolon, anonymous memory only.\n");
     table(&mut out, &["when", "Lockstep", "etcd", "ratio"], memory_rows(samples));
     out
+}
+
+/// Appends list items about the CPU time that was used beside the measured system, if there are samples.
+pub(crate) fn noise<'a>(out: &mut String, samples: impl Iterator<Item = &'a Sample>) {
+    let (idle, elsewhere): (Vec<f64>, Vec<f64>) = samples.map(|sample| (sample.other_system, sample.elsewhere)).unzip();
+    if idle.is_empty() {
+        return;
+    }
+    let (idle, elsewhere) = (Spread::of(idle), Spread::of(elsewhere));
+    let others = percent(elsewhere);
+    let text = if idle.max > 0.0 {
+        format!(
+            "The idle system used {} of the machine's CPU time, and all other processes used {others}",
+            percent(idle)
+        )
+    } else {
+        format!("All other processes used {others} of the machine's CPU time")
+    };
+    line(out, &format!("- {text}."));
+    if elsewhere.median > NOISE_MAX {
+        line(out, "- **The machine was not quiet**: the figures and ratios below may be far off.");
+    }
 }
 
 /// Returns the headline table: throughput at the highest concurrency, and latency with one request in flight.

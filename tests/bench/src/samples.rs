@@ -27,7 +27,7 @@ pub(crate) struct Concurrency {
 }
 
 impl Concurrency {
-    const fn new(connections: usize, each: usize) -> Self {
+    pub(crate) const fn new(connections: usize, each: usize) -> Self {
         Concurrency { connections, each }
     }
 
@@ -53,6 +53,15 @@ pub(crate) struct Sample {
     pub(crate) elsewhere: f64,
 }
 
+impl std::fmt::Display for Sample {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let [p50, p99] = [self.p50, self.p99].map(|time| time.as_secs_f64() * 1e3);
+        let [servers, client] = [self.server_cpu, self.client_cpu].map(|time| time.as_secs_f64() * 1e6);
+        write!(f, "{:.0}/s, p50 {p50:.3} ms, p99 {p99:.3} ms, ", self.per_second)?;
+        write!(f, "server CPU {servers:.2} µs, generator CPU {client:.2} µs")
+    }
+}
+
 /// The median and the range of some values.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) struct Spread {
@@ -72,6 +81,13 @@ impl Spread {
             _ => (values[middle - 1] + values[middle]) / 2.0,
         };
         Spread { median, min: values[0], max: values[values.len() - 1] }
+    }
+
+    /// Compares a figure of two series. Returns the ratio of the medians and the range of the per-round ratios.
+    pub(crate) fn ratio<T>(own: &[T], base: &[T], figure: impl Fn(&T) -> f64) -> Self {
+        let rounds = Spread::of(own.iter().zip(base).map(|(own, base)| figure(own) / figure(base)));
+        let median = |series: &[T]| Spread::of(series.iter().map(&figure)).median;
+        Spread { median: median(own) / median(base), ..rounds }
     }
 }
 
@@ -105,24 +121,18 @@ impl Samples {
         level: Concurrency,
         figure: impl Fn(&Sample) -> f64,
     ) -> Spread {
-        let (a, b) = (&self.rows[&(lockstep, level)], &self.rows[&(etcd, level)]);
-        let spread = Spread::of(a.iter().zip(b).map(|(a, b)| figure(a) / figure(b)));
-        let median = self.spread(lockstep, level, &figure).median / self.spread(etcd, level, &figure).median;
-        Spread { median, ..spread }
+        Spread::ratio(&self.rows[&(lockstep, level)], &self.rows[&(etcd, level)], figure)
     }
 
-    /// Summarizes one figure over all rows.
-    pub(crate) fn over_all(&self, figure: impl Fn(&Sample) -> f64) -> Spread {
-        Spread::of(self.rows.values().flatten().map(figure))
+    /// Returns the samples of all rows.
+    pub(crate) fn all(&self) -> impl Iterator<Item = &Sample> {
+        self.rows.values().flatten()
     }
 
     /// Returns the ratio of Lockstep's memory to etcd's.
     pub(crate) fn memory_ratio(&self, figure: impl Fn(&Memory) -> u64) -> Spread {
-        let spread = Spread::of(self.memory.iter().map(|(a, b)| figure(a) as f64 / figure(b) as f64));
-        let median = |values: Vec<f64>| Spread::of(values).median;
-        let lockstep = median(self.memory.iter().map(|(a, _)| figure(a) as f64).collect());
-        let etcd = median(self.memory.iter().map(|(_, b)| figure(b) as f64).collect());
-        Spread { median: lockstep / etcd, ..spread }
+        let (lockstep, etcd): (Vec<Memory>, Vec<Memory>) = self.memory.iter().copied().unzip();
+        Spread::ratio(&lockstep, &etcd, |memory| figure(memory) as f64)
     }
 }
 
@@ -183,7 +193,7 @@ pub(crate) fn goals(samples: &Samples) -> Vec<Goal> {
 fn title(api: Api) -> &'static str {
     match api {
         Api::StreamPut | Api::StreamCall => "put, streaming",
-        Api::UnaryPut | Api::EtcdPut => "put, unary",
+        Api::UnaryPut | Api::EtcdPut | Api::EtcdTxn => "put, unary",
         Api::StreamRead => "linearizable read, streaming",
         Api::UnaryGet | Api::EtcdRange => "linearizable read, unary",
     }

@@ -14,9 +14,10 @@ use lockstep_wire::v1::response;
 use prost::Message as _;
 
 use crate::api::Api;
+use crate::framing::Input;
 use crate::generator::{Channel, Run};
-use crate::http2::{Connection, Event, MESSAGE_HEADER};
-use crate::messages::{self, Caller, Kind, Position, STREAM_REQUEST_BYTES_MAX};
+use crate::http2::{Connection, Event};
+use crate::messages::{self, Caller, Kind, Position};
 use crate::socket::Socket;
 
 /// The maximum number of requests in flight on a stream, which is the session window.
@@ -47,8 +48,7 @@ struct Session {
     in_flight: usize,
     /// The send time of the request in each slot. `None` marks a free slot.
     sent_at: [Option<u64>; SLOTS],
-    /// The bytes of an incomplete message.
-    input: Vec<u8>,
+    input: Input,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -83,7 +83,7 @@ impl StreamChannel {
             acknowledged: 0,
             in_flight: 0,
             sent_at: [None; SLOTS],
-            input: Vec::new(),
+            input: Input::default(),
         };
         StreamChannel { connection, session, frame: Vec::new() }
     }
@@ -104,7 +104,7 @@ impl Channel for StreamChannel {
         if session.phase == Phase::Open {
             frame.clear();
             while let Some(slot) = session.free_slot()
-                && connection.can_send(frame.len() + STREAM_REQUEST_BYTES_MAX)
+                && connection.can_send(frame.len() + messages::request_bytes_max(run.values))
                 && let Some(request) = run.next()
             {
                 session.count += 1;
@@ -116,7 +116,7 @@ impl Channel for StreamChannel {
                             if session.api == Api::StreamCall { messages::stream_call } else { messages::stream_put };
                         encode(frame, &session.caller, position, run.values, request);
                     }
-                    Kind::Read => messages::stream_read(frame, &session.caller, id, request),
+                    Kind::Read => messages::stream_read(frame, &session.caller, id, run.values, request),
                 }
                 session.sent_at[slot] = Some(run.now());
                 session.in_flight += 1;
@@ -165,31 +165,16 @@ impl Session {
             Event::Reset { code, .. } => Err(failed(format!("the server reset the stream with code {code}"))),
             Event::Data { bytes, end: false, .. } => {
                 let mut input = std::mem::take(&mut self.input);
-                input.extend_from_slice(bytes);
-                let taken = self.process_messages(run, &input)?;
-                input.drain(..taken);
+                input.feed(bytes, |frame| {
+                    messages::answers(frame, |id, answer| match answer {
+                        Ok(reply) => self.replied(run, id, reply),
+                        Err(response) => self.on_other_response(id, response),
+                    })
+                })?;
                 self.input = input;
                 Ok(())
             }
         }
-    }
-
-    /// Processes all complete messages and returns the number of bytes consumed.
-    fn process_messages(&mut self, run: &mut Run, input: &[u8]) -> io::Result<usize> {
-        let mut at = 0;
-        while let Some((&[compressed, a, b, c, d], rest)) = input[at..].split_first_chunk::<MESSAGE_HEADER>() {
-            if compressed != 0 {
-                return Err(failed("unexpected compressed frame".to_owned()));
-            }
-            let length = u32::from_be_bytes([a, b, c, d]) as usize;
-            let Some(frame) = rest.get(..length) else { break };
-            messages::answers(frame, |id, answer| match answer {
-                Ok(reply) => self.replied(run, id, reply),
-                Err(response) => self.on_other_response(id, response),
-            })?;
-            at += MESSAGE_HEADER + length;
-        }
-        Ok(at)
     }
 
     fn replied(&mut self, run: &mut Run, id: u64, reply: &[u8]) -> io::Result<()> {

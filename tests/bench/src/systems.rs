@@ -284,6 +284,11 @@ impl System {
         self.members.iter_mut().find(|member| member.client == client).expect("an address of this system")
     }
 
+    /// Returns the processes of all members.
+    pub(crate) fn processes(&self) -> impl Iterator<Item = &Process> {
+        self.members.iter().map(|member| &member.process)
+    }
+
     /// Returns the total CPU time of all members.
     pub(crate) fn cpu(&self) -> Result<Duration, BenchError> {
         self.members.iter().map(|member| member.process.cpu()).sum()

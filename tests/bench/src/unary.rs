@@ -3,9 +3,10 @@
 use std::io;
 
 use crate::api::Api;
+use crate::framing::Input;
 use crate::generator::{Channel, Run};
-use crate::http2::{Connection, Event, MESSAGE_HEADER};
-use crate::messages::{self, Kind, UNARY_PUT_BYTES};
+use crate::http2::{Connection, Event};
+use crate::messages::{self, Kind};
 use crate::socket::Socket;
 use crate::workload::Request;
 
@@ -25,14 +26,14 @@ struct Calls {
     in_flight: usize,
 }
 
-#[derive(Clone, Copy, Default)]
+#[derive(Clone, Default)]
 struct Slot {
     /// The call's stream id, or 0 if the slot is free.
     stream: u32,
+    key: u64,
     sent_at: u64,
-    /// The size of the response including its header, or 0 until that is known.
-    length: usize,
-    received: usize,
+    input: Input,
+    is_answered: bool,
 }
 
 impl UnaryChannel {
@@ -45,11 +46,14 @@ impl UnaryChannel {
     }
 
     fn call(&mut self, run: &mut Run, request: Request) {
-        let stream = match self.api.kind() {
-            Kind::Put => self.connection.call(|out| messages::unary_put(out, run.values, request)),
-            Kind::Read => self.connection.call(|out| messages::unary_read(out, request)),
-        };
-        *self.calls.slot(stream) = Slot { stream, sent_at: run.now(), length: 0, received: 0 };
+        let stream = self.connection.call(|out| match self.api.kind() {
+            _ if self.api == Api::EtcdTxn => {
+                messages::etcd_update(out, run.values, request, run.revisions().of(request.key));
+            }
+            Kind::Put => messages::unary_put(out, run.values, request),
+            Kind::Read => messages::unary_read(out, run.values, request),
+        });
+        *self.calls.slot(stream) = Slot { stream, key: request.key, sent_at: run.now(), ..Slot::default() };
         self.calls.in_flight += 1;
     }
 }
@@ -67,7 +71,7 @@ impl Channel for UnaryChannel {
     fn send(&mut self, run: &mut Run) -> io::Result<()> {
         let limit = self.limit.min(self.connection.streams_max() as usize);
         while self.calls.in_flight < limit
-            && self.connection.can_call(UNARY_PUT_BYTES)
+            && self.connection.can_call(messages::request_bytes_max(run.values))
             && self.calls.slot(self.connection.next_stream()).stream == 0
             && let Some(request) = run.next()
         {
@@ -98,20 +102,14 @@ impl Calls {
             return Err(failed(api, format!("a response to call {stream}, which is not in flight")));
         }
         if let Event::Data { bytes, .. } = event {
-            if slot.received == 0 {
-                let Some(&[0, a, b, c, d]) = bytes.first_chunk::<MESSAGE_HEADER>() else {
-                    return Err(failed(api, "a response is compressed or has a fragmented header".to_owned()));
-                };
-                slot.length = MESSAGE_HEADER + u32::from_be_bytes([a, b, c, d]) as usize;
-                if api.kind() == Kind::Read && bytes.len() == slot.length && run.is_checked() {
-                    run.check(api, &bytes[MESSAGE_HEADER..])?;
-                }
-            }
-            slot.received += bytes.len();
+            slot.input.feed(bytes, |message| {
+                slot.is_answered = true;
+                inspect(api, run, slot.key, message)
+            })?;
         }
         if end {
             // A failed call ends without a message.
-            if slot.length == 0 || slot.received != slot.length {
+            if !slot.is_answered {
                 return Err(failed(api, "a call failed; see the server's log".to_owned()));
             }
             slot.stream = 0;
@@ -121,6 +119,18 @@ impl Calls {
         }
         Ok(())
     }
+}
+
+/// Records the outcome of a transaction, or verifies a sample of the reads.
+fn inspect(api: Api, run: &Run, key: u64, response: &[u8]) -> io::Result<()> {
+    if api == Api::EtcdTxn {
+        let outcome = messages::etcd_updated(response);
+        let (revision, succeeded) = outcome.ok_or_else(|| failed(api, "a response is malformed".to_owned()))?;
+        run.revisions().record(key, revision, succeeded);
+    } else if api.kind() == Kind::Read && run.is_checked() {
+        run.check(api, response)?;
+    }
+    Ok(())
 }
 
 fn failed(api: Api, what: String) -> io::Error {

@@ -1,50 +1,78 @@
 //! The workload: keys, self-verifying values, and the order of requests.
 
-/// The number of keys in a full run.
+use std::sync::Arc;
+use std::sync::atomic::{AtomicI64, AtomicU64, Ordering::Relaxed};
+
+/// The usual number of keys.
 pub(crate) const KEYS: u64 = 100_000;
-/// The size of a key.
+/// The largest number of keys.
+pub(crate) const KEYS_MAX: u64 = 1_000_000_000;
+/// The usual and largest size of a key.
 pub(crate) const KEY_BYTES: usize = 32;
-/// The size of a value.
+/// The usual size of a value.
 pub(crate) const VALUE_BYTES: usize = 256;
 
-const KEY_PREFIX: &[u8; 27] = b"lockstep-bench/000000000000";
+/// The start of every key of the usual size.
+pub(crate) const KEY_PREFIX: &[u8] = b"lockstep-bench/";
 const NUMBER_BYTES: usize = 8;
 const POOL_BYTES: usize = 1 << 20;
+/// A prime above [`KEYS_MAX`]. Its multiples visit every key once before they repeat one.
+const STRIDE: u64 = 2_654_435_761;
 
-/// Returns the key with this index, which must be below [`KEYS`].
+/// Returns the key of the usual size with this index, which must be below [`KEYS_MAX`].
 pub(crate) fn key(index: u64) -> [u8; KEY_BYTES] {
-    debug_assert!(index < KEYS);
+    debug_assert!(index < KEYS_MAX);
     let mut key = [b'0'; KEY_BYTES];
     key[..KEY_PREFIX.len()].copy_from_slice(KEY_PREFIX);
     let mut rest = index;
-    for digit in key[KEY_PREFIX.len()..].iter_mut().rev() {
+    for digit in key.iter_mut().rev().take(KEYS_MAX.ilog10() as usize) {
         *digit = b'0' + (rest % 10) as u8;
         rest /= 10;
     }
     key
 }
 
-/// Pseudorandom values. Each starts with a number that determines the rest, so a reader can verify it.
+/// Keys and pseudorandom values of fixed sizes. A value starts with a number that determines the rest, so a reader can
+/// verify it.
 pub(crate) struct Values {
     pool: Vec<u8>,
+    pub(crate) key_bytes: usize,
+    pub(crate) value_bytes: usize,
 }
 
 impl Values {
+    /// Returns keys and values of the usual sizes.
     pub(crate) fn new() -> Self {
+        Values::sized(KEY_BYTES, VALUE_BYTES)
+    }
+
+    pub(crate) fn sized(key_bytes: usize, value_bytes: usize) -> Self {
+        assert!((KEYS_MAX.ilog10() as usize..=KEY_BYTES).contains(&key_bytes), "a key holds its index");
+        assert!((NUMBER_BYTES..POOL_BYTES).contains(&value_bytes), "a value holds its number");
         let mut random = Random::new(1);
         let pool = (0..POOL_BYTES / 8).flat_map(|_| random.next().to_le_bytes()).collect();
-        Values { pool }
+        Values { pool, key_bytes, value_bytes }
+    }
+
+    /// Appends the key with this index. A short key is the end of the usual one.
+    pub(crate) fn put_key(&self, out: &mut Vec<u8>, index: u64) {
+        out.extend_from_slice(&key(index)[KEY_BYTES - self.key_bytes..]);
+    }
+
+    pub(crate) fn key(&self, index: u64) -> Vec<u8> {
+        let mut key = Vec::with_capacity(self.key_bytes);
+        self.put_key(&mut key, index);
+        key
     }
 
     /// Returns the two parts of a value: its encoded number and its payload.
     pub(crate) fn parts(&self, number: u64) -> ([u8; NUMBER_BYTES], &[u8]) {
-        let length = VALUE_BYTES - NUMBER_BYTES;
+        let length = self.value_bytes - NUMBER_BYTES;
         let at = (Random::new(number).next() % (POOL_BYTES - length) as u64) as usize;
         (number.to_le_bytes(), &self.pool[at..at + length])
     }
 
     /// Returns the whole value.
-    #[cfg(test)]
     pub(crate) fn value(&self, number: u64) -> Vec<u8> {
         let (number, rest) = self.parts(number);
         [&number[..], rest].concat()
@@ -73,6 +101,32 @@ pub(crate) enum Source {
     Each { next: u64, keys: u64 },
     /// An endless sequence of random keys.
     Random { random: Random, number: u64, keys: u64 },
+    /// An endless sequence that scatters over the keys but repeats none early, so concurrent updates do not conflict.
+    Updates { number: u64, revisions: Arc<Revisions> },
+}
+
+/// What a client of etcd's API knows about the keys that it updates.
+pub(crate) struct Revisions {
+    /// The `mod_revision` of each key.
+    pub(crate) of_keys: Vec<AtomicI64>,
+    /// The number of transactions whose comparison failed.
+    pub(crate) conflicts: AtomicU64,
+}
+
+impl Revisions {
+    pub(crate) fn new(of_keys: impl IntoIterator<Item = i64>) -> Self {
+        Revisions { of_keys: of_keys.into_iter().map(AtomicI64::new).collect(), conflicts: AtomicU64::new(0) }
+    }
+
+    pub(crate) fn of(&self, key: u64) -> i64 {
+        self.of_keys[key as usize].load(Relaxed)
+    }
+
+    /// Records the outcome of a transaction, and the key's revision after it.
+    pub(crate) fn record(&self, key: u64, revision: i64, succeeded: bool) {
+        self.of_keys[key as usize].fetch_max(revision, Relaxed);
+        self.conflicts.fetch_add(u64::from(!succeeded), Relaxed);
+    }
 }
 
 impl Source {
@@ -87,6 +141,17 @@ impl Source {
         Source::Random { random: Random::new(seed), number: (seed + 1) << 32, keys }
     }
 
+    /// Returns a source that updates the keys with these revisions.
+    pub(crate) fn updates(seed: u64, revisions: Arc<Revisions>) -> Self {
+        Source::Updates { number: (seed + 1) << 32, revisions }
+    }
+
+    /// Returns the revisions of a source of updates.
+    pub(crate) fn revisions(&self) -> &Revisions {
+        let Source::Updates { revisions, .. } = self else { panic!("transactions need a source of updates") };
+        revisions
+    }
+
     /// Returns the next request, unless the source is exhausted.
     pub(crate) fn next(&mut self) -> Option<Request> {
         match self {
@@ -99,6 +164,11 @@ impl Source {
             Source::Random { random, number, keys } => {
                 *number += 1;
                 Some(Request { key: random.next() % *keys, number: *number })
+            }
+            Source::Updates { number, revisions } => {
+                *number += 1;
+                let keys = revisions.of_keys.len() as u64;
+                Some(Request { key: *number % keys * STRIDE % keys, number: *number })
             }
         }
     }
@@ -130,6 +200,7 @@ mod tests {
     fn keys_of_all_indices_differ() {
         assert_eq!(&key(0), b"lockstep-bench/00000000000000000");
         assert_eq!(&key(99_999), b"lockstep-bench/00000000000099999");
+        assert_eq!(Values::sized(16, 8).key(KEYS_MAX - 1), b"0000000999999999");
         assert_eq!((0..KEYS).map(key).collect::<BTreeSet<_>>().len() as u64, KEYS);
     }
 
@@ -154,6 +225,13 @@ mod tests {
         let all: Vec<Request> = std::iter::from_fn(|| source.next()).collect();
         assert_eq!(all.len() as u64, KEYS);
         assert!(all.iter().zip(0..).all(|(request, index)| *request == Request { key: index, number: index }));
+    }
+
+    #[test]
+    fn updates_visit_every_key_before_they_repeat_one() {
+        let mut source = Source::updates(3, Arc::new(Revisions::new([0; 1000])));
+        let keys: BTreeSet<u64> = (0..1000).map_while(|_| source.next()).map(|request| request.key).collect();
+        assert_eq!(keys, (0..1000).collect());
     }
 
     #[test]

@@ -14,6 +14,7 @@ program_version() { # PROGRAM: the version of what it is
     helm) module=helm.sh/helm/v3 ;;
     kind) module=sigs.k8s.io/kind ;;
     etcd) module=go.etcd.io/etcd/server/v3 ;; # of tests/bench
+    etcd-benchmark) module=go.etcd.io/etcd/v3 ;; # of tests/bench
     cometbft) module=github.com/cometbft/cometbft ;; # of tests/bench
     actionlint) module=github.com/rhysd/actionlint ;; # of tests/packaging
     promtool) module=github.com/prometheus/prometheus ;; # of tests/monitoring
@@ -30,6 +31,7 @@ program_package() { # PROGRAM
     helm) echo helm.sh/helm/v3/cmd/helm ;;
     kind) echo sigs.k8s.io/kind ;;
     etcd) echo go.etcd.io/etcd/server/v3 ;;
+    etcd-benchmark) echo go.etcd.io/etcd/v3/tools/benchmark ;;
     actionlint) echo github.com/rhysd/actionlint/cmd/actionlint ;;
     promtool) echo github.com/prometheus/prometheus/cmd/promtool ;;
     *) echo . ;;

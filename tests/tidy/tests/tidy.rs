@@ -103,7 +103,10 @@ const LAYERS: &[(&str, &[&str])] = &[
         "lockstep-e2e",
         &["lockstep-api", "lockstep-client", "lockstep-guests", "lockstep-tidy", "lockstep-types", "lockstep-wire"],
     ),
-    ("lockstep-bench", &["lockstep-client", "lockstep-tally", "lockstep-tls", "lockstep-types", "lockstep-wire"]),
+    (
+        "lockstep-bench",
+        &["lockstep-client", "lockstep-etcd", "lockstep-tally", "lockstep-tls", "lockstep-types", "lockstep-wire"],
+    ),
     ("lockstep-fixtures", &[]),
     (
         "lockstep-instructions",
