@@ -3,6 +3,7 @@
 
 mod byzantine;
 mod corruption;
+mod etcd;
 mod machine;
 mod names;
 mod serve;
@@ -23,11 +24,13 @@ use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use prometheus_client::registry::Registry;
 
+pub(crate) use etcd::EtcdSample;
 pub(crate) use serve::{QueuedBytes, routes};
 pub(crate) use tls::{TlsMetrics, unix_seconds};
 
 use byzantine::ByzantineMetrics;
 use corruption::LastFinding;
+use etcd::EtcdMetrics;
 use machine::MachineMetrics;
 use serve::Volume;
 use usage::UsageMetrics;
@@ -103,6 +106,7 @@ pub(crate) struct Metrics {
     pub client_streams: Gauge,
     pub machine: MachineMetrics,
     usage: UsageMetrics,
+    etcd: EtcdMetrics,
     pub tls: TlsMetrics,
     pub byzantine: ByzantineMetrics,
 }
@@ -266,6 +270,7 @@ impl Metrics {
             client_streams: Gauge::default(),
             machine: MachineMetrics::new(seconds()),
             usage: UsageMetrics::default(),
+            etcd: EtcdMetrics::default(),
             tls: TlsMetrics::default(),
             byzantine: ByzantineMetrics::default(),
         };

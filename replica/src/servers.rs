@@ -15,6 +15,7 @@ use tonic::service::Routes;
 use tonic::transport::Server;
 use tonic_health::pb::health_server::HealthServer;
 
+use crate::etcd::EtcdApi;
 use crate::health::HealthService;
 use crate::listen::{self, Seats};
 use crate::peers::{HelloLimit, PeerService, dial_all};
@@ -46,7 +47,8 @@ impl Servers {
         peers: TcpListener,
         metrics_listener: TcpListener,
     ) -> Servers {
-        tokio::spawn(serve_metrics(Arc::clone(process), metrics_listener));
+        let etcd = EtcdApi::new(process);
+        tokio::spawn(serve_metrics(Arc::clone(process), Arc::clone(&etcd), metrics_listener));
         let dialling = Arc::clone(process);
         process.core_runtime.spawn(async move {
             let mut started = dialling.started.subscribe();
@@ -59,7 +61,7 @@ impl Servers {
             }
         });
         Servers {
-            clients: tokio::spawn(client_port::serve(Arc::clone(process), clients)),
+            clients: tokio::spawn(client_port::serve(Arc::clone(process), etcd, clients)),
             peers: process.core_runtime.spawn(serve_peers(Arc::clone(process), peers)),
         }
     }
@@ -120,13 +122,13 @@ impl Service<http::Request<Body>> for PeerPort {
     }
 }
 
-async fn serve_metrics(process: Arc<Process>, listener: TcpListener) {
+async fn serve_metrics(process: Arc<Process>, etcd: Arc<EtcdApi>, listener: TcpListener) {
     let seats =
         Seats::new(process.client_limits.metrics_connections, process.metrics.client_connections_refused.clone());
     // The kubelet cannot present a client certificate, so its probes come to this port.
     let health = HealthServer::new(HealthService::start(Arc::clone(&process)))
         .max_decoding_message_size(client_port::PROBE_BYTES_MAX);
-    let routes = Routes::from(metrics::routes(Arc::clone(&process))).add_service(health);
+    let routes = Routes::from(metrics::routes(Arc::clone(&process), etcd)).add_service(health);
     let served = Server::builder()
         .accept_http1(true)
         .max_concurrent_streams(CALLS_MAX)

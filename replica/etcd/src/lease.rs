@@ -71,8 +71,7 @@ pub(crate) fn revoke(revision: &mut Revision<'_>, id: i64) -> Result<(), Failure
 }
 
 fn change_count(transaction: &mut Transaction, change: i32) -> Result<(), Failure> {
-    let stored = transaction.store().get(&[LEASE_COUNT]).and_then(|count| count.first_chunk().copied());
-    match stored.map_or(0, u32::from_be_bytes).saturating_add_signed(change) {
+    match View::Live(transaction.store()).lease_count().saturating_add_signed(change) {
         0 => transaction.delete(&[LEASE_COUNT]).map(drop),
         count if change > 0 && count > LEASES_MAX => Err(Error::TooManyLeases.into()),
         count => transaction.put(&[LEASE_COUNT], count.to_be_bytes()),

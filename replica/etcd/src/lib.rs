@@ -22,6 +22,7 @@
 //! | `layout` | The entries in the store |
 //! | `view` | [`View`], which reads keys, events and leases |
 //! | `range` | Range requests |
+//! | `range_stream` | [`RangeStream`], which answers a range request in chunks |
 //! | `plan` | The comparisons of a transaction, and the choice of its operations |
 //! | `write` | Puts and deletes |
 //! | `lease` | Leases and their expiry |
@@ -41,6 +42,7 @@ mod machine;
 pub mod pb;
 mod plan;
 mod range;
+mod range_stream;
 mod request;
 mod response;
 mod size;
@@ -57,6 +59,7 @@ pub use machine::Etcd;
 pub use pb::request_op::Request as Operation;
 pub use pb::response_op::Response;
 pub use range::range;
+pub use range_stream::RangeStream;
 pub use request::{Receipt, Request};
 pub use response::{header_of, needs_history, read, render};
 pub use size::count_in_txn;

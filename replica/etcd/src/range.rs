@@ -71,19 +71,28 @@ pub(crate) fn range_before(
     sort(view, request, &mut selected);
 
     let more = selected.len() > limit;
-    let kvs = selected.iter().take(limit).map(|(key, meta)| {
-        let kv = match request.keys_only {
-            // etcd answers from its index, which has no leases, unless it needs the values for sorting.
-            true if request.sort_target() != SortTarget::Value => {
-                without_value(Bytes::copy_from_slice(key), &Meta { lease: 0, ..*meta })
-            }
-            true => without_value(Bytes::copy_from_slice(key), meta),
-            false => view.load(meta).unwrap_or_default(),
-        };
-        budget.hold(KEY_OVERHEAD + kv.key.len() + kv.value.len()).map(|()| kv)
-    });
+    let kvs = selected.iter().take(limit).map(|(key, meta)| load(view, request, key, meta, budget));
     let kvs = kvs.collect::<Result<_, _>>()?;
     Ok(pb::RangeResponse { header: None, kvs, more, count: known_count.unwrap_or(count) })
+}
+
+/// Returns the fields of a key that the request asks for, and charges their memory.
+pub(crate) fn load(
+    view: View<'_>,
+    request: &pb::RangeRequest,
+    key: &[u8],
+    meta: &Meta,
+    budget: &mut Budget,
+) -> Result<pb::KeyValue, Error> {
+    let kv = match request.keys_only {
+        // etcd answers from its index, which has no leases, unless it needs the values for sorting.
+        true if request.sort_target() != SortTarget::Value => {
+            without_value(Bytes::copy_from_slice(key), &Meta { lease: 0, ..*meta })
+        }
+        true => without_value(Bytes::copy_from_slice(key), meta),
+        false => view.load(meta).unwrap_or_default(),
+    };
+    budget.hold(KEY_OVERHEAD + kv.key.len() + kv.value.len()).map(|()| kv)
 }
 
 /// Returns the number of keys that take part in sorting. Like etcd, a request that names a sort target without an order

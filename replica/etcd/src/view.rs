@@ -153,6 +153,11 @@ impl<'a> View<'a> {
         Lease::decode(self.get(&layout::lease_entry(LEASE, id))?)
     }
 
+    /// Returns the number of leases.
+    pub fn lease_count(self) -> u32 {
+        self.get(&[layout::LEASE_COUNT]).and_then(|count| count.first_chunk().copied()).map_or(0, u32::from_be_bytes)
+    }
+
     /// Iterates over the ids of all leases.
     pub fn leases(self) -> impl Iterator<Item = i64> + use<'a> {
         self.scan(&[LEASE], &[LEASE + 1]).filter_map(|(key, _)| Some(i64::from_be_bytes(key[1..].try_into().ok()?)))

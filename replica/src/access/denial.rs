@@ -4,8 +4,14 @@ use lockstep_tls::Role;
 use lockstep_types::{Failure, FailureCode, SessionId};
 use thiserror::Error;
 use tonic::Status;
+use tonic::metadata::MetadataValue;
 
 use crate::clients::{failure_status, not_executed};
+
+/// The trailer, or the HTTP header, that explains a denial of etcd's API.
+pub(crate) const EXPLANATION: &str = "lockstep-denial";
+/// The length at which that explanation is cut off. Clients limit the size of trailers.
+const EXPLANATION_CHARS_MAX: usize = 1024;
 
 /// The reason why the caller may not make a call or a request.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
@@ -33,6 +39,27 @@ pub(crate) enum Denial {
     Session(SessionId),
     #[error("a Byzantine replica with certificates accepts a genesis only over TLS, with an admin certificate")]
     Bootstrap,
+}
+
+impl Denial {
+    /// Returns etcd's error, which its Go client recognizes by the exact text. The explanation is in the metadata.
+    pub fn for_etcd(self) -> Status {
+        let printable = |it: char| if it.is_ascii_graphic() || it == ' ' { it } else { '?' };
+        let explanation: String = self.to_string().chars().map(printable).take(EXPLANATION_CHARS_MAX).collect();
+        let mut status = Status::permission_denied("etcdserver: permission denied");
+        if let Ok(explanation) = MetadataValue::try_from(explanation) {
+            status.metadata_mut().insert(EXPLANATION, explanation);
+        }
+        status
+    }
+
+    /// Returns the explanation for the log, which must not contain keys.
+    pub(super) fn without_key(&self) -> String {
+        match self {
+            Denial::Key { .. } => "a key is outside the certificate's prefixes".to_owned(),
+            denial => denial.to_string(),
+        }
+    }
 }
 
 impl From<Denial> for Failure {

@@ -2,6 +2,7 @@
 
 use lockstep_etcd::{Operation, pb};
 use lockstep_tls::Role;
+use tonic::Status;
 
 use super::{Access, Denial, is_limited, keys};
 
@@ -17,17 +18,17 @@ impl Access {
     }
 
     /// Checks a read of a range in etcd's notation.
-    pub fn check_etcd_read(&self, key: &[u8], range_end: &[u8]) -> Result<(), Denial> {
+    pub fn check_etcd_read(&self, key: &[u8], range_end: &[u8]) -> Result<(), Status> {
         self.check_etcd_range(Role::Read, key, range_end)
     }
 
     /// Checks a write to a range in etcd's notation.
-    pub fn check_etcd_write(&self, key: &[u8], range_end: &[u8]) -> Result<(), Denial> {
+    pub fn check_etcd_write(&self, key: &[u8], range_end: &[u8]) -> Result<(), Status> {
         self.check_etcd_range(Role::Write, key, range_end)
     }
 
     /// Checks every key that an operation could read or write, whichever branches it takes.
-    pub fn check_etcd_operation(&self, operation: &Operation) -> Result<(), Denial> {
+    pub fn check_etcd_operation(&self, operation: &Operation) -> Result<(), Status> {
         match operation {
             _ if self.0.is_none() => Ok(()),
             Operation::RequestRange(range) => self.check_etcd_read(&range.key, &range.range_end),
@@ -41,13 +42,14 @@ impl Access {
         }
     }
 
-    fn check_etcd_range(&self, role: Role, key: &[u8], range_end: &[u8]) -> Result<(), Denial> {
+    fn check_etcd_range(&self, role: Role, key: &[u8], range_end: &[u8]) -> Result<(), Status> {
         let Some(holder) = &self.0 else { return Ok(()) };
-        holder.counted(holder.require(role).and_then(|grant| match range_end {
+        let result = holder.counted(holder.require(role).and_then(|grant| match range_end {
             _ if !is_limited(grant) => Ok(()),
             [] => keys::check_key(grant, key),
             [0] => keys::check_range(grant, key, &[]),
             end => keys::check_range(grant, key, end),
-        }))
+        }));
+        result.map_err(Denial::for_etcd)
     }
 }

@@ -27,7 +27,7 @@ use lockstep_types::Digest;
 use tonic::codegen::http::{Extensions, HeaderName, HeaderValue, Request};
 use tonic::metadata::MetadataMap;
 
-pub(crate) use denial::Denial;
+pub(crate) use denial::{Denial, EXPLANATION};
 pub(crate) use sessions::{Cancellations, Screen, Verdict};
 
 use crate::process::Process;
@@ -154,10 +154,10 @@ impl Holder {
         if is_limited(grant) { keys::check(grant, body) } else { Ok(()) }
     }
 
-    /// Counts and logs a denial. The log omits the cause, which may contain a key.
+    /// Counts and logs a denial.
     fn count(&self, denial: Denial) -> Denial {
         self.process.metrics.observe_refusal(REFUSAL_REASON);
-        tracing::debug!(certificate = %self.identity, "permission denied");
+        tracing::debug!(certificate = %self.identity, cause = denial.without_key(), "permission denied");
         denial
     }
 

@@ -34,11 +34,13 @@ use tonic::codegen::http::{HeaderValue, Request, header};
 use tonic::transport::server::Connected;
 
 pub(crate) use limit::ConnectionLimit;
+pub(crate) use respond::Resumable;
 pub(crate) use router::{PROBE_BYTES_MAX, Target, reflection};
 
 use crate::access::Access;
 use crate::budget::Account;
 use crate::clients::{HttpApi, OpenStream};
+use crate::etcd::EtcdApi;
 use crate::listen::{self, Caller, Connection, PREFACE_TIMEOUT, Seats};
 use crate::process::{Process, Stage};
 use crate::transport::{Lease, LeaseState, Secured};
@@ -48,8 +50,8 @@ use router::Router;
 const HTTP1_BUFFER_BYTES: usize = 32 << 10;
 
 /// Serves clients until the replica drains. Returns once all connections have closed.
-pub(crate) async fn serve(process: Arc<Process>, listener: TcpListener) {
-    let router = Arc::new(Router::new(&process));
+pub(crate) async fn serve(process: Arc<Process>, etcd: Arc<EtcdApi>, listener: TcpListener) {
+    let router = Arc::new(Router::new(&process, etcd));
     // `ConnectionLimit` has already counted the connections that come here.
     let mut spare = Seats::new(process.client_limits.spare_connections, Counter::default());
     let mut connections = JoinSet::new();

@@ -7,7 +7,7 @@
 use std::future::poll_fn;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::task::Poll;
 use std::time::Duration;
 
@@ -31,10 +31,18 @@ const LEFT_BYTES_MAX: usize = 2 << 10;
 const CHUNK_OVERHEAD: usize = 256;
 /// The time for which a client may leave a response unread while memory for clients is short.
 const UNREAD_TIMEOUT: Duration = Duration::from_secs(10);
+/// The same for a [`Resumable`] response of which the client reads nothing at all.
+const STALL_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Marks a response whose client continues on a new call without losing anything, so that ending it costs little.
+#[derive(Clone, Copy)]
+pub(crate) struct Resumable;
 
 /// An open call. It lasts until its task has ended and its response has been sent.
 pub(super) struct Call {
     unsent: AtomicUsize,
+    /// Set whenever h2 has sent some bytes.
+    has_moved: AtomicBool,
     task: AtomicWaker,
     _overhead: Charge,
     _open: Arc<()>,
@@ -42,7 +50,8 @@ pub(super) struct Call {
 
 impl Call {
     pub fn new(overhead: Charge, open: Arc<()>) -> Arc<Self> {
-        Arc::new(Call { unsent: AtomicUsize::new(0), task: AtomicWaker::new(), _overhead: overhead, _open: open })
+        let (unsent, has_moved, task) = Default::default();
+        Arc::new(Call { unsent, has_moved, task, _overhead: overhead, _open: open })
     }
 }
 
@@ -79,6 +88,7 @@ impl Buf for Chunk {
 
     fn advance(&mut self, count: usize) {
         self.bytes.advance(count);
+        self.call.has_moved.store(true, Ordering::Relaxed);
     }
 }
 
@@ -93,17 +103,19 @@ pub(super) async fn respond(
         Poll::Ready(_) => Poll::Ready(None),
         Poll::Pending => response.as_mut().poll(cx).map(Some),
     });
-    let (stream, body) = {
+    let (stream, body, is_resumable) = {
         let Some((head, body)) = response.await.map(Response::into_parts) else { return Ok(()) };
-        (sender.send_response(Response::from_parts(head, ()), body.is_end_stream())?, body)
+        let is_resumable = head.extensions.get::<Resumable>().is_some();
+        (sender.send_response(Response::from_parts(head, ()), body.is_end_stream())?, body, is_resumable)
     };
-    if body.is_end_stream() { Ok(()) } else { Sending { stream, call, process }.send(body).await }
+    if body.is_end_stream() { Ok(()) } else { Sending { stream, call, process, is_resumable }.send(body).await }
 }
 
 struct Sending<'a> {
     stream: SendStream<Chunk>,
     call: Arc<Call>,
     process: &'a Process,
+    is_resumable: bool,
 }
 
 impl Sending<'_> {
@@ -130,7 +142,12 @@ impl Sending<'_> {
 
     /// Waits until at most `most` bytes are unsent.
     async fn flush(&mut self, most: usize) -> Result<(), h2::Error> {
+        // etcd's Go client gives up its watches after `CANCEL`, and resumes them after `INTERNAL_ERROR`.
+        let (interval, reason) =
+            if self.is_resumable { (STALL_TIMEOUT, Reason::INTERNAL_ERROR) } else { (UNREAD_TIMEOUT, Reason::CANCEL) };
+        let mut waited = Duration::ZERO;
         while self.call.unsent.load(Ordering::Relaxed) > most {
+            self.call.has_moved.store(false, Ordering::Relaxed);
             let progress = poll_fn(|cx| {
                 self.call.task.register(cx.waker());
                 if self.call.unsent.load(Ordering::Relaxed) <= most {
@@ -138,10 +155,13 @@ impl Sending<'_> {
                 }
                 self.stream.poll_reset(cx).map(|reason| Err(reason.map_or_else(|error| error, h2::Error::from)))
             });
-            match timeout(UNREAD_TIMEOUT, progress).await {
-                Ok(result) => result?,
-                Err(_) if self.process.is_short_of_client_memory() => return Err(self.reset(Reason::CANCEL)),
-                Err(_) => {}
+            if let Ok(result) = timeout(interval, progress).await {
+                return result;
+            }
+            waited += interval;
+            let is_unread = waited >= UNREAD_TIMEOUT || !self.call.has_moved.load(Ordering::Relaxed);
+            if is_unread && self.process.is_short_of_client_memory() {
+                return Err(self.reset(reason));
             }
         }
         Ok(())

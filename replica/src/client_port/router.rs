@@ -149,7 +149,7 @@ pub(super) struct Router {
 }
 
 impl Router {
-    pub fn new(process: &Arc<Process>) -> Self {
+    pub fn new(process: &Arc<Process>, etcd: Arc<EtcdApi>) -> Self {
         let services = health::SERVICES.iter().chain(process.args.is_byzantine().then_some(&health::BYZANTINE_SERVICE));
         let reflection = reflection(&services.map(|(name, _)| *name).collect::<Vec<_>>());
         let process = || Arc::clone(process);
@@ -159,7 +159,7 @@ impl Router {
         Router {
             process: process(),
             http: HttpApi { backend: backend() },
-            etcd: EtcdApi::new(&process()),
+            etcd,
             watches: MachineService { backend: backend() },
             client: ClientServer::from_arc(Arc::clone(&streams)).max_decoding_message_size(most),
             key_value: KeyValueServer::new(KeyValueService { backend: backend() }).max_decoding_message_size(most),
@@ -208,7 +208,8 @@ impl Router {
         account: &Account,
     ) -> Result<Response<Body>, Infallible> {
         if let Err(denial) = Access::of(request.extensions()).admit(&self.process, request.uri().path()) {
-            return Ok(Status::from(denial).into_http());
+            let status = if matches!(target, Target::Etcd { .. }) { denial.for_etcd() } else { denial.into() };
+            return Ok(status.into_http());
         }
         let messages = match messages::take_encoding(request.headers_mut()) {
             Ok(encoding) => {

@@ -17,10 +17,16 @@ const OUTAGE_MAX: Duration = Duration::from_secs(3);
 pub(crate) struct StreamHealth {
     /// The start of the current outage, during which this replica cannot deliver new events.
     outage_since: Option<Instant>,
+    ignores_leader: bool,
 }
 
 impl StreamHealth {
     pub const NO_LEADER: &str = "has no leader";
+
+    /// Returns the health for a caller that detects the loss of the leader itself.
+    pub fn ignoring_the_leader() -> Self {
+        StreamHealth { outage_since: None, ignores_leader: true }
+    }
 
     /// Returns whether this replica can deliver new events, or an error if clients should go elsewhere. The error
     /// completes a sentence that starts with "this replica".
@@ -37,7 +43,7 @@ impl StreamHealth {
         }
         let core_idle = Duration::from_micros(process.clock.now().since(core.last_iteration()));
         let outages = [
-            (status.leader.is_none(), Self::NO_LEADER),
+            (status.leader.is_none() && !self.ignores_leader, Self::NO_LEADER),
             (status.stall.is_some(), "cannot execute the state machine's code"),
             (core_idle >= OUTAGE_MAX, "has an unresponsive core thread"),
             (process.response_budget.is_half_used(), "holds too many responses that clients have not read"),

@@ -10,6 +10,7 @@ use tonic::codegen::http::request::Parts;
 
 use super::{Call, EtcdApi, is_stream};
 use crate::budget::Account;
+use crate::client_port::Resumable;
 use crate::clients::encoded_response;
 use crate::messages::Messages;
 
@@ -29,7 +30,11 @@ impl EtcdApi {
             let requests = stream::try_unfold(requests, |mut requests| async move {
                 Ok(requests.next().await?.map(|message| (message.bytes(), requests)))
             });
-            return Ok(encoded_response(Box::pin(call.stream(path, requests.boxed())).await?));
+            let mut response = encoded_response(Box::pin(call.stream(path, requests.boxed())).await?);
+            if path == "/etcdserverpb.Watch/Watch" {
+                response.extensions_mut().insert(Resumable);
+            }
+            return Ok(response);
         }
         // The message holds its charge until the call has its response.
         let message = requests.next().await?.ok_or_else(|| Status::internal("the call has no request message"))?;

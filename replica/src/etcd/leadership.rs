@@ -1,6 +1,7 @@
-//! Fails the calls that have the metadata `hasleader: true` when this replica has lost its leader.
+//! Decides when this replica has lost its leader. An ordinary election is too short to count.
 //!
-//! Clients set it so that they leave a replica that is cut off. An ordinary election is too short to count.
+//! The loss ends all watch streams, and fails the calls that have the metadata `hasleader: true`. Clients set it so
+//! that they leave a replica that is cut off.
 
 use std::sync::Arc;
 use std::task::Poll;
@@ -32,6 +33,10 @@ impl Leadership {
         let (publish, leader) = watch::channel(Leader::BeingElected);
         super::spawn_while_serving(process, follow(Arc::clone(process), publish));
         Leadership(leader)
+    }
+
+    pub fn is_lost(&self) -> bool {
+        *self.0.borrow() == Leader::Lost
     }
 
     /// Waits for the end of an election. It runs before a call, so the error means that nothing was executed.

@@ -64,7 +64,7 @@ impl Call {
         let (revision, lease, clock) =
             self.api.inspect(move |state| look_up(View::Live(state.store()), state.context().clock)).await?;
         let keys = if wants_keys { self.attached(id).await? } else { Vec::new() };
-        keys.iter().try_for_each(|key| self.access.check_etcd_read(key, &[])).map_err(|_| Denial::Lease)?;
+        keys.iter().try_for_each(|key| self.access.check_etcd_read(key, &[])).map_err(|_| Denial::Lease.for_etcd())?;
         let (ttl, granted_ttl) = lease.map_or((-1, 0), |lease| (lease.remaining(clock), lease.ttl));
         Ok(pb::LeaseTimeToLiveResponse { header: self.api.header(revision), id, ttl, granted_ttl, keys })
     }
@@ -106,7 +106,9 @@ impl Call {
         for id in ids {
             let keys = self.attached(*id).await?;
             // The denial of a key would reveal its name.
-            keys.iter().try_for_each(|key| self.access.check_etcd_write(key, &[])).map_err(|_| Denial::Lease)?;
+            keys.iter()
+                .try_for_each(|key| self.access.check_etcd_write(key, &[]))
+                .map_err(|_| Denial::Lease.for_etcd())?;
         }
         Ok(())
     }

@@ -96,7 +96,8 @@ impl Call {
 
     async fn open_stream(self, path: &str, requests: Messages) -> Result<Messages, Status> {
         match path {
-            "/etcdserverpb.Watch/Watch" => Ok(self.watch(requests)),
+            "/etcdserverpb.Watch/Watch" => self.watch(requests),
+            "/etcdserverpb.KV/RangeStream" => self.range_stream(requests).await,
             "/etcdserverpb.Lease/LeaseKeepAlive" => Ok(self.keep_alive(requests)),
             "/v3electionpb.Election/Observe" => Ok(self.observe(requests)),
             _ => Err(refusal(path)),

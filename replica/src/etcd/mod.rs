@@ -8,6 +8,7 @@
 //! | [`json`] | The JSON gateway |
 //! | [`methods`] | The choice of a handler |
 //! | [`kv`] | Ranges, puts, deletes, transactions and compaction |
+//! | [`range_stream`] | Ranges in chunks |
 //! | [`lease`] | Leases |
 //! | [`concurrency`], [`queue`] | Locks and elections |
 //! | [`cluster`], [`maintenance`] | Members, status, alarms and hashes |
@@ -16,6 +17,7 @@
 //! | [`compactor`] | Automatic compaction |
 //! | [`watch`] | A stream of watches |
 //! | [`watch_hub`] | The task that follows the store for all watches |
+//! | [`watch_memory`] | The limits on the memory of all watches |
 //! | [`writer`] | Executing a write exactly once, across changes of leader |
 //! | [`state`] | Reading this replica's state |
 
@@ -30,10 +32,12 @@ mod lease;
 mod maintenance;
 mod methods;
 mod queue;
+mod range_stream;
 mod refusals;
 mod state;
 mod watch;
 mod watch_hub;
+mod watch_memory;
 mod writer;
 
 use std::sync::Arc;
@@ -41,7 +45,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::stream::BoxStream;
-use lockstep_etcd::{Error, pb};
+use lockstep_etcd::{Error, View, pb};
 use lockstep_types::{Genesis, ReplicaId};
 use lockstep_wire::Refusal;
 use lockstep_wire::v1::refusal::Reason;
@@ -55,6 +59,7 @@ pub(crate) use methods::{is_etcd, is_stream};
 use crate::access::Access;
 use crate::budget::Account;
 use crate::clients;
+use crate::metrics::EtcdSample;
 use crate::process::{Process, Running};
 
 /// The release of etcd whose API is served. Clients choose their features by it.
@@ -71,6 +76,7 @@ pub(crate) struct EtcdApi {
     readers: state::Readers,
     pages: kv::PageCounts,
     watches: watch_hub::Watches,
+    watch_memory: watch_memory::WatchMemory,
 }
 
 impl EtcdApi {
@@ -83,11 +89,21 @@ impl EtcdApi {
             readers: state::Readers::default(),
             pages: kv::PageCounts::default(),
             watches: watch_hub::Watches::default(),
+            watch_memory: watch_memory::WatchMemory::new(process),
         });
         if let Some(retention) = process.args.etcd_compaction {
             spawn_while_serving(process, compactor::run(Arc::clone(&api), retention));
         }
         api
+    }
+
+    /// Returns the current values of the metrics, or `None` if this replica has no readable state of the etcd machine.
+    pub async fn sample(&self) -> Option<EtcdSample> {
+        let running = self.process.running().filter(|running| running.genesis.machine == Genesis::ETCD)?;
+        let read = |view: View<'_>| (view.head(), view.lease_count());
+        let (head, leases) = running.core.inspect(move |state| read(View::Live(state.store()))).await.ok()??;
+        let hub = self.watches.hub();
+        Some(EtcdSample { head, leases, watches: hub.watches(), watch_lag: hub.lag(head.revision) })
     }
 
     /// Returns the running replica, if it has the etcd machine and is accepting requests.

@@ -4,7 +4,6 @@
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use futures::stream::{self, BoxStream};
@@ -12,11 +11,11 @@ use futures::{FutureExt, StreamExt};
 use lockstep_etcd::pb::watch_request::RequestUnion;
 use lockstep_etcd::watch::{Batch, NO_WATCH, Options, Read, ReadError, Step, StreamId, oldest_revision};
 use lockstep_etcd::{Budget, Error, Head, KeyRange, View, pb};
-use tokio::sync::Notify;
-use tokio::time::sleep;
+use tokio::sync::{Notify, OwnedSemaphorePermit};
 use tonic::{Code, Status};
 
 use super::methods::{decode, encode};
+use super::watch_memory::{Seat, WatchMemory};
 use super::{Call, Messages};
 use crate::budget::{Charge, Exhausted};
 use crate::clients::StreamHealth;
@@ -27,15 +26,16 @@ const WATCH_BYTES: usize = 1 << 10;
 const REQUESTS_MAX: usize = 128;
 /// The budget of a read on the core thread.
 const INLINE: Budget = Budget { entries: 2048, bytes: 2 << 20 };
-/// The pause while the memory for responses is half used.
-const MEMORY_PAUSE: Duration = Duration::from_millis(20);
 /// etcd's `cancel_reason` for a watch that the client may not read. Clients compare the whole text.
 const DENIED: &str = "rpc error: code = PermissionDenied desc = etcdserver: permission denied";
 const TOO_LARGE: &str = "lockstep: the events of one revision do not fit this replica's memory for responses";
 
+/// The memory of a watch in its connection's account, and in the share of all watches.
+type Charges = (Charge, OwnedSemaphorePermit);
+
 /// A request that has been authorized and charged.
 enum Command {
-    Create(Options, Charge),
+    Create(Options, Charges),
     /// A request for a watch that is refused for this reason.
     Refuse(String),
     Cancel(i64),
@@ -45,18 +45,20 @@ enum Command {
 }
 
 impl Call {
-    pub(super) fn watch(self, requests: Messages) -> Messages {
+    pub(super) fn watch(self, requests: Messages) -> Result<Messages, Status> {
+        let seat = self.api.watch_memory.admit_stream().ok_or_else(|| unavailable(WatchMemory::FULL))?;
         self.api.start_watch_hub();
-        let (outage, needs_leader) = (self.api.watches.outage().boxed(), self.needs_leader);
-        stream::try_unfold((Session::open(self, requests), outage), move |(mut session, mut outage)| async move {
+        let outage = self.api.watches.outage().boxed();
+        let start = (Session::open(self, requests, seat), outage);
+        let responses = stream::try_unfold(start, move |(mut session, mut outage)| async move {
             let response = tokio::select! {
                 biased;
-                reason = &mut outage => Err(unavailable(reason, needs_leader)),
+                reason = &mut outage => Err(unavailable(reason)),
                 response = session.next() => response.map_err(resumable),
             };
             Ok(Some((response?, (session, outage))))
-        })
-        .boxed()
+        });
+        Ok(responses.boxed())
     }
 
     fn watch_command(&self, request: Bytes) -> Result<Command, Status> {
@@ -76,8 +78,12 @@ impl Call {
         if self.access.check_etcd_read(key, end).is_err() {
             return Command::Refuse(DENIED.to_owned());
         }
-        match self.account.charge(WATCH_BYTES + key.len() + end.len()) {
-            Ok(charge) => Command::Create(options, charge),
+        let bytes = WATCH_BYTES + key.len() + end.len();
+        let Some(permit) = self.api.watch_memory.admit(bytes) else {
+            return Command::Refuse(format!("lockstep: this replica {}", WatchMemory::FULL));
+        };
+        match self.account.charge(bytes) {
+            Ok(charge) => Command::Create(options, (charge, permit)),
             Err(Exhausted) => Command::Refuse(format!("lockstep: {}", Exhausted::MESSAGE)),
         }
     }
@@ -86,24 +92,30 @@ impl Call {
     async fn watch_head(&self, needs_barrier: bool) -> Result<Head, Status> {
         if needs_barrier && let Err(status) = self.barrier().await {
             let is_leaderless = status.message() == Error::NoLeader.to_string();
-            return Err(if is_leaderless { unavailable(StreamHealth::NO_LEADER, self.needs_leader) } else { status });
+            return Err(if is_leaderless && !self.needs_leader {
+                unavailable(StreamHealth::NO_LEADER)
+            } else {
+                status
+            });
         }
         self.api.head().await
     }
 
-    /// Collects a batch from the cheapest source that has it.
-    async fn collect(&self, read: Read) -> Result<Result<Batch, ReadError>, Status> {
-        // Events that clients leave unread must not use up the memory for other responses.
-        while self.api.process.response_budget.is_half_used() {
-            sleep(MEMORY_PAUSE).await;
-        }
-        match read.in_window() {
+    /// Collects a batch from the cheapest source that has it. The caller must charge the batch before it yields.
+    async fn collect(&self, mut read: Read) -> Result<Result<Batch, ReadError>, Status> {
+        let memory = &self.api.watch_memory;
+        read.batch_bytes = read.batch_bytes.min(memory.batch_bytes());
+        match memory.has_room().then(|| read.in_window()).flatten() {
             Some(batch) => Ok(Ok(batch)),
-            None => Box::pin(self.collect_from_store(read)).await,
+            None => Box::pin(self.collect_in_turn(read)).await,
         }
     }
 
-    async fn collect_from_store(&self, read: Read) -> Result<Result<Batch, ReadError>, Status> {
+    async fn collect_in_turn(&self, read: Read) -> Result<Result<Batch, ReadError>, Status> {
+        let _turn = self.api.watch_memory.turn().await;
+        if let Some(batch) = read.in_window() {
+            return Ok(Ok(batch));
+        }
         let inline = read.clone();
         match self.api.inspect(move |state| inline.in_store(View::Live(state.store()), &mut { INLINE })).await? {
             Err(ReadError::TooLarge) => {}
@@ -118,24 +130,21 @@ impl Call {
             };
             match self.api.read_large(large).await? {
                 Some(result) => return Ok(result),
-                None => sleep(MEMORY_PAUSE).await,
+                None => self.api.watch_memory.until_room().await,
             }
         }
     }
 }
 
 /// Returns the status that ends a stream. etcd's Go client resumes its watches after any `UNAVAILABLE` except
-/// [`Error::NoLeader`], so only a client that has asked for that error gets it.
-fn unavailable(reason: &str, needs_leader: bool) -> Status {
-    if needs_leader && reason == StreamHealth::NO_LEADER {
-        return Error::NoLeader.into();
-    }
+/// [`Error::NoLeader`]. A client that has asked for that error gets it from [`leadership`](super::leadership).
+fn unavailable(reason: &str) -> Status {
     Status::unavailable(format!("lockstep: this replica {reason}; resume on another replica"))
 }
 
 /// Converts an overload to an error after which etcd's Go client resumes its watches. It gives up after any other.
 fn resumable(status: Status) -> Status {
-    if status.code() == Code::ResourceExhausted { unavailable("is overloaded", false) } else { status }
+    if status.code() == Code::ResourceExhausted { unavailable("is overloaded") } else { status }
 }
 
 struct Session {
@@ -144,18 +153,19 @@ struct Session {
     /// It never ends, because watches continue after the client has closed its sending side.
     commands: BoxStream<'static, Vec<Result<Command, Status>>>,
     woken: Arc<Notify>,
-    charges: HashMap<i64, Charge>,
+    charges: HashMap<i64, Charges>,
+    _seat: Seat,
     /// The answers to one group of commands, and the fragments of one batch.
     responses: VecDeque<Bytes>,
 }
 
 impl Session {
-    fn open(call: Call, requests: Messages) -> Self {
+    fn open(call: Call, requests: Messages, _seat: Seat) -> Self {
         let (woken, admitting) = (Arc::new(Notify::new()), call.clone());
         let id = call.api.watches.hub().open(Arc::clone(&woken));
         let commands = requests.map(move |request| admitting.watch_command(request?));
         let commands = commands.ready_chunks(REQUESTS_MAX).chain(stream::pending()).boxed();
-        Session { call, id, commands, woken, charges: HashMap::new(), responses: VecDeque::new() }
+        Session { call, id, commands, woken, charges: HashMap::new(), _seat, responses: VecDeque::new() }
     }
 
     async fn next(&mut self) -> Result<Bytes, Status> {
@@ -229,7 +239,7 @@ impl Session {
         Ok(())
     }
 
-    fn create(&mut self, options: Options, charge: Charge, head: &Head) {
+    fn create(&mut self, options: Options, charge: Charges, head: &Head) {
         let start = options.start;
         let created =
             self.call.api.watches.hub().create(self.id, options.after_compaction(head.compacted), head.revision);

@@ -16,6 +16,7 @@ impl Metrics {
         self.register_divergence();
         self.machine.register(self.registry.sub_registry_with_prefix(PREFIX));
         self.usage.register(self.registry.sub_registry_with_prefix(PREFIX));
+        self.etcd.register(self.registry.sub_registry_with_prefix(PREFIX));
         self.tls.register(self.registry.sub_registry_with_prefix(PREFIX));
         self.byzantine.register(self.registry.sub_registry_with_prefix(PREFIX));
     }

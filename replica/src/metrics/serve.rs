@@ -9,11 +9,12 @@ use axum::response::IntoResponse;
 use tokio::time::timeout;
 
 use super::signed;
+use crate::etcd::EtcdApi;
 use crate::health::is_ready;
 use crate::process::{Process, blocking};
 
-/// The timeout for querying the file system's size. A stalled disk must not block the other metrics.
-const VOLUME_TIMEOUT: Duration = Duration::from_secs(1);
+/// The timeout for querying the file system or the state. A stalled disk or thread must not block the other metrics.
+const SAMPLE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The bytes queued for the core thread.
 #[derive(Clone, Copy, Debug, Default)]
@@ -39,10 +40,10 @@ impl Volume {
 }
 
 /// Returns the routes of the metrics port.
-pub(crate) fn routes(process: Arc<Process>) -> axum::Router {
+pub(crate) fn routes(process: Arc<Process>, etcd: Arc<EtcdApi>) -> axum::Router {
     let page = move || {
-        let process = Arc::clone(&process);
-        async move { ([(header::CONTENT_TYPE, lockstep_telemetry::MEDIA_TYPE)], page(&process).await) }
+        let (process, etcd) = (Arc::clone(&process), Arc::clone(&etcd));
+        async move { ([(header::CONTENT_TYPE, lockstep_telemetry::MEDIA_TYPE)], page(&process, &etcd).await) }
     };
     axum::Router::new()
         .route("/metrics", axum::routing::get(page))
@@ -50,11 +51,15 @@ pub(crate) fn routes(process: Arc<Process>) -> axum::Router {
         .fallback(|| async { (StatusCode::NOT_FOUND, "not found; metrics are at /metrics\n").into_response() })
 }
 
-async fn page(process: &Process) -> String {
+async fn page(process: &Process, etcd: &EtcdApi) -> String {
     let dir = process.args.data_dir.clone();
-    let volume = timeout(VOLUME_TIMEOUT, blocking(move || Volume::of(&dir))).await.ok().flatten();
+    let volume = timeout(SAMPLE_TIMEOUT, blocking(move || Volume::of(&dir)));
+    let (volume, sample) = tokio::join!(volume, timeout(SAMPLE_TIMEOUT, etcd.sample()));
+    if let Ok(Some(sample)) = sample {
+        process.metrics.etcd.observe(&sample);
+    }
     let queued = process.running().map(|running| running.core.queued()).unwrap_or_default();
-    process.metrics.observe_at_scrape(is_ready(process), queued, volume);
+    process.metrics.observe_at_scrape(is_ready(process), queued, volume.ok().flatten());
     let (metrics, connections) = (&process.metrics, process.connections.status());
     metrics.client_connections.set(signed(connections.open));
     metrics.client_connections_limit.set(signed(connections.limit));

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use super::index::Index;
 use super::page::last_begun;
+use super::read::BATCH_BYTES;
 use super::{Batch, NO_WATCH, Page, Read, Selector};
 use crate::{Position, pb};
 
@@ -188,6 +189,18 @@ impl<W: Clone> Hub<W> {
         self.window.next.revision - 1
     }
 
+    /// Returns the number of watches.
+    pub fn watches(&self) -> usize {
+        self.streams.values().map(|stream| stream.watches.len()).sum()
+    }
+
+    /// Returns the number of revisions by which the slowest watch is behind a store that is at `revision`.
+    pub fn lag(&self, revision: i64) -> i64 {
+        let through = |watch: &Watch| (watch.cursor - 1).max(if watch.is_current { self.revision() } else { 0 });
+        let watches = self.streams.values().flat_map(|stream| stream.watches.values());
+        watches.map(through).min().map_or(0, |slowest| (revision - slowest).max(0))
+    }
+
     /// Returns the position of the next page, or `None` if there are no watches.
     pub fn wanted(&self) -> Option<Position> {
         (!self.index.is_empty()).then_some(self.window.next)
@@ -326,7 +339,8 @@ impl<W: Clone> Hub<W> {
                 let pages = self.window.pages_from(*cursor);
                 let to = pages.last().map_or(limit, |page| limit.min(page.next.revision - 1));
                 let (selector, fragment) = (Arc::clone(&options.selector), options.fragment);
-                return Some(Step::Read(Read { id, selector, fragment, from: *cursor, to, pages }));
+                let read = Read { id, batch_bytes: BATCH_BYTES, selector, fragment, from: *cursor, to, pages };
+                return Some(Step::Read(read));
             }
             if fixed.is_none() {
                 break;

@@ -10,8 +10,8 @@ use super::{Page, Selector, oldest_revision};
 use crate::limits::REQUEST_BYTES_MAX;
 use crate::{Budget, Position, View, pb};
 
-/// A batch ends with the revision in which it reaches this size.
-const BATCH_BYTES: usize = 64 << 10;
+/// The default of [`Read::batch_bytes`].
+pub(super) const BATCH_BYTES: usize = 64 << 10;
 /// A read of the store ends with the revision in which it has examined this many events.
 const BATCH_EXAMINED: usize = 1024;
 
@@ -20,6 +20,8 @@ const BATCH_EXAMINED: usize = 1024;
 pub struct Read {
     /// The id of the watch.
     pub id: i64,
+    /// The batch ends with the revision in which it reaches this size.
+    pub batch_bytes: usize,
     pub(super) selector: Arc<Selector>,
     pub(super) fragment: bool,
     pub(super) from: i64,
@@ -45,7 +47,7 @@ impl Read {
         let (mut batch, mut current) = (self.empty_batch(), self.from);
         for record in first.records[skipped..].iter().chain(rest.iter().flat_map(|page| &page.records)) {
             let revision = record.kv.mod_revision;
-            if revision > self.to || (revision > current && batch.events.len() >= BATCH_BYTES) {
+            if revision > self.to || (revision > current && batch.events.len() >= self.batch_bytes) {
                 batch.through = self.to.min(revision - 1);
                 break;
             }
@@ -71,7 +73,7 @@ impl Read {
         batch.through = self.to.min(head.revision).max(self.from - 1);
         for (examined, event) in view.events(from).enumerate() {
             let revision = event.meta.position.revision;
-            let is_full = batch.events.len() >= BATCH_BYTES || examined >= BATCH_EXAMINED;
+            let is_full = batch.events.len() >= self.batch_bytes || examined >= BATCH_EXAMINED;
             if revision > self.to || (revision > current && is_full) {
                 batch.through = self.to.min(revision - 1);
                 break;

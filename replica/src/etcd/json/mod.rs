@@ -29,6 +29,7 @@ use tonic::body::Body;
 use tonic::{Code, Status};
 
 use super::{Call, EtcdApi, is_stream};
+use crate::access::{Denial, EXPLANATION};
 use crate::budget::Account;
 use crate::clients::HttpApi;
 use probes::Probe;
@@ -63,9 +64,8 @@ impl EtcdApi {
         let (request, body) = request.into_parts();
         let mut call = Call::new(self, &request.headers, &request.extensions, account);
         call.needs_leader |= request.headers.get("grpc-metadata-hasleader").is_some_and(|value| value == "true");
-        let response = route(call, &request, body).await.unwrap_or_else(|status| {
-            complete(http_status(status.code()), JSON, error_json(&status).to_string().into())
-        });
+        let response = route(call, &request, body).await;
+        let response = response.unwrap_or_else(|status| failure(&status, error_json(&status).to_string().into()));
         HttpApi::with_common_headers(&request, response)
     }
 }
@@ -73,14 +73,14 @@ impl EtcdApi {
 async fn route(call: Call, request: &Parts, body: Body) -> Result<Response<Body>, Status> {
     HttpApi::check_origin(request).map_err(|reason| Status::permission_denied(format!("lockstep: {reason}")))?;
     if let Some(probe) = Probe::of(request.uri.path()) {
-        call.access.admit(&call.api.process, HttpApi::STATUS)?;
+        call.access.admit(&call.api.process, HttpApi::STATUS).map_err(Denial::for_etcd)?;
         return Ok(probe.answer(&call, request).await);
     }
     let (path, method) = routes::find(request.uri.path()).ok_or_else(|| Status::not_found("Not Found"))?;
     if request.method != Method::POST {
         return Err(Status::unimplemented("Method Not Allowed"));
     }
-    call.access.admit(&call.api.process, path)?;
+    call.access.admit(&call.api.process, path).map_err(Denial::for_etcd)?;
     let requests = Requests::new(body, method.input(), &call.account);
     if is_stream(path) {
         return serve_stream(call, path, method, requests).await;
@@ -121,7 +121,7 @@ async fn serve_stream(
     // As in etcd, an error before the first message decides the HTTP status.
     let first = match lines.next().await {
         Some(Ok(first)) => first,
-        Some(Err(status)) => return Ok(complete(http_status(status.code()), JSON, JsonLines::error(&status))),
+        Some(Err(status)) => return Ok(failure(&status, JsonLines::error(&status))),
         None => return Ok(complete(StatusCode::OK, JSON, Bytes::new())),
     };
     let rest = stream::unfold(Some(lines), |lines| async move {
@@ -154,6 +154,14 @@ fn complete(status: StatusCode, content_type: &'static str, bytes: Bytes) -> Res
     let mut response = Response::new(Body::new(axum::body::Body::from(bytes)));
     *response.status_mut() = status;
     response.headers_mut().extend([(CONTENT_TYPE, HeaderValue::from_static(content_type)), (CONTENT_LENGTH, length)]);
+    response
+}
+
+fn failure(status: &Status, body: Bytes) -> Response<Body> {
+    let mut response = complete(http_status(status.code()), JSON, body);
+    if let Some(explanation) = status.metadata().as_ref().get(EXPLANATION) {
+        response.headers_mut().insert(EXPLANATION, explanation.clone());
+    }
     response
 }
 

@@ -4,6 +4,8 @@ mod concurrency;
 mod differential;
 mod json;
 mod kv;
+mod many_watchers;
+mod range_stream;
 mod roles;
 mod services;
 mod watch;

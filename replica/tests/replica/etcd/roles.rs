@@ -1,6 +1,7 @@
 //! The roles and prefixes of certificates in etcd's API.
 
 use futures::stream;
+use http_body_util::BodyExt;
 use lockstep_etcd::pb::cluster_client::ClusterClient;
 use lockstep_etcd::pb::kv_client::KvClient;
 use lockstep_etcd::pb::lease_client::LeaseClient;
@@ -35,6 +36,8 @@ fn table() -> Vec<(&'static str, &'static str, Vec<u8>)> {
     vec![
         // replica, read with a prefix, read, write with a prefix, write, admin
         ("-+++++", "etcdserverpb.KV/Range", framed(&range("a/", "a0"))),
+        ("-+++++", "etcdserverpb.KV/RangeStream", framed(&range("a/", "a0"))),
+        ("--+-++", "etcdserverpb.KV/RangeStream", framed(&range("a/", "\0"))),
         ("--+-++", "etcdserverpb.KV/Range", framed(&range("a/", "\0"))),
         ("---+++", "etcdserverpb.KV/Put", framed(&leased(OWN))),
         ("----++", "etcdserverpb.KV/Put", framed(&leased(FOREIGN))),
@@ -90,6 +93,28 @@ async fn call(channel: &Channel, name: &str, body: &[u8]) -> Option<Status> {
     Status::from_header_map(response.expect("the replica responds").headers())
 }
 
+/// Checks that a denial is etcd's, and returns Lockstep's explanation.
+fn explanation(denial: &Status) -> &str {
+    assert_eq!((denial.code(), denial.message()), (Code::PermissionDenied, "etcdserver: permission denied"));
+    denial.metadata().get("lockstep-denial").and_then(|text| text.to_str().ok()).expect("an explanation")
+}
+
+#[tokio::test]
+async fn json_denial_has_the_text_of_etcd_and_an_explanation() {
+    let (ca, service) = with_machine(1, Genesis::ETCD).await;
+    for (holder, cause) in [("read", "needs the role write"), ("write?prefix=a/", "outside the certificate's prefixes")]
+    {
+        let body = Body::new(http_body_util::Full::new(bytes(r#"{"key": "/w=="}"#)));
+        let request = http::Request::post("http://replica/v3/kv/put").body(body).expect("a request");
+        let response = ca.channel(holder, &service.replicas[0]).oneshot(request).await.expect("the replica responds");
+        let explanation = response.headers()["lockstep-denial"].to_str().expect("text");
+        assert!(response.status() == 403 && explanation.contains(cause), "{response:?}");
+        let body = response.into_body().collect().await.expect("a body").to_bytes();
+        assert_eq!(body, r#"{"code":7,"message":"etcdserver: permission denied"}"#);
+        assert!(service.replicas[0].log().contains(cause));
+    }
+}
+
 #[tokio::test]
 async fn each_certificate_may_make_exactly_its_calls() {
     let (ca, service) = with_machine(1, Genesis::ETCD).await;
@@ -105,14 +130,17 @@ async fn each_certificate_may_make_exactly_its_calls() {
     let renewals = LeaseClient::new(ca.channel("write?prefix=a/", replica)).lease_keep_alive(requests).await;
     let mut renewals = renewals.expect("a stream").into_inner();
     assert_eq!(renewals.message().await.expect("its own lease").map(|renewal| renewal.ttl), Some(600));
-    assert_eq!(renewals.message().await.expect_err("another client's lease").code(), Code::PermissionDenied);
+    assert!(
+        explanation(&renewals.message().await.expect_err("another client's lease")).contains("the lease has a key")
+    );
 
     let channels = HOLDERS.map(|holder| ca.channel(holder, replica));
     for (row, (expected, name, body)) in table().into_iter().enumerate() {
         let mut found = String::new();
         for channel in &channels {
             let denial = call(channel, name, &body).await.filter(|error| error.code() == Code::PermissionDenied);
-            assert!(!format!("{denial:?}").contains("b/leased"), "the denial reveals a key: {denial:?}");
+            let reveals_key = denial.as_ref().is_some_and(|denial| explanation(denial).contains("b/leased"));
+            assert!(!reveals_key, "the denial reveals a key: {denial:?}");
             found.push(if denial.is_some() { '-' } else { '+' });
         }
         assert_eq!(found, expected, "row {row}: {name}");

@@ -150,3 +150,20 @@ async fn calls_that_need_a_leader_fail_while_it_is_lost() {
         .await;
     assert_eq!(get(&service.replicas[survivor], "refused").await, None);
 }
+
+#[tokio::test]
+async fn metrics_show_the_revisions_and_the_leases() {
+    let service = start(1).await;
+    let replica = &service.replicas[0];
+    let gauges = async || {
+        let gauge = async |name| crate::admin::metric(replica, &format!("lockstep_etcd_{name}")).await;
+        [gauge("revision").await, gauge("compacted_revision").await, gauge("leases").await]
+    };
+    assert_eq!(gauges().await, [1.0, 0.0, 0.0]);
+    let revision = put(replica, "key", "1").await;
+    put(replica, "key", "2").await;
+    let compaction = pb::CompactionRequest { revision, physical: false };
+    KvClient::new(replica.channel()).compact(compaction).await.expect("the compaction succeeds");
+    LeaseClient::new(replica.channel()).lease_grant(pb::LeaseGrantRequest { id: 0, ttl: 600 }).await.expect("a lease");
+    assert_eq!(gauges().await, [3.0, 2.0, 1.0]);
+}

@@ -6,12 +6,16 @@ use lockstep_etcd::{Operation, Response, header_of, pb};
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 
+use crate::etcd::range_stream::{chunks, merged};
+
 /// The seconds that a seed may take on a slow machine. Every lease lasts longer.
 pub const SEED_SECONDS_MAX: i64 = 600;
 
 #[derive(Debug)]
 pub enum Call {
     Operation(Operation),
+    /// The reply merges the chunks, because their sizes are unspecified.
+    RangeStream(pb::RangeRequest),
     Compact(i64),
     Grant(pb::LeaseGrantRequest),
     Revoke(i64),
@@ -43,6 +47,9 @@ impl Call {
         let (mut kv, mut lease) = (KvClient::new(server.clone()), LeaseClient::new(server));
         Ok(match *self {
             Call::Operation(ref operation) => Reply::Operation(execute(kv, operation.clone()).await?),
+            Call::RangeStream(ref request) => {
+                Reply::Operation(Response::ResponseRange(merged(chunks(kv, request.clone()).await?)))
+            }
             // A physical compaction would wait half a second for Lockstep's removal to start.
             Call::Compact(revision) => {
                 Reply::Compact(kv.compact(pb::CompactionRequest { revision, physical: false }).await?.into_inner())

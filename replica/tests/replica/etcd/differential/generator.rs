@@ -58,7 +58,8 @@ impl Generator {
 
     pub fn step(&mut self) -> Step {
         Step::Call(match self.random.random_range(0..100) {
-            0..25 => Call::Operation(Operation::RequestRange(self.next_page.take().unwrap_or_else(|| self.range()))),
+            0..4 => Call::RangeStream(self.streamed_range()),
+            4..25 => Call::Operation(Operation::RequestRange(self.next_page.take().unwrap_or_else(|| self.range()))),
             25..47 => Call::Operation(Operation::RequestPut(self.put())),
             47..51 => Call::Operation(Operation::RequestDeleteRange(self.delete())),
             51..79 => Call::Operation(Operation::RequestTxn(self.safe_txn())),
@@ -94,6 +95,12 @@ impl Generator {
             min_create_revision: self.revision_or_zero(8),
             max_create_revision: self.revision_or_zero(8),
         }
+    }
+
+    /// etcd sorts each chunk on its own if a request has a sort target without an order. Lockstep refuses that.
+    fn streamed_range(&mut self) -> pb::RangeRequest {
+        let range = self.range();
+        pb::RangeRequest { sort_target: if range.sort_order == 0 { 0 } else { range.sort_target }, ..range }
     }
 
     fn put(&mut self) -> pb::PutRequest {
