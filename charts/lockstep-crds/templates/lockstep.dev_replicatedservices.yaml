@@ -1710,9 +1710,10 @@ spec:
                 type: integer
               restore:
                 description: |-
-                  The state with which a new service starts: a backup, or a surviving volume. The service gets a new id, and
-                  refuses clients until the restore has completed. The field can be set only when the resource is created. It can
-                  be corrected while the restore is pending or has failed, and removed once it has completed.
+                  The state with which a new service starts: a backup, a surviving volume, or one that you import yourself. The
+                  service gets a new id, and refuses clients until the restore has completed. The field can be set only when the
+                  resource is created. It can be corrected while the restore is pending or has failed, and removed once it has
+                  completed.
                 nullable: true
                 properties:
                   backup:
@@ -1725,6 +1726,11 @@ spec:
                     x-kubernetes-validations:
                     - message: "backup must be a name in the store: copy it from status.backupName of a ReplicatedServiceBackup, or from lockstep backup list"
                       rule: self.matches('^[a-zA-Z0-9][-._a-zA-Z0-9]*$')
+                  manual:
+                    description: >-
+                      Start no Job, and wait until you have imported a state yourself, for example
+                      with kubectl lockstep import etcd.
+                    type: boolean
                   serviceId:
                     description: >-
                       The id of the service that was backed up. It is needed if the store holds
@@ -1887,12 +1893,14 @@ spec:
                     type: object
                 type: object
                 x-kubernetes-validations:
-                - message: restore needs exactly one of store and volume
-                  rule: has(self.store) != has(self.volume)
+                - message: "restore needs exactly one of store, volume and manual: true"
+                  rule: "(has(self.manual) && self.manual) ? !has(self.store) && !has(self.volume) : has(self.store) != has(self.volume)"
                 - message: "a restore can have only one end: remove either toHeight or toTime"
                   rule: "!has(self.toHeight) || !has(self.toTime)"
                 - message: "backup, serviceId, toHeight and toTime apply only to a store: remove them"
-                  rule: "!has(self.volume) || !(has(self.backup) || has(self.serviceId) || has(self.toHeight) || has(self.toTime))"
+                  rule: >-
+                    has(self.store) || !(has(self.backup) || has(self.serviceId) ||
+                    has(self.toHeight) || has(self.toTime))
               service:
                 description: Settings for the Service that clients connect to.
                 nullable: true
@@ -2008,7 +2016,8 @@ spec:
                     default: 64Mi
                     description: |-
                       The amount of log between two snapshots, from 4Ki to 1Ti. Smaller values cause more disk writes, and larger
-                      values keep more log on each volume. Immutable.
+                      values keep more log on each volume. In the crash model, the default of 64Mi is a minimum: the interval grows to
+                      1.5 times the size of the state if the volume has the space. Any other value is fixed. Immutable.
                     maxLength: 32
                     nullable: true
                     x-kubernetes-int-or-string: true
@@ -2621,8 +2630,8 @@ spec:
                     type: string
                   phase:
                     description: |-
-                      Pending: the import has not started. Running: a Job imports the state. Completed: the service serves the state,
-                      and the restore never runs again. Failed: the Job has given up. Refused: the service existed before.
+                      Pending: the import has not started. Running: the state is being imported. Completed: the service serves the
+                      state, and the restore never runs again. Failed: the Job has given up. Refused: the service existed before.
                     enum:
                     - Pending
                     - Running

@@ -27,6 +27,7 @@ fn valid_settings_are_accepted() {
     for field in [
         &s3("bucket: b.1, prefix: team/kv/, endpoint: 'http://[fd00::1]:8333', region: eu-west-1"),
         "backup: {STORE, schedule: '*/5 0-6 * * MON,FRI', keep: 3, keepFor: 30d, archive: true}",
+        "restore: {manual: true}",
         "restore: {STORE, backup: kv-1, toTime: '2027-01-15T08:00:00.25+01:00'}",
     ] {
         with(field).expect(field);
@@ -47,6 +48,9 @@ fn invalid_settings_name_their_rule() {
         ("backup: {STORE, schedule: '@daily', keepFor: 1w}", rules::KEEP_FOR),
         ("backup: {STORE, archive: true}", rules::NEEDS_SCHEDULE),
         ("restore: {}", rules::RESTORE_SOURCE),
+        ("restore: {manual: false}", rules::RESTORE_SOURCE),
+        ("restore: {STORE, manual: true}", rules::RESTORE_SOURCE),
+        ("restore: {manual: true, toHeight: 5}", rules::RESTORE_VOLUME),
         ("restore: {STORE, toHeight: 5, toTime: '2027-01-15T08:00:00Z'}", rules::RESTORE_POINT),
         ("restore: {STORE, toTime: '2027-01-15T08:00:00'}", rules::TIME),
         (&format!("restore: {{volume: {{claimName: a, block: {block}}}, toHeight: 5}}"), rules::RESTORE_VOLUME),

@@ -1,14 +1,15 @@
 //! Fills a new service with the state that `spec.restore` names.
 //!
-//! The service is bootstrapped as usual, but its replicas refuse clients until a Job has imported the state through
-//! their log. The replicas are the authority on whether the import has finished. The status then records that, so
-//! that a service that is down can never be taken for one that still needs its restore.
+//! The service is bootstrapped as usual, but its replicas refuse clients until a Job or the user has imported the
+//! state through their log. The replicas are the authority on whether the import has finished. The status then records
+//! that, so that a service that is down can never be taken for one that still needs its restore.
 
 use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::api::core::v1::{EnvVar, Pod};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use lockstep_api::resource::{Restore, RestorePhase, RestoreStatus};
+use lockstep_types::Genesis;
 use serde_json::json;
 
 use super::cluster::{Cluster, explain};
@@ -161,6 +162,8 @@ pub fn plan(service: &Service, observed: &Observed, found: Option<&Found>) -> (R
         return (Report::new(RestorePhase::Refused, Some(message.to_owned())), None);
     }
     match (found, own) {
+        // A Job can be left from the spec before a correction.
+        _ if restore.manual => (await_user(service, observed), own.map(|_| Change::Delete)),
         (Some(_), None) => {
             let message = format!("Job {} belongs to something else; delete it", job_name(service));
             (Report::stuck(RestorePhase::Pending, message), None)
@@ -183,6 +186,19 @@ fn complete(service: &Service, job: Option<&Found>) -> (Report, Option<Change>) 
     let has_ended = job.is_some_and(|job| !matches!(job.progress, Progress::Running | Progress::Retrying(_)));
     let change = (has_ended && recorded == Some(&report.status)).then_some(Change::Delete);
     (report, change)
+}
+
+/// Reports an import that the user runs.
+fn await_user(service: &Service, observed: &Observed) -> Report {
+    let command =
+        if service.machine == Genesis::ETCD { "import etcd --from URL" } else { "backup restore --store URL" };
+    let command = format!("kubectl lockstep {command} -n {} -s {}", service.namespace, service.name);
+    let mut imports = observed.details.reports.values().filter_map(|report| report.restore.as_ref());
+    let (phase, message) = match imports.any(|import| !import.source.is_empty()) {
+        true => (RestorePhase::Running, format!("the import has begun; if it was interrupted, repeat: {command}")),
+        false => (RestorePhase::Pending, format!("waiting for you to import a state; run: {command}")),
+    };
+    Report::new(phase, Some(message))
 }
 
 fn import(service: &Service, observed: &Observed, restore: &Restore, job: Option<&Found>) -> (Report, Option<Change>) {

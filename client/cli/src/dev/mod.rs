@@ -96,7 +96,9 @@ pub struct DevArgs {
     /// Client port of the first replica. Its peer and metrics ports are the next two. Each further replica adds 10.
     #[arg(long, default_value_t = 7400, value_name = "PORT")]
     port_base: u16,
-    /// Refuse requests until `lockstep recover` or `lockstep backup restore` has restored a state into the new service.
+    /// Refuse requests until `lockstep recover`, `backup restore` or `import` has put a state into the new service.
+    ///
+    /// `spec.restore.manual` has the same effect.
     #[arg(long, conflicts_with = "demo")]
     await_restore: bool,
     /// Write continuously while killing the leader repeatedly, verify that no write was lost or duplicated, then exit.
@@ -115,8 +117,9 @@ pub struct DevArgs {
 ///
 /// # Errors
 /// Fails if the service cannot start or the demo fails.
-pub async fn run(args: DevArgs) -> Result<(), CliError> {
+pub async fn run(mut args: DevArgs) -> Result<(), CliError> {
     let service = resource::read_with_warnings(args.file.as_deref(), args.name.as_deref())?;
+    args.await_restore |= service.spec.restore.as_ref().is_some_and(|restore| restore.manual);
     if args.demo && service.spec.state_machine.builtin == Genesis::ETCD {
         return Err(use_etcdctl("dev --demo", "the built-in machine KeyValue"));
     }
@@ -235,7 +238,7 @@ async fn serve(
 ) -> Result<(), StopReason> {
     let leader = fleet.leader(genesis, STARTUP_TIMEOUT).await?;
     quota::apply(fleet, leader, quota).await?;
-    restore::wait(args, fleet).await?;
+    restore::wait(args, genesis, fleet).await?;
     let examples = match genesis.machine.as_str() {
         Genesis::ETCD => etcd::examples(fleet),
         _ => own_commands(&["kv put colour blue", "kv get colour", "status"]),
@@ -263,7 +266,7 @@ async fn serve_code(
     // After a restart, a replica is ready only once it has compiled the active code.
     let leader = fleet.leader(genesis, COMPILE_TIMEOUT).await?;
     quota::apply(fleet, leader, quota).await?;
-    restore::wait(args, fleet).await?;
+    restore::wait(args, genesis, fleet).await?;
     let admins = fleet.replicas.iter().map(|replica| replica.admin.clone().with_timeout(UPLOAD_CODE_TIMEOUT));
     let deployer = Deployer { admins: admins.collect(), signed: fleet.signed_admin()?, timeout: STARTUP_TIMEOUT };
     fleet.supervise_until(code.start(&deployer)).await??;

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use lockstep_types::Genesis;
 use tokio::time::sleep;
 
 use super::console::print_line;
@@ -12,7 +13,7 @@ use super::{DevArgs, print_environment};
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Returns once no replica that responds is waiting for the restore.
-pub async fn wait(args: &DevArgs, fleet: &mut Fleet) -> Result<(), StopReason> {
+pub async fn wait(args: &DevArgs, genesis: &Genesis, fleet: &mut Fleet) -> Result<(), StopReason> {
     if !args.await_restore {
         return Ok(());
     }
@@ -29,6 +30,9 @@ pub async fn wait(args: &DevArgs, fleet: &mut Fleet) -> Result<(), StopReason> {
         return Ok(());
     }
     print_environment(args, fleet);
+    if genesis.machine == Genesis::ETCD {
+        print_line!("  lockstep import etcd --from URL");
+    }
     print_line!("  lockstep recover DIR...    # or: lockstep backup restore --store URL");
     print_line!("waiting to be restored");
     let restored = async {

@@ -14,7 +14,10 @@ pub fn findings(rows: &[Row], context: &Context) -> Vec<Finding> {
     if let Some(restore) = restore_status::unfinished(rows) {
         let message = format!("every request fails, because the service is {}", restore_status::describe(restore));
         let next = match context.has_operator {
-            true => "wait for the restore Job; if it fails, the resource's conditions say why",
+            true => "read the resource's conditions; they follow the restore Job, or name the command to run",
+            false if survey::is_etcd(rows) => {
+                "run or repeat `lockstep import etcd`, `lockstep backup restore` or `lockstep recover`"
+            }
             false => {
                 "run or repeat `lockstep backup restore` or `lockstep recover`; a restore continues where it stopped"
             }

@@ -73,7 +73,8 @@ impl Service {
         let base = ports_for(4);
         fs::write(dir.path().join("service.yaml"), resource).unwrap();
         let mut dev = Dev::run(&mut command_of("service.yaml".as_ref(), &dir, base, options));
-        dev.wait_for(if options.contains(&"--await-restore") { "waiting to be restored" } else { "ready after" });
+        let waits = options.contains(&"--await-restore") || resource.contains("manual: true");
+        dev.wait_for(if waits { "waiting to be restored" } else { "ready after" });
         Service { dev, dir, base }
     }
 

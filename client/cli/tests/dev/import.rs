@@ -12,9 +12,9 @@ use tonic::transport::{Channel, Endpoint};
 use crate::backup::{Service, ok};
 use crate::support::*;
 
-fn etcd(options: &[&str]) -> Service {
+fn etcd(more_spec: &str) -> Service {
     let resource = read(&example()).replace("replicas: 3", "replicas: 1").replace("KeyValue", "Etcd");
-    Service::of(&resource, TempDir::new().unwrap(), options)
+    Service::of(&(resource + more_spec), TempDir::new().unwrap(), &[])
 }
 
 fn channel(service: &Service) -> Channel {
@@ -40,7 +40,7 @@ async fn all_keys(service: &Service) -> Vec<pb::KeyValue> {
 
 #[tokio::test]
 async fn import_copies_keys_revisions_and_leases() {
-    let (source, mut target) = (etcd(&[]), etcd(&["--await-restore"]));
+    let (source, mut target) = (etcd(""), etcd("  restore: {manual: true}\n"));
     LeaseClient::new(channel(&source)).lease_grant(pb::LeaseGrantRequest { id: 7, ttl: 3600 }).await.unwrap();
     for index in 0..30 {
         put(&source, &format!("key/{}", index % 20), vec![index], 0).await;

@@ -44,6 +44,10 @@ pub struct Restore {
     /// A surviving volume of a service that has lost its quorum. kubectl lockstep recover sets this field.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub volume: Option<SurvivingVolume>,
+
+    /// Start no Job, and wait until you have imported a state yourself, for example with kubectl lockstep import etcd.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub manual: bool,
 }
 
 /// A replica's volume from which a service is recovered.
@@ -67,8 +71,8 @@ pub struct SurvivingVolume {
 #[serde(rename_all = "camelCase")]
 #[non_exhaustive]
 pub struct RestoreStatus {
-    /// Pending: the import has not started. Running: a Job imports the state. Completed: the service serves the state,
-    /// and the restore never runs again. Failed: the Job has given up. Refused: the service existed before.
+    /// Pending: the import has not started. Running: the state is being imported. Completed: the service serves the
+    /// state, and the restore never runs again. Failed: the Job has given up. Refused: the service existed before.
     pub phase: RestorePhase,
     /// What the restore waits for, or why it failed.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -91,7 +95,7 @@ pub enum RestorePhase {
     /// The import has not started.
     #[default]
     Pending,
-    /// A Job imports the state.
+    /// The state is being imported.
     Running,
     /// The service serves the restored state.
     Completed,

@@ -132,9 +132,10 @@ pub struct Spec {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub backup: Option<super::BackupSettings>,
 
-    /// The state with which a new service starts: a backup, or a surviving volume. The service gets a new id, and
-    /// refuses clients until the restore has completed. The field can be set only when the resource is created. It can
-    /// be corrected while the restore is pending or has failed, and removed once it has completed.
+    /// The state with which a new service starts: a backup, a surviving volume, or one that you import yourself. The
+    /// service gets a new id, and refuses clients until the restore has completed. The field can be set only when the
+    /// resource is created. It can be corrected while the restore is pending or has failed, and removed once it has
+    /// completed.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub restore: Option<super::Restore>,
 

@@ -44,14 +44,16 @@ pub const NEEDS_SCHEDULE: Rule = (
 );
 
 /// Requires exactly one source in `spec.restore`.
-pub const RESTORE_SOURCE: Rule =
-    ("has(self.store) != has(self.volume)", "restore needs exactly one of store and volume");
+pub const RESTORE_SOURCE: Rule = (
+    "(has(self.manual) && self.manual) ? !has(self.store) && !has(self.volume) : has(self.store) != has(self.volume)",
+    "restore needs exactly one of store, volume and manual: true",
+);
 /// Allows at most one end point in `spec.restore`.
 pub const RESTORE_POINT: Rule =
     ("!has(self.toHeight) || !has(self.toTime)", "a restore can have only one end: remove either toHeight or toTime");
 /// Allows the fields that select a backup only with a store.
 pub const RESTORE_VOLUME: Rule = (
-    "!has(self.volume) || !(has(self.backup) || has(self.serviceId) || has(self.toHeight) || has(self.toTime))",
+    "has(self.store) || !(has(self.backup) || has(self.serviceId) || has(self.toHeight) || has(self.toTime))",
     "backup, serviceId, toHeight and toTime apply only to a store: remove them",
 );
 /// Checks `spec.restore.backup`.

@@ -109,6 +109,27 @@ fn failed_restore_stays_until_its_job_is_deleted_or_its_spec_is_corrected() {
 }
 
 #[test]
+fn manual_restore_starts_no_job_and_follows_the_replicas() {
+    let mut service = Service { machine: Genesis::ETCD.to_owned(), ..with("restore: {manual: true}") };
+    assert!(awaits(&service, None));
+    let mut waiting = observed(&service, 0);
+    let (report, change) = plan(&service, &waiting, None);
+    assert_eq!((report.status.phase, change), (RestorePhase::Pending, None));
+    assert_eq!(summary(&status(&service, &report)), "F:Restoring F:Restoring F:AsExpected");
+    assert!(report.status.message.expect("a message").ends_with("lockstep import etcd --from URL -n apps -s kv"));
+
+    let failed = found(&with(RESTORE), Progress::Failed("no backup nightly".into()));
+    assert_eq!(plan(&service, &waiting, Some(&failed)).1, Some(Change::Delete), "the spec was corrected");
+
+    waiting.details.reports.get_mut(&0).expect("a report").restore.get_or_insert_default().source = vec![1].into();
+    assert_eq!(plan(&service, &waiting, None).0.status.phase, RestorePhase::Running);
+    let (report, change) = plan(&service, &observed(&service, 1), None);
+    assert_eq!((report.status.phase, change), (RestorePhase::Completed, None));
+    service.status = status(&service, &report);
+    assert_eq!(summary(&service.status), "T:AllReplicasReady T:QuorumReady F:AsExpected");
+}
+
+#[test]
 fn adopted_service_is_not_restored_over_and_keeps_its_clients() {
     let (mut service, running) = (with(RESTORE), observed(&with(""), 0));
     assert!(awaits(&service, None) && !awaits(&service, Some(&running)));
