@@ -13,6 +13,8 @@ use crate::{Result, ensure};
 pub const OPERATOR_NAMESPACE: &str = "lockstep-system";
 /// The image that `tests/cluster/build-image` builds.
 pub const IMAGE: &str = "localhost/lockstep:dev";
+/// The image of this binary, which `tests/e2e/run` builds.
+pub const CLIENT_IMAGE: &str = "localhost/lockstep-e2e:dev";
 
 /// The paths of the cluster's tools.
 #[derive(Clone, Debug)]

@@ -7,6 +7,8 @@
 mod audit;
 mod client_pod;
 mod cluster;
+mod counting_pod;
+mod etcd_client;
 mod failure;
 mod forward;
 mod process;
@@ -51,7 +53,12 @@ async fn main() -> ExitCode {
     if let [flag, endpoints] = arguments.as_slice()
         && flag == teller::FLAG
     {
-        return teller::main(endpoints).await;
+        return counting_pod::exit(teller::run(endpoints).await);
+    }
+    if let [flag, address] = arguments.as_slice()
+        && flag == etcd_client::FLAG
+    {
+        return counting_pod::exit(etcd_client::run(address).await);
     }
     if arguments.iter().any(|argument| argument == "--list") {
         TESTS.iter().for_each(|test| println!("{:<16} {:?}  {}", test.name, test.suite, test.description));

@@ -1,10 +1,9 @@
-//! A client of the example bank that checks every reply. A pod runs it from this binary.
+//! A client of the example bank that checks every reply. A [pod](crate::counting_pod) runs it from this binary.
 //!
 //! Each teller moves one unit at a time out of its own account. The balance in each reply therefore shows a lost or
 //! repeated transfer at once. An auditor checks the total meanwhile.
 
 use std::cell::Cell;
-use std::process::ExitCode;
 use std::time::Duration;
 
 use futures::future::try_join_all;
@@ -16,8 +15,7 @@ use tokio::time::sleep;
 use crate::cluster::number;
 use crate::{Result, ensure};
 
-/// The flag that makes this binary act as the client: `e2e --bank HOST:PORT,…`. It prints the number of transfers so
-/// far several times a second, and stops at SIGTERM or at the first error.
+/// The flag that makes this binary act as the client: `e2e --bank HOST:PORT,…`. It counts its transfers.
 pub const FLAG: &str = "--bank";
 
 const TELLERS: usize = 4;
@@ -34,17 +32,7 @@ struct Bank {
 }
 
 /// Runs the client.
-pub async fn main(endpoints: &str) -> ExitCode {
-    match run(endpoints).await {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(error) => {
-            println!("{error}");
-            ExitCode::FAILURE
-        }
-    }
-}
-
-async fn run(endpoints: &str) -> Result {
+pub async fn run(endpoints: &str) -> Result {
     let mut terminate = signal(SignalKind::terminate())?;
     let client = Client::connect(ClientOptions::new(endpoints.split(',')).with_timeout(TIMEOUT))?;
     let bank = Bank { client, transfers: Cell::new(0), stopping: Cell::new(false) };

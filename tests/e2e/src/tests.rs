@@ -12,6 +12,7 @@ mod catch_up;
 mod deleted_claim;
 mod divergence;
 mod edited;
+mod etcd;
 mod faults;
 mod full;
 mod handled;
@@ -285,6 +286,20 @@ pub const TESTS: &[Test] = &[
         suite: Suite::Long,
         concurrent: false,
         run: |scope, _| Box::pin(bank::run(scope)),
+    },
+    Test {
+        name: "etcd",
+        description: "an etcd client keeps its writes, events and lease through a deleted leader and a lost volume",
+        suite: Suite::Long,
+        concurrent: false,
+        run: |scope, _| Box::pin(etcd::run(scope)),
+    },
+    Test {
+        name: "etcd-import",
+        description: "a service refuses clients until the plugin has imported an etcd with its revisions and leases",
+        suite: Suite::Long,
+        concurrent: true,
+        run: |scope, _| Box::pin(etcd::import(scope)),
     },
     Test {
         name: "all-at-once",

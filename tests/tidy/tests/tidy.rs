@@ -101,7 +101,15 @@ const LAYERS: &[(&str, &[&str])] = &[
     ("lockstep-kubectl", &["lockstep", "lockstep-api", "lockstep-client", "lockstep-types", "lockstep-wasm"]),
     (
         "lockstep-e2e",
-        &["lockstep-api", "lockstep-client", "lockstep-guests", "lockstep-tidy", "lockstep-types", "lockstep-wire"],
+        &[
+            "lockstep-api",
+            "lockstep-client",
+            "lockstep-etcd",
+            "lockstep-guests",
+            "lockstep-tidy",
+            "lockstep-types",
+            "lockstep-wire",
+        ],
     ),
     (
         "lockstep-bench",

@@ -16,6 +16,8 @@ use crate::{Result, ensure, fail, wait};
 const RECOVERS_WITHIN: Duration = Duration::from_secs(90);
 /// Timeout for Kubernetes to notice a powered-off node, and for writes to resume without it.
 const NOTICED_WITHIN: Duration = Duration::from_secs(30);
+/// Timeout for a replica to return, which includes compiling its code.
+const RESTARTS_WITHIN: Duration = Duration::from_secs(200);
 /// The number of writes that must succeed before, during and after a fault.
 const WRITES: u64 = 100;
 
@@ -70,6 +72,26 @@ async fn one(service: &Service, fault: Fault, target: Option<&str>) -> Result<Re
     let recovery = Recovery { fault: fault.name(), target_role, place: pod.name, delayed, recovered, report };
     println!("        {recovery}");
     Ok(recovery)
+}
+
+/// Destroys the leader's volume, and waits until a new replica has replaced it.
+pub async fn lose_leaders_volume(service: &Service) -> Result {
+    let (leader, before) = wait::until("a leader", RESTARTS_WITHIN, async || service.leader().await).await?;
+    let claim = format!("data-{}", leader.name);
+    service.scope.kubectl(&["delete", "persistentvolumeclaim", &claim, "--wait=false"]).await?;
+    service.scope.kubectl(&["delete", "pod", &leader.name, "--wait=false"]).await?;
+    until_restarted(service, &leader).await?;
+    replaced(service, &before, &service.status(&leader.name).await?).await
+}
+
+/// Waits until the replica in `pod` has restarted and the service is ready.
+pub async fn until_restarted(service: &Service, pod: &Pod) -> Result {
+    wait::until(&format!("{} back", pod.name), RESTARTS_WITHIN, async || {
+        let now = service.pods().await?.into_iter().find(|now| now.name == pod.name);
+        ensure!(now.is_some_and(|now| now.restarted_since(pod)), "the replica has not restarted yet");
+        service.is_ready().await
+    })
+    .await
 }
 
 /// Fails unless a new identity has replaced the lost one as a voter, and the lost one is recorded as removed.

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use crate::client_pod::pod;
-use crate::cluster::text;
+use crate::cluster::{CLIENT_IMAGE, text};
 use crate::forward::Forward;
 use crate::scope::Scope;
 use crate::service::{CLIENT_PORT, Service};
@@ -11,8 +11,6 @@ use crate::unary::{FLAG, Unary};
 use crate::{Result, ensure, wait};
 
 const PUTS: u64 = 100;
-/// The image of this binary, built by `tests/e2e/run`.
-pub const CLIENT_IMAGE: &str = "localhost/lockstep-e2e:dev";
 const WITHIN: Duration = Duration::from_secs(30);
 
 pub async fn run(scope: &Scope) -> Result {
