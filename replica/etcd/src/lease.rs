@@ -2,7 +2,7 @@
 //! is no leader. An election or an outage therefore neither resets leases nor expires them all at once.
 
 use lockstep_machine::{Context, Transaction};
-use lockstep_types::Failure;
+use lockstep_types::{Failure, planted};
 
 use crate::Error;
 use crate::layout::{self, LEASE, LEASE_COUNT, Lease};
@@ -43,7 +43,9 @@ fn free_id(view: View<'_>, mut seed: u64) -> i64 {
 /// Renews a lease, and returns its TTL. Returns 0 if the lease does not exist.
 pub(crate) fn keep_alive(context: &Context, transaction: &mut Transaction, id: i64) -> Result<i64, Failure> {
     let Some(lease) = View::Live(transaction.store()).lease(id) else { return Ok(0) };
-    store(transaction, id, Lease { renewed: context.clock, ..lease }, lease.ttl)?;
+    if !planted!("etcd-renewal-ignored") {
+        store(transaction, id, Lease { renewed: context.clock, ..lease }, lease.ttl)?;
+    }
     Ok(lease.ttl)
 }
 

@@ -9,6 +9,7 @@
 //! | `disks` | the contents of logs and snapshots |
 //! | `clients`, `model` | request outcomes and linearizability |
 //! | `divergence` | execution digests, and replicas with a corrupted state |
+//! | `etcd` | receipts, keys, leases and watches, in runs with the etcd machine |
 //! | `machine`, `machine_model` | code, timers, events and idempotency keys, in runs with the machine workload |
 //! | `membership` | the committed configuration |
 //! | `quorums` | the quorum behind each new view, commit and read |
@@ -17,6 +18,7 @@
 mod clients;
 mod disks;
 mod divergence;
+pub mod etcd;
 mod machine;
 mod machine_model;
 mod membership;
@@ -40,6 +42,7 @@ use crate::disk::{Contents, SimDisk};
 use clients::{Execution, Sequence};
 use disks::Decoded;
 pub use disks::{DurableLog, Obligation};
+use etcd::EtcdChecker;
 pub(crate) use machine::MachineChecker;
 use model::Model;
 use quorums::QuorumEvidence;
@@ -106,6 +109,8 @@ pub struct Checkers {
     floor: u64,
     /// The checks of the machine workload, if the run has it.
     pub(crate) machine: Option<MachineChecker>,
+    /// The checks of the etcd machine, if the service runs it.
+    pub(crate) etcd: Option<EtcdChecker>,
 }
 
 /// A block that at least one replica has applied.
@@ -152,7 +157,7 @@ struct ReplicaHistory {
 
 impl Checkers {
     /// Creates checkers for replicas with the given log identities.
-    pub(crate) fn new(ids: Vec<WalId>, machine: Option<MachineChecker>) -> Self {
+    pub(crate) fn new(ids: Vec<WalId>, machine: Option<MachineChecker>, etcd: Option<EtcdChecker>) -> Self {
         let count = ids.len();
         Checkers {
             ids,
@@ -175,6 +180,7 @@ impl Checkers {
             model: Model::default(),
             floor: 0,
             machine,
+            etcd,
         }
     }
 
@@ -396,7 +402,7 @@ impl Checkers {
         for (session, number) in executed {
             self.on_execute(Sequence { session: *session, number: *number }, *block)?;
         }
-        Ok(())
+        self.etcd.as_mut().map_or(Ok(()), |etcd| etcd.on_commit(applied, counters))
     }
 
     /// Checks the progress that a replica reports after a step. The digest of a `fenced` replica is not checked.

@@ -208,6 +208,32 @@ kinds! {
         CapacityLogged "capacities logged",
         DiskFull "calls refused for low disk space",
     }
+    /// Events of runs with the etcd machine.
+    ETCD {
+        Revision "writes that added a revision",
+        HistoryCompacted "compactions of the history",
+        LeaseRenewed "leases renewed",
+        LeaseRevoked "leases revoked",
+        LeaseExpired "leases expired",
+        LeaseExpiredWithKeys "leases expired with several keys",
+        LeaseSpannedElection "leases expired after an election",
+        LeaseSpannedOutage "leases expired after 2 s without a leader",
+        WatchEvent "events received by watches",
+        WatchPrevious "events with a previous value",
+        ProgressPeriodic "periodic progress notifications",
+        ProgressRequested "requested progress notifications",
+        WatchMoved "watches resumed on a new stream",
+        WatchMovedAtProgress "watches resumed after a progress notification",
+        WatchMovedAhead "watches resumed ahead of their replica",
+        WatchTooOld "watches refused at a compacted revision",
+        WatchOvertaken "watches overtaken by a compaction",
+        StreamBlocked "streams blocked by a slow reader",
+        BatchFromWindow "batches read from a hub's window",
+        BatchFromStore "batches read from the store",
+        PageWithinRevision "pages that began within a revision",
+        HubGap "hubs that missed compacted events",
+        InstalledWithWatches "snapshots installed under watches",
+    }
     /// Events that only the Byzantine model has.
     BYZANTINE {
         FaultyReplica "faulty replicas",
@@ -277,11 +303,31 @@ const SHARED: &[Kind] = &[
     Kind::ClientCrash,
 ];
 
+/// The kinds of the other groups that runs with the etcd machine must cause too.
+const SHARED_WITH_ETCD: &[Kind] = &[
+    Kind::Commit,
+    Kind::AnsweredFromTable,
+    Kind::HandOver,
+    Kind::Kill,
+    Kind::PowerCut,
+    Kind::Blackout,
+    Kind::Pause,
+    Kind::DiskHang,
+    Kind::DiskLost,
+    Kind::Partition,
+    Kind::WallJump,
+    Kind::SnapshotInstalled,
+    Kind::SnapshotRestart,
+    Kind::Promoted,
+    Kind::Removed,
+];
+
 /// Returns the kinds that a scenario is expected to cause, in groups with their titles.
 fn groups(scenario: Scenario) -> &'static [(&'static str, &'static [Kind])] {
-    match scenario.is_byzantine() {
-        true => &[("both models", SHARED), ("Byzantine model", Kind::BYZANTINE)],
-        false => &[
+    match scenario {
+        Scenario::Byzantine | Scenario::Collusion => &[("both models", SHARED), ("Byzantine model", Kind::BYZANTINE)],
+        Scenario::Etcd => &[("any machine", SHARED_WITH_ETCD), ("etcd machine", Kind::ETCD)],
+        Scenario::Chaos | Scenario::Life | Scenario::Short => &[
             ("ordinary", Kind::ORDINARY),
             ("faults", Kind::FAULTS),
             ("rare states", Kind::RARE),

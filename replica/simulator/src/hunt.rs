@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
 
 use lockstep_simulator::{Scenario, Violation, try_without};
-use lockstep_types::planted::{BUGS, Bug, plant};
+use lockstep_types::planted::{BUGS, Bug, Scope, plant};
 
 /// The seed limits of successive rounds. Most bugs are found within a few seeds, so the hard ones wait for a later
 /// round and do not delay the others.
@@ -14,7 +14,7 @@ const ROUNDS: [u64; 5] = [10, 100, 1_000, 3_000, 10_000];
 const DIRECTED: u64 = 1_000;
 
 /// Searches for each bug whose name contains `part`, with `jobs` threads and at most `max_seeds` seeds per bug, and
-/// prints the results as a table. The bugs of the Byzantine model always get [`Scenario::Byzantine`].
+/// prints the results as a table. The bugs of the Byzantine model and of the etcd machine get their own scenarios.
 ///
 /// Returns true if at least one bug matches and each was either found or has a directed test.
 pub fn hunt(part: &str, scenario: Scenario, max_seeds: u64, jobs: usize) -> bool {
@@ -29,7 +29,11 @@ pub fn hunt(part: &str, scenario: Scenario, max_seeds: u64, jobs: usize) -> bool
                 return true;
             }
             assert!(plant(bug.name), "the name comes from the list of bugs");
-            let scenario = if bug.is_byzantine { Scenario::Byzantine } else { scenario };
+            let scenario = match bug.scope {
+                Scope::Any => scenario,
+                Scope::Byzantine => Scenario::Byzantine,
+                Scope::Etcd => Scenario::Etcd,
+            };
             let Some((seed, violation)) = first_violation(scenario, from, round, jobs) else { return true };
             let Bug { name, wrong, origin, .. } = bug;
             println!("| `{name}` | {wrong} | {origin} | {} | {} |", seed + 1, violation.property);

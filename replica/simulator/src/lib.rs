@@ -31,7 +31,8 @@
 //! Two in five seeds add the [`machine`] workload: uploads and activations of code, timers, events, idempotency keys,
 //! background tasks of any duration, and members that are upgraded from an old release.
 //!
-//! This page describes runs of the crash model. The [`byzantine`] module has its own world and checks.
+//! This page describes runs of the crash model. In [`etcd`] runs, the same world has the etcd machine, with watches and
+//! leases. The [`byzantine`] module has its own world and checks.
 //!
 //! # What is checked
 //!
@@ -79,6 +80,7 @@ pub mod checkers;
 mod client;
 pub mod counters;
 pub mod disk;
+pub mod etcd;
 mod generator;
 pub mod machine;
 pub mod plan;

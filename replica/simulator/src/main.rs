@@ -19,7 +19,7 @@ use lockstep_tally::{Ledger, Origin, Run, machine};
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 const USAGE: &str = "\
-usage: simulate [--seed N [--trace | --shrink]] [--seeds A..B] [--life | --short | --byzantine | --collude]
+usage: simulate [--seed N [--trace | --shrink]] [--seeds A..B] [--life | --short | --etcd | --byzantine | --collude]
                 [--check-determinism K] [--keep-going] [--jobs J]
        simulate --campaign N [--seeds A..B] [--jobs J]
        simulate --hunt PART [--seeds 0..B] [--short] | --planted NAME …      (built with --cfg planted)
@@ -32,6 +32,7 @@ usage: simulate [--seed N [--trace | --shrink]] [--seeds A..B] [--life | --short
   --seeds A..B           run seeds A to B, excluding B (default 0..200); B alone means 0..B
   --life                 use long runs: thousands of commits, and every replica is replaced
   --short                use short runs: about a thousand events each
+  --etcd                 use runs with the etcd machine, its watches and its leases
   --byzantine            use short runs of the Byzantine model, with up to f faulty replicas
   --collude              use such runs with f+1 colluding replicas, which must break agreement
   --keep-going           do not stop at a violation, and print one line for each
@@ -48,6 +49,8 @@ const COVERAGE_SEEDS: u64 = 600;
 const SHORT_COVERAGE_SEEDS: u64 = 20_000;
 /// The same threshold for seeds of the Byzantine model.
 const BYZANTINE_COVERAGE_SEEDS: u64 = 2_000;
+/// The same threshold for seeds with the etcd machine.
+const ETCD_COVERAGE_SEEDS: u64 = 200;
 
 struct Arguments {
     seeds: Range<u64>,
@@ -72,6 +75,7 @@ impl Arguments {
             Scenario::Chaos => "",
             Scenario::Life => " LIFE=1",
             Scenario::Short => " SHORT=1",
+            Scenario::Etcd => " ETCD=1",
             Scenario::Byzantine => " BYZANTINE=1",
             Scenario::Collusion => " COLLUDE=1",
         };
@@ -156,6 +160,7 @@ fn failure(scenario: Scenario, counters: &Counters, stats: &Stats) -> Option<Str
     let enough = match scenario {
         Scenario::Chaos | Scenario::Life => COVERAGE_SEEDS,
         Scenario::Short | Scenario::Collusion => SHORT_COVERAGE_SEEDS,
+        Scenario::Etcd => ETCD_COVERAGE_SEEDS,
         Scenario::Byzantine => BYZANTINE_COVERAGE_SEEDS,
     };
     let missing: Vec<String> = counters.missing(scenario).iter().map(ToString::to_string).collect();
@@ -203,6 +208,7 @@ fn parse(mut arguments: impl Iterator<Item = String>) -> Result<Arguments, Strin
             "--without" => parsed.without = value()?.split(',').map(parse_feature).collect::<Result<_, _>>()?,
             "--life" => parsed.scenario = Scenario::Life,
             "--short" => parsed.scenario = Scenario::Short,
+            "--etcd" => parsed.scenario = Scenario::Etcd,
             "--byzantine" => parsed.scenario = Scenario::Byzantine,
             "--collude" => parsed.scenario = Scenario::Collusion,
             "--keep-going" => parsed.keep_going = true,
@@ -258,8 +264,8 @@ fn prepare_campaign(arguments: &mut Arguments, count: u64) -> Result<Origin, Str
             "--campaign needs a normal build and complete plans; use --seeds with --without or planted bugs".to_owned()
         );
     }
-    if arguments.scenario.is_byzantine() || arguments.keep_going {
-        return Err("--campaign runs only the crash model, and stops at the first violation; use --seeds".to_owned());
+    if arguments.scenario.is_byzantine() || arguments.scenario == Scenario::Etcd || arguments.keep_going {
+        return Err("--campaign runs only short seeds, and stops at the first violation; use --seeds".to_owned());
     }
     let origin = Ledger::CAMPAIGN.origin(machine::describe(".".as_ref()))?;
     arguments.seeds = Ledger::CAMPAIGN.next_seeds(arguments.seeds.start, count)?;

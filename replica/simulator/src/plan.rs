@@ -11,6 +11,7 @@ use lockstep_machine::ChunkSizes;
 
 use crate::Micros;
 use crate::byzantine::ByzantinePlan;
+use crate::etcd::EtcdPlan;
 use crate::machine::MachinePlan;
 use crate::random::Random;
 use crate::shrink::SIMPLIFICATIONS;
@@ -28,6 +29,8 @@ pub enum Scenario {
     Life,
     /// The same faults in about a thousand events. A run takes milliseconds, so campaigns can run millions.
     Short,
+    /// A run of up to 10 seconds with the etcd machine, its watches and its leases.
+    Etcd,
     /// A short run of the Byzantine model with up to f faulty replicas.
     Byzantine,
     /// The control for [`Scenario::Byzantine`]: f+1 replicas collude, which must break agreement.
@@ -122,6 +125,8 @@ pub struct Plan {
     pub clients: Clients,
     /// The machine workload, if the run has it.
     pub machine: Option<MachinePlan>,
+    /// The etcd workload, if the service runs the etcd machine.
+    pub etcd: Option<EtcdPlan>,
     /// The additions for the Byzantine model. They are empty in the crash model.
     pub byzantine: ByzantinePlan,
 }
@@ -180,7 +185,7 @@ pub struct Faults {
 
 impl Faults {
     /// Returns the intervals of the faults that take replicas or links out of service for a while.
-    fn outages(&mut self) -> [&mut Option<Micros>; 6] {
+    pub(crate) fn outages(&mut self) -> [&mut Option<Micros>; 6] {
         let Faults { partition, crash, blackout, hand_over, hang, pause, .. } = self;
         [partition, crash, blackout, hand_over, hang, pause]
     }
@@ -232,6 +237,7 @@ impl Plan {
             Scenario::Chaos => plan,
             Scenario::Life => plan.into_life(random),
             Scenario::Short => plan.into_short(random),
+            Scenario::Etcd => plan.into_short(random).into_etcd(random),
             Scenario::Byzantine => plan.into_short(random).into_byzantine(random),
             Scenario::Collusion => plan.into_short(random).into_byzantine(random).into_collusion(),
         }
@@ -431,6 +437,7 @@ impl Plan {
             faulty_minority: random.percent(25),
             clients,
             machine: None,
+            etcd: None,
             byzantine: ByzantinePlan::default(),
         }
     }

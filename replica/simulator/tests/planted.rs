@@ -15,7 +15,7 @@ fn failure(command: &str) -> String {
     let mut make = Command::new(arguments.next().expect("the command is not empty"));
     // Do not inherit settings from the `make` that runs this test.
     for inherited in
-        ["CARGO_ENCODED_RUSTFLAGS", "MAKEFLAGS", "BYZANTINE", "COLLUDE", "LIFE", "SHRINK", "TRACE", "WITHOUT"]
+        ["CARGO_ENCODED_RUSTFLAGS", "MAKEFLAGS", "BYZANTINE", "COLLUDE", "ETCD", "LIFE", "SHRINK", "TRACE", "WITHOUT"]
     {
         make.env_remove(inherited);
     }

@@ -16,16 +16,31 @@ pub struct Bug {
     pub origin: &'static str,
     /// The test that detects the bug, if the simulator does not. `make planted` runs it with the bug enabled.
     pub directed: Option<&'static str>,
-    /// Whether only a Byzantine service runs the faulty code.
-    pub is_byzantine: bool,
+    /// The services that run the faulty code.
+    pub scope: Scope,
+}
+
+/// The services that a bug affects.
+#[derive(Clone, Copy, Debug)]
+pub enum Scope {
+    /// Any service of the crash model.
+    Any,
+    /// Only a Byzantine service.
+    Byzantine,
+    /// Only a service with the etcd machine.
+    Etcd,
 }
 
 const fn bug(name: &'static str, wrong: &'static str, origin: &'static str) -> Bug {
-    Bug { name, wrong, origin, directed: None, is_byzantine: false }
+    Bug { name, wrong, origin, directed: None, scope: Scope::Any }
 }
 
 const fn byzantine_bug(name: &'static str, wrong: &'static str, rule: &'static str) -> Bug {
-    Bug { is_byzantine: true, ..bug(name, wrong, rule) }
+    Bug { scope: Scope::Byzantine, ..bug(name, wrong, rule) }
+}
+
+const fn etcd_bug(name: &'static str, wrong: &'static str, origin: &'static str) -> Bug {
+    Bug { scope: Scope::Etcd, ..bug(name, wrong, origin) }
 }
 
 impl Bug {
@@ -112,6 +127,10 @@ pub const BUGS: &[Bug] = &[
     bug("busy-leader-fenced", "a slow task makes the leader step down", "protocol rule: execution"),
     bug("shrinking-refused", "a state above its quota refuses deletes too", "protocol rule: quota"),
     bug("quota-not-restored", "restoring a snapshot drops the explicit quota", "protocol rule: quota"),
+    // The etcd machine.
+    etcd_bug("etcd-progress-first", "a progress notification overtakes events", "etcd#15220"),
+    etcd_bug("etcd-gap-ignored", "watches skip compacted events that the hub has not read", "rule: watches"),
+    etcd_bug("etcd-renewal-ignored", "a renewal is acknowledged but does not move the deadline", "rule: leases"),
     // Byzantine model: signatures and certificates.
     byzantine_bug("ballot-unverified", "a ballot's signature is not verified", "rule: signatures"),
     byzantine_bug("service-unsigned", "a signature does not cover the service id", "rule: signatures"),

@@ -57,6 +57,7 @@ const LAYERS: &[(&str, &[&str])] = &[
             "lockstep-bft",
             "lockstep-consensus",
             "lockstep-engine",
+            "lockstep-etcd",
             "lockstep-faulty",
             "lockstep-machine",
             "lockstep-proof",

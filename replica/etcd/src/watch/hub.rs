@@ -3,6 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
+use lockstep_types::planted;
+
 use super::index::Index;
 use super::page::last_begun;
 use super::read::BATCH_BYTES;
@@ -212,7 +214,7 @@ impl<W: Clone> Hub<W> {
             return Vec::new();
         }
         let mut woken = std::mem::take(&mut self.waiting);
-        if page.is_gap {
+        if page.is_gap && !planted!("etcd-gap-ignored") {
             // Any watch may have missed events. Its read of the store finds out whether they still exist.
             for (stream_id, stream) in &mut self.streams {
                 for id in Vec::from_iter(stream.watches.keys().copied()) {
@@ -331,7 +333,8 @@ impl<W: Clone> Hub<W> {
         loop {
             let fixed = if let Some(Progress::Fixed(fixed)) = stream.progress { Some(fixed) } else { None };
             // A busy watch must not delay the periodic notifications of the others.
-            if let Some(step) = fixed.is_none().then(|| stream.take_progress(revision)).flatten() {
+            let is_due = fixed.is_none() || planted!("etcd-progress-first");
+            if let Some(step) = is_due.then(|| stream.take_progress(revision)).flatten() {
                 return Some(step);
             }
             let limit = fixed.unwrap_or(revision);

@@ -68,6 +68,9 @@ impl Checkers {
     /// Records a command that a client sends.
     pub fn on_submit(&mut self, command: &Command) -> Result<(), Violation> {
         let Command::Execute { session, sequence, body, .. } = command else { return Ok(()) };
+        if let Some(etcd) = &mut self.etcd {
+            etcd.on_submit(*session, *sequence);
+        }
         let sequence = Sequence { session: *session, number: *sequence };
         let known = self.sent.entry(sequence).or_insert_with(|| body.clone());
         require!(known == body, "one request per sequence", "a client sends two requests as {sequence}");
@@ -107,6 +110,9 @@ impl Checkers {
             }
             _ => return Ok(()),
         };
+        if let (Some(etcd), Outcome::Replied { .. } | Outcome::Failed { .. }) = (&self.etcd, outcome) {
+            return etcd.check_outcome(session, number, outcome);
+        }
         let sequence = Sequence { session, number };
         match outcome {
             Outcome::Replied { reply } => {

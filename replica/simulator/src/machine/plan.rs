@@ -68,7 +68,7 @@ impl Plan {
     /// without this workload has the same events as if the workload did not exist.
     pub fn with_machine(mut self, seed: u64) -> Self {
         let mut random = Random::new(seed ^ SALT);
-        if !random.percent(40) {
+        if self.etcd.is_some() || !random.percent(40) {
             return self;
         }
         let runs_code = random.percent(75);

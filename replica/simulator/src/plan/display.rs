@@ -70,6 +70,9 @@ impl fmt::Display for Plan {
         if self.scenario.is_byzantine() {
             write!(f, "; {}", self.byzantine)?;
         }
+        if let Some(etcd) = self.etcd {
+            write!(f, "; {etcd}")?;
+        }
         self.machine.map_or(Ok(()), |machine| write!(f, "; {machine}"))
     }
 }

@@ -144,8 +144,11 @@ impl World {
             if self.clients[client].waiting() >= self.plan.clients.in_flight {
                 break;
             }
-            let generator = Generator { random: &mut self.random, plan: &self.plan.clients, checkers: &self.checkers };
-            let kind = generator.request((client, self.clients[client].generation, self.clients[client].next_ticket));
+            let label = (client, self.clients[client].generation, self.clients[client].next_ticket);
+            let kind = self.etcd_request().unwrap_or_else(|| {
+                Generator { random: &mut self.random, plan: &self.plan.clients, checkers: &self.checkers }
+                    .request(label)
+            });
             self.submit(client, kind, false)?;
         }
         if self.phase == Phase::Chaos && self.random.percent(self.plan.clients.close) {
@@ -162,7 +165,7 @@ impl World {
     /// Sends a read or a write without a session to an arbitrary replica, including one that is partitioned or was
     /// paused. The read must not be stale, and the write must not be executed twice.
     pub(super) fn monitor(&mut self) {
-        if self.phase != Phase::Chaos {
+        if self.phase != Phase::Chaos || self.plan.etcd.is_some() {
             return;
         }
         let next = self.random.around(self.plan.monitor);
@@ -194,6 +197,7 @@ impl World {
         let floor = self.checkers.floor();
         // A resubmitted probe is a new request, so it needs a new unique body.
         let kind = match kind {
+            _ if probe && self.plan.etcd.is_some() => RequestKind::Write { body: crate::etcd::probe_body() },
             RequestKind::Write { .. } if probe => RequestKind::Write { body: probe_body(client, ticket) },
             kind => kind,
         };

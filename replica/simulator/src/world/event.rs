@@ -98,6 +98,7 @@ pub(super) enum Event {
     /// The monitor sends its next request.
     Monitor,
     Workload(WorkloadEvent),
+    Etcd(EtcdEvent),
     Fault(Fault),
     /// The current partition ends.
     RestoreLinks,
@@ -138,6 +139,7 @@ impl Event {
             | Event::LogJobDone { replica, .. }
             | Event::Started { replica, .. } => Some((*replica, 2)),
             Event::Workload(event) => event.wakes(),
+            Event::Etcd(event) => event.wakes(),
             Event::Restart { .. }
             | Event::Answered { .. }
             | Event::Disconnected { .. }

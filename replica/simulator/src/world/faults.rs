@@ -66,7 +66,10 @@ impl World {
                 let stale_clock = self.local(victim);
                 let paused_until = std::array::from_fn(|_| until + self.random.below(1_000));
                 let resumes_at = *paused_until.iter().min().expect("there is at least one event source");
-                self.hosts[victim].stale_clock = (resumes_at, stale_clock);
+                // The replica process reads its clock after it has received its events, and leases rely on that.
+                if self.plan.etcd.is_none() {
+                    self.hosts[victim].stale_clock = (resumes_at, stale_clock);
+                }
                 self.hosts[victim].paused_until = paused_until;
             }
             Fault::WallJump => {

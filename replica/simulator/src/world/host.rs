@@ -36,6 +36,8 @@ pub(super) struct Host {
     /// The state machine. It outlives restarts, so that a bit flip occurs only once per disk.
     pub(super) machine: Arc<KeyValueWithFaults>,
     pub(super) runtime: Runtime,
+    /// The hub of the current process, once a watcher has connected.
+    pub(super) watch_hub: Option<WatchHub>,
     /// The divergence counters that the current process reported last.
     pub(super) divergences: DivergenceCounters,
     /// Its divergence state after the last step.
@@ -97,6 +99,7 @@ impl Host {
             disk_faulted: false,
             machine: Arc::new(KeyValueWithFaults::named(slot(replica).to_string())),
             runtime: Runtime::default(),
+            watch_hub: None,
             divergences: DivergenceCounters::default(),
             divergence_state: None,
             hangs_until: 0,

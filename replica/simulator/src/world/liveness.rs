@@ -169,7 +169,7 @@ impl World {
 
     /// Submits the reads of a client's probe, unless that was done before. Returns whether it submitted them.
     pub(super) fn probe_reads(&mut self, client: usize) -> Result<bool, Violation> {
-        if self.clients[client].probed {
+        if self.clients[client].probed || self.plan.etcd.is_some() {
             return Ok(false);
         }
         self.clients[client].probed = true;
@@ -198,7 +198,8 @@ impl World {
         });
         let waiting = self.clients.iter().any(|client| !client.open.is_empty() || client.session.resolving() > 0);
         let intact = members.iter().all(|replica| self.is_intact(*replica));
-        if !equal || !intact || waiting || self.operation.is_some() || self.has_timers() {
+        let is_busy = self.operation.is_some() || self.has_timers() || !self.etcd_backlog().is_empty();
+        if !equal || !intact || waiting || is_busy {
             self.after(self.plan.second / 10, Event::CheckConvergence);
             return Ok(());
         }
@@ -250,6 +251,7 @@ impl World {
                 client.session.id().map_or("none".to_owned(), |id| id.to_string())
             ));
         }
+        lines.extend(self.etcd_backlog());
         lines.join("\n  ")
     }
 }

@@ -10,6 +10,7 @@
 //! | `network` | messages between replicas |
 //! | `clients`, `requests` | the client workload, and its requests and replies in transit |
 //! | `machine` | the workload of code, timers, events and idempotency keys |
+//! | `etcd` | the watch hubs and the watchers of the etcd machine |
 //! | `faults` | fault scheduling, partitions and pauses |
 //! | `rollback` | volumes restored from an old copy |
 //! | `corruption` | corrupted logs and snapshot chunks |
@@ -28,6 +29,7 @@ mod corruption;
 mod coverage;
 mod disk_errors;
 mod divergence;
+mod etcd;
 mod event;
 mod event_queue;
 mod execution;
@@ -69,6 +71,7 @@ use lockstep_types::{
 };
 use lockstep_wal::{BatchSeq, CommitError, Disk as _, WalId, Writer, is_segment};
 
+use crate::checkers::etcd::EtcdChecker;
 use crate::checkers::{Checkers, DurableLog, MachineChecker, Obligation, Violation, require, slot};
 use crate::client::{Client, Request, RequestKind};
 use crate::counters::{Counters, Kind};
@@ -80,6 +83,7 @@ use crate::trace::{Lines, Trace};
 use crate::{Micros, SECOND};
 pub(crate) use corruption::written_segment;
 use disk_errors::CALLS;
+use etcd::{EtcdEvent, WatchHub, Watcher};
 use event::{Event, Fault};
 pub(crate) use event_queue::EventQueue;
 use host::{Host, Requester, State, Waiting};
@@ -129,6 +133,7 @@ pub(crate) struct World {
     hosts: Vec<Host>,
     clients: Vec<Client>,
     workload: Workload,
+    watchers: Vec<Watcher>,
     pub checkers: Checkers,
     /// `cut[from][to]` is true if that direction of a peer link is down.
     cut: Vec<Vec<bool>>,
@@ -200,7 +205,7 @@ impl World {
             service,
             fault_model: FaultModel::Crash,
             voters: ids.clone(),
-            machine: KeyValueWithFaults::NAME.to_owned(),
+            machine: plan.etcd.map_or(KeyValueWithFaults::NAME, |_| Genesis::ETCD).to_owned(),
             sessions_max: plan.sessions_max,
             reply_bytes_max: plan.reply_bytes_max,
             snapshot_bytes: plan.snapshot_bytes,
@@ -220,14 +225,16 @@ impl World {
             .collect();
         let clients: Vec<Client> =
             (0..plan.clients.count).map(|_| Client::new(0, random.bytes(), &plan.clients)).collect();
+        let machine_checker = plan.machine.map(|machine| MachineChecker::new(machine, plan.drift));
         World {
             now: SECOND,
             counters: Counters::default(),
             trace: Trace::new(lines),
             queue: EventQueue::new(),
             hosts,
-            checkers: Checkers::new(log_ids, plan.machine.map(|machine| MachineChecker::new(machine, plan.drift))),
+            checkers: Checkers::new(log_ids, machine_checker, plan.etcd.map(|_| EtcdChecker::new(plan.drift))),
             workload: Workload::default(),
+            watchers: Vec::new(),
             cut: vec![vec![false; count]; count],
             cut_until: 0,
             client_cut_until: vec![vec![0; count]; clients.len()],
@@ -291,11 +298,13 @@ impl World {
         }
         self.after(1, Event::Monitor);
         self.start_workload();
+        self.start_watchers();
         self.after(self.plan.chaos, Event::Heal);
         let (mut moment, mut at_once) = (0, 0);
         while self.phase != Phase::Done {
             let (at, event) = self.queue.pop().expect("the event queue is never empty");
             assert!(at >= self.now, "simulated time went backwards");
+            self.pass_lease_time(at);
             self.now = at;
             self.workload.set_time(at);
             at_once = if moment == at { at_once + 1 } else { 0 };
@@ -439,6 +448,7 @@ impl World {
                 Ok(())
             }
             Event::Workload(event) => self.take_workload_event(event),
+            Event::Etcd(event) => self.take_etcd_event(event),
             Event::Fault(fault) => self.fault(fault),
             // A later partition has replaced the one that scheduled this event.
             Event::RestoreLinks if self.now < self.cut_until => Ok(()),

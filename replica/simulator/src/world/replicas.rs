@@ -88,6 +88,7 @@ impl World {
         }
         self.check_divergence(replica, before, &progress, divergence, &output.replies)?;
         self.run_machine(replica, &progress, &mut output)?;
+        self.run_etcd(replica, &output, decided)?;
         let Output { send, write, compaction, jobs, replies, retired, wake_at, .. } = output;
         if let Some(rollback) = retired {
             return self.retire(replica, rollback);
@@ -321,7 +322,7 @@ impl World {
             chunks: self.plan.chunks,
             digest_interval: self.plan.compare,
             scrub_pause: 6 * self.plan.second,
-            announces_commits: false,
+            announces_commits: self.plan.etcd.is_some(),
             machine: Some(self.new_machine(replica)),
             signer: None,
         };
@@ -385,6 +386,7 @@ impl World {
         host.jobs.clear();
         host.job_runs = false;
         host.runtime = Runtime::default();
+        host.watch_hub = None;
         host.snapshots = SnapshotCounters::default();
         host.scrubbing = ScrubbingCounters::default();
         host.divergences = DivergenceCounters::default();

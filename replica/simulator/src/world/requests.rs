@@ -49,7 +49,7 @@ impl World {
 
     /// Checks an engine's answer and sends it to the client.
     pub(super) fn reply(&mut self, replica: usize, token: Token, answer: Answer) -> Result<(), Violation> {
-        if self.answer_call(replica, token, &answer)? {
+        if self.answer_call(replica, token, &answer)? || self.answer_barrier(replica, token, &answer) {
             return Ok(());
         }
         let Some(waiting) = self.hosts[replica].tokens.remove(&token) else {
@@ -58,7 +58,7 @@ impl World {
                 detail: format!("{} answers {token:?} twice", slot(replica)),
             });
         };
-        if let Answer::Outcome(outcome) = &answer {
+        if let (Answer::Outcome(outcome), None) = (&answer, self.plan.etcd) {
             self.check_failure(&waiting, outcome)?;
         }
         let Waiting { requester, since, view, height: _ } = waiting;

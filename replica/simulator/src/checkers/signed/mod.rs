@@ -47,7 +47,7 @@ pub(crate) struct SignedCheckers {
 impl SignedCheckers {
     pub fn new(genesis: &Genesis, admin: PublicKey) -> Self {
         SignedCheckers {
-            clients: Checkers::new(Vec::new(), None),
+            clients: Checkers::new(Vec::new(), None, None),
             untrusted: BTreeSet::new(),
             latest_clock: 0,
             log: Vec::new(),

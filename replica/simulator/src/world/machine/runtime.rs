@@ -21,6 +21,9 @@ pub(in crate::world) struct Runtime {
 impl World {
     /// Returns the state machine for a new process.
     pub(in crate::world) fn new_machine(&mut self, replica: usize) -> Arc<dyn StateMachine> {
+        if self.plan.etcd.is_some() {
+            return Arc::new(lockstep_etcd::Etcd);
+        }
         let key_value = Arc::clone(&self.hosts[replica].machine);
         let Some(plan) = self.plan.machine else { return key_value };
         let compile_time = self.random.below(plan.compile);

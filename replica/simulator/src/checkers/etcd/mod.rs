@@ -1,0 +1,167 @@
+//! Checks of a service that runs the etcd machine.
+//!
+//! A model executes the committed log. Receipts, the replicas' keys and leases, and the responses of watches must equal
+//! those of the model. The model expires leases by the ticks in the log, so each expiry is also checked against
+//! simulated time.
+
+mod model;
+mod watches;
+
+use std::collections::BTreeMap;
+
+use lockstep_engine::AppliedBlock;
+use lockstep_etcd::{Budget, Error, Receipt, Request, View, pb};
+use lockstep_types::{Command, Height, Outcome, SessionId, block};
+
+pub(crate) use model::EtcdModel;
+
+use super::{Violation, require};
+use crate::counters::{Counters, Kind};
+use crate::{Micros, SECOND};
+
+/// A point in a run, on the scales against which leases are checked.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Instant {
+    /// The simulated time.
+    elapsed: Micros,
+    /// The part of that time in which some replica was a leader.
+    led: Micros,
+    /// The number of views that have committed a block.
+    views: u64,
+    /// The number of ticks.
+    ticks: u64,
+}
+
+/// The history of the etcd workload.
+#[derive(Debug)]
+pub struct EtcdChecker {
+    pub(crate) model: EtcdModel,
+    now: Instant,
+    /// The view of the last committed block.
+    view: lockstep_types::View,
+    /// The maximum rate of a replica's clock, per mille.
+    clock_rate: u64,
+    /// The time at which each request was first sent.
+    sent: BTreeMap<(SessionId, u64), Instant>,
+    results: BTreeMap<(SessionId, u64), Result<Receipt, Error>>,
+}
+
+impl EtcdChecker {
+    /// Creates a checker for replicas whose clocks run fast by at most `drift` per mille.
+    pub fn new(drift: u64) -> Self {
+        let (now, sent, results) = Default::default();
+        let view = lockstep_types::View::ZERO;
+        EtcdChecker { model: EtcdModel::new(), now, view, clock_rate: 1_000 + drift, sent, results }
+    }
+
+    /// Returns the current time.
+    pub fn now(&self) -> Instant {
+        self.now
+    }
+
+    /// Lets simulated time pass.
+    pub fn pass(&mut self, duration: Micros, has_leader: bool) {
+        self.now.elapsed += duration;
+        self.now.led += if has_leader { duration } else { 0 };
+    }
+
+    /// Records a command that a client sends.
+    pub(super) fn on_submit(&mut self, session: SessionId, sequence: u64) {
+        self.sent.entry((session, sequence)).or_insert(self.now);
+    }
+
+    /// Executes a block on the model when the first replica has applied it.
+    pub(super) fn on_commit(&mut self, applied: &AppliedBlock, counters: &mut Counters) -> Result<(), Violation> {
+        let AppliedBlock { block, body, executed, failed_timers, .. } = applied;
+        require!(failed_timers.is_empty(), "leases match the model", "timers fail in {block}: {failed_timers:?}");
+        self.now.views += u64::from(std::mem::replace(&mut self.view, block.view) != block.view);
+        let mut requests = BTreeMap::new();
+        for command in block::decode_body(body.clone()).expect("an applied block is valid") {
+            match Command::decode(command).expect("the simulator sends only valid commands") {
+                // A tick comes before the requests of its block.
+                Command::Tick { elapsed } => self.tick(elapsed, counters)?,
+                Command::Execute { session, sequence, body, .. } => _ = requests.insert((session, sequence), body),
+                _ => {}
+            }
+        }
+        for id in executed {
+            let request = Request::decode(&requests[id]).expect("the simulator sends only valid requests");
+            let result = self.execute(&request, self.sent[id], counters);
+            self.results.insert(*id, result.map(|receipt| Receipt { height: block.height, ..receipt }));
+        }
+        Ok(())
+    }
+
+    /// Executes a committed request that a client first sent at the time `sent`.
+    ///
+    /// # Errors
+    /// The request must fail with this error.
+    pub fn execute(&mut self, request: &Request, sent: Instant, counters: &mut Counters) -> Result<Receipt, Error> {
+        let receipt = self.model.execute(request, sent)?;
+        match request {
+            Request::Operation(_) => counters.add_many(Kind::Revision, (receipt.revision > receipt.base).into()),
+            Request::Compact { .. } => counters.add(Kind::HistoryCompacted),
+            Request::KeepAlive { .. } => counters.add_many(Kind::LeaseRenewed, (receipt.results != [0]).into()),
+            Request::Revoke { .. } => counters.add(Kind::LeaseRevoked),
+            Request::Grant { .. } | Request::Reclaim => {}
+        }
+        Ok(receipt)
+    }
+
+    /// Executes a committed tick.
+    ///
+    /// # Errors
+    /// The tick expires a lease too early.
+    pub fn tick(&mut self, elapsed: Micros, counters: &mut Counters) -> Result<(), Violation> {
+        self.now.ticks += 1;
+        for (id, lease, keys) in self.model.tick(elapsed) {
+            let (now, sent, lifetime) = (self.now, lease.sent, lease.lifetime());
+            let (passed, led) = (now.elapsed - sent.elapsed, now.led - sent.led);
+            // Each tick can gain a microsecond from the rounding of clock readings.
+            let is_enough = |time: Micros| time * self.clock_rate / 1_000 + (now.ticks - sent.ticks) >= lifetime;
+            require!(is_enough(passed), "no lease expires early", "lease {id} lasts {passed} of {lifetime} µs");
+            require!(
+                is_enough(led),
+                "an outage expires no lease",
+                "lease {id} expires after {led} of {lifetime} µs with a leader"
+            );
+            counters.add(Kind::LeaseExpired);
+            counters.add_many(Kind::LeaseExpiredWithKeys, (keys > 1).into());
+            counters.add_many(Kind::LeaseSpannedElection, (now.views > sent.views).into());
+            counters.add_many(Kind::LeaseSpannedOutage, (passed - led > 2 * SECOND).into());
+        }
+        Ok(())
+    }
+
+    /// Checks the reply to a request, or its failure.
+    pub(super) fn check_outcome(&self, session: SessionId, sequence: u64, outcome: &Outcome) -> Result<(), Violation> {
+        let result = match outcome {
+            Outcome::Replied { reply } => Receipt::decode(reply).map(Ok),
+            Outcome::Failed { failure } => Error::of(failure).map(Err),
+            _ => return Ok(()),
+        };
+        let expected = self.results.get(&(session, sequence));
+        require!(
+            expected.is_some() && result.as_ref() == expected,
+            "replies match the model",
+            "{session}/{sequence} gets {result:?}, not {expected:?}"
+        );
+        Ok(())
+    }
+
+    /// Checks the state after the last committed block, which has this height.
+    pub(crate) fn check_state(&self, view: View<'_>, height: Height) -> Result<(), Violation> {
+        let model = &self.model;
+        let found: Vec<(i64, Vec<&[u8]>)> = view.leases().map(|id| (id, view.attached(id).collect())).collect();
+        let attached = |id: &i64| (*id, model.attached(*id).map(|key| &**key).collect());
+        let expected: Vec<(i64, Vec<&[u8]>)> = model.leases.keys().map(attached).collect();
+        require!(found == expected, "leases match the model", "block {height} leaves {found:?}, not {expected:?}");
+
+        let all = pb::RangeRequest { key: "\0".into(), range_end: "\0".into(), ..Default::default() };
+        let keys = lockstep_etcd::range(view, &all, None, &mut Budget { entries: u64::MAX, bytes: usize::MAX });
+        let found = (view.head().revision, view.head().compacted, keys.map(|response| response.kvs));
+        let expected = (model.revision(), model.compacted(), Ok(Vec::from_iter(model.keys.values().cloned())));
+        require!(found == expected, "keys match the model", "block {height} leaves {found:?}, not {expected:?}");
+        Ok(())
+    }
+}
