@@ -5,7 +5,7 @@ SECONDS ?= 60
 PROFILE = release
 PLANTED_DIR = $(or $(CARGO_TARGET_DIR),target)/planted
 
-.PHONY: help test test-fast test-long image dist kind kind-down crds scripts mutants simulate campaign torture instructions cluster cluster-down e2e bench bench-etcd bench-machines bench-byzantine bench-tls bench-backup bench-failover fmt exhaustive bench-operator fuzz planted
+.PHONY: help test test-fast test-long image dist kind kind-down crds scripts mutants simulate campaign torture instructions cluster cluster-down e2e bench bench-etcd bench-scaling soak bench-machines bench-byzantine bench-tls bench-backup bench-failover fmt exhaustive bench-operator fuzz planted
 
 help: ## lists the targets
 	@awk -F ':.*## ' '/^[a-z0-9-]+:.*## / { printf "make %-15s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -81,16 +81,23 @@ cluster-down: ## removes that cluster
 e2e: ## runs all end-to-end scenarios
 	@tests/e2e/run
 
-bench: ## compares Lockstep with etcd, runs bench-etcd, bench-machines, bench-tls, bench-byzantine and bench-backup, and updates docs/performance.md; QUICK=1 is a smoke test
+bench: ## compares Lockstep with etcd, runs bench-etcd, bench-scaling, bench-machines, bench-tls, bench-byzantine and bench-backup, and updates docs/performance.md; QUICK=1 is a smoke test
 	@QUICK=$(QUICK) tests/bench/run
 	@QUICK=$(QUICK) tests/bench/etcd
 	@QUICK=$(QUICK) tests/bench/machines
 	@QUICK=$(QUICK) tests/bench/tls
 	@QUICK=$(QUICK) tests/bench/byzantine
 	@QUICK=$(QUICK) tests/bench/backup
+	@QUICK=$(QUICK) tests/bench/scaling
 
 bench-etcd: ## sends the same calls to Lockstep's Etcd machine and to etcd
 	@QUICK=$(QUICK) tests/bench/etcd
+
+bench-scaling: ## varies keys, value size, clients and replicas, and measures restarts and a catch-up (25 minutes)
+	@QUICK=$(QUICK) tests/bench/scaling
+
+soak: ## runs a large service under load through snapshots and faults; options: MIB=4096 MINUTES=30
+	@QUICK=$(QUICK) tests/bench/soak $(if $(MIB),--mebibytes $(MIB)) $(if $(MINUTES),--seconds $$(($(MINUTES) * 60)))
 
 bench-machines: ## compares WebAssembly machines with the built-in one, and that with the released version
 	@QUICK=$(QUICK) tests/bench/machines
@@ -107,7 +114,7 @@ bench-backup: ## measures the cost of a backup under load and the size of the ne
 bench-failover: ## measures 500 leader kills and updates docs/performance.md; QUICK=1 measures 10
 	@QUICK=$(QUICK) tests/bench/run failover
 
-bench-operator: ## measures the operator's memory with 100 services on a real Kubernetes
+bench-operator: ## measures the operator with 10, 100 and 1,000 services on a real Kubernetes
 	@tests/bench/operator
 
 fmt: ## formats all Rust code

@@ -135,11 +135,53 @@ pub(crate) struct Load {
 
 /// The duration of a run.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Span {
+pub(crate) enum Span<'a> {
     /// Runs until the source is exhausted, and measures everything.
     All,
     /// Warms up, then measures for a fixed time.
     Timed { warm_up: Duration, measured: Duration },
+    /// Another thread says when the measurement begins and when the run ends.
+    Steered(&'a Steering),
+}
+
+impl Span<'_> {
+    /// Returns whether the measurement has begun and whether it has ended, at this many nanoseconds into the run.
+    fn at(self, now: u64) -> (bool, bool) {
+        let now = Duration::from_nanos(now);
+        match self {
+            Span::All => (true, false),
+            Span::Timed { warm_up, measured } => (now >= warm_up, now >= warm_up + measured),
+            Span::Steered(steering) => {
+                let has_ended = steering.has_ended();
+                (has_ended || steering.has_begun(), has_ended)
+            }
+        }
+    }
+}
+
+/// The signals of a [`Span::Steered`].
+#[derive(Debug, Default)]
+pub(crate) struct Steering {
+    has_begun: AtomicBool,
+    has_ended: AtomicBool,
+}
+
+impl Steering {
+    pub(crate) fn begin(&self) {
+        self.has_begun.store(true, Ordering::Relaxed);
+    }
+
+    pub(crate) fn end(&self) {
+        self.has_ended.store(true, Ordering::Relaxed);
+    }
+
+    pub(crate) fn has_begun(&self) -> bool {
+        self.has_begun.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn has_ended(&self) -> bool {
+        self.has_ended.load(Ordering::Relaxed)
+    }
 }
 
 /// The start or the end of the measured interval.
@@ -208,10 +250,6 @@ pub(crate) fn drive(
     at_edge: &mut dyn FnMut(Edge) -> Result<(), BenchError>,
 ) -> Result<Measured, BenchError> {
     let failed = |error: io::Error| BenchError::Failed(error.to_string());
-    let (warm_up, end) = match span {
-        Span::All => (0, u64::MAX),
-        Span::Timed { warm_up, measured } => (warm_up.as_nanos() as u64, (warm_up + measured).as_nanos() as u64),
-    };
     // The elapsed time and the CPU time at each end of the measured interval.
     let (mut from, mut to) = (None, None);
     let mut progress = (0, 0);
@@ -221,13 +259,14 @@ pub(crate) fn drive(
         if interrupted.load(Ordering::Relaxed) {
             return Err(BenchError::Interrupted);
         }
-        if from.is_none() && run.now >= warm_up {
+        let (has_begun, has_ended) = span.at(run.now);
+        if from.is_none() && has_begun {
             at_edge(Edge::Begin)?;
             run.read_clock();
             from = Some((run.now, cpu()));
             run.measuring = true;
         }
-        if run.now >= end {
+        if has_ended {
             run.sending = false;
         }
         for (channel, ready) in channels.iter_mut().zip(&ready) {
@@ -241,7 +280,7 @@ pub(crate) fn drive(
         let done = run.is_over() && channels.iter().all(|channel| channel.is_done());
         let ended = match span {
             Span::All => done,
-            Span::Timed { .. } => run.is_over(),
+            Span::Timed { .. } | Span::Steered(_) => run.is_over(),
         };
         if ended && to.is_none() {
             run.read_clock();

@@ -15,15 +15,20 @@
 //! | [`failover`] | The write outage after the leader is killed |
 //! | [`machines`] | WebAssembly machines against the built-in one, and that against the released version |
 //! | [`etcd`] | The Etcd machine against etcd, with the same calls |
+//! | [`scaling`], [`soak`], [`writers`] | Large states, and a long run with faults |
+//! | [`operator`] | The report on the operator with many services |
+//! | [`command`] | The subcommands |
 //! | [`tls`] | Required TLS against plaintext |
 //! | [`byzantine`] | The Byzantine model against CometBFT |
 //! | [`backup`] | The cost of a backup under load, and the size of the next one |
 //! | [`readback`] | Verifying written data through real clients |
-//! | [`samples`], [`report`] | Medians, goals and tables |
+//! | [`samples`], [`report`], [`chart`] | Medians, goals, tables and charts |
 
 mod api;
 mod backup;
 mod byzantine;
+mod chart;
+mod command;
 mod etcd;
 mod failover;
 mod floor;
@@ -35,11 +40,14 @@ mod grpc_floor;
 mod http2;
 mod machines;
 mod messages;
+mod operator;
 mod readback;
 mod report;
 mod rig;
 mod rounds;
 mod samples;
+mod scaling;
+mod soak;
 mod socket;
 mod stream;
 mod systems;
@@ -47,6 +55,7 @@ mod tls;
 mod unary;
 mod watch;
 mod workload;
+mod writers;
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
@@ -54,10 +63,11 @@ use std::process::ExitCode;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
-use clap::{Parser, Subcommand};
+use clap::Parser;
 use lockstep_bench::{BenchError, bootstrap, machine, process};
 use lockstep_tally::machine::{describe, first_output_line};
 
+use crate::command::Command;
 use crate::floor::Floor;
 use crate::grpc_floor::GrpcFloor;
 use crate::report::Part;
@@ -74,7 +84,7 @@ struct Cli {
     command: Option<Command>,
 
     /// The release build of lockstep-replica
-    #[arg(long, value_name = "FILE")]
+    #[arg(long, value_name = "FILE", default_value = "target/release/lockstep-replica")]
     replica: PathBuf,
 
     /// The etcd binary
@@ -142,32 +152,13 @@ struct Cli {
     #[arg(long, value_name = "FILE")]
     report: Option<PathBuf>,
 
+    /// Directory for the charts [default: that of --report]
+    #[arg(long, value_name = "DIR", global = true)]
+    charts: Option<PathBuf>,
+
     /// Markdown file whose marked section receives the summary
     #[arg(long, value_name = "FILE", conflicts_with_all = ["kills", "only"])]
     summary: Option<PathBuf>,
-}
-
-/// The measurements that have their own options.
-#[derive(Subcommand)]
-enum Command {
-    /// Send the same calls to Lockstep's Etcd machine and to etcd
-    Etcd(etcd::Options),
-}
-
-impl Command {
-    /// Runs the measurement and returns its report.
-    fn run(&self, cli: &Cli, rig: &Rig<'_>) -> Result<(Part, String), BenchError> {
-        let conditions = |others: Option<&Path>| {
-            let programs: Vec<&Path> = [cli.replica.as_path()].into_iter().chain(others).collect();
-            vec![machine_of(rig.folder), versions(&programs)]
-        };
-        match self {
-            Command::Etcd(options) => {
-                let conditions = [conditions(options.etcd.as_deref()), vec![options.text()]].concat();
-                Ok((Part::Etcd, etcd::measure(options, &cli.replica, rig)?.text(&conditions)))
-            }
-        }
-    }
 }
 
 fn seconds(text: &str) -> Result<f64, String> {
@@ -204,8 +195,10 @@ fn run(cli: &Cli) -> Result<(), BenchError> {
     let folder =
         tempfile::Builder::new().prefix("run-").tempdir_in(&cli.dir).map_err(failed("create a directory in"))?;
     let interrupted = process::watch_signals()?;
+    if let Some(command) = &cli.command {
+        return command.run(cli, &Rig::new(folder.path(), &interrupted)?);
+    }
     let (part, text) = match (&cli.cometbft, cli.kills, &cli.etcd, cli.machines.as_ref().zip(cli.released.as_ref())) {
-        _ if let Some(command) = &cli.command => command.run(cli, &Rig::new(folder.path(), &interrupted)?)?,
         _ if cli.tls => (Part::Tls, compare_with_plaintext(cli, folder.path(), &interrupted)?),
         _ if let Some(program) = &cli.backup => {
             (Part::Backup, measure_backups(cli, program, folder.path(), &interrupted)?)

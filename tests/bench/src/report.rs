@@ -26,6 +26,12 @@ pub(crate) enum Part {
     Backup,
     /// The comparison of the Etcd machine with etcd.
     Etcd,
+    /// The scaling run.
+    Scaling,
+    /// The soak run.
+    Soak,
+    /// The operator with many services.
+    Operator,
 }
 
 impl Part {
@@ -39,6 +45,9 @@ impl Part {
             Part::Tls => ("<!-- make bench-tls: begin -->", "<!-- make bench-tls: end -->"),
             Part::Backup => ("<!-- make bench-backup: begin -->", "<!-- make bench-backup: end -->"),
             Part::Etcd => ("<!-- make bench-etcd: begin -->", "<!-- make bench-etcd: end -->"),
+            Part::Scaling => ("<!-- make bench-scaling: begin -->", "<!-- make bench-scaling: end -->"),
+            Part::Soak => ("<!-- make soak: begin -->", "<!-- make soak: end -->"),
+            Part::Operator => ("<!-- make bench-operator: begin -->", "<!-- make bench-operator: end -->"),
             Part::Byzantine => ("<!-- make bench-byzantine: begin -->", "<!-- make bench-byzantine: end -->"),
         }
     }
@@ -281,6 +290,14 @@ pub(crate) fn line(out: &mut String, text: &str) {
     writeln!(out, "{text}").expect("writing to a String cannot fail");
 }
 
+/// Appends an empty line and a table, unless the table has no rows.
+pub(crate) fn section(out: &mut String, head: &[&str], rows: Vec<Vec<String>>) {
+    if !rows.is_empty() {
+        out.push('\n');
+        table(out, head, rows);
+    }
+}
+
 /// Appends a Markdown table with aligned columns.
 pub(crate) fn table(out: &mut String, head: &[&str], rows: Vec<Vec<String>>) {
     let head: Vec<String> = head.iter().map(|cell| (*cell).to_owned()).collect();
@@ -333,11 +350,14 @@ mod tests {
         let text = tables(&[], &samples(4.0));
         let row =
             |what: &str| text.lines().find(|line| line.starts_with(&format!("| {what}"))).expect("the row exists");
-        assert!(row("put, streaming, 1024").contains("| at least 10 | 4.00 (3.80..4.20) | **missed** |"), "{text}");
-        assert!(row("put, unary, 1024").contains("| at least 3  | 4.00 (3.80..4.20) | met        |"), "{text}");
+        assert!(row("put, streaming, 1024").contains("| at least 15  | 4.00 (3.80..4.20) | **missed** |"), "{text}");
+        assert!(
+            row("linearizable read, unary, 1024").contains("| at least 3   | 4.00 (3.80..4.20) | met        |"),
+            "{text}"
+        );
         assert!(row("100,000 keys").contains("| 400; 200 | 100; 50  | 4.00; 4.00 |"), "{text}");
         assert!(row("after all rounds").contains("| 300; 150 | 400; 200 | 0.75; 0.75 |"), "{text}");
-        assert!(row("resident memory").contains("| at most 0.7 | 4.00              | **missed** |"), "{text}");
+        assert!(row("resident memory").contains("| at most 0.7  | 4.00              | **missed** |"), "{text}");
     }
 
     #[test]

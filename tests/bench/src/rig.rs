@@ -4,7 +4,7 @@ use std::cell::{Cell, RefCell};
 use std::net::SocketAddr;
 use std::ops::{Deref, DerefMut};
 use std::path::Path;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use lockstep_types::ServiceId;
@@ -33,7 +33,7 @@ pub(crate) struct Rig<'a> {
     pub(crate) runtime: Runtime,
     /// The errors that caused a measurement to be repeated.
     pub(crate) repeated: RefCell<Vec<String>>,
-    disk: Disk,
+    pub(crate) disk: Disk,
     seeds: Cell<u64>,
 }
 
@@ -88,6 +88,10 @@ impl<'a> Rig<'a> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(io)?;
         let disk = Disk::of(folder).map_err(io)?;
         Ok(Rig { folder, interrupted, runtime, repeated: RefCell::default(), disk, seeds: Cell::new(0) })
+    }
+
+    pub(crate) fn check_interrupt(&self) -> Result<(), BenchError> {
+        if self.interrupted.load(Ordering::Relaxed) { Err(BenchError::Interrupted) } else { Ok(()) }
     }
 
     /// Returns a new seed, so that each load writes distinct values.

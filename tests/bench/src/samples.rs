@@ -172,17 +172,18 @@ pub(crate) fn goals(samples: &Samples) -> Vec<Goal> {
         (what, Target::AtLeast(least), samples.ratio(api, etcd, most, per_second))
     };
     for (what, target, ratio) in [
-        rate(Api::StreamPut, Api::EtcdPut, 10.0),
-        rate(Api::UnaryPut, Api::EtcdPut, 3.0),
+        rate(Api::StreamPut, Api::EtcdPut, 15.0),
+        rate(Api::UnaryPut, Api::EtcdPut, 5.0),
         rate(Api::StreamRead, Api::EtcdRange, 10.0),
+        rate(Api::UnaryGet, Api::EtcdRange, 3.0),
     ] {
         goal(what, target, ratio);
     }
-    for kind in [Kind::Put, Kind::Read] {
+    for (kind, latency_max) in [(Kind::Put, 0.55), (Kind::Read, 0.5)] {
         let (lockstep, etcd) = contenders(kind);
         for api in lockstep {
             let what = format!("{}, one in flight: median latency", title(api));
-            goal(what, Target::AtMost(0.5), samples.ratio(api, etcd, single, p50));
+            goal(what, Target::AtMost(latency_max), samples.ratio(api, etcd, single, p50));
         }
     }
     let memory = samples.memory_ratio(|memory| memory.resident);
@@ -266,10 +267,10 @@ pub(crate) mod tests {
     #[test]
     fn goals_are_met_or_missed_by_ratio() {
         let met = |factor| goals(&samples(factor)).iter().map(Goal::is_met).collect::<Vec<_>>();
-        // Three goals for throughput, four for latency and one for memory.
-        assert_eq!(met(12.0), [true, true, true, false, false, false, false, false]);
-        assert_eq!(met(4.0), [false, true, false, false, false, false, false, false]);
-        assert_eq!(met(0.5), [false, false, false, true, true, true, true, true]);
+        // Four goals for throughput, four for latency and one for memory.
+        assert_eq!(met(16.0), [true, true, true, true, false, false, false, false, false]);
+        assert_eq!(met(4.0), [false, false, false, true, false, false, false, false, false]);
+        assert_eq!(met(0.5), [false, false, false, false, true, true, true, true, true]);
     }
 
     #[test]

@@ -1,4 +1,6 @@
-//! The systems under test: three etcd members, and three or four Lockstep replicas, all with durable writes.
+//! The systems under test: etcd members and Lockstep replicas, all with durable writes.
+
+mod members;
 
 use std::fs;
 use std::net::SocketAddr;
@@ -18,7 +20,7 @@ use crate::{BenchError, bootstrap, tls};
 const TIMEOUT: Duration = Duration::from_secs(60);
 /// The delay between two readiness checks.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// The number of members of etcd and of a service in the crash model.
+/// The usual number of members of etcd and of a service in the crash model.
 const MEMBERS: u8 = 3;
 /// The number of replicas of a Byzantine service.
 pub(crate) const BYZANTINE_MEMBERS: u8 = 4;
@@ -51,6 +53,7 @@ struct Launch {
     name: String,
     program: PathBuf,
     options: Vec<String>,
+    /// The data directory has the same name without the extension.
     log: PathBuf,
 }
 
@@ -76,10 +79,20 @@ const LOCKSTEP: MetricNames =
 impl System {
     /// Starts etcd with empty data directories under `folder`.
     pub(crate) fn etcd(program: &Path, folder: &Path, interrupted: &AtomicBool) -> Result<Self, BenchError> {
+        System::etcd_of(MEMBERS, program, folder, interrupted)
+    }
+
+    /// Like [`Self::etcd`], with `count` members.
+    pub(crate) fn etcd_of(
+        count: u8,
+        program: &Path,
+        folder: &Path,
+        interrupted: &AtomicBool,
+    ) -> Result<Self, BenchError> {
         let url = |number: u8, port: u16| format!("http://{}:{port}", loopback(100 + number));
-        let cluster: Vec<String> = (1..=MEMBERS).map(|number| format!("m{number}={}", url(number, 2380))).collect();
+        let cluster: Vec<String> = (1..=count).map(|number| format!("m{number}={}", url(number, 2380))).collect();
         let mut members = Vec::new();
-        for number in 1..=MEMBERS {
+        for number in 1..=count {
             let name = format!("m{number}");
             let options = [
                 format!("--name={name}"),
@@ -111,7 +124,18 @@ impl System {
         runtime: &Runtime,
         interrupted: &AtomicBool,
     ) -> Result<Self, BenchError> {
-        System::with_machine(program, Genesis::MACHINES[0], 0, folder, runtime, interrupted)
+        System::lockstep_of(MEMBERS, program, folder, runtime, interrupted)
+    }
+
+    /// Like [`Self::lockstep`], with `count` replicas.
+    pub(crate) fn lockstep_of(
+        count: u8,
+        program: &Path,
+        folder: &Path,
+        runtime: &Runtime,
+        interrupted: &AtomicBool,
+    ) -> Result<Self, BenchError> {
+        System::bootstrap(System::replicas(program, 0, count, &[], folder)?, Genesis::MACHINES[0], runtime, interrupted)
     }
 
     /// Starts Lockstep with the named state machine. Services that run at the same time need different `index`es.
@@ -123,7 +147,20 @@ impl System {
         runtime: &Runtime,
         interrupted: &AtomicBool,
     ) -> Result<Self, BenchError> {
-        let (mut system, token) = System::replicas(program, index * MEMBERS, MEMBERS, &[], folder)?;
+        System::bootstrap(
+            System::replicas(program, index * MEMBERS, MEMBERS, &[], folder)?,
+            machine,
+            runtime,
+            interrupted,
+        )
+    }
+
+    fn bootstrap(
+        (mut system, token): (Self, String),
+        machine: &str,
+        runtime: &Runtime,
+        interrupted: &AtomicBool,
+    ) -> Result<Self, BenchError> {
         let clients: Vec<SocketAddr> = system.clients().collect();
         let (service, snapshot_bytes) = (system.service, Genesis::SNAPSHOT_BYTES);
         runtime.block_on(bootstrap::send_genesis(&clients, &token, service, machine, snapshot_bytes, || {

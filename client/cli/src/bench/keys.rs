@@ -2,9 +2,12 @@
 
 use bytes::Bytes;
 use lockstep_client::{Client, KvOperation, Transaction};
+use tokio::task::JoinSet;
 
 use super::Workload;
 use crate::CliError;
+use crate::load::Progress;
+use crate::progress::ProgressBar;
 
 /// The first path segment of every benchmark key.
 const ROOT: &str = "bench";
@@ -12,6 +15,8 @@ const ROOT: &str = "bench";
 const OPERATIONS_MAX: usize = 128;
 /// The approximate size limit of one transaction, well below the request size limit.
 const TRANSACTION_BYTES: usize = 512 << 10;
+/// The number of concurrent transactions.
+const TRANSACTIONS_IN_FLIGHT: usize = 8;
 /// An upper bound on the encoded size of a key and its operation header.
 const KEY_BYTES: usize = 64;
 
@@ -38,9 +43,10 @@ impl Keys {
         format!("delete them with `lockstep kv delete --prefix {}`", self.prefix())
     }
 
-    /// Returns the key with the given index.
+    /// Returns the key with the given index. All keys of a run have the same length.
     pub(super) fn name(&self, key: u32) -> String {
-        format!("{}{key:05}", self.prefix())
+        let digits = (self.count - 1).max(10_000).ilog10() as usize + 1;
+        format!("{}{key:0digits$}", self.prefix())
     }
 
     /// Reads one key, which makes the client open its connections.
@@ -50,30 +56,35 @@ impl Keys {
     }
 
     /// Writes all keys.
-    pub(super) async fn write(&self, client: &Client, workload: &Workload) -> Result<(), CliError> {
+    pub(super) async fn write(&self, client: &Client, workload: &Workload, progress: Progress) -> Result<(), CliError> {
         let value = value(workload);
         let batch = (TRANSACTION_BYTES / (value.len() + KEY_BYTES)).clamp(1, OPERATIONS_MAX);
-        self.apply_in_batches(client, batch, |key| KvOperation::put(self.name(key), value.clone())).await
+        let bar = progress.bar("writing keys", Some(self.count.into()));
+        self.apply_in_batches(client, batch, &bar, |key| KvOperation::put(self.name(key), value.clone())).await
     }
 
     /// Deletes all keys, whether or not they exist.
-    pub(super) async fn delete(&self, client: &Client) -> Result<(), CliError> {
-        self.apply_in_batches(client, OPERATIONS_MAX, |key| KvOperation::delete(self.name(key))).await
+    pub(super) async fn delete(&self, client: &Client, progress: Progress) -> Result<(), CliError> {
+        let bar = progress.bar("deleting keys", Some(self.count.into()));
+        self.apply_in_batches(client, OPERATIONS_MAX, &bar, |key| KvOperation::delete(self.name(key))).await
     }
 
     async fn apply_in_batches(
         &self,
         client: &Client,
         batch: usize,
+        bar: &ProgressBar,
         operation: impl Fn(u32) -> KvOperation,
     ) -> Result<(), CliError> {
-        let kv = client.kv();
-        for first in (0..self.count).step_by(batch) {
-            let keys = (first..self.count).take(batch);
-            let then = keys.map(&operation).collect();
-            kv.transaction(Transaction { then, ..Transaction::default() }).await?;
+        let (mut firsts, mut running) = ((0..self.count).step_by(batch), JoinSet::new());
+        loop {
+            for first in firsts.by_ref().take(TRANSACTIONS_IN_FLIGHT - running.len()) {
+                let (kv, then) = (client.kv(), (first..self.count).take(batch).map(&operation).collect());
+                running.spawn(async move { kv.transaction(Transaction { then, ..Transaction::default() }).await });
+            }
+            let Some(done) = running.join_next().await else { return Ok(()) };
+            bar.inc(done.map_err(CliError::failed)??.replies.len() as u64);
         }
-        Ok(())
     }
 }
 
@@ -85,6 +96,12 @@ pub(super) fn value(workload: &Workload) -> Bytes {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn names_grow_only_above_100_000_keys() {
+        let name = |count| Keys { run: 0, count }.name(0).replace("bench/00000000/", "");
+        assert_eq!([1, 100_000, 100_001, 100_000_000].map(name), ["00000", "00000", "000000", "00000000"]);
+    }
 
     #[test]
     fn each_run_has_its_own_prefix() {

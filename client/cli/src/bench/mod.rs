@@ -35,6 +35,9 @@ pub struct BenchArgs {
     output: OutputOptions,
     #[command(flatten)]
     workload: Workload,
+    /// Write all keys before the run even if there are no reads, so that every measured write is an overwrite.
+    #[arg(long)]
+    fill: bool,
     /// Keep the keys after the run. They are stored under bench/RUN-ID/.
     #[arg(long)]
     keep: bool,
@@ -56,9 +59,9 @@ pub struct Workload {
     #[arg(long, default_value_t = 100, value_name = "BYTES")]
     #[arg(value_parser = clap::value_parser!(u32).range(0..=1_000_000))]
     value_size: u32,
-    /// Number of keys. Each request picks one at random.
+    /// Number of keys, up to 100000000. Each request picks one at random.
     #[arg(long, default_value_t = 1_000, value_name = "COUNT")]
-    #[arg(value_parser = clap::value_parser!(u32).range(1..=100_000))]
+    #[arg(value_parser = clap::value_parser!(u32).range(1..=100_000_000))]
     keys: u32,
     /// Percentage of requests that are reads.
     #[arg(long, default_value_t = 50, value_name = "PERCENT", value_parser = clap::value_parser!(u32).range(0..=100))]
@@ -86,14 +89,14 @@ pub async fn run(args: BenchArgs) -> Result<(), CliError> {
     let stopped = watch_signals()?;
     let mut stop = stopped.clone();
     let measured = tokio::select! {
-        prepared = prepare(&clients, &args.workload, &keys) => match prepared {
+        prepared = prepare(&clients, &args, &keys) => match prepared {
             Ok(()) => Ok(Some(measure(&clients, &args, &keys, stopped.clone()).await)),
             Err(error) => Err(error),
         },
         _ = stop.wait_for(Option::is_some) => Ok(None),
     };
     // If the keys could not be written, the service is down or refusing requests. A cleanup would only time out too.
-    let deleted = if args.keep || measured.is_err() { Ok(()) } else { keys.delete(&clients[0]).await };
+    let deleted = if args.keep || measured.is_err() { Ok(()) } else { keys.delete(&clients[0], args.progress).await };
     let mut closing: JoinSet<()> =
         clients.into_iter().map(|client| client.with_timeout(Duration::from_secs(1)).close()).collect();
     while closing.join_next().await.is_some() {}
@@ -138,16 +141,16 @@ fn watch_signals() -> Result<watch::Receiver<Option<u8>>, CliError> {
     Ok(stopped)
 }
 
-/// Opens the connections and sessions, and writes the keys that will be read. This work is not measured.
-async fn prepare(clients: &[Client], workload: &Workload, keys: &Keys) -> Result<(), CliError> {
+/// Opens the connections and sessions, and writes the keys if the run needs them. This work is not measured.
+async fn prepare(clients: &[Client], args: &BenchArgs, keys: &Keys) -> Result<(), CliError> {
     let mut connecting: JoinSet<_> = clients.iter().cloned().map(|client| keys.clone().touch(client)).collect();
     while let Some(connected) = connecting.join_next().await {
         connected.map_err(CliError::failed)??;
     }
-    if workload.read_share == 0 {
+    if args.workload.read_share == 0 && !args.fill {
         return Ok(());
     }
-    let written = keys.write(&clients[0], workload).await;
+    let written = keys.write(&clients[0], &args.workload, args.progress).await;
     written.inspect_err(|_| eprintln!("lockstep: some keys may remain; {}", keys.cleanup_advice()))
 }
 

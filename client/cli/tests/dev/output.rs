@@ -86,6 +86,11 @@ fn bench_counts_add_up_and_leave_no_keys() {
 
     json(&dir, base, &["bench", "--duration", "200ms", "--keys", "7", "--rate", "100", "--keep", "--progress", "none"]);
     assert_eq!(keys("bench/"), 1 + 7);
+
+    // The fill has more transactions than it keeps in flight.
+    let args = ["bench", "--duration", "100ms", "--keys", "1100", "--read-share", "0", "--fill", "--keep"];
+    json(&dir, base, &[&args[..], &["--progress", "none"]].concat());
+    assert_eq!(keys("bench/"), 1 + 7 + 1100);
 }
 
 #[test]

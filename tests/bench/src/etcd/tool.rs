@@ -2,7 +2,6 @@
 
 use std::fs;
 use std::path::Path;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use crate::BenchError;
@@ -34,9 +33,7 @@ pub(super) fn run(
     at_edge(Edge::Begin)?;
     let (mut process, mut cpu) = (Process::start("benchmark", program, &options, log.path())?, Duration::ZERO);
     for _ in 0..POLLS_MAX {
-        if rig.interrupted.load(Ordering::Relaxed) {
-            return Err(BenchError::Interrupted);
-        }
+        rig.check_interrupt()?;
         std::thread::sleep(POLL_INTERVAL);
         // The CPU time is readable until the process is reaped.
         cpu = process.cpu()?;

@@ -1,0 +1,106 @@
+//! How a replica gets a large state back: from its own disk after a restart, and from its peers when it is empty.
+
+use std::io::Write as _;
+use std::net::SocketAddr;
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use super::service::Service;
+use crate::BenchError;
+use crate::rig::Rig;
+use crate::rounds::io;
+use crate::systems::System;
+use crate::workload::Random;
+use crate::writers::{self, Period, Writers};
+
+/// The puts per second of the load during a catch-up, and the most that can be in flight.
+pub(super) const STEADY_RATE: u32 = 2000;
+const STEADY_WRITERS: u64 = 64;
+/// The size of each synced write that measures the disk, and the largest number of them.
+const DISK_WRITE_BYTES: usize = 4 << 20;
+const DISK_WRITES_MAX: u64 = 256;
+
+/// The cost of one restart.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Restart {
+    pub(super) when: &'static str,
+    pub(super) cpu: Duration,
+    pub(super) elapsed: Duration,
+}
+
+/// The catch-up of an empty replica.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct CatchUp {
+    /// The size of the keys and values.
+    pub(super) bytes: u64,
+    pub(super) elapsed: Duration,
+    /// The disk's rate of synced sequential writes, in bytes per second.
+    pub(super) disk_rate: f64,
+    pub(super) before: Period,
+    pub(super) during: Period,
+}
+
+/// Kills a follower of an idle service, and measures it from its start until it is ready.
+pub(super) fn restart(rig: &Rig<'_>, system: &mut System, when: &'static str) -> Result<Restart, BenchError> {
+    rig.await_idle(system)?;
+    let follower = follower(rig, system)?;
+    system.kill(follower)?;
+    let began = Instant::now();
+    system.restart(follower)?;
+    system.await_ready(follower, &rig.runtime, &mut |system| system.check(rig.interrupted))?;
+    let restart = Restart { when, elapsed: began.elapsed(), cpu: system.process(follower).cpu()? };
+    eprintln!("{restart:?}");
+    Ok(restart)
+}
+
+/// Replaces a follower with an empty replica under a steady load, which first runs alone for `baseline`.
+pub(super) fn catch_up(rig: &Rig<'_>, service: &mut Service, baseline: Duration) -> Result<CatchUp, BenchError> {
+    let (system, shape, runtime) = (&mut *service.system, service.shape, &rig.runtime);
+    // After two snapshots the log is compacted and short, so the new replica fetches the state and replays little.
+    for _ in 0..2 {
+        system.snapshot(runtime, &mut |system| system.check(rig.interrupted))?;
+    }
+    rig.await_idle(system)?;
+    let disk_rate = synced_write_rate(rig.folder, shape.bytes()).map_err(io)?;
+    let (values, keys, rate) = (shape.values(), shape.keys, Some(STEADY_RATE));
+    let follower = follower(rig, system)?;
+    let plan = writers::Plan { values, keys, is_fresh: false, writers: STEADY_WRITERS, rate };
+    let mut writers = Writers::start(system, plan)?;
+    let mut tick = |system: &mut System| system.check(rig.interrupted);
+    let mut observe = |time: Duration| {
+        let began = Instant::now();
+        system.until("the load", &mut tick, |_| Ok((began.elapsed() >= time).then_some(()))).map(|()| writers.take())
+    };
+    // The first writes open the connections and the session.
+    observe(baseline / 5)?;
+    let before = observe(baseline)?;
+    let replacement = system.wipe(follower, runtime, &mut tick)?;
+    writers.take();
+    let began = Instant::now();
+    system.catch_up(&replacement, runtime, &mut tick)?;
+    let elapsed = began.elapsed();
+    // Writes that are stalled at the end belong to the catch-up.
+    writers.stop()?;
+    let catch_up = CatchUp { bytes: shape.bytes(), elapsed, disk_rate, before, during: writers.take() };
+    system.promote(replacement, runtime, &mut tick)?;
+    eprintln!("{catch_up:?}");
+    Ok(catch_up)
+}
+
+fn follower(rig: &Rig<'_>, system: &mut System) -> Result<SocketAddr, BenchError> {
+    let leader = rig.leader(system)?.address;
+    Ok(system.clients().find(|client| *client != leader).expect("the service has three replicas"))
+}
+
+/// Appends about `bytes` to a new file, with a sync after each write. Returns the bytes per second.
+fn synced_write_rate(folder: &Path, bytes: u64) -> std::io::Result<f64> {
+    let mut random = Random::new(1);
+    let block: Vec<u8> = (0..DISK_WRITE_BYTES / 8).flat_map(|_| random.next().to_le_bytes()).collect();
+    let writes = bytes.div_ceil(DISK_WRITE_BYTES as u64).min(DISK_WRITES_MAX);
+    let (mut file, began) = (tempfile::tempfile_in(folder)?, Instant::now());
+    for _ in 0..writes {
+        file.write_all(&block)?;
+        file.sync_data()?;
+    }
+    Ok(writes as f64 * DISK_WRITE_BYTES as f64 / began.elapsed().as_secs_f64())
+}
