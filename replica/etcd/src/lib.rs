@@ -41,6 +41,7 @@ mod load;
 mod machine;
 pub mod pb;
 mod plan;
+mod prefetch;
 mod range;
 mod range_stream;
 mod request;

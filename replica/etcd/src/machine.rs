@@ -109,6 +109,10 @@ impl Instance for EtcdInstance {
         }
     }
 
+    fn prefetch(&self, requests: &[&[u8]], store: &Store) {
+        crate::prefetch::prefetch(requests, store);
+    }
+
     fn steps(&self) -> u64 {
         self.steps
     }

@@ -8,7 +8,7 @@ use crate::layout::{read_number, write_numbers};
 use crate::{Operation, pb};
 
 // The first bytes of the requests. No request of the key-value machine and no ASCII text starts with one of them.
-const OPERATION: u8 = 0xe0;
+pub(crate) const OPERATION: u8 = 0xe0;
 const COMPACT: u8 = 0xe1;
 const GRANT: u8 = 0xe2;
 const REVOKE: u8 = 0xe3;

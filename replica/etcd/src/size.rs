@@ -7,9 +7,9 @@ use crate::Error;
 use crate::limits::{REQUEST_BYTES_MAX, TXN_DEPTH_MAX, TXN_TOTAL_MAX};
 
 /// The field of `TxnRequest` that holds comparisons. The others hold operations.
-const COMPARE: u32 = 1;
+pub(crate) const COMPARE: u32 = 1;
 /// The field of `RequestOp` that holds a transaction.
-const NESTED: u32 = 4;
+pub(crate) const NESTED: u32 = 4;
 
 /// Returns the number of operations and comparisons in an encoded `TxnRequest`, including nested ones.
 ///
@@ -48,7 +48,7 @@ fn visit_operation(operation: &[u8], depth: usize, count: &mut usize) -> Result<
 }
 
 /// Iterates over the numbers and contents of a message's length-delimited fields, up to the first malformed one.
-fn messages(mut bytes: &[u8]) -> impl Iterator<Item = (u32, &[u8])> {
+pub(crate) fn messages(mut bytes: &[u8]) -> impl Iterator<Item = (u32, &[u8])> {
     std::iter::from_fn(move || {
         while !bytes.is_empty() {
             let (field, kind) = decode_key(&mut bytes).ok()?;

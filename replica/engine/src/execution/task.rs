@@ -1,7 +1,7 @@
 //! A bounded piece of work for the state machine, which can run on any thread.
 
 use bytes::Bytes;
-use lockstep_machine::{Applied, Executor, Frozen, Unavailable};
+use lockstep_machine::{Applied, Executor, Frozen, Store, Unavailable};
 use lockstep_proof::{Body, Replies};
 use lockstep_types::{Block, Digest, Outcome, block};
 
@@ -111,14 +111,16 @@ fn apply(executor: &mut Executor, blocks: Vec<Block>, executed: &mut Vec<Execute
 
 fn answer(
     executor: &Executor,
-    reads: &mut impl Iterator<Item = ReadyRead>,
+    reads: &mut std::vec::IntoIter<ReadyRead>,
     answers: &mut Vec<(Token, Answer)>,
 ) -> Result<(), Unavailable> {
     let (mut reader, mut bytes) = (executor.reader()?, 0);
-    while bytes <= REPLY_BYTES
-        && reader.steps() < TASK_STEPS
-        && let Some((token, query)) = reads.next()
-    {
+    while bytes <= REPLY_BYTES && reader.steps() < TASK_STEPS {
+        if reads.len() > 1 && answers.len().is_multiple_of(Store::PREFETCH_BATCH) {
+            let upcoming = reads.as_slice().iter().take(Store::PREFETCH_BATCH);
+            reader.prefetch(&upcoming.filter_map(|(_, query)| query.as_deref()).collect::<Vec<_>>());
+        }
+        let Some((token, query)) = reads.next() else { break };
         let answer = match query.map_or(Ok(Bytes::new()), |query| reader.query(&query)) {
             Ok(reply) => {
                 bytes += reply.len();

@@ -50,6 +50,13 @@ impl StateReader<'_> {
         bounded(instance.query(&self.context, request, self.store))
     }
 
+    /// Announces up to [`Store::PREFETCH_BATCH`] upcoming queries, so that their cache misses overlap.
+    pub fn prefetch(&self, requests: &[&[u8]]) {
+        if let Ok(instance) = &self.instance {
+            instance.prefetch(requests, self.store);
+        }
+    }
+
     /// Returns the work of all queries so far.
     pub fn steps(&self) -> u64 {
         self.instance.as_ref().map_or(0, |instance| instance.steps())

@@ -73,9 +73,9 @@ impl Node {
     #[inline]
     pub fn search(&self, key: &[u8]) -> Result<usize, usize> {
         let head = self.head(key);
-        let first = self.heads_below(head);
-        let ties = self.heads[first..self.entries.len()].iter().take_while(|other| **other == head).count();
-        let found = self.entries[first..first + ties].binary_search_by(|entry| entry.key().cmp(key));
+        let first = self.count_heads(|other| other < head);
+        let end = self.count_heads(|other| other <= head).min(self.entries.len());
+        let found = self.entries[first..end].binary_search_by(|entry| entry.key().cmp(key));
         found.map(|index| first + index).map_err(|index| first + index)
     }
 
@@ -89,7 +89,7 @@ impl Node {
     #[inline]
     pub fn candidate(&self, key: &[u8]) -> Option<&Value> {
         let head = self.head(key);
-        let first = self.heads_below(head);
+        let first = self.count_heads(|other| other < head);
         self.entries.get(first).filter(|_| self.heads[first] == head)
     }
 
@@ -161,10 +161,10 @@ impl Node {
         u32::from_be_bytes(rest.first_chunk().copied().unwrap_or_else(padded))
     }
 
-    /// Compares with all heads, which compiles to vector instructions without branches.
+    /// Tests all heads, which compiles to vector instructions without branches.
     #[inline]
-    fn heads_below(&self, head: u32) -> usize {
-        self.heads.iter().fold(0u32, |count, other| count.wrapping_add(u32::from(*other < head))) as usize
+    fn count_heads(&self, test: impl Fn(u32) -> bool) -> usize {
+        self.heads.iter().fold(0u32, |count, other| count.wrapping_add(u32::from(test(*other)))) as usize
     }
 
     /// Overlaps the cache misses of an operation that visits every entry.

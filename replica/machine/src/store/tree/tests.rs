@@ -1,3 +1,5 @@
+//! Compares the tree with `BTreeMap`, and checks its structure.
+
 use std::collections::BTreeMap;
 use std::ops::RangeBounds;
 

@@ -1,0 +1,55 @@
+//! Loads the entries that upcoming requests will need into the CPU cache. It affects no result.
+
+use lockstep_machine::Store;
+
+use crate::layout::{EVENT, key_entry};
+use crate::request::OPERATION;
+use crate::size::{COMPARE, NESTED, messages};
+use crate::view::View;
+
+/// The field of `RequestOp` that holds a range.
+const RANGE: u32 = 1;
+
+/// Prefetches the first key of each request, and for a read also the key's value.
+pub(crate) fn prefetch(requests: &[&[u8]], store: &Store) {
+    if requests.len() < 2 {
+        return;
+    }
+    let keys: Vec<(u32, &[u8])> = requests.iter().filter_map(|request| first_key(request)).collect();
+    let entries: Vec<Vec<u8>> = keys.iter().map(|(_, key)| key_entry(key)).collect();
+    store.prefetch(entries.iter().map(Vec::as_slice));
+    let read = keys.iter().filter(|(kind, _)| *kind == RANGE).filter_map(|(_, key)| View::Live(store).newest(key));
+    let events: Vec<_> = read.map(|meta| meta.position.key(EVENT)).collect();
+    store.prefetch(events.iter().map(|key| &key[..]));
+}
+
+/// Returns the kind of an operation and its key, without decoding it. For a transaction, that is the key of its first
+/// comparison. In all these messages, the key is the first field that has a length.
+fn first_key(request: &[u8]) -> Option<(u32, &[u8])> {
+    let (kind, mut message) = messages(request.strip_prefix(&[OPERATION])?).next()?;
+    if kind == NESTED {
+        (_, message) = messages(message).next().filter(|(field, _)| *field == COMPARE)?;
+    }
+    Some((kind, messages(message).next()?.1)).filter(|(_, key)| key.len() < Store::KEY_BYTES_MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{Operation, Request, pb};
+
+    #[test]
+    fn first_key_is_found_in_each_kind_of_operation() {
+        let key = || bytes::Bytes::from_static(b"key");
+        let compare = pb::Compare { target: 2, key: key(), ..Default::default() };
+        let operations = [
+            Operation::RequestRange(pb::RangeRequest { key: key(), limit: 1, ..Default::default() }),
+            Operation::RequestPut(pb::PutRequest { key: key(), value: "value".into(), ..Default::default() }),
+            Operation::RequestTxn(pb::TxnRequest { compare: vec![compare], ..Default::default() }),
+        ];
+        for (operation, kind) in operations.iter().zip([RANGE, 2, NESTED]) {
+            assert_eq!(first_key(&Request::encode_operation(operation)), Some((kind, &b"key"[..])));
+        }
+        assert_eq!(first_key(&Request::Reclaim.encode()), None);
+    }
+}
