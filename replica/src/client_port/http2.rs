@@ -22,6 +22,7 @@ use tonic::body::Body;
 use tonic::codegen::http::{Request, Response};
 use tonic::transport::server::Connected;
 
+use super::cork::{Cork, Corked};
 use super::inbox::{Filler, Inbox};
 use super::interrupt;
 use super::respond::{Call, Chunk, respond};
@@ -65,6 +66,7 @@ pub(super) async fn serve(
     let (Caller { seat, identity, .. }, lease) = (connection.connect_info(), connection.lease().cloned());
     // Nothing resets the limit during the handshake, and the preface may arrive in a TLS record of the largest size.
     let read_limit = connection.limit_reads(2 * STEP_BYTES);
+    let (connection, cork) = Corked::new(connection);
     let handshake = timeout(PREFACE_TIMEOUT, settings(&process).handshake(connection));
     let mut h2 = handshake.await.map_err(|_| Reason::SETTINGS_TIMEOUT)??;
     let mut draining = pin!(first(process.reached(Stage::Draining), lease.as_ref(), LeaseState::Closing));
@@ -74,6 +76,7 @@ pub(super) async fn serve(
     let (fillers, open_calls) = Default::default();
     let mut server = Server {
         h2,
+        cork,
         router,
         seat,
         identity,
@@ -142,7 +145,8 @@ fn settings(process: &Process) -> Builder {
 }
 
 struct Server {
-    h2: h2::server::Connection<Secured<Connection>, Chunk>,
+    h2: h2::server::Connection<Corked<Secured<Connection>>, Chunk>,
+    cork: Arc<Cork>,
     router: Arc<Router>,
     seat: Arc<Seat>,
     identity: Option<Arc<Identity>>,
@@ -166,10 +170,22 @@ impl Server {
         for _ in 0..STEPS {
             self.read_limit.reset(STEP_BYTES);
             let (mut calls, mut frames) = (Arc::strong_count(&self.open_calls), 0);
-            while let Poll::Ready(accepted) = self.h2.poll_accept(cx) {
-                let Some((request, sender)) = accepted.transpose()? else { return Poll::Ready(Ok(())) };
-                calls += 1;
-                frames += self.accept(request, sender);
+            // With one call there is nothing to combine. The first reference is the connection's own.
+            if calls > 2 {
+                self.cork.close();
+            }
+            loop {
+                match self.h2.poll_accept(cx) {
+                    Poll::Ready(Some(accepted)) => {
+                        let (request, sender) = accepted?;
+                        calls += 1;
+                        frames += self.accept(request, sender);
+                    }
+                    Poll::Ready(None) => return Poll::Ready(Ok(())),
+                    // Every poll ends with a flush.
+                    Poll::Pending if self.cork.open() => {}
+                    Poll::Pending => break,
+                }
             }
             self.fillers.retain(|filler| filler.fill(&mut frames));
             let tables = calls * TABLE_BYTES_PER_CALL + frames * TABLE_BYTES_PER_FRAME;
@@ -217,13 +233,14 @@ impl Server {
         Access::attach(&self.router.process, self.identity.as_ref(), &mut request);
         let (router, account) = (Arc::clone(&self.router), self.account.clone());
         let call = Call::new(charge, Arc::clone(&self.open_calls));
-        tokio::spawn(async move {
+        // The future is large, and the runtime would move it several times.
+        tokio::spawn(Box::pin(async move {
             let interruptible = |response| interrupt::response(target, response, lease.as_ref());
             let response = pin!(router.call(target, request, &account).map(interruptible));
             if let Err(error) = respond(response, sender, call, &router.process).await {
                 tracing::debug!(%error, "failed to send a response");
             }
-        });
+        }));
         frames
     }
 

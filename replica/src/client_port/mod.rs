@@ -4,11 +4,13 @@
 //! |---|---|
 //! | [`limit`] | The limit on connections |
 //! | [`http2`] | One HTTP/2 connection: its calls, pings and shutdown |
+//! | [`cork`] | Combining its writes |
 //! | [`inbox`] | The unread part of a request body |
 //! | [`interrupt`] | Ending streams when the client's certificate is not valid any more |
 //! | [`respond`] | Sending a response, and ending calls whose client does not read |
 //! | [`router`] | The services, and the choice between them |
 
+mod cork;
 mod http2;
 mod inbox;
 mod interrupt;

@@ -223,7 +223,7 @@ impl Router {
                 return Ok(not_executed(Status::invalid_argument(UNSIGNED_REQUEST)).into_http());
             }
             Target::Etcd { .. } => {
-                let served = Box::pin(self.etcd.serve_grpc(request.into_parts().0, messages, account));
+                let served = self.etcd.serve_grpc(request.into_parts().0, messages, account);
                 return Ok(served.await.unwrap_or_else(Status::into_http));
             }
             Target::Submit => return Ok(self.frames.serve_submit(messages, account)),

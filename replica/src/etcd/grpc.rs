@@ -2,11 +2,12 @@
 
 use std::sync::Arc;
 
+use futures::future::BoxFuture;
 use futures::{StreamExt, stream};
 use tonic::Status;
 use tonic::body::Body;
-use tonic::codegen::http::Response;
 use tonic::codegen::http::request::Parts;
+use tonic::codegen::http::{Response, Uri};
 
 use super::{Call, EtcdApi, is_stream};
 use crate::budget::Account;
@@ -18,27 +19,34 @@ use crate::messages::Messages;
 pub(crate) const MESSAGE_BYTES_MAX: usize = 4 << 20;
 
 impl EtcdApi {
-    /// Serves a call that the caller's certificate admits.
-    pub async fn serve_grpc(
+    /// Serves a call that the caller's certificate admits. The future keeps as little as it can, because a thousand of
+    /// them must fit in the CPU cache.
+    pub fn serve_grpc(
         self: &Arc<Self>,
         request: Parts,
         mut requests: Messages,
         account: &Account,
-    ) -> Result<Response<Body>, Status> {
-        let (call, path) = (Call::new(self, &request.headers, &request.extensions, account), request.uri.path());
-        if is_stream(path) {
-            let requests = stream::try_unfold(requests, |mut requests| async move {
-                Ok(requests.next().await?.map(|message| (message.bytes(), requests)))
-            });
-            let mut response = encoded_response(Box::pin(call.stream(path, requests.boxed())).await?);
-            if path == "/etcdserverpb.Watch/Watch" {
-                response.extensions_mut().insert(Resumable);
-            }
-            return Ok(response);
+    ) -> BoxFuture<'static, Result<Response<Body>, Status>> {
+        let (call, uri) = (Call::new(self, &request.headers, &request.extensions, account), request.uri);
+        if is_stream(uri.path()) {
+            return Box::pin(serve_stream(call, uri, requests));
         }
-        // The message holds its charge until the call has its response.
-        let message = requests.next().await?.ok_or_else(|| Status::internal("the call has no request message"))?;
-        let response = call.unary(path, message.bytes()).await?;
-        Ok(encoded_response(stream::iter([Ok(response)]).boxed()))
+        Box::pin(async move {
+            // The message holds its charge until the call has its response.
+            let message = requests.next().await?.ok_or_else(|| Status::internal("the call has no request message"))?;
+            let response = call.unary(uri.path(), message.bytes()).await?;
+            Ok(encoded_response(stream::iter([Ok(response)]).boxed()))
+        })
     }
+}
+
+async fn serve_stream(call: Call, uri: Uri, requests: Messages) -> Result<Response<Body>, Status> {
+    let requests = stream::try_unfold(requests, |mut requests| async move {
+        Ok(requests.next().await?.map(|message| (message.bytes(), requests)))
+    });
+    let mut response = encoded_response(call.stream(uri.path(), requests.boxed()).await?);
+    if uri.path() == "/etcdserverpb.Watch/Watch" {
+        response.extensions_mut().insert(Resumable);
+    }
+    Ok(response)
 }

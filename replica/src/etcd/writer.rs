@@ -63,6 +63,7 @@ impl Writer {
             process: Arc::clone(process),
             sink: Arc::new(sink),
             sessions: Vec::new(),
+            first_free: 0,
             callers: HashMap::new(),
             next_ticket: 0,
             outgoing: Vec::new(),
@@ -90,6 +91,8 @@ struct Driver {
     sink: Arc<Sink>,
     /// The sessions, each with the time at which it needs a tick.
     sessions: Vec<(Session, Micros)>,
+    /// The sessions below this index have no room for the current batch of writes.
+    first_free: usize,
     callers: HashMap<Ticket, Caller>,
     next_ticket: u64,
     /// The requests for the core thread, and their size.
@@ -114,6 +117,7 @@ impl Driver {
                 () = sleep_until(alarm.into()), if wake_at.is_some() => {}
             }
             let now = self.now();
+            self.first_free = 0;
             writes.drain(..).for_each(|write| self.submit(now, write));
             for index in 0..self.sessions.len() {
                 if self.sessions[index].1 <= now {
@@ -146,7 +150,8 @@ impl Driver {
     fn choose_session(&mut self, now: Micros) -> usize {
         let load = |index: &usize| self.sessions[*index].0.pending() + self.sessions[*index].0.resolving();
         let count = self.sessions.len();
-        if let Some(index) = (0..count).find(|index| load(index) < SESSION_WINDOW as usize) {
+        if let Some(index) = (self.first_free..count).find(|index| load(index) < SESSION_WINDOW as usize) {
+            self.first_free = index;
             return index;
         }
         if count == SESSIONS_MAX {
