@@ -9,7 +9,7 @@ use std::io;
 use std::sync::Arc;
 use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
 use std::thread::{self, JoinHandle};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use lockstep_engine::{Resources, Status};
 use lockstep_wal::{Allocator, Disk, FileDisk};
@@ -17,6 +17,7 @@ use tokio::sync::mpsc::UnboundedSender;
 use tokio::sync::watch;
 
 use crate::core::{Control, ExitOnPanic};
+use crate::log_writer;
 use trim::Trimmer;
 
 /// The interval between two measurements of the volume. Writes that wait for space resume after the next one.
@@ -107,7 +108,11 @@ impl Meter {
 
         let segment_bytes = self.allocator.segment_bytes();
         let limit = spares::limit(spare_segments, segment_bytes, snapshot_bytes, disk_free_bytes);
-        self.allocator.keep_spares(limit).unwrap_or_else(|error| crate::log_writer::stop(&error));
+        // The next measurement must not be late.
+        let until = Instant::now() + INTERVAL;
+        while self.allocator.keep_spares(limit).unwrap_or_else(|error| log_writer::stop(&error))
+            && Instant::now() < until
+        {}
         let ballast_bytes = segment_bytes / 16;
         if disk_free_bytes < ballast_bytes {
             self.ballast = None;

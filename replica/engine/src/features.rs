@@ -26,6 +26,11 @@ impl Features {
         self.peers.get(&peer).is_some_and(|supported| *supported >= level)
     }
 
+    /// Returns whether a member has announced a lower level than this one.
+    pub fn is_known_to_lack(&self, level: FeatureLevel, consensus: &impl ConsensusView) -> bool {
+        self.peers.iter().any(|(peer, supported)| *supported < level && consensus.peers().contains(peer))
+    }
+
     /// Returns whether a service at the `current` level has `level` or may be raised to it.
     pub fn allows(&self, level: FeatureLevel, current: FeatureLevel, consensus: &impl ConsensusView) -> bool {
         level <= current || level <= self.common_level(current, consensus)

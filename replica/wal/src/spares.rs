@@ -14,7 +14,7 @@ pub(crate) struct Spares<D> {
     /// The size of a new segment.
     segment_bytes: u64,
     state: Mutex<State>,
-    /// Notified when an allocation has succeeded or failed.
+    /// Notified when an allocation or a deletion has ended.
     allocated: Condvar,
 }
 
@@ -28,6 +28,8 @@ struct State {
     /// True while a thread is zero-filling segment `active + 1`, which reserves that number. Files are renamed only
     /// while the lock is held.
     allocating: bool,
+    /// The spare that is being deleted, whose number must not be used meanwhile.
+    deleting: Option<u64>,
     /// The message of the first failure. Once it is set, every operation fails.
     poison: Option<String>,
 }
@@ -43,7 +45,7 @@ impl State {
 
 impl<D: Disk> Spares<D> {
     pub fn new(disk: Arc<D>, segment_bytes: u64, active: u64, ready: BTreeSet<u64>) -> Arc<Self> {
-        let state = State { active, ready, limit: SPARES, allocating: false, poison: None };
+        let state = State { active, ready, limit: SPARES, allocating: false, deleting: None, poison: None };
         Arc::new(Spares { disk, segment_bytes, state: Mutex::new(state), allocated: Condvar::new() })
     }
 
@@ -71,8 +73,8 @@ impl<D: Disk> Spares<D> {
     ///
     /// Any failure except a full disk poisons the log.
     pub fn make_next(&self) -> Result<(), CommitError> {
-        let is_allocating = |state: &mut State| state.allocating;
-        let mut state = self.allocated.wait_while(self.state(), is_allocating).unwrap_or_else(PoisonError::into_inner);
+        let is_busy = |state: &mut State| state.allocating || state.deleting == Some(state.active + 1);
+        let mut state = self.allocated.wait_while(self.state(), is_busy).unwrap_or_else(PoisonError::into_inner);
         state.check_poison()?;
         let next = state.active + 1;
         if state.ready.contains(&next) {
@@ -127,7 +129,8 @@ impl<D: Disk> Spares<D> {
         let len = self.disk.len(&name).map_err(IoFailure::of("read the size of", &name))?;
         let mut state = self.state();
         let reserved = state.active + u64::from(state.allocating);
-        if len != self.segment_bytes || state.ready.len() + usize::from(state.allocating) >= state.limit {
+        let is_full = state.deleting.is_some() || state.ready.len() + usize::from(state.allocating) >= state.limit;
+        if len != self.segment_bytes || is_full {
             return Ok(false);
         }
         let number = state.ready.last().map_or(reserved, |last| reserved.max(*last)) + 1;
@@ -153,23 +156,25 @@ impl<D: Disk> Allocator<D> {
         (state.active, state.ready.len() as u64)
     }
 
-    /// Sets the number of spares to keep, which is at least [`SPARES`], and deletes those beyond it.
+    /// Sets the number of spares to keep, which is at least [`SPARES`], and deletes one of those beyond it. Returns true
+    /// if it did. Commits do not wait for the deletion.
     ///
     /// # Errors
-    /// A file could not be deleted. That poisons the writer.
-    pub fn keep_spares(&self, limit: usize) -> Result<(), CommitError> {
-        loop {
-            // The lock keeps the writer from recycling a segment under the name that is being deleted.
-            let mut state = self.spares.state();
-            state.limit = limit.max(SPARES);
-            if state.ready.len() <= state.limit {
-                return Ok(());
-            }
-            let name = segment_name(state.ready.pop_last().expect("there are more spares than the limit"));
-            let removed = self.spares.disk.remove(&name);
-            drop(state);
-            removed.map_err(|error| self.spares.poison(IoFailure::of("remove", &name)(error)))?;
+    /// The file could not be deleted. That poisons the writer.
+    pub fn keep_spares(&self, limit: usize) -> Result<bool, CommitError> {
+        let mut state = self.spares.state();
+        state.limit = limit.max(SPARES);
+        if state.ready.len() <= state.limit || state.deleting.is_some() {
+            return Ok(false);
         }
+        state.deleting = state.ready.pop_last();
+        let name = segment_name(state.deleting.expect("there are more spares than the limit"));
+        drop(state);
+        let removed = self.spares.disk.remove(&name).map_err(IoFailure::of("remove", &name));
+        let removed = removed.map_err(|failure| self.spares.poison(failure));
+        self.spares.state().deleting = None;
+        self.spares.allocated.notify_all();
+        removed.map(|()| true)
     }
 
     /// Returns the size of a new segment.

@@ -184,7 +184,7 @@ fn spare_limit_can_be_raised_and_lowered() {
     assert_eq!(opened.writer.compact(&compaction).unwrap(), CompactionStats { recycled: 5, removed: 2 });
     allocator.keep_spares(4).unwrap();
     assert_eq!(disk.files(), names(&[8, 9, 10, 11, 12]));
-    allocator.keep_spares(0).unwrap();
+    assert_eq!([0; 3].map(|limit| allocator.keep_spares(limit).unwrap()), [true, true, false]);
     assert_eq!((disk.files(), allocator.spares()), (names(&[8, 9, 10]), (8, SPARES as u64)));
     assert_eq!(open(&disk).unwrap().assert_prefix_without(&one_block_batches(30), batches_below(8)), 30);
 }

@@ -1,7 +1,7 @@
 //! Starts the state machine's tasks and distributes their results.
 
 use lockstep_consensus::{Input, Moment};
-use lockstep_types::{Height, Outcome, planted};
+use lockstep_types::{FeatureLevel, Height, Outcome, planted};
 use lockstep_wal::Disk;
 
 use super::Engine;
@@ -150,7 +150,8 @@ impl<D: Disk> Engine<D> {
             self.requests.on_outcomes_lost(reference.height, &mut self.outbox);
             return;
         }
-        self.snapshots.on_block_applied(block.body().len(), applied.steps);
+        let has_older_member = self.features.is_known_to_lack(FeatureLevel::QUOTAS, &self.consensus);
+        self.snapshots.on_block_applied(block.body().len(), applied.steps, has_older_member);
         if let Some(state) = frozen {
             let requested = applied.outcomes.iter().any(|outcome| matches!(outcome, Outcome::SnapshotPoint { .. }));
             self.snapshots.on_snapshot_point(block.header(), reference, requested, self.consensus.chain(), &state);

@@ -18,13 +18,14 @@ use crate::snapshot_files::manifest::{Manifest, Snapshot, chunk_digest};
 // Taking snapshots.
 impl Snapshots {
     /// Counts an applied block toward the next snapshot.
-    pub fn on_block_applied(&mut self, body_bytes: usize, steps: u64) {
-        self.schedule.on_block(body_bytes, steps);
+    pub fn on_block_applied(&mut self, body_bytes: usize, steps: u64, has_older_member: bool) {
+        self.schedule.on_block(body_bytes, steps, has_older_member);
     }
 
     /// Returns true if the leader must log a snapshot command now, for a state of this size.
     pub fn take_due(&mut self, snapshot_bytes: u64) -> bool {
-        !self.writer.is_busy() && self.schedule.take_due(snapshot_bytes)
+        // Waiting for agreement lets a quorum finish the previous snapshot, so that none of them skips this one.
+        !self.writer.is_busy() && !self.catalog.awaits_agreement() && self.schedule.take_due(snapshot_bytes)
     }
 
     /// Returns whether that command should have been applied by now.
@@ -42,11 +43,7 @@ impl Snapshots {
         chain: &Chain,
         state: &Frozen,
     ) {
-        if !requested && self.schedule.is_scaled(state.encoded_bytes()) {
-            return;
-        }
-        self.schedule.restart();
-        if !self.writer.admit(block.height, requested) {
+        if !self.schedule.on_point(requested, state.encoded_bytes()) || !self.writer.admit(block.height, requested) {
             return;
         }
         self.last_attempt = (block.height, state.encoded_bytes());

@@ -4,7 +4,8 @@
 //! per written byte would grow without bound. Once the state is large, replicas therefore ignore the periodic snapshot
 //! points. The leader instead logs a snapshot command when the log has grown in proportion to the state.
 //!
-//! The points themselves, which are replicated state, do not change. A replica of an older release takes both kinds.
+//! The points themselves, which are replicated state, do not change. Release 0.1.0 takes every periodic point, so the
+//! other replicas do so too while a member runs it.
 
 use lockstep_machine::STEPS_PER_LOG_BYTE;
 
@@ -29,55 +30,71 @@ pub fn scaled_interval(snapshot_bytes: u64, disk_bytes: u64) -> u64 {
 pub(super) struct Schedule {
     /// The interval of the periodic points, or `None` if the service keeps to it at any size.
     base: Option<u64>,
+    has_older_member: bool,
     disk_bytes: u64,
-    /// The log and the steps since the last point that was not ignored.
+    progress: Progress,
+}
+
+/// What has happened since the last point that was not ignored.
+#[derive(Debug, Default)]
+struct Progress {
     log_bytes: u64,
     steps: u64,
+    ignored_points: u64,
     is_requested: bool,
 }
 
 impl Schedule {
     pub fn new(base: Option<u64>) -> Self {
-        Schedule { base, disk_bytes: u64::MAX, log_bytes: 0, steps: 0, is_requested: false }
+        Schedule { base, has_older_member: false, disk_bytes: u64::MAX, progress: Progress::default() }
     }
 
     pub fn set_disk_bytes(&mut self, disk_bytes: u64) {
         self.disk_bytes = disk_bytes;
     }
 
-    pub fn on_block(&mut self, body_bytes: usize, steps: u64) {
-        self.log_bytes += body_bytes as u64 + BLOCK_OVERHEAD;
-        self.steps = self.steps.saturating_add(steps);
+    pub fn on_block(&mut self, body_bytes: usize, steps: u64, has_older_member: bool) {
+        self.has_older_member = has_older_member;
+        self.progress.log_bytes += body_bytes as u64 + BLOCK_OVERHEAD;
+        self.progress.steps = self.progress.steps.saturating_add(steps);
+    }
+
+    /// Returns whether a snapshot point counts. Replicas that took different points would never agree on a snapshot, so
+    /// the answer must not depend on a replica's own resources.
+    pub fn on_point(&mut self, is_requested: bool, snapshot_bytes: u64) -> bool {
+        let is_large = self.base.is_some_and(|base| scaled_interval(snapshot_bytes, u64::MAX) > base);
+        let counts = is_requested || !is_large || self.has_older_member;
+        if counts {
+            self.restart();
+        } else {
+            self.progress.ignored_points += 1;
+        }
+        counts
     }
 
     /// Starts the next interval.
     pub fn restart(&mut self) {
-        (self.log_bytes, self.steps, self.is_requested) = (0, 0, false);
+        self.progress = Progress::default();
     }
 
-    /// Returns whether periodic points are ignored. The answer depends only on replicated state, because replicas that
-    /// took different points would never agree on a snapshot.
-    pub fn is_scaled(&self, snapshot_bytes: u64) -> bool {
-        self.base.is_some_and(|base| scaled_interval(snapshot_bytes, u64::MAX) > base)
-    }
-
-    /// Returns true once in each interval, when the leader should log a snapshot command.
+    /// Returns true once in each interval, when the leader should log a snapshot command. An interval is never shorter
+    /// than that of the periodic points.
     pub fn take_due(&mut self, snapshot_bytes: u64) -> bool {
-        let is_due = !self.is_requested && self.has_passed(100, snapshot_bytes);
-        self.is_requested |= is_due;
+        let Progress { ignored_points, is_requested, .. } = self.progress;
+        let is_due = !is_requested && ignored_points > 0 && self.has_passed(100, snapshot_bytes);
+        self.progress.is_requested |= is_due;
         is_due
     }
 
-    /// Returns whether the leader's command is missing. It may have been lost, or the leader may run an older release.
+    /// Returns whether the leader's command is missing. It may have been lost in a change of leader.
     pub fn is_overdue(&self, snapshot_bytes: u64) -> bool {
-        self.has_passed(150, snapshot_bytes)
+        self.progress.ignored_points > 1 && self.has_passed(150, snapshot_bytes)
     }
 
     fn has_passed(&self, percent: u64, snapshot_bytes: u64) -> bool {
-        let Some(base) = self.base.filter(|_| self.is_scaled(snapshot_bytes)) else { return false };
-        let interval = scaled_interval(snapshot_bytes, self.disk_bytes).max(base);
         // The machine's work keeps the base interval, which bounds the time that a restart spends in it.
-        self.log_bytes >= interval * percent / 100 || self.steps / STEPS_PER_LOG_BYTE >= base * percent / 100
+        self.progress.log_bytes >= scaled_interval(snapshot_bytes, self.disk_bytes) * percent / 100
+            || self.base.is_some_and(|base| self.progress.steps / STEPS_PER_LOG_BYTE >= base * percent / 100)
     }
 }
 
@@ -87,36 +104,56 @@ mod tests {
 
     const MIB: u64 = 1 << 20;
 
-    /// Returns the MiB of log after which a snapshot is due, and after which it is overdue.
-    fn thresholds(mut schedule: Schedule, state_mib: u64, steps_per_mib: u64) -> (Vec<u64>, Option<u64>) {
-        let (mut due, mut overdue) = (Vec::new(), None);
+    /// A service with a periodic point every 64 MiB, whose leader's command never arrives.
+    #[derive(Clone, Copy)]
+    struct Case {
+        base: Option<u64>,
+        state_mib: u64,
+        disk_mib: u64,
+        steps_per_mib: u64,
+        has_older_member: bool,
+    }
+
+    const LARGE: Case =
+        Case { base: Some(64 * MIB), state_mib: 1000, disk_mib: 1 << 20, steps_per_mib: 0, has_older_member: false };
+
+    /// Returns the MiB of log at which a snapshot is due, and from which it is overdue.
+    fn thresholds(case: Case) -> (Vec<u64>, Option<u64>) {
+        let (mut schedule, mut due, mut overdue) = (Schedule::new(case.base), Vec::new(), None);
+        schedule.set_disk_bytes(case.disk_mib * MIB);
         for mib in 1..=10_000 {
-            schedule.on_block((MIB - BLOCK_OVERHEAD) as usize, steps_per_mib);
-            due.extend(schedule.take_due(state_mib * MIB).then_some(mib));
-            overdue = overdue.or(schedule.is_overdue(state_mib * MIB).then_some(mib));
+            schedule.on_block((MIB - BLOCK_OVERHEAD) as usize, case.steps_per_mib, case.has_older_member);
+            if mib % 64 == 0 {
+                schedule.on_point(false, case.state_mib * MIB);
+            }
+            due.extend(schedule.take_due(case.state_mib * MIB).then_some(mib));
+            overdue = overdue.or(schedule.is_overdue(case.state_mib * MIB).then_some(mib));
         }
         (due, overdue)
     }
 
     #[test]
     fn interval_follows_a_large_state() {
-        assert_eq!(thresholds(Schedule::new(Some(64 * MIB)), 1000, 0), (vec![1500], Some(2250)));
-        assert_eq!(thresholds(Schedule::new(Some(64 * MIB)), 42, 0), (vec![], None), "a small state");
-        assert_eq!(thresholds(Schedule::new(None), 1000, 0), (vec![], None), "a fixed interval");
+        assert_eq!(thresholds(LARGE), (vec![1500], Some(2250)));
     }
 
     #[test]
-    fn small_volume_shortens_the_interval_down_to_the_base() {
-        for (disk_mib, interval) in [(3900, 300), (3000, 64), (100, 64)] {
-            let mut schedule = Schedule::new(Some(64 * MIB));
-            schedule.set_disk_bytes(disk_mib * MIB);
-            assert!(schedule.is_scaled(1000 * MIB));
-            assert_eq!(thresholds(schedule, 1000, 0).0, [interval]);
+    fn periodic_points_count_for_a_small_state_a_fixed_interval_or_an_older_member() {
+        for case in
+            [Case { state_mib: 42, ..LARGE }, Case { base: None, ..LARGE }, Case { has_older_member: true, ..LARGE }]
+        {
+            assert_eq!(thresholds(case), (vec![], None));
         }
     }
 
     #[test]
+    fn small_volume_shortens_the_interval_down_to_the_base() {
+        assert_eq!(thresholds(Case { disk_mib: 3900, ..LARGE }), (vec![300], Some(450)));
+        assert_eq!(thresholds(Case { disk_mib: 100, ..LARGE }), (vec![64], Some(128)));
+    }
+
+    #[test]
     fn work_of_the_machine_keeps_the_base_interval() {
-        assert_eq!(thresholds(Schedule::new(Some(64 * MIB)), 1000, 2 * MIB * STEPS_PER_LOG_BYTE).0, [32]);
+        assert_eq!(thresholds(Case { steps_per_mib: MIB * STEPS_PER_LOG_BYTE, ..LARGE }).0, [64]);
     }
 }
