@@ -4,6 +4,10 @@ use std::process::ExitCode;
 
 use clap::Parser;
 
+/// Requests allocate many small buffers that other threads free, which is slow with the C library's allocator.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 /// Run one replica of a replicated service.
 #[derive(Parser)]
 #[command(name = "lockstep-replica", version)]

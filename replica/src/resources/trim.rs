@@ -1,11 +1,11 @@
-//! Returns the memory of deleted data to the system. The C library's allocator keeps it otherwise.
+//! Returns the memory of deleted data to the system. The allocator does that by itself only while it is busy.
 
 use lockstep_engine::Status;
 
 /// The least shrinkage of the state that is worth a pass over the heap.
 const SHRINKAGE_MIN: u64 = 4 << 20;
 
-/// Decides when to release memory. A release blocks allocations while it runs, so it happens only after deletes.
+/// Decides when to release memory. Released pages are costly to use again, so it happens only after deletes.
 #[derive(Debug, Default)]
 pub(super) struct Trimmer {
     /// The largest size of the state since the last release.
@@ -31,13 +31,12 @@ impl Trimmer {
     }
 }
 
-/// Releases the free pages of the heap. The allocators of other platforms do that without being asked.
+/// Releases the free pages of the heap.
 pub(super) fn release_free_memory() {
-    #[cfg(all(target_os = "linux", target_env = "gnu"))]
     #[allow(unsafe_code, reason = "there is no safe wrapper for this function")]
-    // SAFETY: `malloc_trim` has no preconditions and is thread-safe.
+    // SAFETY: `mi_collect` has no preconditions and is thread-safe.
     unsafe {
-        libc::malloc_trim(0);
+        libmimalloc_sys::mi_collect(true);
     }
 }
 

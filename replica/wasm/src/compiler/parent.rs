@@ -64,6 +64,8 @@ fn run(job: &str, chunks: &[&[u8]], memory_bytes_max: u64) -> Result<Vec<u8>, St
 fn supervise(job: &str, chunks: &[&[u8]], budget: u64) -> io::Result<Result<Vec<u8>, String>> {
     let mut command = Command::new(executable()?);
     command.args([child::ARGUMENT, &budget.to_string(), job]).env_remove("RUST_BACKTRACE");
+    // The child's limit comes on top of what its allocator has reserved, which is 1 GiB by default.
+    command.env("MIMALLOC_ARENA_RESERVE", "32MiB");
     let mut process = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?;
     let (mut input, output, errors) = (process.stdin.take(), process.stdout.take(), process.stderr.take());
     thread::scope(|scope| {
