@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use lockstep_session::{Outcome, Rejection, Ticket, UnknownReason};
+use lockstep_session::{Outcome, Rejection, Target, Ticket, UnknownReason};
 use lockstep_tls::Certificates;
 use lockstep_types::limits::REQUEST_BYTES_MAX;
 use lockstep_types::{Failure, ServiceId};
@@ -235,6 +235,12 @@ impl Client {
         let (reply, replicas) = oneshot::channel();
         self.calls.send(Call::Replicas { reply }).ok()?;
         replicas.await.ok()
+    }
+
+    /// Waits until a replica names another leader than `leader`. Returns false if the client is closed first.
+    pub(crate) async fn await_replacement(&self, leader: Target) -> bool {
+        let (reply, replaced) = oneshot::channel();
+        self.calls.send(Call::AwaitReplacement { leader, reply }).is_ok() && replaced.await.is_ok()
     }
 
     pub(crate) fn timeout(&self) -> Duration {

@@ -31,6 +31,8 @@ pub(crate) enum Event {
     Up { target: Target, link: Link, located: Located },
     /// A replica answered a `Locate` call.
     Located { target: Target, located: Located },
+    /// A replica named the leader's address, which is empty if it knows no leader.
+    Leader { address: String },
     /// A frame of responses arrived.
     Answers { target: Target, responses: Vec<v1::Response> },
     /// A replica of a Byzantine service responded. `status` describes a hint, and `permit` bounds the number of queued
@@ -99,12 +101,16 @@ impl Link {
         let _ = frames.send(frame);
     }
 
-    /// Starts a `Locate` call, whose result arrives as [`Event::Located`].
-    pub(crate) fn locate(&self, target: Target, events: mpsc::UnboundedSender<Event>) {
+    /// Starts a `Locate` call, whose result arrives as `event`.
+    pub(crate) fn locate(
+        &self,
+        events: mpsc::UnboundedSender<Event>,
+        event: impl FnOnce(Located) -> Event + Send + 'static,
+    ) {
         let mut client = ClientClient::new(self.channel.clone());
         tokio::spawn(async move {
             if let Ok(located) = locate(&mut client).await {
-                let _ = events.send(Event::Located { target, located });
+                let _ = events.send(event(located));
             }
         });
     }

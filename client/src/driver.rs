@@ -3,6 +3,7 @@
 //! The driver owns the session and the connection pool. It takes calls and events in batches, so that concurrent
 //! requests share a frame.
 
+mod leader_watch;
 mod signed;
 
 use std::collections::HashMap;
@@ -21,6 +22,7 @@ use lockstep_wire::{convert, limits, v1};
 use tokio::sync::{mpsc, oneshot};
 use tracing::debug;
 
+use self::leader_watch::LeaderWatch;
 use crate::ClientOptions;
 use crate::connection::{Event, Located};
 use crate::pool::Pool;
@@ -63,6 +65,10 @@ pub(crate) enum Call {
     },
     Replicas {
         reply: oneshot::Sender<Replicas>,
+    },
+    AwaitReplacement {
+        leader: Target,
+        reply: oneshot::Sender<()>,
     },
     Close {
         deadline: Instant,
@@ -117,6 +123,7 @@ pub(crate) struct Driver {
     /// True if responses have arrived since the last `Locate` call.
     active: bool,
     locate_at: Instant,
+    leader_watch: LeaderWatch,
 }
 
 impl Driver {
@@ -145,6 +152,7 @@ impl Driver {
             closed: false,
             active: false,
             locate_at: now + LOCATE_INTERVAL,
+            leader_watch: LeaderWatch::default(),
         }
     }
 
@@ -159,7 +167,8 @@ impl Driver {
                 self.locate(now);
             }
             let locate_at = self.active.then_some(self.locate_at);
-            let wake_at = [self.wake_at, pool_at, locate_at].into_iter().flatten().min();
+            let ask_at = self.leader_watch.poll(now, &self.pool);
+            let wake_at = [self.wake_at, pool_at, locate_at, ask_at].into_iter().flatten().min();
             let sleep = tokio::time::sleep_until(wake_at.unwrap_or(now + Duration::from_secs(60)).into());
             tokio::select! {
                 count = self.calls.recv_many(&mut calls, BATCH), if handles => {
@@ -230,6 +239,7 @@ impl Driver {
                     let _ = reply.send(self.pool.replicas());
                 }
             }
+            Call::AwaitReplacement { leader, reply } => self.leader_watch.add(leader, reply),
             Call::Close { deadline, reply } => {
                 self.closers.push(reply);
                 let deadline = self.micros(deadline);
@@ -249,6 +259,8 @@ impl Driver {
                 }
             }
             Event::Located { target, located } => self.on_located(target, &located),
+            Event::Leader { address } if address.is_empty() => {}
+            Event::Leader { address } => self.pool.hinted(&address, now),
             Event::Down { target, cause } => {
                 let unsent = self.pool.down(target, cause, now);
                 // Update the targets first, so that the retry does not go to the lost replica.
@@ -267,10 +279,15 @@ impl Driver {
             Event::Signed { target, response, status, permit: _permit } => self.on_response(target, response, status),
             Event::Answers { target, responses } => {
                 self.active = true;
+                let before = self.protocol.session().target();
                 for response in responses {
                     let id = AttemptId(response.id);
                     let answer = self.answer(target, response.result, now);
                     self.step(Input::Answered { id, answer });
+                }
+                // The session has moved to a replica that overtook a silent one, so there may be a new leader.
+                if before != Some(target) && self.protocol.session().target() == Some(target) {
+                    self.locate(now);
                 }
             }
         }

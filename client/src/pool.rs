@@ -135,9 +135,10 @@ impl Pool {
         let leader = self.leader();
         let mut peers: Vec<_> = self.peers.iter().collect();
         peers.sort_by_key(|(target, _)| Some(**target) != leader);
-        let connected = peers.into_iter().filter_map(|(_, Peer { address, state, .. })| {
+        let connected = peers.into_iter().filter_map(|(target, Peer { address, state, .. })| {
             let State::Up { link, .. } = state else { return None };
-            Some(Replica { name: self.name_of(*address), address: *address, channel: link.channel.clone() })
+            let (name, leader) = (self.name_of(*address), leader.filter(|leader| leader == target));
+            Some(Replica { name, address: *address, channel: link.channel.clone(), leader })
         });
         Replicas {
             connected: connected.collect(),
@@ -232,7 +233,7 @@ impl Pool {
         }
     }
 
-    /// Records the leader hint of a refusal.
+    /// Records a replica's hint at the leader.
     pub(crate) fn hinted(&mut self, address: &str, now: Instant) {
         self.add_name(address, false, now);
         self.leader = address.to_owned();
@@ -361,7 +362,14 @@ impl Pool {
     /// Asks a peer for the current leader and voters.
     pub(crate) fn locate(&self, target: Target) {
         if let Some(Peer { state: State::Up { link, .. }, .. }) = self.peers.get(&target) {
-            link.locate(target, self.events.clone());
+            link.locate(self.events.clone(), move |located| Event::Located { target, located });
+        }
+    }
+
+    /// Asks a peer only for the current leader.
+    pub(crate) fn ask_leader(&self, target: Target) {
+        if let Some(Peer { state: State::Up { link, .. }, .. }) = self.peers.get(&target) {
+            link.locate(self.events.clone(), |located| Event::Leader { address: located.leader });
         }
     }
 

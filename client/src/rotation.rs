@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
+use lockstep_session::Target;
 use lockstep_tls::Certificates;
 use lockstep_types::ServiceId;
 use tonic::transport::Channel;
@@ -15,6 +16,8 @@ pub(crate) struct Replica {
     pub(crate) name: String,
     pub(crate) address: SocketAddr,
     pub(crate) channel: Channel,
+    /// The replica's connection in the pool, if the replica is believed to lead.
+    pub(crate) leader: Option<Target>,
 }
 
 /// A snapshot of the pool.

@@ -230,7 +230,7 @@ async fn vanished_replica_causes_no_errors() {
     replicas[1].vanish();
     let (writes, longest) = running.await.unwrap();
     assert!(longest < Duration::from_secs(4), "a put took {longest:?}");
-    assert!(longest > Duration::from_millis(500), "nothing vanished: the longest put took {longest:?}");
+    assert!(longest > Duration::from_millis(200), "nothing vanished: the longest put took {longest:?}");
     assert_eq!((0..8).map(|key| service.version(&format!("key {key}"))).sum::<u64>(), writes);
 }
 

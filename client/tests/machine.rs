@@ -85,6 +85,24 @@ async fn keyed_call_is_repeated_on_another_replica() {
 }
 
 #[tokio::test]
+async fn keyed_call_leaves_a_silent_leader_that_was_replaced() {
+    let (service, replicas, client) = start(2);
+    let lead = |index: usize| *service.leader.lock().unwrap() = format!("bank-{index}.invalid:7400");
+    let requests = |index: usize| replicas[index].faults.requests.load(Ordering::Relaxed);
+    lead(0);
+    // Calls go to the leader first, once both replicas are connected.
+    while requests(0) == 0 {
+        client.machine().call_with_key("first", "body").await.unwrap();
+    }
+    replicas[0].faults.silent.store(true, Ordering::Relaxed);
+    lead(1);
+    assert_eq!(client.machine().call_with_key("second", "body").await.unwrap(), "body");
+    let before = requests(0);
+    assert_eq!(client.machine().call_with_key("third", "body").await.unwrap(), "body");
+    assert_eq!(requests(0), before, "later calls go to the new leader");
+}
+
+#[tokio::test]
 async fn keyed_call_that_is_never_sent_is_certain() {
     let machine = Client::connect(ClientOptions::new(["127.0.0.1:1"]).with_timeout(SHORT)).unwrap().machine();
     for key in ["", "a b", "é", "a\n", &"k".repeat(256)] {

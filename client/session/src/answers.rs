@@ -24,14 +24,17 @@ impl Session {
             Answer::Refused(refusal) => refusal,
             Answer::Outcome(outcome) => {
                 self.router.answered();
-                return self.on_outcome(now, &attempt, latest, outcome, out);
+                self.on_outcome(now, &attempt, latest, outcome, out);
+                return self.on_progress(now, id, &attempt);
             }
             Answer::Invalid { reason } => {
                 self.router.answered();
+                self.on_heard(now, attempt.target);
                 return self.invalid(now, &attempt, latest, reason, out);
             }
         };
         let Refusal { kind, never_proposed, leader } = refusal;
+        self.on_heard(now, attempt.target);
         self.release_attempt(&attempt, !never_proposed);
         if latest {
             self.due.insert(attempt.subject);

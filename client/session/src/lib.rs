@@ -27,11 +27,13 @@
 //! | `session` | The state machine, its deadlines and shutdown |
 //! | `sending` | Sending and resending attempts |
 //! | `answers` | Handling the replicas' answers |
+//! | `hedging` | Leaving a silent replica early |
 //! | `router` | Choosing a replica, and backoff |
 //! | `window` | The sliding window of sequence numbers |
 //! | [`signed`] | Frames, receipts and failover in the Byzantine model |
 
 mod answers;
+mod hedging;
 mod random;
 mod router;
 mod sending;
@@ -295,6 +297,7 @@ pub struct Options {
     /// The maximum delay before a retry.
     pub backoff_max: Micros,
     /// How long to wait for an answer before trying another replica. Repeated timeouts increase it up to fourfold.
+    /// After a quarter of it without any answer, the oldest request also goes to another replica.
     pub attempt_timeout: Micros,
     /// How long to avoid a replica after it failed to answer.
     pub cooldown: Micros,

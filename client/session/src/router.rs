@@ -52,7 +52,7 @@ impl Router {
     /// Returns the current target, choosing one first if necessary.
     pub(crate) fn target(&mut self, now: Micros) -> Option<Target> {
         if self.current.is_none() {
-            self.current = self.rotate(now);
+            self.current = self.rotate(now, |_| true);
         }
         self.current
     }
@@ -80,6 +80,19 @@ impl Router {
     /// Switches to a target that has just answered.
     pub(crate) fn switch_to(&mut self, target: Target) {
         self.current = Some(target);
+    }
+
+    /// Switches to a target that has answered while the current one was silent.
+    pub(crate) fn overtaken(&mut self, now: Micros, by: Target, options: &Options) {
+        if let Some(silent) = self.current.replace(by) {
+            self.start_cooldown(now, silent, options);
+        }
+    }
+
+    /// Returns the next target that is neither the current one nor `excluded`, preferably one that has not failed.
+    pub(crate) fn alternative(&mut self, now: Micros, excluded: impl Fn(Target) -> bool) -> Option<Target> {
+        let current = self.current;
+        self.rotate(now, |target| Some(target) != current && !excluded(target))
     }
 
     /// Handles a lost connection to the current target. Each other target is tried immediately; after that, backoff
@@ -143,9 +156,10 @@ impl Router {
         self.cooldown.get(&target).is_some_and(|until| *until > now)
     }
 
-    fn rotate(&mut self, now: Micros) -> Option<Target> {
+    fn rotate(&mut self, now: Micros, is_eligible: impl Fn(Target) -> bool) -> Option<Target> {
         let count = self.targets.len();
-        let steps = || (1..=count).map(|step| (self.position + step) % count);
+        let steps =
+            || (1..=count).map(|step| (self.position + step) % count).filter(|at| is_eligible(self.targets[*at]));
         let healthy = steps().find(|position| !self.is_cooling_down(now, self.targets[*position]));
         self.position = healthy.or_else(|| steps().next())?;
         Some(self.targets[self.position])

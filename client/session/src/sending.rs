@@ -68,7 +68,20 @@ impl Session {
         self.due.contains(&subject) || self.current.iter().any(|id| self.attempts[id].subject == subject)
     }
 
+    /// Sends the current attempt for `subject`.
     fn send(&mut self, now: Micros, target: Target, subject: Subject, out: &mut Vec<Action>) {
+        let id = self.start_attempt(now, target, subject, out);
+        self.current.insert(id);
+        self.hedging.on_sent(now);
+    }
+
+    pub(crate) fn start_attempt(
+        &mut self,
+        now: Micros,
+        target: Target,
+        subject: Subject,
+        out: &mut Vec<Action>,
+    ) -> AttemptId {
         let background_timeout = (4 * self.options.attempt_timeout).max(self.repeat_after);
         let mut executes = false;
         let (operation, timeout) = match subject {
@@ -106,8 +119,8 @@ impl Session {
         self.next_attempt += 1;
         let (incarnation, acknowledged) = (self.incarnation, self.window.acknowledged());
         self.attempts.insert(id, Attempt { subject, target, incarnation, acknowledged, executes, sent_at: now });
-        self.current.insert(id);
         out.push(Action::Send { target, id, timeout, operation });
+        id
     }
 
     /// Handles attempts that the caller never sent, and which therefore cannot have reached a log.
@@ -158,6 +171,7 @@ impl Session {
 
     /// Schedules everything in flight to be sent again, in order, after a change of target.
     pub(crate) fn resend_all(&mut self) {
+        self.hedging.reset();
         for id in std::mem::take(&mut self.current) {
             self.due.insert(self.attempts[&id].subject);
         }

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use bytes::Bytes;
 use lockstep_types::{RequestId, SessionId};
 
+use crate::hedging::Hedging;
 use crate::random::Random;
 use crate::router::Router;
 use crate::window::{Phase, Request, Window};
@@ -14,13 +15,14 @@ use crate::{Action, AttemptId, Input, Micros, Options, Outcome, Rejection, Targe
 ///
 /// Invariants:
 /// - An unanswered subject is either in `due` or has exactly one attempt in `current`.
-/// - Attempts outside `current` are superseded. Their outcomes count, but their failures cause no retry.
+/// - Attempts outside `current` are superseded or hedges. Their outcomes count, but their failures cause no retry.
 /// - `deadlines` has an entry for every ticket whose state has a deadline.
 #[derive(Clone, Debug)]
 pub struct Session {
     pub(crate) options: Options,
     pub(crate) random: Random,
     pub(crate) router: Router,
+    pub(crate) hedging: Hedging,
     pub(crate) lifecycle: Lifecycle,
     /// Increases whenever the session is replaced. Attempts of an earlier incarnation are ignored.
     pub(crate) incarnation: u64,
@@ -137,6 +139,7 @@ impl Session {
             random: Random::new(options.seed),
             options,
             router: Router::new(),
+            hedging: Hedging::default(),
             lifecycle: Lifecycle::None,
             incarnation: 0,
             window: Window::new(),
@@ -201,6 +204,7 @@ impl Session {
         }
         self.expire(now, &mut out);
         self.flush(now, &mut out);
+        self.hedge(now, &mut out);
         self.advance_shutdown(now, &mut out);
         self.schedule_wake(now, &mut out);
         out
@@ -434,7 +438,7 @@ impl Session {
             Closing::Until(deadline) => Some(deadline),
             Closing::No | Closing::Ended => None,
         };
-        let wake_at = [deadline, attempt, resume, closing].into_iter().flatten().min();
+        let wake_at = [deadline, attempt, self.hedge_at(), resume, closing].into_iter().flatten().min();
         if let Some(at) = wake_at
             && wake_at != self.wake_at
         {

@@ -22,6 +22,8 @@ use crate::{Client, ClientError, denial};
 
 /// The timeout of the first attempt. It doubles with each attempt that exceeds it.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(1);
+/// The age at which an attempt at the leader starts to watch for a new leader.
+const LATE: Duration = Duration::from_millis(250);
 
 pub(super) async fn call(client: &Client, key: &str, body: Bytes) -> Result<Bytes, MachineError> {
     check_size(&body)?;
@@ -41,7 +43,11 @@ pub(super) async fn call(client: &Client, key: &str, body: Bytes) -> Result<Byte
             None => return Err(ClientError::Closed.into()),
         };
         if let Some(replica) = replica {
-            match attempt(&replica, &key, &body, timeout.min(retry.remaining())).await {
+            let result = tokio::select! {
+                result = attempt(&replica, &key, &body, timeout.min(retry.remaining())) => result,
+                true = is_deposed(client, &replica) => Err(Status::unavailable("another replica leads now")),
+            };
+            match result {
                 Ok(Ok(reply)) => return Ok(reply),
                 Ok(Err(failure)) if matches!(failure.code, FailureCode::Busy | FailureCode::NoCode) => {
                     uncertain = true;
@@ -81,6 +87,13 @@ pub(super) async fn call(client: &Client, key: &str, body: Bytes) -> Result<Byte
     } else {
         ClientError::NeverSent { waited, tried }.into()
     })
+}
+
+/// Returns true once `replica` is late and no longer the leader, and false if that cannot become known.
+async fn is_deposed(client: &Client, replica: &Replica) -> bool {
+    let Some(leader) = replica.leader else { return false };
+    tokio::time::sleep(LATE).await;
+    client.await_replacement(leader).await
 }
 
 async fn call_signed(client: &Client, key: Bytes, body: Bytes) -> Result<Bytes, MachineError> {

@@ -83,6 +83,10 @@ impl v1::machine_server::Machine for Server {
     /// Echoes the request.
     async fn call(&self, request: Request<v1::MachineRequest>) -> Result<Response<v1::MachineResponse>, Status> {
         let key = request.metadata().get("idempotency-key").unwrap().to_str().unwrap().to_owned();
+        if self.faults.silent.load(Ordering::Relaxed) {
+            self.faults.requests.fetch_add(1, Ordering::Relaxed);
+            std::future::pending::<()>().await;
+        }
         let (machine, body) = (&self.service.machine, request.into_inner().body);
         let result = match machine.next_failure() {
             Some(failure) => MachineResult::Failure(failure.into()),

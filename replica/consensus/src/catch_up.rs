@@ -136,10 +136,15 @@ impl Replica {
     }
 
     /// Selects the first peer to ask: one whose vote named `tip`, or else preferably one that is not the leader.
+    ///
+    /// A replica that has voted for the view and lacks its no-op asks the leader. The no-op may need its
+    /// acknowledgement, and the other peer may be the previous leader, whose silence caused the view change.
     fn source_of(&self, tip: BlockRef) -> Slot {
         let voter = self.peer_votes.iter().find(|(_, (_, rank))| *rank == tip).map(|(slot, _)| *slot);
         let sources = self.sources();
+        let is_starting = self.chain.head().view < self.view && self.vote.is_some_and(|(voted, _)| voted == self.view);
         voter
+            .or_else(|| self.leader().filter(|_| is_starting))
             .or_else(|| sources.iter().copied().find(|slot| *slot != self.view.leader))
             .or_else(|| sources.first().copied())
             .unwrap_or(self.me)

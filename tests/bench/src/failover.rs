@@ -1,13 +1,15 @@
-//! Measures the write outage after a leader crash.
+//! Measures the write outage after the leader crashes or goes silent.
 //!
-//! A client writes continuously to local replicas, and the leader is repeatedly killed with SIGKILL. The version
-//! in each acknowledgement is checked, which detects lost and duplicated writes.
+//! A client writes continuously to local replicas, and the leader is repeatedly killed with SIGKILL or frozen with
+//! SIGSTOP. The version in each acknowledgement is checked, which detects lost and duplicated writes.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use lockstep_client::Client;
+use rustix::process::Signal;
 use tokio::runtime::Runtime;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::task::JoinSet;
@@ -19,18 +21,47 @@ use crate::systems::System;
 
 /// The number of concurrent writers. Each has its own key.
 const WRITERS: u64 = 8;
-/// The number of acknowledged writes to wait for before each kill, and after the last one.
+/// The number of acknowledged writes to wait for before each fault, and after the last one.
 const WRITES: usize = 200;
 /// The longest outage before the run fails.
 const TIMEOUT: Duration = Duration::from_secs(30);
-/// The goals: percentiles of the outage, and their limits.
-const GOALS: [(usize, Duration); 2] = [(50, Duration::from_millis(150)), (99, Duration::from_millis(500))];
+/// The goals: percentiles of the outage in a fault, and their limits.
+const GOALS: [(Fault, usize, Duration); 3] = [
+    (Fault::Kill, 50, Duration::from_millis(150)),
+    (Fault::Kill, 99, Duration::from_millis(500)),
+    (Fault::Freeze, 99, Duration::from_millis(700)),
+];
+
+/// What happens to the leader.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Fault {
+    /// Its process ends, which closes its connections. It is restarted after the outage.
+    Kill,
+    /// Its process stops, and its connections stay open. It is resumed after the outage.
+    Freeze,
+}
+
+impl Fault {
+    fn participle(self) -> &'static str {
+        match self {
+            Fault::Kill => "killed",
+            Fault::Freeze => "frozen",
+        }
+    }
+
+    fn signal(self) -> &'static str {
+        match self {
+            Fault::Kill => "SIGKILL",
+            Fault::Freeze => "SIGSTOP",
+        }
+    }
+}
 
 /// The results of a failover run.
 #[derive(Debug, Default)]
 pub(crate) struct Failovers {
-    /// The longest gap between acknowledgements after each kill, in ascending order.
-    gaps: Vec<Duration>,
+    /// The longest gap between acknowledgements after each fault, in ascending order.
+    gaps: BTreeMap<Fault, Vec<Duration>>,
     acknowledged: u64,
     /// The number of writes with an unknown outcome.
     unknown: u64,
@@ -44,10 +75,10 @@ struct Writers {
     tasks: JoinSet<Result<u64, BenchError>>,
 }
 
-/// Starts a service, kills its leader `kills` times and measures each outage.
+/// Starts a service, applies each of the `faults` to its leader that many times, and measures each outage.
 pub(crate) fn measure(
     start: impl FnOnce(&Runtime) -> Result<System, BenchError>,
-    kills: u32,
+    faults: &[(Fault, u32)],
     interrupted: &AtomicBool,
 ) -> Result<Failovers, BenchError> {
     let runtime = tokio::runtime::Builder::new_multi_thread()
@@ -58,23 +89,34 @@ pub(crate) fn measure(
     let mut system = start(&runtime)?;
     let mut writers = Writers::start(&runtime, &system)?;
     let mut results = Failovers::default();
-    for kill in 1..=kills {
-        let leader = system.leader(interrupted)?;
-        runtime.block_on(writers.written(WRITES))?;
-        let at = Instant::now();
-        system.kill(leader)?;
-        // Responses from the old leader may still arrive, so the outage is the longest gap rather than the first.
-        let gap = runtime.block_on(writers.longest_gap_after(at))?;
-        system.restart(leader)?;
-        results.gaps.push(gap);
-        if kill.is_multiple_of(50) || kill == kills {
-            eprintln!("{kill}/{kills} leaders killed, last outage {} ms", gap.as_millis());
+    for &(fault, count) in faults {
+        for number in 1..=count {
+            let leader = system.leader(interrupted)?;
+            runtime.block_on(writers.written(WRITES))?;
+            let at = Instant::now();
+            match fault {
+                Fault::Kill => system.kill(leader)?,
+                Fault::Freeze => system.signal(leader, Signal::STOP)?,
+            }
+            // Responses from the old leader may still arrive, so the outage is the longest gap rather than the first.
+            let gap = runtime.block_on(writers.longest_gap_after(at))?;
+            match fault {
+                Fault::Kill => system.restart(leader)?,
+                Fault::Freeze => {
+                    system.signal(leader, Signal::CONT)?;
+                    system.until_deposed(leader, interrupted)?;
+                }
+            }
+            results.gaps.entry(fault).or_default().push(gap);
+            if number.is_multiple_of(50) || number == count {
+                eprintln!("{number}/{count} leaders {}, last outage {} ms", fault.participle(), gap.as_millis());
+            }
         }
     }
     runtime.block_on(writers.written(WRITES))?;
     results.acknowledged = writers.count.load(Ordering::Relaxed);
     results.unknown = runtime.block_on(writers.end())?;
-    results.gaps.sort_unstable();
+    results.gaps.values_mut().for_each(|gaps| gaps.sort_unstable());
     Ok(results)
 }
 
@@ -177,9 +219,10 @@ async fn write(
 }
 
 impl Failovers {
-    /// Returns this percentile of the gaps.
-    pub(crate) fn percentile(&self, percent: usize) -> Duration {
-        self.gaps[rank(self.gaps.len(), percent)]
+    /// Returns this percentile of the gaps after a fault, which must have been measured.
+    pub(crate) fn percentile(&self, fault: Fault, percent: usize) -> Duration {
+        let gaps = &self.gaps[&fault];
+        gaps[rank(gaps.len(), percent)]
     }
 
     /// Returns the Markdown report of the crash model.
@@ -187,9 +230,10 @@ impl Failovers {
         let mut text: String = conditions.iter().map(|condition| format!("- {condition}\n")).collect();
         text += &self.outages();
         text.push('\n');
-        for (percent, goal) in GOALS {
-            let met = if self.percentile(percent) <= goal { "met" } else { "**missed**" };
-            text += &format!("Goal: p{percent} at most {} ms: {met}.\n", goal.as_millis());
+        for (fault, percent, goal) in GOALS.into_iter().filter(|(fault, ..)| self.gaps.contains_key(fault)) {
+            let met = if self.percentile(fault, percent) <= goal { "met" } else { "**missed**" };
+            let (leader, goal) = (fault.participle(), goal.as_millis());
+            text += &format!("- Goal for a {leader} leader: p{percent} at most {goal} ms: {met}.\n");
         }
         text
     }
@@ -197,14 +241,20 @@ impl Failovers {
     /// Returns a list item with the counts, and the table of the outages.
     pub(crate) fn outages(&self) -> String {
         let Failovers { gaps, acknowledged, unknown } = self;
+        let count = |(fault, gaps): (&Fault, &Vec<_>)| {
+            format!("{} leaders {} by {}", gaps.len(), fault.participle(), fault.signal())
+        };
         let mut text = format!(
-            "- {} leaders killed by SIGKILL while {WRITERS} writers had one write each in flight: {acknowledged} \
-             writes acknowledged, {unknown} unknown, 0 lost, 0 duplicated.\n\n",
-            gaps.len()
+            "- {} while {WRITERS} writers had one write each in flight: {acknowledged} writes acknowledged, \
+             {unknown} unknown, 0 lost, 0 duplicated.\n\n",
+            gaps.iter().map(count).collect::<Vec<_>>().join(" and ")
         );
-        text += "| write outage after the leader is killed | p50 | p90 | p99 | max |\n|---|---|---|---|---|\n";
-        let cells = [50, 90, 99, 100].map(|percent| format!("{} ms", self.percentile(percent).as_millis()));
-        text + &format!("| Lockstep | {} |\n", cells.join(" | "))
+        text += "| write outage | p50 | p90 | p99 | max |\n|---|---|---|---|---|\n";
+        for &fault in gaps.keys() {
+            let cells = [50, 90, 99, 100].map(|percent| format!("{} ms", self.percentile(fault, percent).as_millis()));
+            text += &format!("| leader {} | {} |\n", fault.participle(), cells.join(" | "));
+        }
+        text
     }
 }
 
@@ -212,23 +262,30 @@ impl Failovers {
 pub(crate) mod tests {
     use super::*;
 
+    /// Returns the results of kills with these outages.
     pub(crate) fn of(millis: impl IntoIterator<Item = u64>) -> Failovers {
-        Failovers { gaps: millis.into_iter().map(Duration::from_millis).collect(), acknowledged: 7, unknown: 1 }
+        let gaps = BTreeMap::from([(Fault::Kill, millis.into_iter().map(Duration::from_millis).collect())]);
+        Failovers { gaps, acknowledged: 7, unknown: 1 }
     }
 
     #[test]
     fn percentile_is_an_observed_gap() {
         let results = of(1..=100);
-        let at = |percent| results.percentile(percent).as_millis();
+        let at = |percent| results.percentile(Fault::Kill, percent).as_millis();
         assert_eq!((at(0), at(50), at(99), at(100)), (1, 50, 99, 100));
-        assert_eq!(of([9]).percentile(50), Duration::from_millis(9));
+        assert_eq!(of([9]).percentile(Fault::Kill, 50), Duration::from_millis(9));
     }
 
     #[test]
     fn report_marks_goals_met_or_missed() {
-        let text = of([100, 120, 600]).text(&["here".to_owned()]);
-        assert!(text.contains("- here\n- 3 leaders killed"), "{text}");
-        assert!(text.contains("| Lockstep | 120 ms | 600 ms | 600 ms | 600 ms |"), "{text}");
-        assert!(text.contains("p50 at most 150 ms: met.\nGoal: p99 at most 500 ms: **missed**."), "{text}");
+        let mut results = of([100, 120, 600]);
+        results.gaps.insert(Fault::Freeze, vec![Duration::from_millis(650)]);
+        let text = results.text(&["here".to_owned()]);
+        assert!(text.contains("- here\n- 3 leaders killed by SIGKILL and 1 leaders frozen by SIGSTOP"), "{text}");
+        assert!(text.contains("| leader killed | 120 ms | 600 ms | 600 ms | 600 ms |"), "{text}");
+        assert!(text.contains("| leader frozen | 650 ms | 650 ms | 650 ms | 650 ms |"), "{text}");
+        assert!(text.contains("killed leader: p50 at most 150 ms: met."), "{text}");
+        assert!(text.contains("killed leader: p99 at most 500 ms: **missed**."), "{text}");
+        assert!(text.contains("frozen leader: p99 at most 700 ms: met."), "{text}");
     }
 }

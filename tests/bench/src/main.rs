@@ -12,7 +12,7 @@
 //! | [`messages`], [`api`], [`workload`] | Requests, responses, keys and values |
 //! | [`systems`] | Starting and observing the two systems |
 //! | [`floor`], [`grpc_floor`] | Lower bounds on latency on this machine |
-//! | [`failover`] | The write outage after the leader is killed |
+//! | [`failover`] | The write outage after the leader is killed or frozen |
 //! | [`machines`] | WebAssembly machines against the built-in one, and that against the released version |
 //! | [`etcd`] | The Etcd machine against etcd, with the same calls |
 //! | [`scaling`], [`soak`], [`writers`] | Large states, and a long run with faults |
@@ -98,6 +98,10 @@ struct Cli {
     /// Measure failover instead: kill the leader this many times and time each outage [default with --cometbft: 100]
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u32).range(1..))]
     kills: Option<u32>,
+
+    /// After the kills, freeze the leader this many times and time each outage
+    #[arg(long, value_name = "COUNT", default_value_t = 0, requires = "kills", conflicts_with = "cometbft")]
+    freezes: u32,
 
     /// Measure state machines instead; the directory holds the guests bench-LANGUAGE.wasm
     #[arg(long, value_name = "DIR", requires = "released", conflicts_with_all = ["etcd", "kills", "only", "summary"])]
@@ -206,7 +210,8 @@ fn run(cli: &Cli) -> Result<(), BenchError> {
         (Some(cometbft), ..) => (Part::Byzantine, compare_with_cometbft(cli, cometbft, folder.path(), &interrupted)?),
         (None, Some(kills), ..) => {
             let start = |runtime: &_| System::lockstep(&cli.replica, folder.path(), runtime, &interrupted);
-            let found = failover::measure(start, kills, &interrupted)?;
+            let faults = [(failover::Fault::Kill, kills), (failover::Fault::Freeze, cli.freezes)];
+            let found = failover::measure(start, &faults, &interrupted)?;
             (Part::FailOver, found.text(&[machine_of(folder.path()), versions(&[&cli.replica])]))
         }
         (None, None, Some(etcd), _) => (Part::Speed, compare_with_etcd(cli, etcd, folder.path(), &interrupted)?),

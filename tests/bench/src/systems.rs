@@ -305,6 +305,22 @@ impl System {
         self.member(client).process.kill()
     }
 
+    /// Sends a signal to the member with this client address.
+    pub(crate) fn signal(&mut self, client: SocketAddr, signal: rustix::process::Signal) -> Result<(), BenchError> {
+        self.member(client).process.signal(signal)
+    }
+
+    /// Waits until a member that was resumed has noticed that it no longer leads.
+    pub(crate) fn until_deposed(&mut self, client: SocketAddr, interrupted: &AtomicBool) -> Result<(), BenchError> {
+        let began = Instant::now();
+        // Its vote can start another view, which it may lead. That is rare, and the timeout then ends the wait.
+        while self.leader(interrupted).ok().is_none_or(|leader| leader == client) && began.elapsed() < TIMEOUT {
+            self.check(interrupted)?;
+            std::thread::sleep(POLL_INTERVAL);
+        }
+        Ok(())
+    }
+
     /// Kills the member with this client address for good. Clients no longer get its address.
     pub(crate) fn remove(&mut self, client: SocketAddr) {
         self.members.retain(|member| member.client != client);

@@ -120,6 +120,7 @@ impl<D: Disk> Engine<D> {
         if self.is_byzantine() && message.trusts_sender() {
             return self.outbox.report_fault(from, Fault::Malformed);
         }
+        self.requests.on_heard(now, from);
         let out = &mut self.outbox;
         match message {
             // These count only as `Event::Verified`.

@@ -153,7 +153,7 @@ impl<D: Disk> Engine<D> {
         let divergence = Divergence::new(identity.boot, options.digest_interval, election_timeout, &executor);
         let execution = Execution::new(now, executor);
         let mut engine = Engine {
-            requests: Requests::new(identity.boot, options.block_bytes),
+            requests: Requests::new(identity.boot, options.block_bytes, election_timeout),
             receipts,
             snapshots,
             divergence,

@@ -20,6 +20,8 @@ mod commands;
 mod pending;
 mod reads;
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 use lockstep_consensus::{Moment, ReadId, ReadOutcome};
 use lockstep_types::{BlockRef, Command, FeatureLevel, Height, Outcome, Slot};
@@ -52,10 +54,14 @@ pub(crate) struct Requests {
     /// The time at which `leader` last changed.
     leader_since: Moment,
     scan_at: Moment,
+    /// The time of each peer's last message.
+    heard_at: BTreeMap<Slot, Moment>,
+    /// Microseconds without a message after which a former leader counts as silent.
+    silence: u64,
 }
 
 impl Requests {
-    pub fn new(boot: u64, block_bytes: usize) -> Self {
+    pub fn new(boot: u64, block_bytes: usize, election_timeout: u64) -> Self {
         Requests {
             pending: Pending::new(boot),
             commands: Commands::new(block_bytes),
@@ -63,6 +69,9 @@ impl Requests {
             leader: None,
             leader_since: Moment::default(),
             scan_at: Moment::default(),
+            heard_at: BTreeMap::new(),
+            // After this long, a follower agrees to replace its leader.
+            silence: election_timeout / 2,
         }
     }
 
@@ -72,6 +81,12 @@ impl Requests {
 
     pub fn deadline(&self) -> Moment {
         if self.pending.is_empty() { NEVER } else { self.scan_at }
+    }
+
+    /// Notes that a peer has sent a message.
+    #[inline]
+    pub fn on_heard(&mut self, now: Moment, from: Slot) {
+        self.heard_at.insert(from, now);
     }
 
     /// Accepts a request from a client of this replica.
@@ -104,7 +119,7 @@ impl Requests {
         self.commands.retry_superseded(consensus.committed(), &mut self.pending, out);
         let (leader, is_leader) = (consensus.leader(now), consensus.is_leader());
         if leader != self.leader {
-            (self.leader, self.leader_since) = (leader, now);
+            (self.leader, self.leader_since, self.scan_at) = (leader, now, now);
             self.on_leader_changed(is_leader, out);
         }
         if now >= self.scan_at {
@@ -169,7 +184,8 @@ impl Requests {
         if self.leader.is_none() && now.since(self.leader_since) >= NO_LEADER_TIMEOUT {
             self.pending.refuse_undispatched(now, NO_LEADER_TIMEOUT, out);
         }
-        self.pending.abandon_overdue(now, self.leader, out);
+        let is_silent = |peer| self.heard_at.get(&peer).is_none_or(|at| now.since(*at) >= self.silence);
+        self.pending.abandon_overdue(now, self.leader, is_silent, out);
         self.reads.retry_overdue(now, &mut self.pending);
     }
 

@@ -69,10 +69,12 @@ impl Request {
         matches!(self.location, Location::Declined { .. }) || self.is_idempotent()
     }
 
-    /// Returns whether the current attempt has timed out.
-    fn is_overdue(&self, now: Moment, leader: Option<Slot>) -> bool {
+    /// Returns whether the current attempt has timed out, or went to a leader that was replaced and is silent. A
+    /// replaced leader that still responds, as after a leadership transfer, reports the outcome.
+    fn is_overdue(&self, now: Moment, leader: Option<Slot>, is_silent: impl Fn(Slot) -> bool) -> bool {
         match self.location {
             Location::Local => false,
+            Location::Forwarded { to, .. } if leader.is_some_and(|leader| leader != to) && is_silent(to) => true,
             Location::Forwarded { to, since } if leader == Some(to) && !self.is_idempotent() => {
                 now.since(since) >= ABANDON_TIMEOUT
             }
@@ -199,8 +201,14 @@ impl Pending {
     }
 
     /// Abandons the attempts that have timed out.
-    pub fn abandon_overdue(&mut self, now: Moment, leader: Option<Slot>, out: &mut Outbox) {
-        for token in self.select(|request| request.is_overdue(now, leader)) {
+    pub fn abandon_overdue(
+        &mut self,
+        now: Moment,
+        leader: Option<Slot>,
+        is_silent: impl Fn(Slot) -> bool,
+        out: &mut Outbox,
+    ) {
+        for token in self.select(|request| request.is_overdue(now, leader, &is_silent)) {
             self.abandon_attempt(token, out);
         }
     }

@@ -2,8 +2,9 @@
 //! twice.
 
 use crate::scripted::{Host, PEER, from_peer, heartbeat, view};
+use lockstep_consensus::Message;
 use lockstep_engine::{Answer, Event, ForwardResult, PeerMessage, Refusal, Token};
-use lockstep_types::{Outcome, block};
+use lockstep_types::{BlockRef, Epoch, Outcome, Slot, block};
 
 fn read_index_requests(host: &Host) -> usize {
     host.sent.iter().filter(|message| matches!(message, PeerMessage::ReadIndex { .. })).count()
@@ -115,6 +116,42 @@ fn sessionless_write_fails_sooner_after_disconnect() {
         host.turn();
     }
     assert_eq!(host.replies, [(Token(1), Answer::Refused(Refusal::LeaderLost))]);
+}
+
+/// Forwards a write without a session, and lets r3 replace the leader 500 ms later.
+fn replace_leader_after_write(host: &mut Host, old_leader_responds: bool) {
+    host.put(1);
+    host.now = host.now.plus(480_000);
+    if old_leader_responds {
+        host.deliver(from_peer(PeerMessage::Consensus(heartbeat())));
+    }
+    host.turn();
+    assert_eq!(host.replies, []);
+    host.now = host.now.plus(20_000);
+    let head = BlockRef::GENESIS;
+    let first = Message::Heartbeat { view: view(2, 3), round: 1, head, committed: head, acknowledged: head.height };
+    host.deliver(Event::Peer { from: Slot::new(3), epoch: Epoch::FIRST, message: PeerMessage::Consensus(first) });
+    host.turn();
+}
+
+#[test]
+fn sessionless_write_fails_as_soon_as_its_silent_leader_is_replaced() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut host = Host::following(folder.path());
+    replace_leader_after_write(&mut host, false);
+    assert_eq!(host.replies, [(Token(1), Answer::Refused(Refusal::LeaderLost))]);
+    assert_eq!(forwards(&host).len(), 1);
+}
+
+#[test]
+fn sessionless_write_waits_for_a_replaced_leader_that_responds() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut host = Host::following(folder.path());
+    replace_leader_after_write(&mut host, true);
+    let (id, outcome) = (forwards(&host)[0], Outcome::Replied { reply: "done".into() });
+    host.deliver(from_peer(PeerMessage::ForwardReply { id, result: ForwardResult::Outcome(outcome.clone()) }));
+    host.turn();
+    assert_eq!(host.replies, [(Token(1), Answer::Outcome(outcome))]);
 }
 
 #[test]

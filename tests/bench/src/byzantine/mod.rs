@@ -115,8 +115,8 @@ pub(crate) fn measure(plan: &Plan<'_>, folder: &Path, interrupted: &AtomicBool) 
     }
     if "failover".starts_with(plan.only) {
         let start = |runtime: &Runtime| System::byzantine(plan.replica, folder, runtime, interrupted);
-        results.failovers = failover::measure(start, plan.kills, interrupted)?;
-        eprintln!("write outage: p99 {} ms", results.failovers.percentile(99).as_millis());
+        results.failovers = failover::measure(start, &[(failover::Fault::Kill, plan.kills)], interrupted)?;
+        eprintln!("write outage: p99 {} ms", results.failovers.percentile(failover::Fault::Kill, 99).as_millis());
     }
     Ok(results)
 }

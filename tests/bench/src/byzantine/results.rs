@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::{PIPELINED, ROWS, Row, Setup};
-use crate::failover::Failovers;
+use crate::failover::{Failovers, Fault};
 use crate::report::{NOISE_MAX, goal_row, grouped, line, one_digit, percent, table, two_digits, whole};
 use crate::samples::{Goal, Spread, Target};
 
@@ -65,7 +65,7 @@ impl Results {
         let degraded = Row { setup: Setup::OneDown, in_flight: PIPELINED[0] };
         let kept = self.ratio(degraded, Setup::Pipelined, |sample| sample.per_second);
         goal("one replica down: rate against four replicas".to_owned(), Target::AtLeast(0.8), kept);
-        let outage = Spread::of([self.failovers.percentile(99).as_secs_f64()]);
+        let outage = Spread::of([self.failovers.percentile(Fault::Kill, 99).as_secs_f64()]);
         goal("write outage after the leader is killed: p99 in seconds".to_owned(), Target::AtMost(1.0), outage);
         goals
     }
