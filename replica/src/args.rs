@@ -148,9 +148,10 @@ pub struct Args {
     #[arg(long, env = "LOCKSTEP_SEGMENT_BYTES", value_name = "BYTES", default_value_t = 64 << 20)]
     pub segment_bytes: u64,
 
-    /// Maximum rate at which to send snapshots to lagging replicas, in bytes per second
-    #[arg(long, env = "LOCKSTEP_SNAPSHOT_BANDWIDTH", value_name = "BYTES", default_value_t = 64 << 20)]
-    pub snapshot_bandwidth: u64,
+    /// Maximum rate at which to send snapshots to lagging replicas, in bytes per second. By default, the disks and the
+    /// network set the rate; a Byzantine service sends at most 64 MiB per second
+    #[arg(long, env = "LOCKSTEP_SNAPSHOT_BANDWIDTH", value_name = "BYTES")]
+    pub snapshot_bandwidth: Option<u64>,
 
     /// Bytes of log that the leader retains for a lagging but responsive replica. A replica that lags further needs a
     /// snapshot
@@ -242,7 +243,7 @@ impl Default for Args {
             max_stream_requests: limits::STREAM_REQUESTS_MAX,
             max_queued_bytes: 64 << 20,
             segment_bytes: 64 << 20,
-            snapshot_bandwidth: 64 << 20,
+            snapshot_bandwidth: None,
             retain_bytes: 256 << 20,
             shutdown_delay_ms: None,
             etcd_progress_interval: Duration::from_secs(600),

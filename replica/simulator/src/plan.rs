@@ -397,7 +397,7 @@ impl Plan {
             segment_bytes: random.pick(&[512, 512, 1024, 2048]) << 10,
             snapshot_bytes: random.pick(&[4096, 4096, 20_000, 1 << 40]),
             snapshots: SnapshotOptions {
-                serve_bytes_per_second: random.pick(&[10_000, 1 << 30]),
+                serve_bytes_per_second: random.pick(&[Some(10_000), None]),
                 announce_interval: random.pick(&[200 * MILLISECOND, SECOND]),
                 retain_bytes: random.pick(&[0, 256 << 20]),
                 scaling_interval: 20_000,

@@ -18,8 +18,8 @@ const BYTES_MAX: usize = 48 << 20;
 const MESSAGES_MAX: usize = 1 << 16;
 /// The target size of a frame.
 const FRAME_BYTES: usize = 1 << 20;
-/// The target size of a frame of forwarded requests. It is small because consensus messages wait behind it.
-const FORWARDS_BYTES: usize = 64 << 10;
+/// The target size of a frame of bulk messages. It is small because consensus messages wait behind it.
+const BULK_BYTES: usize = 64 << 10;
 /// The size from which a Byzantine message is compared with those in the queue.
 const LARGE_BYTES: usize = 64 << 10;
 
@@ -40,9 +40,9 @@ struct Queue {
     boot: u64,
     last_stream: u64,
     messages: VecDeque<Outgoing>,
-    /// Forwarded requests and frames. They have a lower priority, because an acknowledgement stuck behind many large
-    /// requests could arrive late enough to cause a view change.
-    forwards: VecDeque<Outgoing>,
+    /// Forwarded requests and frames, and snapshot chunks. They have a lower priority, because a heartbeat or an
+    /// acknowledgement stuck behind many of them could arrive late enough to cause a view change.
+    bulk: VecDeque<Outgoing>,
     bytes: usize,
 }
 
@@ -85,9 +85,9 @@ impl Outbox {
         }
         queue.bytes += size;
         match &outgoing.message {
-            PeerMessage::Forward { .. } => queue.forwards.push_back(outgoing),
+            PeerMessage::Forward { .. } | PeerMessage::Chunk { .. } => queue.bulk.push_back(outgoing),
             PeerMessage::Byzantine(bytes) if lockstep_bft::Message::carries_frames(bytes) => {
-                queue.forwards.push_back(outgoing);
+                queue.bulk.push_back(outgoing);
             }
             _ => queue.messages.push_back(outgoing),
         }
@@ -157,25 +157,25 @@ impl Drain<'_> {
 
 impl Queue {
     fn len(&self) -> usize {
-        self.messages.len() + self.forwards.len()
+        self.messages.len() + self.bulk.len()
     }
 
     /// Returns whether a large Byzantine message is queued already. Consensus repeats proposals and frames on a timer,
     /// so on a slow connection the copies would delay every later vote.
     fn has_copy_of(&self, message: &PeerMessage) -> bool {
         matches!(message, PeerMessage::Byzantine(bytes) if bytes.len() >= LARGE_BYTES)
-            && self.messages.iter().chain(&self.forwards).any(|queued| queued.message == *message)
+            && self.messages.iter().chain(&self.bulk).any(|queued| queued.message == *message)
     }
 
     fn clear(&mut self) {
         self.messages.clear();
-        self.forwards.clear();
+        self.bulk.clear();
         self.bytes = 0;
     }
 
     fn take_frame(&mut self) -> Vec<Outgoing> {
         let (messages, limit) = match self.messages.is_empty() {
-            true => (&mut self.forwards, FORWARDS_BYTES),
+            true => (&mut self.bulk, BULK_BYTES),
             false => (&mut self.messages, FRAME_BYTES),
         };
         let mut bytes = 0;
@@ -269,11 +269,13 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn forwarded_requests_have_lower_priority() {
+    async fn forwarded_requests_and_chunks_have_lower_priority() {
         let outbox = Outbox::new(&Metrics::new());
         let drain = outbox.connect(1).expect("no other stream");
-        for _ in 0..10 {
+        let chunk = PeerMessage::Chunk { digest: lockstep_types::Digest::ZERO, bytes: Some(vec![0; 256 << 10].into()) };
+        for _ in 0..5 {
             outbox.push(message(50_000));
+            outbox.push(Outgoing { message: chunk.clone(), ..message(0) });
         }
         let view = lockstep_types::View::new(1, Slot::new(2));
         let reply = PeerMessage::Consensus(Message::HeartbeatReply { view, round: 1 });
@@ -283,7 +285,7 @@ mod tests {
         let mut forwarded = 0;
         while forwarded < 10 {
             let frame = drain.next().await.expect("connected");
-            assert_eq!(frame.len(), 1, "a frame of requests is small");
+            assert_eq!(frame.len(), 1, "a frame of bulk messages is small");
             forwarded += 1;
         }
     }

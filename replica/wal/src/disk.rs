@@ -92,6 +92,12 @@ pub trait Disk: Send + Sync + 'static {
     /// directory.
     fn replace(&self, name: &str, contents: &[u8]) -> io::Result<()>;
 
+    /// Replaces several small files, each like [`Disk::replace`]. An implementation may share syncs between them, so a
+    /// crash or an error can leave any of them replaced. No file is ever incomplete under its name.
+    fn replace_all(&self, files: &[(String, &[u8])]) -> io::Result<()> {
+        files.iter().try_for_each(|(name, contents)| self.replace(name, contents))
+    }
+
     /// Renames a file atomically, replacing any file named `to`, and syncs the directory.
     fn rename(&self, from: &str, to: &str) -> io::Result<()>;
 

@@ -146,20 +146,33 @@ impl FileDisk {
 
     /// Writes and syncs a file under a temporary name, then renames it to `name`.
     fn create_atomically(&self, name: &str, fill: impl FnOnce(&mut File) -> io::Result<()>) -> io::Result<()> {
-        let path = self.path(name);
-        let temporary = self.path(&format!("{name}{TEMPORARY}"));
-        let mode = if self.private.iter().any(|private| private == name) { PRIVATE_MODE } else { 0o666 };
-        let created = OpenOptions::new().write(true).create(true).truncate(true).mode(mode).open(&temporary);
-        let result = created.and_then(|mut file| {
+        let result = self.create_temporary(name).and_then(|mut file| {
             fill(&mut file)?;
             file.sync_all()
         });
-        if let Err(error) = result.and_then(|()| fs::rename(&temporary, &path)) {
-            let _ = fs::remove_file(&temporary);
-            return Err(error);
+        self.publish([name].into_iter(), result)
+    }
+
+    fn temporary_path(&self, name: &str) -> PathBuf {
+        self.path(&format!("{name}{TEMPORARY}"))
+    }
+
+    fn create_temporary(&self, name: &str) -> io::Result<File> {
+        let mode = if self.private.iter().any(|private| private == name) { PRIVATE_MODE } else { 0o666 };
+        OpenOptions::new().write(true).create(true).truncate(true).mode(mode).open(self.temporary_path(name))
+    }
+
+    /// Gives temporary files their names if they were `synced`, and removes them otherwise.
+    fn publish<'a>(&self, names: impl Iterator<Item = &'a str>, mut synced: io::Result<()>) -> io::Result<()> {
+        for name in names {
+            let temporary = self.temporary_path(name);
+            synced = synced.and_then(|()| fs::rename(&temporary, self.path(name)));
+            match synced {
+                Ok(()) => self.close(name),
+                Err(_) => drop(fs::remove_file(&temporary)),
+            }
         }
-        self.close(name);
-        self.sync_dir()
+        synced.and_then(|()| self.sync_dir())
     }
 }
 
@@ -243,6 +256,21 @@ impl Disk for FileDisk {
 
     fn replace(&self, name: &str, contents: &[u8]) -> io::Result<()> {
         self.create_atomically(name, |file| file.write_all(contents))
+    }
+
+    fn replace_all(&self, files: &[(String, &[u8])]) -> io::Result<()> {
+        let write = |(name, contents): &(String, &[u8])| {
+            let mut file = self.create_temporary(name)?;
+            file.write_all(contents)?;
+            // This starts the writeback without waiting for it, so the device works on all files at once. It is only a
+            // hint: the sync below reports any error.
+            #[cfg(target_os = "linux")]
+            let _ = rustix::fs::fadvise(&file, 0, None, rustix::fs::Advice::DontNeed);
+            Ok(file)
+        };
+        let written: io::Result<Vec<File>> = files.iter().map(write).collect();
+        let synced = written.and_then(|written| written.iter().try_for_each(File::sync_all));
+        self.publish(files.iter().map(|(name, _)| name.as_str()), synced)
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {

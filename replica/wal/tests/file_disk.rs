@@ -177,3 +177,21 @@ fn loss_of_data_directory_is_detected() {
         let _ = fs::remove_dir_all(&dir);
     }
 }
+
+#[test]
+fn group_of_files_gets_its_names_only_when_all_are_written() {
+    let dir = tempfile::tempdir().unwrap();
+    let disk = FileDisk::open(dir.path()).unwrap();
+    disk.replace("a", b"old").unwrap();
+    assert_eq!(disk.len("a").unwrap(), 3);
+    let files = [("a".to_owned(), &b"first"[..]), ("b".to_owned(), &b"second"[..])];
+    // A directory in the place of its temporary file makes the second write fail.
+    fs::create_dir(dir.path().join("b.tmp")).unwrap();
+    assert!(disk.replace_all(&files).is_err());
+    assert_eq!((disk.list().unwrap(), disk.read("a").unwrap()), (vec!["a".to_owned()], b"old".to_vec()));
+    assert!(!dir.path().join("a.tmp").exists());
+
+    fs::remove_dir(dir.path().join("b.tmp")).unwrap();
+    disk.replace_all(&files).unwrap();
+    assert_eq!((disk.len("a").unwrap(), disk.read("b").unwrap()), (5, b"second".to_vec()));
+}

@@ -189,7 +189,7 @@ impl<D: Disk> Engine<D> {
                 }
                 self.snapshots.on_chunk_read(to, digest, bytes, out);
             }
-            JobDone::ChunkStored(digest, stored) => self.snapshots.on_chunk_stored(now, digest, stored),
+            JobDone::ChunksStored(chunks, stored) => self.snapshots.on_chunks_stored(now, &chunks, stored),
             JobDone::Installed(snapshot, executor) => self.on_snapshot_installed(now, snapshot, *executor),
             JobDone::NotInstalled(error) => {
                 // The job may have removed the fence file before it failed.

@@ -6,7 +6,7 @@
 //! to read. The exception is the round reservation, which the host runs on the log's thread because log writes may wait
 //! for it.
 //!
-//! Long tasks are split into steps of about one chunk. Each step returns the remaining work, which the component
+//! Long tasks are split into steps of a few chunks at most. Each step returns the remaining work, which the component
 //! submits as a new job. A peer that waits for a chunk is therefore not delayed by a whole snapshot.
 
 mod repair;
@@ -28,7 +28,7 @@ use crate::log::recovery::RecoveryTarget;
 use crate::log::reservation::{self, Rounds};
 use crate::snapshot_files::manifest::{Chunk, Manifest, Snapshot};
 use crate::snapshot_files::{
-    MachineSpec, SnapshotError, disk_remedy, load, read_chunk, with_context, write_chunk, write_manifest,
+    MachineSpec, SnapshotError, disk_remedy, load, read_chunk, with_context, write_chunks, write_manifest,
 };
 
 pub use repair::{ChunkRepair, RepairOutcome};
@@ -39,7 +39,7 @@ pub use write::SnapshotWrite;
 /// A unit of disk work.
 #[derive(Debug)]
 pub enum Job {
-    /// Writes the next chunk of a snapshot, or its manifest after the last chunk.
+    /// Encodes the next chunk of a snapshot, or writes its manifest after the last chunk.
     Write(Box<SnapshotWrite>),
     /// Reads a chunk for a peer.
     ReadChunk {
@@ -48,12 +48,10 @@ pub enum Job {
         /// The chunk's digest.
         digest: Digest,
     },
-    /// Writes a chunk that a peer sent.
-    StoreChunk {
-        /// The verified digest of `bytes`.
-        digest: Digest,
-        /// The chunk.
-        bytes: Bytes,
+    /// Writes a group of chunks that peers sent.
+    StoreChunks {
+        /// The chunks with their verified digests.
+        chunks: Vec<(Digest, Bytes)>,
         /// The bytes that must stay free on the disk.
         reserve: u64,
     },
@@ -88,7 +86,7 @@ pub enum Job {
 /// The result of a [`Job`].
 #[derive(Debug)]
 pub enum JobDone {
-    /// One chunk of a snapshot is on the disk, and there is more to write.
+    /// One chunk of a snapshot has been processed, and there is more to write.
     ChunkWritten(Box<SnapshotWrite>),
     /// A snapshot is completely on the disk.
     Taken(Arc<Snapshot>),
@@ -103,8 +101,8 @@ pub enum JobDone {
         /// The chunk.
         bytes: Result<Bytes, SnapshotError>,
     },
-    /// The result of writing a chunk that a peer sent.
-    ChunkStored(Digest, Result<(), SnapshotError>),
+    /// The result of writing the chunks that peers sent.
+    ChunksStored(Vec<Digest>, Result<(), SnapshotError>),
     /// A fetched snapshot is durable. The executor holds its state.
     Installed(Arc<Snapshot>, Box<Executor>),
     /// A fetched snapshot could not be installed.
@@ -152,8 +150,9 @@ impl Job {
         match self {
             Job::Write(write) => write.step(disk),
             Job::ReadChunk { to, digest } => JobDone::ChunkRead { to, digest, bytes: read_chunk(disk, digest) },
-            Job::StoreChunk { digest, bytes, reserve } => {
-                JobDone::ChunkStored(digest, write_chunk(disk, digest, &bytes, reserve))
+            Job::StoreChunks { chunks, reserve } => {
+                let stored = write_chunks(disk, &chunks, reserve);
+                JobDone::ChunksStored(chunks.into_iter().map(|(digest, _)| digest).collect(), stored)
             }
             Job::Install(manifest, spec) => match install(disk, &manifest, &spec) {
                 Ok(executor) => JobDone::Installed(Snapshot::new(Arc::unwrap_or_clone(manifest)), Box::new(executor)),

@@ -11,7 +11,7 @@ use lockstep_wal::Disk;
 
 use super::JobDone;
 use crate::snapshot_files::manifest::Chunk;
-use crate::snapshot_files::{read_chunk_uncached, write_chunk};
+use crate::snapshot_files::{read_chunk_uncached, write_chunks};
 
 /// A repair in progress.
 #[derive(Debug)]
@@ -55,7 +55,7 @@ impl ChunkRepair {
         };
         let digest = Chunk::of(&bytes).digest;
         if self.damaged.contains(&digest) {
-            match write_chunk(disk, digest, &bytes, self.reserve) {
+            match write_chunks(disk, &[(digest, bytes)], self.reserve) {
                 Ok(()) => self.outcome.repaired.insert(digest),
                 Err(_) => self.outcome.unwritten.insert(digest),
             };

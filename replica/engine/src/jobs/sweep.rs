@@ -46,6 +46,8 @@ pub struct Retained {
 pub struct Swept {
     /// The chunk files that remain to be removed.
     pub rest: Vec<String>,
+    /// The chunks that this step has removed, or may have removed before an error.
+    pub removed: Vec<Digest>,
     /// After the first step, the loose chunks that are kept.
     pub loose: BTreeSet<Digest>,
     /// The error that ended the sweep.
@@ -59,14 +61,15 @@ impl Sweep {
         match self {
             Sweep::Scan(retained) => {
                 let loose = retained.loose.clone();
-                let failed = |error| Swept { rest: Vec::new(), loose, error: Some(error), manifests_remain: true };
+                let failed = |error| Swept { loose, error: Some(error), manifests_remain: true, ..Swept::default() };
                 scan(disk, retained).unwrap_or_else(failed)
             }
             Sweep::Remove(mut rest) => {
                 let files = rest.split_off(rest.len().saturating_sub(CHUNKS_PER_JOB));
+                let removed = files.iter().filter_map(|file| chunk_digest(file)).collect();
                 match with_context("remove", "chunks of old snapshots", disk.remove_all(&files)) {
-                    Ok(()) => Swept { rest, ..Swept::default() },
-                    Err(error) => Swept { error: Some(error), ..Swept::default() },
+                    Ok(()) => Swept { rest, removed, ..Swept::default() },
+                    Err(error) => Swept { removed, error: Some(error), ..Swept::default() },
                 }
             }
         }
@@ -140,6 +143,7 @@ mod tests {
             assert!(swept.error.is_none() && before - names(&disk).len() <= CHUNKS_PER_JOB);
             assert!(!names(&disk).contains(&old.file()), "manifests are removed first");
             jobs += 1;
+            assert!(jobs == 1 || swept.removed.len() == before - names(&disk).len());
             loose.append(&mut swept.loose);
             if swept.rest.is_empty() {
                 break;

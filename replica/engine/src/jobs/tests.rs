@@ -84,13 +84,17 @@ fn spec() -> MachineSpec {
 fn snapshot_write_respects_the_log_reserve() {
     let spec = spec();
     let chunks = spec.initial_state().freeze().chunks(spec.chunk_sizes);
-    let first = chunks.clone().next().expect("every state has a first chunk").len() as u64;
-    for (free, taken) in [(1_000 + first, true), (1_000 + first - 1, false)] {
+    let bytes: u64 = chunks.clone().map(|chunk| chunk.len() as u64).sum();
+    for (free, taken) in [(1_000 + bytes, true), (1_000 + bytes - 1, false)] {
         let folder = tempfile::tempdir().unwrap();
         let disk = small_disk(&folder, free);
         let write = SnapshotWrite::new(manifest_of(5, &[]), chunks.clone(), Vec::new(), BTreeSet::new(), 1_000);
-        match (Job::Write(Box::new(write)).run(&disk), taken) {
-            (JobDone::ChunkWritten(_), true) => {}
+        let mut done = JobDone::ChunkWritten(Box::new(write));
+        while let JobDone::ChunkWritten(write) = done {
+            done = Job::Write(write).run(&disk);
+        }
+        match (done, taken) {
+            (JobDone::Taken(_), true) => {}
             (JobDone::NotTaken(SnapshotError::NoSpace { free: left, reserve: 1_000, .. }), false) => {
                 assert_eq!((left, disk.list().unwrap().len()), (free, 0));
             }
@@ -105,10 +109,10 @@ fn fetched_chunk_respects_the_log_reserve() {
     let disk = small_disk(&folder, 1_007);
     let bytes = Bytes::from_static(b"a chunk");
     let digest = Digest::of(&bytes);
-    let store = |reserve| Job::StoreChunk { digest, bytes: bytes.clone(), reserve }.run(&disk);
+    let store = |reserve| Job::StoreChunks { chunks: vec![(digest, bytes.clone())], reserve }.run(&disk);
     let refused = store(1_001);
-    assert!(matches!(&refused, JobDone::ChunkStored(_, Err(SnapshotError::NoSpace { .. }))), "{refused:?}");
-    assert!(matches!(store(1_000), JobDone::ChunkStored(_, Ok(()))));
+    assert!(matches!(&refused, JobDone::ChunksStored(_, Err(SnapshotError::NoSpace { .. }))), "{refused:?}");
+    assert!(matches!(store(1_000), JobDone::ChunksStored(_, Ok(()))));
     assert_eq!(disk.list().unwrap(), [chunk_file(digest)]);
 }
 

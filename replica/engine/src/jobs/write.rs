@@ -1,8 +1,9 @@
-//! Writes a snapshot, one chunk per job.
+//! Writes a snapshot. Each job encodes one chunk, and the new chunks go to the disk in groups that share their syncs.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use lockstep_machine::Chunks;
 use lockstep_types::{BlockRef, Digest};
 use lockstep_wal::Disk;
@@ -10,7 +11,10 @@ use lockstep_wal::Disk;
 use super::JobDone;
 use crate::planted;
 use crate::snapshot_files::manifest::{CHUNKS_MAX, Chunk, Manifest, Snapshot};
-use crate::snapshot_files::{SnapshotError, write_chunk, write_manifest};
+use crate::snapshot_files::{SnapshotError, write_chunks, write_manifest};
+
+/// The number of chunks that are written together. It is small, because a sync of the log may wait behind the group.
+const GROUP_CHUNKS: usize = 4;
 
 /// A snapshot that is being written.
 #[derive(Debug)]
@@ -23,7 +27,10 @@ pub struct SnapshotWrite {
     existing: Vec<Arc<Snapshot>>,
     /// The chunks of `existing` that cannot be reused.
     damaged: BTreeSet<Digest>,
+    /// The chunks that have been written or are in `group`.
     written: BTreeSet<Digest>,
+    /// The chunks that wait to be written.
+    group: Vec<(Digest, Bytes)>,
     /// The bytes that must stay free on the disk.
     reserve: u64,
 }
@@ -36,7 +43,7 @@ impl SnapshotWrite {
         damaged: BTreeSet<Digest>,
         reserve: u64,
     ) -> Self {
-        SnapshotWrite { manifest, chunks, existing, damaged, written: BTreeSet::new(), reserve }
+        SnapshotWrite { manifest, chunks, existing, damaged, written: BTreeSet::new(), group: Vec::new(), reserve }
     }
 
     /// The last block that the snapshot covers.
@@ -44,28 +51,32 @@ impl SnapshotWrite {
         self.manifest.block
     }
 
-    /// Writes the next chunk, or the manifest if no chunk is left.
+    /// Processes the next chunk. If none is left, writes the last group and then the manifest.
     pub(super) fn step(mut self: Box<Self>, disk: &impl Disk) -> JobDone {
         let result = match self.chunks.next() {
-            Some(bytes) => self.add_chunk(disk, &bytes).map(|()| JobDone::ChunkWritten(self)),
-            None => write_manifest(disk, self.manifest.file(), &self.manifest)
+            Some(bytes) => self.add_chunk(disk, bytes).map(|()| JobDone::ChunkWritten(self)),
+            None => write_chunks(disk, &self.group, self.reserve)
+                .and_then(|()| write_manifest(disk, self.manifest.file(), &self.manifest))
                 .map(|()| JobDone::Taken(Snapshot::new(self.manifest))),
         };
         result.unwrap_or_else(JobDone::NotTaken)
     }
 
-    fn add_chunk(&mut self, disk: &impl Disk, bytes: &[u8]) -> Result<(), SnapshotError> {
+    fn add_chunk(&mut self, disk: &impl Disk, bytes: Bytes) -> Result<(), SnapshotError> {
         if self.manifest.chunks.len() == CHUNKS_MAX {
             return Err(SnapshotError::TooLarge { file: self.manifest.file(), max: CHUNKS_MAX });
         }
-        let chunk = Chunk::of(bytes);
+        let chunk = Chunk::of(&bytes);
         self.manifest.chunks.push(chunk);
         planted::manifest_first(disk, &self.manifest);
 
         let exists = self.existing.iter().any(|snapshot| snapshot.has(chunk.digest));
         let is_reusable = exists && !self.damaged.contains(&chunk.digest);
         if !is_reusable && self.written.insert(chunk.digest) {
-            write_chunk(disk, chunk.digest, bytes, self.reserve)?;
+            self.group.push((chunk.digest, bytes));
+        }
+        if self.group.len() == GROUP_CHUNKS {
+            write_chunks(disk, &std::mem::take(&mut self.group), self.reserve)?;
         }
         Ok(())
     }

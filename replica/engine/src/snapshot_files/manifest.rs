@@ -16,7 +16,7 @@ use lockstep_types::{BlockRef, Configuration, DecodeError, Digest, Height, LogTi
 use crate::sealed;
 
 /// The maximum number of chunks in a snapshot. It ensures that a manifest fits into one message, and it bounds the
-/// memory that a peer's manifest can take.
+/// memory that a peer's manifest can take. Chunks average at least 256 KiB, so this is enough for a state of 16 GiB.
 pub(crate) const CHUNKS_MAX: usize = 1 << 16;
 
 const MANIFEST_PREFIX: &str = "snapshot-";
@@ -141,6 +141,8 @@ pub struct Snapshot {
     pub manifest: Manifest,
     /// The identifier of the snapshot.
     pub reference: SnapshotRef,
+    /// The manifest's canonical encoding.
+    pub encoded: Bytes,
     /// The size of each chunk.
     sizes: BTreeMap<Digest, u32>,
 }
@@ -149,7 +151,9 @@ impl Snapshot {
     /// Indexes a manifest. This encodes it and sorts its chunks.
     pub fn new(manifest: Manifest) -> Arc<Self> {
         let sizes = manifest.chunks.iter().map(|chunk| (chunk.digest, chunk.bytes)).collect();
-        Arc::new(Snapshot { reference: manifest.reference(), manifest, sizes })
+        let encoded = manifest.encode();
+        let reference = SnapshotRef { block: manifest.block, manifest: Digest::of(&encoded) };
+        Arc::new(Snapshot { manifest, reference, encoded, sizes })
     }
 
     /// Returns the height of the last block that the snapshot covers.
@@ -257,6 +261,15 @@ pub(crate) mod tests {
     fn manifest_round_trips() {
         let manifest = manifest();
         assert_eq!(Manifest::decode(manifest.encode()), Ok(manifest));
+    }
+
+    #[test]
+    fn manifest_of_16_gib_fits_into_a_message() {
+        let count = (16_u64 << 30) / lockstep_machine::ChunkSizes::default().cut as u64;
+        let manifest = Manifest { chunks: vec![Chunk::of(b"part"); count as usize], ..manifest() };
+        // Half of the limit of a frame between peers.
+        assert!(manifest.encode().len() < 4 << 20);
+        assert!(Manifest::decode(manifest.encode()) == Ok(manifest));
     }
 
     #[test]

@@ -68,18 +68,20 @@ pub(crate) fn write_manifest(disk: &impl Disk, file: String, manifest: &Manifest
     Ok(())
 }
 
-/// Writes a chunk if that leaves `reserve` bytes free for the log. If space is short, quarantined log segments are
-/// deleted first.
-pub(crate) fn write_chunk(disk: &impl Disk, digest: Digest, bytes: &[u8], reserve: u64) -> Result<(), SnapshotError> {
-    let file = chunk_file(digest);
-    let is_short = |free: &u64| *free < reserve.saturating_add(bytes.len() as u64);
+/// Writes distinct chunks as one group, if that leaves `reserve` bytes free for the log. If space is short, quarantined
+/// log segments are deleted first. An error names the first chunk.
+pub(crate) fn write_chunks(disk: &impl Disk, chunks: &[(Digest, Bytes)], reserve: u64) -> Result<(), SnapshotError> {
+    let files: Vec<(String, &[u8])> = chunks.iter().map(|(digest, bytes)| (chunk_file(*digest), &bytes[..])).collect();
+    let Some(file) = files.first().map(|(file, _)| file.clone()) else { return Ok(()) };
+    let bytes: u64 = chunks.iter().map(|(_, bytes)| bytes.len() as u64).sum();
+    let is_short = |free: &u64| *free < reserve.saturating_add(bytes);
     let mut free = disk.free();
     if free.as_ref().is_ok_and(is_short) && remove_quarantined(disk).unwrap_or(false) {
         free = disk.free();
     }
     match free {
         Ok(free) if is_short(&free) => Err(SnapshotError::NoSpace { file, free, reserve }),
-        Ok(_) => write_file(disk, &file, bytes),
+        Ok(_) => with_context("write", &file, disk.replace_all(&files)),
         Err(source) => Err(SnapshotError::Disk { action: "check the free space for", file, source }),
     }
 }

@@ -13,7 +13,7 @@ use crate::jobs::{Job, RepairOutcome, SnapshotWrite, Sweep, Swept};
 use crate::message::PeerMessage;
 use crate::output::Outbox;
 use crate::snapshot_files::SnapshotError;
-use crate::snapshot_files::manifest::{Manifest, Snapshot, chunk_digest};
+use crate::snapshot_files::manifest::{Manifest, Snapshot};
 
 // Taking snapshots.
 impl Snapshots {
@@ -180,32 +180,29 @@ impl Snapshots {
             self.base_fetch.on_reply(digest, bytes, self.spec.genesis.service, out);
         }
         let Some(transfer) = self.fetcher.transfer_mut() else { return };
-        let chunk = transfer.on_reply(now, from, digest, bytes, |chunk| self.catalog.has_intact_chunk(chunk));
+        transfer.on_reply(now, from, digest, bytes, |chunk| self.catalog.has_intact_chunk(chunk));
         if !had_manifest && transfer.manifest().is_some() {
             // It is now known which leftovers of earlier attempts are useless. They are removed before more chunks
             // arrive.
             self.sweeper.set_keep_loose(false);
             self.sweeper.request();
         }
-        if let Some((digest, bytes)) = chunk {
-            out.start_job(Job::StoreChunk { digest, bytes, reserve: self.reserve });
-        }
     }
 
-    pub fn on_chunk_stored(&mut self, now: Moment, digest: Digest, result: Result<(), SnapshotError>) {
+    pub fn on_chunks_stored(&mut self, now: Moment, chunks: &[Digest], result: Result<(), SnapshotError>) {
         match (result, self.fetcher.transfer_mut()) {
             (Ok(()), transfer) => {
-                self.catalog.add_loose([digest]);
-                self.catalog.mark_chunk_repaired(digest);
+                self.catalog.add_loose(chunks.iter().copied());
+                chunks.iter().for_each(|chunk| self.catalog.mark_chunk_repaired(*chunk));
                 if let Some(transfer) = transfer {
-                    transfer.on_stored(digest);
+                    transfer.on_stored(chunks);
                 }
             }
             (Err(error), Some(_)) => {
                 self.abort_fetch(now, Some(&error));
                 self.fetcher.back_off(now);
             }
-            // Several chunks are stored at a time, and an earlier failure has already ended the transfer.
+            // The transfer has ended for another reason in the meantime.
             (Err(_), None) => {}
         }
     }
@@ -280,10 +277,10 @@ impl Snapshots {
     }
 
     pub fn on_swept(&mut self, now: Moment, swept: Swept, out: &mut Outbox) {
-        let Swept { rest, loose, error, manifests_remain } = swept;
+        let Swept { rest, removed, loose, error, manifests_remain } = swept;
         self.catalog.add_loose(loose);
         // A chunk that was stored after the sweep was planned may be among those that it removes.
-        self.catalog.remove_loose(rest.iter().filter_map(|file| chunk_digest(file)));
+        self.catalog.remove_loose(removed);
         if let Some(error) = error {
             self.record_error(&error);
         }

@@ -78,11 +78,11 @@ impl Fetcher {
     }
 
     /// Returns the next step of the transfer, if one is due.
-    pub fn next_step(&mut self, now: Moment) -> Option<TransferStep> {
+    pub fn next_step(&mut self, now: Moment, leader: impl FnOnce() -> Option<Slot>) -> Option<TransferStep> {
         if self.installing {
             return None;
         }
-        let step = self.transfer.as_mut()?.next(now)?;
+        let step = self.transfer.as_mut()?.next(now, leader())?;
         self.installing = matches!(step, TransferStep::Install(_));
         Some(step)
     }

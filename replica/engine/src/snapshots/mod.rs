@@ -11,7 +11,7 @@
 //! A replica whose disk is tight does without the fallback.
 //!
 //! **Transferring.** A replica whose next block has been compacted fetches a snapshot from all peers that have it.
-//! Serving is rate-limited and fetching has a bounded window, so that neither slows down the service.
+//! The fetcher's window follows the slowest of the disks and the network, and bounds what consensus may wait behind.
 //!
 //! The component is made of the parts below, each of which changes only its own state. `startup`, `events` and `poll`
 //! coordinate them. See also `docs/protocol.md#snapshots`.
@@ -79,8 +79,9 @@ const KEPT_MAX: usize = 4;
 /// The configuration of snapshot transfers and log retention.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SnapshotOptions {
-    /// The rate limit for serving snapshots, shared by all peers.
-    pub serve_bytes_per_second: u64,
+    /// The rate limit for serving snapshots, shared by all peers. Without one, only the Byzantine model limits the
+    /// rate.
+    pub serve_bytes_per_second: Option<u64>,
     /// Microseconds between two announcements to a member that is not known to have the newest snapshot.
     pub announce_interval: u64,
     /// The bytes of log that a leader retains for a follower that lags but responds. Beyond this, the follower has to
@@ -93,7 +94,7 @@ pub struct SnapshotOptions {
 impl Default for SnapshotOptions {
     fn default() -> Self {
         SnapshotOptions {
-            serve_bytes_per_second: 64 << 20,
+            serve_bytes_per_second: None,
             announce_interval: 1_000_000,
             retain_bytes: 256 << 20,
             scaling_interval: Genesis::SNAPSHOT_BYTES,

@@ -4,10 +4,11 @@ use std::sync::Arc;
 
 use lockstep_consensus::Moment;
 use lockstep_machine::Executor;
-use lockstep_types::{Height, SnapshotRef, planted};
+use lockstep_types::{FaultModel, Height, SnapshotRef, planted};
 use lockstep_wal::Disk;
 
 use super::repairer::RepairMethod;
+use super::server::BYZANTINE_BYTES_PER_SECOND;
 use super::transfer::{Transfer, TransferStep};
 use super::{Snapshots, StateHealth};
 use crate::consensus::ConsensusView;
@@ -78,7 +79,9 @@ impl Snapshots {
 
     /// Serves the requests of peers and releases the snapshots that they and backups have stopped reading.
     pub fn serve(&mut self, now: Moment, health: StateHealth, out: &mut Outbox) {
-        self.server.serve(now, &self.catalog, health.fenced, self.options.serve_bytes_per_second, out);
+        let is_byzantine = self.spec.genesis.fault_model == FaultModel::Byzantine;
+        let rate = self.options.serve_bytes_per_second.or(is_byzantine.then_some(BYZANTINE_BYTES_PER_SECOND));
+        self.server.serve(now, &self.catalog, health.fenced, rate, out);
         if self.server.expire_idle(now) {
             self.prune();
         }
@@ -104,7 +107,7 @@ impl Snapshots {
         out: &mut Outbox,
     ) {
         if !self.sweeper.is_running() {
-            self.advance_transfer(now, out);
+            self.advance_transfer(now, consensus, out);
         }
         // Until the log has durably recorded its new base, a restart needs the snapshots of the old one.
         if self.sweeper.is_due(now) && log.is_base_durable() {
@@ -123,10 +126,11 @@ impl Snapshots {
         }
     }
 
-    fn advance_transfer(&mut self, now: Moment, out: &mut Outbox) {
-        while let Some(step) = self.fetcher.next_step(now) {
+    fn advance_transfer(&mut self, now: Moment, consensus: &impl ConsensusView, out: &mut Outbox) {
+        while let Some(step) = self.fetcher.next_step(now, || consensus.leader(now)) {
             match step {
                 TransferStep::Request(peer, digest) => out.send(peer, PeerMessage::FetchChunk { digest }),
+                TransferStep::Store(chunks) => out.start_job(Job::StoreChunks { chunks, reserve: self.reserve }),
                 TransferStep::Install(manifest) => out.start_job(Job::Install(manifest, Box::new(self.spec.clone()))),
                 TransferStep::Fail => self.abort_fetch(now, None),
             }

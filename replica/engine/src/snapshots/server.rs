@@ -1,4 +1,4 @@
-//! Serves manifests and chunks to peers, in the order of their requests and at a limited rate.
+//! Serves manifests and chunks to peers, in the order of their requests and within an optional rate limit.
 //!
 //! The server also tracks which snapshot each peer is fetching, so that it is not pruned. Otherwise a peer that fetches
 //! more slowly than new snapshots are taken would never finish.
@@ -17,6 +17,10 @@ use crate::output::{NEVER, Outbox};
 
 /// The maximum number of queued requests per peer. A correct peer has fewer in flight.
 const QUEUED_PER_PEER_MAX: usize = 16;
+/// The maximum number of chunks that are being read. Other disk jobs wait behind no more than these.
+const READS_MAX: usize = 8;
+/// The default rate limit in the Byzantine model, where a faulty peer may request data without end.
+pub(super) const BYZANTINE_BYTES_PER_SECOND: u64 = 64 << 20;
 /// Microseconds without activity after which a peer no longer counts as fetching. It may wait a full timeout for this
 /// replica and another one for a different source.
 const IDLE_TIMEOUT: u64 = 2 * PEER_TIMEOUT_MAX;
@@ -27,6 +31,8 @@ pub(super) struct Server {
     queue: VecDeque<(Slot, Digest)>,
     /// The earliest time for the next reply, according to the rate limit.
     next_at: Moment,
+    /// The number of chunks that are being read.
+    reads: usize,
     /// The height of the snapshot that each peer is fetching, and the time at which that entry expires.
     fetching: BTreeMap<Slot, (Height, Moment)>,
     served: u64,
@@ -43,7 +49,8 @@ impl Server {
     }
 
     pub fn deadline(&self) -> Moment {
-        let next_reply = self.queue.front().map(|_| self.next_at);
+        // The end of a read causes a poll.
+        let next_reply = self.queue.front().filter(|_| self.reads < READS_MAX).map(|_| self.next_at);
         self.fetching.values().map(|(_, expiry)| *expiry).chain(next_reply).min().unwrap_or(NEVER)
     }
 
@@ -55,13 +62,21 @@ impl Server {
     }
 
     /// Serves queued requests as far as the rate limit allows. A fenced replica refuses them all.
-    pub fn serve(&mut self, now: Moment, catalog: &Catalog, is_fenced: bool, bytes_per_second: u64, out: &mut Outbox) {
+    pub fn serve(
+        &mut self,
+        now: Moment,
+        catalog: &Catalog,
+        is_fenced: bool,
+        bytes_per_second: Option<u64>,
+        out: &mut Outbox,
+    ) {
         while now >= self.next_at
+            && self.reads < READS_MAX
             && let Some((to, digest)) = self.queue.pop_front()
         {
             // Manifests are served from memory, so a damaged manifest file does not matter.
             let snapshot = catalog.intact().find(|snapshot| snapshot.reference.manifest == digest);
-            let manifest = snapshot.map(|snapshot| snapshot.manifest.encode());
+            let manifest = snapshot.map(|snapshot| snapshot.encoded.clone());
             let chunk_size = catalog.with_chunks().find_map(|snapshot| snapshot.chunk_bytes(digest));
             let size = manifest.as_ref().map(|bytes| bytes.len() as u64).or(chunk_size.map(u64::from));
             let Some(size) = size.filter(|_| !is_fenced) else {
@@ -69,16 +84,20 @@ impl Server {
                 continue;
             };
             self.record_activity(now, to, digest, catalog);
-            self.next_at = now.plus(size * 1_000_000 / bytes_per_second.max(1));
+            self.next_at = now.plus(bytes_per_second.map_or(0, |rate| size * 1_000_000 / rate.max(1)));
             match manifest {
                 Some(bytes) => out.send(to, PeerMessage::Chunk { digest, bytes: Some(bytes) }),
-                None => out.start_job(Job::ReadChunk { to, digest }),
+                None => {
+                    self.reads += 1;
+                    out.start_job(Job::ReadChunk { to, digest });
+                }
             }
         }
     }
 
     /// Sends a chunk that a job has read, or a refusal if the read failed.
     pub fn send_chunk(&mut self, to: Slot, digest: Digest, bytes: Option<Bytes>, out: &mut Outbox) {
+        self.reads -= 1;
         self.served += u64::from(bytes.is_some());
         out.send(to, PeerMessage::Chunk { digest, bytes });
     }
@@ -101,5 +120,43 @@ impl Server {
         if let Some(height) = height {
             self.fetching.insert(peer, (height, now.plus(IDLE_TIMEOUT)));
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use lockstep_types::Epoch;
+
+    use super::*;
+    use crate::snapshot_files::manifest::Snapshot;
+    use crate::snapshot_files::manifest::tests::manifest_of;
+
+    const PEER: Slot = Slot::new(2);
+    const CHUNK: &[u8] = &[7; 1_000];
+
+    /// Returns a server that a peer has flooded with requests for one chunk.
+    fn flooded() -> (Server, Catalog, Outbox) {
+        let (mut server, mut catalog) = (Server::default(), Catalog::default());
+        catalog.add_installed(Snapshot::new(manifest_of(3, &[CHUNK])));
+        (0..100).for_each(|_| server.on_request(Moment::default(), PEER, Digest::of(CHUNK), &catalog));
+        (server, catalog, Outbox::new(Epoch::FIRST))
+    }
+
+    #[test]
+    fn without_a_rate_limit_the_disk_sets_the_pace() {
+        let ((mut server, catalog, mut out), now) = (flooded(), Moment::default());
+        server.serve(now, &catalog, false, None, &mut out);
+        assert_eq!(out.take().jobs.len(), READS_MAX);
+        assert!(server.deadline() > now, "waiting for the disk needs no timer");
+        server.send_chunk(PEER, Digest::of(CHUNK), Some(CHUNK.into()), &mut out);
+        server.serve(now, &catalog, false, None, &mut out);
+        assert_eq!(out.take().jobs.len(), 1);
+    }
+
+    #[test]
+    fn rate_limit_spaces_the_chunks() {
+        let ((mut server, catalog, mut out), now) = (flooded(), Moment::default());
+        server.serve(now, &catalog, false, Some(10_000), &mut out);
+        assert_eq!((out.take().jobs.len(), server.deadline()), (1, now.plus(100_000)));
     }
 }

@@ -1,8 +1,12 @@
 //! One attempt to fetch a snapshot: first the manifest, then the missing chunks from all peers that have it.
 //!
-//! At most [`IN_FLIGHT`] chunks are requested or being written at a time. Chunks that are already on the disk are not
-//! fetched, so an attempt resumes where an earlier one stopped. A peer that stays silent with a request outstanding is
-//! dropped until it responds again. Peers that announce the snapshot during the transfer are added.
+//! Each peer has a window of requests, so a faster peer serves more. The leader's window is smaller, because it has
+//! the most other work. The chunks that arrive during one write form the next group for the disk. At most
+//! [`CHUNKS_IN_MEMORY`] are requested and not yet written, so the transfer runs at the pace of its slowest part.
+//!
+//! Chunks that are already on the disk are not fetched, so an attempt resumes where an earlier one stopped. A peer that
+//! stays silent with a request outstanding is dropped until it responds again. Peers that announce the snapshot during
+//! the transfer are added.
 //!
 //! A transfer performs no I/O. Its owner sends the requests and starts the jobs.
 
@@ -16,8 +20,15 @@ use lockstep_types::{Digest, ServiceId, Slot, SnapshotRef};
 use crate::output::NEVER;
 use crate::snapshot_files::manifest::Manifest;
 
-/// The maximum number of chunks that are requested or being written.
-const IN_FLIGHT: usize = 4;
+/// The maximum number of outstanding requests to one follower.
+const IN_FLIGHT: usize = 8;
+/// The same for the leader if it is the only source. Its heartbeats may wait behind these chunks. Beside other sources,
+/// it gets one request at a time.
+const LEADER_IN_FLIGHT: usize = 4;
+/// The maximum number of chunks that are written together.
+const GROUP_CHUNKS: usize = 8;
+/// The maximum number of chunks that are requested, wait for the disk or are being written.
+const CHUNKS_IN_MEMORY: usize = 24;
 /// The initial and the maximum microseconds that a peer may stay silent with a request outstanding.
 pub(super) const PEER_TIMEOUT: u64 = 1_000_000;
 pub(super) const PEER_TIMEOUT_MAX: u64 = 16_000_000;
@@ -27,7 +38,7 @@ pub(super) const PEER_TIMEOUT_MAX: u64 = 16_000_000;
 pub(super) struct Transfer {
     snapshot: SnapshotRef,
     service: ServiceId,
-    /// The peers that are believed to have the snapshot. The next request goes to the first one.
+    /// The peers that are believed to have the snapshot. They take turns, starting with the first.
     peers: VecDeque<Slot>,
     /// The time of each peer's last valid reply.
     last_reply: BTreeMap<Slot, Moment>,
@@ -50,9 +61,11 @@ enum Stage {
         /// The number of distinct chunks.
         total: usize,
         /// The chunks that have not been requested yet.
-        missing: VecDeque<Digest>,
+        missing: BTreeSet<Digest>,
         /// The outstanding requests, with peer and time.
         requested: BTreeMap<Digest, (Slot, Moment)>,
+        /// The verified chunks that wait for the disk.
+        arrived: Vec<(Digest, Bytes)>,
         /// The chunks that are being written.
         storing: BTreeSet<Digest>,
     },
@@ -63,6 +76,8 @@ enum Stage {
 pub(super) enum TransferStep {
     /// Request the manifest or the chunk with this digest from this peer.
     Request(Slot, Digest),
+    /// Write these chunks, and then call [`Transfer::on_stored`].
+    Store(Vec<(Digest, Bytes)>),
     /// All chunks are on the disk, so the snapshot can be installed.
     Install(Arc<Manifest>),
     /// No source is left.
@@ -100,8 +115,8 @@ impl Transfer {
     pub fn progress(&self) -> (usize, usize) {
         match &self.stage {
             Stage::Manifest { .. } => (0, 0),
-            Stage::Chunks { total, missing, requested, storing, .. } => {
-                (total - missing.len() - requested.len() - storing.len(), *total)
+            Stage::Chunks { total, missing, requested, arrived, storing, .. } => {
+                (total - missing.len() - requested.len() - arrived.len() - storing.len(), *total)
             }
         }
     }
@@ -150,14 +165,12 @@ impl Transfer {
         match &mut self.stage {
             Stage::Manifest { requested } => *requested = requested.filter(|(other, _)| *other != peer),
             Stage::Chunks { requested, missing, .. } => {
-                for (digest, _) in requested.extract_if(.., |_, (other, _)| *other == peer) {
-                    missing.push_front(digest);
-                }
+                missing.extend(requested.extract_if(.., |_, (other, _)| *other == peer).map(|(digest, _)| digest));
             }
         }
     }
 
-    /// Handles a peer's reply and returns a chunk to write. `bytes` is `None` if the peer does not have the data.
+    /// Handles a peer's reply. `bytes` is `None` if the peer does not have the data.
     /// `is_on_disk` tells which chunks need not be fetched. A late reply is still used, because its digest identifies
     /// it.
     pub fn on_reply(
@@ -167,19 +180,19 @@ impl Transfer {
         digest: Digest,
         bytes: Option<Bytes>,
         is_on_disk: impl Fn(Digest) -> bool,
-    ) -> Option<(Digest, Bytes)> {
+    ) {
         let wanted = match &self.stage {
             Stage::Manifest { .. } => digest == self.snapshot.manifest,
             Stage::Chunks { requested, missing, .. } => requested.contains_key(&digest) || missing.contains(&digest),
         };
         if !wanted {
-            return None;
+            return;
         }
         // Data that does not match its digest counts as a refusal.
         let Some(bytes) = bytes.filter(|bytes| Digest::of(bytes) == digest) else {
             self.excluded.insert(from);
             self.drop_peer(from);
-            return None;
+            return;
         };
         self.last_reply.insert(from, now);
         self.add_source(from);
@@ -192,39 +205,34 @@ impl Transfer {
                         total: distinct.len(),
                         missing: distinct.into_iter().filter(|chunk| !is_on_disk(*chunk)).collect(),
                         requested: BTreeMap::new(),
+                        arrived: Vec::new(),
                         storing: BTreeSet::new(),
                     };
-                    None
                 }
                 // The manifest matches the offered digest, so every peer would send the same invalid bytes.
                 Ok(_) | Err(_) => {
                     *requested = None;
                     self.excluded.extend(self.peers.drain(..));
-                    None
                 }
             },
-            Stage::Chunks { requested, missing, storing, .. } => {
-                if requested.remove(&digest).is_none() {
-                    missing.retain(|other| *other != digest);
-                }
-                storing.insert(digest);
-                Some((digest, bytes))
+            Stage::Chunks { requested, missing, arrived, .. } => {
+                requested.remove(&digest);
+                missing.remove(&digest);
+                arrived.push((digest, bytes));
             }
         }
     }
 
-    /// Records that a chunk has been written.
-    pub fn on_stored(&mut self, digest: Digest) {
+    /// Records that chunks have been written.
+    pub fn on_stored(&mut self, chunks: &[Digest]) {
         match &mut self.stage {
             Stage::Manifest { .. } => {}
-            Stage::Chunks { storing, .. } => {
-                storing.remove(&digest);
-            }
+            Stage::Chunks { storing, .. } => storing.retain(|chunk| !chunks.contains(chunk)),
         }
     }
 
     /// Returns the next step, or `None` if there is nothing to do yet.
-    pub fn next(&mut self, now: Moment) -> Option<TransferStep> {
+    pub fn next(&mut self, now: Moment, leader: Option<Slot>) -> Option<TransferStep> {
         let silent: BTreeSet<Slot> =
             self.outstanding().filter(|request| now >= self.timeout_at(*request)).map(|(peer, _)| peer).collect();
         self.had_timeout |= !silent.is_empty();
@@ -236,17 +244,28 @@ impl Transfer {
                 *requested = Some((*peer, now));
                 Some(TransferStep::Request(*peer, self.snapshot.manifest))
             }
-            Stage::Chunks { manifest, missing, requested, storing, .. } => {
-                let Some(digest) = missing.front().copied() else {
-                    let all = requested.is_empty() && storing.is_empty();
-                    return all.then(|| TransferStep::Install(Arc::clone(manifest)));
-                };
-                let Some(peer) = self.peers.front().copied() else { return Some(TransferStep::Fail) };
-                if requested.len() + storing.len() >= IN_FLIGHT {
-                    return None;
+            Stage::Chunks { manifest, missing, requested, arrived, storing, .. } => {
+                if storing.is_empty() && !arrived.is_empty() {
+                    let group: Vec<_> = arrived.drain(..arrived.len().min(GROUP_CHUNKS)).collect();
+                    storing.extend(group.iter().map(|(digest, _)| *digest));
+                    return Some(TransferStep::Store(group));
                 }
-                missing.pop_front();
-                self.peers.rotate_left(1);
+                let in_memory = requested.len() + arrived.len() + storing.len();
+                if missing.is_empty() {
+                    return (in_memory == 0).then(|| TransferStep::Install(Arc::clone(manifest)));
+                }
+                if self.peers.is_empty() {
+                    // The next attempt reuses what has been written.
+                    return arrived.is_empty().then_some(TransferStep::Fail);
+                }
+                let leader_window = if self.peers.len() == 1 { LEADER_IN_FLIGHT } else { 1 };
+                let has_capacity = |peer: &Slot| {
+                    let window = if leader == Some(*peer) { leader_window } else { IN_FLIGHT };
+                    requested.values().filter(|(other, _)| other == peer).count() < window
+                };
+                let turn = self.peers.iter().position(has_capacity).filter(|_| in_memory < CHUNKS_IN_MEMORY)?;
+                let (peer, digest) = (self.peers[turn], missing.pop_first()?);
+                self.peers.rotate_left(turn + 1);
                 requested.insert(digest, (peer, now));
                 Some(TransferStep::Request(peer, digest))
             }

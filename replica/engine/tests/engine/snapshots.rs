@@ -157,7 +157,7 @@ fn transfer_switches_source_after_partition() {
 
 #[test]
 fn snapshot_is_retained_while_slow_peer_fetches_it() {
-    let snapshots = SnapshotOptions { serve_bytes_per_second: 2 << 20, ..SnapshotOptions::default() };
+    let snapshots = SnapshotOptions { serve_bytes_per_second: Some(2 << 20), ..SnapshotOptions::default() };
     let mut group = Group::start_with(3, EngineOptions { snapshots, ..EngineOptions::default() });
     group.write(3);
     group.until_quiescent();
@@ -237,10 +237,11 @@ fn silent_peers_during_sweep_cause_no_busy_loop() {
         let fetches = group.status(laggard).snapshots.fetching.is_some_and(|(_, fetched, total)| fetched < total);
         fetches && jobs.iter().any(|job| matches!(job, Job::Sweep(_)))
     };
-    // Slow the jobs down, so that the test sees the sweep before it runs.
-    group.hosts.get_mut(&slot(laggard)).unwrap().job_interval = 10;
-    group.until("a sweep is queued during the transfer", sweeps);
+    group.until("the manifest has arrived", |group| {
+        group.status(laggard).snapshots.fetching.is_some_and(|(_, _, total)| total > 0)
+    });
     group.hosts.get_mut(&slot(laggard)).unwrap().jobs_paused = true;
+    group.until("a sweep is queued during the transfer", sweeps);
     group.partitions = (1..=3).filter(|other| *other != laggard).map(|other| (slot(laggard), slot(other))).collect();
     (0..2_000).for_each(|_| group.turn());
     assert!(sweeps(&group), "the sweep is still queued");

@@ -100,7 +100,7 @@ impl Plan {
             self.peer_links.loss = self.peer_links.loss.min(5);
         }
         (self.sessions_max, self.reply_bytes_max) = (random.pick(&[6, 4096, 4096]), 64 << 20);
-        self.snapshots.serve_bytes_per_second = 1 << 30;
+        self.snapshots.serve_bytes_per_second = Some(1 << 30);
         self.clients.think /= 2;
         self.clients.count = random.between(1, 3) as usize;
         self.clients.attempt_timeout = random.pick(&[3 * self.consensus.election, SECOND]);

@@ -54,7 +54,7 @@ impl Plan {
         self.downtime = random.pick(&[self.downtime, self.downtime, 2 * SECOND]);
         // The history makes snapshots far larger than those of the key-value machine.
         self.chunks = random.pick(&[ChunkSizes::default(), ChunkSizes { cut: 4_000, max: 16_000 }]);
-        self.snapshots.serve_bytes_per_second = 1 << 30;
+        self.snapshots.serve_bytes_per_second = Some(1 << 30);
         self.micros_per_kib = self.micros_per_kib.min(100);
         if bulk > 0 {
             // A page of the hub ends within a revision only after a thousand events, which are slow to execute.

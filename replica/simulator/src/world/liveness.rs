@@ -96,7 +96,8 @@ impl World {
             |replica: &usize| self.is_healthy(*replica) && !self.minority.contains_key(replica);
         let lagging = (0..self.hosts.len()).find(|replica| is_expected_to_keep_up(replica) && lags(replica));
         // On a slow link, every snapshot may be obsolete by the time it arrives.
-        let slow = self.plan.micros_per_kib > 0 || self.plan.snapshots.serve_bytes_per_second < SLOW_TRANSFER;
+        let slow = self.plan.micros_per_kib > 0
+            || self.plan.snapshots.serve_bytes_per_second.is_some_and(|rate| rate < SLOW_TRANSFER);
         let lagging = lagging.filter(|_| !half && !slow);
         require!(lagging.is_none(), "progress", "{lagging:?} lacks blocks below {before}\n{}", self.describe());
         Ok(())

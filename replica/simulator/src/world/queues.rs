@@ -9,8 +9,8 @@ const HELD_MAX: usize = 16;
 const TIMEOUTS_MAX: usize = 2;
 /// The number of background jobs that may be waiting, in addition to chunk reads for peers.
 const JOBS_MAX: usize = 8;
-/// The number of chunks that one peer requests at a time.
-const CHUNKS_MAX: usize = 4;
+/// The number of chunks that a replica reads for its peers at a time.
+const CHUNKS_MAX: usize = 8;
 
 impl World {
     /// Checks the output of a poll that follows `events` input events.
@@ -41,8 +41,7 @@ impl World {
             "{me} starts a log write while another is in progress"
         );
         let jobs = self.hosts[replica].jobs.len() + output.jobs.len();
-        let limit = JOBS_MAX + CHUNKS_MAX * self.config().members().count();
-        require!(jobs <= limit, "queues are bounded", "{me} has {jobs} waiting jobs");
+        require!(jobs <= JOBS_MAX + CHUNKS_MAX, "queues are bounded", "{me} has {jobs} waiting jobs");
         Ok(())
     }
 }

@@ -7,6 +7,7 @@ use crate::snapshot_files::manifest::Chunk;
 use crate::snapshot_files::manifest::tests::configuration;
 
 const SECOND: u64 = 1_000_000;
+const LEADER: u32 = 2;
 const SERVICE: ServiceId = ServiceId::from_bytes([7; 16]);
 
 fn at(ms: u64) -> Moment {
@@ -35,36 +36,74 @@ fn manifest(parts: usize) -> Manifest {
     }
 }
 
+/// Takes all steps that are due, on a disk that needs no time. Returns the requests.
 fn requests(transfer: &mut Transfer, now: Moment) -> Vec<(Slot, Digest)> {
     let mut requested = Vec::new();
-    while let Some(step) = transfer.next(now) {
-        let TransferStep::Request(peer, digest) = step else { panic!("{step:?}") };
-        requested.push((peer, digest));
+    loop {
+        match transfer.next(now, Some(slot(LEADER))) {
+            Some(TransferStep::Request(peer, digest)) => requested.push((peer, digest)),
+            Some(TransferStep::Store(chunks)) => transfer.on_stored(&digests(&chunks)),
+            Some(TransferStep::Install(_)) | None => return requested,
+            Some(TransferStep::Fail) => panic!("the transfer failed"),
+        }
     }
-    requested
+}
+
+fn digests(chunks: &[(Digest, Bytes)]) -> Vec<Digest> {
+    chunks.iter().map(|(digest, _)| *digest).collect()
+}
+
+/// Delivers the correct reply to a request.
+fn reply(transfer: &mut Transfer, now: Moment, (peer, digest): (Slot, Digest)) {
+    let bytes = (0..).map(part).find(|bytes| Digest::of(bytes) == digest);
+    transfer.on_reply(now, peer, digest, bytes, |_| false);
+}
+
+fn count(requested: &[(Slot, Digest)], peer: u32) -> usize {
+    requested.iter().filter(|(other, _)| *other == slot(peer)).count()
 }
 
 #[test]
-fn transfer_uses_all_peers_within_its_window() {
-    let manifest = manifest(9);
-    let mut transfer = Transfer::new(manifest.reference(), SERVICE, [slot(1), slot(3)], SECOND);
-    assert_eq!(requests(&mut transfer, at(0)), [(slot(1), manifest.reference().manifest)]);
-    transfer.on_reply(at(1), slot(1), manifest.reference().manifest, Some(manifest.encode()), |_| false);
-    let (mut arrived, mut sources) = (0, BTreeSet::new());
-    while arrived < 9 {
+fn transfer_uses_all_peers_within_their_windows() {
+    let manifest = manifest(4 * IN_FLIGHT);
+    let mut transfer = with_manifest(&manifest, &[1, 3]);
+    for _ in 0..2 {
         let requested = requests(&mut transfer, at(1));
-        assert!(requested.len() <= IN_FLIGHT && !requested.is_empty());
-        for (peer, digest) in requested {
-            sources.insert(peer);
-            let bytes = (0..9).map(part).find(|bytes| Digest::of(bytes) == digest).expect("a chunk of the snapshot");
-            assert_eq!(transfer.on_reply(at(1), peer, digest, Some(bytes.clone()), |_| false), Some((digest, bytes)));
-            transfer.on_stored(digest);
-            arrived += 1;
+        assert_eq!((count(&requested, 1), count(&requested, 3)), (IN_FLIGHT, IN_FLIGHT));
+        requested.into_iter().for_each(|request| reply(&mut transfer, at(1), request));
+    }
+    assert_eq!(requests(&mut transfer, at(1)), []);
+    assert_eq!(transfer.progress(), (4 * IN_FLIGHT, 4 * IN_FLIGHT));
+    assert_eq!(transfer.next(at(2), None), Some(TransferStep::Install(Arc::new(manifest))));
+}
+
+#[test]
+fn leader_serves_little_unless_it_is_the_only_source() {
+    let mut transfer = with_manifest(&manifest(100), &[LEADER, 3]);
+    let requested = requests(&mut transfer, at(1));
+    assert_eq!((count(&requested, LEADER), count(&requested, 3)), (1, IN_FLIGHT));
+    transfer.on_disconnected(slot(3));
+    assert_eq!(requests(&mut transfer, at(2)).len(), LEADER_IN_FLIGHT - 1);
+}
+
+#[test]
+fn slow_disk_gets_groups_and_bounds_the_chunks_in_memory() {
+    let mut transfer = with_manifest(&manifest(100), &[1, 3]);
+    let (mut fetched, mut groups) = (0, Vec::new());
+    while let Some(step) = transfer.next(at(1), None) {
+        match step {
+            TransferStep::Request(peer, digest) => {
+                fetched += 1;
+                reply(&mut transfer, at(1), (peer, digest));
+            }
+            TransferStep::Store(chunks) => groups.push(digests(&chunks)),
+            step => panic!("{step:?}"),
         }
     }
-    assert_eq!(sources, BTreeSet::from([slot(1), slot(3)]));
-    assert_eq!(transfer.progress(), (9, 9));
-    assert_eq!(transfer.next(at(2)), Some(TransferStep::Install(Arc::new(manifest))));
+    assert_eq!((fetched, groups.len(), transfer.progress()), (CHUNKS_IN_MEMORY, 1, (0, 100)));
+    assert_eq!(transfer.deadline(), NEVER, "no peer is to blame");
+    transfer.on_stored(&groups[0]);
+    assert!(matches!(transfer.next(at(2), None), Some(TransferStep::Store(chunks)) if chunks.len() == GROUP_CHUNKS));
 }
 
 #[test]
@@ -93,12 +132,12 @@ fn corrupt_chunk_is_requested_from_another_peer() {
     let mut transfer = with_manifest(&manifest, &[1, 3]);
     let chunk = manifest.chunks[0].digest;
     assert_eq!(requests(&mut transfer, at(1)), [(slot(1), chunk)]);
-    assert_eq!(transfer.on_reply(at(1), slot(1), chunk, Some(Bytes::from_static(b"corrupt")), |_| false), None);
+    transfer.on_reply(at(1), slot(1), chunk, Some(Bytes::from_static(b"corrupt")), |_| false);
     assert_eq!(requests(&mut transfer, at(2)), [(slot(3), chunk)]);
     // The peer announces the snapshot again.
     transfer.add_source(slot(1));
-    assert_eq!(transfer.on_reply(at(3), slot(3), chunk, None, |_| false), None);
-    assert_eq!(transfer.next(at(3)), Some(TransferStep::Fail));
+    transfer.on_reply(at(3), slot(3), chunk, None, |_| false);
+    assert_eq!(transfer.next(at(3), None), Some(TransferStep::Fail));
     assert!(!transfer.had_timeout());
 }
 
@@ -109,10 +148,10 @@ fn transfer_fails_after_trying_each_silent_peer() {
     let mut now = at(0);
     let mut sources = Vec::new();
     loop {
-        match transfer.next(now) {
+        match transfer.next(now, None) {
             Some(TransferStep::Request(peer, _)) => sources.push((peer, now)),
             Some(TransferStep::Fail) => break,
-            Some(step @ TransferStep::Install(_)) => panic!("{step:?}"),
+            Some(step @ (TransferStep::Store(_) | TransferStep::Install(_))) => panic!("{step:?}"),
             None => now = transfer.deadline(),
         }
     }
@@ -125,17 +164,13 @@ fn timeout_moves_all_requests_to_other_peers() {
     let manifest = manifest(2 * IN_FLIGHT);
     let mut transfer = with_manifest(&manifest, &[1, 3]);
     let first = requests(&mut transfer, at(10));
-    for (peer, digest) in first.iter().filter(|(peer, _)| *peer == slot(3)) {
-        let bytes = (0..2 * IN_FLIGHT).map(part).find(|bytes| Digest::of(bytes) == *digest);
-        assert!(transfer.on_reply(at(500), *peer, *digest, bytes, |_| false).is_some());
-        transfer.on_stored(*digest);
-    }
+    first.into_iter().filter(|(peer, _)| *peer == slot(3)).for_each(|request| reply(&mut transfer, at(500), request));
     requests(&mut transfer, at(500));
     // Peer 1 last replied with the manifest, before its outstanding requests were sent.
     assert_eq!(transfer.deadline(), at(1_010));
     let again = requests(&mut transfer, at(1_010));
-    assert!(!again.is_empty() && again.iter().all(|(peer, _)| *peer == slot(3)), "{again:?}");
-    assert_eq!(transfer.deadline(), at(1_500), "peer 3 last replied at 500 ms");
+    assert_eq!((count(&again, 1), count(&again, 3)), (0, IN_FLIGHT));
+    assert_eq!(transfer.deadline(), at(2_010));
 }
 
 #[test]
@@ -154,7 +189,7 @@ fn disconnect_moves_requests_to_other_peers() {
     );
     // The last source is kept.
     transfer.on_disconnected(slot(3));
-    assert_eq!(transfer.next(at(12)), None);
+    assert_eq!(transfer.next(at(12), None), None);
 }
 
 #[test]
@@ -163,14 +198,13 @@ fn slow_but_responsive_peer_does_not_time_out() {
     let mut transfer = with_manifest(&manifest, &[1]);
     let requested = requests(&mut transfer, at(0));
     assert_eq!(requested.len(), IN_FLIGHT);
-    for (index, (peer, digest)) in requested.into_iter().enumerate() {
+    for (index, request) in requested.into_iter().enumerate() {
         let now = at(900 * (index as u64 + 1));
-        assert_eq!(transfer.next(now), None, "the transfer keeps waiting");
-        let bytes = (0..IN_FLIGHT).map(part).find(|bytes| Digest::of(bytes) == digest);
-        assert!(transfer.on_reply(now, peer, digest, bytes, |_| false).is_some());
-        transfer.on_stored(digest);
+        assert_eq!(requests(&mut transfer, now), [], "the transfer keeps waiting");
+        reply(&mut transfer, now, request);
     }
-    assert_eq!(transfer.next(at(4_000)), Some(TransferStep::Install(Arc::new(manifest))));
+    requests(&mut transfer, at(10_000));
+    assert_eq!(transfer.next(at(10_000), None), Some(TransferStep::Install(Arc::new(manifest))));
 }
 
 #[test]
@@ -189,25 +223,14 @@ fn late_reply_is_used_and_restores_its_peer() {
     let manifest = manifest(3 * IN_FLIGHT);
     let mut transfer = with_manifest(&manifest, &[1, 3]);
     let requested = requests(&mut transfer, at(0));
-    let chunk_from = |slot: Slot| requested.iter().find(|(peer, _)| *peer == slot).expect("both peers got a request").1;
-    let bytes_of = |digest: Digest| (0..3 * IN_FLIGHT).map(part).find(|bytes| Digest::of(bytes) == digest);
-    transfer.on_reply(at(500), slot(3), chunk_from(slot(3)), bytes_of(chunk_from(slot(3))), |_| false);
-    transfer.on_stored(chunk_from(slot(3)));
-    let second = requests(&mut transfer, at(1_000));
-    let late = chunk_from(slot(1));
-    let bytes = bytes_of(late);
-    let before = transfer.progress();
-    assert!(transfer.on_reply(at(1_001), slot(1), late, bytes.clone(), |_| false).is_some());
-    transfer.on_stored(late);
-    assert_eq!(transfer.progress(), (before.0 + 1, before.1));
-    assert_eq!(transfer.on_reply(at(1_002), slot(3), late, bytes, |_| false), None, "the chunk is already stored");
-    let mut later_requests = requests(&mut transfer, at(1_002));
-    for (peer, digest) in second {
-        transfer.on_reply(at(1_003), peer, digest, bytes_of(digest), |_| false);
-        transfer.on_stored(digest);
-        later_requests.extend(requests(&mut transfer, at(1_003)));
-    }
-    assert!(later_requests.iter().any(|(peer, _)| *peer == slot(1)), "{later_requests:?}");
+    let request_to = |slot: Slot| *requested.iter().find(|(peer, _)| *peer == slot).expect("both peers got a request");
+    reply(&mut transfer, at(500), request_to(slot(3)));
+    assert_eq!(count(&requests(&mut transfer, at(1_000)), 1), 0);
+    let (_, late) = request_to(slot(1));
+    reply(&mut transfer, at(1_001), (slot(1), late));
+    reply(&mut transfer, at(1_001), (slot(3), late));
+    assert!(count(&requests(&mut transfer, at(1_001)), 1) > 0);
+    assert_eq!(transfer.progress(), (2, 3 * IN_FLIGHT), "the second copy is ignored");
 }
 
 #[test]
@@ -216,5 +239,5 @@ fn manifest_of_another_service_fails_the_transfer() {
     let mut transfer = Transfer::new(other.reference(), SERVICE, [slot(1), slot(3)], SECOND);
     requests(&mut transfer, at(0));
     transfer.on_reply(at(1), slot(1), other.reference().manifest, Some(other.encode()), |_| false);
-    assert_eq!(transfer.next(at(1)), Some(TransferStep::Fail));
+    assert_eq!(transfer.next(at(1), None), Some(TransferStep::Fail));
 }
