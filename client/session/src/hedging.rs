@@ -17,6 +17,8 @@ pub(crate) struct Hedging {
     /// The start of the current target's silence, or the time of the last hedge. It outlasts the attempts, because the
     /// callers' deadlines may be shorter than the delay of a hedge.
     silent_since: Option<Micros>,
+    /// The time of the last attempt that went to the current target.
+    sent_at: Micros,
     /// A peak of the recent latencies. It rises at once and falls by an eighth with each outcome.
     latency: Micros,
     /// The hedges that were sent during this silence.
@@ -24,8 +26,11 @@ pub(crate) struct Hedging {
 }
 
 impl Hedging {
-    /// Notes that an attempt went to the current target.
-    pub(crate) fn on_sent(&mut self, now: Micros) {
+    /// Notes that an attempt went to the current target. A session that sent nothing for `idle` knows nothing about it.
+    pub(crate) fn on_sent(&mut self, now: Micros, idle: Micros) {
+        if now.saturating_sub(std::mem::replace(&mut self.sent_at, now)) > idle {
+            self.silent_since = None;
+        }
         self.silent_since.get_or_insert(now);
     }
 

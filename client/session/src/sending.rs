@@ -71,8 +71,9 @@ impl Session {
     /// Sends the current attempt for `subject`.
     fn send(&mut self, now: Micros, target: Target, subject: Subject, out: &mut Vec<Action>) {
         let id = self.start_attempt(now, target, subject, out);
+        let idle = if self.current.is_empty() { self.options.attempt_timeout } else { Micros::MAX };
         self.current.insert(id);
-        self.hedging.on_sent(now);
+        self.hedging.on_sent(now, idle);
     }
 
     pub(crate) fn start_attempt(

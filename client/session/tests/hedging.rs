@@ -187,3 +187,15 @@ fn overloaded_replica_causes_no_copies() {
     assert!(world.sent.len() > 80);
     assert_eq!(world.sent_to_others(), 0);
 }
+
+#[test]
+fn read_after_a_long_pause_is_not_hedged_for_an_old_silence() {
+    let mut session = Session::new(Options::new([9; 16]));
+    session.step(0, Input::Targets((0..3).map(Target).collect()));
+    for (ticket, now) in [(1, 0), (2, 60 * SECOND)] {
+        let deadline = now + 100 * MILLISECOND;
+        let actions = session.step(now, Input::SubmitRead { ticket: Ticket(ticket), body: Bytes::new(), deadline });
+        assert_eq!(actions.iter().filter(|action| matches!(action, Action::Send { .. })).count(), 1);
+        session.step(deadline, Input::Tick);
+    }
+}

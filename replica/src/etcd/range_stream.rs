@@ -29,6 +29,8 @@ impl Call {
             let api = Arc::clone(&self.api);
             async move {
                 let Some(range) = range else { return Ok::<_, Status>(None) };
+                // Without room, a stream would fail after it has delivered a part of its range.
+                let _turn = api.watch_memory.turn().await;
                 let (mut chunk, rest) = api.read(move |view, budget| range.next_chunk(view, budget)).await??;
                 chunk.header = chunk.header.and_then(|header| api.header(header.revision));
                 Ok(Some((encode(&pb::RangeStreamResponse { range_response: Some(chunk) }), (rest, charge))))

@@ -215,10 +215,12 @@ impl Transfer {
                     self.excluded.extend(self.peers.drain(..));
                 }
             },
-            Stage::Chunks { requested, missing, arrived, .. } => {
-                requested.remove(&digest);
-                missing.remove(&digest);
-                arrived.push((digest, bytes));
+            Stage::Chunks { requested, missing, arrived, storing, .. } => {
+                // A chunk that was not requested, or has timed out, has no memory reserved for it.
+                let has_room = requested.len() + arrived.len() + storing.len() < CHUNKS_IN_MEMORY;
+                if requested.remove(&digest).is_some() || (has_room && missing.remove(&digest)) {
+                    arrived.push((digest, bytes));
+                }
             }
         }
     }

@@ -107,6 +107,15 @@ fn slow_disk_gets_groups_and_bounds_the_chunks_in_memory() {
 }
 
 #[test]
+fn unrequested_chunks_cannot_exceed_the_memory() {
+    let manifest = manifest(100);
+    let mut transfer = with_manifest(&manifest, &[1]);
+    manifest.chunks.iter().for_each(|chunk| reply(&mut transfer, at(1), (slot(1), chunk.digest)));
+    assert_eq!(requests(&mut transfer, at(1)).len(), IN_FLIGHT);
+    assert_eq!(transfer.progress(), (CHUNKS_IN_MEMORY, 100));
+}
+
+#[test]
 fn resumed_transfer_requests_only_missing_chunks() {
     let manifest = manifest(5);
     let mut transfer = Transfer::new(manifest.reference(), SERVICE, [slot(1)], SECOND);
