@@ -16,7 +16,7 @@ use crate::{Result, ensure, wait};
 
 /// A small snapshot interval, so that a few seconds of writes produce several snapshots.
 const SNAPSHOTS: &str = "  snapshots: {everyBytes: 16Mi, retainLogBytes: '0'}\n";
-/// Load options for a state of about 58 MB. A replica serves at most 64 MiB/s, which leaves time to cut the link.
+/// Load options for a state of about 58 MB. Fetching and syncing that much leaves time to cut the link.
 const FILL: [&str; 8] = ["--concurrency", "4", "--rate", "24", "--keys", "64", "--value-bytes", "900000"];
 /// Enough writes to cover every key.
 const FILLED: u64 = 72;
