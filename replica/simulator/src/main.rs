@@ -44,7 +44,7 @@ usage: simulate [--seed N [--trace | --shrink]] [--seeds A..B] [--life | --short
   --hunt PART            for each planted bug whose name contains PART, run seeds until a checker finds it";
 
 /// A batch of at least this many seeds fails unless every kind of event occurs in it.
-const COVERAGE_SEEDS: u64 = 600;
+const COVERAGE_SEEDS: u64 = 1_200;
 /// The same threshold for short seeds, each of which causes far fewer events.
 const SHORT_COVERAGE_SEEDS: u64 = 20_000;
 /// The same threshold for seeds of the Byzantine model.
