@@ -115,7 +115,7 @@ impl World {
         }
     }
 
-    /// Silences these replicas for good. The others answer from `elected` on.
+    /// Makes these replicas stop answering permanently. The others answer from `elected` on.
     fn silence(&mut self, silent: &'static [u32], elected: Micros) {
         self.answers.clear();
         self.service =

@@ -52,7 +52,7 @@ impl EtcdChecker {
         require!(
             from < compact_revision && compact_revision <= oldest,
             "only compaction cancels a watch",
-            "a watch from revision {from} is told to start at {compact_revision}, and the history starts at {oldest}"
+            "a watch from revision {from} is cancelled at revision {compact_revision}, but history starts at {oldest}"
         );
         Ok(())
     }
