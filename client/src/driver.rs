@@ -320,7 +320,10 @@ impl Driver {
                 self.pool.answered(target);
                 return Answer::Outcome(outcome);
             }
-            Ok(convert::Answer::Invalid { reason }) => return Answer::Invalid { reason },
+            Ok(convert::Answer::Invalid { reason }) => {
+                self.pool.record_status(target, &format!("invalid request: {reason}"));
+                return Answer::Invalid { reason };
+            }
             Ok(convert::Answer::Refused(refusal)) => refusal,
             Err(error) => {
                 self.pool.record_status(target, &format!("invalid response: {error}"));

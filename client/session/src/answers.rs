@@ -170,6 +170,12 @@ impl Session {
                 }
                 let ticket = write.request.ticket;
                 self.deadlines.remove(&(write.request.deadline, ticket));
+                if write.attempts > 0 && !write.maybe_proposed {
+                    // A copy is at another replica, which will probably find it invalid too. Wait briefly for that.
+                    write.request.deadline = write.request.deadline.min(now + self.options.attempt_timeout);
+                    self.deadlines.insert((write.request.deadline, ticket));
+                    return self.stop_sending(Subject::Sequence(sequence));
+                }
                 if write.is_unproposed() {
                     write.phase = Phase::Discarding;
                     self.tickets.remove(&ticket);

@@ -185,9 +185,15 @@ impl Session {
 
     /// Replaces the current attempt for `subject`, for example because an execute must become a resolve.
     pub(crate) fn supersede(&mut self, subject: Subject) {
+        self.stop_sending(subject);
+        self.due.insert(subject);
+    }
+
+    /// Stops sending `subject`. Its outstanding attempts can still be answered.
+    pub(crate) fn stop_sending(&mut self, subject: Subject) {
         let attempts = &self.attempts;
         self.current.retain(|id| attempts[id].subject != subject);
-        self.due.insert(subject);
+        self.due.remove(&subject);
     }
 
     /// Stops sending and waiting for `subject`.

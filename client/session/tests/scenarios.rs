@@ -369,6 +369,39 @@ fn invalid_request_is_rejected_and_consumed() {
     assert_eq!(sequences(&harness.take()), "r2");
 }
 
+/// Returns a session whose only write is at two replicas, and the ids of the original and the hedge.
+fn hedged_write() -> (Harness, [AttemptId; 2]) {
+    let mut harness = Harness::open(3);
+    harness.submit(1);
+    let original = harness.take()[0].id;
+    harness.wait(300_000);
+    let hedge = harness.take()[0].id;
+    (harness, [original, hedge])
+}
+
+#[test]
+fn invalid_request_is_rejected_although_it_was_hedged() {
+    for first in [0, 1] {
+        let (mut harness, ids) = hedged_write();
+        for id in [ids[first], ids[1 - first]] {
+            assert_eq!((harness.outcomes(), harness.take().len()), (vec![], 0));
+            harness.step(Input::Answered { id, answer: Answer::Invalid { reason: "too large".to_owned() } });
+        }
+        assert_eq!(harness.outcomes(), [rejected(1, Rejection::Invalid { reason: "too large".to_owned() })]);
+        assert_eq!(sequences(&harness.take()), "r2");
+    }
+}
+
+#[test]
+fn invalid_request_is_unknown_after_one_attempt_timeout_if_its_copy_stays_unanswered() {
+    let (mut harness, [_, hedge]) = hedged_write();
+    harness.step(Input::Answered { id: hedge, answer: Answer::Invalid { reason: "too large".to_owned() } });
+    harness.wait(Options::new([0; 16]).attempt_timeout);
+    assert!(harness.now < DEADLINE);
+    assert_eq!(harness.outcomes(), [unknown(1, UnknownReason::Unconfirmed)]);
+    assert_eq!(sequences(&harness.take()), "r2");
+}
+
 #[test]
 fn eviction_moves_only_unsent_writes_to_a_new_session() {
     let mut harness = Harness::open(1);
