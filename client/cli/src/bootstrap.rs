@@ -49,7 +49,7 @@ pub async fn run(args: BootstrapArgs) -> Result<(), CliError> {
     }
     for row in &rows {
         let admin = args.service.admin(&row.address, Some(&token)).map_err(CliError::failed)?;
-        let sent = admin.genesis(&genesis).await;
+        let sent = admin.with_timeout(args.service.timeout).genesis(&genesis).await;
         sent.map_err(|error| CliError::Failed(format!("{error}; fix that, and repeat this command")))?;
     }
     let Genesis { service, fault_model, machine, .. } = &genesis;

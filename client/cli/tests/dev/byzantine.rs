@@ -180,7 +180,7 @@ fn bootstrap_makes_empty_replicas_a_service() {
     until("all replicas are up", || {
         String::from_utf8_lossy(&service.run("lockstep status").stderr).contains("not bootstrapped yet").then_some(())
     });
-    let bootstrap = "lockstep bootstrap --admin-token-file token";
+    let bootstrap = "lockstep bootstrap --admin-token-file token --timeout 1m";
     service.fails(&format!("{bootstrap} admin --endpoints 127.0.0.1:{}", ports[0]), 2, "requires 4, 7 or 10 voters");
     service.fails("lockstep bootstrap admin --admin-token wrong", 1, "repeat this command");
     let created = service.json(&format!("{bootstrap} admin"));
