@@ -150,11 +150,25 @@ impl Replica {
             .unwrap_or(self.me)
     }
 
+    /// Returns true if so many blocks wait for the disk that fetching must pause.
+    pub(crate) fn is_disk_behind(&self) -> bool {
+        self.unsynced.len() as u64 > UNSYNCED_WINDOWS * self.options.window
+    }
+
+    /// Ends the pause of a catch-up that waited for the disk. One reply of small blocks can cause such a pause, so
+    /// waiting for the retry timer would limit the rate to one reply per heartbeat.
+    pub(crate) fn resume_catch_up(&mut self, now: Moment, out: &mut Effects) {
+        if let Some(catch_up) = self.catch_up.as_mut().filter(|catch_up| catch_up.requested.is_none()) {
+            catch_up.retry_at = now;
+            self.continue_catch_up(now, out);
+        }
+    }
+
     fn request_blocks(&mut self, now: Moment, out: &mut Effects) {
         self.drop_orphaned_branch();
         let head = self.chain.head();
         let sources = self.sources().len().max(1);
-        let disk_is_behind = self.unsynced.len() as u64 > UNSYNCED_WINDOWS * self.options.window;
+        let disk_is_behind = self.is_disk_behind();
         let Some(catch_up) = &mut self.catch_up else { return };
         // While a snapshot is being installed, peers would only offer it again.
         if disk_is_behind || self.installing.is_some() {

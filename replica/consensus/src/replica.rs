@@ -361,7 +361,7 @@ impl Replica {
         self.chain.put(block.header(), block.hash());
         // Truncated blocks that are already queued still reach the disk. The new block's record follows and replaces
         // them.
-        self.unsynced.retain(|(_, queued, _)| queued.height < height);
+        while self.unsynced.pop_back_if(|(_, queued, _)| queued.height >= height).is_some() {}
         let reference = block.reference();
         let seq = self.persist(Record::Block(block), out);
         self.unsynced.push_back((seq, reference, now));
@@ -401,8 +401,12 @@ impl Replica {
             candidate.since = now.plus(2 * now.since(candidate.since));
         }
         self.durable = self.durable.max(seq);
+        let disk_was_behind = self.is_disk_behind();
         while self.unsynced.front().is_some_and(|(queued, _, _)| *queued <= seq) {
             self.unsynced.pop_front();
+        }
+        if disk_was_behind && !self.is_disk_behind() {
+            self.resume_catch_up(now, out);
         }
         // The write may complete a quorum of acknowledgements (on a leader) or of votes (on a candidate).
         self.count_acknowledgements(out);

@@ -25,6 +25,9 @@ impl<D: Disk> Engine<D> {
                 continue;
             }
             let blocks = self.read_blocks(now, after, upto)?;
+            // The peer can commit only a block that it has. Naming the last one lets it apply while it fetches the rest.
+            let last = blocks.last().filter(|last| last.height() < self.consensus.committed().height);
+            let committed = last.map_or(committed, Block::reference);
             let blocks = if blocks.is_empty() { Err(FetchRefusal::Nothing) } else { Ok(blocks) };
             self.outbox.send(to, PeerMessage::Consensus(Message::Fetched { after, blocks, committed }));
         }

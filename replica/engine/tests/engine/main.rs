@@ -4,6 +4,7 @@ mod background;
 mod backlog;
 mod backup;
 mod byzantine;
+mod catch_up;
 mod corruption;
 mod divergence;
 mod divergence_without_quorum;
