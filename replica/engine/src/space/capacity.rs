@@ -8,6 +8,8 @@ use crate::execution::Summary;
 const MIB: u64 = 1 << 20;
 /// The memory that a replica needs without state and clients.
 const PROCESS_BYTES: u64 = 32 * MIB;
+/// The upper bound of the automatic quota. A snapshot holds at least 16 GiB, which includes the tables and the code.
+const STATE_BYTES_MAX: u64 = 15 << 30;
 /// The log segments that a volume needs beside its snapshots: the active one and the reserve.
 pub(super) const LOG_SEGMENTS: u64 = 1 + super::disk::RESERVE_SEGMENTS;
 /// The lower bound of [`Capacity::table_bytes`]. It fits the replies of one block of the built-in machine.
@@ -36,7 +38,7 @@ impl ReplicaCapacity {
         let state_bytes =
             third(memory, PROCESS_BYTES + instance_memory_bytes).min(third(disk, LOG_SEGMENTS * segment_bytes));
         ReplicaCapacity {
-            state_bytes: (state_bytes / MIB).max(1) * MIB,
+            state_bytes: (state_bytes / MIB * MIB).clamp(MIB, STATE_BYTES_MAX),
             table_bytes: ((memory / 8).min(disk / 12) / MIB * MIB).clamp(TABLE_BYTES_MIN, TABLE_BYTES_MAX),
         }
     }
@@ -92,7 +94,10 @@ impl ReplicaCapacity {
 
 #[cfg(test)]
 mod tests {
+    use lockstep_machine::ChunkSizes;
+
     use super::*;
+    use crate::snapshot_files::manifest::CHUNKS_MAX;
 
     fn in_mib(memory: Option<u64>, disk: u64, segment: u64, instance: u64) -> (u64, u64) {
         let resources = Resources {
@@ -111,6 +116,13 @@ mod tests {
         assert_eq!(in_mib(Some(512), 10_240, 64, 64), (138, 64));
         assert_eq!(in_mib(Some(4096), 100, 8, 0), (22, 8));
         assert_eq!(in_mib(Some(64), 1024, 64, 1024), (4, 8), "the guest's limit exceeds the memory");
+    }
+
+    #[test]
+    fn capacity_of_a_large_machine_fits_in_a_snapshot() {
+        let (state_mib, _) = in_mib(Some(256 << 10), 1 << 20, 64, 0);
+        let snapshot_bytes = CHUNKS_MAX * ChunkSizes::default().cut;
+        assert!((snapshot_bytes / 2..snapshot_bytes).contains(&((state_mib * MIB) as usize)), "{state_mib} MiB");
     }
 
     #[test]
