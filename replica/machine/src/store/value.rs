@@ -4,7 +4,7 @@ use std::fmt;
 use std::ops::Deref;
 
 use bytes::Bytes;
-use triomphe::Arc;
+use triomphe::ThinArc;
 
 /// The size of the length in front of a key or a value.
 const LENGTH_BYTES: usize = size_of::<u32>();
@@ -18,9 +18,9 @@ const PREFETCHED_LINES: usize = 6;
 /// A value in a [`Store`](crate::Store). It dereferences to its bytes, and a clone shares them.
 ///
 /// The allocation holds the key and the value, each after its length. Write sets and snapshots use the same *record*,
-/// so an entry moves between them with one copy.
+/// so an entry moves between them with one copy. The pointer is thin, which keeps the nodes of the tree small.
 #[derive(Clone)]
-pub struct Value(Arc<[u8]>);
+pub struct Value(ThinArc<(), u8>);
 
 impl Value {
     /// The size of a record, apart from its key and its value.
@@ -28,7 +28,7 @@ impl Value {
 
     /// Copies a well-formed record.
     pub(crate) fn from_record(record: &[u8]) -> Self {
-        Value(record.into())
+        Value(ThinArc::from_header_and_slice((), record))
     }
 
     pub(super) fn new(key: &[u8], value: &[u8]) -> Self {
@@ -56,30 +56,36 @@ impl Value {
 
     #[inline]
     pub(crate) fn record(&self) -> &[u8] {
-        &self.0
+        &self.0.slice
     }
 
     #[inline]
     pub(crate) fn key(&self) -> &[u8] {
-        &self.0[LENGTH_BYTES..][..self.key_bytes()]
+        &self.record()[LENGTH_BYTES..][..self.key_bytes()]
+    }
+
+    /// Reads only the pointer, which lies in a node.
+    #[inline]
+    pub(super) fn address(&self) -> usize {
+        self.0.heap_ptr().addr()
     }
 
     /// Reads from each of the first cache lines. The result only keeps the loads from being optimized away.
     #[inline]
     pub(super) fn touch(&self) -> u8 {
-        let lines = self.0.iter().step_by(LINE_BYTES).take(PREFETCHED_LINES);
-        lines.fold(Arc::strong_count(&self.0) as u8, |sum, byte| sum ^ byte)
+        let lines = self.record().iter().step_by(LINE_BYTES).take(PREFETCHED_LINES);
+        lines.fold(self.touch_key(), |sum, byte| sum ^ byte)
     }
 
     /// Reads only from the first cache line, which has the reference count and the start of the key.
     #[inline]
     pub(super) fn touch_key(&self) -> u8 {
-        Arc::strong_count(&self.0) as u8
+        ThinArc::strong_count(&self.0) as u8
     }
 
     #[inline]
     fn key_bytes(&self) -> usize {
-        u32::from_le_bytes(*self.0.first_chunk().expect("a record starts with a length")) as usize
+        u32::from_le_bytes(*self.record().first_chunk().expect("a record starts with a length")) as usize
     }
 }
 
@@ -88,7 +94,7 @@ impl Deref for Value {
 
     #[inline]
     fn deref(&self) -> &[u8] {
-        &self.0[2 * LENGTH_BYTES + self.key_bytes()..]
+        &self.record()[2 * LENGTH_BYTES + self.key_bytes()..]
     }
 }
 

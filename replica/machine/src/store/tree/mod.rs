@@ -131,7 +131,8 @@ impl Tree {
         }
         let entries: ArrayVec<_, PREFETCH_BATCH> =
             lookups.iter().filter_map(|(key, leaf)| leaf.candidate(key)).collect();
-        black_box(entries.iter().fold(0, |sum, entry| sum ^ entry.record().len()));
+        black_box(entries.iter().fold(0, |sum, entry| sum ^ entry.address()));
+        black_box(entries.iter().fold(0, |sum, entry| sum ^ entry.touch_key()));
         black_box(entries.iter().fold(0, |sum, entry| sum ^ entry.touch()));
     }
 

@@ -5,13 +5,13 @@ use triomphe::Arc;
 
 use crate::store::Value;
 
-/// The maximum number of entries in a node.
-pub(super) const CAPACITY: usize = 64;
+/// The maximum number of entries in a node. A node then takes 768 bytes, which is a size class of the allocator.
+pub(super) const CAPACITY: usize = 60;
 /// A node that a removal leaves with fewer entries is merged with a sibling.
 pub(super) const MERGE_BELOW: usize = CAPACITY / 4;
 /// The entries that move to the new node when a full one gets a new last entry. Keys that arrive in order then leave
 /// nodes nearly full, and not half empty.
-pub(super) const APPEND_SPLIT: usize = CAPACITY / 8;
+pub(super) const APPEND_SPLIT: usize = CAPACITY.div_ceil(8);
 
 /// The heads in one CPU cache line.
 const HEADS_PER_LINE: usize = 16;
