@@ -17,6 +17,8 @@ const TRAILER: u64 = 5 * 4096;
 const TRUNCATE_PERCENT: u64 = 25;
 /// The percentage of corruptions that hit a snapshot chunk and not the log.
 const CHUNK_PERCENT: u64 = 30;
+/// The percentage of chunk corruptions that are followed by a restart. It may leave the replica without a state.
+const CHUNK_RESTART_PERCENT: u64 = 50;
 /// Draws from `CHUNK_PERCENT` up to this percentage make a log sector unreadable while the replica runs. The replica
 /// notices when a peer requests the block, or at its next start.
 const BAD_SECTOR_PERCENT: u64 = 60;
@@ -42,7 +44,7 @@ impl World {
         self.hosts[victim].disk_faulted = true;
         let kind = self.random.below(100);
         if kind < CHUNK_PERCENT && self.corrupt_chunk(victim) {
-            return Ok(());
+            return if self.random.percent(CHUNK_RESTART_PERCENT) { self.crash(victim, false) } else { Ok(()) };
         }
         let disk = Arc::clone(&self.hosts[victim].disk);
         if !self.checkers.others_form_quorum(victim, &disk, &mut self.counters)? {
