@@ -160,8 +160,10 @@ pub(super) fn timed(measured: Duration) -> Span<'static> {
     Span::Timed { warm_up: WARM_UP.min(measured), measured }
 }
 
-/// Begins the measurement at the next snapshot, and waits for the first one that is at least `time` later. Returns the
-/// number of cycles in between, or `None` if the load ended or a snapshot did not come.
+/// Begins the measurement at the second snapshot from now, and waits for the first one that is at least `time` later.
+/// Returns the number of cycles in between, or `None` if the load ended or a snapshot did not come.
+///
+/// The log grows to its full length in the skipped cycle. It reuses its segments only after that.
 fn steer(steering: &Steering, taken: impl Fn() -> Option<f64>, time: Duration) -> Option<u32> {
     let next_after = |count: f64| {
         let began = Instant::now();
@@ -173,7 +175,7 @@ fn steer(steering: &Steering, taken: impl Fn() -> Option<f64>, time: Duration) -
         }
         None
     };
-    let first = next_after(next_after(-1.0)?)?;
+    let first = next_after(next_after(next_after(-1.0)?)?)?;
     steering.begin();
     let (began, mut last) = (Instant::now(), next_after(first)?);
     while began.elapsed() < time {
@@ -193,8 +195,8 @@ mod tests {
         let (steering, polls) = (Steering::default(), Cell::new(0));
         let taken = || {
             let poll = polls.replace(polls.get() + 1);
-            assert_eq!(steering.has_begun(), poll > 2, "poll {poll}");
-            Some([4.0, 4.0, 5.0, 5.0, 7.0][poll])
+            assert_eq!(steering.has_begun(), poll > 3, "poll {poll}");
+            Some([3.0, 4.0, 4.0, 5.0, 5.0, 7.0][poll])
         };
         assert_eq!(steer(&steering, taken, Duration::ZERO), Some(2));
         steering.end();
