@@ -31,8 +31,9 @@ pub(crate) enum Event {
     Up { target: Target, link: Link, located: Located },
     /// A replica answered a `Locate` call.
     Located { target: Target, located: Located },
-    /// A replica named the leader's address, which is empty if it knows no leader.
-    Leader { address: String },
+    /// A replica named the leader's address, which is empty if it knows no leader. It was asked because `silent` does
+    /// not answer.
+    Leader { address: String, silent: Target },
     /// A frame of responses arrived.
     Answers { target: Target, responses: Vec<v1::Response> },
     /// A replica of a Byzantine service responded. `status` describes a hint, and `permit` bounds the number of queued

@@ -259,8 +259,12 @@ impl Driver {
                 }
             }
             Event::Located { target, located } => self.on_located(target, &located),
-            Event::Leader { address } if address.is_empty() => {}
-            Event::Leader { address } => self.pool.hinted(&address, now),
+            Event::Leader { address, silent } => {
+                // A replica that has not heard of the new leader must not undo the answer of one that has.
+                if !address.is_empty() && self.pool.connected_at(&address) != Some(silent) {
+                    self.pool.hinted(&address, now);
+                }
+            }
             Event::Down { target, cause } => {
                 let unsent = self.pool.down(target, cause, now);
                 // Update the targets first, so that the retry does not go to the lost replica.

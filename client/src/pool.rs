@@ -366,10 +366,10 @@ impl Pool {
         }
     }
 
-    /// Asks a peer only for the current leader.
-    pub(crate) fn ask_leader(&self, target: Target) {
+    /// Asks a peer who leads, because the leader `silent` does not answer.
+    pub(crate) fn ask_leader(&self, target: Target, silent: Target) {
         if let Some(Peer { state: State::Up { link, .. }, .. }) = self.peers.get(&target) {
-            link.locate(self.events.clone(), |located| Event::Leader { address: located.leader });
+            link.locate(self.events.clone(), move |located| Event::Leader { address: located.leader, silent });
         }
     }
 

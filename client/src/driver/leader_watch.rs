@@ -39,7 +39,9 @@ impl LeaderWatch {
         let (silent, _) = self.calls.first()?;
         if self.ask_at.is_none_or(|at| at <= now) {
             self.ask_at = Some(now + ASK_INTERVAL);
-            pool.targets().into_iter().filter(|target| target != silent).for_each(|target| pool.ask_leader(target));
+            for target in pool.targets().into_iter().filter(|target| target != silent) {
+                pool.ask_leader(target, *silent);
+            }
         }
         self.ask_at
     }
