@@ -22,6 +22,8 @@ use crate::metrics::Metrics;
 const DISK_FULL_RETRY: Duration = Duration::from_millis(500);
 /// A batch's identifier is normally written with the next batch. After this much idle time it is written on its own.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(1);
+/// A commit that takes this long is logged. The warning explains why a leader with a slow disk has stepped down.
+const SLOW_COMMIT: Duration = Duration::from_secs(3);
 
 /// A unit of work for the `wal` thread.
 #[allow(clippy::large_enum_variant, reason = "nearly all values are commits")]
@@ -100,19 +102,25 @@ fn write<D: Disk>(
             }
         };
         let started = Instant::now();
-        // The next segment may need the space.
-        if let Some(compaction) = compacting.take_if(|_| prepared.started_segment().is_some()) {
-            compact_log(&mut writer, &compaction);
-        }
         if let Some(segment) = prepared.started_segment()
-            && !wait_for_segment(&mut writer, segment, disk, queue, &mut deferred)
+            && !make_next(&writer.allocator())
         {
-            return;
+            // Only a full disk makes a commit wait for a whole compaction, which can take seconds.
+            if let Some(compaction) = compacting.take() {
+                compact_log(&mut writer, &compaction);
+            }
+            if !wait_for_segment(&mut writer, segment, disk, queue, &mut deferred) {
+                return;
+            }
         }
         if let Err(error) = writer.commit(&prepared) {
             stop(&error);
         }
-        metrics.wal_sync_seconds.observe(started.elapsed().as_secs_f64());
+        let elapsed = started.elapsed();
+        if elapsed >= SLOW_COMMIT {
+            tracing::warn!(?elapsed, bytes = prepared.bytes(), "slow write to the log; the disk may be overloaded");
+        }
+        metrics.wal_sync_seconds.observe(elapsed.as_secs_f64());
         metrics.wal_bytes.inc_by(prepared.bytes());
         if commands > 0 {
             metrics.requests_per_sync.observe(commands as f64);
