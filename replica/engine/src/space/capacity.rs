@@ -75,7 +75,8 @@ impl ReplicaCapacity {
         let ReplicaCapacity { state_bytes: capacity, table_bytes } = self;
         let Some(logged) = logged else {
             // A state that grew without a quota keeps space to grow.
-            let floor_bytes = Some(state_bytes + state_bytes / 4).filter(|floor| *floor > capacity).unwrap_or(0);
+            let floor_bytes = (state_bytes + state_bytes / 4).min(STATE_BYTES_MAX);
+            let floor_bytes = if floor_bytes > capacity { floor_bytes } else { 0 };
             return Capacity { state_bytes: capacity, floor_bytes, table_bytes, disk_low };
         };
         // The size of some file systems changes all the time.
@@ -131,6 +132,7 @@ mod tests {
         assert_eq!(own.to_log(None, 500, true, false).quota_bytes(), 1000);
         let first = own.to_log(None, 2000, true, false);
         assert_eq!(first.quota_bytes(), 2500);
+        assert_eq!(own.first_quota_bytes(STATE_BYTES_MAX - 1), STATE_BYTES_MAX);
         assert_eq!(own.to_log(Some(first), 2500, true, false), first, "the quota does not follow the state");
         assert_eq!(own.to_log(Some(first), 501, true, false), first);
         assert_eq!(own.to_log(Some(first), 500, true, false).quota_bytes(), 1000);
