@@ -211,7 +211,7 @@ impl Snapshots {
 
     /// Returns whether the log must be compacted even if a replica could still use it.
     fn is_log_too_long(&self, log: &Log<impl Disk>) -> bool {
-        self.catalog.is_disk_tight() || log.bytes() > self.options.retain_bytes
+        self.catalog.is_disk_tight() || log.bytes() > self.schedule.stretch(self.options.retain_bytes)
     }
 
     /// Passes newly found damage on to the host.

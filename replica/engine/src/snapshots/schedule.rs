@@ -32,6 +32,8 @@ pub(super) struct Schedule {
     base: Option<u64>,
     has_older_member: bool,
     disk_bytes: u64,
+    /// The size of the state at the last snapshot point.
+    snapshot_bytes: u64,
     progress: Progress,
 }
 
@@ -46,7 +48,13 @@ struct Progress {
 
 impl Schedule {
     pub fn new(base: Option<u64>) -> Self {
-        Schedule { base, has_older_member: false, disk_bytes: u64::MAX, progress: Progress::default() }
+        Schedule {
+            base,
+            has_older_member: false,
+            disk_bytes: u64::MAX,
+            snapshot_bytes: 0,
+            progress: Progress::default(),
+        }
     }
 
     pub fn set_disk_bytes(&mut self, disk_bytes: u64) {
@@ -62,6 +70,7 @@ impl Schedule {
     /// Returns whether a snapshot point counts. Replicas that took different points would never agree on a snapshot, so
     /// the answer must not depend on a replica's own resources.
     pub fn on_point(&mut self, is_requested: bool, snapshot_bytes: u64) -> bool {
+        self.snapshot_bytes = snapshot_bytes;
         let is_large = self.base.is_some_and(|base| scaled_interval(snapshot_bytes, u64::MAX) > base);
         let counts = is_requested || !is_large || self.has_older_member;
         if counts {
@@ -70,6 +79,13 @@ impl Schedule {
             self.progress.ignored_points += 1;
         }
         counts
+    }
+
+    /// Multiplies a length of log by the factor by which the interval has grown.
+    pub fn stretch(&self, log_bytes: u64) -> u64 {
+        let Some(base) = self.base.filter(|_| !self.has_older_member) else { return log_bytes };
+        let interval = scaled_interval(self.snapshot_bytes, self.disk_bytes).max(base);
+        u64::try_from(u128::from(log_bytes) * u128::from(interval) / u128::from(base.max(1))).unwrap_or(u64::MAX)
     }
 
     /// Starts the next interval.
@@ -150,6 +166,18 @@ mod tests {
     fn small_volume_shortens_the_interval_down_to_the_base() {
         assert_eq!(thresholds(Case { disk_mib: 3900, ..LARGE }), (vec![300], Some(450)));
         assert_eq!(thresholds(Case { disk_mib: 100, ..LARGE }), (vec![64], Some(128)));
+    }
+
+    #[test]
+    fn retained_log_grows_with_the_interval() {
+        let stretched = |base, state_mib, log_bytes| {
+            let mut schedule = Schedule::new(base);
+            schedule.on_point(false, state_mib * MIB);
+            schedule.stretch(log_bytes)
+        };
+        assert_eq!(stretched(LARGE.base, 1000, 256 * MIB), 6000 * MIB);
+        assert_eq!([stretched(LARGE.base, 10, 256 * MIB), stretched(None, 1000, 256 * MIB)], [256 * MIB; 2]);
+        assert_eq!([0, u64::MAX].map(|log_bytes| stretched(LARGE.base, 1000, log_bytes)), [0, u64::MAX]);
     }
 
     #[test]
