@@ -14,8 +14,10 @@ use crate::output::AppliedBlock;
 const APPLY_BYTES: usize = 8 << 20;
 /// The number of blocks per background task. The replies to the first block wait for the last one.
 const BACKGROUND_BLOCKS: usize = 16;
-/// The number of committed blocks that may wait in memory for a slow machine. The others are read from the disk again.
+/// The number of committed blocks that may wait in memory for the machine. The others are read from the disk again.
 const BACKLOG_IN_MEMORY: u64 = 32;
+/// The number of unapplied blocks above which a follower avoids leadership. Replaying a long log can take minutes.
+const BACKLOG_TO_LEAD_MAX: u64 = 512;
 
 impl<D: Disk> Engine<D> {
     /// Applies committed blocks and answers reads, or starts a task that does one of the two. Returns whether more work
@@ -180,7 +182,8 @@ impl<D: Disk> Engine<D> {
 
     /// Tells consensus whether this replica should avoid leadership, because it could not answer clients.
     pub(super) fn update_fence(&mut self, now: Moment) {
-        let is_fenced = self.divergence.is_fenced() || self.execution.stall().is_some();
+        let is_replaying = self.backlog() > BACKLOG_TO_LEAD_MAX && !self.consensus.is_leader() && !self.is_byzantine();
+        let is_fenced = self.divergence.is_fenced() || self.execution.stall().is_some() || is_replaying;
         let is_fenced = is_fenced || (planted!("busy-leader-fenced") && self.execution.is_busy());
         if std::mem::replace(&mut self.is_fenced, is_fenced) != is_fenced {
             self.step(now, Input::Fence(is_fenced));
@@ -190,7 +193,7 @@ impl<D: Disk> Engine<D> {
     /// Drops applied blocks from memory. A halt, a stall or a backlog can last indefinitely, so the blocks that wait
     /// for its end are dropped too, and read from the disk later.
     fn evict_blocks(&mut self) {
-        let is_behind = !self.execution.runs_inline() && self.backlog() > BACKLOG_IN_MEMORY;
+        let is_behind = self.backlog() > BACKLOG_IN_MEMORY;
         let must_wait = is_behind || self.divergence.is_halted() || self.execution.stall().is_some();
         self.log.evict_blocks(if must_wait { self.consensus.chain().head().height } else { self.execution.applied() });
     }

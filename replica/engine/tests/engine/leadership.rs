@@ -2,28 +2,12 @@
 //! leave its view.
 
 use crate::group::Group;
-use crate::scripted::{Host, SERVICE, from_peer, view};
+use crate::scripted::{Host, empty_block, from_peer, view};
 use lockstep_consensus::{Message, RoleName};
 use lockstep_engine::EngineOptions;
 use lockstep_engine::{Operation, PeerMessage};
-use lockstep_types::block::encode_body;
+use lockstep_types::BlockRef;
 use lockstep_types::kv::KvRequest;
-use lockstep_types::{Block, BlockHeader, BlockRef, Digest, Epoch, LogTime, View};
-
-/// Returns an empty block on top of `parent`.
-fn empty_block(view: View, parent: BlockRef) -> Block {
-    let header = BlockHeader {
-        service: SERVICE,
-        epoch: Epoch::FIRST,
-        view,
-        height: parent.height.next(),
-        parent: parent.hash,
-        body: Digest::ZERO,
-        log_time: LogTime::from_millis(1_700_000_000_000),
-        change: None,
-    };
-    Block::new(header, encode_body(&[]))
-}
 
 #[test]
 fn delayed_ack_is_sent_before_retransmitted_timeout() {

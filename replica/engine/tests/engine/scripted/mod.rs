@@ -5,9 +5,11 @@ use std::sync::Arc;
 
 use lockstep_consensus::{Message, Moment, RoleName};
 use lockstep_engine::{Answer, Engine, EngineOptions, Event, Identity, Operation, PeerMessage, Token};
+use lockstep_types::block::encode_body;
 use lockstep_types::kv::KvRequest;
 use lockstep_types::{
-    Block, BlockRef, Command, Digest, Epoch, FaultModel, Genesis, Height, LogTime, ReplicaId, ServiceId, Slot, View,
+    Block, BlockHeader, BlockRef, Command, Digest, Epoch, FaultModel, Genesis, Height, LogTime, ReplicaId, ServiceId,
+    Slot, View,
 };
 use lockstep_wal::{FileDisk, Writer};
 
@@ -145,6 +147,21 @@ impl Host {
         let body = KvRequest::Put { key: "k".into(), value: "v".into() }.encode();
         self.ask(token, Operation::Command(Command::Plain { body }.encode()));
     }
+}
+
+/// Returns an empty block on top of `parent`.
+pub fn empty_block(view: View, parent: BlockRef) -> Block {
+    let header = BlockHeader {
+        service: SERVICE,
+        epoch: Epoch::FIRST,
+        view,
+        height: parent.height.next(),
+        parent: parent.hash,
+        body: Digest::ZERO,
+        log_time: LogTime::from_millis(1_700_000_000_000),
+        change: None,
+    };
+    Block::new(header, encode_body(&[]))
 }
 
 /// Returns a heartbeat from the leader of view 1.2.
