@@ -320,7 +320,8 @@ fn damaged_log_base_file_is_reported_and_repaired() {
         group.until("the state is restored", |group| has_state(group, diverged, StateDoubt::Over));
         group.until_equal();
         group.until("the file is gone", |group| bases(group).is_empty());
-        group.until_quiescent();
+        // The restored replica may have taken a snapshot point that the others skipped.
+        group.until_quiescent_except(diverged);
         group.down(diverged);
         group.up(diverged);
         group.until_equal();
