@@ -82,13 +82,13 @@ impl Announcements {
 /// Limits how often a leader proposes a snapshot command for replicas that need a snapshot.
 #[derive(Debug)]
 pub(super) struct ProposalLimiter {
-    not_before: Moment,
+    last: Option<Moment>,
     pause: u64,
 }
 
 impl Default for ProposalLimiter {
     fn default() -> Self {
-        ProposalLimiter { not_before: Moment::default(), pause: PROPOSAL_PAUSE }
+        ProposalLimiter { last: None, pause: PROPOSAL_PAUSE }
     }
 }
 
@@ -96,13 +96,30 @@ impl ProposalLimiter {
     /// Returns whether a proposal is allowed now, and if so starts the next pause.
     ///
     /// The pause doubles while the last snapshot `awaits_agreement`. Too few replicas are up in that case, so another
-    /// snapshot is unlikely to help.
+    /// snapshot is unlikely to help. An agreement shortens the running pause again.
     pub fn admit(&mut self, now: Moment, awaits_agreement: bool) -> bool {
-        if now < self.not_before {
+        if !awaits_agreement {
+            self.pause = PROPOSAL_PAUSE;
+        }
+        if self.last.is_some_and(|last| now < last.plus(self.pause)) {
             return false;
         }
-        self.pause = if awaits_agreement { (2 * self.pause).min(PROPOSAL_PAUSE_MAX) } else { PROPOSAL_PAUSE };
-        self.not_before = now.plus(self.pause);
+        if awaits_agreement {
+            self.pause = (2 * self.pause).min(PROPOSAL_PAUSE_MAX);
+        }
+        self.last = Some(now);
         true
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn pause_doubles_without_agreement_and_shrinks_with_it() {
+        let mut limiter = ProposalLimiter::default();
+        let admit = |second: &u64| limiter.admit(Moment::from_micros(second * 1_000_000), *second < 65);
+        assert_eq!((0..90).filter(admit).collect::<Vec<_>>(), [0, 20, 60, 70, 80]);
     }
 }
