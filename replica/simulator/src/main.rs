@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use lockstep_simulator::shrink::{SIMPLIFICATIONS, shrink};
-use lockstep_simulator::{Counters, Report, Scenario, run_without, try_without};
+use lockstep_simulator::{Counters, Kind, Report, Scenario, run_without, try_without};
 use lockstep_tally::{Ledger, Origin, Run, machine};
 
 /// Allocation is a large part of a run, and mimalloc makes runs about a sixth faster than the system allocator.
@@ -45,6 +45,10 @@ usage: simulate [--seed N [--trace | --shrink]] [--seeds A..B] [--life | --short
 
 /// A batch of at least this many seeds fails unless every kind of event occurs in it.
 const COVERAGE_SEEDS: u64 = 1_200;
+/// The events that occur only a few times in that many seeds, so that any change could remove them by chance.
+const RAREST: [Kind; 2] = [Kind::InstalledFenced, Kind::QuorumDamageHalted];
+/// The batch size from which those must occur too.
+const RAREST_COVERAGE_SEEDS: u64 = 20_000;
 /// The same threshold for short seeds, each of which causes far fewer events.
 const SHORT_COVERAGE_SEEDS: u64 = 20_000;
 /// The same threshold for seeds of the Byzantine model.
@@ -163,7 +167,9 @@ fn failure(scenario: Scenario, counters: &Counters, stats: &Stats) -> Option<Str
         Scenario::Etcd => ETCD_COVERAGE_SEEDS,
         Scenario::Byzantine => BYZANTINE_COVERAGE_SEEDS,
     };
-    let missing: Vec<String> = counters.missing(scenario).iter().map(ToString::to_string).collect();
+    let is_required = |kind: &Kind| !RAREST.contains(kind) || stats.seeds >= RAREST_COVERAGE_SEEDS;
+    let missing = counters.missing(scenario).into_iter().filter(is_required);
+    let missing: Vec<String> = missing.map(|kind| kind.to_string()).collect();
     (stats.seeds >= enough && !missing.is_empty())
         .then(|| format!("these events never occurred, so they were not tested: {}", missing.join("; ")))
 }
