@@ -115,10 +115,13 @@ impl Monitor<'_> {
         let victim = self.accept_leader(system)?;
         let survivor = system.clients().find(|client| *client != victim).expect("the service has three replicas");
         let taken = system.metric(survivor, SNAPSHOTS_TAKEN);
-        let taken = || taken().map(|count| count as u64).ok_or_else(|| BenchError::Failed("no metrics".to_owned()));
-        let at_start = taken()?;
+        let interrupted = self.rig.interrupted;
+        let mut check = |system: &mut System| system.check(interrupted);
+        // A single scrape can time out while the machine stalls.
+        let mut taken = |system: &mut System| system.until("metrics", &mut check, |_| Ok(taken().map(|it| it as u64)));
+        let at_start = taken(system)?;
         self.run_until(system, KILL_AT)?;
-        let before = taken()? - at_start;
+        let before = taken(system)? - at_start;
 
         eprintln!("killing the leader");
         self.view = None;
@@ -137,13 +140,13 @@ impl Monitor<'_> {
         system.promote(new, runtime, &mut |system| self.tick(system))?;
         let replacement = began.elapsed();
         self.run_until(system, FINAL_FROM)?;
-        let at_final = taken()?;
+        let at_final = taken(system)?;
         self.run_until(system, 1.0)?;
 
         self.writers.stop()?;
         self.check(system)?;
         self.close_period();
-        let snapshots = [before, taken()? - at_final];
+        let snapshots = [before, taken(system)? - at_final];
         eprintln!("reading all keys");
         system.leader(self.rig.interrupted)?;
         self.writers.verify(system, self.rig.interrupted)?;
