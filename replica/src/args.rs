@@ -154,7 +154,7 @@ pub struct Args {
     pub snapshot_bandwidth: Option<u64>,
 
     /// Bytes of log that the leader retains for a lagging but responsive replica. A replica that lags further needs a
-    /// snapshot
+    /// snapshot. With a large state, this grows by the same factor as the snapshot interval
     #[arg(long, env = "LOCKSTEP_RETAIN_BYTES", value_name = "BYTES", default_value_t = 256 << 20)]
     pub retain_bytes: u64,
 

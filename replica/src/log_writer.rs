@@ -164,8 +164,8 @@ fn next<D: Disk>(writer: &mut Writer<D>, queue: &Receiver<Work>) -> Option<Work>
     queue.recv().ok()
 }
 
-/// Allocates `segment`, and waits for space if the disk is full. Work that arrives meanwhile goes to `deferred`.
-/// Returns false if the sender is dropped.
+/// Waits until `segment`, for which the disk had no space, is allocated. Work that arrives meanwhile goes to
+/// `deferred`. Returns false if the sender is dropped.
 fn wait_for_segment<D: Disk>(
     writer: &mut Writer<D>,
     segment: u64,
@@ -174,7 +174,7 @@ fn wait_for_segment<D: Disk>(
     deferred: &mut VecDeque<Work>,
 ) -> bool {
     let allocator = writer.allocator();
-    if make_next(&allocator) {
+    if retry_allocation(&allocator, disk) {
         return true;
     }
     tracing::error!(
@@ -194,12 +194,17 @@ fn wait_for_segment<D: Disk>(
             Err(RecvTimeoutError::Timeout) => writer.flush_marker().unwrap_or_else(|error| stop(&error)),
             Err(RecvTimeoutError::Disconnected) => return false,
         }
-        // A failing attempt would briefly take the space that a snapshot needs.
-        if (allocator.spares().1 > 0 || has_free_segments(&allocator, disk, 1)) && make_next(&allocator) {
+        if retry_allocation(&allocator, disk) {
             tracing::info!("the log has space again");
             return true;
         }
     }
+}
+
+/// Allocates the next segment if there is a spare or enough free space. A failing attempt would briefly take the space
+/// that a snapshot needs.
+fn retry_allocation<D: Disk>(allocator: &Allocator<D>, disk: &D) -> bool {
+    (allocator.spares().1 > 0 || has_free_segments(allocator, disk, 1)) && make_next(allocator)
 }
 
 /// The main loop of the `wal-ahead` thread.

@@ -185,7 +185,8 @@ pub struct Snapshots {
 
     /// How much log the leader retains below its snapshots for a lagging but responsive replica, from 0 to 1Pi. A
     /// replica that lags further must install a snapshot. With a very small value, it may never catch up under heavy
-    /// writes. Changing this causes a rolling restart.
+    /// writes. With a large state, the amount grows by the same factor as the default snapshot interval. Changing this
+    /// causes a rolling restart.
     #[serde(default = "Snapshots::retain_log_bytes_default", deserialize_with = "schema::size")]
     #[schemars(with = "schema::Size")]
     #[x_kube(validation = rules::RETAIN_LOG_BYTES_QUANTITY)]

@@ -128,7 +128,7 @@ fn container(service: &Service, resources: ResourceRequirements) -> Container {
                 ..Default::default()
             },
         ]),
-        // A starting replica may have to read its whole log first, so it gets five minutes.
+        // The process gets five minutes to open its ports. It is live while it then loads its data.
         startup_probe: Some(probe("lockstep.live", 1, 300)),
         // Liveness ignores consensus, because losing the quorum must not restart replicas. It fails if the event loop
         // is stuck for 30 seconds.

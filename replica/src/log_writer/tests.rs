@@ -1,5 +1,6 @@
-//! Tests of the log's writer on a full disk.
+//! Tests of how the log's writer orders compactions and commits.
 
+use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
@@ -58,21 +59,41 @@ impl Disk for Volume {
     }
 }
 
-#[test]
-fn compaction_up_to_the_waiting_segment_frees_the_older_ones() {
-    let folder = tempfile::tempdir().unwrap();
-    let disk = Arc::new(Volume { files: FileDisk::open(folder.path()).unwrap(), is_full: AtomicBool::new(false) });
+/// Creates a log and fills three segments. Returns the batch that starts the next one, which is not yet committed.
+fn filled_log(folder: &Path) -> (Arc<Volume>, Wal<Volume>, Writer<Volume>, Prepared) {
+    let disk = Arc::new(Volume { files: FileDisk::open(folder).unwrap(), is_full: AtomicBool::new(false) });
     let (id, options) = (WalId { service: [1; 16], replica: [2; 16] }, Options { segment_bytes: 64 << 10 });
     let (mut wal, _) = Wal::open(Arc::clone(&disk), id, options, &mut drop).unwrap();
     let (mut writer, segment) = (wal.writer(), wal.active_segment() + 3);
-    let waiting = loop {
+    loop {
         let record = Record { kind: 1, payload: vec![vec![7; 10_000].into()] };
         let (batch, _) = wal.prepare(vec![record], Bytes::new()).unwrap();
         if batch.started_segment() == Some(segment) {
-            break batch;
+            return (disk, wal, writer, batch);
         }
         writer.commit(&batch).unwrap();
-    };
+    }
+}
+
+#[test]
+fn waiting_commit_interrupts_a_compaction() {
+    let folder = tempfile::tempdir().unwrap();
+    let (_, mut wal, mut writer, prepared) = filled_log(folder.path());
+    let (first, last) = (writer.first_segment(), prepared.started_segment().unwrap() - 1);
+    let (mut compacting, (work, queue)) = (wal.compact_below(last), channel());
+    work.send(Work::Commit { prepared, commands: 0 }).unwrap();
+
+    assert!(matches!(compact_until_work(&mut writer, &mut compacting, &queue), Some(Work::Commit { .. })));
+    assert_eq!((writer.first_segment(), compacting.is_some()), (first + 1, true));
+    assert!(compact_until_work(&mut writer, &mut compacting, &queue).is_none());
+    assert_eq!((writer.first_segment(), compacting.is_some()), (last, false));
+}
+
+#[test]
+fn compaction_up_to_the_waiting_segment_frees_the_older_ones() {
+    let folder = tempfile::tempdir().unwrap();
+    let (disk, mut wal, mut writer, waiting) = filled_log(folder.path());
+    let segment = waiting.started_segment().unwrap();
     disk.is_full.store(true, Ordering::Relaxed);
     let ((work, queue), mut deferred) = (channel(), VecDeque::new());
     work.send(Work::Compact(wal.compact_below(segment).unwrap())).unwrap();
