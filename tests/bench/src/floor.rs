@@ -47,7 +47,9 @@ impl Floor {
             members.push(thread::spawn(move || follow(far, acknowledge, log)));
         }
         let log = Log::create(folder, 0)?;
-        let leader = thread::spawn(move || lead(from_client, followers, acknowledged, log));
+        // The socket must outlive the leader, because the slower follower still sends to it.
+        let socket = acknowledged.try_clone()?;
+        let leader = thread::spawn(move || lead(from_client, followers, socket, log));
         let put = run_client(client);
         let sync = leader.join().expect("the leader does not panic")?;
         for member in members {

@@ -237,7 +237,8 @@ fn compare_with_etcd(cli: &Cli, etcd: &Path, folder: &Path, interrupted: &Atomic
         warm_up: Duration::from_secs_f64(cli.warm_up),
         measured: Duration::from_secs_f64(cli.seconds),
     };
-    let floor = Floor::measure(folder).map_err(|error| BenchError::Failed(error.to_string()))?;
+    let floor = Floor::measure(folder)
+        .map_err(|error| BenchError::Failed(format!("failed to measure the lower bound: {error}")))?;
     let over_grpc = GrpcFloor::measure(folder, interrupted)?;
     let floors = vec![floor.text(), over_grpc.text()];
     let conditions = [conditions(&plan, folder), floors.clone()].concat();
