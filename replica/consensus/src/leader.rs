@@ -8,7 +8,7 @@
 //! A leader gives up its view on its own in three cases:
 //!
 //! - No quorum has responded for an election timeout (Raft's CheckQuorum).
-//! - Its disk hangs while another voter's disk works.
+//! - Its disk hangs while another voter's disk works (`slow_disk`).
 //! - A member has voted for a higher view and can rejoin only through a view change.
 
 use alloc::collections::{BTreeMap, VecDeque};
@@ -51,8 +51,8 @@ pub(crate) struct LeaderState {
     pub reads_in_round: VecDeque<(u64, ReadId, Height)>,
     /// The leadership transfer in progress. It blocks new proposals.
     pub hand_over: Option<HandOver>,
-    /// The leader's oldest unsynced height at the time when another voter first acknowledged it, and that time.
-    pub overtaken: Option<(Height, Moment)>,
+    /// The last time at which the other voters were slow to commit a block that the leader had not synced.
+    pub last_slow_commit: Option<Moment>,
 }
 
 /// The leader's knowledge of one peer in the current view.
@@ -99,7 +99,7 @@ impl Replica {
             reads_waiting: VecDeque::new(),
             reads_in_round: VecDeque::new(),
             hand_over: None,
-            overtaken: None,
+            last_slow_commit: None,
         });
         let no_op = self.next_block(now, encode_body(&[]), self.chain.log_time(), None);
         self.append(now, no_op.clone(), out);
@@ -212,8 +212,7 @@ impl Replica {
         hash: Digest,
         out: &mut Effects,
     ) -> Result<(), Reject> {
-        let (current, first_unsynced, is_voter) =
-            (self.view, self.first_unsynced(), self.config().voter(from).is_some());
+        let (current, committed) = (self.view, self.committed.height);
         let Role::Leader(leader) = &mut self.role else {
             return Err(Reject::WrongLeader { view, from: self.me });
         };
@@ -230,10 +229,8 @@ impl Replica {
             return Err(Reject::OtherChain { height });
         }
         progress.acknowledged = progress.acknowledged.max(height);
-        if is_voter && height >= first_unsynced && leader.overtaken.is_none_or(|(block, _)| block != first_unsynced) {
-            leader.overtaken = Some((first_unsynced, now));
-        }
         self.count_acknowledgements(out);
+        self.record_commit_delay(now, committed);
         self.drive_hand_over(now, out);
         Ok(())
     }
@@ -364,30 +361,6 @@ impl Replica {
             if slot == self.me { Some(Moment::NEVER) } else { leader.progress.get(&slot)?.contact }
         });
         contact.plus(self.options.election)
-    }
-
-    /// Returns the lowest height that is not durable on this replica.
-    fn first_unsynced(&self) -> Height {
-        self.durable_height().next()
-    }
-
-    /// Returns the time at which the leader transfers leadership because its own disk is too slow.
-    ///
-    /// That requires another voter to have synced the block in question, by a clear margin. If all disks are about
-    /// equally slow, a view change would only add delay.
-    fn slow_disk_deadline(&self) -> Moment {
-        let Role::Leader(leader) = &self.role else { return Moment::NEVER };
-        let is_faster = |(slot, progress): (&Slot, &Progress)| {
-            self.config().voter(*slot).is_some() && progress.acknowledged >= self.first_unsynced()
-        };
-        match self.unsynced.front() {
-            Some((_, _, since)) if leader.progress.iter().any(is_faster) => {
-                let overtaken = leader.overtaken.filter(|(block, _)| *block == self.first_unsynced());
-                let margin = overtaken.map_or(*since, |(_, at)| at.plus(self.options.slow_disk / 4));
-                since.plus(self.options.slow_disk).max(margin)
-            }
-            Some(_) | None => Moment::NEVER,
-        }
     }
 
     /// Returns the time at which the leader starts a new view of its own to readmit a member that voted for a higher

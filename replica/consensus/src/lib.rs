@@ -88,6 +88,7 @@ mod read_index;
 mod recovered;
 mod reject;
 mod replica;
+mod slow_disk;
 mod snapshot;
 mod staging;
 mod status;

@@ -379,18 +379,6 @@ impl Replica {
         self.unsynced.front().map_or(self.chain.head().height, |(_, block, _)| block.height.prev())
     }
 
-    /// Returns the microseconds for which the oldest unsynced block has been waiting, if the disk appears to hang.
-    ///
-    /// The threshold is [`Options::slow_disk`] if other replicas have committed the block in the meantime. Otherwise
-    /// all disks may be equally slow, and a much higher threshold applies.
-    pub fn disk_hangs_for(&self, now: Moment) -> Option<u64> {
-        /// The multiple of `slow_disk` that no working disk needs.
-        const HUNG: u64 = 8;
-        let (_, block, since) = self.unsynced.front()?;
-        let factor = if block.height <= self.committed.height { 1 } else { HUNG };
-        Some(now.since(*since)).filter(|waited| *waited > factor * self.options.slow_disk)
-    }
-
     fn on_durable(&mut self, now: Moment, seq: RecordSeq, out: &mut Effects) {
         assert!(seq <= self.queued, "durable {seq} exceeds queued {}", self.queued);
         if let Role::Candidate(candidate) = &mut self.role
