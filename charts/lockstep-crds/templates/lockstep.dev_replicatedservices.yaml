@@ -2031,7 +2031,8 @@ spec:
                     description: |-
                       How much log the leader retains below its snapshots for a lagging but responsive replica, from 0 to 1Pi. A
                       replica that lags further must install a snapshot. With a very small value, it may never catch up under heavy
-                      writes. Changing this causes a rolling restart.
+                      writes. With a large state, the amount grows by the same factor as the default snapshot interval. Changing this
+                      causes a rolling restart.
                     maxLength: 32
                     nullable: true
                     x-kubernetes-int-or-string: true
