@@ -9,6 +9,7 @@ use kube::runtime::events::Recorder;
 
 use crate::code::FetchSlots;
 use crate::metrics::Metrics;
+use crate::obstacles::EventLists;
 use crate::rollout_limit::RolloutLimiter;
 use crate::state::ServiceState;
 use crate::validate::Defaults;
@@ -42,6 +43,8 @@ pub struct Context {
     pub rollouts: Mutex<RolloutLimiter>,
     /// The limit on concurrent fetches of code, which spans all services.
     pub fetch_slots: FetchSlots,
+    /// The budget for lists of events, which spans all services.
+    pub event_lists: EventLists,
     /// The backup resources of all services.
     pub backups: crate::backup::watch::Cache,
     /// The state of each resource that is not being reconciled right now.

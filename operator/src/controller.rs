@@ -11,11 +11,12 @@ use k8s_openapi::api::core::v1::{Pod, Service as KubernetesService, ServiceAccou
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use kube::api::{Api, ListParams};
 use kube::core::{DeserializeGuard, PartialObjectMeta};
-use kube::runtime::controller::{Action as Next, Config, Controller};
+use kube::runtime::controller::{Action as Next, Controller};
 use kube::runtime::reflector::{ObjectRef, Store};
 use kube::runtime::watcher;
 use kube::{Client, Resource, ResourceExt};
 use lockstep_api::resource::ReplicatedService;
+use tokio::sync::Semaphore;
 
 use crate::context::{Context, Target};
 use crate::decide::{Action, Wait};
@@ -74,15 +75,19 @@ pub async fn run(
     let exists = |namespace: &str, name: &str| services.get(&ObjectRef::new(name).within(namespace)).is_some();
     let watching_backups = crate::backup::watch::run(&shared, scoped(&client, namespace), all, exists);
     let pruning = prune_deleted(context.clone(), controller.store());
+    let turns = Arc::new(Semaphore::new(concurrency.into()));
+    let closing = turns.clone();
     let reconciling = controller
         .owns(scoped::<StatefulSet>(&client, namespace), ours.clone())
         .owns(scoped::<KubernetesService>(&client, namespace), ours.clone())
         .owns(scoped::<ServiceAccount>(&client, namespace), ours.clone())
         .owns(scoped::<PodDisruptionBudget>(&client, namespace), ours.clone())
         .watches(scoped::<PartialObjectMeta<Pod>>(&client, namespace), ours, |pod| service_of(&pod))
-        .with_config(Config::default().concurrency(concurrency))
-        .graceful_shutdown_on(stop)
-        .run(on_trigger, on_error, context)
+        .graceful_shutdown_on(async move {
+            stop.await;
+            closing.close();
+        })
+        .run(move |cached, context| in_turn(turns.clone(), || on_trigger(cached, context)), on_error, context)
         .for_each(async |result| {
             if let Err(error) = result {
                 // `on_error` has logged reconcile errors. The rest concern watches and deleted objects.
@@ -127,6 +132,19 @@ where
 fn service_of(pod: &PartialObjectMeta<Pod>) -> Option<ObjectRef<Guarded>> {
     let name = pod.labels().get("app.kubernetes.io/instance")?;
     Some(ObjectRef::new(name).within(&pod.namespace()?))
+}
+
+/// Runs a reconcile after those that became due before it, or not at all if `turns` is closed first.
+///
+/// The controller's own concurrency limit picks among the due resources in the order of a hash set. An overloaded
+/// operator would never reach some of them.
+async fn in_turn<F>(turns: Arc<Semaphore>, reconcile: impl FnOnce() -> F) -> Result<Next, Error>
+where
+    F: Future<Output = Result<Next, Error>>,
+{
+    let Ok(_turn) = turns.acquire().await else { return Ok(Next::await_change()) };
+    // The future is large, so a waiting resource must not hold its memory.
+    Box::pin(reconcile()).await
 }
 
 /// Runs one reconcile with the resource's state, and schedules the next.
@@ -244,6 +262,22 @@ fn jitter(delay: Duration, random: u8) -> Duration {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn due_reconciles_run_in_order_until_the_operator_stops() {
+        let (turns, started) = (Arc::new(Semaphore::new(1)), std::sync::Mutex::new(Vec::new()));
+        let reconcile = async |number: u32| {
+            started.lock().unwrap().push(number);
+            tokio::task::yield_now().await;
+            if number == 9 {
+                turns.close();
+            }
+            Ok(Next::requeue(SOON))
+        };
+        let due = (0..20).map(|number| in_turn(turns.clone(), move || reconcile(number)));
+        futures::future::try_join_all(due).await.unwrap();
+        assert_eq!(*started.lock().unwrap(), Vec::from_iter(0..10));
+    }
 
     #[test]
     fn backoff_grows_to_a_minute_and_never_overflows() {

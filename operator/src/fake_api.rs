@@ -81,6 +81,7 @@ impl FakeApi {
             poll: Duration::from_secs(10),
             metrics: Metrics::default(),
             rollouts: RolloutLimiter::new(4).into(),
+            event_lists: crate::obstacles::EventLists::default(),
             fetch_slots: Default::default(),
             backups: Default::default(),
             states: Default::default(),

@@ -125,6 +125,7 @@ async fn run(args: Args) -> Result<ExitCode, String> {
         metrics: metrics.clone(),
         no_retry: client_of(config)?,
         rollouts: RolloutLimiter::new(usize::from(args.concurrent_rolls)).into(),
+        event_lists: obstacles::EventLists::default(),
         fetch_slots: Default::default(),
         backups: Default::default(),
         states: Default::default(),

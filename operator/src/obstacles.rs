@@ -3,14 +3,13 @@
 //! The results appear only in the status, and no decision depends on them. A request that fails therefore costs a
 //! detail, but does not fail the reconcile. A healthy service causes no request here.
 
+mod events;
 mod pods;
 
 use std::time::Duration;
 
 use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::core::v1::{Event, Pod};
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
-use k8s_openapi::jiff::Timestamp;
 use kube::api::{Api, ListParams};
 
 use crate::admission::{self, Verdict};
@@ -19,6 +18,8 @@ use crate::context::Context;
 use crate::decide::Wait;
 use crate::observed::{OVERDUE_AFTER, Observed, set_uid};
 use crate::validate::Service;
+
+pub use events::{EventLists, is_warning, newest_event};
 
 /// The time after which a missing pod is investigated. The StatefulSet normally creates it within a second.
 const MISSING_GRACE: Duration = Duration::from_secs(10);
@@ -138,28 +139,4 @@ async fn failed_expansion(context: &Context, service: &Service, observed: &Obser
         quoted(&why)
     );
     Some(Problem { reason: STALLED, message })
-}
-
-/// Returns true for an event of type Warning.
-pub fn is_warning(event: &Event) -> bool {
-    event.type_.as_deref() == Some("Warning")
-}
-
-/// Returns the message of an object's newest event that `matches`.
-pub async fn newest_event(
-    context: &Context,
-    service: &Service,
-    object: &ObjectMeta,
-    matches: impl Fn(&Event) -> bool,
-) -> Option<String> {
-    let api: Api<Event> = Api::namespaced(context.client.clone(), &service.namespace);
-    let about = ListParams::default().fields(&format!("involvedObject.uid={}", object.uid.as_ref()?));
-    let events = api.list(&about).await.inspect_err(|error| tracing::debug!(%error, "failed to list events")).ok()?;
-    events.items.into_iter().filter(matches).max_by_key(last_seen)?.message
-}
-
-fn last_seen(event: &Event) -> Option<Timestamp> {
-    let series = event.series.as_ref().and_then(|series| series.last_observed_time.as_ref());
-    let precise = series.or(event.event_time.as_ref()).map(|time| time.0);
-    precise.max(event.last_timestamp.as_ref().map(|time| time.0))
 }
