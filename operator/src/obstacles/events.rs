@@ -62,13 +62,18 @@ pub fn is_warning(event: &Event) -> bool {
     event.type_.as_deref() == Some("Warning")
 }
 
-/// Returns the message of an object's newest event that `matches`, which sees only the type, reason and message.
+/// Returns the message of an object's newest event that `matches`.
 pub async fn newest_event(
     context: &Context,
     service: &Service,
     object: &ObjectMeta,
     matches: impl Fn(&Event) -> bool,
 ) -> Option<String> {
+    list_events(context, service, object).await?.into_iter().rfind(matches)?.message
+}
+
+/// Returns an object's events, oldest first. They have only their type, reason and message.
+pub async fn list_events(context: &Context, service: &Service, object: &ObjectMeta) -> Option<Vec<Event>> {
     let (uid, began) = (object.uid.as_ref()?, Instant::now());
     if context.event_lists.lock().has_budget(began) {
         let api: Api<Event> = Api::namespaced(context.client.clone(), &service.namespace);
@@ -80,8 +85,7 @@ pub async fn newest_event(
             Err(error) => tracing::debug!(%error, "failed to list events"),
         }
     }
-    let lists = context.event_lists.lock();
-    lists.results.get(uid)?.1.iter().rfind(|event| matches(event))?.message.clone()
+    context.event_lists.lock().results.get(uid).map(|(_, events)| events.clone())
 }
 
 fn last_seen(event: &Event) -> Option<Timestamp> {

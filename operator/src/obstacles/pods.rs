@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use k8s_openapi::api::core::v1::{ContainerStatus, Event, PersistentVolumeClaim, Pod};
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
 
+use super::events::list_events;
 use super::{is_warning, newest_event, quoted};
 use crate::build::CLIENT_PORT;
 use crate::conditions::{PODS_STUCK, Problem};
@@ -93,15 +94,13 @@ async fn claim_cause(context: &Context, service: &Service, claim: &PersistentVol
         "Pending" => {
             // A missing provisioner and a missing default class cause only events of type Normal.
             let waits =
-                |event: &Event| matches!(event.reason.as_deref(), Some("ExternalProvisioning" | "FailedBinding"));
-            let why = match newest_event(context, service, &claim.metadata, is_warning).await {
-                Some(warning) => warning,
-                None => newest_event(context, service, &claim.metadata, waits).await?,
-            };
+                |event: &&Event| matches!(event.reason.as_deref(), Some("ExternalProvisioning" | "FailedBinding"));
+            let events = list_events(context, service, &claim.metadata).await?;
+            let event = events.iter().rfind(|event| is_warning(event)).or_else(|| events.iter().rfind(waits))?;
             Some(format!(
                 "the volume claim has no volume: {}; correct spec.storage, or repair the storage class and its \
                  provisioner",
-                quoted(&why)
+                quoted(event.message.as_deref()?)
             ))
         }
         _ => None,
@@ -131,5 +130,24 @@ fn container_cause(container: &ContainerStatus) -> Option<String> {
                 _ => format!("container {name} keeps exiting; kubectl lockstep why shows its last error"),
             })
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::fake_api::{FakeApi, Reply};
+    use crate::validate::tests::example;
+
+    #[tokio::test]
+    async fn pending_claim_costs_one_list_of_events() {
+        let event = json!({"metadata": {}, "involvedObject": {}, "reason": "FailedBinding", "message": "no class"});
+        let api = FakeApi::new(move |_: &str, _: &str| Reply::Ok(json!({"metadata": {}, "items": [event]})));
+        let claim = json!({"metadata": {"uid": "claim"}, "status": {"phase": "Pending"}});
+        let cause = claim_cause(&api.context(), &example(), &serde_json::from_value(claim).unwrap()).await;
+        assert!(cause.as_deref().is_some_and(|cause| cause.contains("no class")), "{cause:?}");
+        assert_eq!(api.requests().len(), 1);
     }
 }
