@@ -93,7 +93,7 @@ bench: ## compares Lockstep with etcd, runs bench-etcd, bench-scaling, bench-mac
 bench-etcd: ## sends the same calls to Lockstep's Etcd machine and to etcd
 	@QUICK=$(QUICK) tests/bench/etcd
 
-bench-scaling: ## varies keys, value size, clients and replicas, and measures restarts and a catch-up (25 minutes)
+bench-scaling: ## varies keys, value size, clients and replicas, and measures restarts and a catch-up (40 minutes)
 	@QUICK=$(QUICK) tests/bench/scaling
 
 soak: ## runs a large service under load through snapshots and faults; options: MIB=4096 MINUTES=30
