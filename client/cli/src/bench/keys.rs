@@ -1,7 +1,7 @@
 //! The keys that a benchmark uses. They are written before the run and deleted after it, in batched transactions.
 
 use bytes::Bytes;
-use lockstep_client::{Client, KvOperation, Transaction};
+use lockstep_client::{Client, ClientError, KvOperation, Transaction};
 use tokio::task::JoinSet;
 
 use super::Workload;
@@ -25,6 +25,14 @@ const KEY_BYTES: usize = 64;
 pub(super) struct Keys {
     run: u32,
     count: u32,
+}
+
+/// A failure to write or delete the keys.
+#[derive(Debug)]
+pub(super) struct BatchError {
+    pub(super) error: CliError,
+    /// The number of keys that were sent, if the service rejected a transaction and so still responds.
+    pub(super) rejected_within: Option<u32>,
 }
 
 impl Keys {
@@ -56,34 +64,53 @@ impl Keys {
     }
 
     /// Writes all keys.
-    pub(super) async fn write(&self, client: &Client, workload: &Workload, progress: Progress) -> Result<(), CliError> {
+    pub(super) async fn write(
+        &self,
+        client: &Client,
+        workload: &Workload,
+        progress: Progress,
+    ) -> Result<(), BatchError> {
         let value = value(workload);
         let batch = (TRANSACTION_BYTES / (value.len() + KEY_BYTES)).clamp(1, OPERATIONS_MAX);
         let bar = progress.bar("writing keys", Some(self.count.into()));
-        self.apply_in_batches(client, batch, &bar, |key| KvOperation::put(self.name(key), value.clone())).await
+        apply_in_batches(client, self.count, batch, &bar, |key| KvOperation::put(self.name(key), value.clone())).await
     }
 
-    /// Deletes all keys, whether or not they exist.
-    pub(super) async fn delete(&self, client: &Client, progress: Progress) -> Result<(), CliError> {
-        let bar = progress.bar("deleting keys", Some(self.count.into()));
-        self.apply_in_batches(client, OPERATIONS_MAX, &bar, |key| KvOperation::delete(self.name(key))).await
+    /// Deletes the first `count` keys, whether or not they exist. Prints a warning if that fails.
+    pub(super) async fn delete(&self, client: &Client, count: u32, progress: Progress) {
+        let bar = progress.bar("deleting keys", Some(count.into()));
+        let deleted = apply_in_batches(client, count, OPERATIONS_MAX, &bar, |key| KvOperation::delete(self.name(key)));
+        if let Err(BatchError { error, .. }) = deleted.await {
+            bar.finish_and_clear();
+            eprintln!("lockstep: failed to delete the keys: {error}; {}", self.cleanup_advice());
+        }
     }
+}
 
-    async fn apply_in_batches(
-        &self,
-        client: &Client,
-        batch: usize,
-        bar: &ProgressBar,
-        operation: impl Fn(u32) -> KvOperation,
-    ) -> Result<(), CliError> {
-        let (mut firsts, mut running) = ((0..self.count).step_by(batch), JoinSet::new());
-        loop {
-            for first in firsts.by_ref().take(TRANSACTIONS_IN_FLIGHT - running.len()) {
-                let (kv, then) = (client.kv(), (first..self.count).take(batch).map(&operation).collect());
-                running.spawn(async move { kv.transaction(Transaction { then, ..Transaction::default() }).await });
+/// Applies `operation` to the first `count` keys, in transactions of `batch` operations.
+async fn apply_in_batches(
+    client: &Client,
+    count: u32,
+    batch: usize,
+    bar: &ProgressBar,
+    operation: impl Fn(u32) -> KvOperation,
+) -> Result<(), BatchError> {
+    let (mut firsts, mut running) = ((0..count).step_by(batch), JoinSet::new());
+    loop {
+        for first in firsts.by_ref().take(TRANSACTIONS_IN_FLIGHT - running.len()) {
+            let (kv, then) = (client.kv(), (first..count).take(batch).map(&operation).collect());
+            running.spawn(async move { kv.transaction(Transaction { then, ..Transaction::default() }).await });
+        }
+        match running.join_next().await {
+            None => return Ok(()),
+            Some(Ok(Ok(done))) => bar.inc(done.replies.len() as u64),
+            Some(Ok(Err(error @ ClientError::Rejected { .. }))) => {
+                // A write that is still in flight must not overtake the cleanup.
+                while running.join_next().await.is_some() {}
+                return Err(BatchError { error: error.into(), rejected_within: firsts.next().or(Some(count)) });
             }
-            let Some(done) = running.join_next().await else { return Ok(()) };
-            bar.inc(done.map_err(CliError::failed)??.replies.len() as u64);
+            Some(Ok(Err(error))) => return Err(BatchError { error: error.into(), rejected_within: None }),
+            Some(Err(error)) => return Err(BatchError { error: CliError::failed(error), rejected_within: None }),
         }
     }
 }

@@ -23,7 +23,7 @@ use crate::machine::{Access, require_key_value};
 use crate::options::{ServiceOptions, duration};
 use crate::output::{OutputOptions, has_colours};
 use crate::progress::ProgressBar;
-use keys::Keys;
+use keys::{BatchError, Keys};
 use stats::Stats;
 
 /// Arguments of `bench`.
@@ -41,7 +41,7 @@ pub struct BenchArgs {
     /// Keep the keys after the run. They are stored under bench/RUN-ID/.
     #[arg(long)]
     keep: bool,
-    /// Format of the progress line that is printed to standard error every second.
+    /// Format of the progress line that is printed to standard error every second of the measurement.
     #[arg(long, value_enum, default_value_t)]
     progress: Progress,
 }
@@ -95,17 +95,15 @@ pub async fn run(args: BenchArgs) -> Result<(), CliError> {
         },
         _ = stop.wait_for(Option::is_some) => Ok(None),
     };
-    // If the keys could not be written, the service is down or refusing requests. A cleanup would only time out too.
-    let deleted = if args.keep || measured.is_err() { Ok(()) } else { keys.delete(&clients[0], args.progress).await };
+    if !args.keep && measured.is_ok() {
+        keys.delete(&clients[0], args.workload.keys, args.progress).await;
+    }
     let mut closing: JoinSet<()> =
         clients.into_iter().map(|client| client.with_timeout(Duration::from_secs(1)).close()).collect();
     while closing.join_next().await.is_some() {}
 
     let interrupted = *stopped.borrow();
     let measured = measured?;
-    if let Err(error) = deleted {
-        eprintln!("lockstep: failed to delete the keys: {error}; {}", keys.cleanup_advice());
-    }
     let Some(stats) = measured else {
         let message = "interrupted before anything was measured".to_owned();
         return Err(CliError::Interrupted { code: interrupted.unwrap_or(130), message });
@@ -150,8 +148,17 @@ async fn prepare(clients: &[Client], args: &BenchArgs, keys: &Keys) -> Result<()
     if args.workload.read_share == 0 && !args.fill {
         return Ok(());
     }
-    let written = keys.write(&clients[0], &args.workload, args.progress).await;
-    written.inspect_err(|_| eprintln!("lockstep: some keys may remain; {}", keys.cleanup_advice()))
+    let Err(BatchError { error, rejected_within }) = keys.write(&clients[0], &args.workload, args.progress).await
+    else {
+        return Ok(());
+    };
+    match rejected_within.filter(|_| !args.keep) {
+        // The keys may have filled the quota, which blocks the service's other writers too.
+        Some(count) => keys.delete(&clients[0], count, args.progress).await,
+        // If the service does not respond, a cleanup would only time out too.
+        None => eprintln!("lockstep: some keys may remain; {}", keys.cleanup_advice()),
+    }
+    Err(error)
 }
 
 async fn measure(

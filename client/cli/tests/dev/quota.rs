@@ -22,6 +22,12 @@ fn quota_of_the_resource_is_applied_and_can_be_changed_and_removed() {
     assert_eq!(quota(&["quota"], false), 1 << 20);
 
     let (value, endpoint) = ("v".repeat(100_000), format!("127.0.0.1:{base}"));
+    // A benchmark that does not fit must not leave the service at its quota.
+    let bench = lockstep(&["bench", "--keys", "100000000", "--timeout", "1m", "--endpoints", &endpoint]);
+    let text = String::from_utf8(bench.stderr).unwrap();
+    assert!(bench.status.code() == Some(1) && text.contains("quota"), "{text}");
+    assert_eq!(json(&dir, base, &["kv", "count"])["count"], 0, "{text}");
+
     (0..10).for_each(|key| put(base, &key.to_string(), &value));
     let refused = lockstep(&["kv", "put", "last", &value, "--endpoints", &endpoint]);
     let text = String::from_utf8(refused.stderr).unwrap();
