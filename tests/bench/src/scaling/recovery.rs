@@ -16,6 +16,8 @@ use crate::writers::{self, Period, Writers};
 /// The puts per second of the load during a catch-up, and the most that can be in flight.
 pub(super) const STEADY_RATE: u32 = 2000;
 const STEADY_WRITERS: u64 = 64;
+/// The number of periods that measure the load before a catch-up.
+const BASELINE_PERIODS: usize = 5;
 /// The size of each synced write that measures the disk, and the largest number of them.
 const DISK_WRITE_BYTES: usize = 4 << 20;
 const DISK_WRITES_MAX: u64 = 256;
@@ -53,7 +55,8 @@ pub(super) fn restart(rig: &Rig<'_>, system: &mut System, when: &'static str) ->
     Ok(restart)
 }
 
-/// Replaces a follower with an empty replica under a steady load, which first runs alone for `baseline`.
+/// Replaces a follower with an empty replica under a steady load, which first runs alone for several periods of
+/// length `baseline`.
 pub(super) fn catch_up(rig: &Rig<'_>, service: &mut Service, baseline: Duration) -> Result<CatchUp, BenchError> {
     let (system, shape, runtime) = (&mut *service.system, service.shape, &rig.runtime);
     // After two snapshots the log is compacted and short, so the new replica fetches the state and replays little.
@@ -61,7 +64,6 @@ pub(super) fn catch_up(rig: &Rig<'_>, service: &mut Service, baseline: Duration)
         system.snapshot(runtime, &mut |system| system.check(rig.interrupted))?;
     }
     rig.await_idle(system)?;
-    let disk_rate = synced_write_rate(rig.folder, shape.bytes()).map_err(io)?;
     let (values, keys, rate) = (shape.values(), shape.keys, Some(STEADY_RATE));
     let follower = follower(rig, system)?;
     let plan = writers::Plan { values, keys, is_fresh: false, writers: STEADY_WRITERS, rate };
@@ -71,9 +73,10 @@ pub(super) fn catch_up(rig: &Rig<'_>, service: &mut Service, baseline: Duration)
         let began = Instant::now();
         system.until("the load", &mut tick, |_| Ok((began.elapsed() >= time).then_some(()))).map(|()| writers.take())
     };
-    // The first writes open the connections and the session.
-    observe(baseline / 5)?;
-    let before = observe(baseline)?;
+    // The first writes open the connections, and the disk can stall for seconds after the snapshots. A slow baseline
+    // would flatter the catch-up, so the best period counts.
+    let periods = (0..BASELINE_PERIODS).map(|_| observe(baseline)).collect::<Result<Vec<_>, _>>()?;
+    let before = best_period(periods).ok_or_else(|| BenchError::Failed("no write before the catch-up".to_owned()))?;
     let replacement = system.wipe(follower, runtime, &mut tick)?;
     writers.take();
     let began = Instant::now();
@@ -81,10 +84,19 @@ pub(super) fn catch_up(rig: &Rig<'_>, service: &mut Service, baseline: Duration)
     let elapsed = began.elapsed();
     // Writes that are stalled at the end belong to the catch-up.
     writers.stop()?;
-    let catch_up = CatchUp { bytes: shape.bytes(), elapsed, disk_rate, before, during: writers.take() };
+    let during = writers.take();
     system.promote(replacement, runtime, &mut tick)?;
+    // The disk is measured last, because writing and deleting the file delays the replicas' syncs.
+    rig.await_idle(system)?;
+    let disk_rate = synced_write_rate(rig.folder, shape.bytes()).map_err(io)?;
+    let catch_up = CatchUp { bytes: shape.bytes(), elapsed, disk_rate, before, during };
     eprintln!("{catch_up:?}");
     Ok(catch_up)
+}
+
+/// Returns the period with the lowest p99 among those that had writes.
+fn best_period(periods: Vec<Period>) -> Option<Period> {
+    periods.into_iter().filter(|period| period.writes > 0).min_by(|a, b| a.p99_millis.total_cmp(&b.p99_millis))
 }
 
 fn follower(rig: &Rig<'_>, system: &mut System) -> Result<SocketAddr, BenchError> {
@@ -103,4 +115,17 @@ fn synced_write_rate(folder: &Path, bytes: u64) -> std::io::Result<f64> {
         file.sync_data()?;
     }
     Ok(writes as f64 * DISK_WRITE_BYTES as f64 / began.elapsed().as_secs_f64())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn stalled_periods_are_not_the_baseline() {
+        let period = |writes, p99_millis| Period { writes, p99_millis, max_millis: p99_millis };
+        let best = best_period(vec![period(900, 663.0), period(0, 0.0), period(1000, 9.0), period(1000, 11.0)]);
+        assert_eq!(best.map(|best| best.p99_millis), Some(9.0));
+        assert!(best_period(vec![period(0, 0.0)]).is_none());
+    }
 }
