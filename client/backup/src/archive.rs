@@ -6,14 +6,17 @@
 //!
 //! All its state is in the store. It starts from the end of the archive, or from a later backup if the replicas have
 //! compacted the next block. If there is no such backup, it takes one. Segments are immutable and may overlap, so two
-//! archivers need no coordination.
+//! archivers need no coordination. If the store loses what leads to its last segment, it starts again in the same way.
 
+use std::cell::{Cell, OnceCell};
 use std::time::Duration;
 
-use lockstep_types::{Block, Genesis, Height, LogTime, block};
+use lockstep_types::{Block, Genesis, Height, LogTime, ServiceId, block};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
+use crate::base::BaseWatch;
+use crate::chain::Keeper;
 use crate::create::create_observed;
 use crate::format::{self, ARCHIVE};
 use crate::record::ARCHIVER_PREFIX;
@@ -22,7 +25,7 @@ use crate::tail::{Next, Position, Tail};
 use crate::{Backup, BackupError, Catalog, Name, Progress, Range, Service, Store};
 
 /// The size at which a segment is written before its interval has ended.
-const SEGMENT_BYTES: usize = 8 << 20;
+pub(crate) const SEGMENT_BYTES: usize = 8 << 20;
 /// The longest time between two reads of the log.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The pause after an error.
@@ -38,6 +41,10 @@ pub enum ArchiveEvent<'a> {
     Started(Height),
     /// The replicas have compacted the block above this height, so the archive has a gap.
     Gap(Height),
+    /// No backup leads to the archived block at this height any more.
+    BaseLost(Height),
+    /// The replicas have compacted the block above this height, so the certified chain has a gap.
+    ChainGap(Height),
     /// The archiver has taken a backup to continue from.
     BackedUp(&'a Backup),
     /// The archive reaches this height and time.
@@ -46,40 +53,90 @@ pub enum ArchiveEvent<'a> {
     Retrying(&'a BackupError),
 }
 
-/// Archives the blocks of a service until `stop` completes. Returns the service's genesis, and the height and the time
-/// that this process reached.
+/// The settings of an archiver.
+#[derive(Clone, Copy, Debug)]
+pub struct ArchiveOptions {
+    /// The time between two uploads.
+    pub interval: Duration,
+    /// Also keep the certified chain of a Byzantine service.
+    pub chain: bool,
+    /// Start that chain even if the replicas no longer have its first block.
+    pub allow_incomplete: bool,
+}
+
+/// The result of an archiver that was stopped.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct Archived {
+    /// The id of the service.
+    pub service: ServiceId,
+    /// The height and the time that this process reached.
+    pub reached: Option<(Height, LogTime)>,
+    /// The first loss during the run.
+    pub missing: Option<String>,
+}
+
+/// Archives the blocks of a service until `stop` completes.
 ///
 /// # Errors
 /// The service or the store is unavailable at the start, or fails later in a way that a retry cannot cure.
 pub async fn archive(
     store: &Store,
     service: &impl Service,
-    interval: Duration,
+    options: ArchiveOptions,
     observe: &dyn Fn(ArchiveEvent<'_>),
     stop: impl Future<Output = ()>,
-) -> Result<(Genesis, Option<(Height, LogTime)>), BackupError> {
-    let genesis = service.survey().await?.genesis;
+) -> Result<Archived, BackupError> {
+    let survey = service.survey().await?;
+    if options.chain && !survey.is_byzantine() {
+        return Err(BackupError::Settings("only a Byzantine service has a certified chain".to_owned()));
+    }
+    let (genesis, head) = (survey.genesis.clone(), survey.committed_max().unwrap_or_default());
     store.folder(genesis.service, format::BACKUPS).list().await?;
-    let archiver = Archiver { store, service, genesis, interval, observe };
-    let mut writer = None;
-    tokio::select! {
-        error = archiver.run(&mut writer) => return Err(error),
-        () = stop => {}
+    let run = Run { store, service, genesis, options, observe, missing: OnceCell::new() };
+    let keeper = options.chain.then(|| Keeper::new(&run));
+    let archiver = Archiver { run: &run, keeper, is_continuing: false.into(), is_backing_up: false.into() };
+    let reached = tokio::select! {
+        Some(error) = async { Some(archiver.keeper.as_ref()?.keep(survey).await) } => return Err(error),
+        reached = archiver.archive_until(head, stop) => reached?,
+    };
+    Ok(Archived { service: run.genesis.service, reached, missing: run.missing.get().cloned() })
+}
+
+/// What the writers of the archive and of the chain share.
+pub(crate) struct Run<'a, S> {
+    pub store: &'a Store,
+    pub service: &'a S,
+    pub genesis: Genesis,
+    pub options: ArchiveOptions,
+    pub observe: &'a dyn Fn(ArchiveEvent<'_>),
+    missing: OnceCell<String>,
+}
+
+impl<S> Run<'_, S> {
+    /// Notes a loss for the result. The archiver carries on, because stopping would lose more.
+    pub fn lose(&self, what: String) {
+        self.missing.get_or_init(|| what);
     }
-    if let Some(writer) = &mut writer {
-        // The service may be stopping too. The blocks that were read earlier are written in any case.
-        let _ = timeout(STOP_TIMEOUT, archiver.round(writer, Duration::ZERO)).await;
-        archiver.flush(writer, None).await?;
+
+    /// Waits before a retry, or returns an error that a retry cannot cure.
+    pub async fn pause_after(&self, error: BackupError) -> Result<(), BackupError> {
+        if !error.is_transient() {
+            return Err(error);
+        }
+        (self.observe)(ArchiveEvent::Retrying(&error));
+        sleep(RETRY_PAUSE).await;
+        Ok(())
     }
-    Ok((archiver.genesis, writer.map(|writer| (writer.position.block.height, writer.until))))
 }
 
 struct Archiver<'a, S> {
-    store: &'a Store,
-    service: &'a S,
-    genesis: Genesis,
-    interval: Duration,
-    observe: &'a dyn Fn(ArchiveEvent<'_>),
+    run: &'a Run<'a, S>,
+    keeper: Option<Keeper<'a, S>>,
+    /// True once there is an archive that a new start would interrupt.
+    is_continuing: Cell<bool>,
+    /// True while the backup on which the new segments rest is being uploaded.
+    is_backing_up: Cell<bool>,
 }
 
 /// The end of the archive, and the blocks that have been read but not written.
@@ -91,11 +148,27 @@ struct Writer {
     until: LogTime,
     /// The last segment if it has no blocks. The next one makes it obsolete.
     idle: Option<SegmentName>,
+    /// The height that the replicas had at the last survey.
+    goal: Height,
+    base: BaseWatch,
 }
 
 impl Writer {
     fn new(position: Position, until: LogTime) -> Self {
-        Writer { position, pending: Vec::new(), pending_bytes: 0, until, idle: None }
+        Writer {
+            position,
+            pending: Vec::new(),
+            pending_bytes: 0,
+            until,
+            idle: None,
+            goal: Height::ZERO,
+            base: BaseWatch::default(),
+        }
+    }
+
+    /// Returns the last height in the store.
+    fn written(&self) -> Height {
+        self.pending.first().map_or(self.position.block.height, |block| block.height().prev())
     }
 
     fn after(backup: &Backup) -> Self {
@@ -112,14 +185,55 @@ enum Log {
 }
 
 impl<S: Service> Archiver<'_, S> {
+    /// Archives until `stop`, and then writes the last blocks. The service is at `head` now.
+    async fn archive_until(
+        &self,
+        head: Height,
+        stop: impl Future<Output = ()>,
+    ) -> Result<Option<(Height, LogTime)>, BackupError> {
+        let mut writer = None;
+        tokio::select! {
+            error = self.archive_ranges(head, &mut writer) => return Err(error),
+            () = stop => {}
+        }
+        let Some(mut writer) = writer else {
+            self.run.lose("the archiver was stopped before it archived anything".to_owned());
+            return Ok(None);
+        };
+        // The service may be stopping too. The blocks that were read earlier are written in any case.
+        let round = timeout(STOP_TIMEOUT, self.round(&mut writer, Duration::ZERO)).await;
+        self.flush(&mut writer, None).await?;
+        let (height, goal) = (writer.written(), writer.goal);
+        if round != Ok(Ok(Log::Continues)) && height < goal {
+            self.run.lose(format!("the archive ends at height {height}, but the service has reached {goal}"));
+        }
+        if !BaseWatch::default().holds(self.run.store, self.run.genesis.service, height).await? {
+            self.run.lose(format!("no backup in the store leads to the archived height {height}"));
+        }
+        if !self.chain_reaches(height).await {
+            self.run.lose(format!("the certified chain ends below the archived height {height}"));
+        }
+        Ok(Some((height, writer.until)))
+    }
+
+    /// Waits until the store has the certified chain up to `height`, if it is kept and makes progress.
+    async fn chain_reaches(&self, height: Height) -> bool {
+        match &self.keeper {
+            Some(keeper) => keeper.reaches(height).await,
+            None => true,
+        }
+    }
+
     /// Archives one range after another, until an error is permanent.
-    async fn run(&self, writer: &mut Option<Writer>) -> BackupError {
+    async fn archive_ranges(&self, head: Height, writer: &mut Option<Writer>) -> BackupError {
+        // The snapshot of a backup lets the replicas drop blocks that the chain may still need.
+        self.chain_reaches(head).await;
         let mut gap = None;
         loop {
             match self.archive_range(writer, gap).await {
-                Ok(height) => gap = Some(height),
+                Ok(height) => gap = height.or(gap),
                 Err(error) => {
-                    if let Err(error) = self.pause_after(error).await {
+                    if let Err(error) = self.run.pause_after(error).await {
                         return error;
                     }
                 }
@@ -127,28 +241,32 @@ impl<S: Service> Archiver<'_, S> {
         }
     }
 
-    async fn pause_after(&self, error: BackupError) -> Result<(), BackupError> {
-        if !error.is_transient() {
-            return Err(error);
-        }
-        (self.observe)(ArchiveEvent::Retrying(&error));
-        sleep(RETRY_PAUSE).await;
-        Ok(())
-    }
-
-    /// Archives from the first usable position above `gap`. Returns the height at which the next gap begins.
-    async fn archive_range(&self, writer: &mut Option<Writer>, gap: Option<Height>) -> Result<Height, BackupError> {
+    /// Archives from the first usable position above `gap`. Returns what [`Self::follow`] does.
+    async fn archive_range(
+        &self,
+        writer: &mut Option<Writer>,
+        gap: Option<Height>,
+    ) -> Result<Option<Height>, BackupError> {
+        self.is_backing_up.set(false);
         if let Some(resumed) = self.resume(gap).await? {
             return self.follow(writer.insert(resumed)).await;
         }
+        if self.is_continuing.get() {
+            self.run
+                .lose("the store lost the backup on which the archive rested, so the archive starts again".to_owned());
+        }
+        self.is_backing_up.set(true);
         // The blocks are archived while the chunks are uploaded. A large backup takes longer than the log lasts.
         let (opened, first) = oneshot::channel();
         let mut opened = Some(opened);
         let back_up = async {
             let on_open = |backup: &Backup| _ = opened.take().map(|opened| opened.send(Writer::after(backup)).is_ok());
             let name = Name::generate(ARCHIVER_PREFIX);
-            let created = create_observed(self.store, self.service, name, &Progress::default(), on_open).await?;
-            (self.observe)(ArchiveEvent::BackedUp(&created.backup));
+            let created =
+                create_observed(self.run.store, self.run.service, name, &Progress::default(), on_open).await?;
+            self.is_backing_up.set(false);
+            self.is_continuing.set(true);
+            (self.run.observe)(ArchiveEvent::BackedUp(&created.backup));
             Ok(())
         };
         let follow = async {
@@ -160,14 +278,15 @@ impl<S: Service> Archiver<'_, S> {
 
     /// Returns the position from which to continue, or `None` if a new backup is needed.
     async fn resume(&self, gap: Option<Height>) -> Result<Option<Writer>, BackupError> {
-        let catalog = Catalog::read(self.store, self.genesis.service).await?;
+        let catalog = Catalog::read(self.run.store, self.run.genesis.service).await?.intact(self.run.store).await?;
         let ranges = catalog.ranges();
         // The log may still reach back to the end of the archive, although there are later backups.
         let archived = ranges.iter().rposition(|range| !catalog.chain(range.first).is_empty());
+        self.is_continuing.update(|it| it || archived.is_some());
         let start = archived.unwrap_or(ranges.len().saturating_sub(1));
         for range in ranges[start..].iter().filter(|range| Some(range.last) > gap) {
             match self.end_of(&catalog, range).await {
-                Err(error @ BackupError::Damaged { .. }) => (self.observe)(ArchiveEvent::Retrying(&error)),
+                Err(error @ BackupError::Damaged { .. }) => (self.run.observe)(ArchiveEvent::Retrying(&error)),
                 result => return result.map(Some),
             }
         }
@@ -180,17 +299,29 @@ impl<S: Service> Archiver<'_, S> {
         }
         let name = catalog.segments.iter().find(|name| name.last == range.last && name.after < name.last);
         let name = *name.expect("a range ends with a backup or with a block");
-        let Segment { configuration, blocks, .. } = Segment::read(self.store, catalog.service, name).await?;
+        let Segment { configuration, blocks, .. } = Segment::read(self.run.store, catalog.service, name).await?;
         let block = blocks.last().expect("a segment has the blocks in its name").reference();
         Ok(Writer::new(Position { service: catalog.service, block, configuration }, range.until))
     }
 
-    /// Archives until the replicas have compacted the next block, and returns the last height.
-    async fn follow(&self, writer: &mut Writer) -> Result<Height, BackupError> {
-        (self.observe)(ArchiveEvent::Started(writer.position.block.height));
+    /// Archives until the replicas have compacted the next block, and returns the last height. Returns `None` if the
+    /// archive has lost its base.
+    async fn follow(&self, writer: &mut Writer) -> Result<Option<Height>, BackupError> {
+        (self.run.observe)(ArchiveEvent::Started(writer.position.block.height));
         loop {
-            let written = match self.round(writer, self.interval).await {
-                Ok(Log::Continues) => continue,
+            let written = match self.round(writer, self.run.options.interval).await {
+                Ok(Log::Continues) if self.is_backing_up.get() => continue,
+                Ok(Log::Continues) => {
+                    self.is_continuing.set(true);
+                    let height = writer.written();
+                    match writer.base.holds(self.run.store, self.run.genesis.service, height).await {
+                        Ok(false) => {
+                            (self.run.observe)(ArchiveEvent::BaseLost(height));
+                            return Ok(None);
+                        }
+                        held => held.map(drop),
+                    }
+                }
                 Ok(Log::Compacted) => match self.flush(writer, None).await {
                     Ok(()) => break,
                     Err(error) => Err(error),
@@ -199,18 +330,23 @@ impl<S: Service> Archiver<'_, S> {
                 Err(error) => self.flush(writer, None).await.and(Err::<(), _>(error)),
             };
             if let Err(error) = written {
-                self.pause_after(error).await?;
+                self.run.pause_after(error).await?;
             }
         }
-        (self.observe)(ArchiveEvent::Gap(writer.position.block.height));
-        Ok(writer.position.block.height)
+        let height = writer.written();
+        (self.run.observe)(ArchiveEvent::Gap(height));
+        if self.is_continuing.get() {
+            self.run.lose(format!("the archive has a gap above height {height}"));
+        }
+        Ok(Some(height))
     }
 
     /// Brings the archive up to date, and then keeps reading the log until `duration` has passed.
     async fn round(&self, writer: &mut Writer, duration: Duration) -> Result<Log, BackupError> {
         let (began, asked, known) = (Instant::now(), format::now(), writer.position.block.height);
-        let survey = self.service.survey().await?.expect(&self.genesis)?;
+        let survey = self.run.service.survey().await?.expect(&self.run.genesis)?;
         let (mut tail, goal) = (Tail::new(&survey), survey.committed_max());
+        writer.goal = goal.unwrap_or_default();
         if self.catch_up(writer, &mut tail, goal.unwrap_or_default()).await? == Log::Compacted {
             return Ok(Log::Compacted);
         }
@@ -238,8 +374,9 @@ impl<S: Service> Archiver<'_, S> {
                 Next::End => return Ok(Log::Continues),
                 Next::Gap => return Ok(Log::Compacted),
             };
-            writer.pending_bytes += blocks.iter().map(|it| block::HEADER_BYTES_MAX + it.body().len()).sum::<usize>();
-            writer.pending.extend(blocks);
+            writer.pending_bytes +=
+                blocks.iter().map(|(it, _)| block::HEADER_BYTES_MAX + it.body().len()).sum::<usize>();
+            writer.pending.extend(blocks.into_iter().map(|(block, _)| block));
             if !has_more && writer.position.block.height >= goal {
                 return Ok(Log::Continues);
             }
@@ -253,11 +390,13 @@ impl<S: Service> Archiver<'_, S> {
         let segment = Segment { not_before, configuration, blocks: writer.pending.clone() };
         let until = segment.blocks.last().map(|block| segment.time_of(block)).max(current);
         let Some(until) = until.filter(|until| *until > writer.until) else { return Ok(()) };
-        let name = SegmentName { after: segment.blocks.first().map_or(last, |it| it.height().prev()), last, until };
-        let folder = self.store.folder(self.genesis.service, ARCHIVE);
+        let name = SegmentName { after: writer.written(), last, until };
+        // The chain goes first, so that an audit can tell from the archive that the end of the chain is missing.
+        self.chain_reaches(last).await;
+        let folder = self.run.store.folder(self.run.genesis.service, ARCHIVE);
         folder.put(&name.to_string(), segment.encode()).await?;
         (writer.pending, writer.pending_bytes, writer.until) = (Vec::new(), 0, until);
-        (self.observe)(ArchiveEvent::Archived(last, until));
+        (self.run.observe)(ArchiveEvent::Archived(last, until));
         let obsolete = std::mem::replace(&mut writer.idle, segment.blocks.is_empty().then_some(name));
         // Archiving does not depend on the permission to delete, and a prune removes what is left.
         if let Err(error) = folder.delete(obsolete.map(|name| name.to_string()).as_slice()).await {

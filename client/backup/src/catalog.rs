@@ -1,15 +1,16 @@
 //! What a store holds of one service, and which states can be restored from it.
 
 use futures::{StreamExt, TryStreamExt, stream};
-use lockstep_types::{Height, LogTime, ServiceId};
+use lockstep_types::{BlockRef, Digest, Height, LogTime, ServiceId};
 
-use crate::format::{ARCHIVE, BACKUPS, format_time};
+use crate::format::{ARCHIVE, BACKUPS, DAMAGED, format_time};
 use crate::segment::SegmentName;
 use crate::store::CONCURRENCY;
+use crate::upload::Inventory;
 use crate::{Backup, BackupError, Name, Store};
 
 /// The backups and the archive of one service.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct Catalog {
     /// The id of the service.
@@ -20,6 +21,20 @@ pub struct Catalog {
     pub unreadable: Vec<(Name, BackupError)>,
     /// The segments, in order.
     pub(crate) segments: Vec<SegmentName>,
+    /// The segments that an earlier read found corrupt.
+    pub(crate) marked: Vec<SegmentName>,
+    /// The greatest height that any object names. It stays if damaged objects are left out.
+    newest: Height,
+}
+
+/// Blocks that the archive lacks, although it has later ones.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Gap {
+    /// The first height that cannot be restored.
+    pub first: Height,
+    /// The last one.
+    pub last: Height,
 }
 
 /// A part of a service's history in which every state can be restored. It starts with a backup.
@@ -57,6 +72,10 @@ pub struct Plan {
     pub(crate) segments: Vec<SegmentName>,
     /// No block above this height or after this time is executed.
     pub(crate) limit: (Height, LogTime),
+    /// The last block and the execution digest of each later backup. The replay must arrive at the same ones.
+    pub(crate) checkpoints: Vec<(BlockRef, Digest)>,
+    /// See [`Catalog::marked`].
+    pub(crate) marked: Vec<SegmentName>,
 }
 
 impl Plan {
@@ -76,23 +95,39 @@ impl Catalog {
         let names = folder.list().await?.into_iter().filter_map(|entry| entry.name.parse::<Name>().ok());
         let get = |name: Name| async move { folder.get(name.as_str()).await.map(|bytes| (name, bytes)) };
         let mut records = stream::iter(names).map(get).buffered(CONCURRENCY);
-        let mut catalog = Catalog { service, backups: Vec::new(), unreadable: Vec::new(), segments: Vec::new() };
+        let (mut backups, mut unreadable) = (Vec::new(), Vec::new());
         while let Some((name, bytes)) = records.try_next().await? {
             // A prune may have removed the record since the listing.
             let Some(bytes) = bytes else { continue };
             match Backup::decode(service, name.clone(), folder.locate(name.as_str()), bytes) {
-                Ok(backup) => catalog.backups.push(backup),
-                Err(error) => catalog.unreadable.push((name, error)),
+                Ok(backup) => backups.push(backup),
+                Err(error) => unreadable.push((name, error)),
             }
         }
-        catalog.backups.sort_by_key(|backup| (backup.height(), backup.time, backup.name.clone()));
-        let segments = store.folder(service, ARCHIVE).list().await?;
-        catalog.segments = segments.iter().filter_map(|entry| SegmentName::parse(&entry.name)).collect();
-        catalog.segments.sort_unstable();
-        Ok(catalog)
+        backups.sort_by_key(|backup| (backup.height(), backup.time, backup.name.clone()));
+        let segments = SegmentName::list(&store.folder(service, ARCHIVE)).await?;
+        let marked = SegmentName::list(&store.folder(service, DAMAGED)).await?;
+        let newest = backups.iter().map(Backup::height).chain(segments.iter().map(|it| it.last)).max();
+        Ok(Catalog { service, backups, unreadable, segments, marked, newest: newest.unwrap_or_default() })
     }
 
-    /// Reads the catalog of `service`, or those of all services. Services without backups are left out.
+    /// Leaves out the backups and the segments that are known to be damaged. It reads no contents.
+    ///
+    /// # Errors
+    /// The store fails.
+    pub async fn intact(self, store: &Store) -> Result<Self, BackupError> {
+        let inventory = Inventory::read(store, self.service).await?;
+        Ok(self.without_damage(&inventory))
+    }
+
+    pub(crate) fn without_damage(mut self, inventory: &Inventory) -> Self {
+        self.backups.retain(|backup| inventory.has_all(backup));
+        self.segments.retain(|segment| !self.marked.contains(segment));
+        self
+    }
+
+    /// Reads the catalog of `service`, or those of all services. One that has lost its backups but not its archive is
+    /// included, so that no other service is taken for it.
     ///
     /// # Errors
     /// The store fails.
@@ -106,7 +141,7 @@ impl Catalog {
         for service in services {
             catalogs.push(Catalog::read(store, service).await?);
         }
-        catalogs.retain(|catalog| !catalog.backups.is_empty() || !catalog.unreadable.is_empty());
+        catalogs.retain(|it| !(it.backups.is_empty() && it.unreadable.is_empty() && it.segments.is_empty()));
         Ok(catalogs)
     }
 
@@ -144,23 +179,47 @@ impl Catalog {
         chain
     }
 
-    /// Returns the last archived height if it lies beyond a gap, so that no backup leads to it.
-    pub fn unreachable_height(&self) -> Option<Height> {
-        let reached = self.ranges().last().map(|range| range.last);
-        self.segments.iter().map(|segment| segment.last).max().filter(|last| Some(*last) > reached)
+    /// Returns the last height in the archive.
+    pub fn archived_height(&self) -> Option<Height> {
+        self.segments.iter().map(|segment| segment.last).max()
+    }
+
+    /// Returns the time until which the archive is current. Only segments to which a backup leads count.
+    pub fn archived_until(&self) -> Option<LogTime> {
+        self.ranges().iter().flat_map(|range| self.chain(range.first)).map(|segment| segment.until).max()
+    }
+
+    /// Returns the heights between the start and the end of the archive that cannot be restored.
+    pub fn gaps(&self) -> Vec<Gap> {
+        let all = || self.segments.iter().chain(&self.marked);
+        let (Some(start), Some(end)) = (all().map(|it| it.after).min(), all().map(|it| it.last).max()) else {
+            return Vec::new();
+        };
+        let ranges = self.ranges();
+        if ranges.is_empty() {
+            return vec![Gap { first: start, last: end }];
+        }
+        let ends = ranges.iter().skip(1).map(|next| next.first.prev()).chain([end]);
+        let between = ranges.iter().zip(ends).map(|(range, last)| Gap { first: range.last.next(), last });
+        between.filter(|gap| gap.first <= gap.last.min(end) && gap.last >= start).collect()
     }
 
     /// Plans how to reach `point` from the backup `name`, or else from the newest backup at or before that point.
     ///
     /// # Errors
-    /// There is no such backup, its record is unreadable, or the archive does not cover the point.
+    /// There is no such backup, or its record is unreadable. The error is [`BackupError::Incomplete`] if the store
+    /// leads only to an earlier state.
     pub fn plan(&self, name: Option<&Name>, point: Point) -> Result<Plan, BackupError> {
+        match self.nearest(name, point)? {
+            (plan, None) => Ok(plan),
+            (plan, Some(cause)) => Err(BackupError::Incomplete { cause, reachable: plan.limit.0 }),
+        }
+    }
+
+    /// Plans how to get as close to `point` as possible without passing it. Also returns why that falls short.
+    pub(crate) fn nearest(&self, name: Option<&Name>, point: Point) -> Result<(Plan, Option<String>), BackupError> {
         let is_selected = |other: &Name| name.is_none_or(|name| name == other);
         let unreadable = self.unreadable.iter().find(|(other, _)| is_selected(other)).map(|(_, error)| error.clone());
-        // The unreadable backup may be the newest one, and an older state must not take its place unnoticed.
-        if let Some(error) = unreadable.clone().filter(|_| matches!(point, Point::Newest | Point::Backup)) {
-            return Err(error);
-        }
         let forever = LogTime::from_millis(u64::MAX);
         let limit = match point {
             Point::Newest | Point::Backup => (Height::new(u64::MAX), forever),
@@ -171,15 +230,25 @@ impl Catalog {
         let is_before = |backup: &&Backup| backup.height() <= limit.0 && backup.time <= limit.1;
         let backup = self.backups.iter().filter(|it| is_selected(&it.name)).rfind(is_before).ok_or_else(uncovered)?;
         let range = self.ranges().into_iter().rfind(|range| range.first <= backup.height()).ok_or_else(uncovered)?;
-        let last = match point {
-            Point::Backup => backup.height(),
-            Point::Height(height) if height > range.last => return Err(uncovered()),
-            Point::Time(time) if time > range.until => return Err(uncovered()),
-            _ => range.last.min(limit.0),
+        let end = if name.is_some() { self.archived_height().unwrap_or_default() } else { self.newest };
+        let missing = match (point, &unreadable) {
+            (Point::Height(height), _) if height > range.last => Some(uncovered().to_string()),
+            (Point::Time(time), _) if time > range.until => Some(uncovered().to_string()),
+            (Point::Newest | Point::Backup, Some(error)) => Some(format!("{error}; it may be the newest backup")),
+            (Point::Newest, None) if end > range.last => Some(format!(
+                "the store reaches height {end}, but a gap lies between that and height {} ({})",
+                range.last,
+                format_time(range.until)
+            )),
+            _ => None,
         };
+        let last = if point == Point::Backup { backup.height() } else { range.last.min(limit.0) };
         let (mut segments, mut reached) = (self.chain(backup.height()), backup.height());
         segments.retain(|segment| reached < last && std::mem::replace(&mut reached, segment.last) < segment.last);
-        Ok(Plan { backup: backup.clone(), segments, limit: (last, limit.1) })
+        let later = self.backups.iter().filter(|it| (backup.height().next()..=last).contains(&it.height()));
+        let checkpoints = later.map(|it| (it.manifest.block, it.manifest.digest)).collect();
+        let (backup, marked) = (backup.clone(), self.marked.clone());
+        Ok((Plan { backup, segments, limit: (last, limit.1), checkpoints, marked }, missing))
     }
 
     fn uncovered(&self, name: Option<&Name>, point: Point) -> BackupError {
@@ -187,6 +256,9 @@ impl Catalog {
         const SHOWN: usize = 3;
         let (service, from) = (self.service, name.map(|name| format!(" from backup {name}")).unwrap_or_default());
         let (wanted, is_before): (String, &dyn Fn(&Range) -> bool) = match point {
+            _ if self.backups.is_empty() => {
+                return BackupError::Selection(format!("service {service} has no usable backup to start from"));
+            }
             Point::Height(height) => (format!("height {height}"), &move |range| range.first <= height),
             Point::Time(time) => (format_time(time), &move |range| range.since <= time),
             Point::Newest | Point::Backup => {

@@ -7,22 +7,41 @@ use lockstep_types::{Height, ServiceId};
 use crate::format::{self, RESTORES};
 use crate::{BackupError, Store};
 
+/// The state that a restore has begun to import.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Choice {
+    /// Its height.
+    pub height: Height,
+    /// What it lacks, if the user accepted a loss. A repeated run must not report that state as complete.
+    pub missing: Option<String>,
+}
+
 impl Store {
-    /// Records that the service `target` is being restored from this height of `source`.
+    /// Records from which state of `source` the service `target` is being restored.
     ///
     /// # Errors
     /// The store fails or is read-only.
-    pub async fn record_choice(&self, source: ServiceId, target: ServiceId, height: Height) -> Result<(), BackupError> {
-        self.folder(source, RESTORES).put(&target.to_string(), format::seal(|out| _ = out.height(height))).await
+    pub async fn record_choice(
+        &self,
+        source: ServiceId,
+        target: ServiceId,
+        choice: &Choice,
+    ) -> Result<(), BackupError> {
+        let missing = choice.missing.as_deref().unwrap_or_default();
+        let object = format::seal(|out| _ = out.height(choice.height).raw(missing.as_bytes()));
+        self.folder(source, RESTORES).put(&target.to_string(), object).await
     }
 
-    /// Returns the height that [`Store::record_choice`] recorded, if any.
+    /// Returns what [`Store::record_choice`] recorded, if anything.
     ///
     /// # Errors
     /// The store fails, or the object is corrupt.
-    pub async fn choice(&self, source: ServiceId, target: ServiceId) -> Result<Option<Height>, BackupError> {
+    pub async fn choice(&self, source: ServiceId, target: ServiceId) -> Result<Option<Choice>, BackupError> {
         let (folder, name) = (self.folder(source, RESTORES), target.to_string());
-        let decode = |bytes| format::open(folder.locate(&name), bytes, |reader| reader.height("height"));
-        folder.get(&name).await?.map(decode).transpose()
+        let Some(bytes) = folder.get(&name).await? else { return Ok(None) };
+        format::open(folder.locate(&name), bytes, |reader| {
+            let (height, text) = (reader.height("height")?, reader.raw(reader.remaining(), "loss")?);
+            Ok(Some(Choice { height, missing: (!text.is_empty()).then(|| String::from_utf8_lossy(&text).into()) }))
+        })
     }
 }

@@ -8,7 +8,7 @@ use futures::TryStreamExt;
 use lockstep_types::{Genesis, Height, LogTime};
 
 use crate::format::{self, BACKUPS};
-use crate::upload::Upload;
+use crate::upload::{Inventory, Upload};
 use crate::{Backup, BackupError, Name, Progress, Service, Store, snapshot};
 
 /// The number of attempts in a row that may fail without uploading a chunk.
@@ -57,6 +57,10 @@ pub(crate) async fn create_observed(
         && let Some(record) = folder.get(name.as_str()).await?
     {
         let backup = Backup::decode(genesis.service, name.clone(), folder.locate(name.as_str()), record)?;
+        if !Inventory::read(store, genesis.service).await?.has_all(&backup) {
+            let cause = "it already exists, but chunks are missing or corrupt; choose another name".to_owned();
+            return Err(BackupError::Damaged { object: format!("backup {name}"), cause });
+        }
         return Ok(Created { backup, uploaded_bytes: 0, existed: true });
     }
     progress.report("waiting for a snapshot", 0, 0);

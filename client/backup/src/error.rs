@@ -1,5 +1,6 @@
 //! The errors of backups and their stores.
 
+use lockstep_types::Height;
 use thiserror::Error;
 
 /// The reason why an operation on backups failed.
@@ -21,8 +22,8 @@ pub enum BackupError {
     },
     /// The store rejected the credentials.
     #[error(
-        "permission to {action} {object} was denied; check AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and the \
-         bucket's policy: {cause}"
+        "permission to {action} {object} was denied; check AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, \
+         AWS_SESSION_TOKEN and the bucket's policy: {cause}"
     )]
     Denied {
         /// What the request was to do.
@@ -55,6 +56,14 @@ pub enum BackupError {
     /// The store has no such backup or state, or several.
     #[error("{0}")]
     Selection(String),
+    /// The store leads only to an earlier state than the requested one.
+    #[error("{cause}")]
+    Incomplete {
+        /// What is missing.
+        cause: String,
+        /// The height of that earlier state.
+        reachable: Height,
+    },
     /// A prune removed nothing, because it cannot tell which chunks are in use.
     #[error("nothing was removed, because {0}")]
     NotPruned(Box<BackupError>),

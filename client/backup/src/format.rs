@@ -1,9 +1,9 @@
 //! The layout of a store, and the envelope of its objects.
 //!
 //! Each service has a folder that is named after its id, with the subfolders below. Chunks are stored as the replicas
-//! wrote them. Every other object with contents has an envelope: a magic number and the format version, then the body,
-//! then the digest of all that. Later formats must keep the envelope, so that a newer object differs from a corrupt
-//! one.
+//! wrote them, and the chain has the format of an export. Every other object with contents has an envelope: a magic
+//! number and the format version, then the body, then the digest of all that. Later formats must keep the envelope, so
+//! that a newer object differs from a corrupt one.
 
 use bytes::Bytes;
 use lockstep_engine::sealed;
@@ -16,10 +16,13 @@ use crate::BackupError;
 pub(crate) const BACKUPS: &str = "backups";
 /// The chunks of all backups, under their digests.
 pub(crate) const CHUNKS: &str = "chunks";
-/// An empty object for each chunk that was found corrupt. The next backup that needs the chunk uploads it again.
+/// An empty object for each chunk or segment that was found corrupt. The next backup that needs such a chunk uploads it
+/// again.
 pub(crate) const DAMAGED: &str = "damaged";
 /// The segments of archived blocks.
 pub(crate) const ARCHIVE: &str = "archive";
+/// The certified blocks of a Byzantine service.
+pub(crate) const CHAIN: &str = "chain";
 /// The leases of running backups and prunes.
 pub(crate) const LEASES: &str = "leases";
 /// The height that each restore of the newest state has chosen, under the id of the new service.

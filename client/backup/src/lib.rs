@@ -11,14 +11,18 @@
 //! | `catalog` | What a store holds of a service, and how to reach a height or a time from it |
 //! | `service`, `snapshot`, `tail` | Reading snapshots and blocks from the replicas |
 //! | `create`, `upload`, `archive` | Writing backups and the archive |
+//! | `base` | Checking that a backup still leads to the end of the archive |
+//! | [`chain`] | Keeping the certified blocks of a Byzantine service for audits |
 //! | `prune`, `lease` | Removing them while others are being written |
-//! | `load` | Rebuilding and verifying a state in memory |
+//! | `load`, `rebuild` | Rebuilding and verifying a state in memory, and finding a way around damage |
 //! | `restore` | Importing a state into a new service |
 //! | [`etcd`] | Copying a running etcd into a new service |
 //! | [`recover`] | Reading the data directories of a service that has lost its quorum |
 
 mod archive;
+mod base;
 mod catalog;
+pub mod chain;
 mod choice;
 mod create;
 mod error;
@@ -28,6 +32,7 @@ mod lease;
 mod load;
 mod progress;
 mod prune;
+mod rebuild;
 mod record;
 pub mod recover;
 mod restore;
@@ -41,14 +46,16 @@ mod tail;
 mod tests;
 mod upload;
 
-pub use archive::{ArchiveEvent, archive};
-pub use catalog::{Catalog, Plan, Point, Range};
+pub use archive::{ArchiveEvent, ArchiveOptions, Archived, archive};
+pub use catalog::{Catalog, Gap, Plan, Point, Range};
+pub use choice::Choice;
 pub use create::{Created, create};
 pub use error::BackupError;
 pub use format::format_time;
 pub use load::{Loaded, load, machine_of};
 pub use progress::Progress;
-pub use prune::{Pruned, Retention, prune};
+pub use prune::{Pruned, Removal, Retention, preview, prune};
+pub use rebuild::{Rebuilt, rebuild};
 pub use record::{Backup, Name};
 pub use restore::{RestoreError, Restored, Target, restore};
 pub use s3::Environment;

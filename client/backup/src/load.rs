@@ -14,7 +14,7 @@ use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 
 use crate::format::{ARCHIVE, CHUNKS, DAMAGED};
-use crate::segment::Segment;
+use crate::segment::{Segment, SegmentName};
 use crate::store::CONCURRENCY;
 use crate::{Backup, BackupError, Plan, Progress, Store};
 
@@ -43,7 +43,10 @@ pub async fn load(store: &Store, plan: &Plan, progress: &Progress) -> Result<Loa
         check(&state, &plan.backup)?;
         let time = replay(&store, &plan, &mut state, &progress).await?;
         if state.import_state().is_running() {
-            return Err(damaged(&plan.backup, "the service was still being restored at that point".to_owned()));
+            return Err(BackupError::Selection(format!(
+                "the service was still being restored at height {}",
+                state.applied()
+            )));
         }
         Ok(Loaded { state, time })
     };
@@ -118,7 +121,7 @@ fn damaged(backup: &Backup, cause: String) -> BackupError {
 async fn replay(store: &Store, plan: &Plan, state: &mut Executor, progress: &Progress) -> Result<LogTime, BackupError> {
     let (service, first, (last, until)) = (plan.backup.service(), plan.backup.height(), plan.limit);
     let (mut parent, mut time) = (plan.backup.manifest.block.hash, plan.backup.time);
-    let read = |name| async move { (name, Segment::read(store, service, name).await) };
+    let read = |name| async move { (name, read_segment(store, plan, name).await) };
     let mut segments = pin!(stream::iter(plan.segments.clone()).map(read).buffered(CONCURRENCY));
     while let Some((name, segment)) = segments.next().await {
         let segment = segment?;
@@ -132,6 +135,7 @@ async fn replay(store: &Store, plan: &Plan, state: &mut Executor, progress: &Pro
                 return Err(BackupError::Damaged { object, cause });
             }
             execute(state, block)?;
+            compare(plan, state, block)?;
             (parent, time) = (block.hash(), time.max(segment.time_of(block)));
         }
         // The next segment starts after this time, and it need not be readable.
@@ -141,6 +145,34 @@ async fn replay(store: &Store, plan: &Plan, state: &mut Executor, progress: &Pro
         progress.report("executing blocks", state.applied().above(first), last.above(first));
     }
     Ok(time)
+}
+
+/// Reads a segment, and updates its mark, so that listings and the archiver know whether it is corrupt.
+async fn read_segment(store: &Store, plan: &Plan, name: SegmentName) -> Result<Segment, BackupError> {
+    let (service, file) = (plan.backup.service(), name.to_string());
+    let (segment, marks) = (Segment::read(store, service, name).await, store.folder(service, DAMAGED));
+    let marked = match &segment {
+        Err(BackupError::Damaged { .. }) => marks.put(&file, Bytes::new()).await,
+        Ok(_) if plan.marked.contains(&name) => marks.delete(&[file]).await,
+        _ => Ok(()),
+    };
+    if let Err(error) = marked {
+        tracing::debug!(%error, "failed to update the mark of a segment");
+    }
+    segment
+}
+
+/// Compares the state after `block` with the backups of that height.
+fn compare(plan: &Plan, state: &Executor, block: &Block) -> Result<(), BackupError> {
+    let mut here = plan.checkpoints.iter().filter(|(last, _)| last.height == block.height());
+    if here.all(|(last, digest)| last.hash == block.hash() && *digest == state.digest()) {
+        return Ok(());
+    }
+    Err(BackupError::Execution(format!(
+        "the archive leads from backup {} to another state than that of the backup at height {}",
+        plan.backup.name,
+        block.height()
+    )))
 }
 
 fn execute(state: &mut Executor, block: &Block) -> Result<(), BackupError> {

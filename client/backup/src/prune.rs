@@ -1,4 +1,4 @@
-//! Removes old backups of one service, and the chunks and archived blocks that no other backup needs.
+//! Removes backups of one service, and the chunks and archived blocks that no other backup needs.
 //!
 //! Records are deleted before chunks, so a prune that dies leaves only unused objects, which the next one removes.
 //! `lease` explains how a prune coexists with running backups.
@@ -9,10 +9,11 @@ use std::time::Duration;
 use lockstep_types::{Digest, LogTime, ServiceId};
 
 use crate::format::{self, ARCHIVE, BACKUPS, CHUNKS, DAMAGED, LEASES};
-use crate::lease::{self, Lease};
+use crate::lease::{self, Lease, Others};
 use crate::record::ARCHIVER_PREFIX;
+use crate::segment::SegmentName;
 use crate::upload::Inventory;
-use crate::{Backup, BackupError, Catalog, Name, Store};
+use crate::{Backup, BackupError, Catalog, Name, Range, Store};
 
 /// The age at which the temporary file of a put counts as abandoned.
 const PARTIAL_AGE: Duration = Duration::from_secs(3600);
@@ -23,11 +24,26 @@ const PARTIAL_AGE: Duration = Duration::from_secs(3600);
 pub struct Retention {
     /// Keep this many of the newest intact backups.
     pub keep: Option<u64>,
-    /// Keep the backups that are at most this old.
+    /// Keep the backups that are at most this old, and the one from which the archive leads into that time.
     pub keep_for: Option<Duration>,
     /// Count only the backups whose names start with this, and remove only those. The archiver's own backups go too,
     /// if they are older than a matching one that stays.
     pub name_prefix: String,
+}
+
+/// Which backups to remove.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub enum Removal {
+    /// Those that the rules do not keep.
+    Expired(Retention),
+    /// Exactly these.
+    Named {
+        /// The names, all of which must exist. Their records may be unreadable.
+        names: Vec<Name>,
+        /// Remove them even if no backup is then left that leads to the end of the archive, or none at all.
+        force: bool,
+    },
 }
 
 /// What a prune has removed.
@@ -40,26 +56,31 @@ pub struct Pruned {
     pub chunks: usize,
     /// The number of archive segments.
     pub segments: usize,
+    /// What can still be restored.
+    pub ranges: Vec<Range>,
 }
 
 impl Retention {
-    /// Splits the backups, which are given oldest first, into those to keep and those to remove. The newest backup and
-    /// the newest intact one always stay.
-    fn split<'a>(
-        &self,
-        backups: &'a [Backup],
-        is_intact: impl Fn(&Backup) -> bool,
-        now: LogTime,
-    ) -> (Vec<&'a Backup>, Vec<&'a Backup>) {
+    /// Returns the time from which on `keep_for` keeps backups. A restore to the first moments of that window starts
+    /// from the last backup before it.
+    fn kept_since(&self, intact: &Catalog, now: LogTime) -> Option<LogTime> {
+        let window = u64::try_from(self.keep_for?.as_millis()).unwrap_or(u64::MAX);
+        let start = LogTime::from_millis(now.as_millis().saturating_sub(window));
+        let leads_in = |base: &&Backup| intact.chain(base.height()).iter().any(|segment| segment.until >= start);
+        Some(intact.backups.iter().rfind(|it| it.time <= start).filter(leads_in).map_or(start, |base| base.time))
+    }
+
+    /// Returns the backups to remove, newest first. The newest backup and the newest intact one always stay.
+    fn expired(&self, backups: &[Backup], intact: &Catalog, now: LogTime) -> Vec<Name> {
+        let since = self.kept_since(intact, now);
         let (mut counted, mut has_intact, mut has_successor) = (0, false, false);
-        let is_kept = |backup: &&Backup| {
-            let (name, is_intact) = (backup.name.as_str(), is_intact(backup));
-            let age = Duration::from_millis(now.as_millis().saturating_sub(backup.time.as_millis()));
+        let mut is_kept = |backup: &Backup| {
+            let (name, is_intact) = (backup.name.as_str(), intact.has(&backup.name));
             let matches = name.starts_with(&self.name_prefix);
             let is_exempt = !(matches || (has_successor && name.starts_with(ARCHIVER_PREFIX)));
-            let is_wanted = match (self.keep, self.keep_for) {
+            let is_wanted = match (self.keep, since) {
                 (None, None) => true,
-                (keep, keep_for) => keep.is_some_and(|it| counted < it) || keep_for.is_some_and(|it| age <= it),
+                (keep, since) => keep.is_some_and(|it| counted < it) || since.is_some_and(|it| backup.time >= it),
             };
             let is_newest =
                 backups.last().is_some_and(|newest| newest.name == backup.name) || (is_intact && !has_intact);
@@ -68,61 +89,109 @@ impl Retention {
             has_successor |= matches && is_intact && (is_wanted || is_newest);
             is_exempt || is_wanted || is_newest
         };
-        backups.iter().rev().partition(is_kept)
+        backups.iter().rev().filter(|backup| !is_kept(backup)).map(|backup| backup.name.clone()).collect()
     }
 }
 
-/// Applies `retention` to the backups of a service. It is safe to run beside backups, archivers and other prunes.
+impl Removal {
+    /// Returns the names of the backups to remove.
+    fn select(&self, catalog: &Catalog, intact: &Catalog) -> Result<Vec<Name>, BackupError> {
+        let (names, force) = match self {
+            Removal::Expired(retention) => return Ok(retention.expired(&catalog.backups, intact, format::now())),
+            Removal::Named { names, force } => (names, *force),
+        };
+        let refuse = |cause: String| Err(BackupError::NotPruned(Box::new(BackupError::Selection(cause))));
+        if let Some(unknown) = names.iter().find(|name| !catalog.has(name)) {
+            return refuse(format!("service {} has no backup named {unknown}", catalog.service));
+        }
+        let mut left = intact.clone();
+        left.backups.retain(|backup| !names.contains(&backup.name));
+        let reach = |catalog: &Catalog| catalog.ranges().last().map(|range| range.last);
+        let is_last = left.backups.is_empty() && !intact.backups.is_empty();
+        if !force && (is_last || reach(&left) < reach(intact).min(intact.archived_height())) {
+            let what =
+                if is_last { "no intact backup would be left" } else { "no backup would lead to the archive's end" };
+            return refuse(format!("{what}; create another backup first, or pass --force"));
+        }
+        let all = catalog.backups.iter().rev().map(|it| &it.name).chain(catalog.unreadable.iter().map(|(it, _)| it));
+        Ok(all.filter(|name| names.contains(name)).cloned().collect())
+    }
+}
+
+/// Removes backups of a service. It is safe to run beside backups, archivers and other prunes.
 ///
 /// # Errors
-/// The store has nothing of the service, or it fails. If a record is corrupt or has a newer format, nothing is removed.
-pub async fn prune(store: &Store, service: ServiceId, retention: &Retention) -> Result<Pruned, BackupError> {
-    if !store.services().await?.contains(&service) {
-        return Err(BackupError::Selection(format!("{} has no backup of service {service}", store.url())));
-    }
+/// The store has nothing of the service, or it fails. If a record that would stay is corrupt or has a newer format,
+/// nothing is removed.
+pub async fn prune(store: &Store, service: ServiceId, removal: &Removal) -> Result<Pruned, BackupError> {
+    require_service(store, service).await?;
     let lease = Lease::take(store, service, lease::PRUNE, format::seal(|_| {})).await?;
-    let result = lease.guard(remove_unused(store, service, retention, &lease)).await;
+    let remove = async {
+        let (pruned, objects) = find_unused(store, service, removal, lease.others().await?).await?;
+        for (kind, names) in objects {
+            let folder = store.folder(service, kind);
+            folder.delete(&names).await?;
+            folder.delete_partial(PARTIAL_AGE).await?;
+        }
+        Ok(pruned)
+    };
+    let result = lease.guard(remove).await;
     lease.release().await;
     result
 }
 
-async fn remove_unused(
+/// Returns what [`prune`] would remove. It writes nothing, so it takes no lease and treats all others as live.
+///
+/// # Errors
+/// As for [`prune`].
+pub async fn preview(store: &Store, service: ServiceId, removal: &Removal) -> Result<Pruned, BackupError> {
+    require_service(store, service).await?;
+    let live = store.folder(service, LEASES).list().await?.into_iter().map(|entry| entry.name).collect();
+    Ok(find_unused(store, service, removal, Others { live, expired: Vec::new() }).await?.0)
+}
+
+async fn require_service(store: &Store, service: ServiceId) -> Result<(), BackupError> {
+    match store.services().await?.contains(&service) {
+        true => Ok(()),
+        false => Err(BackupError::Selection(format!("{} has no backup of service {service}", store.url()))),
+    }
+}
+
+/// The objects to delete from each folder, in the order of their deletion.
+type Unused = [(&'static str, Vec<String>); 5];
+
+async fn find_unused(
     store: &Store,
     service: ServiceId,
-    retention: &Retention,
-    lease: &Lease,
-) -> Result<Pruned, BackupError> {
-    let others = lease.others().await?;
+    removal: &Removal,
+    others: Others,
+) -> Result<(Pruned, Unused), BackupError> {
     let running = running_backups(store, service, &others.live).await?;
-    let catalog = Catalog::read(store, service).await?;
-    if let Some((_, error)) = catalog.unreadable.first() {
+    let mut catalog = Catalog::read(store, service).await?;
+    let inventory = Inventory::read(store, service).await?;
+    let backups = removal.select(&catalog, &catalog.clone().without_damage(&inventory))?;
+    if let Some((_, error)) = catalog.unreadable.iter().find(|(name, _)| !backups.contains(name)) {
         return Err(BackupError::NotPruned(Box::new(error.clone())));
     }
-    let inventory = Inventory::read(store, service).await?;
-    let is_intact = |backup: &Backup| backup.manifest.chunks.iter().all(|chunk| inventory.has(chunk));
-    let (kept, removed) = retention.split(&catalog.backups, is_intact, format::now());
+    catalog.backups.retain(|backup| !backups.contains(&backup.name));
 
-    let needed = || kept.iter().copied().chain(&running);
+    let needed = || catalog.backups.iter().chain(&running);
     let used: BTreeSet<Digest> = needed().flat_map(|it| &it.manifest.chunks).map(|chunk| chunk.digest).collect();
     let unused = |digest: &Digest| (!used.contains(digest)).then(|| digest.to_hex());
     let chunks: Vec<String> = inventory.sizes.keys().filter_map(unused).collect();
-    let oldest = needed().map(Backup::height).min().unwrap_or_default();
-    let segments: Vec<String> =
-        catalog.segments.iter().filter(|it| it.last < oldest).map(ToString::to_string).collect();
-    let backups: Vec<Name> = removed.iter().map(|backup| backup.name.clone()).collect();
-    let pruned = Pruned { chunks: chunks.len(), segments: segments.len(), backups };
-    for (kind, names) in [
-        (BACKUPS, pruned.backups.iter().map(ToString::to_string).collect()),
-        (ARCHIVE, segments),
-        (CHUNKS, chunks),
-        (DAMAGED, inventory.damaged.iter().filter_map(unused).collect()),
-        (LEASES, others.expired),
-    ] {
-        let folder = store.folder(service, kind);
-        folder.delete(&names).await?;
-        folder.delete_partial(PARTIAL_AGE).await?;
-    }
-    Ok(pruned)
+    // An archive without any backup is kept, unless the user forced the removal of the last one.
+    let (oldest, is_forced) =
+        (needed().map(Backup::height).min(), matches!(removal, Removal::Named { force: true, .. }));
+    let obsolete = |it: &SegmentName| oldest.map_or(is_forced, |oldest| it.last < oldest).then(|| it.to_string());
+    let segments: Vec<String> = catalog.segments.iter().filter_map(obsolete).collect();
+    let marks = inventory.damaged.iter().filter_map(unused).chain(catalog.marked.iter().filter_map(obsolete)).collect();
+    let (records, ranges) =
+        (backups.iter().map(Name::to_string).collect(), catalog.without_damage(&inventory).ranges());
+    let pruned = Pruned { chunks: chunks.len(), segments: segments.len(), backups, ranges };
+    Ok((
+        pruned,
+        [(BACKUPS, records), (ARCHIVE, segments), (CHUNKS, chunks), (DAMAGED, marks), (LEASES, others.expired)],
+    ))
 }
 
 /// Reads the records in the leases of running backups. One whose lease is gone has failed or written its record.

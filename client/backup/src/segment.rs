@@ -9,6 +9,7 @@ use bytes::Bytes;
 use lockstep_types::{Block, Configuration, Height, LogTime, ServiceId};
 
 use crate::format::{self, ARCHIVE};
+use crate::store::Folder;
 use crate::{BackupError, Store};
 
 /// The name of a segment. Names sort by their first block.
@@ -23,6 +24,13 @@ pub(crate) struct SegmentName {
 }
 
 impl SegmentName {
+    /// Returns the names of this form in a folder, in order.
+    pub async fn list(folder: &Folder) -> Result<Vec<Self>, BackupError> {
+        let mut names: Vec<_> = folder.list().await?.iter().filter_map(|entry| Self::parse(&entry.name)).collect();
+        names.sort_unstable();
+        Ok(names)
+    }
+
     pub fn parse(text: &str) -> Option<Self> {
         let numbers: Vec<u64> = text.split('-').map(|part| part.parse().ok()).collect::<Option<_>>()?;
         let [after, last, until] = numbers[..] else { return None };

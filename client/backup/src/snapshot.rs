@@ -1,13 +1,13 @@
 //! Has a service take a snapshot, and opens it on a replica.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures::future::join_all;
 use lockstep_client::proof::{Ed25519, History, is_endorsed, verify};
 use lockstep_client::{AdminClient, AdminError, ReplicaStatus, Role, SnapshotReader};
 use lockstep_engine::snapshot_files::manifest::Manifest;
-use lockstep_types::{Configuration, Height};
+use lockstep_types::{Height, ReplicaId};
 use tokio::time::{Instant, sleep};
 
 use crate::{BackupError, Service, Survey};
@@ -28,6 +28,8 @@ pub(crate) async fn take(service: &impl Service, mut survey: Survey) -> Result<H
     let height = service.request_snapshot().await?;
     let began = Instant::now();
     let (mut requested, mut surveyed, mut servable) = (began, began, None);
+    // One faulty voter must not cause further snapshots, because they make the replicas drop blocks.
+    let mut skipped = BTreeSet::new();
     loop {
         sleep((began.elapsed() / 4).clamp(POLL_INTERVALS.0, POLL_INTERVALS.1)).await;
         let before = match service.survey().await {
@@ -39,6 +41,7 @@ pub(crate) async fn take(service: &impl Service, mut survey: Survey) -> Result<H
             Err(error) => return Err(error),
         };
         surveyed = Instant::now();
+        skipped.extend(may_have_skipped(&before, &survey, height));
         let agreed = || survey.voters.iter().filter(|(_, status)| status.snapshots.agreed >= Some(height));
         if survey.is_enough(agreed().count()) {
             let followers = agreed().filter(|(_, status)| status.role != Role::Leader).count();
@@ -48,8 +51,8 @@ pub(crate) async fn take(service: &impl Service, mut survey: Survey) -> Result<H
             }
         } else if began.elapsed() >= AGREEMENT_TIMEOUT {
             return Err(not_agreed(&survey, height));
-        } else if may_have_skipped(&before, &survey, height) || requested.elapsed() >= REPEAT_INTERVAL {
-            requested = Instant::now();
+        } else if survey.is_enough(skipped.len()) || requested.elapsed() >= REPEAT_INTERVAL {
+            (requested, skipped) = (Instant::now(), BTreeSet::new());
             if let Err(error) = service.request_snapshot().await {
                 tracing::debug!(%error, "failed to repeat the snapshot point");
             }
@@ -57,14 +60,15 @@ pub(crate) async fn take(service: &impl Service, mut survey: Survey) -> Result<H
     }
 }
 
-/// Returns whether a voter has just finished a snapshot below `height`. A replica skips a point
+/// Returns the voters that have just finished a snapshot below `height`. A replica skips a point
 /// while it writes an earlier snapshot, and an idle service reaches no further one by itself.
-fn may_have_skipped(before: &Survey, after: &Survey, height: Height) -> bool {
+fn may_have_skipped(before: &Survey, after: &Survey, height: Height) -> Vec<ReplicaId> {
     let has_finished = |(_, status): &&(AdminClient, ReplicaStatus)| {
         let earlier = before.voters.iter().find(|(_, earlier)| earlier.replica == status.replica);
         earlier.is_some_and(|(_, earlier)| earlier.snapshots.newest != status.snapshots.newest)
     };
-    after.voters.iter().filter(has_finished).any(|(_, status)| status.snapshots.newest < Some(height))
+    let finished = after.voters.iter().filter(has_finished).map(|(_, status)| status);
+    finished.filter(|status| status.snapshots.newest < Some(height)).map(|status| status.replica).collect()
 }
 
 fn not_agreed(survey: &Survey, height: Height) -> BackupError {
@@ -88,7 +92,7 @@ pub(crate) async fn open(
     let mut voters: Vec<&AdminClient> = survey.voters.iter().map(|(replica, _)| replica).collect();
     voters.sort_by_key(|replica| failures.get(replica.address()));
     let mut errors = Vec::new();
-    let certified = if survey.is_byzantine() { Some(certified_members(survey).await) } else { None };
+    let certified = if survey.is_byzantine() { Some(certified_history(survey).await.newest().clone()) } else { None };
     // Under load the newest snapshot changes quickly, so the voters that must match are asked at the same time.
     for group in voters.chunks(if survey.is_byzantine() { voters.len().max(1) } else { 1 }) {
         let results = join_all(group.iter().map(|replica| open_on(replica, survey, height))).await;
@@ -108,8 +112,8 @@ pub(crate) async fn open(
     Err(survey.failure("the snapshot", &errors))
 }
 
-/// Returns the newest members of a Byzantine service that certificates prove, whichever replica delivers them.
-async fn certified_members(survey: &Survey) -> Configuration {
+/// Returns the membership changes of a Byzantine service that certificates prove, whichever replica delivers them.
+pub(crate) async fn certified_history(survey: &Survey) -> History {
     let (service, mut history) = (survey.genesis.service, History::new(&survey.genesis));
     loop {
         let known = history.newest().epoch();
@@ -121,7 +125,7 @@ async fn certified_members(survey: &Survey) -> Configuration {
                 .try_for_each(|change| history.extend(&*verify(service, &Ed25519::default(), change)?).map(drop));
         }
         if history.newest().epoch() == known {
-            return history.newest().clone();
+            return history;
         }
     }
 }

@@ -4,7 +4,7 @@
 
 use std::fs::{self, DirBuilder, File};
 use std::io;
-use std::os::unix::fs::DirBuilderExt;
+use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path as FilePath, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
@@ -22,13 +22,27 @@ use crate::s3::{self, Environment};
 /// The number of requests that one operation keeps in flight.
 pub(crate) const CONCURRENCY: usize = 8;
 
+/// The statuses and error codes with which a store refuses credentials. Those about tokens come with status 400.
+const REFUSALS: [&str; 9] = [
+    "401 Unauthorized",
+    "403 Forbidden",
+    ": ExpiredToken",
+    ": InvalidToken",
+    ": TokenRefreshRequired",
+    ": SecurityTokenExpired",
+    ": InvalidSecurity",
+    ": InvalidAccessKeyId",
+    ": AuthorizationHeaderMalformed",
+];
+
 /// A bucket with a prefix, or a directory. Cloning is cheap.
 #[derive(Clone)]
 pub struct Store {
     objects: Arc<dyn ObjectStore>,
     prefix: Path,
     url: String,
-    directory: Option<PathBuf>,
+    /// The path of a directory, and a handle that keeps its inode number from changing.
+    directory: Option<(PathBuf, Arc<File>)>,
 }
 
 /// An entry of a listing.
@@ -76,7 +90,8 @@ impl Store {
                 let unusable = |cause: String| format!("failed to open the directory {url}: {cause}");
                 let directory = prepare(FilePath::new(url), create).map_err(|error| unusable(error.to_string()))?;
                 let files = LocalFileSystem::new_with_prefix(&directory).map_err(|error| unusable(describe(&error)))?;
-                Ok(Store { directory: Some(directory), ..Store::of(files.with_fsync(true), url) })
+                let opened = File::open(&directory).map_err(|error| unusable(error.to_string()))?;
+                Ok(Store { directory: Some((directory, opened.into())), ..Store::of(files.with_fsync(true), url) })
             }
             _ => Err(format!(
                 "{url:?} is not a store; use s3://BUCKET/PREFIX or a directory, and put a server's address in \
@@ -100,6 +115,17 @@ impl Store {
         let listed = self.objects.list_with_delimiter(Some(&self.prefix)).await;
         let folders = listed.map_err(|error| failed("list", self.url.clone(), &error))?.common_prefixes;
         Ok(folders.iter().filter_map(|folder| ServiceId::parse(folder.filename()?)).collect())
+    }
+
+    /// Fails if the store's directory is gone or was replaced. A put would start a new store there unnoticed.
+    fn check_directory(&self) -> Result<(), BackupError> {
+        let Some((directory, opened)) = &self.directory else { return Ok(()) };
+        let is_gone = match directory.metadata() {
+            Ok(found) => opened.metadata().is_ok_and(|opened| opened.ino() != found.ino()),
+            Err(error) => error.kind() == io::ErrorKind::NotFound,
+        };
+        let gone = || BackupError::Refused(format!("the directory {} and its backups were moved or removed", self.url));
+        if is_gone { Err(gone()) } else { Ok(()) }
     }
 
     pub(crate) fn folder(&self, service: ServiceId, kind: &str) -> Folder {
@@ -152,6 +178,7 @@ impl Folder {
 
     /// Creates or replaces an object.
     pub async fn put(&self, name: &str, bytes: Bytes) -> Result<(), BackupError> {
+        self.store.check_directory()?;
         let put = self.store.objects.put(&self.path(name), bytes.into()).await;
         put.map(drop).map_err(|error| failed("write", self.locate(name), &error))
     }
@@ -159,6 +186,7 @@ impl Folder {
     /// Creates an object unless it exists, and returns the contents that it has now. A store without conditional writes
     /// gets a get and a put, which can race with another process.
     pub async fn put_if_absent(&self, name: &str, bytes: Bytes) -> Result<Bytes, BackupError> {
+        self.store.check_directory()?;
         if self.store.objects.put_opts(&self.path(name), bytes.clone().into(), PutMode::Create.into()).await.is_ok() {
             return Ok(bytes);
         }
@@ -206,7 +234,7 @@ impl Folder {
         action: &'static str,
         work: impl FnOnce(&FilePath) -> io::Result<()> + Send + 'static,
     ) -> Result<(), BackupError> {
-        let Some(directory) = self.store.directory.as_ref().map(|root| root.join(&self.relative)) else {
+        let Some(directory) = self.store.directory.as_ref().map(|(root, _)| root.join(&self.relative)) else {
             return Ok(());
         };
         match tokio::task::spawn_blocking(move || work(&directory)).await.unwrap_or_else(|error| Err(error.into())) {
@@ -221,7 +249,7 @@ impl Folder {
 fn failed(action: &'static str, object: String, error: &object_store::Error) -> BackupError {
     let cause = describe(error);
     // A failed listing has no typed status.
-    match cause.contains("403 Forbidden") || cause.contains("401 Unauthorized") {
+    match REFUSALS.iter().any(|refusal| cause.contains(refusal)) {
         true => BackupError::Denied { action, object, cause },
         false => BackupError::Store { action, object, cause },
     }

@@ -2,17 +2,23 @@
 //!
 //! Every block must continue the hash chain. In a Byzantine service it also needs the certificate of its epoch's
 //! voters. Those follow from the configuration in the backup's manifest, on which f+1 voters agreed.
+//!
+//! The replicas of a Byzantine service are all asked at once, and the longest valid page among the responses of a
+//! quorum is used. Asking them in turn would save traffic, but a faulty one could then delay the reader until the
+//! others have compacted the next block.
 
-use std::collections::VecDeque;
+use std::cmp::Reverse;
 use std::time::Duration;
 
+use futures::stream::FuturesUnordered;
+use futures::{Stream, StreamExt};
 use lockstep_client::proof::{Certificate, Ed25519, verify};
 use lockstep_client::{AdminClient, AdminError};
 use lockstep_types::{Block, BlockRef, Configuration, Height, ServiceId};
 
 use crate::{BackupError, Survey};
 
-/// The time to wait for a page before the next replica is asked.
+/// The time to wait for a page.
 const PAGE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The end of the blocks that have been verified.
@@ -45,12 +51,20 @@ impl Position {
         self.block = block.reference();
         Ok(())
     }
+
+    /// Moves to the end of a page, unless one of its blocks is invalid.
+    fn advance_over(&mut self, page: &Page) -> Result<(), String> {
+        let mut next = self.clone();
+        page.blocks.iter().try_for_each(|(block, certificate)| next.advance(block, certificate.clone()))?;
+        *self = next;
+        Ok(())
+    }
 }
 
 /// The result of [`Tail::next`].
 pub(crate) enum Next {
-    /// The next blocks, and whether their replica has further ones.
-    Blocks(Vec<Block>, bool),
+    /// The next blocks with their certificates, and whether there are further ones.
+    Blocks(Vec<(Block, Option<Certificate>)>, bool),
     /// No replica has a further block yet.
     End,
     /// The replicas have compacted the next block.
@@ -60,15 +74,16 @@ pub(crate) enum Next {
 /// The replicas of one survey that have not failed yet, in the order in which they are asked.
 pub(crate) struct Tail<'a> {
     survey: &'a Survey,
-    replicas: VecDeque<AdminClient>,
+    replicas: Vec<AdminClient>,
     errors: Vec<AdminError>,
 }
 
 /// A replica's response in either fault model.
-struct Page {
-    blocks: Vec<(Block, Option<Certificate>)>,
-    base: Height,
-    committed: Height,
+pub(crate) struct Page {
+    pub address: String,
+    pub blocks: Vec<(Block, Option<Certificate>)>,
+    pub base: Height,
+    pub committed: Height,
 }
 
 impl<'a> Tail<'a> {
@@ -79,49 +94,91 @@ impl<'a> Tail<'a> {
 
     /// Reads the next page, and moves `position` to its end.
     pub async fn next(&mut self, position: &mut Position) -> Result<Next, BackupError> {
-        let (after, mut index, mut compacted) = (position.block.height, 0, 0);
+        let after = position.block.height;
+        let failure = |errors: &[AdminError]| self.survey.failure(&format!("block {}", after.next()), errors);
+        if self.survey.is_byzantine() {
+            let pages: FuturesUnordered<_> = self.replicas.iter().map(|it| read_certified(it, after)).collect();
+            return choose(pages, &self.survey.configuration, position).await.map_err(|errors| failure(&errors));
+        }
+        let (mut index, mut is_compacted) = (0, false);
         while let Some(replica) = self.replicas.get(index) {
-            let mut next = position.clone();
-            let error = match self.read(replica, after).await {
+            match read_committed(replica, after).await {
                 Ok(page) if page.blocks.is_empty() => {
-                    compacted += usize::from(page.base > after);
-                    index += 1;
-                    continue;
+                    (index, is_compacted) = (index + 1, is_compacted || page.base > after)
                 }
-                Ok(Page { blocks, committed, .. }) => {
-                    let advance = |(block, certificate)| next.advance(&block, certificate).map(|()| block);
-                    match blocks.into_iter().map(advance).collect() {
-                        Ok(blocks) => {
-                            *position = next;
-                            // Taking turns keeps a faulty replica from delivering the blocks too slowly.
-                            self.replicas.rotate_left(usize::from(self.survey.is_byzantine()));
-                            return Ok(Next::Blocks(blocks, position.block.height < committed));
-                        }
-                        Err(reason) if !self.survey.is_byzantine() => return Err(forked(replica, &reason)),
-                        Err(reason) => AdminError::Other { address: replica.address().to_owned(), reason },
-                    }
+                Ok(page) => {
+                    position.advance_over(&page).map_err(|reason| forked(replica, &reason))?;
+                    return Ok(Next::Blocks(page.blocks, position.block.height < page.committed));
                 }
-                Err(error) => error,
-            };
-            self.errors.push(error);
-            self.replicas.remove(index);
+                Err(error) => {
+                    self.errors.push(error);
+                    self.replicas.remove(index);
+                }
+            }
         }
-        if !self.survey.is_enough(self.replicas.len()) {
-            return Err(self.survey.failure(&format!("block {}", after.next()), &self.errors));
+        match (self.replicas.is_empty(), is_compacted) {
+            (true, _) => Err(failure(&self.errors)),
+            (false, true) => Ok(Next::Gap),
+            (false, false) => Ok(Next::End),
         }
-        Ok(if self.survey.is_enough(compacted) { Next::Gap } else { Next::End })
     }
 
-    async fn read(&self, replica: &AdminClient, after: Height) -> Result<Page, AdminError> {
-        if self.survey.is_byzantine() {
-            let page = replica.blocks(after).await?;
-            let blocks = page.blocks.into_iter().map(|it| (it.block, Some(it.certificate))).collect();
-            return Ok(Page { blocks, base: page.base, committed: page.head });
-        }
-        let page = replica.read_log(after).await?;
-        let blocks = page.blocks.into_iter().map(|block| (block, None)).collect();
-        Ok(Page { blocks, base: page.base, committed: page.committed })
+    /// Returns the oldest block above `after` of each replica of a Byzantine service. They are not verified.
+    pub async fn oldest(&self, after: Height) -> Vec<(Block, Option<Certificate>)> {
+        let first = |replica| async move {
+            let base = read_certified(replica, after).await.ok()?.base;
+            read_certified(replica, base.max(after)).await.ok()?.blocks.into_iter().next()
+        };
+        futures::future::join_all(self.replicas.iter().map(first)).await.into_iter().flatten().collect()
     }
+}
+
+/// Decides what follows `position` from the responses of a Byzantine service's voters.
+///
+/// A gap cannot be undone, so it needs the word of a quorum, and every other replica gets the time to deliver.
+pub(crate) async fn choose(
+    mut responses: impl Stream<Item = Result<Page, AdminError>> + Unpin,
+    members: &Configuration,
+    position: &mut Position,
+) -> Result<Next, Vec<AdminError>> {
+    let (after, quorum, liars) = (position.block.height, members.quorum(), members.liars_max());
+    let (mut pages, mut errors, mut is_last) = (Vec::<Page>::new(), Vec::new(), false);
+    loop {
+        match responses.next().await {
+            Some(Ok(page)) => pages.push(page),
+            Some(Err(error)) => errors.push(error),
+            None => is_last = true,
+        }
+        pages.sort_by_key(|page| Reverse(page.blocks.len()));
+        while (is_last || pages.len() >= quorum) && pages.first().is_some_and(|page| !page.blocks.is_empty()) {
+            match position.advance_over(&pages[0]) {
+                Ok(()) => {
+                    let ahead = pages.iter().filter(|page| page.committed > position.block.height).count();
+                    return Ok(Next::Blocks(pages.swap_remove(0).blocks, ahead > liars));
+                }
+                Err(reason) => errors.push(AdminError::Other { address: pages.remove(0).address, reason }),
+            }
+        }
+        let compacted = pages.iter().filter(|page| page.base > after).count();
+        if compacted <= liars && (pages.len() >= quorum || (is_last && pages.len() > liars)) {
+            return Ok(Next::End);
+        }
+        if is_last {
+            return if compacted >= quorum { Ok(Next::Gap) } else { Err(errors) };
+        }
+    }
+}
+
+async fn read_certified(replica: &AdminClient, after: Height) -> Result<Page, AdminError> {
+    let page = replica.blocks(after).await?;
+    let blocks = page.blocks.into_iter().map(|it| (it.block, Some(it.certificate))).collect();
+    Ok(Page { address: replica.address().to_owned(), blocks, base: page.base, committed: page.head })
+}
+
+async fn read_committed(replica: &AdminClient, after: Height) -> Result<Page, AdminError> {
+    let page = replica.read_log(after).await?;
+    let blocks = page.blocks.into_iter().map(|block| (block, None)).collect();
+    Ok(Page { address: replica.address().to_owned(), blocks, base: page.base, committed: page.committed })
 }
 
 fn forked(replica: &AdminClient, reason: &str) -> BackupError {

@@ -37,6 +37,11 @@ impl Inventory {
     pub fn has(&self, chunk: &Chunk) -> bool {
         self.sizes.get(&chunk.digest) == Some(&u64::from(chunk.bytes)) && !self.damaged.contains(&chunk.digest)
     }
+
+    /// Returns whether that holds for all chunks of a backup.
+    pub fn has_all(&self, backup: &Backup) -> bool {
+        backup.manifest.chunks.iter().all(|chunk| self.has(chunk))
+    }
 }
 
 /// One attempt to write a backup.

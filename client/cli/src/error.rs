@@ -11,6 +11,14 @@ pub enum CliError {
     /// The operation failed. Exit code 1.
     #[error("{0}")]
     Failed(String),
+    /// The command cannot deliver all that was asked for. Exit code 1.
+    #[error("{message}")]
+    Incomplete {
+        /// What is missing, and what to do.
+        message: String,
+        /// The structured result.
+        result: Box<serde_json::Value>,
+    },
     /// The service responded, but the key does not exist or a condition was not met. Exit code 3.
     #[error("{0}")]
     Unmet(String),
@@ -45,7 +53,7 @@ impl CliError {
     /// Returns the exit code.
     pub fn code(&self) -> u8 {
         match self {
-            CliError::Failed(_) | CliError::Reported => 1,
+            CliError::Failed(_) | CliError::Incomplete { .. } | CliError::Reported => 1,
             CliError::Usage(_) => 2,
             CliError::Unmet(_) => 3,
             CliError::Denied(_) => 4,

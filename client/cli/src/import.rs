@@ -7,6 +7,7 @@ use lockstep_backup::Progress;
 use lockstep_backup::etcd::{ImportError, Imported, Source, import};
 use serde_json::json;
 
+use crate::completeness::{self, LossOptions, Printed, incomplete};
 use crate::options::{ServiceOptions, TokenOptions};
 use crate::output::OutputOptions;
 use crate::text::one_line;
@@ -14,6 +15,9 @@ use crate::{CliError, input, progress, recover};
 
 /// The environment variable with the password of `--from-user`.
 const PASSWORD_VARIABLE: &str = "LOCKSTEP_FROM_PASSWORD";
+
+/// What to do if etcd changes during an import.
+const STOP_WRITERS: &str = "stop etcd's clients, wait until their short leases have expired";
 
 /// Arguments of `import`.
 #[derive(Debug, Args)]
@@ -30,7 +34,7 @@ enum ImportCommand {
     /// compares every key. It does not copy older revisions, users or roles, and it never changes etcd.
     ///
     /// Stop the clients that write to etcd first. The service would lack their later writes, and would use the same
-    /// revisions for other writes.
+    /// revisions for other writes. The command therefore fails if etcd changes meanwhile.
     #[command(after_help = "\
 Examples:
   lockstep import etcd --from http://127.0.0.1:2379
@@ -60,6 +64,8 @@ pub(crate) struct EtcdArgs {
     #[arg(long, value_name = "FILE", requires = "from_user")]
     from_password_file: Option<PathBuf>,
     #[command(flatten)]
+    loss: LossOptions,
+    #[command(flatten)]
     pub(crate) service: ServiceOptions,
     #[command(flatten)]
     pub(crate) token: TokenOptions,
@@ -74,27 +80,32 @@ impl ImportArgs {
     }
 }
 
-/// Imports and verifies the state, and warns if etcd has changed meanwhile.
+/// Imports and verifies the state.
 ///
 /// # Errors
-/// Fails if etcd is unreadable or exceeds a limit, the service refuses the state, or the copy differs.
+/// Fails if etcd is unreadable, changes or exceeds a limit, the service refuses the state, or the copy differs.
 pub async fn run(ImportArgs { command: ImportCommand::Etcd(args) }: ImportArgs) -> Result<(), CliError> {
-    let (source, target) = (source(&args)?, recover::target(&args.service, &args.token)?);
+    completeness::print(args.output.output, copy(&args).await)
+}
+
+async fn copy(args: &EtcdArgs) -> Result<Printed, CliError> {
+    let (source, target) = (source(args)?, recover::target(&args.service, &args.token)?);
     let bar = progress::bar("connecting", 0);
     let show = Progress::new(move |activity, done, total| {
         bar.set_prefix(activity);
         bar.set_length(total);
         bar.set_position(done);
     });
-    let imported = import(&source, &target, &show).await;
+    let imported = import(&source, &target, args.loss.allow_incomplete, &show).await;
     drop(show);
     let Imported { service, revision, keys, leases, source_revision, .. } = imported.map_err(|error| match error {
         ImportError::Invalid(message) => CliError::Usage(message),
+        ImportError::Moved { read, newest } => {
+            let advice = format!("{STOP_WRITERS}, and try again, or pass --allow-incomplete");
+            incomplete(json!({"revision": read, "sourceRevision": newest}), &error.to_string(), &advice)
+        }
         error => CliError::Failed(one_line(error.to_string())),
     })?;
-    if let Some(warning) = warning(revision, source_revision) {
-        eprintln!("warning: {warning}");
-    }
     let text =
         format!("imported and verified revision {revision} as service {service} (keys: {keys}, leases: {leases})");
     let value = json!({
@@ -104,17 +115,17 @@ pub async fn run(ImportArgs { command: ImportCommand::Etcd(args) }: ImportArgs) 
         "leases": leases,
         "sourceRevision": source_revision,
     });
-    args.output.output.print(text.as_bytes(), &value)
+    let advice =
+        format!("the service has revision {revision}; for a full copy, {STOP_WRITERS}, and import into a new one");
+    args.loss.judge((text, value), missing(revision, source_revision).as_deref(), &advice)
 }
 
-/// Returns a warning unless etcd is still at the imported revision.
-fn warning(imported: i64, source: Option<i64>) -> Option<String> {
+/// Says what the copy may lack, unless etcd is still at the imported revision.
+fn missing(imported: i64, source: Option<i64>) -> Option<String> {
     match source {
         Some(source) if source == imported => None,
         Some(source) => Some(format!(
-            "etcd moved from revision {imported} to {source} during the import. The service lacks those changes, and \
-             will use their revisions for other writes. Stop etcd's clients, wait until their short leases have \
-             expired, and import into a new service."
+            "etcd moved from revision {imported} to {source} during the import, and those changes were not copied"
         )),
         None => Some(format!("etcd no longer answers, so it may have accepted writes after revision {imported}")),
     }
@@ -143,9 +154,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn source_that_moved_or_vanished_causes_a_warning() {
-        assert_eq!(warning(7, Some(7)), None);
-        assert!(warning(7, Some(9)).unwrap().contains("from revision 7 to 9"));
-        assert!(warning(7, None).unwrap().contains("after revision 7"));
+    fn source_that_moved_or_vanished_makes_the_copy_incomplete() {
+        assert_eq!(missing(7, Some(7)), None);
+        assert!(missing(7, Some(9)).unwrap().contains("from revision 7 to 9"));
+        assert!(missing(7, None).unwrap().contains("after revision 7"));
     }
 }

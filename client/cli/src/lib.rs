@@ -13,6 +13,7 @@ mod call;
 mod certificate;
 mod chain;
 mod commands;
+mod completeness;
 mod completion;
 mod credentials;
 mod dev;

@@ -11,6 +11,7 @@ use lockstep_types::Digest;
 use serde_json::{Value, json};
 use tokio::task::spawn_blocking;
 
+use crate::completeness::with_completeness;
 use crate::options::{ServiceOptions, TokenOptions};
 use crate::output::OutputOptions;
 use crate::report::ReportOptions;
@@ -25,7 +26,7 @@ pub struct RecoverArgs {
     /// Only describe the directories and what a recovery would lose.
     #[arg(long, conflicts_with_all = ["yes", "expect_block"])]
     pub(crate) inspect: bool,
-    /// Do not ask for confirmation.
+    /// Do not ask for confirmation. This accepts the loss of writes that the inspection describes.
     #[arg(long)]
     yes: bool,
     /// Fail unless the most advanced directory ends with this block, as --inspect has shown it.
@@ -95,7 +96,9 @@ async fn recover(args: &RecoverArgs) -> Result<(String, Value), CliError> {
     };
     let service = restore(&state, &target, show).await.map_err(CliError::failed)?.service.to_string();
     let text = format!("recovered service {source} at height {height} ({time}) as service {service}");
-    Ok((text, json!({"service": service, "sourceService": source, "height": height, "time": time})))
+    let value = json!({"service": service, "sourceService": source, "height": height, "time": time});
+    let missing = (!plan.is_complete).then(|| format!("writes after height {height} ({time}) may be lost"));
+    Ok((text, with_completeness(value, missing.as_deref())))
 }
 
 async fn open(directories: Vec<PathBuf>) -> Result<Vec<Survivor>, CliError> {

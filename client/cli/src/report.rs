@@ -32,11 +32,14 @@ impl ReportOptions {
 
     /// Writes an error, if a file was given. A failure to do so would only hide that error.
     pub fn write_error(&self, error: &CliError) {
-        let _ = self.write(&json!({"error": error.to_string()}));
+        let _ = match error {
+            CliError::Incomplete { result, .. } => self.write(result),
+            error => self.write(&json!({"error": error.to_string()})),
+        };
     }
 }
 
-/// Serializes an object, and shortens its largest list or text until it fits.
+/// Serializes an object, and shortens its largest list or text until it fits. It then has `truncated: true`.
 fn fit(mut value: Value) -> String {
     loop {
         let text = value.to_string();
@@ -48,6 +51,7 @@ fn fit(mut value: Value) -> String {
             }
             _ => return text,
         }
+        value["truncated"] = json!(true);
     }
 }
 
@@ -61,7 +65,8 @@ mod tests {
         for value in [json!({"removed": names, "count": 1000}), json!({"error": "é\"".repeat(5000), "count": 1000})] {
             let text = fit(value);
             assert!((REPORT_BYTES_MAX / 2..=REPORT_BYTES_MAX).contains(&text.len()), "{}", text.len());
-            assert_eq!(serde_json::from_str::<Value>(&text).unwrap()["count"], 1000);
+            let report: Value = serde_json::from_str(&text).unwrap();
+            assert_eq!((&report["count"], &report["truncated"]), (&json!(1000), &json!(true)));
         }
     }
 }

@@ -1,12 +1,12 @@
 //! An S3 server on loopback for the tests of backups.
 //!
-//! It is `s3s-fs` with authentication and one bucket. It returns listings in small pages, and it can fail writes.
+//! It is `s3s-fs` with authentication and one bucket. It returns listings in small pages, and it can fail requests.
 //! `tests/s3/seaweedfs` provides a second server, for the long suite.
 
 use std::net::{SocketAddr, TcpListener};
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::{self, JoinHandle};
 
 use hyper::body::Incoming;
@@ -43,6 +43,7 @@ struct State {
     requests: AtomicU64,
     /// The number of puts that succeed before all further ones fail.
     puts_left: AtomicU64,
+    is_expired: AtomicBool,
     /// A listing of `s3s-fs` fails if a file disappears meanwhile, so deletes run alone.
     turn: RwLock<()>,
 }
@@ -59,7 +60,8 @@ impl Server {
         builder.set_auth(SimpleAuth::from_single(ACCESS_KEY, SECRET_KEY));
         builder.set_access(SmallPages);
         let (service, puts_left) = (builder.build(), u64::MAX.into());
-        let state = Arc::new(State { service, requests: 0.into(), puts_left, turn: RwLock::new(()) });
+        let state =
+            Arc::new(State { service, requests: 0.into(), puts_left, is_expired: false.into(), turn: RwLock::new(()) });
         let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
         let address = listener.local_addr().expect("the listener is bound");
         let ((stop, stopped), shared) = (oneshot::channel(), Arc::clone(&state));
@@ -86,6 +88,11 @@ impl Server {
     /// Returns the number of requests so far.
     pub fn requests(&self) -> u64 {
         self.state.requests.load(Ordering::Relaxed)
+    }
+
+    /// Answers all further requests as Amazon S3 does once a session token has expired.
+    pub fn expire_token(&self) {
+        self.state.is_expired.store(true, Ordering::Relaxed);
     }
 
     /// Lets `count` more puts succeed, and answers the later ones with a server error. `u64::MAX` ends the failure.
@@ -121,6 +128,11 @@ fn serve(listener: TcpListener, state: &Arc<State>, stopped: oneshot::Receiver<(
 
 async fn respond(state: Arc<State>, request: Request<Incoming>) -> Result<HttpResponse, HttpError> {
     state.requests.fetch_add(1, Ordering::Relaxed);
+    if state.is_expired.load(Ordering::Relaxed) {
+        let mut response = HttpResponse::new(Body::from("<Error><Code>ExpiredToken</Code></Error>".to_owned()));
+        *response.status_mut() = StatusCode::BAD_REQUEST;
+        return Ok(response);
+    }
     let take_put = || state.puts_left.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(1));
     if request.method() == Method::PUT && take_put().is_err() {
         let mut response = HttpResponse::new(Body::empty());

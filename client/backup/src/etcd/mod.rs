@@ -53,6 +53,14 @@ pub enum ImportError {
     /// A call to the source failed.
     #[error("failed to read from etcd: {0}; nothing was imported")]
     Source(String),
+    /// The source was written to while it was read.
+    #[error("etcd moved from revision {read} to {newest} while it was read; nothing was imported")]
+    Moved {
+        /// The revision that was read.
+        read: i64,
+        /// The source's revision afterwards.
+        newest: i64,
+    },
     /// The source holds something that the service cannot store.
     #[error("cannot import this etcd: {0}; nothing was imported")]
     Load(#[from] LoadError),
@@ -68,10 +76,16 @@ pub enum ImportError {
 }
 
 /// Copies the newest revision of `source` into the new service at `target`, and compares every key afterwards.
+/// `allow_incomplete` imports that revision even if the source has moved on by the time that it has been read.
 ///
 /// # Errors
 /// See [`ImportError`].
-pub async fn import(source: &Source, target: &Target, progress: &Progress) -> Result<Imported, ImportError> {
+pub async fn import(
+    source: &Source,
+    target: &Target,
+    allow_incomplete: bool,
+    progress: &Progress,
+) -> Result<Imported, ImportError> {
     let source = Connection::to_source(source, target.options().timeout).map_err(ImportError::Invalid)?;
     let revision = source.revision().await.map_err(source_error)?;
     let mut loader = Loader::new(revision)?;
@@ -79,6 +93,13 @@ pub async fn import(source: &Source, target: &Target, progress: &Progress) -> Re
     let fingerprints = load_keys(&source, revision, &mut loader, progress).await?;
     let leases = loader.leases();
     let state: Executor = loader.finish()?;
+    // A service takes only one import, so this is the last moment at which the user can simply try again.
+    if !allow_incomplete {
+        let newest = source.revision().await.map_err(source_error)?;
+        if newest != revision {
+            return Err(ImportError::Moved { read: revision, newest });
+        }
+    }
 
     let service = restore(&state, target, |done, parts| progress.report("importing", done, parts)).await?.service;
     drop(state);

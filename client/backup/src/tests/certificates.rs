@@ -1,11 +1,12 @@
-//! Tests of what a faulty replica of a Byzantine service cannot get into the archive.
+//! Tests of what a faulty replica of a Byzantine service cannot do to the archive.
 
+use futures::{FutureExt, StreamExt};
 use lockstep_client::proof::{Ballot, Certificate, SecretKey, Signer, Step};
 use lockstep_types::block::encode_body;
 use lockstep_types::{Block, BlockHeader, Epoch, View};
 
 use super::*;
-use crate::tail::Position;
+use crate::tail::{Next, Page, Position, choose};
 
 fn key(number: u8) -> SecretKey {
     SecretKey::from_seed([number; 32])
@@ -25,11 +26,15 @@ fn certify(block: &Block, signers: &[u8]) -> Certificate {
     Certificate { ballot, signatures }
 }
 
-#[test]
-fn block_needs_its_link_and_the_certificate_of_a_quorum() {
+fn start() -> Position {
     let voters = (1..=4).map(|number| key(number).public_key().replica_id()).collect();
     let configuration = Genesis { fault_model: FaultModel::Byzantine, voters, ..genesis() }.configuration();
-    let mut position = Position { service: SERVICE, block: BlockRef::GENESIS, configuration };
+    Position { service: SERVICE, block: BlockRef::GENESIS, configuration }
+}
+
+#[test]
+fn block_needs_its_link_and_the_certificate_of_a_quorum() {
+    let mut position = start();
     let (decided, invented, unlinked) =
         (block(Digest::ZERO, 1), block(Digest::ZERO, 2), block(Digest::of(b"other"), 1));
     let valid = certify(&decided, &[1, 2, 3]);
@@ -45,4 +50,44 @@ fn block_needs_its_link_and_the_certificate_of_a_quorum() {
     }
     assert_eq!(position.advance(&decided, Some(valid)), Ok(()));
     assert_eq!(position.block, decided.reference());
+}
+
+/// Returns a page with the first `count` blocks, from a replica that claims this `base` and `head`.
+fn page(count: usize, signers: &[u8], base: u64, head: u64) -> Page {
+    let child = |it: &Block| {
+        Some(Block::new(
+            BlockHeader { height: it.height().next(), parent: it.hash(), ..*it.header() },
+            encode_body(&[]),
+        ))
+    };
+    let blocks = std::iter::successors(Some(block(Digest::ZERO, 1)), child).take(count);
+    let blocks = blocks.map(|block| (block.clone(), Some(certify(&block, signers)))).collect();
+    Page { address: String::new(), blocks, base: Height::new(base), committed: Height::new(head) }
+}
+
+/// Describes what follows from these responses. If there are fewer than four, the others never arrive.
+fn outcome(pages: impl IntoIterator<Item = Page>) -> String {
+    let responses = stream::iter(pages).map(Ok).chain(stream::pending()).take(4);
+    match choose(responses, &start().configuration, &mut start()).now_or_never() {
+        Some(Ok(Next::Blocks(blocks, has_more))) => format!("{} blocks, more: {has_more}", blocks.len()),
+        Some(Ok(Next::End)) => "end".to_owned(),
+        Some(Ok(Next::Gap)) => "gap".to_owned(),
+        Some(Err(_)) => "retry".to_owned(),
+        None => "wait".to_owned(),
+    }
+}
+
+#[test]
+fn faulty_replica_neither_forges_nor_stalls_nor_cuts_the_chain() {
+    let (full, idle, compacted) = (|| page(3, &[1, 2, 3], 0, 9), || page(0, &[], 0, 0), || page(0, &[], 5, 9));
+    let (forged, trickle) = (|| page(4, &[4], 0, 4), || page(1, &[1, 2, 3], 0, 1));
+    for faulty in [None, Some(forged()), Some(trickle()), Some(idle()), Some(compacted())] {
+        assert_eq!(outcome(faulty.into_iter().chain([full(), full(), full()])), "3 blocks, more: true");
+    }
+    for faulty in [None, Some(forged()), Some(compacted())] {
+        assert_eq!(outcome(faulty.into_iter().chain([idle(), idle(), idle()])), "end");
+    }
+    assert_eq!(outcome([compacted(), compacted(), compacted(), full()]), "3 blocks, more: true");
+    assert_eq!(outcome([compacted(), compacted(), idle(), idle()]), "retry", "the laggards may still get the block");
+    assert_eq!(outcome([idle(), compacted(), compacted(), compacted()]), "gap");
 }

@@ -2,11 +2,12 @@
 //!
 //! It holds a key-value service. `colour` is `blue` in the backup `first`, and an archived block sets it to `red`.
 
-use lockstep_fixtures::Fixtures;
+use lockstep_fixtures::{Fixtures, from_hex, to_hex};
 use lockstep_types::kv::{KvReply, KvRequest};
 
 use super::*;
-use crate::{Point, load};
+use crate::format::RESTORES;
+use crate::{Choice, Point, load};
 
 #[tokio::test]
 async fn frozen_store_is_restored() {
@@ -25,4 +26,16 @@ async fn frozen_store_is_restored() {
         let reply = state.query(&KvRequest::Get { key: "colour".into() }.encode()).unwrap();
         assert!(format!("{:?}", KvReply::decode(reply).unwrap()).contains(colour), "{point:?}");
     }
+}
+
+#[tokio::test]
+async fn frozen_choice_keeps_its_accepted_loss() {
+    let (_directory, store) = directory();
+    let (folder, name) = (store.folder(SERVICE, RESTORES), SERVICE.to_string());
+    let choice = Choice { height: Height::new(7), missing: Some("a gap".to_owned()) };
+    store.record_choice(SERVICE, SERVICE, &choice).await.unwrap();
+    let written = folder.get(&name).await.unwrap().unwrap();
+    let frozen = Fixtures::of("v7", "backup").read_or_write("choice.hex", || to_hex(&written));
+    folder.put(&name, from_hex(&frozen).unwrap().into()).await.unwrap();
+    assert_eq!(store.choice(SERVICE, SERVICE).await, Ok(Some(choice)));
 }

@@ -15,7 +15,7 @@ use lockstep_engine::snapshot_files::manifest::{Chunk, Manifest};
 use lockstep_types::{BlockRef, Digest, FaultModel, Genesis, Height, LogTime, ReplicaId, ServiceId};
 
 use crate::upload::{Inventory, Upload};
-use crate::{Backup, BackupError, Catalog, Progress, Retention, Store};
+use crate::{Backup, BackupError, Catalog, Progress, Removal, Retention, Store};
 
 const SERVICE: ServiceId = ServiceId::from_bytes([7; 16]);
 
@@ -67,8 +67,8 @@ async fn intact_backups(store: &Store, context: &str) -> Vec<String> {
     catalog.backups.iter().map(|backup| backup.name.to_string()).collect()
 }
 
-fn keep(count: u64) -> Retention {
-    Retention { keep: Some(count), ..Retention::default() }
+fn keep(count: u64) -> Removal {
+    Removal::Expired(Retention { keep: Some(count), ..Retention::default() })
 }
 
 fn directory() -> (tempfile::TempDir, Store) {

@@ -7,6 +7,7 @@ use lockstep_backup::{Name, Store};
 use lockstep_types::{Digest, LogTime, ServiceId};
 
 use crate::CliError;
+use crate::completeness::LossOptions;
 use crate::options::{ServiceOptions, TokenOptions, duration, positive, service_id};
 use crate::output::OutputOptions;
 use crate::report::ReportOptions;
@@ -52,14 +53,21 @@ Examples:
 Example:
   lockstep backup prune --store backups --service 6f1c0a52d6f34c0e9b7d1a2b3c4d5e6f --keep 7")]
     Prune(PruneArgs),
+    /// Delete exactly the named backups, and the chunks and archived blocks that no other backup needs.
+    #[command(after_help = "Example:\n  lockstep backup delete --store backups before-upgrade --dry-run")]
+    Delete(DeleteArgs),
     /// Archive committed blocks until stopped, for restores to a height or a time.
     ///
-    /// It takes a backup first if the store has none from which the replicas' logs continue.
+    /// It takes a backup first if the store has none from which the replicas' logs continue. After a gap it
+    /// carries on, and fails when it is stopped.
     #[command(after_help = "Example:\n  lockstep backup archive --store backups --interval 5s")]
     Archive(ArchiveArgs),
     /// Restore a state from the store into the new, empty service at the endpoints.
     ///
     /// By default, this is the newest state in the store. Repeat the command to continue an interrupted restore.
+    ///
+    /// An earlier backup and the archive replace a damaged backup. If the state cannot be reached, nothing is restored,
+    /// unless --allow-incomplete accepts the nearest earlier state.
     #[command(after_help = "\
 Examples:
   lockstep backup restore --store backups
@@ -78,12 +86,17 @@ pub(super) struct StoreOptions {
 
 impl StoreOptions {
     pub fn open(&self) -> Result<Store, CliError> {
-        Ok(Store::open(&self.url, &variable)?)
+        open_store(&self.url)
     }
 
     pub fn open_or_create(&self) -> Result<Store, CliError> {
         Ok(Store::open_or_create(&self.url, &variable)?)
     }
+}
+
+/// Opens an existing store with the settings in the environment.
+pub fn open_store(url: &str) -> Result<Store, CliError> {
+    Ok(Store::open(url, &variable)?)
 }
 
 fn variable(name: &str) -> Option<String> {
@@ -133,9 +146,12 @@ pub(super) struct VerifyArgs {
     /// Fail unless the backup has this digest, which `backup create` printed.
     #[arg(long, value_name = "DIGEST", value_parser = digest)]
     pub expect: Option<Digest>,
-    /// Also execute the archived blocks that follow the backup.
+    /// Also execute the archived blocks that follow the backup, and compare the state with each later backup.
     #[arg(long)]
     pub replay: bool,
+    /// Replay exactly up to this height, and not to the end of the archive.
+    #[arg(long, value_name = "HEIGHT", value_parser = positive, requires = "replay")]
+    pub to_height: Option<u64>,
 }
 
 #[derive(Debug, Args)]
@@ -148,12 +164,33 @@ pub(super) struct PruneArgs {
     /// Keep this many of the newest backups. Backups with missing or corrupt chunks do not count.
     #[arg(long, value_name = "COUNT", allow_negative_numbers = true, value_parser = count)]
     pub keep: Option<u64>,
-    /// Keep the backups that are at most this old, such as 36h or 30d.
+    /// Keep what a restore to any moment within this time needs, such as 36h or 30d. The unit m means minutes.
     #[arg(long, value_name = "DURATION", value_parser = age)]
     pub keep_for: Option<Duration>,
     /// Count only the backups whose names start with this. Remove only those, and the ones that `backup archive` took.
-    #[arg(long, value_name = "PREFIX")]
+    #[arg(long, value_name = "PREFIX", value_parser = prefix)]
     pub name_prefix: Option<String>,
+    /// Only show what would be removed.
+    #[arg(long)]
+    pub dry_run: bool,
+}
+
+#[derive(Debug, Args)]
+pub(super) struct DeleteArgs {
+    #[command(flatten)]
+    pub store: StoreOptions,
+    /// The backups. Nothing is deleted unless all of them exist.
+    #[arg(value_name = "NAME", required = true)]
+    pub names: Vec<Name>,
+    /// ID of the service that was backed up. Needed only if several in the store match.
+    #[arg(long = "service", value_name = "ID", value_parser = service_id)]
+    pub stored_service: Option<ServiceId>,
+    /// Delete even the last intact backup, or the last one that leads to the end of the archive.
+    #[arg(long)]
+    pub force: bool,
+    /// Only show what would be removed.
+    #[arg(long)]
+    pub dry_run: bool,
 }
 
 #[derive(Debug, Args)]
@@ -163,6 +200,11 @@ pub(super) struct ArchiveArgs {
     /// Time between two uploads, from 100ms to 1h. If the service is lost, so are the writes since the last upload.
     #[arg(long, default_value = "10s", value_name = "DURATION", value_parser = interval)]
     pub interval: Duration,
+    /// Also keep the certified chain of a Byzantine service from its genesis, for `chain verify --store`.
+    #[arg(long)]
+    pub chain: bool,
+    #[command(flatten)]
+    pub loss: LossOptions,
     #[command(flatten)]
     pub connection: Connection,
 }
@@ -184,6 +226,8 @@ pub(super) struct RestoreArgs {
     #[arg(long, value_name = "TIME", value_parser = time)]
     pub to_time: Option<LogTime>,
     #[command(flatten)]
+    pub loss: LossOptions,
+    #[command(flatten)]
     pub connection: Connection,
 }
 
@@ -193,7 +237,9 @@ impl BackupArgs {
             BackupCommand::Create(args) => Some(&mut args.connection),
             BackupCommand::Archive(args) => Some(&mut args.connection),
             BackupCommand::Restore(args) => Some(&mut args.connection),
-            BackupCommand::List(_) | BackupCommand::Verify(_) | BackupCommand::Prune(_) => None,
+            BackupCommand::List(_) | BackupCommand::Verify(_) | BackupCommand::Prune(_) | BackupCommand::Delete(_) => {
+                None
+            }
         }
     }
 
@@ -208,6 +254,13 @@ impl BackupArgs {
 
 fn count(text: &str) -> Result<u64, &'static str> {
     text.parse().map_err(|_| "expected a whole number of at least 0")
+}
+
+fn prefix(text: &str) -> Result<String, &'static str> {
+    match text {
+        "" => Err("an empty prefix would select every backup; leave the option out if you mean that"),
+        text => Ok(text.to_owned()),
+    }
 }
 
 fn digest(text: &str) -> Result<Digest, &'static str> {

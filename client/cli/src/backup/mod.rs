@@ -4,7 +4,7 @@
 //! |---|---|
 //! | [`args`] | the subcommands and their options |
 //! | [`source`] | finds the replicas of the service that is backed up |
-//! | [`mod@write`] | `create`, `archive` and `prune` |
+//! | [`mod@write`] | `create`, `archive`, `prune` and `delete` |
 //! | [`read`] | `list`, `verify`, and the choice of a service in the store |
 //! | [`restore`] | `restore` |
 
@@ -16,13 +16,15 @@ mod write;
 
 use std::sync::Mutex;
 
-use lockstep_backup::{Backup, BackupError, Progress, format_time};
+use lockstep_backup::{Backup, BackupError, Progress, Range, format_time};
+use lockstep_types::ServiceId;
 use serde_json::{Value, json};
 
-pub use args::BackupArgs;
 use args::BackupCommand;
+pub use args::{BackupArgs, open_store};
 
 use crate::CliError;
+use crate::completeness::{self, Printed, incomplete};
 use crate::progress::{self, ProgressBar};
 use crate::text::one_line;
 
@@ -31,20 +33,28 @@ use crate::text::one_line;
 /// # Errors
 /// Fails if the store or the service does, or a backup is damaged.
 pub async fn run(BackupArgs { output, report, command }: BackupArgs) -> Result<(), CliError> {
-    let (text, value) = match command {
-        BackupCommand::Create(args) => write::create(args).await?,
-        BackupCommand::List(args) => read::list(args).await?,
-        BackupCommand::Verify(args) => read::verify(args).await?,
-        BackupCommand::Prune(args) => write::prune(args).await?,
-        BackupCommand::Archive(args) => write::archive(args).await?,
-        BackupCommand::Restore(args) => restore::run(args).await?,
+    let result = match command {
+        BackupCommand::Create(args) => write::create(args).await,
+        BackupCommand::List(args) => read::list(args).await,
+        BackupCommand::Verify(args) => read::verify(args).await,
+        BackupCommand::Prune(args) => write::prune(args).await,
+        BackupCommand::Delete(args) => write::delete(args).await,
+        BackupCommand::Archive(args) => write::archive(args).await,
+        BackupCommand::Restore(args) => restore::run(args).await,
     };
-    report.write(&value)?;
-    output.output.print(text.as_bytes(), &value)
+    result.iter().try_for_each(|(_, value)| report.write(value))?;
+    completeness::print(output.output, result)
 }
 
-/// The result of a command, as text and in structured form.
-type Printed = (String, Value);
+/// Converts an error. If the store leads only to an earlier state, `advise` gets the height of that state.
+fn with_advice(error: BackupError, advise: impl FnOnce(u64) -> String) -> CliError {
+    match error {
+        BackupError::Incomplete { cause, reachable } => {
+            incomplete(json!({"reachableHeight": reachable.get()}), &cause, &advise(reachable.get()))
+        }
+        error => error.into(),
+    }
+}
 
 impl From<BackupError> for CliError {
     fn from(error: BackupError) -> Self {
@@ -63,6 +73,25 @@ fn describe(backup: &Backup) -> Value {
         "digest": backup.digest().to_hex(),
         "bytes": backup.bytes(),
     })
+}
+
+fn describe_range(service: ServiceId, range: &Range) -> Value {
+    json!({
+        "service": service.to_string(),
+        "fromHeight": range.first.get(),
+        "toHeight": range.last.get(),
+        "fromTime": format_time(range.since),
+        "toTime": format_time(range.until),
+    })
+}
+
+/// Formats one line for each range that has more than a single backup.
+fn range_lines(ranges: &[Range]) -> String {
+    let line = |range: &Range| {
+        let (since, until) = (format_time(range.since), format_time(range.until));
+        format!("recoverable: heights {} to {}, {since} to {until}\n", range.first, range.last)
+    };
+    ranges.iter().filter(|range| range.since < range.until).map(line).collect()
 }
 
 /// Shows one bar or spinner for each activity. The last one disappears with the last clone of the result.

@@ -1,10 +1,15 @@
 //! The commands that read a store, `list` and `verify`, and the choice between the services in a store.
 
-use lockstep_backup::{Catalog, Name, Point, Range, Store, format_time};
+use std::ops::RangeInclusive;
+
+use lockstep_backup::chain::StoredChain;
+use lockstep_backup::{Backup, Catalog, Name, Point, Store, format_time};
+use lockstep_types::Height;
 use serde_json::{Value, json};
 
 use super::args::{ListArgs, VerifyArgs};
-use super::{Printed, describe, show_progress};
+use super::{Printed, describe, describe_range, range_lines, show_progress, with_advice};
+use crate::completeness::with_completeness;
 use crate::output::has_colours;
 use crate::quota::size;
 use crate::table::{Cell, render};
@@ -13,59 +18,85 @@ use crate::{CliError, progress};
 
 pub(super) async fn list(args: ListArgs) -> Result<Printed, CliError> {
     let (store, _spinner) = (args.store.open()?, progress::spinner("reading the store"));
-    let catalogs = Catalog::read_all(&store, args.stored_service).await?;
-    let (mut backups, mut ranges, mut unreadable) = (Vec::new(), Vec::new(), Vec::new());
-    for catalog in &catalogs {
-        let service = catalog.service.to_string();
-        backups.extend(catalog.backups.iter().map(describe));
-        ranges.extend(catalog.ranges().iter().map(|range| describe_range(&service, range)));
-        let errors = catalog.unreadable.iter();
-        unreadable.extend(
-            errors.map(|(name, error)| json!({"name": name.as_str(), "service": service, "error": error.to_string()})),
-        );
+    let mut listings = Vec::new();
+    for all in Catalog::read_all(&store, args.stored_service).await? {
+        let (intact, chain) =
+            (all.clone().intact(&store).await?, StoredChain::list(&store, all.service).await?.ranges());
+        listings.push(Listing { all, intact, chain });
     }
-    let text = match catalogs.is_empty() {
+    let text = match listings.is_empty() {
         true => format!("{} has no backups", one_line(store.url())),
-        false => catalogs.iter().map(tables).collect::<Vec<_>>().join("\n").trim_end().to_owned(),
+        false => listings.iter().map(Listing::text).collect::<Vec<_>>().join("\n").trim_end().to_owned(),
     };
-    Ok((text, json!({"backups": backups, "ranges": ranges, "unreadable": unreadable})))
-}
-
-fn describe_range(service: &str, range: &Range) -> Value {
-    json!({
-        "service": service,
-        "fromHeight": range.first.get(),
-        "toHeight": range.last.get(),
-        "fromTime": format_time(range.since),
-        "toTime": format_time(range.until),
-    })
-}
-
-/// Formats the backups of one service, and the ranges that the archive adds.
-fn tables(catalog: &Catalog) -> String {
-    let rows = catalog.backups.iter().map(|backup| {
-        let (height, digest) = (backup.height().to_string(), backup.digest().to_string());
-        [backup.name.to_string(), height, format_time(backup.time), size(backup.bytes()), digest].map(Cell::from)
+    let each = |part: fn(&Listing) -> Vec<Value>| listings.iter().flat_map(part).collect::<Vec<_>>();
+    let value = json!({
+        "backups": each(|it| it.all.backups.iter().map(|backup| it.backup(backup)).collect()),
+        "ranges": each(|it| it.intact.ranges().iter().map(|range| describe_range(it.all.service, range)).collect()),
+        "gaps": each(|it| it.intact.gaps().iter().map(|gap| it.heights(&(gap.first..=gap.last))).collect()),
+        "chain": each(|it| it.chain.iter().map(|heights| it.heights(heights)).collect()),
+        "unreadable": each(Listing::unreadable),
+        "archives": each(|it| vec![it.archive()]),
     });
-    let table = render(["NAME", "HEIGHT", "TIME", "SIZE", "DIGEST"], &rows.collect::<Vec<_>>(), has_colours());
-    let mut text = format!("service {}\n{table}", catalog.service);
-    for range in catalog.ranges().iter().filter(|range| range.since < range.until) {
-        let (since, until) = (format_time(range.since), format_time(range.until));
-        text += &format!("recoverable: heights {} to {}, {since} to {until}\n", range.first, range.last);
-    }
-    if let Some(gap) = gap(catalog) {
-        text += &format!("not recoverable: {gap}\n");
-    }
-    for (_, error) in &catalog.unreadable {
-        text += &format!("unreadable: {}\n", one_line(error.to_string()));
-    }
-    text
+    Ok((text, value))
 }
 
-/// Describes the archived blocks to which no backup leads.
-pub(super) fn gap(catalog: &Catalog) -> Option<String> {
-    let height = catalog.unreachable_height()?;
-    Some(format!("the archive reaches height {height}, but a gap lies between it and the last backup"))
+/// What a store has of one service.
+struct Listing {
+    all: Catalog,
+    /// The same without what is known to be damaged.
+    intact: Catalog,
+    chain: Vec<RangeInclusive<Height>>,
+}
+
+impl Listing {
+    fn backup(&self, backup: &Backup) -> Value {
+        let mut value = describe(backup);
+        value["damaged"] = json!(!self.intact.has(&backup.name));
+        value
+    }
+
+    fn heights(&self, heights: &RangeInclusive<Height>) -> Value {
+        let (first, last) = (heights.start().get(), heights.end().get());
+        json!({"service": self.all.service.to_string(), "fromHeight": first, "toHeight": last})
+    }
+
+    fn unreadable(&self) -> Vec<Value> {
+        let (service, errors) = (self.all.service.to_string(), self.all.unreadable.iter());
+        errors
+            .map(|(name, error)| json!({"name": name.as_str(), "service": service, "error": error.to_string()}))
+            .collect()
+    }
+
+    /// Returns a summary, which survives when a report shortens the lists.
+    fn archive(&self) -> Value {
+        json!({
+            "service": self.all.service.to_string(),
+            "archivedUntil": self.intact.archived_until().map(format_time),
+            "chainFromHeight": self.chain.last().map(|heights| heights.start().get()),
+        })
+    }
+
+    fn text(&self) -> String {
+        let rows = self.all.backups.iter().map(|backup| {
+            let (height, digest) = (backup.height().to_string(), backup.digest().to_string());
+            [backup.name.to_string(), height, format_time(backup.time), size(backup.bytes()), digest].map(Cell::from)
+        });
+        let table = render(["NAME", "HEIGHT", "TIME", "SIZE", "DIGEST"], &rows.collect::<Vec<_>>(), has_colours());
+        let mut text = format!("service {}\n{table}{}", self.all.service, range_lines(&self.intact.ranges()));
+        for gap in self.intact.gaps() {
+            text += &format!("not recoverable: heights {} to {}, because of a gap\n", gap.first, gap.last);
+        }
+        for heights in &self.chain {
+            text += &format!("certified chain: blocks {} to {}\n", heights.start(), heights.end());
+        }
+        for backup in self.all.backups.iter().filter(|backup| !self.intact.has(&backup.name)) {
+            text += &format!("damaged: backup {} has missing or corrupt chunks\n", backup.name);
+        }
+        for (_, error) in &self.all.unreadable {
+            text += &format!("unreadable: {}\n", one_line(error.to_string()));
+        }
+        text
+    }
 }
 
 pub(super) async fn verify(args: VerifyArgs) -> Result<Printed, CliError> {
@@ -77,10 +108,9 @@ pub(super) async fn verify(args: VerifyArgs) -> Result<Printed, CliError> {
         catalogs.retain(has_digest);
     }
     let catalog = select(&store, catalogs, name)?;
-    if let Some(gap) = gap(&catalog).filter(|_| args.replay) {
-        return Err(CliError::Failed(format!("{gap}; take a new backup")));
-    }
-    let plan = catalog.plan(name, if args.replay { Point::Newest } else { Point::Backup })?;
+    let whole = if args.replay { Point::Newest } else { Point::Backup };
+    let plan = catalog.plan(name, args.to_height.map_or(whole, |height| Point::Height(Height::new(height))));
+    let plan = plan.map_err(|error| with_advice(error, |_| "see `lockstep backup list`".to_owned()))?;
     let (backup, digest) = (plan.backup(), plan.backup().digest().to_hex());
     if let Some(expected) = args.expect.map(|expected| expected.to_hex()).filter(|expected| *expected != digest) {
         return Err(CliError::Failed(format!("backup {} has the digest {digest}, not {expected}", backup.name)));
@@ -92,7 +122,7 @@ pub(super) async fn verify(args: VerifyArgs) -> Result<Printed, CliError> {
         text += &format!("\nexecuted {} archived blocks, up to height {reached}", reached.above(backup.height()));
         value["replayedHeight"] = json!(reached.get());
     }
-    Ok((text, value))
+    Ok((text, with_completeness(value, None)))
 }
 
 /// Returns the only service that has the backup `name`, or any backup.

@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
-use lockstep_backup::{Catalog, Loaded, Point, Store, format_time};
-use lockstep_types::{Genesis, Height, ServiceId};
+use lockstep_backup::{BackupError, Catalog, Choice, Loaded, Point, Rebuilt, format_time};
+use lockstep_types::{Genesis, Height};
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 
 use super::args::RestoreArgs;
-use super::{Printed, read, show_progress, source};
+use super::{Printed, read, show_progress, source, with_advice};
 use crate::options::ServiceOptions;
 use crate::survey::Row;
 use crate::text::one_line;
@@ -28,20 +28,28 @@ pub(super) async fn run(args: RestoreArgs) -> Result<Printed, CliError> {
         catalogs.retain(|catalog| catalog.service != new);
     }
     let catalog = read::select(&store, catalogs, name)?;
-    let point = match (args.to_height, args.to_time, name) {
+    catalog.backups.iter().try_for_each(|backup| check_target(&backup.genesis, &genesis))?;
+    let (source, allow_incomplete) = (catalog.service, args.loss.allow_incomplete);
+    let requested = match (args.to_height, args.to_time, name) {
         (Some(height), ..) => Point::Height(Height::new(height)),
         (_, Some(time), _) => Point::Time(time),
         (.., Some(_)) => Point::Backup,
-        _ => newest_or_chosen(&store, &catalog, new, has_begun(options, &rows).await).await?,
+        _ => Point::Newest,
     };
-    let (plan, source) = (catalog.plan(name, point)?, catalog.service);
-    check_target(&plan.backup().genesis, &genesis)?;
+    // An import can continue only with the state that it began with, although the store may have a newer one by now.
+    let is_repeated = requested == Point::Newest && has_begun(options, &rows).await;
+    let chosen = if is_repeated { store.choice(source, new).await? } else { None };
+    let point = chosen.as_ref().map_or(requested, |chosen| Point::Height(chosen.height));
+    if let Some(Choice { height, missing: Some(cause) }) = chosen.clone().filter(|_| !allow_incomplete) {
+        return Err(refuse(BackupError::Incomplete { cause, reachable: height }));
+    }
 
     let progress = show_progress();
-    let Loaded { state, time, .. } = lockstep_backup::load(&store, &plan, &progress).await?;
-    let (height, time) = (state.applied(), format_time(time));
+    let rebuilt = lockstep_backup::rebuild(&store, catalog, name, point, allow_incomplete, &progress).await;
+    let Rebuilt { loaded: Loaded { state, time, .. }, backup, damaged, missing, .. } = rebuilt.map_err(refuse)?;
+    let (height, time, missing) = (state.applied(), format_time(time), missing.or(chosen.and_then(|it| it.missing)));
     if point == Point::Newest
-        && let Err(error) = store.record_choice(source, new, height).await
+        && let Err(error) = store.record_choice(source, new, &Choice { height, missing: missing.clone() }).await
     {
         let error = one_line(error.to_string());
         eprintln!("lockstep: warning: {error}; pass --to-height {height} if you have to repeat this restore");
@@ -50,9 +58,23 @@ pub(super) async fn run(args: RestoreArgs) -> Result<Printed, CliError> {
     lockstep_backup::restore(&state, &target, report)
         .await
         .map_err(|error| CliError::Failed(one_line(error.to_string())))?;
-    let text = format!("restored service {source} at height {height} ({time}) as service {new}");
-    let (service, source) = (new.to_string(), source.to_string());
-    Ok((text, json!({"service": service, "sourceService": source, "height": height.get(), "time": time})))
+    let mut text = format!("restored service {source} at height {height} ({time}) as service {new}");
+    text.extend(damaged.iter().map(|error| format!("\nnot used: {}", one_line(error))));
+    let value = json!({
+        "service": new.to_string(),
+        "sourceService": source.to_string(),
+        "height": height.get(),
+        "time": time,
+        "backup": backup.as_str(),
+        "damaged": damaged,
+    });
+    args.loss.judge((text, value), missing.as_deref(), "pass --allow-incomplete to accept that")
+}
+
+fn refuse(error: BackupError) -> CliError {
+    with_advice(error, |height| {
+        format!("nothing was changed; to accept the loss, pass --to-height {height} or --allow-incomplete")
+    })
 }
 
 /// Waits for the new service, which may still be starting.
@@ -95,20 +117,4 @@ async fn has_begun(options: &ServiceOptions, rows: &[Row]) -> bool {
         }
     }
     false
-}
-
-/// Returns the newest state, unless an earlier run has begun to import another one.
-async fn newest_or_chosen(
-    store: &Store,
-    catalog: &Catalog,
-    new: ServiceId,
-    has_begun: bool,
-) -> Result<Point, CliError> {
-    if has_begun && let Some(height) = store.choice(catalog.service, new).await? {
-        return Ok(Point::Height(height));
-    }
-    if let Some(gap) = super::read::gap(catalog) {
-        eprintln!("lockstep: warning: {gap}");
-    }
-    Ok(Point::Newest)
 }

@@ -1,11 +1,14 @@
-//! The commands that change a store: `create`, `archive` and `prune`.
+//! The commands that change a store: `create`, `archive`, `prune` and `delete`.
 
-use lockstep_backup::{ArchiveEvent, Created, Name, Pruned, Retention, format_time};
+use lockstep_backup::{
+    ArchiveEvent, ArchiveOptions, Archived, Catalog, Created, Name, Pruned, Removal, Retention, Store, format_time,
+};
+use lockstep_types::ServiceId;
 use serde_json::json;
 
-use super::args::{ArchiveArgs, CreateArgs, PruneArgs};
+use super::args::{ArchiveArgs, CreateArgs, DeleteArgs, PruneArgs};
 use super::source::Source;
-use super::{Printed, describe, show_progress};
+use super::{Printed, describe, range_lines, read, show_progress};
 use crate::dev::Signals;
 use crate::quota::size;
 use crate::text::one_line;
@@ -28,6 +31,7 @@ pub(super) async fn create(args: CreateArgs) -> Result<Printed, CliError> {
     );
     let mut value = describe(&backup);
     value["uploadedBytes"] = json!(uploaded_bytes);
+    value["existed"] = json!(existed);
     Ok((text, value))
 }
 
@@ -42,6 +46,10 @@ pub(super) async fn archive(args: ArchiveArgs) -> Result<Printed, CliError> {
                 "warning: the replicas no longer have the block above height {height}; the archive continues from a \
                  later backup"
             ),
+            ArchiveEvent::BaseLost(height) => {
+                format!("warning: no backup in the store leads to height {height} any more; starting again")
+            }
+            ArchiveEvent::ChainGap(height) => format!("warning: the certified chain has a gap above height {height}"),
             ArchiveEvent::Retrying(error) => format!("warning: {}; retrying", one_line(error.to_string())),
             ArchiveEvent::Archived(height, time) => {
                 return spinner.set_prefix(format!("archived up to height {height} and {}", format_time(time)));
@@ -51,24 +59,41 @@ pub(super) async fn archive(args: ArchiveArgs) -> Result<Printed, CliError> {
         spinner.suspend(|| eprintln!("lockstep: {line}"));
     };
     let stop = async { _ = signals.next().await };
-    let (genesis, reached) = lockstep_backup::archive(&store, &source, args.interval, &observe, stop).await?;
+    let options =
+        ArchiveOptions { interval: args.interval, chain: args.chain, allow_incomplete: args.loss.allow_incomplete };
+    let Archived { service, reached, missing, .. } =
+        lockstep_backup::archive(&store, &source, options, &observe, stop).await?;
     let (height, time) = reached.map(|(height, time)| (height.get(), format_time(time))).unzip();
     let text = match height.zip(time.as_ref()) {
-        Some((height, time)) => format!("archived service {} up to height {height} and {time}", genesis.service),
+        Some((height, time)) => format!("archived service {service} up to height {height} and {time}"),
         None => "stopped before any block was archived".to_owned(),
     };
-    Ok((text, json!({"service": genesis.service.to_string(), "height": height, "time": time})))
+    let value = json!({"service": service.to_string(), "height": height, "time": time});
+    args.loss.judge((text, value), missing.as_deref(), "`lockstep backup list` shows what can be restored")
 }
 
 pub(super) async fn prune(args: PruneArgs) -> Result<Printed, CliError> {
     let (store, mut retention) = (args.store.open()?, Retention::default());
     (retention.keep, retention.keep_for) = (args.keep, args.keep_for);
     retention.name_prefix = args.name_prefix.unwrap_or_default();
+    remove(&store, args.stored_service, &Removal::Expired(retention), args.dry_run).await
+}
+
+pub(super) async fn delete(args: DeleteArgs) -> Result<Printed, CliError> {
+    let store = args.store.open()?;
+    let catalog = read::select(&store, Catalog::read_all(&store, args.stored_service).await?, args.names.first())?;
+    remove(&store, catalog.service, &Removal::Named { names: args.names, force: args.force }, args.dry_run).await
+}
+
+async fn remove(store: &Store, service: ServiceId, removal: &Removal, dry_run: bool) -> Result<Printed, CliError> {
     let _spinner = progress::spinner("pruning");
-    let Pruned { backups, chunks, segments, .. } =
-        lockstep_backup::prune(&store, args.stored_service, &retention).await?;
+    let (verb, Pruned { backups, chunks, segments, ranges, .. }) = match dry_run {
+        true => ("would remove", lockstep_backup::preview(store, service, removal).await?),
+        false => ("removed", lockstep_backup::prune(store, service, removal).await?),
+    };
     let names: Vec<&str> = backups.iter().map(Name::as_str).collect();
-    let mut text: String = names.iter().map(|name| format!("removed backup {name}\n")).collect();
-    text += &format!("removed backups: {}, chunks: {chunks}, archive segments: {segments}", names.len());
-    Ok((text, json!({"removed": names, "removedChunks": chunks, "removedSegments": segments})))
+    let mut text: String = names.iter().map(|name| format!("{verb} backup {name}\n")).collect();
+    text += &range_lines(&ranges);
+    text += &format!("{verb} backups: {}, chunks: {chunks}, archive segments: {segments}", names.len());
+    Ok((text, json!({"removed": names, "removedChunks": chunks, "removedSegments": segments, "dryRun": dry_run})))
 }

@@ -107,6 +107,16 @@ impl Audit {
         Some(self.first?..=self.last?.0.height)
     }
 
+    /// Says which of the blocks from `from` to `to` were not verified. Without bounds, any one block suffices.
+    pub fn missing(&self, from: Option<u64>, to: Option<u64>) -> Option<String> {
+        let Some(heights) = self.heights() else { return Some("there are no blocks".to_owned()) };
+        let (first, last) = (heights.start().get(), heights.end().get());
+        let before = from.filter(|from| *from < first).map(|from| format!("{from} to {}", first - 1));
+        let after = to.filter(|to| *to > last).map(|to| format!("{} to {to}", last + 1));
+        let runs: Vec<String> = before.into_iter().chain(after).collect();
+        (!runs.is_empty()).then(|| format!("blocks {} are missing", runs.join(" and ")))
+    }
+
     /// Describes what has been verified.
     pub fn text(&self) -> String {
         let blocks = match self.heights() {
@@ -123,6 +133,7 @@ impl Audit {
             "service": self.service.to_string(),
             "first": self.first.map(Height::get),
             "last": self.last.map(|(header, _)| header.height.get()),
+            "fromGenesis": self.first == Some(Height::new(1)),
             "lastHash": self.last.map(|(_, hash)| hash.to_hex()),
             "frames": self.frames,
             "requests": self.requests,

@@ -4,12 +4,10 @@
 //! |---|---|
 //! | [`audit`] | the rules that a chain must meet |
 //! | [`fetch`] | gets the chain from the replicas |
-//! | [`mod@file`] | the format of an export |
 //! | [`verify`] | `verify` and its replay |
 
 mod audit;
 mod fetch;
-mod file;
 #[cfg(test)]
 mod tests;
 mod verify;
@@ -18,6 +16,7 @@ use std::io::{BufWriter, Write};
 use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
+use lockstep_backup::chain::{ChainWriter, Record};
 use lockstep_client::proof::{Body, CertifiedBlock};
 use lockstep_types::{Epoch, Genesis, Height};
 use serde_json::json;
@@ -25,14 +24,17 @@ use serde_json::json;
 pub use audit::Audit;
 pub use fetch::Source;
 
+use crate::completeness::{self, LossOptions, Printed};
 use crate::new_file::NewFile;
 use crate::options::{ServiceOptions, TokenOptions, positive};
 use crate::output::{Output, OutputOptions};
 use crate::{CliError, genesis, progress};
-use file::{ChainWriter, Record};
 
 /// The number of blocks that `chain show` prints by default.
 const SHOWN_BLOCKS: u64 = 20;
+
+/// What to do if the replicas lack requested blocks.
+const RANGE_ADVICE: &str = "pass --allow-incomplete to accept the blocks that the replicas have";
 
 /// Arguments of `chain`.
 #[derive(Debug, Args)]
@@ -59,20 +61,25 @@ enum ChainCommand {
         #[command(flatten)]
         range: RangeArgs,
     },
-    /// Verify an export offline: its certificates, its hash links and the clients' signatures.
-    #[command(after_help = "Example:\n  lockstep chain verify chain.bin --genesis genesis.json --replay")]
+    /// Verify an export or the chain in a store offline: its certificates, its hash links and the clients' signatures.
+    #[command(after_help = "\
+Examples:
+  lockstep chain verify chain.bin --genesis genesis.json --replay
+  lockstep chain verify --store backups --genesis genesis.json")]
     Verify(verify::VerifyArgs),
 }
 
 /// The blocks to fetch, and where to fetch them.
 #[derive(Debug, Args)]
 struct RangeArgs {
-    /// The first block. If it is no longer retained, the oldest retained block comes first.
+    /// The first block. An export starts at the oldest retained block by default.
     #[arg(long, value_name = "HEIGHT", value_parser = positive)]
     from: Option<u64>,
     /// The last block. Defaults to the newest.
     #[arg(long, value_name = "HEIGHT", value_parser = positive)]
     to: Option<u64>,
+    #[command(flatten)]
+    loss: LossOptions,
     #[command(flatten)]
     service: ServiceOptions,
     #[command(flatten)]
@@ -116,8 +123,8 @@ impl RangeArgs {
 pub async fn run(ChainArgs { output: OutputOptions { output }, command }: ChainArgs) -> Result<(), CliError> {
     match command {
         ChainCommand::Show(range) => show(&range, output).await,
-        ChainCommand::Export { file, range } => export(&file, &range, output).await,
-        ChainCommand::Verify(args) => verify::run(&args, output),
+        ChainCommand::Export { file, range } => completeness::print(output, export(&file, &range).await),
+        ChainCommand::Verify(args) => completeness::print(output, verify::run(&args)),
     }
 }
 
@@ -129,7 +136,12 @@ async fn show(range: &RangeArgs, output: Output) -> Result<(), CliError> {
         std::io::stdout().write_all(line(header.map(str::to_owned)).as_bytes())?;
     }
     let print = |block, body| Ok(std::io::stdout().write_all(render(output, &block, &body)?.as_bytes())?);
-    source.blocks(Height::new(from), to, print).await
+    source.blocks(Height::new(from), to, print).await?;
+    let is_exact = range.from.or(range.to).is_some() && !range.loss.allow_incomplete;
+    match source.audit.missing(range.from, range.to).filter(|_| is_exact) {
+        Some(missing) => Err(CliError::Failed(format!("{missing}; {RANGE_ADVICE}"))),
+        None => Ok(()),
+    }
 }
 
 /// Formats a line of the table. The widths are fixed, because the blocks are printed as they arrive.
@@ -180,7 +192,7 @@ fn time(millis: u64) -> String {
     time.map_or_else(|| "-".to_owned(), |time| format!("{time:.3}"))
 }
 
-async fn export(path: &Path, range: &RangeArgs, output: Output) -> Result<(), CliError> {
+async fn export(path: &Path, range: &RangeArgs) -> Result<Printed, CliError> {
     let file = NewFile::reserve(path)?;
     let (mut source, genesis, to) = range.open().await?;
     let failed = |error| file.failed(&error);
@@ -196,11 +208,14 @@ async fn export(path: &Path, range: &RangeArgs, output: Output) -> Result<(), Cl
     source.blocks(Height::new(from), to, write).await?;
     drop(bar);
     writer.finish().map_err(failed)?;
-    file.keep()?;
-    let (mut text, mut value) = (format!("wrote {} to {}", source.audit.text(), path.display()), source.audit.value());
+    let mut text = format!("wrote {} to {}", source.audit.text(), path.display());
     if source.audit.heights().is_none_or(|heights| heights.start().get() > from) {
         text += "\nthe replicas no longer retain the earlier blocks, because snapshots cover them";
     }
+    let (missing, advice) =
+        (source.audit.missing(range.from, range.to), format!("nothing was written; {RANGE_ADVICE}"));
+    let (text, mut value) = range.loss.judge((text, source.audit.value()), missing.as_deref(), &advice)?;
+    file.keep()?;
     value["file"] = json!(path.display().to_string());
-    output.print(text.as_bytes(), &value)
+    Ok((text, value))
 }

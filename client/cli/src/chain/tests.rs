@@ -128,3 +128,12 @@ fn certified_block_must_fit_the_chain() {
         assert_fails(&export(true, &[first.clone(), second.clone(), last]), false, cause);
     }
 }
+
+#[test]
+fn empty_or_short_export_is_incomplete() {
+    let audit = |exported: &[CertifiedBlock]| verify(&export(true, exported), &genesis(), false).expect("valid");
+    assert_eq!(audit(&[]).missing(None, None).as_deref(), Some("there are no blocks"));
+    let short = audit(&blocks()[2..]);
+    assert_eq!((short.missing(None, None), short.missing(Some(3), Some(3))), (None, None));
+    assert_eq!(short.missing(Some(1), Some(5)).as_deref(), Some("blocks 1 to 2 and 4 to 5 are missing"));
+}

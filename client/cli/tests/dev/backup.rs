@@ -19,7 +19,7 @@ pub struct Store {
     url: String,
     environment: Vec<(&'static str, String)>,
     /// The directory that has the store's objects as files.
-    files: PathBuf,
+    pub files: PathBuf,
 }
 
 impl Store {
@@ -109,8 +109,12 @@ impl Service {
 
     /// Starts an archiver, and waits until it has a backup to continue from.
     pub fn archive(&self, store: &Store) -> Dev {
+        self.archive_with(store, &[])
+    }
+
+    pub fn archive_with(&self, store: &Store, options: &[&str]) -> Dev {
         let mut command = self.at(store.command(&["archive", "--interval", "100ms", "-o", "json"]));
-        let archiver = Dev::run(command.stderr(Stdio::piped()));
+        let archiver = Dev::run(command.args(options).stderr(Stdio::piped()));
         until("the store has a backup", || (store.files.exists() && !store.ranges().is_empty()).then_some(()));
         archiver
     }
@@ -239,6 +243,8 @@ fn damaged_chunks_are_reported_and_replaced() {
     fs::write(&chunks[0], vec![0; size(&chunks[0])]).unwrap();
     fs::remove_file(&chunks[1]).unwrap();
     fails(store.command(&["verify"]), 1, "backup first is damaged: 1 missing and 1 corrupt");
+    fails(source.at(store.command(&["create", "--name", "first"])), 1, "choose another name");
+    assert_eq!(ok(store.command(&["list"]))["backups"][0]["damaged"], true);
 
     ok(source.at(store.command(&["create", "--name", "second"])));
     for name in ["first", "second"] {

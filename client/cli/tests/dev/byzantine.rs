@@ -105,7 +105,10 @@ impl Service {
     /// Exports the blocks from height `from` up to the block of a receipt. Returns what the receipt proves.
     pub fn export_up_to(&self, receipt: &str, from: u64, file: &str) -> Value {
         let proven = self.json(&format!("lockstep receipt verify {receipt} --genesis genesis.json"));
-        let export = format!("rm -f {file}; lockstep chain export {file} --from {from} --to {}", proven["height"]);
+        let export = format!(
+            "rm -f {file}; lockstep chain export {file} --allow-incomplete --from {from} --to {}",
+            proven["height"]
+        );
         until("f+1 replicas report the block", || (self.json(&export)["last"] == proven["height"]).then_some(()));
         proven
     }
@@ -207,6 +210,15 @@ fn long_byzantine_demo_catches_a_liar_that_one_command_replaces() {
     service.ok("lockstep kv get demo/balance --receipt get.json");
     assert_eq!(service.json("lockstep receipt verify get.json --genesis genesis.json")["epoch"], 4);
     service.assert_replay_matches("get.json", None);
+
+    // An archiver follows the membership changes from the genesis, and the next one continues after them.
+    for _ in 0..2 {
+        let _archiver = Dev::run(&mut service.command("exec lockstep backup archive --store s --chain --interval 1s"));
+        service.ok("rm get.json && lockstep kv get demo/balance --receipt get.json");
+        let height = &service.json("lockstep receipt verify get.json --genesis genesis.json")["height"];
+        let audit = format!("lockstep chain verify --store s --genesis genesis.json --to {height}");
+        until("the store has the block", || service.run(&audit).status.success().then_some(()));
+    }
 }
 
 #[test]

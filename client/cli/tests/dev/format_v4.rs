@@ -84,4 +84,10 @@ fn files_of_version_4_are_verified_offline() {
     });
     assert_eq!(first_blocks["executionDigest"], first_receipt["executionDigest"]);
     assert_eq!(last_block["lastHash"], last_receipt["block"]);
+
+    // A store keeps the chain as exports, under names of this form.
+    let (id, last) = (first_blocks["service"].as_str().unwrap(), first_blocks["last"].as_u64().unwrap());
+    let name = format!("00000000000000000000-{last:020}-000000000000001");
+    service.ok(&format!("mkdir -p store/{id}/chain && cp first.bin store/{id}/chain/{name}"));
+    assert_eq!(service.json("lockstep chain verify --store store --genesis genesis.json --replay"), first_blocks);
 }

@@ -7,9 +7,12 @@ use lockstep_etcd::pb::kv_client::KvClient;
 use lockstep_etcd::pb::lease_client::LeaseClient;
 use lockstep_tidy::read;
 use tempfile::TempDir;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::{TcpListener, TcpStream};
 use tonic::transport::{Channel, Endpoint};
 
 use crate::backup::{Service, ok};
+use crate::completeness::incomplete;
 use crate::support::*;
 
 fn etcd(more_spec: &str) -> Service {
@@ -21,9 +24,9 @@ fn channel(service: &Service) -> Channel {
     Endpoint::from_shared(format!("http://127.0.0.1:{}", service.base)).unwrap().connect_lazy()
 }
 
-fn import(source: &Service, target: &Service) -> Command {
+fn import(port: u16, target: &Service) -> Command {
     let mut command = crate::program();
-    command.args(["import", "etcd", "--from", &format!("http://127.0.0.1:{}", source.base)]);
+    command.args(["import", "etcd", "--from", &format!("http://127.0.0.1:{port}")]);
     target.at(command)
 }
 
@@ -48,7 +51,7 @@ async fn import_copies_keys_revisions_and_leases() {
     put(&source, "large", vec![1; 1_200_000], 0).await;
     let revision = put(&source, "leased", Vec::new(), 7).await;
 
-    let imported = ok(import(&source, &target));
+    let imported = ok(import(source.base, &target));
     let numbers = ["revision", "sourceRevision", "keys", "leases"].map(|field| imported[field].as_i64().unwrap());
     assert_eq!(numbers, [revision, revision, 22, 1]);
     target.dev.wait_for("ready after");
@@ -58,8 +61,39 @@ async fn import_copies_keys_revisions_and_leases() {
     assert!(lease.granted_ttl == 3600 && (3000..3600).contains(&lease.ttl) && lease.keys == ["leased"], "{lease:?}");
     assert_eq!(put(&target, "key/0", Vec::new(), 0).await, revision + 1);
 
-    let refused = import(&target, &source).output().unwrap();
+    let refused = import(target.base, &source).output().unwrap();
     let message = String::from_utf8(refused.stderr).unwrap();
     assert!(refused.status.code() == Some(1) && message.contains("already has data"), "{message}");
     assert_eq!(all_keys(&source).await[0].value, [20][..]);
+}
+
+#[tokio::test]
+async fn import_of_an_etcd_that_changes_fails_unless_that_is_accepted() {
+    let (source, target) = (etcd(""), etcd("  restore: {manual: true}\n"));
+    // This relay writes a key before it passes on each piece of a request.
+    let relay = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let port = relay.local_addr().unwrap().port();
+    let serve = async {
+        loop {
+            let (mut requests, mut client) = relay.accept().await.unwrap().0.into_split();
+            let (mut responses, mut server) =
+                TcpStream::connect(("127.0.0.1", source.base)).await.unwrap().into_split();
+            tokio::spawn(async move { tokio::io::copy(&mut responses, &mut client).await });
+            let mut piece = [0; 4096];
+            while let Ok(length @ 1..) = requests.read(&mut piece).await {
+                put(&source, "moving", Vec::new(), 0).await;
+                let _ = server.write_all(&piece[..length]).await;
+            }
+        }
+    };
+    let (strict, mut lenient) = (import(port, &target), import(port, &target));
+    lenient.arg("--allow-incomplete");
+    let imports = tokio::task::spawn_blocking(|| [incomplete(strict, "nothing was imported"), ok(lenient)]);
+    let results = tokio::select! {
+        results = imports => results.unwrap(),
+        () = serve => unreachable!(),
+    };
+    for result in results {
+        assert!(result["complete"] == false && result["sourceRevision"].as_i64() > result["revision"].as_i64());
+    }
 }

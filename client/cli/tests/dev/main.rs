@@ -17,12 +17,14 @@
 //! | `format_v4` | the frozen files of a Byzantine service |
 //! | `tls` | services with certificates, and the command that issues them |
 //! | `backup` | backups, the archive and restores |
+//! | `completeness` | backups, archives and chains that lack something |
 //! | `import` | imports from etcd's API |
 //! | `validation` | rejected ports, directories and resources |
 //! | `support` | shared helpers |
 
 mod backup;
 mod byzantine;
+mod completeness;
 mod damage;
 mod documents;
 mod etcd;

@@ -163,10 +163,18 @@ fn service_is_recovered_after_two_of_three_directories_are_destroyed() {
     site.ok("put colour green");
     let block = report["block"].as_str().unwrap();
     let again = site.json(&format!("recover .lockstep/old/r3 --yes --expect-block {block} --report report.json"));
+    let time = report["time"].as_str().unwrap();
     let (service, source) = (restored.service.to_string(), &report["service"]);
     assert_eq!(
         again,
-        json!({"service": service, "sourceService": source, "height": report["height"], "time": report["time"]})
+        json!({
+            "service": service,
+            "sourceService": source,
+            "height": report["height"],
+            "time": report["time"],
+            "complete": false,
+            "missing": format!("writes after height {} ({time}) may be lost", report["height"]),
+        })
     );
     assert_ne!(again["service"], again["sourceService"]);
     assert_eq!(serde_json::from_str::<Value>(&read(&site.path("report.json"))).unwrap(), again);

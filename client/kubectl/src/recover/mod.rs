@@ -50,7 +50,7 @@ pub struct RecoverArgs {
     /// Only describe the volumes and what a recovery would lose.
     #[arg(long, conflicts_with = "yes")]
     inspect: bool,
-    /// Do not ask for confirmation.
+    /// Do not ask for confirmation. This accepts the loss of writes that the inspection describes.
     #[arg(long)]
     yes: bool,
 }
@@ -155,7 +155,9 @@ async fn follow(access: &Access, name: &str) -> Result<(), CliError> {
     let mut shown = String::new();
     loop {
         let status = access.service(Some(name)).await?.status.unwrap_or_default();
-        if let Some(failed) = status.restore.as_ref().filter(|restore| restore.phase == RestorePhase::Failed) {
+        if let Some(failed) =
+            status.restore.as_ref().filter(|it| matches!(it.phase, RestorePhase::Failed | RestorePhase::Refused))
+        {
             return Err(CliError::failed(recover::one_line(failed.message.as_deref().unwrap_or_default())));
         }
         let Some(ready) = status.condition("Ready") else {

@@ -22,7 +22,9 @@ const RECORD_BYTES_MAX: usize = BLOCK_BYTES_MAX + (64 << 10);
 /// One entry of an export.
 #[derive(Clone, Debug)]
 pub enum Record {
+    /// A membership change.
     Change(Box<EpochChange>),
+    /// A block.
     Block(CertifiedBlock),
 }
 
@@ -33,12 +35,20 @@ pub struct ChainWriter<W> {
 }
 
 impl<W: Write> ChainWriter<W> {
+    /// Writes the header.
+    ///
+    /// # Errors
+    /// `out` fails.
     pub fn new(mut out: W, service: ServiceId) -> io::Result<Self> {
         out.write_all(MAGIC)?;
         out.write_all(service.as_bytes())?;
         Ok(ChainWriter { out, records: 0 })
     }
 
+    /// Writes a record.
+    ///
+    /// # Errors
+    /// The output fails.
     pub fn write(&mut self, record: &Record) -> io::Result<()> {
         self.records += 1;
         match record {
@@ -48,6 +58,9 @@ impl<W: Write> ChainWriter<W> {
     }
 
     /// Writes the end record.
+    ///
+    /// # Errors
+    /// The output fails.
     pub fn finish(mut self) -> io::Result<()> {
         self.write_raw(END, &self.records.to_be_bytes())?;
         self.out.flush()
@@ -60,7 +73,7 @@ impl<W: Write> ChainWriter<W> {
     }
 }
 
-/// Reads an export. It checks the format, and [`super::audit`] checks the content.
+/// Reads an export. It checks the format, but not the content.
 pub struct ChainReader<R> {
     input: R,
     /// The service that the file names.
@@ -71,6 +84,10 @@ pub struct ChainReader<R> {
 }
 
 impl<R: Read> ChainReader<R> {
+    /// Reads the header.
+    ///
+    /// # Errors
+    /// The input is not an export.
     pub fn new(mut input: R) -> Result<Self, String> {
         let (mut magic, mut service) = ([0; MAGIC.len()], [0; 16]);
         match input.read_exact(&mut magic).and_then(|()| input.read_exact(&mut service)) {
@@ -85,7 +102,10 @@ impl<R: Read> ChainReader<R> {
     }
 
     /// Returns the next record, or `None` at the regular end of the file.
-    pub fn next(&mut self) -> Result<Option<Record>, String> {
+    ///
+    /// # Errors
+    /// The input is truncated or damaged.
+    pub fn read(&mut self) -> Result<Option<Record>, String> {
         let offset = self.offset;
         let damaged = |cause: &dyn ToString| format!("the record at byte {offset} is damaged: {}", cause.to_string());
         let mut head = [0; 5];
