@@ -64,6 +64,11 @@ spec:
                       Copy committed blocks to the store continuously, so that a restore can reach any height or time since the oldest
                       backup.
                     type: boolean
+                  chain:
+                    description: |-
+                      Also keep the certified blocks of a Byzantine service in the store, for audits. They are never pruned. Set this
+                      when you create the service, because the replicas soon drop their first blocks.
+                    type: boolean
                   keep:
                     description: |-
                       The number of verified scheduled backups to keep, from 1 to 1000. Defaults to 7, or to 1 if keepFor is set.
@@ -75,17 +80,18 @@ spec:
                     - message: keep must be from 1 to 1000
                       rule: self >= 1 && self <= 1000
                   keepFor:
-                    description: >-
-                      The age, such as 12h or 30d, up to which scheduled backups are kept even beyond
-                      the number in keep.
+                    description: |-
+                      The age, such as 90min, 12h or 30d, up to which scheduled backups are kept even beyond the number in keep. With
+                      an archive, every moment within this time can be restored. A value such as 3m could mean minutes or months, and
+                      suspends pruning.
                     maxLength: 8
                     nullable: true
                     type: string
                     x-kubernetes-validations:
                     - message: >-
                         keepFor must be a whole number of minutes, hours or days up to 9999, such as
-                        12h or 30d
-                      rule: self.matches('^[1-9][0-9]{0,3}[mhd]$')
+                        90min, 12h or 30d
+                      rule: self.matches('^[1-9][0-9]{0,3}(min|[mhd])$')
                   schedule:
                     description: |-
                       A cron expression with five fields, in UTC, such as "0 3 * * *". The first backup starts as soon as the service
@@ -1714,6 +1720,11 @@ spec:
                   completed.
                 nullable: true
                 properties:
+                  allowIncomplete:
+                    description: |-
+                      Accept the nearest earlier state if the store has a gap or damage, or ends before toHeight or toTime. Otherwise
+                      the restore fails.
+                    type: boolean
                   backup:
                     description: |-
                       The name of the backup in the store, as in status.backupName of a ReplicatedServiceBackup. Defaults to the
@@ -2411,6 +2422,37 @@ spec:
                 description: The most recent backups. Absent without spec.backup.
                 nullable: true
                 properties:
+                  archive:
+                    description: The age of the archive, which a Job reads from the store every five minutes.
+                    nullable: true
+                    properties:
+                      ageSeconds:
+                        description: The seconds from archivedUntil to checkTime.
+                        format: int64
+                        nullable: true
+                        type: integer
+                      archivedUntil:
+                        description: The time up to which the archive was last known to have every write.
+                        format: date-time
+                        nullable: true
+                        type: string
+                      chainFromHeight:
+                        description: >-
+                          The height from which the store has the certified chain without a gap. It is 1
+                          if the chain is whole.
+                        format: int64
+                        nullable: true
+                        type: integer
+                      checkTime:
+                        description: The time of the check.
+                        format: date-time
+                        nullable: true
+                        type: string
+                      error:
+                        description: Why the check found no archive.
+                        nullable: true
+                        type: string
+                    type: object
                   lastBackup:
                     description: The name in the store of the newest verified backup.
                     nullable: true
@@ -2618,13 +2660,19 @@ spec:
                 description: The progress of spec.restore. It stays after that field is removed.
                 nullable: true
                 properties:
+                  complete:
+                    description: >-
+                      Whether the store had all that was asked for. Absent for other sources, and if
+                      the image does not report it.
+                    nullable: true
+                    type: boolean
                   height:
                     description: The height in that service at which the state was taken.
                     format: int64
                     nullable: true
                     type: integer
                   message:
-                    description: What the restore waits for, or why it failed.
+                    description: What the restore waits for, why it failed, or what the restored state lacks.
                     nullable: true
                     type: string
                   phase:
@@ -2747,6 +2795,8 @@ spec:
           rule: >-
             has(self.spec.restore) || !has(oldSelf.spec.restore) || (has(self.status) &&
             has(self.status.restore) && self.status.restore.phase in ['Completed', 'Refused'])
+        - message: "spec.backup.chain needs faultModel Byzantine and archive: true"
+          rule: "!has(self.spec.backup) || !has(self.spec.backup.chain) || !self.spec.backup.chain || (self.spec.faultModel == 'Byzantine' && has(self.spec.backup.archive) && self.spec.backup.archive)"
         - fieldPath: .spec.replicas
           message: "replicas must be 1, 3, 5 or 7: an even number tolerates no more failures than the odd number below it; 0 stops the service"
           rule: self.spec.faultModel != 'Crash' || self.spec.replicas in [0, 1, 3, 5, 7]

@@ -1,13 +1,17 @@
 //! Takes, verifies and prunes the backups of a service, and keeps its archiver running. [`restore`] fills a new one.
 //!
 //! The work is done by Jobs that run `lockstep backup` from the service's image, so the operator never holds a state
-//! or reads the storage credentials. Each `ReplicatedServiceBackup` goes through up to three Jobs ([`plan`]), whose
-//! results are their pods' termination messages ([`job`]). The [`schedule`] only creates such resources.
+//! or reads the storage credentials. Each `ReplicatedServiceBackup` goes through up to four Jobs ([`plan`]), whose
+//! results are their pods' termination messages ([`job`]). The [`schedule`] only creates such resources. A further
+//! Job reads the [`age`] of the archive.
+//!
+//! The image may be of an earlier release, so a command gets a newer option only if a newer field asks for it.
 //!
 //! Everything is derived from the resources and the Jobs, and every command may be repeated, so the operator can
 //! restart at any point. A failure here appears in the status ([`health`]) and never fails the reconcile. A service
 //! without backups causes no request.
 
+mod age;
 mod archiver;
 mod cluster;
 mod health;
@@ -15,6 +19,7 @@ mod job;
 mod plan;
 mod pod;
 pub mod restore;
+mod retention;
 mod schedule;
 mod task;
 pub mod watch;
@@ -32,6 +37,7 @@ use crate::metrics::Metrics;
 use crate::observed::Observed;
 use crate::report;
 use crate::validate::Service;
+use archiver::Archiver;
 use cluster::Cluster;
 pub use health::Health;
 use plan::Step;
@@ -63,7 +69,9 @@ impl Report {
         let is_scheduled = service.backup.as_ref().is_some_and(|settings| settings.schedule.is_some());
         let is_good = self.health.as_ref().filter(|_| is_scheduled).map(Health::is_good);
         let time = self.summary.as_ref().and_then(|summary| summary.last_backup_time.as_ref());
-        metrics.set_backups(&service.namespace, &service.name, is_good, time.map(|time| time.0.as_second()));
+        let archived = self.summary.as_ref().and_then(|summary| summary.archive.as_ref()?.archived_until.as_ref());
+        let [time, archived] = [time, archived].map(|time| time.map(|time| time.0.as_second()));
+        metrics.set_backups(&service.namespace, &service.name, is_good, time, archived);
     }
 }
 
@@ -89,12 +97,19 @@ pub async fn step(
 
 async fn run(cluster: &Cluster<'_>, is_available: bool, now: &Time, state: &mut State) -> Report {
     let service = cluster.service;
-    let advanced = advance(cluster, is_available, now, state).await;
     let archiver = archiver::reconcile(cluster, now).await;
+    // The snapshot of the first backup would let the replicas drop blocks that the chain does not have yet.
+    let awaits_chain =
+        archiver::precedes_backups(service) && matches!(archiver, Ok(Archiver::Absent | Archiver::Starting));
+    let advanced = advance(cluster, is_available && !awaits_chain, now, state).await;
     let Some(settings) = &service.backup else {
         return Report { summary: service.status.backup.clone().filter(|_| archiver.is_err()), health: None };
     };
-    let summary = health::summary(service, settings, advanced.as_deref().unwrap_or_default(), now);
+    let mut summary = health::summary(service, settings, advanced.as_deref().unwrap_or_default(), now);
+    let archiver = match archiver {
+        Ok(archiver) => age::check(cluster, &archiver, &mut summary.archive, now).await.map(|()| archiver.problem()),
+        Err(error) => Err(error),
+    };
     let health = match (advanced, archiver) {
         (Ok(backups), Ok(archiver)) => health::assess(service, settings, &summary, &backups, archiver, now),
         (Err(error), _) | (_, Err(error)) => Health { reason: BACKUPS_UNAVAILABLE, message: cluster::explain(&error) },

@@ -66,6 +66,7 @@ pub struct Metrics {
     ready: Family<[(&'static str, String); 2], Gauge>,
     faulty: Family<[(&'static str, String); 2], Gauge>,
     backed_up: Family<[(&'static str, String); 2], Gauge>,
+    archived_until: Family<[(&'static str, String); 2], Gauge>,
     last_backup: Family<[(&'static str, String); 2], Gauge>,
     expiry: Family<[(&'static str, String); 2], Gauge>,
 }
@@ -86,6 +87,7 @@ impl Default for Metrics {
             ready: Family::default(),
             faulty: Family::default(),
             backed_up: Family::default(),
+            archived_until: Family::default(),
             last_backup: Family::default(),
             expiry: Family::default(),
         }
@@ -113,10 +115,20 @@ impl Metrics {
         self.faulty.get_or_create(&resource_labels(namespace, name)).set(i64::try_from(members).unwrap_or(i64::MAX));
     }
 
-    /// Sets whether a resource is backed up, and the Unix time of its newest verified backup. `None` removes a series.
-    pub fn set_backups(&self, namespace: &str, name: &str, is_good: Option<bool>, time: Option<i64>) {
+    /// Sets whether a resource is backed up, and the Unix times of its newest verified backup and of the end of its
+    /// archive. `None` removes a series.
+    pub fn set_backups(
+        &self,
+        namespace: &str,
+        name: &str,
+        is_good: Option<bool>,
+        time: Option<i64>,
+        archived: Option<i64>,
+    ) {
         let labels = resource_labels(namespace, name);
-        for (family, value) in [(&self.backed_up, is_good.map(i64::from)), (&self.last_backup, time)] {
+        for (family, value) in
+            [(&self.backed_up, is_good.map(i64::from)), (&self.last_backup, time), (&self.archived_until, archived)]
+        {
             if let Some(value) = value {
                 family.get_or_create(&labels).set(value);
             } else {
@@ -140,7 +152,7 @@ impl Metrics {
     pub fn remove_resource(&self, namespace: &str, name: &str) {
         self.ready.remove(&resource_labels(namespace, name));
         self.faulty.remove(&resource_labels(namespace, name));
-        self.set_backups(namespace, name, None, None);
+        self.set_backups(namespace, name, None, None, None);
         self.expiry.remove(&resource_labels(namespace, name));
     }
 
@@ -193,6 +205,11 @@ impl Metrics {
             self.last_backup.clone(),
         );
         registry.register(
+            "resource_archived_until_timestamp_seconds",
+            "Unix time up to which a service's archive is known to have every write; exported only by the lease holder",
+            self.archived_until.clone(),
+        );
+        registry.register(
             "resource_certificate_expiry_timestamp_seconds",
             "Time at which the first certificate in a service's Secrets expires; exported only by the lease holder",
             self.expiry.clone(),
@@ -240,7 +257,7 @@ mod tests {
         metrics.count_write(Kind::Pod);
         metrics.set_ready("apps", "kv", true);
         metrics.set_faulty("apps", "kv", 0);
-        metrics.set_backups("apps", "kv", Some(true), Some(1));
+        metrics.set_backups("apps", "kv", Some(true), Some(1), Some(1));
         metrics.set_certificate_expiry("apps", "kv", Some(UNIX_EPOCH));
         metrics.observe_duration(Duration::from_millis(7));
         lockstep_telemetry::assert_matches_golden(&page(&metrics), "operator");

@@ -338,6 +338,18 @@ tests:
         exp_samples:
           - { labels: '{alertname="LockstepNotBackedUp"}', value: 1 }
 
+  - name: an archive that is checked every five minutes, and then stands still
+    interval: 1m
+    input_series:
+      - series: 'lockstep_operator_resource_archived_until_timestamp_seconds{namespace="system",resource="kv"}'
+        values: "0x5 300x4 600x4 900x4 1200x30"
+    promql_expr_test:
+      - { expr: 'ALERTS{alertname="LockstepArchiveStale"}', eval_time: 20m, exp_samples: [] }
+      - expr: 'count by (alertname) (ALERTS{alertstate="firing",alertname="LockstepArchiveStale"})'
+        eval_time: 37m
+        exp_samples:
+          - { labels: '{alertname="LockstepArchiveStale"}', value: 1 }
+
   - name: a state that nears its quota, and a full volume
     interval: 1m
     input_series:

@@ -220,6 +220,35 @@ spec:
                 - Completed
                 - Failed
                 type: string
+              replay:
+                description: >-
+                  The verification of the archive since the previous backup. Absent if the
+                  service has no archive in this store.
+                nullable: true
+                properties:
+                  error:
+                    description: Why the archive does not lead from the previous backup to this one.
+                    nullable: true
+                    type: string
+                  fromBackup:
+                    description: >-
+                      The name in the store of the previous backup. Absent for the first backup of an
+                      archive.
+                    nullable: true
+                    type: string
+                  height:
+                    description: The height that the replay reached.
+                    format: int64
+                    nullable: true
+                    type: integer
+                  startTime:
+                    description: >-
+                      The earliest time at which the replay starts. The archiver must upload the last
+                      blocks first.
+                    format: date-time
+                    nullable: true
+                    type: string
+                type: object
               serviceId:
                 description: The id of the service.
                 nullable: true

@@ -30,8 +30,20 @@ groups:
           summary: "Service {{ $labels.resource_namespace }}/{{ $labels.resource }} is not backed up"
           description: >-
             The newest backup of {{ $labels.resource_namespace }}/{{ $labels.resource }} is old, failed or unverified,
-            or its archiver is down. See its condition BackedUp for the reason.
+            or so is its archive. See its condition BackedUp for the reason.
           runbook_url: docs/runbooks.md#lockstepnotbackedup
+      - alert: LockstepArchiveStale
+        # The operator reads the store every five minutes.
+        expr: time() - lockstep_operator_resource_archived_until_timestamp_seconds{namespace=~".*"} > 600
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The archive of {{ $labels.resource_namespace }}/{{ $labels.resource }} is stale"
+          description: >-
+            The archive of {{ $labels.resource_namespace }}/{{ $labels.resource }} was last known to be current
+            {{ $value | humanizeDuration }} ago. A restore would lose the writes since then.
+          runbook_url: docs/runbooks.md#locksteparchivestale
       - alert: LockstepNoLeader
         expr: >-
           max by (namespace, service) (lockstep_leader_known{namespace=~".*"}) == 0

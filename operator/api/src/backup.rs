@@ -122,6 +122,28 @@ pub struct BackupStatus {
     /// True once a Job has restored the backup in memory and obtained the same digest.
     #[serde(default)]
     pub verified: bool,
+    /// The verification of the archive since the previous backup. Absent if the service has no archive in this store.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub replay: Option<ReplayStatus>,
+}
+
+/// The replay of the archived blocks between two backups.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+#[non_exhaustive]
+pub struct ReplayStatus {
+    /// The name in the store of the previous backup. Absent for the first backup of an archive.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub from_backup: Option<String>,
+    /// The earliest time at which the replay starts. The archiver must upload the last blocks first.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub start_time: Option<Time>,
+    /// The height that the replay reached.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub height: Option<i64>,
+    /// Why the archive does not lead from the previous backup to this one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub error: Option<String>,
 }
 
 /// The phase of a backup.
@@ -133,7 +155,7 @@ pub enum Phase {
     Pending,
     /// A Job takes the backup.
     Running,
-    /// A Job verifies the backup.
+    /// Jobs verify the backup, and the archive since the previous one.
     Verifying,
     /// A Job removes the scheduled backups that are no longer kept.
     Pruning,

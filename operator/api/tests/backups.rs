@@ -27,6 +27,9 @@ fn valid_settings_are_accepted() {
     for field in [
         &s3("bucket: b.1, prefix: team/kv/, endpoint: 'http://[fd00::1]:8333', region: eu-west-1"),
         "backup: {STORE, schedule: '*/5 0-6 * * MON,FRI', keep: 3, keepFor: 30d, archive: true}",
+        "backup: {STORE, schedule: '@daily', keepFor: 3m}",
+        "backup: {STORE, schedule: '@daily', keepFor: 3min}",
+        "restore: {STORE, allowIncomplete: true}",
         "restore: {manual: true}",
         "restore: {STORE, backup: kv-1, toTime: '2027-01-15T08:00:00.25+01:00'}",
     ] {
@@ -47,6 +50,7 @@ fn invalid_settings_name_their_rule() {
         ("backup: {STORE, schedule: '@daily', keep: 0}", rules::KEEP),
         ("backup: {STORE, schedule: '@daily', keepFor: 1w}", rules::KEEP_FOR),
         ("backup: {STORE, archive: true}", rules::NEEDS_SCHEDULE),
+        ("backup: {STORE, schedule: '@daily', archive: true, chain: true}", rules::CHAIN),
         ("restore: {}", rules::RESTORE_SOURCE),
         ("restore: {manual: false}", rules::RESTORE_SOURCE),
         ("restore: {STORE, manual: true}", rules::RESTORE_SOURCE),

@@ -11,6 +11,7 @@ use serde_json::json;
 use super::cluster::Cluster;
 use super::task::Task;
 use super::{job, pod};
+use crate::conditions::AVAILABLE;
 use crate::drift;
 use crate::error::Error;
 use crate::object::{HASH, annotation, controller};
@@ -23,13 +24,45 @@ const MIN_READY_SECONDS: i32 = 30;
 /// The value of the component label.
 const COMPONENT: &str = "archiver";
 
+/// The state of the Deployment.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Archiver {
+    /// The service should have none.
+    Absent,
+    /// Its pod is not available yet.
+    Starting,
+    /// Its pod runs, which does not mean that blocks reach the store.
+    Running,
+    /// It is down for this reason.
+    Down(String),
+}
+
+impl Archiver {
+    /// Returns the reason why the archiver is down, if it is.
+    pub fn problem(self) -> Option<String> {
+        if let Archiver::Down(cause) = self { Some(cause) } else { None }
+    }
+}
+
+/// Returns true if the service has no backup yet, and its archiver must start first to find block 1.
+pub fn precedes_backups(service: &Service) -> bool {
+    service.backup.as_ref().is_some_and(|settings| settings.chain) && !has_backup(service)
+}
+
+fn has_backup(service: &Service) -> bool {
+    service.status.backup.as_ref().is_some_and(|summary| summary.last_backup.is_some())
+}
+
 /// Returns the Deployment, if the service should have one.
 ///
-/// It starts after the first backup, because the archiver would otherwise take one more that nothing verifies.
+/// Unless it keeps the chain, it starts after the first backup. It would otherwise take one more that nothing verifies.
 pub fn build(service: &Service) -> Option<Deployment> {
     let settings = service.backup.as_ref().filter(|settings| settings.archive && !service.is_stopped())?;
-    service.status.backup.as_ref()?.last_backup.as_ref()?;
-    let mut template = pod::template(service, &Task::Archive { store: &settings.store });
+    let is_available = service.status.condition(AVAILABLE).is_some_and(|condition| condition.status == "True");
+    if !(has_backup(service) || (settings.chain && is_available)) {
+        return None;
+    }
+    let mut template = pod::template(service, &Task::Archive { store: &settings.store, chain: settings.chain });
     let selector: BTreeMap<String, String> =
         [("app.kubernetes.io/component", COMPONENT), (BACKUP_OF_LABEL, &service.name)]
             .map(|(key, value)| (key.to_owned(), value.to_owned()))
@@ -59,11 +92,11 @@ fn name(service: &Service) -> String {
     format!("{}-archiver", service.name)
 }
 
-/// Creates, updates or deletes the Deployment. Returns the reason why the archiver is down, if it is.
-pub async fn reconcile(cluster: &Cluster<'_>, now: &Time) -> Result<Option<String>, Error> {
+/// Creates, updates or deletes the Deployment.
+pub async fn reconcile(cluster: &Cluster<'_>, now: &Time) -> Result<Archiver, Error> {
     let (service, name) = (cluster.service, name(cluster.service));
-    if service.status.backup.as_ref().is_none_or(|summary| summary.last_backup.is_none()) {
-        return Ok(None);
+    if service.status.backup.is_none() {
+        return Ok(Archiver::Absent);
     }
     let is_ours = |found: &Deployment| controller(&found.metadata).is_some_and(|owner| owner.uid == service.owner.uid);
     // An orphan with these labels was made for an earlier resource of this name.
@@ -80,24 +113,25 @@ pub async fn reconcile(cluster: &Cluster<'_>, now: &Time) -> Result<Option<Strin
     };
     match (build(service), cluster.get::<Deployment>(&name).await?) {
         (desired, Some(found)) if !is_ours(&found) && !is_orphan(&found) => {
-            Ok(desired.map(|_| format!("Deployment {name} belongs to something else; rename or delete it")))
+            let taken = format!("Deployment {name} belongs to something else; rename or delete it");
+            Ok(desired.map_or(Archiver::Absent, |_| Archiver::Down(taken)))
         }
-        (None, None) => Ok(None),
-        (None, Some(_)) => cluster.delete::<Deployment>(&name).await.map(|()| None),
+        (None, None) => Ok(Archiver::Absent),
+        (None, Some(_)) => cluster.delete::<Deployment>(&name).await.map(|()| Archiver::Absent),
         (Some(desired), Some(found)) if identity(&desired) == identity(&found) => examine(cluster, &found, now).await,
-        (Some(desired), _) => cluster.apply(&desired).await.map(|()| None),
+        (Some(desired), _) => cluster.apply(&desired).await.map(|()| Archiver::Starting),
     }
 }
 
-async fn examine(cluster: &Cluster<'_>, found: &Deployment, now: &Time) -> Result<Option<String>, Error> {
+async fn examine(cluster: &Cluster<'_>, found: &Deployment, now: &Time) -> Result<Archiver, Error> {
     if found.status.as_ref().is_some_and(|status| status.available_replicas > Some(0)) {
-        return Ok(None);
+        return Ok(Archiver::Running);
     }
     let selector = format!("app.kubernetes.io/component={COMPONENT},{BACKUP_OF_LABEL}={}", cluster.service.name);
     let pod = cluster.pods(&selector).await?.pop();
     let pending = pod.as_ref().filter(|pod| job::is_pending(pod));
     let warning = cluster.warning(pending.map(|pod| &pod.metadata), now).await;
-    Ok(problem(found, pod.as_ref(), warning.as_deref(), now))
+    Ok(problem(found, pod.as_ref(), warning.as_deref(), now).map_or(Archiver::Starting, Archiver::Down))
 }
 
 /// Explains why a Deployment is not available, unless it is only starting. `warning` is about its newest `pod`.

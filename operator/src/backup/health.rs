@@ -8,9 +8,10 @@ use lockstep_api::backup::{BackupStatus, Phase, ReplicatedServiceBackup as Backu
 use lockstep_api::resource::{BackupSettings, BackupSummary};
 
 use super::schedule::{self, Schedule};
+use super::{age, retention};
 use crate::conditions::backup::{
-    ARCHIVER_DOWN, BACKUP_FAILED, BACKUP_OVERDUE, BACKUP_STUCK, BACKUP_UNVERIFIED, BACKUP_VERIFIED, INVALID_SCHEDULE,
-    NO_BACKUP, PRUNE_FAILED,
+    AMBIGUOUS_RETENTION, ARCHIVE_STALE, ARCHIVE_UNVERIFIED, ARCHIVER_DOWN, BACKUP_FAILED, BACKUP_OVERDUE, BACKUP_STUCK,
+    BACKUP_UNVERIFIED, BACKUP_VERIFIED, INVALID_SCHEDULE, NO_BACKUP, PRUNE_FAILED,
 };
 use crate::validate::Service;
 
@@ -80,11 +81,22 @@ pub fn assess(
     let newest = format!("the newest verified backup is {name}, from {}", time.0);
     let is_late = |due: &Time| Duration::try_from(now.0.duration_since(due.0)).is_ok_and(|late| late > OVERDUE_AFTER);
     let overdue = schedule.and_then(|schedule| schedule.next(time)).filter(|due| running.is_empty() && is_late(due));
-    match (overdue, archiver) {
-        (Some(due), _) => Health { reason: BACKUP_OVERDUE, message: format!("{newest}; another was due at {}", due.0) },
-        (None, Some(cause)) => Health { reason: ARCHIVER_DOWN, message: format!("blocks are not archived: {cause}") },
-        (None, None) => Health { reason: BACKUP_VERIFIED, message: newest },
-    }
+    let replayed = own.iter().find(|(_, status)| status.phase == Phase::Completed).filter(|_| settings.archive);
+    let problems = [
+        (BACKUP_OVERDUE, overdue.map(|due| format!("{newest}; another was due at {}", due.0))),
+        (ARCHIVER_DOWN, archiver.map(|cause| format!("blocks are not archived: {cause}"))),
+        (ARCHIVE_STALE, summary.archive.as_ref().and_then(age::problem)),
+        (ARCHIVE_UNVERIFIED, replayed.and_then(|(name, status)| replay_problem(name, status))),
+        (AMBIGUOUS_RETENTION, retention::ambiguity(settings, now)),
+    ];
+    let first = problems.into_iter().find_map(|(reason, message)| Some(Health { reason, message: message? }));
+    first.unwrap_or(Health { reason: BACKUP_VERIFIED, message: newest })
+}
+
+fn replay_problem(name: &str, status: &BackupStatus) -> Option<String> {
+    let replay = status.replay.as_ref()?;
+    let (from, error) = (replay.from_backup.as_ref()?, replay.error.as_ref()?);
+    Some(format!("the archive does not lead from backup {from} to {name}: {error}"))
 }
 
 fn problem(name: &str, status: &BackupStatus) -> Option<Health> {

@@ -160,6 +160,10 @@ pub fn last_error(pod: &Pod) -> Option<String> {
         _ if message.contains("unrecognized subcommand") => {
             format!("image {} is too old for backups and restores; upgrade spec.image", container.image)
         }
+        _ if message.starts_with("error: unexpected argument") => {
+            let error = quoted(message.lines().next().unwrap_or_default());
+            format!("image {} is too old for a field of the spec; upgrade spec.image ({error})", container.image)
+        }
         // The parser of the arguments puts its error first, and advice last.
         _ if message.starts_with("error: ") => quoted(message.lines().next().unwrap_or_default()),
         (None, Some(line)) => quoted(line),

@@ -2,20 +2,28 @@
 //!
 //! One backup runs at a time, and has a Job in each of the phases Running, Verifying and Pruning. The result of a Job
 //! is recorded before the Job is deleted. Only a scheduled backup that has been verified leads to pruning.
+//!
+//! With an archive, Verifying has a second Job, which replays the blocks since the previous backup. Its failure does
+//! not fail the new backup, which is then needed all the more.
+
+use std::time::Duration;
 
 use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use kube::{Resource, ResourceExt};
-use lockstep_api::backup::{self, BackupStatus, Phase, ReplicatedServiceBackup as Backup};
+use lockstep_api::backup::{self, BackupStatus, Phase, ReplayStatus, ReplicatedServiceBackup as Backup};
 use serde_json::Value;
 
 use super::job::{self, Progress, START_TIMEOUT};
+use super::retention;
 use super::schedule::{self, is_scheduled};
 use super::task::Task;
 use crate::validate::Service;
 
-/// The number of scheduled backups that are kept if the spec sets no retention.
-const KEEP_DEFAULT: usize = 7;
+/// The time that the archiver gets to upload the blocks up to a new backup.
+const REPLAY_DELAY: Duration = Duration::from_secs(15);
+/// The further time that it gets, once, if the replay ended below that backup.
+const REPLAY_GRACE: Duration = Duration::from_secs(120);
 /// The number of resources that are kept of scheduled backups that stored nothing.
 const FAILURES_KEPT: usize = 3;
 /// The time for which a failed Job and its logs are kept.
@@ -45,12 +53,21 @@ pub fn current(backups: &[Backup]) -> Option<&Backup> {
 pub fn job_name(backup: &Backup) -> Option<String> {
     let step = match backup.phase() {
         Phase::Running => "create",
-        Phase::Verifying => "verify",
+        Phase::Verifying => match replay(backup) {
+            None => "verify",
+            Some(ReplayStatus { height: None, .. }) => "replay",
+            Some(_) => "repeat",
+        },
         Phase::Pruning => "prune",
         _ => return None,
     };
     let start: String = backup.name_any().replace('.', "-").chars().take(46).collect();
     Some(format!("{start}-{step}-{}", schedule::suffix(backup)))
+}
+
+/// Returns the replay, if that is the backup's current step.
+fn replay(backup: &Backup) -> Option<&ReplayStatus> {
+    backup.status.as_ref().filter(|status| status.phase == Phase::Verifying && status.verified)?.replay.as_ref()
 }
 
 /// Returns the steps, in order. `job` is the progress of the Job of the [`current`] backup, if that exists.
@@ -139,11 +156,12 @@ impl Running<'_> {
     fn next(&self, job: Option<&Progress>) -> Vec<Step> {
         let (backup, delete_job) = (self.backup, Step::DeleteJob(self.job.clone()));
         let Some(task) = self.task() else {
-            // The schedule may have been removed since the verification.
+            // Pruning may be suspended, or the schedule may have been removed since the verification.
             let changed = "the service was replaced while the backup was running".to_owned();
             return vec![self.finish(Some(changed).filter(|_| backup.phase() != Phase::Pruning)), delete_job];
         };
         match job {
+            None if replay(backup).is_some_and(|replay| replay.start_time.as_ref() > Some(self.now)) => Vec::new(),
             None => {
                 let (owner, ttl) = (backup.controller_owner_ref(&()).unwrap_or_default(), Some(FAILED_JOB_SECONDS));
                 vec![Step::Start(Box::new(job::build(self.service, self.job.clone(), owner, &task, ttl)))]
@@ -165,14 +183,17 @@ impl Running<'_> {
         let is_same_service = self.service.recorded.as_ref().is_some_and(|genesis| genesis.service.to_string() == id);
         match status.phase {
             Phase::Running => is_same_service.then_some(Task::Create { store, name }),
-            Phase::Verifying => Some(Task::Verify { store, name, digest: status.digest.as_deref()? }),
+            Phase::Verifying => Some(match replay(self.backup) {
+                Some(replay) => Task::Replay { store, service: id, from: replay.from_backup.as_deref()? },
+                None => Task::Verify { store, name, digest: status.digest.as_deref()? },
+            }),
             _ => {
                 let settings = self.service.backup.as_ref().filter(|it| it.schedule.is_some() && it.store == *store)?;
-                let keep_for = settings.keep_for.as_deref();
-                let keep = settings.keep.and_then(|keep| usize::try_from(keep).ok());
-                let keep = self.with_unverified(keep.unwrap_or(if keep_for.is_some() { 1 } else { KEEP_DEFAULT }));
+                let stored: Vec<_> = self.siblings().map(|(_, status)| status).collect();
+                let (keep, keep_for) = (retention::keep(settings, &stored, self.now), settings.keep_for.as_deref());
                 let prefix = schedule::prefix(self.service).filter(|_| is_same_service)?;
-                Some(Task::Prune { store, service: id, prefix, keep, keep_for })
+                let is_clear = retention::ambiguity(settings, self.now).is_none();
+                is_clear.then_some(Task::Prune { store, service: id, prefix, keep, keep_for })
             }
         }
     }
@@ -185,15 +206,46 @@ impl Running<'_> {
         statuses.filter(move |(_, status)| status.store.as_ref() == store)
     }
 
-    /// Returns how many backups the store must keep so that `keep` of them are verified. The store does not know which
-    /// are, so unverified ones would otherwise push out good ones.
-    fn with_unverified(&self, keep: usize) -> usize {
-        let mut verified = 0;
-        let among_kept = self.siblings().take_while(|(_, status)| {
-            verified += usize::from(status.verified);
-            verified < keep
-        });
-        keep + among_kept.filter(|(_, status)| !status.verified).count()
+    /// Plans the replay if the service archives to this backup's store. A backup from before the archive has no
+    /// `replay`, and is not expected to lead anywhere.
+    fn plan_replay(&self, own: &BackupStatus) -> Option<ReplayStatus> {
+        self.service
+            .backup
+            .as_ref()
+            .filter(|settings| settings.archive && Some(&settings.store) == own.store.as_ref())?;
+        let statuses = self.backups.iter().filter_map(|backup| backup.status.as_ref());
+        let earlier = statuses.filter(|it| it.verified && it.store == own.store && it.service_id == own.service_id);
+        let mut replay = ReplayStatus::default();
+        if let Some(previous) = earlier.max_by_key(|it| it.height).filter(|previous| previous.replay.is_some()) {
+            (replay.from_backup, replay.start_time) =
+                (previous.backup_name.clone(), Some(Time(self.now.0 + REPLAY_DELAY)));
+        }
+        Some(replay)
+    }
+
+    /// Records the height that the replay has reached, or its error.
+    fn conclude_replay(&self, result: Result<i64, &str>) -> Step {
+        record(self.backup, |status| {
+            let (goal, replay) = (status.height.unwrap_or_default(), status.replay.get_or_insert_default());
+            let is_first = std::mem::replace(&mut replay.height, result.ok()).is_none();
+            match result {
+                Ok(height) if height >= goal => {}
+                Ok(_) if is_first => {
+                    replay.start_time = Some(Time(self.now.0 + REPLAY_GRACE));
+                    return;
+                }
+                Ok(height) => replay.error = Some(format!("it ends at height {height}, below {goal}")),
+                Err(error) => replay.error = Some(error.to_owned()),
+            }
+            self.end_verification(status);
+        })
+    }
+
+    fn end_verification(&self, status: &mut BackupStatus) {
+        status.phase = Phase::Pruning;
+        if !is_scheduled(self.service, self.backup) {
+            finish(status, None, self.now);
+        }
     }
 
     /// Records the report of the phase's Job, and moves to the next phase.
@@ -206,11 +258,15 @@ impl Running<'_> {
                 (status.phase, status.digest, status.time) = (Phase::Verifying, digest, text("time"));
                 (status.height, status.bytes) = (report["height"].as_i64(), report["bytes"].as_i64());
                 status.uploaded_bytes = report["uploadedBytes"].as_i64();
+                status.replay = self.plan_replay(status);
             })],
+            Phase::Verifying if replay(self.backup).is_some() => {
+                vec![self.conclude_replay(report["replayedHeight"].as_i64().ok_or("the command reported no height"))]
+            }
             Phase::Verifying if digest == recorded => vec![record(self.backup, |status| {
-                (status.phase, status.verified) = (Phase::Pruning, true);
-                if !is_scheduled(self.service, self.backup) {
-                    finish(status, None, self.now);
+                status.verified = true;
+                if status.replay.as_ref().is_none_or(|replay| replay.from_backup.is_none()) {
+                    self.end_verification(status);
                 }
             })],
             Phase::Pruning => {
@@ -227,6 +283,7 @@ impl Running<'_> {
     fn fail(&self, error: &str) -> Step {
         let what = match self.backup.phase() {
             Phase::Running => "the backup",
+            Phase::Verifying if replay(self.backup).is_some() => return self.conclude_replay(Err(error)),
             Phase::Verifying => "the verification",
             _ => "pruning",
         };

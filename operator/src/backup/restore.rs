@@ -21,6 +21,7 @@ use crate::context::Context;
 use crate::error::Error;
 use crate::object::{HASH, annotation, controller};
 use crate::observed::Observed;
+use crate::obstacles::quoted;
 use crate::validate::Service;
 
 /// The variable that makes a replica refuse clients until an import has finished.
@@ -182,6 +183,13 @@ fn complete(service: &Service, job: Option<&Found>) -> (Report, Option<Change>) 
         let text = |field: &str| result[field].as_str().map(str::to_owned);
         (report.status.source_service_id, report.status.time) = (text("sourceService"), text("time"));
         report.status.height = result["height"].as_i64();
+        if let Some(restore) = service.restore.as_ref().filter(|restore| restore.store.is_some()) {
+            report.status.complete = result["complete"].as_bool();
+            let is_newest = restore.backup.is_none() && restore.to_height.is_none() && restore.to_time.is_none();
+            let unchecked = "the image stops at a gap in the archive without an error; check status.restore.time";
+            let doubt = (is_newest && report.status.complete.is_none()).then_some(unchecked);
+            report.status.message = result["missing"].as_str().or(doubt).map(quoted);
+        }
     }
     let has_ended = job.is_some_and(|job| !matches!(job.progress, Progress::Running | Progress::Retrying(_)));
     let change = (has_ended && recorded == Some(&report.status)).then_some(Change::Delete);
@@ -220,6 +228,9 @@ fn import(service: &Service, observed: &Observed, restore: &Restore, job: Option
         }
         Progress::Stuck { cause, .. } => Report::stuck(RestorePhase::Pending, format!("Job {name}: {cause}")),
         Progress::Failed(error) => {
+            let error = error
+                .replace("pass --to-height", "set toHeight:")
+                .replace("--allow-incomplete", "allowIncomplete: true");
             let retry = format!("correct spec.restore, or run: kubectl delete job {name} -n {}", service.namespace);
             Report::new(RestorePhase::Failed, Some(format!("the restore failed: {error}; to try again, {retry}")))
         }

@@ -1,5 +1,7 @@
 //! The times of scheduled backups, and the names that tell them from manual ones.
 
+use std::time::Duration;
+
 use chrono::{DateTime, Utc};
 use croner::Cron;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
@@ -29,6 +31,12 @@ impl Schedule {
     /// Returns the latest time in the schedule that is not after `now`. Earlier ones that were missed are skipped.
     pub fn latest(&self, now: &Time) -> Option<Time> {
         from_chrono(self.0.find_previous_occurrence(&to_chrono(now)?, true).ok()?)
+    }
+
+    /// Returns the time between two runs. For an irregular schedule, it always takes the same two.
+    pub fn interval(&self) -> Option<Duration> {
+        let first = self.next(&Time(Timestamp::UNIX_EPOCH))?;
+        Some(self.next(&first)?.0.duration_since(first.0).unsigned_abs())
     }
 
     /// Returns the first time in the schedule after `time`.

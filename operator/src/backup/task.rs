@@ -12,10 +12,14 @@ pub enum Task<'a> {
     Create { store: &'a Store, name: &'a str },
     /// Restore the backup `name` in memory, and compare it with `digest`.
     Verify { store: &'a Store, name: &'a str, digest: &'a str },
+    /// Execute the archived blocks after the backup `from` in memory.
+    Replay { store: &'a Store, service: &'a str, from: &'a str },
+    /// List what the store has of `service`.
+    List { store: &'a Store, service: &'a str },
     /// Remove the backups of `service` with this `prefix` that are neither among the newest `keep` nor recent.
     Prune { store: &'a Store, service: &'a str, prefix: String, keep: usize, keep_for: Option<&'a str> },
-    /// Copy committed blocks until stopped.
-    Archive { store: &'a Store },
+    /// Copy committed blocks until stopped, and with `chain` also their certificates.
+    Archive { store: &'a Store, chain: bool },
     /// Import a state into the new service.
     Restore(&'a Restore),
 }
@@ -27,7 +31,9 @@ impl Task<'_> {
             Task::Create { store, .. }
             | Task::Verify { store, .. }
             | Task::Prune { store, .. }
-            | Task::Archive { store } => Some(store),
+            | Task::Replay { store, .. }
+            | Task::List { store, .. }
+            | Task::Archive { store, .. } => Some(store),
             Task::Restore(restore) => restore.store.as_ref(),
         }
     }
@@ -44,7 +50,7 @@ impl Task<'_> {
 
     /// Returns true if the command holds the whole state in memory.
     pub fn holds_state(&self) -> bool {
-        matches!(self, Task::Verify { .. } | Task::Restore(_))
+        matches!(self, Task::Verify { .. } | Task::Replay { .. } | Task::Restore(_))
     }
 
     /// Returns the arguments, apart from those that reach the replicas.
@@ -53,6 +59,10 @@ impl Task<'_> {
         let (words, options) = match self {
             Task::Create { name, .. } => (vec!["backup", "create"], vec![("name", given(name))]),
             Task::Verify { name, digest, .. } => (vec!["backup", "verify", name], vec![("expect", given(digest))]),
+            Task::Replay { service, from, .. } => {
+                (vec!["backup", "verify", from, "--replay"], vec![("service", given(service))])
+            }
+            Task::List { service, .. } => (vec!["backup", "list"], vec![("service", given(service))]),
             Task::Prune { service, prefix, keep, keep_for, .. } => {
                 let options = vec![
                     ("service", given(service)),
@@ -62,6 +72,8 @@ impl Task<'_> {
                 ];
                 (vec!["backup", "prune"], options)
             }
+            // A chain that cannot start at the genesis must not stop the archive. The status shows where it starts.
+            Task::Archive { chain: true, .. } => (vec!["backup", "archive", "--chain", "--allow-incomplete"], vec![]),
             Task::Archive { .. } => (vec!["backup", "archive"], vec![]),
             Task::Restore(Restore { volume: Some(volume), .. }) => {
                 (vec!["recover", VOLUME, "--yes"], vec![("expect-block", given(&volume.block))])
@@ -73,7 +85,8 @@ impl Task<'_> {
                     ("to-height", restore.to_height.map(|height| height.to_string())),
                     ("to-time", restore.to_time.clone()),
                 ];
-                (vec!["backup", "restore"], options)
+                let flag = restore.allow_incomplete.then_some("--allow-incomplete");
+                (["backup", "restore"].into_iter().chain(flag).collect(), options)
             }
         };
         let common = [("store", self.store().and_then(url)), ("report", given("/dev/termination-log"))];

@@ -1,5 +1,6 @@
 //! The fixtures for the tests of backups and restores, which are in the submodules.
 
+mod age;
 mod api;
 mod jobs;
 mod lifecycle;

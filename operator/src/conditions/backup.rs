@@ -25,6 +25,12 @@ pub const BACKUP_UNVERIFIED: &str = "BackupUnverified";
 pub const PRUNE_FAILED: &str = "PruneFailed";
 /// The reason while blocks are not archived.
 pub const ARCHIVER_DOWN: &str = "ArchiverDown";
+/// The reason while the archive in the store is old or unreadable.
+pub const ARCHIVE_STALE: &str = "ArchiveStale";
+/// The reason after the replay between two backups has failed.
+pub const ARCHIVE_UNVERIFIED: &str = "ArchiveUnverified";
+/// The reason while pruning is suspended.
+pub const AMBIGUOUS_RETENTION: &str = "AmbiguousRetention";
 /// The reason while the schedule cannot be used.
 pub const INVALID_SCHEDULE: &str = "InvalidSchedule";
 /// The reason while a request to the API server fails.

@@ -27,11 +27,12 @@ pub fn findings(state: &ClusterState, context: &Context, has_problem: bool) -> V
     });
     let backups = status.condition("BackedUp").filter(|it| it.status != "True" && it.reason != "NoBackup").map(|it| {
         let (name, next) = (state.resource.name_any(), "see docs/backups-kubernetes.md#fix-a-failed-backup");
-        Finding::new(Severity::Wrong, Reason::Warned, &name, it.message.clone(), next).with_command(format!(
-            "{} get rsbackup -n {} -o wide",
-            context.kubectl,
-            state.namespace()
-        ))
+        let (kubectl, namespace) = (&context.kubectl, state.namespace());
+        let command = match it.reason.as_str() {
+            "ArchiveStale" | "ArchiverDown" => format!("{kubectl} logs -n {namespace} deployment/{name}-archiver"),
+            _ => format!("{kubectl} get rsbackup -n {namespace} -o wide"),
+        };
+        Finding::new(Severity::Wrong, Reason::Warned, &name, it.message.clone(), next).with_command(command)
     });
     degraded.into_iter().chain(backups).chain(progressing).collect()
 }

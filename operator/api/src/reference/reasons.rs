@@ -9,7 +9,7 @@ pub const CONDITIONS: [(&str, &str); 8] = [
     ("Degraded", "something is wrong; the message gives the cause and the options"),
     ("CodeActive", "the code and the limits in `spec.stateMachine.wasm` are active; absent for a built-in machine"),
     ("ReplicaFaulty", "a member is proven to have signed conflicting votes; present only for a Byzantine service"),
-    ("BackedUp", "the newest backup is recent and verified, and the archiver runs; present only with `spec.backup`"),
+    ("BackedUp", "the newest backup is recent and verified, and so is the archive; present only with `spec.backup`"),
 ];
 
 /// The reasons that conditions can have.
@@ -95,6 +95,9 @@ pub const REASONS: &[(&str, &str)] = &[
     ("BackupUnverified", "the newest backup was taken, but its verification failed"),
     ("PruneFailed", "the newest backup is verified, but older ones could not be removed"),
     ("ArchiverDown", "the pod that archives blocks does not start, or keeps exiting"),
+    ("ArchiveStale", "the archive in the store is more than two minutes old, or cannot be read"),
+    ("ArchiveUnverified", "the archived blocks do not lead from the previous backup to the newest one"),
+    ("AmbiguousRetention", "`spec.backup.keepFor` could mean minutes or months, so nothing is pruned"),
     ("InvalidSchedule", "`spec.backup.schedule` has a field that is out of range, or never matches"),
     ("BackupsUnavailable", "the operator lacks the backup CRD or a permission, or the API server rejects a Job"),
     ("CodeActivated", "the code and the limits of the spec are active"),

@@ -33,7 +33,9 @@ pub struct BackupSettings {
     #[x_kube(validation = backup::KEEP)]
     pub keep: Option<i32>,
 
-    /// The age, such as 12h or 30d, up to which scheduled backups are kept even beyond the number in keep.
+    /// The age, such as 90min, 12h or 30d, up to which scheduled backups are kept even beyond the number in keep. With
+    /// an archive, every moment within this time can be restored. A value such as 3m could mean minutes or months, and
+    /// suspends pruning.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 8))]
     #[x_kube(validation = backup::KEEP_FOR)]
@@ -43,6 +45,11 @@ pub struct BackupSettings {
     /// backup.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub archive: bool,
+
+    /// Also keep the certified blocks of a Byzantine service in the store, for audits. They are never pruned. Set this
+    /// when you create the service, because the replicas soon drop their first blocks.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub chain: bool,
 }
 
 /// The most recent backups of a service.
@@ -59,4 +66,29 @@ pub struct BackupSummary {
     /// The time at which that backup started.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub last_backup_time: Option<Time>,
+    /// The age of the archive, which a Job reads from the store every five minutes.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub archive: Option<ArchiveStatus>,
+}
+
+/// The result of the last check of the archive.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+#[non_exhaustive]
+pub struct ArchiveStatus {
+    /// The time of the check.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub check_time: Option<Time>,
+    /// The time up to which the archive was last known to have every write.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub archived_until: Option<Time>,
+    /// The seconds from archivedUntil to checkTime.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub age_seconds: Option<i64>,
+    /// The height from which the store has the certified chain without a gap. It is 1 if the chain is whole.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub chain_from_height: Option<i64>,
+    /// Why the check found no archive.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub error: Option<String>,
 }

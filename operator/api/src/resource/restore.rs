@@ -41,6 +41,11 @@ pub struct Restore {
     #[x_kube(validation = backup::TIME)]
     pub to_time: Option<String>,
 
+    /// Accept the nearest earlier state if the store has a gap or damage, or ends before toHeight or toTime. Otherwise
+    /// the restore fails.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub allow_incomplete: bool,
+
     /// A surviving volume of a service that has lost its quorum. kubectl lockstep recover sets this field.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub volume: Option<SurvivingVolume>,
@@ -74,7 +79,7 @@ pub struct RestoreStatus {
     /// Pending: the import has not started. Running: the state is being imported. Completed: the service serves the
     /// state, and the restore never runs again. Failed: the Job has given up. Refused: the service existed before.
     pub phase: RestorePhase,
-    /// What the restore waits for, or why it failed.
+    /// What the restore waits for, why it failed, or what the restored state lacks.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub message: Option<String>,
     /// The id of the service whose state was restored.
@@ -86,6 +91,9 @@ pub struct RestoreStatus {
     /// That service's clock at this height.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub time: Option<String>,
+    /// Whether the store had all that was asked for. Absent for other sources, and if the image does not report it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub complete: Option<bool>,
 }
 
 /// The phase of a restore.

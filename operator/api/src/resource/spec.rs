@@ -74,6 +74,7 @@ use crate::{rules, schema};
     validation = rules::backup::RESTORE_AT_CREATION,
     validation = rules::backup::RESTORE_FIXED,
     validation = rules::backup::RESTORE_KEPT,
+    validation = rules::backup::CHAIN,
     validation = rules::on_replicas(rules::REPLICAS_ODD),
     validation = rules::on_replicas(rules::REPLICAS_BYZANTINE),
     validation = rules::on_field(rules::ETCD_CRASH_ONLY, ".spec.faultModel"),

@@ -34,13 +34,19 @@ pub const SCHEDULE: Rule = (
 pub const KEEP: Rule = ("self >= 1 && self <= 1000", "keep must be from 1 to 1000");
 /// Requires `spec.backup.keepFor` to be a duration with one unit.
 pub const KEEP_FOR: Rule = (
-    "self.matches('^[1-9][0-9]{0,3}[mhd]$')",
-    "keepFor must be a whole number of minutes, hours or days up to 9999, such as 12h or 30d",
+    "self.matches('^[1-9][0-9]{0,3}(min|[mhd])$')",
+    "keepFor must be a whole number of minutes, hours or days up to 9999, such as 90min, 12h or 30d",
 );
 /// Allows retention and archiving only with a schedule, because pruning follows each scheduled backup.
 pub const NEEDS_SCHEDULE: Rule = (
     "has(self.schedule) || (!has(self.keep) && !has(self.keepFor) && (!has(self.archive) || !self.archive))",
     "keep, keepFor and archive need a schedule, because the store is pruned after each scheduled backup",
+);
+/// Allows `spec.backup.chain` only where an archiver reads certified blocks.
+pub const CHAIN: Rule = (
+    "!has(self.spec.backup) || !has(self.spec.backup.chain) || !self.spec.backup.chain || \
+     (self.spec.faultModel == 'Byzantine' && has(self.spec.backup.archive) && self.spec.backup.archive)",
+    "spec.backup.chain needs faultModel Byzantine and archive: true",
 );
 
 /// Requires exactly one source in `spec.restore`.

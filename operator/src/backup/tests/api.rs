@@ -7,6 +7,8 @@ use super::*;
 use crate::backup::cluster::Cluster;
 use crate::backup::plan::{self, Step};
 use crate::backup::{self, Report, State, archiver};
+use crate::conditions;
+use crate::decide::Decision;
 use crate::fake_api::{FakeApi, Reply};
 use crate::observed::Observed;
 
@@ -91,6 +93,29 @@ async fn archiver_is_applied_once_and_removed_with_the_settings() {
             false => Reply::Ok(json!({"metadata": {}, "items": []})),
         });
         assert_eq!(run(&api, service).await.summary.is_some(), service.backup.is_some());
+        assert_eq!(writes(&api), expected);
+    }
+}
+
+#[tokio::test]
+async fn archiver_of_a_chain_runs_before_the_first_backup_and_is_then_checked() {
+    let mut service = with("backup: {S3, schedule: '@daily', archive: true}");
+    service.status =
+        conditions::status(&service, &conditions::tests::observed(3), &Decision::Converged, None, &at("08:00"));
+    service.status.backup = Some(Default::default());
+    assert_eq!(archiver::build(&service), None);
+    service.backup.as_mut().expect("settings").chain = true;
+    for (available, expected) in [(0, &[][..]), (1, &["POST replicatedservicebackups", "POST jobs"])] {
+        let mut deployment = json!(archiver::build(&service).expect("a Deployment"));
+        assert!(deployment.to_string().contains("--chain"));
+        deployment["status"] = json!({"availableReplicas": available});
+        let api = FakeApi::new(move |method: &str, path: &str| match method {
+            _ if path.contains("/deployments/") => Reply::Ok(deployment.clone()),
+            _ if path.contains("/jobs/") => Reply::NotFound,
+            "POST" if path.contains("backups") => Reply::Ok(json!(manual("due", "1"))),
+            _ => Reply::Ok(json!({"metadata": {}, "items": []})),
+        });
+        assert_eq!(run(&api, &service).await.health.expect("a condition").reason, "NoBackup");
         assert_eq!(writes(&api), expected);
     }
 }

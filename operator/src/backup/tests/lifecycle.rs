@@ -14,6 +14,10 @@ use crate::backup::{Health, archiver, health};
 
 const HOURLY: &str = "backup: {S3, schedule: '0 * * * *', keep: 2, archive: true}";
 
+fn reached(height: i64) -> Progress {
+    Progress::Succeeded(json!({"replayedHeight": height}))
+}
+
 struct World {
     service: Service,
     backups: Vec<Backup>,
@@ -89,10 +93,25 @@ impl World {
 
     /// Runs a scheduled backup whose pruning removes these, and returns the arguments of the pruning.
     fn back_up(&mut self, clock: &str, removed: &[&str]) -> String {
+        self.take_and_verify(clock);
+        if self.last().phase == Phase::Verifying {
+            self.replay(reached(7));
+        }
+        self.set_job(Progress::Succeeded(json!({"removed": removed})))
+    }
+
+    fn take_and_verify(&mut self, clock: &str) {
         self.advance_to(clock);
         self.succeed();
         self.succeed();
-        self.set_job(Progress::Succeeded(json!({"removed": removed})))
+    }
+
+    /// Waits for the Job of the replay, ends it, and returns its arguments.
+    fn replay(&mut self, progress: Progress) -> String {
+        assert!(!self.jobs.contains_key(&self.job_name().expect("a current backup")), "the archiver gets its time");
+        self.now = self.last().replay.as_ref().and_then(|replay| replay.start_time.clone()).expect("a replay");
+        self.settle();
+        self.set_job(progress)
     }
 
     /// Returns the last four characters of each name.
@@ -126,6 +145,8 @@ fn scheduled_backup_is_taken_verified_and_pruned() {
     assert_eq!((phase, verified, height, bytes, uploaded_bytes), (Phase::Completed, true, Some(7), Some(100), Some(5)));
     assert!(world.jobs.is_empty() && world.health(None).is_good() && archiver::build(&world.service).is_some());
     assert_eq!(world.health(Some("it exits")).reason, "ArchiverDown");
+    world.service.status.backup.get_or_insert_default().archive.get_or_insert_default().age_seconds = Some(121);
+    assert_eq!(world.health(None).reason, "ArchiveStale");
 }
 
 #[test]
@@ -243,5 +264,58 @@ fn unusable_schedule_is_reported() {
         let mut world = World::new(&format!("backup: {{S3, schedule: '{schedule}'}}"));
         world.settle();
         assert_eq!((world.backups.len(), world.health(None).reason), (0, "InvalidSchedule"), "{schedule}");
+    }
+}
+
+#[test]
+fn archive_is_replayed_between_consecutive_backups() {
+    for (attempts, reason, message) in [
+        (vec![reached(9)], "BackupVerified", "0900"),
+        (vec![reached(6), reached(7)], "BackupVerified", "0900"),
+        (vec![reached(6), reached(6)], "ArchiveUnverified", "it ends at height 6, below 7"),
+        (vec![Progress::Failed("a segment is damaged".into())], "ArchiveUnverified", "a segment is damaged"),
+    ] {
+        let mut world = World::new(HOURLY);
+        world.back_up("08:00", &[]);
+        world.take_and_verify("09:00");
+        for attempt in attempts {
+            assert!(world.replay(attempt).starts_with("backup verify kv-09090909-20270115-0800 --replay --service=09"));
+        }
+        assert!(world.succeed().starts_with("backup prune"));
+        let health = world.health(None);
+        assert!(health.reason == reason && health.message.contains(message), "{health:?}");
+        world.back_up("10:00", &[]);
+        assert!(world.health(None).is_good());
+    }
+}
+
+#[test]
+fn backup_from_before_the_archive_is_not_replayed() {
+    let mut world = World::new("backup: {S3, schedule: '@hourly'}");
+    world.back_up("08:00", &[]);
+    world.service.backup = with(HOURLY).backup;
+    world.take_and_verify("09:00");
+    assert_eq!(world.last().phase, Phase::Pruning);
+}
+
+#[test]
+fn window_keeps_the_backup_before_it() {
+    let mut world = World::new("backup: {S3, schedule: '@hourly', keepFor: 90min, archive: true}");
+    let [.., last] = ["08:00", "09:00", "10:00", "11:00"].map(|clock| world.back_up(clock, &[]));
+    assert!(last.contains("--keep=3 --keep-for=90min "), "{last}");
+}
+
+#[test]
+fn retention_that_may_mean_months_prunes_nothing() {
+    for (schedule, keep_for, expected) in [
+        ("@daily", "3m", (Phase::Completed, "AmbiguousRetention")),
+        ("@daily", "36m", (Phase::Completed, "AmbiguousRetention")),
+        ("* * * * *", "3m", (Phase::Completed, "AmbiguousRetention")),
+        ("* * * * *", "30m", (Phase::Pruning, "BackupVerified")),
+        ("@daily", "3min", (Phase::Pruning, "BackupVerified")),
+    ] {
+        let mut world = World::new(&format!("backup: {{S3, schedule: '{schedule}', keepFor: {keep_for}}}"));
+        world.take_and_verify("08:30");
+        assert_eq!((world.last().phase, world.health(None).reason), expected, "{schedule} {keep_for}");
     }
 }

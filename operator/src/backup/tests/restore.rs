@@ -161,3 +161,18 @@ fn surviving_volume_is_read_in_place_without_a_change_of_ownership() {
     assert!(context["fsGroup"].is_null() && context["supplementalGroups"] == json!([65532]), "{context}");
     assert_eq!(pod["volumes"][1]["secret"]["defaultMode"], 0o444, "the token is readable without fsGroup");
 }
+
+#[test]
+fn loss_is_accepted_only_by_the_field_and_stays_in_the_status() {
+    let accepts = |service: &Service| json!(started(service)).to_string().contains("--allow-incomplete");
+    let service = with("restore: {S3, allowIncomplete: true}");
+    assert_eq!([accepts(&with("restore: {S3}")), accepts(&service)], [false, true]);
+    let result = |report| {
+        let status =
+            plan(&service, &observed(&service, 1), Some(&found(&service, Progress::Succeeded(report)))).0.status;
+        (status.complete, status.message)
+    };
+    assert_eq!(result(json!({"complete": true})), (Some(true), None));
+    assert_eq!(result(json!({"complete": false, "missing": "a gap"})), (Some(false), Some("a gap".into())));
+    assert!(matches!(result(json!({})), (None, Some(doubt)) if doubt.contains("stops at a gap")));
+}

@@ -13,8 +13,8 @@ use crate::scope::Scope;
 use crate::service::{Pod, READY_WITHIN, Service};
 use crate::{Result, ensure, process, s3, wait};
 
-/// The schedule fires once a minute, and a backup has three Jobs.
-const WITHIN: Duration = Duration::from_secs(150);
+/// The schedule fires once a minute, and a backup has four Jobs, one of which waits for the archiver.
+const WITHIN: Duration = Duration::from_secs(240);
 
 /// What the restored service must have.
 struct Expected {
@@ -69,6 +69,14 @@ async fn back_up(scope: &Scope, store: &str) -> Result<Expected> {
     })
     .await?;
     until_reason(&service, "BackedUp", "BackupVerified", "manual").await?;
+    let status = scope.get(&["replicatedservicebackup", "manual"]).await?["status"].take();
+    ensure!(number(&status, "/replay/height") >= number(&status, "/height"), "the archive was not replayed: {status}");
+    wait::until("the age of the archive", WITHIN, async || {
+        let archive = service.resource().await?["status"]["backup"]["archive"].take();
+        ensure!(archive["archivedUntil"].is_string() && archive["error"].is_null(), "the archive has {archive}");
+        Ok(())
+    })
+    .await?;
     is_undisturbed(&service, &before).await?;
 
     // Only the archive has these writes.
@@ -97,8 +105,9 @@ async fn until_archived(service: &Service, pruned: &str) -> Result {
 
 async fn restore(scope: &Scope, store: &str, expected: &Expected) -> Result {
     s3::create_secret(scope).await?;
-    let service = Service::apply(scope, "restored", 1, &format!("  restore: {{{store}, backup: absent}}\n")).await?;
-    until_reason(&service, "Degraded", "RestoreFailed", "absent").await?;
+    let service =
+        Service::apply(scope, "restored", 1, &format!("  restore: {{{store}, toHeight: 999999999}}\n")).await?;
+    until_reason(&service, "Degraded", "RestoreFailed", "to height 999999999").await?;
     ensure!(service.condition("Available").await?.0 == "False", "the empty service is available");
     let early = Plugin { scope }.run(&["kv", "put", "-s", "restored", "early", "1", "--timeout", "2s"]).await?;
     ensure!(!early.ok, "the empty service accepts a write");
@@ -107,6 +116,8 @@ async fn restore(scope: &Scope, store: &str, expected: &Expected) -> Result {
     service.change(&field).await?;
     service.until_ready(WITHIN).await?;
     is_restored(&service, &expected.service, &expected.contents).await?;
+    let status = service.resource().await?["status"]["restore"].take();
+    ensure!(status["complete"] == true, "the restore has {status}");
 
     let before = service.pods().await?;
     service.change("").await?;

@@ -96,3 +96,11 @@ fn failed_backup_is_a_problem_but_waiting_for_the_first_is_not() {
     let with = |reason| on_cluster(&state(&[], &[condition("BackedUp", "False", reason, "why")]), &healthy());
     assert_eq!((reasons(&with("BackupFailed")), reasons(&with("NoBackup"))), (vec![Reason::Warned], vec![]));
 }
+
+#[test]
+fn stale_archive_is_named_with_the_archivers_log() {
+    let stale = condition("BackedUp", "False", "ArchiveStale", "the archive is stale");
+    let diagnosis = on_cluster(&state(&[], &[stale]), &healthy());
+    assert_eq!(first(&diagnosis, Severity::Wrong, Reason::Warned).message, "the archive is stale");
+    assert_eq!(commands(&diagnosis), ["kubectl logs -n apps deployment/kv-archiver"]);
+}

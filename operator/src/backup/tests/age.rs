@@ -1,0 +1,51 @@
+//! Tests of the check that reads the age of the archive.
+
+use std::time::Duration;
+
+use lockstep_api::resource::ArchiveStatus;
+use serde_json::json;
+
+use super::*;
+use crate::backup::age::{plan, problem};
+use crate::backup::job::{Found, Progress};
+use crate::backup::plan::Step;
+
+const ARCHIVED: &str = "backup: {S3, schedule: '@daily', archive: true}";
+
+/// Runs one check whose Job gets no further than `progress`, and returns the problem.
+fn check(status: &mut Option<ArchiveStatus>, clock: &str, progress: Progress) -> Option<String> {
+    let (service, now) = (with(ARCHIVED), at(clock));
+    let Some(Step::Start(job)) = plan(&service, None, status, &now) else { panic!("no check at {clock}") };
+    let mut job = Found { metadata: job.metadata, age: Duration::from_secs(300), progress };
+    job.metadata.creation_timestamp = Some(now.clone());
+    assert_eq!(plan(&service, Some(&job), status, &now), None, "the result is recorded first");
+    assert_eq!(plan(&service, Some(&job), status, &now), Some(Step::DeleteJob("kv-archive-age".into())));
+    assert_eq!(plan(&service, None, status, &now), None);
+    status.as_ref().and_then(problem)
+}
+
+#[test]
+fn archive_is_stale_if_it_is_old_unreadable_or_without_a_base() {
+    let until = |clock: Option<&str>| Progress::Succeeded(json!({"archives": [{"archivedUntil": clock.map(at)}]}));
+    let mut status = None;
+    assert_eq!(check(&mut status, "08:00", until(Some("07:59:55"))), None);
+    for (clock, progress, cause) in [
+        ("08:05", until(Some("08:01")), "the archiver's log"),
+        ("08:06", Progress::Failed("access denied".into()), "access denied"),
+        ("08:07", Progress::Running, "did not end in time"),
+        ("08:08", until(None), "no archive to which a backup leads"),
+    ] {
+        let message = check(&mut status, clock, progress).expect(cause);
+        assert!(message.contains("since 2027-01-15T08:01:00Z") && message.contains(cause), "{message}");
+    }
+    assert_eq!(status.as_ref().and_then(|status| status.age_seconds), Some(420));
+    assert_eq!(check(&mut status, "08:09", until(Some("08:09:02"))), None);
+}
+
+#[test]
+fn new_backup_does_not_hide_a_stale_archive_of_an_earlier_release() {
+    let ranges =
+        [("07:00", "07:30"), ("08:00", "08:00")].map(|(from, to)| json!({"fromTime": at(from), "toTime": at(to)}));
+    let message = check(&mut None, "08:00", Progress::Succeeded(json!({"ranges": ranges}))).expect("a problem");
+    assert!(message.contains("07:30:00Z"), "{message}");
+}
