@@ -36,7 +36,7 @@ impl Clock {
         self.start + Duration::from_micros(moment.as_micros()).min(limit)
     }
 
-    /// Returns the wall-clock time. It only stamps blocks; consensus never depends on it.
+    /// Returns the wall-clock time. Blocks and queries get their time from it, but agreement never depends on it.
     pub fn wall() -> LogTime {
         let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         LogTime::from_millis(u64::try_from(since.as_millis()).unwrap_or(u64::MAX))

@@ -244,6 +244,10 @@ impl<D: Disk> Core<D> {
                 self.engine.handle(now, Event::Abandoned(reads));
             }
             let output = self.conduct.poll(&mut self.engine, now, Clock::wall())?;
+            // The front ends must learn of a rebuild before they get a view of the older state.
+            if self.engine.is_rebuilding() && !self.publish.borrow().is_rebuilding {
+                self.publish_status(now);
+            }
             self.perform(now, output);
             let leader_changed = self.engine.leader(now) != self.publish.borrow().leader;
             let members_changed = self.update_peers();
@@ -428,6 +432,10 @@ impl<D: Disk> Core<D> {
         if let Some(view) = view {
             self.peers.raise_level(view.status().feature_level);
             self.machine.publish(*view);
+        }
+        // A rebuild ends after the front ends have the new view, and before a client has a reply from it.
+        if !self.engine.is_rebuilding() && self.publish.borrow().is_rebuilding {
+            self.publish_status(now);
         }
         self.inspector.serve(self.engine.state());
         self.callers.answer(now, replies, &mut self.trace);

@@ -409,6 +409,7 @@ impl Metrics {
                     Refusal::NoLeader { .. } => "no_leader",
                     Refusal::LeaderLost => "leader_lost",
                     Refusal::Fenced => "fenced",
+                    Refusal::Rebuilding => "not_started",
                     Refusal::Deadline { .. } => "deadline",
                 };
                 self.observe_refusal(reason);

@@ -28,7 +28,12 @@ impl Poller {
     pub async fn start(client: &Client, after: Option<u64>) -> Result<(Self, u64), WatchError> {
         let status = read(client, Request::MachineStatus, decode_machine_status).await?;
         let position = after.unwrap_or(status.last_event);
-        check(position, status.compacted_event, status.last_event)?;
+        if position < status.compacted_event {
+            // The events from before a restore are below that number.
+            read_page(client, position).await?;
+        } else {
+            check(position, status.compacted_event, status.last_event)?;
+        }
         Ok((Poller { read_at: Instant::now(), pause: PAUSE_MIN }, position))
     }
 
@@ -37,13 +42,20 @@ impl Poller {
         sleep_until(self.read_at).await;
         // The rate stays bounded if the read fails or is dropped.
         self.read_at = Instant::now() + self.pause;
-        let page = read(client, Request::Events(position), EventPage::decode).await?;
-        check(position, page.compacted, page.last)?;
+        let page = read_page(client, position).await?;
         self.pause = if page.events.is_empty() { (2 * self.pause).min(PAUSE_MAX) } else { PAUSE_MIN };
         let has_more = page.events.last().is_some_and(|event| event.sequence < page.last);
         self.read_at = Instant::now() + if has_more { Duration::ZERO } else { self.pause };
         Ok(page.events)
     }
+}
+
+async fn read_page(client: &Client, position: u64) -> Result<EventPage, WatchError> {
+    let page = read(client, Request::Events(position), EventPage::decode).await?;
+    if page.events.is_empty() {
+        check(position, page.compacted, page.last)?;
+    }
+    Ok(page)
 }
 
 fn check(position: u64, compacted: u64, last: u64) -> Result<(), WatchError> {

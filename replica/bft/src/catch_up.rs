@@ -9,6 +9,7 @@ use lockstep_types::{BlockRef, Configuration, Height, LogTime, Slot};
 
 use crate::journal::Note;
 use crate::peers::Peer;
+use crate::time::Ticks;
 use crate::{EPOCHS_MAX, Fault, Message, Record, Replica, Status};
 
 /// The microseconds between two replies with blocks to one peer. It bounds the reads that a faulty peer can cause.
@@ -186,6 +187,7 @@ impl Replica {
         if block.height > self.chain.head().height {
             self.chain = Chain::above(block, log_time, configuration);
             self.persist(Record::Base(block));
+            self.ticks = Ticks::new(now);
             self.on_leader_changed();
             self.start_height();
             self.checkpoint();

@@ -47,7 +47,7 @@ pub enum Fault {
     BadCertificate,
     /// A block breaks the rules of the chain.
     InvalidBlock,
-    /// A new block has a timestamp far from the local clock, or names another builder.
+    /// A new block has a timestamp or a tick far from the local clocks, or names another builder.
     UnacceptableBlock,
     /// A new block omits a request that is overdue.
     Censorship,

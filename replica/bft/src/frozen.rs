@@ -54,3 +54,10 @@ fn v4_notes_decode() {
     }
     frozen.finish();
 }
+
+#[test]
+fn v7_level_note_decodes() {
+    let frozen = Fixtures::of("v7", "level");
+    check(&frozen, "note", &Note::Level(lockstep_types::FeatureLevel::CLOCKS));
+    frozen.finish();
+}

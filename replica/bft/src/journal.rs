@@ -14,7 +14,7 @@ use bytes::Bytes;
 use lockstep_consensus::{Moment, RecordSeq};
 use lockstep_proof::{Ballot, Body, Certificate, Encoding, EpochChange, Evidence, SignedBallot, Step};
 use lockstep_types::codec::{Reader, Writer};
-use lockstep_types::{Block, DecodeError, Epoch, Height, planted};
+use lockstep_types::{Block, DecodeError, Epoch, FeatureLevel, Height, planted};
 
 use crate::voting::Candidate;
 use crate::{Record, Replica};
@@ -44,6 +44,8 @@ pub(crate) enum Note {
     Entry(Height, u32, Entry),
     Epoch(EpochChange),
     Evidence(Evidence),
+    /// The feature level that the next decided block starts.
+    Level(FeatureLevel),
 }
 
 impl Encoding for Note {
@@ -60,6 +62,7 @@ impl Encoding for Note {
             }
             Note::Epoch(change) => change.write(out.u8(2)),
             Note::Evidence(evidence) => evidence.write(out.u8(3)),
+            Note::Level(level) => out.u8(4).u16(level.get()),
         }
     }
 
@@ -78,6 +81,10 @@ impl Encoding for Note {
             }
             2 => Note::Epoch(EpochChange::read(reader)?),
             3 => Note::Evidence(Evidence::read(reader)?),
+            4 => match (reader.u16("feature level")?, FeatureLevel::LATEST.get()) {
+                (found, known) if found > known => return Err(DecodeError::NewerVersion { what: "log", found, known }),
+                (level, _) => Note::Level(FeatureLevel::new(level)),
+            },
             tag => return Err(DecodeError::UnknownTag { what: "note", tag }),
         })
     }
@@ -90,6 +97,7 @@ pub struct Recovered {
     journal: (Height, BTreeMap<u32, Entry>),
     pub(crate) epochs: BTreeMap<Epoch, EpochChange>,
     pub(crate) evidence: Vec<Evidence>,
+    pub(crate) level: FeatureLevel,
     /// The candidates that no commit record has followed.
     pub candidates: Vec<Block>,
     /// Set if the log lost records: the last block that it had held, or `None` if that is lost too.
@@ -120,6 +128,7 @@ impl Recovered {
             }
             Note::Epoch(change) => drop(self.epochs.insert(change.header.epoch, change)),
             Note::Evidence(evidence) => self.evidence.push(evidence),
+            Note::Level(level) => self.level = level,
         }
         Ok(())
     }

@@ -19,6 +19,7 @@
 //! | `voting`, `ballots` | Check, store and count proposals and votes in bounded memory, and decide blocks |
 //! | `journal` | Makes each own ballot durable before it is sent, and restores the driver after a restart |
 //! | `proposer` | Chooses the stable leader, builds its blocks and judges those of others |
+//! | `time`, `level` | State and check a block's timestamp and tick, and decide when blocks start to have ticks |
 //! | `pacemaker` | Runs timeouts only while there is work, and retransmits |
 //! | `mempool` | Holds signed frames until a block includes them, and notices censorship |
 //! | `catch_up`, `peers` | Fetch decided blocks and membership changes by their certificates |
@@ -38,6 +39,7 @@ mod effects;
 #[cfg(test)]
 mod frozen;
 mod journal;
+mod level;
 mod mempool;
 mod message;
 mod pacemaker;
@@ -45,6 +47,7 @@ mod peers;
 mod proposer;
 mod replica;
 mod status;
+mod time;
 mod voting;
 
 pub use effects::{Effects, Fault, Record};

@@ -20,8 +20,8 @@ const FRAME_OVERHEAD: usize = 512;
 const REQUEST_OVERHEAD: usize = 32;
 /// The number of included frames that are remembered, so that a late relay does not add them again.
 const RECENT_MAX: usize = 16_384;
-/// The bytes of a body that are not frames: their count, and the snapshot marker.
-const BODY_OVERHEAD: usize = 9;
+/// The bytes of a body that are not frames: their count, the tick and the snapshot marker.
+const BODY_OVERHEAD: usize = 22;
 
 /// The number of blocks by which a replica may lag and still know whether its last capacity report is outdated.
 const REPORT_LAG_MAX: u64 = 8;
@@ -155,8 +155,8 @@ impl Mempool {
             if stands_alone(frame) {
                 return if frames.is_empty() { vec![frame.clone()] } else { frames };
             }
-            // One entry is left for the snapshot marker.
-            if bytes > block_bytes || requests > BLOCK_COMMANDS_MAX || frames.len() + 1 == BLOCK_COMMANDS_MAX {
+            // Two entries are left for the tick and the snapshot marker.
+            if bytes > block_bytes || requests > BLOCK_COMMANDS_MAX || frames.len() + 2 == BLOCK_COMMANDS_MAX {
                 break;
             }
             frames.push(frame.clone());

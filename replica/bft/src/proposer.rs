@@ -9,15 +9,10 @@
 
 use lockstep_consensus::{Chain, Moment};
 use lockstep_proof::{Ballot, Body, Frame, Step};
-use lockstep_types::{Block, BlockHeader, Change, Digest, Height, LogTime, Slot, View, planted};
+use lockstep_types::{Block, BlockHeader, Change, Digest, Height, Slot, View, planted};
 
 use crate::{Fault, Replica};
 
-/// The milliseconds by which the timestamp of a block in round 0 may differ from a voter's clock. The tolerance doubles
-/// with each round, so that replicas with skewed clocks still agree eventually.
-const CLOCK_TOLERANCE_MS: u64 = 2_000;
-/// The number of rounds after which the tolerance stops growing, at about 9 hours.
-const CLOCK_DOUBLINGS_MAX: u32 = 14;
 /// The microseconds that a leader leaves between two snapshot markers. Voters insist on half of that.
 const SNAPSHOT_PAUSE: u64 = 10_000_000;
 /// The number of decided blocks that may wait for execution before the leader stops proposing.
@@ -113,7 +108,7 @@ impl Replica {
         let frames = self.mempool.select(self.options.block_bytes, |frame| self.change_in(frame).is_some());
         let change = frames.first().and_then(|frame| self.change_in(frame));
         let body = Body { frames, snapshot: snapshot && change.is_none() };
-        let parent = self.chain.head();
+        let (parent, (log_time, tick)) = (self.chain.head(), self.next_times(wall, round, change.is_some()));
         let header = BlockHeader {
             service: self.service,
             epoch: self.chain.newest().epoch(),
@@ -121,10 +116,11 @@ impl Replica {
             height: self.voting.height,
             parent: parent.hash,
             body: Digest::ZERO,
-            log_time: wall.max(self.chain.log_time()),
+            log_time,
             change,
         };
-        let block = Block::new(header, body.to_bytes());
+        let block = Block::new(header, body.to_bytes_with_tick(tick));
+        self.ticks.on_proposed(block.hash(), round);
         let ballot = Ballot::vote(header.height, round, Step::Propose, Some(block.hash()));
         self.add_candidate(block, body);
         self.propose(ballot);
@@ -159,10 +155,16 @@ impl Replica {
     }
 
     /// Returns this voter's objection to a block that `proposer` has built for `round`, if it has one.
-    pub(crate) fn judge_new_block(&self, proposer: Slot, round: u32, block: &Block, body: &Body) -> Result<(), Fault> {
+    pub(crate) fn judge_new_block(
+        &mut self,
+        proposer: Slot,
+        round: u32,
+        block: &Block,
+        body: &Body,
+    ) -> Result<(), Fault> {
         let header = block.header();
         let is_hasty = body.snapshot && !self.demand.allows_snapshot(self.now, SNAPSHOT_PAUSE / 2);
-        if header.view.leader != proposer || is_hasty || !self.is_timely(header.log_time, round) {
+        if header.view.leader != proposer || is_hasty || !self.judge_times(proposer, round, block) {
             return Err(Fault::UnacceptableBlock);
         }
         let is_full = header.change.is_some() || self.mempool.is_full_block(block, body, self.options.block_bytes);
@@ -171,14 +173,5 @@ impl Replica {
             return Err(Fault::Censorship);
         }
         Ok(())
-    }
-
-    fn is_timely(&self, log_time: LogTime, round: u32) -> bool {
-        let Some(wall) = self.wall().filter(|_| !planted!("any-timestamp")) else { return true };
-        // Log time never decreases, so it stands still while it is ahead of the clocks.
-        let expected = wall.max(self.chain.log_time()).as_millis();
-        let tolerance = CLOCK_TOLERANCE_MS << round.min(CLOCK_DOUBLINGS_MAX);
-        let latest = wall.as_millis().saturating_add(tolerance).max(expected);
-        (expected.saturating_sub(tolerance)..=latest).contains(&log_time.as_millis())
     }
 }

@@ -6,14 +6,16 @@ use std::sync::Arc;
 use lockstep_consensus::{Chain, Moment, RecordSeq};
 use lockstep_proof::{AdminPin, Evidence, Frame, History, PublicKey, Signer, Verified};
 use lockstep_types::limits::BLOCK_BYTES_MAX;
-use lockstep_types::{Genesis, Height, LogTime, ReplicaId, ServiceId, Slot, planted};
+use lockstep_types::{FeatureLevel, Genesis, Height, LogTime, ReplicaId, ServiceId, Slot, planted};
 
 use crate::ballots::Ballots;
 use crate::catch_up::CatchUp;
 use crate::journal::WriteQueue;
+use crate::level::Level;
 use crate::mempool::Mempool;
 use crate::peers::Peers;
 use crate::proposer::{self, Demand};
+use crate::time::Ticks;
 use crate::voting::Voting;
 use crate::{Effects, Fault, Message, NotAdmitted, Recovered, Status};
 
@@ -49,6 +51,9 @@ pub struct Replica {
     pub(crate) started_at: Moment,
     /// The last reading of the wall clock, and when it was taken.
     clock: Option<(Moment, LogTime)>,
+    pub(crate) is_clock_disputed: bool,
+    pub(crate) ticks: Ticks,
+    pub(crate) level: Level,
     status_at: Moment,
     /// The earliest time for the next capacity report.
     pub(crate) report_at: Moment,
@@ -98,6 +103,7 @@ impl Replica {
         let _ = recovered.epochs.values().try_for_each(|change| history.extend(change).map(drop));
         let head = chain.head().height;
         let damage = recovered.damage.filter(|_| !planted!("signs-after-damage"));
+        let is_founder = head == Height::ZERO && recovered.damage.is_none() && chain.newest().voter(me).is_some();
         let mut replica = Replica {
             service: genesis.service,
             admin: AdminPin::of(genesis).expect("the genesis is Byzantine"),
@@ -108,6 +114,9 @@ impl Replica {
             now,
             started_at: now,
             clock: None,
+            is_clock_disputed: false,
+            ticks: Ticks::new(now),
+            level: Level::new(recovered.level >= FeatureLevel::CLOCKS, is_founder),
             status_at: now,
             report_at: now,
             voting: Voting::new(now, head.next(), chain.newest(), me, proposer::proposer(&chain, 0)),
@@ -234,6 +243,11 @@ impl Replica {
     /// Sets the microseconds after the last block at which the state machine needs another one for a timer.
     pub fn set_tick(&mut self, pause: Option<u64>) {
         self.demand.tick_after = pause;
+    }
+
+    /// Sets whether the voters' wall clocks differ so much that no quorum would accept this replica's time.
+    pub fn set_clock_disputed(&mut self, is_disputed: bool) {
+        self.is_clock_disputed = is_disputed;
     }
 
     /// Makes this replica's next block a snapshot point.

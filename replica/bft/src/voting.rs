@@ -27,6 +27,8 @@ pub(crate) struct Voting {
     pub candidates: BTreeMap<Digest, Candidate>,
     /// The round in which the driver has asked for a new block.
     pub builds_in: Option<u32>,
+    /// Whether this replica has objected to a timestamp.
+    pub has_refused_timestamp: bool,
     /// The outputs of the driver that have not been acted on.
     outputs: VecDeque<Output>,
     /// The proposals that the driver has received, by round.
@@ -65,6 +67,7 @@ impl Voting {
             timers: Timers::new(now),
             candidates: BTreeMap::new(),
             builds_in: None,
+            has_refused_timestamp: false,
             proposals: BTreeMap::new(),
             early_proposals: BTreeMap::new(),
             early_votes: BTreeMap::new(),
@@ -390,6 +393,7 @@ impl Replica {
             // A replica whose history is incomplete gets the change from a peer later.
             let _ = self.extend_history(&change);
         }
+        self.count_tick(&decided.block);
         self.persist(Record::Commit(decided));
         if header.view != self.chain.head().view {
             self.on_leader_changed();

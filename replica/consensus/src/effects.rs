@@ -88,6 +88,8 @@ pub enum Input {
         body: Bytes,
         /// The host's wall clock, from which the block's log time is derived.
         wall: LogTime,
+        /// Whether the clocks of a quorum have reached `wall`. Otherwise log time approaches it only gradually.
+        is_confirmed: bool,
     },
     /// Proposes a membership change in an otherwise empty block, which [`Effects::proposed`] names. The change applies
     /// above that block. It is complete when [`crate::Replica::membership`] reports it as settled.

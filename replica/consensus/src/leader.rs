@@ -101,7 +101,7 @@ impl Replica {
             hand_over: None,
             last_slow_commit: None,
         });
-        let no_op = self.next_block(now, encode_body(&[]), self.chain.log_time(), None);
+        let no_op = self.next_block(encode_body(&[]), self.chain.log_time(), None);
         self.append(now, no_op.clone(), out);
         for to in self.peers() {
             // No block of this view may be sent before `Lead` is durable. After a crash, the replica could otherwise
@@ -142,11 +142,11 @@ impl Replica {
         }
     }
 
-    pub(crate) fn propose(&mut self, now: Moment, body: Bytes, wall: LogTime, out: &mut Effects) -> Result<(), Reject> {
+    pub(crate) fn propose(&mut self, now: Moment, body: Bytes, time: LogTime, out: &mut Effects) -> Result<(), Reject> {
         if !self.can_propose() {
             return Err(Reject::NotReady);
         }
-        out.proposed = Some(self.extend(now, body, wall, None, out));
+        out.proposed = Some(self.extend(now, body, time, None, out));
         Ok(())
     }
 
@@ -155,14 +155,14 @@ impl Replica {
         &mut self,
         now: Moment,
         body: Bytes,
-        wall: LogTime,
+        time: LogTime,
         change: Option<Change>,
         out: &mut Effects,
     ) -> BlockRef {
         // `Chain::proves` relies on both conditions.
         invariant!(self.no_op_committed(), "proposal without leadership or before the no-op is committed");
         invariant!(self.change_in_flight().is_none(), "proposal above an uncommitted membership change");
-        let block = self.next_block(now, body, wall, change);
+        let block = self.next_block(body, time, change);
         self.append(now, block.clone(), out);
         let head = block.height();
         let Role::Leader(leader) = &self.role else { unreachable!("only a leader extends its chain") };
@@ -176,20 +176,22 @@ impl Replica {
         block.reference()
     }
 
-    /// Builds the block that follows the head.
+    /// Returns the log time for the next block. It follows the wall clock, but never decreases.
     ///
-    /// Its log time follows the wall clock, but never decreases. It advances by at most the monotonic time since the
-    /// parent plus a slew, which limits the harm of a wall clock that jumps ahead (counterexample "clock-jump").
-    fn next_block(&self, now: Moment, body: Bytes, wall: LogTime, change: Option<Change>) -> Block {
+    /// Unless a quorum confirms the wall clock, log time advances by at most the monotonic time since the parent plus a
+    /// slew, which limits the harm of a clock that jumps ahead (counterexample "clock-jump").
+    pub(crate) fn next_log_time(&self, now: Moment, wall: LogTime, is_confirmed: bool) -> LogTime {
+        let parent = self.chain.log_time();
+        if is_confirmed || parent == LogTime::default() {
+            return wall.max(parent);
+        }
+        let gain_ms = (now.since(self.head_since) / 1_000).saturating_add(self.options.slew_ms);
+        wall.clamp(parent, LogTime::from_millis(parent.as_millis().saturating_add(gain_ms)))
+    }
+
+    /// Builds the block that follows the head.
+    fn next_block(&self, body: Bytes, log_time: LogTime, change: Option<Change>) -> Block {
         let head = self.chain.head();
-        let parent_ms = self.chain.log_time().as_millis();
-        let wall_ms = wall.as_millis();
-        let log_time_ms = if parent_ms == 0 {
-            wall_ms
-        } else {
-            let progress_ms = now.since(self.head_since) / 1_000;
-            wall_ms.clamp(parent_ms, parent_ms.saturating_add(progress_ms).saturating_add(self.options.slew_ms))
-        };
         let header = BlockHeader {
             service: self.service,
             epoch: self.config().epoch(),
@@ -197,7 +199,7 @@ impl Replica {
             height: head.height.next(),
             parent: head.hash,
             body: Digest::ZERO,
-            log_time: LogTime::from_millis(log_time_ms),
+            log_time,
             change,
         };
         Block::new(header, body)

@@ -194,7 +194,9 @@ impl Replica {
         let result = match input {
             Input::Tick => Ok(()),
             Input::Receive { from, epoch, message } => self.receive(now, from, epoch, message, &mut out),
-            Input::Propose { body, wall } => self.propose(now, body, wall, &mut out),
+            Input::Propose { body, wall, is_confirmed } => {
+                self.propose(now, body, self.next_log_time(now, wall, is_confirmed), &mut out)
+            }
             Input::Change { change, expected, suspects } => self.change(now, change, expected, &suspects, &mut out),
             Input::Durable(seq) => {
                 self.on_durable(now, seq, &mut out);

@@ -274,7 +274,10 @@ impl World {
 
     fn propose(&mut self, at: Slot) {
         let body = encode_body(&[self.now.as_micros().to_le_bytes().to_vec().into()]);
-        self.step(at, Input::Propose { body, wall: LogTime::from_millis(self.now.as_micros() / 1_000) });
+        self.step(
+            at,
+            Input::Propose { body, wall: LogTime::from_millis(self.now.as_micros() / 1_000), is_confirmed: false },
+        );
     }
 
     fn random_change(&mut self) -> Change {

@@ -83,6 +83,8 @@ pub enum Refusal {
     LeaderLost,
     /// This replica is fenced and does not serve reads.
     Fenced,
+    /// This replica is replaying its log, fetching a snapshot or compiling code, so a read would wait for long.
+    Rebuilding,
     /// The deadline passed.
     Deadline {
         /// The request did not reach any log.

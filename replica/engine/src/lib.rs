@@ -44,6 +44,7 @@
 //! [`fence`], [`sealed`]). [`salvage`] reads such a directory without an engine.
 
 pub mod client;
+mod clock;
 pub mod consensus;
 pub mod damage;
 pub mod divergence;
@@ -72,6 +73,7 @@ pub mod status;
 mod ticker;
 
 pub use client::{Answer, FrameRefusal, Operation, Refusal, SessionState, Token};
+pub use clock::ClockStatus;
 pub use damage::Damage;
 pub use divergence::{Cause, DivergenceCounters, DivergenceStatus, StateDoubt};
 pub use engine::{BatchLimits, CommittedBlocks, Engine, EngineOptions, Event, StartError};

@@ -5,7 +5,7 @@ use std::fmt;
 use bytes::Bytes;
 use lockstep_consensus::Message;
 use lockstep_proof::Encoding;
-use lockstep_types::{Digest, Height, Outcome, ReplicaId, SnapshotRef};
+use lockstep_types::{Digest, Height, LogTime, Outcome, ReplicaId, SnapshotRef};
 
 use crate::rollback::PeerRecord;
 use crate::space::SpaceReport;
@@ -95,6 +95,8 @@ pub enum PeerMessage {
     },
     /// The sender's report on its memory and its disk. It is sent only to peers that support quotas.
     Space(SpaceReport),
+    /// The sender's time of day. It is sent only to peers that support feature level 5.
+    Clock(LogTime),
     /// An encoded [`lockstep_bft::Message`]. The receiving host verifies it and passes it in as
     /// [`Event::Verified`](crate::Event::Verified).
     Byzantine(Bytes),
@@ -103,10 +105,16 @@ pub enum PeerMessage {
 impl PeerMessage {
     /// Returns true if the receiver would act on the sender's word alone. The Byzantine model has no such messages.
     pub(crate) fn trusts_sender(&self) -> bool {
-        use PeerMessage::{Chunk, Digests, FetchChunk, FetchWrites, Snapshots, Writes};
+        use PeerMessage::{Chunk, Clock, Digests, FetchChunk, FetchWrites, Snapshots, Writes};
         !matches!(
             self,
-            Snapshots { .. } | FetchChunk { .. } | Chunk { .. } | Digests { .. } | FetchWrites { .. } | Writes { .. }
+            Snapshots { .. }
+                | FetchChunk { .. }
+                | Chunk { .. }
+                | Digests { .. }
+                | FetchWrites { .. }
+                | Writes { .. }
+                | Clock(_)
         )
     }
 }
@@ -165,6 +173,7 @@ impl fmt::Display for PeerMessage {
             PeerMessage::FetchWrites { height } => write!(f, "FetchWrites {height}"),
             PeerMessage::Writes { height, writes: Some(writes) } => write!(f, "Writes {height} {}B", writes.len()),
             PeerMessage::Writes { height, writes: None } => write!(f, "Writes {height} unavailable"),
+            PeerMessage::Clock(time) => write!(f, "Clock {time}"),
             PeerMessage::Space(SpaceReport { capacity, writable_bytes, level, .. }) => {
                 write!(f, "Space capacity={}B writable={writable_bytes}B {level:?}", capacity.state_bytes)
             }

@@ -4,6 +4,7 @@ use lockstep_consensus::{RoleName, Standing};
 use lockstep_proof::Evidence;
 use lockstep_types::{Configuration, Digest, Epoch, FeatureLevel, Height, NotReadyCode, ReplicaId, Slot, View};
 
+use crate::clock::ClockStatus;
 use crate::divergence::{DivergenceCounters, DivergenceStatus};
 use crate::scrubbing::ScrubbingCounters;
 use crate::snapshots::{SnapshotCounters, SnapshotStatus};
@@ -58,6 +59,10 @@ pub struct Status {
     pub feature_level: FeatureLevel,
     /// The reason why this replica cannot execute blocks, if it cannot. Unlike `not_ready`, a standby reports it too.
     pub stall: Option<String>,
+    /// True while the state may be older than one that clients have seen here. Nothing may be served from it.
+    pub is_rebuilding: bool,
+    /// The comparison of the wall clock with the time of the service.
+    pub clock: ClockStatus,
     /// The snapshots and the log base.
     pub snapshots: SnapshotStatus,
     /// The current or the most recent divergence. `None` if there has been none since startup.

@@ -5,7 +5,7 @@ use lockstep_machine::{Code, Context, Instance, StateMachine, Store, Transaction
 use lockstep_types::limits::LARGE_REQUEST_BYTES_MAX;
 use lockstep_types::{Failure, FeatureLevel};
 
-use crate::layout::{self, LEASE};
+use crate::layout::{self, HEAD, Head, LEASE};
 use crate::limits::EXAMINED_MAX;
 use crate::plan::Plan;
 use crate::validate::operations;
@@ -56,6 +56,14 @@ impl StateMachine for Etcd {
 
     fn initial_level(&self) -> FeatureLevel {
         FeatureLevel::QUOTAS
+    }
+
+    /// A compaction is the one error after which every etcd client reads its keys again.
+    fn skip_numbers(&self, skip: &dyn Fn(u64) -> u64, transaction: &mut Transaction) -> Result<(), Failure> {
+        let head = View::Live(transaction.store()).head();
+        let revision = skip(head.revision.cast_unsigned()).cast_signed();
+        transaction.put(&[HEAD], Head { revision, ..head }.encode())?;
+        compaction::compact(transaction, revision)
     }
 }
 

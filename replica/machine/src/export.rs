@@ -43,9 +43,19 @@ impl Export {
         Self::with_part_bytes(state, PART_BYTES_MAX)
     }
 
+    /// Like [`Export::new`], for a state that clients may have seen the future of. The new service skips the event
+    /// numbers and revisions that the original may have used since. It needs feature level 5.
+    pub fn renumbered(state: &Executor) -> Self {
+        Self::capture(state, PART_BYTES_MAX, true)
+    }
+
     /// Like [`Export::new`], with smaller parts for tests. The digest depends on their size.
     pub fn with_part_bytes(state: &Executor, part_bytes: usize) -> Self {
-        let (machine, registers, system) = state.exported();
+        Self::capture(state, part_bytes, false)
+    }
+
+    fn capture(state: &Executor, part_bytes: usize, renumbers: bool) -> Self {
+        let (machine, registers, system) = state.exported(renumbers);
         let (state_bytes, registers) = (state.stats().state_bytes, registers.encode());
         let mut export = Export {
             source: first_digest(machine.as_bytes(), state_bytes, &registers),
@@ -142,12 +152,17 @@ pub(crate) struct ExportedRegisters {
     pub last_event: u64,
     pub last_key: u64,
     pub deployment: Deployment,
+    /// Whether the import ends by skipping numbers. It is encoded only if it is true.
+    pub renumbers: bool,
 }
 
 impl ExportedRegisters {
     fn encode(&self) -> Bytes {
         let mut out = Writer::default();
         self.deployment.write(out.u64(self.executed).u64(self.clock).u64(self.last_event).u64(self.last_key));
+        if self.renumbers {
+            out.u8(1);
+        }
         out.finish().into()
     }
 
@@ -159,7 +174,11 @@ impl ExportedRegisters {
             last_event: reader.u64("last event")?,
             last_key: reader.u64("last idempotency key")?,
             deployment: Deployment::read(&mut reader)?,
+            renumbers: reader.remaining() > 0,
         };
+        if registers.renumbers && !reader.flag("renumbering")? {
+            return Err(DecodeError::OutOfRange { what: "renumbering" });
+        }
         reader.finish("registers")?;
         // The counters continue, and must never reach the limit of a snapshot.
         let counters = [registers.executed, registers.last_event, registers.last_key, registers.deployment.version];

@@ -87,6 +87,16 @@ pub trait StateMachine: Debug + Send + Sync {
         FeatureLevel::MACHINES
     }
 
+    /// Ends a restore, for a machine whose clients resume from numbers that it assigns. The original service may have
+    /// assigned later numbers than this state knows. The machine must continue at `skip(newest)`, and refuse clients
+    /// that resume from below that. `skip` returns at most 2⁶¹, unless its argument is larger.
+    ///
+    /// # Errors
+    /// The state is invalid, and the restore does not finish.
+    fn skip_numbers(&self, _skip: &dyn Fn(u64) -> u64, _transaction: &mut Transaction) -> Result<(), Failure> {
+        Ok(())
+    }
+
     /// Returns how long events and idempotency keys are kept. Only simulations override this.
     fn retention(&self) -> Retention {
         Retention::default()
@@ -138,11 +148,11 @@ pub trait Instance {
 /// The information that a state machine gets about a call. It is the same on every replica.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Context {
-    /// The height of the block. For a query, this and the other fields describe the last applied block.
+    /// The height of the block. For a query, it is that of the last applied block.
     pub height: Height,
     /// The number of this call. Requests, timers and migrations are counted together from 1, whether they fail or not.
     pub sequence: u64,
-    /// The block's timestamp. It follows the leader's wall clock, but lags after an outage.
+    /// The block's timestamp, which follows the replicas' wall clocks. For a query, it is the current time.
     pub log_time: LogTime,
     /// The service clock in microseconds, which drives timers. It never runs faster than real time, and it stands still
     /// while there is no leader.

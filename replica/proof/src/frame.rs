@@ -6,7 +6,7 @@ use bytes::Bytes;
 use lockstep_types::block::{FRAME_TAG, decode_body, encode_body};
 use lockstep_types::codec::{ByteString, Reader, Writer};
 use lockstep_types::limits::{BLOCK_COMMANDS_MAX, REQUEST_BYTES_MAX};
-use lockstep_types::{Change, Command, DecodeError, Digest, Epoch, ServiceId, planted};
+use lockstep_types::{Change, Command, DecodeError, Digest, Epoch, Height, ServiceId, planted};
 
 use crate::signature::signed_digest;
 use crate::{Check, Encoding, PublicKey, Request, Signature, Signed, Signer};
@@ -18,6 +18,8 @@ pub const FRAME_REQUESTS_MAX: usize = 256;
 
 /// The offset of the signed content, which follows the tag and the signature.
 const CONTENT_OFFSET: usize = 1 + 64;
+/// The number of bytes at the start of a nonce that hold a height.
+const SEEN_HEIGHT_BYTES: usize = 5;
 
 /// The fields of a frame, without its digest.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -91,6 +93,20 @@ impl Frame {
         Ok(Frame { id, parts: FrameParts::parse(bytes.clone())?, bytes })
     }
 
+    /// Returns a nonce that starts with the height of the newest receipt that the client has verified. When a block
+    /// cannot serve all reads, it prefers the frames with the highest heights, so replays cannot displace new frames.
+    pub fn nonce(seen: Height, mut random: [u8; 16]) -> [u8; 16] {
+        random[..SEEN_HEIGHT_BYTES].copy_from_slice(&seen.get().to_le_bytes()[..SEEN_HEIGHT_BYTES]);
+        random
+    }
+
+    /// Returns the height in the [nonce](Self::nonce) of an encoded frame. For any other nonce, it is a random number.
+    pub fn seen_height(encoded: &[u8]) -> Option<Height> {
+        let mut height = [0; 8];
+        height[..SEEN_HEIGHT_BYTES].copy_from_slice(encoded.get(CONTENT_OFFSET + 32..)?.get(..SEEN_HEIGHT_BYTES)?);
+        Some(Height::new(u64::from_le_bytes(height)))
+    }
+
     /// Decodes a frame. It does not decode the requests: a malformed one gets its own outcome.
     ///
     /// # Errors
@@ -152,20 +168,36 @@ impl Encoding for Frame {
     }
 }
 
-/// The body of a block in the Byzantine model.
+/// The body of a block in the Byzantine model, without its [tick](Self::tick_of).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Body {
     /// Distinct frames with at most [`BLOCK_COMMANDS_MAX`] requests in total.
     pub frames: Vec<Frame>,
-    /// Makes the block a snapshot point. This is the only thing that a proposer can add without a client's signature.
+    /// Makes the block a snapshot point. A proposer adds this without a client's signature.
     pub snapshot: bool,
 }
 
 impl Body {
     /// Returns the encoding for [`Block::new`](lockstep_types::Block::new).
     pub fn to_bytes(&self) -> Bytes {
-        let frames = self.frames.iter().map(|frame| frame.bytes.clone());
-        encode_body(&frames.chain(self.snapshot.then(|| Command::Snapshot.encode())).collect::<Vec<_>>())
+        self.to_bytes_with_tick(None)
+    }
+
+    /// Like [`Self::to_bytes`], for a block that may have a [tick](Self::tick_of).
+    pub fn to_bytes_with_tick(&self, tick: Option<u64>) -> Bytes {
+        let tick = tick.map(|elapsed| Command::Tick { elapsed }.encode());
+        let entries = tick.into_iter().chain(self.frames.iter().map(|frame| frame.bytes.clone()));
+        encode_body(&entries.chain(self.snapshot.then(|| Command::Snapshot.encode())).collect::<Vec<_>>())
+    }
+
+    /// Returns the microseconds by which an encoded body advances the service clock. From feature level 5 on, that is
+    /// the first entry of each block without a membership change.
+    pub fn tick_of(body: &[u8]) -> Option<u64> {
+        let mut reader = Reader::new(body);
+        match reader.u32("command count").and_then(|_| Command::decode(reader.bytes("command")?)) {
+            Ok(Command::Tick { elapsed }) => Some(elapsed),
+            _ => None,
+        }
     }
 
     /// Decodes the body of a block.
@@ -175,7 +207,8 @@ impl Body {
     pub fn from_bytes(body: &Bytes) -> Result<Self, DecodeError> {
         let mut entries = decode_body(body.clone())?;
         let snapshot = entries.pop_if(|last| Command::decode(&**last) == Ok(Command::Snapshot)).is_some();
-        let frames = entries.into_iter().map(Frame::from_bytes).collect::<Result<_, _>>()?;
+        let ticks = usize::from(Self::tick_of(body).is_some());
+        let frames = entries.into_iter().skip(ticks).map(Frame::from_bytes).collect::<Result<_, _>>()?;
         let body = Body { frames, snapshot };
         if body.frames.iter().map(Frame::id).collect::<BTreeSet<_>>().len() < body.frames.len() {
             return Err(DecodeError::OutOfRange { what: "repeated frame" });

@@ -157,7 +157,9 @@ fn body_refuses_repeated_frames_and_unsigned_commands() {
     let body = Body { frames: vec![frame(1, 2), frame(2, 1)], snapshot: true };
     assert_eq!(Body::from_bytes(&body.to_bytes()), Ok(body));
     assert!(Body::from_bytes(&Body { frames: vec![frame(1, 1), frame(1, 1)], snapshot: false }.to_bytes()).is_err());
-    assert!(Body::from_bytes(&block::encode_body(&[Command::Tick { elapsed: 1 }.encode()])).is_err());
+    let tick = Command::Tick { elapsed: 1 }.encode();
+    assert!(Body::from_bytes(&block::encode_body(&[tick.clone(), tick.clone()])).is_err());
+    assert!(Body::from_bytes(&block::encode_body(&[frame(1, 1).as_bytes().clone(), tick])).is_err());
     let frames = (0..17).map(|nonce| frame(nonce, FRAME_REQUESTS_MAX)).collect();
     assert!(Body::from_bytes(&Body { frames, snapshot: false }.to_bytes()).is_err());
 }

@@ -333,6 +333,11 @@ fn explain(process: &Process, refusal: lockstep_engine::Refusal) -> Refusal {
             true,
             "this replica is fenced and serves no reads until its state is rebuilt; try another replica".to_owned(),
         ),
+        lockstep_engine::Refusal::Rebuilding => (
+            Reason::NotStarted,
+            true,
+            "this replica is rebuilding its state or compiling code; retry, or try another replica".to_owned(),
+        ),
         lockstep_engine::Refusal::Deadline { never_proposed } => {
             (Reason::Deadline, never_proposed, format!("timed out; {}", executed(never_proposed)))
         }

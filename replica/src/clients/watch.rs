@@ -42,8 +42,8 @@ pub(super) struct Batch {
 #[derive(Debug, PartialEq, Eq, Error)]
 pub(super) enum WatchError {
     #[error(
-        "the events after {after} are no longer complete, because the history was compacted up to event {compacted}; \
-         watch from now on and query the current state"
+        "the events after {after} are no longer complete, because the history was compacted or the service was \
+         restored; watch after event {compacted} or from now on, and query the current state"
     )]
     Compacted { after: u64, compacted: u64 },
     #[error("cannot resume after event {after}, because the newest event is {newest}; check the token and the address")]
@@ -91,7 +91,7 @@ impl Watch {
         let (newest, compacted) = (view.status().last_event, view.status().compacted_event);
         watch.position = match after.unwrap_or(newest) {
             after if after > newest => return Err(WatchError::BeyondNewest { after, newest }),
-            after if after < compacted => return Err(WatchError::Compacted { after, compacted }),
+            after if view.events_after(after).is_none() => return Err(WatchError::Compacted { after, compacted }),
             after => after,
         };
         Ok(watch)

@@ -303,9 +303,11 @@ impl CoreHandle {
         self.ask(|reply| Control::Inspect(Box::new(|state| drop(reply.send(state.map(read)))))).await
     }
 
-    /// Returns the machine's last published view.
+    /// Returns the machine's last published view, unless the state is being rebuilt.
     pub fn view(&self) -> Option<MachineView> {
-        self.views.borrow().clone()
+        // The borrow keeps a rebuild from starting or ending in between.
+        let status = self.status.borrow();
+        if status.is_rebuilding { None } else { self.views.borrow().clone() }
     }
 
     /// Returns the time of the last loop iteration.

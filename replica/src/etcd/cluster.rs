@@ -12,6 +12,8 @@ impl Call {
         if request.linearizable {
             self.barrier().await?;
         }
+        // A replica that is rebuilding its state may know only the members of the past.
+        self.api.inspect(|_| ()).await?;
         let running = self.api.running()?;
         // A port may accept both, and a client that follows these URLs keeps its credentials.
         let scheme = if self.access.has_certificate() { "https" } else { "http" };

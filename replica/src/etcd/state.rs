@@ -47,7 +47,7 @@ impl EtcdApi {
     ) -> Result<T, Status> {
         let _permit = self.readers.inline.acquire().await;
         let result = self.running()?.core.inspect(read).await.map_err(|_| Error::Stopped)?;
-        result.ok_or_else(|| Status::unavailable("lockstep: this replica's state may be wrong; try another replica"))
+        result.ok_or_else(|| Status::unavailable("lockstep: this replica is rebuilding its state; try another replica"))
     }
 
     /// Returns the revisions of this replica's state.

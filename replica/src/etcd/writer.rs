@@ -216,8 +216,8 @@ fn session_answer(answer: engine::Answer) -> Answer {
         engine::Answer::Refused(
             engine::Refusal::NoLeader { never_proposed } | engine::Refusal::Deadline { never_proposed },
         ) => refused(RefusalKind::Unavailable, never_proposed),
-        engine::Answer::Refused(engine::Refusal::LeaderLost | engine::Refusal::Fenced) => {
-            refused(RefusalKind::Unavailable, false)
-        }
+        engine::Answer::Refused(
+            engine::Refusal::LeaderLost | engine::Refusal::Fenced | engine::Refusal::Rebuilding,
+        ) => refused(RefusalKind::Unavailable, false),
     }
 }

@@ -5,7 +5,7 @@ use bytes::{Bytes, BytesMut};
 use lockstep_consensus::{FetchRefusal, Message};
 use lockstep_engine::rollback::{PeerRecord, Watermark};
 use lockstep_engine::{BootReport, DiskLevel, ForwardResult, Outgoing, PeerMessage, ReplicaCapacity, SpaceReport};
-use lockstep_types::{Block, Epoch, Height, Outcome, ReplicaId, SnapshotRef};
+use lockstep_types::{Block, Epoch, Height, LogTime, Outcome, ReplicaId, SnapshotRef};
 use lockstep_wire::WireError;
 use lockstep_wire::convert::{block_ref, digest, digest_bytes, id_bytes, replica_id, view};
 use lockstep_wire::v1::{self, forward_reply, peer_message};
@@ -57,6 +57,7 @@ pub(crate) fn encode(outgoing: Outgoing) -> v1::PeerMessage {
             peer_message::Message::Writes(v1::Writes { height: height.get(), writes })
         }
         PeerMessage::Space(report) => peer_message::Message::Space(encode_space(report)),
+        PeerMessage::Clock(time) => peer_message::Message::ClockMs(time.as_millis()),
         PeerMessage::Byzantine(bytes) => peer_message::Message::Byzantine(bytes),
     };
     v1::PeerMessage { epoch: outgoing.epoch.get(), message: Some(message) }
@@ -324,6 +325,7 @@ fn decode_message(message: peer_message::Message) -> Result<PeerMessage, WireErr
             });
         }
         peer_message::Message::Space(space) => return Ok(PeerMessage::Space(decode_space(space))),
+        peer_message::Message::ClockMs(time) => return Ok(PeerMessage::Clock(LogTime::from_millis(time))),
         peer_message::Message::Byzantine(bytes) => return Ok(PeerMessage::Byzantine(bytes)),
         peer_message::Message::FetchWrites(fetch) => {
             return Ok(PeerMessage::FetchWrites { height: Height::new(fetch.height) });

@@ -403,11 +403,8 @@ impl Peers {
         }
         let remote = self.identify(hello)?;
         if let Remote::Member(peer @ PeerProcess { slot, replica, report, .. }) = remote {
-            // The boot report and the feature level are the sender's word, so only the crash model acts on them.
-            if self.byzantine.is_none() {
-                let result = core.check_peer(peer).await.map_err(|_| HelloError::Stopping)?;
-                result.map_err(|rollback| HelloError::RolledBack { replica, rollback })?;
-            }
+            let result = core.check_peer(peer).await.map_err(|_| HelloError::Stopping)?;
+            result.map_err(|rollback| HelloError::RolledBack { replica, rollback })?;
             let info = PeerInfo { boot: report.boot, client_address: hello.client_address.clone() };
             lock(&self.info).insert(slot, info);
         }

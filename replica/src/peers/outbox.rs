@@ -227,6 +227,7 @@ fn size(message: &PeerMessage) -> usize {
             | PeerMessage::ReadIndexReply { .. }
             | PeerMessage::FetchChunk { .. }
             | PeerMessage::FetchWrites { .. }
+            | PeerMessage::Clock(_)
             | PeerMessage::Space(_) => 0,
             PeerMessage::Byzantine(bytes) => bytes.len(),
         }

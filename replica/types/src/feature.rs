@@ -16,10 +16,13 @@ impl FeatureLevel {
     pub const MACHINES: FeatureLevel = FeatureLevel(2);
     /// Adds the state quota, refusals for low disk space and snapshot format 3.
     pub const QUOTAS: FeatureLevel = FeatureLevel(3);
-    /// Adds the import of a state and snapshot format 4. Only a restored service has this level.
+    /// Adds the import of a state and snapshot format 4.
     pub const IMPORTS: FeatureLevel = FeatureLevel(4);
+    /// Adds snapshot format 5 and imports that skip revisions and event numbers. In the Byzantine model, it adds ticks,
+    /// and budgets that replayed frames cannot use up.
+    pub const CLOCKS: FeatureLevel = FeatureLevel(5);
     /// The highest level that this release supports.
-    pub const LATEST: FeatureLevel = FeatureLevel::IMPORTS;
+    pub const LATEST: FeatureLevel = FeatureLevel::CLOCKS;
 
     /// Returns the level with this number.
     pub const fn new(level: u16) -> Self {

@@ -77,6 +77,7 @@ pub const BUGS: &[Bug] = &[
     bug("read-old-round", "an earlier heartbeat round confirms a read", "counterexample stale-read, etcd#20418"),
     bug("read-before-no-op", "a new leader serves reads before its no-op is committed", "etcd#7331"),
     bug("read-before-apply", "a read does not wait for its height to be applied", "counterexample stale-read"),
+    bug("old-state-served", "a restarted replica serves its state while it replays", "an earlier Lockstep bug"),
     // Membership.
     bug("two-changes", "a change is proposed above an uncommitted change", "Ongaro 2015"),
     bug("change-before-no-op", "a change precedes the no-op and needs no joint quorum", "Ongaro 2015"),
@@ -152,6 +153,7 @@ pub const BUGS: &[Bug] = &[
     byzantine_bug("proposer-never-changes", "every round has the same proposer", "rule: leader"),
     byzantine_bug("censorship-ignored", "voters accept blocks that omit an overdue frame", "rule: leader"),
     byzantine_bug("any-timestamp", "voters accept a block with any timestamp", "rule: leader"),
+    byzantine_bug("any-tick", "voters accept a block with any tick", "rule: time"),
     // Byzantine model: authority.
     byzantine_bug("any-key-authorized", "a frame of an unknown key is executed", "rule: frames"),
     byzantine_bug("admin-frame-replayed", "an admin frame is executed again", "rule: frames"),

@@ -152,7 +152,8 @@ impl SignedSession {
         let number = FrameNumber(self.next_frame);
         self.next_frame += 1;
         let nonce = Digest::of_parts(&[b"lockstep frame nonce", &self.options.secret, &number.0.to_be_bytes()]);
-        let nonce = *nonce.as_bytes().first_chunk().expect("a digest has 32 bytes");
+        let seen = self.verified.as_ref().map(|(statement, _)| statement.height).unwrap_or_default();
+        let nonce = Frame::nonce(seen, *nonce.as_bytes().first_chunk().expect("a digest has 32 bytes"));
         let frame = Frame::sign(self.service, &*self.signer, nonce, admin_sequence, requests)
             .expect("the size of each request was checked when it was submitted");
         self.out.push(SignedAction::Send { target, number, timeout, frame: frame.clone() });

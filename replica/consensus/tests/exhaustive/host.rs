@@ -198,7 +198,7 @@ impl Host {
             }
             Event::Propose(number) => {
                 let body = encode_body(&[vec![number].into()]);
-                step(self, Input::Propose { body, wall: LogTime::from_millis(1) });
+                step(self, Input::Propose { body, wall: LogTime::from_millis(1), is_confirmed: false });
             }
             Event::AddStandby => step(self, change(Change::AddStandby { replica: ReplicaId::from_bytes([3; 16]) })),
             Event::Promote(slot) => step(self, change(Change::Promote { slot })),

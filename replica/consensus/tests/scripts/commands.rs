@@ -76,7 +76,7 @@ impl Runner for World {
                 for word in rest(&mut args) {
                     let body = encode_body(&[word.to_owned().into_bytes().into()]);
                     let wall = LogTime::from_millis(1_700_000_000_000 + self.now.as_micros() / 1_000);
-                    self.step(at, Input::Propose { body, wall });
+                    self.step(at, Input::Propose { body, wall, is_confirmed: false });
                 }
             }
             "join" => {

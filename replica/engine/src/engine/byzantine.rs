@@ -8,7 +8,7 @@
 use lockstep_bft::{BLOCKS_MAX, Effects, Message, NotAdmitted};
 use lockstep_consensus::{Moment, Serve};
 use lockstep_proof::{CertifiedBlock, EpochChange, Frame, History, ProofError, Verified};
-use lockstep_types::{Capacity, Height, LogTime, Slot};
+use lockstep_types::{Capacity, Height, Slot};
 use lockstep_wal::Disk;
 
 use super::Engine;
@@ -115,11 +115,16 @@ impl<D: Disk> Engine<D> {
     }
 
     /// Runs the due work of consensus and of the receipts.
-    pub(super) fn poll_byzantine(&mut self, now: Moment, wall: LogTime) {
+    pub(super) fn poll_byzantine(&mut self, now: Moment) {
         let Some((bft, receipts)) = self.consensus.bft_mut().zip(self.receipts.as_mut()) else { return };
         let state = self.execution.summary();
         bft.set_tick(state.next_timer.filter(|_| state.applied == bft.chain().head().height).map(ticker::idle_pause));
-        bft.poll(now, wall);
+        let clock = self.clock.read(now);
+        bft.set_clock_disputed(clock.is_disputed);
+        bft.poll(now, clock.time);
+        if self.execution.lacks_floor() && bft.leader().is_some() {
+            self.execution.set_floor(bft.network_head());
+        }
         receipts.poll(now, &mut self.outbox);
         self.apply_byzantine_effects();
     }
@@ -128,6 +133,7 @@ impl<D: Disk> Engine<D> {
     pub(super) fn update_signed_state(&mut self) {
         if let Some((bft, executor)) = self.consensus.bft_mut().zip(self.execution.executor()) {
             self.signed_state.capacity = bft.config().member(bft.me()).and_then(|me| executor.capacity_report(me));
+            bft.on_level(executor.feature_level());
             let sequence = executor.admin_sequence();
             if std::mem::replace(&mut self.signed_state.admin_sequence, sequence) != sequence {
                 bft.set_client_keys(executor.client_keys().collect());

@@ -90,9 +90,9 @@ impl<D: Disk> Engine<D> {
                 self.outbox.reply(token, Answer::Refused(Refusal::NoLeader { never_proposed: true }));
             }
             Event::Request { token, operation: Operation::Read(_) | Operation::Barrier, .. }
-                if self.divergence.is_fenced() =>
+                if let Some(refusal) = self.read_refusal() =>
             {
-                self.outbox.reply(token, Answer::Refused(Refusal::Fenced));
+                self.outbox.reply(token, Answer::Refused(refusal));
             }
             Event::Request { token, operation, deadline } => {
                 self.requests.on_request(now, token, operation, deadline, &self.consensus, &mut self.outbox);
@@ -105,7 +105,13 @@ impl<D: Disk> Engine<D> {
                 }
             }
             Event::Executed(done) => self.on_executed(now, done),
-            Event::PeerConnected(peer, supported) => self.features.on_peer_connected(peer, supported),
+            Event::PeerConnected(peer, supported) => {
+                self.features.on_peer_connected(peer, supported);
+                self.clock.report_now();
+                if let Some(bft) = self.consensus.bft_mut() {
+                    bft.on_connected(now, peer, supported);
+                }
+            }
             Event::PeerDisconnected(peer) => {
                 self.snapshots.on_peer_disconnected(peer);
                 self.step(now, Input::Disconnected(peer));
@@ -166,6 +172,9 @@ impl<D: Disk> Engine<D> {
             PeerMessage::FetchWrites { height } => self.divergence.on_writes_request(from, height, out),
             PeerMessage::Writes { height, writes } => self.divergence.on_writes(height, writes),
 
+            PeerMessage::Clock(time) => {
+                self.clock.on_report(now, from, time, self.consensus.me(), self.consensus.config());
+            }
             PeerMessage::Space(report) => self.space.on_report(now, from, report, &self.consensus),
         }
     }

@@ -5,6 +5,7 @@ use lockstep_types::{FeatureLevel, Height, Outcome, planted};
 use lockstep_wal::Disk;
 
 use super::Engine;
+use crate::client::Refusal;
 use crate::consensus::ConsensusView;
 use crate::execution::{ExecutedBlock, Results, TaskDone, Work};
 use crate::log::ReadError;
@@ -23,6 +24,9 @@ impl<D: Disk> Engine<D> {
     /// Applies committed blocks and answers reads, or starts a task that does one of the two. Returns whether more work
     /// could start at once.
     pub(super) fn poll_execution(&mut self, now: Moment) -> Result<bool, ReadError> {
+        if let Some(index) = self.requests.lowest_read_index() {
+            self.execution.set_floor(index);
+        }
         self.publish_view();
         self.apply_deferred = self.should_defer_apply();
         if self.execution.is_ready(now) {
@@ -41,7 +45,11 @@ impl<D: Disk> Engine<D> {
         }
         if self.execution.is_ready(now) && self.has_reads_to_answer() {
             let reads = self.requests.take_ready_reads(self.execution.applied());
-            self.start_task(now, Work::Reads(reads));
+            self.start_task(now, Work::Reads(reads, self.clock.read(now).time));
+        }
+        let refusal = self.read_refusal();
+        if let (false, Some(refusal)) = (std::mem::replace(&mut self.refuses_reads, refusal.is_some()), refusal) {
+            self.requests.refuse_reads(refusal, &mut self.outbox);
         }
         self.update_fence(now);
         self.evict_blocks();
@@ -61,6 +69,16 @@ impl<D: Disk> Engine<D> {
 
     fn has_reads_to_answer(&self) -> bool {
         self.may_answer_reads() && self.requests.has_ready_reads(self.execution.applied())
+    }
+
+    /// Returns why linearizable reads are refused. They would be correct, but another replica can answer much sooner.
+    pub(super) fn read_refusal(&self) -> Option<Refusal> {
+        if self.divergence.is_fenced() {
+            return Some(Refusal::Fenced);
+        }
+        let is_replaying = self.execution.blocks_to_rebuild().is_some_and(|blocks| blocks > self.ready_lag_max);
+        (is_replaying || self.execution.stall().is_some() || self.snapshots.is_fetching())
+            .then_some(Refusal::Rebuilding)
     }
 
     fn may_answer_reads(&self) -> bool {

@@ -42,9 +42,10 @@ mod step;
 use std::collections::VecDeque;
 
 use lockstep_consensus::{Input, Moment, Reject, Serve};
-use lockstep_types::{Change, Epoch, Height, LogTime, ReplicaId, Slot};
+use lockstep_types::{Change, Epoch, FeatureLevel, Height, LogTime, ReplicaId, Slot};
 use lockstep_wal::{Disk, Writer};
 
+use crate::clock::Clock;
 use crate::consensus::{Consensus, ConsensusView, Protocol};
 use crate::divergence::Divergence;
 use crate::execution::Execution;
@@ -85,6 +86,7 @@ pub struct Engine<D: Disk> {
     scrubber: Scrubber,
     rollback: RollbackDetector,
     recovery: LogRecovery,
+    clock: Clock,
     ticker: Ticker,
     features: Features,
     space: Space,
@@ -102,6 +104,8 @@ pub struct Engine<D: Disk> {
     snapshots_unchecked: bool,
     /// The last value that consensus received in [`Input::Fence`].
     is_fenced: bool,
+    /// Whether reads were being refused at the last poll.
+    refuses_reads: bool,
     signed_state: SignedState,
 
     limits: BatchLimits,
@@ -121,6 +125,8 @@ impl<D: Disk> Engine<D> {
             return Ok(Output { retired: Some(rollback), wake_at: NEVER, ..Output::default() });
         }
 
+        self.poll_clock(now, wall);
+
         // 1. Consensus timers come first, because they can change the leader that the other phases act on.
         if now >= self.consensus.deadline() {
             self.step(now, Input::Tick);
@@ -128,12 +134,12 @@ impl<D: Disk> Engine<D> {
 
         // 2. Requests are dispatched before blocks are proposed, so that they make it into this poll's block.
         if self.is_byzantine() {
-            self.poll_byzantine(now, wall);
+            self.poll_byzantine(now);
         } else {
             if let Some(read) = self.requests.poll(now, &self.consensus, &mut self.outbox) {
                 self.step(now, Input::Read(read));
             }
-            self.propose(now, wall);
+            self.propose(now);
             self.announce_commit(now);
         }
 
@@ -199,6 +205,20 @@ impl<D: Disk> Engine<D> {
     /// The writer has already been taken.
     pub fn take_writer(&mut self) -> Writer<D> {
         self.writer.take().expect("the writer is taken only once")
+    }
+
+    fn poll_clock(&mut self, now: Moment, wall: LogTime) {
+        let Some(time) = self.clock.poll(now, wall, self.consensus.me(), self.consensus.config()) else { return };
+        self.send_to_supporters(FeatureLevel::CLOCKS, &PeerMessage::Clock(time));
+    }
+
+    /// Sends a message to the peers that know it. An older release would close the stream.
+    fn send_to_supporters(&mut self, level: FeatureLevel, message: &PeerMessage) {
+        for peer in self.consensus.peers() {
+            if self.features.supports(peer, level) {
+                self.outbox.send(peer, message.clone());
+            }
+        }
     }
 
     fn poll_rollback(&mut self, now: Moment) {

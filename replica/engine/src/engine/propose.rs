@@ -2,10 +2,11 @@
 
 use bytes::Bytes;
 use lockstep_consensus::{Input, Moment};
-use lockstep_types::{Command, FeatureLevel, ImportState, LogTime, planted};
+use lockstep_types::{Command, FeatureLevel, ImportState, planted};
 use lockstep_wal::Disk;
 
 use super::Engine;
+use crate::clock::Reading;
 use crate::consensus::{Consensus, ConsensusView};
 use crate::space::{Admission, Plan, screen};
 
@@ -16,7 +17,7 @@ const BACKLOG_MAX: u64 = 2;
 impl<D: Disk> Engine<D> {
     /// Proposes the queued commands as far as the replication window and the disks allow. It also proposes a block if
     /// a timer or the space component needs one.
-    pub(super) fn propose(&mut self, now: Moment, wall: LogTime) {
+    pub(super) fn propose(&mut self, now: Moment) {
         self.ticker.observe(now, self.consensus.is_leader().then(|| self.consensus.view()));
         if !self.consensus.is_leader() {
             return self.space.on_not_leader();
@@ -39,7 +40,9 @@ impl<D: Disk> Engine<D> {
             let own = self.leader_commands(now, &plan);
             let (body, proposal) = self.requests.next_proposal(own, takes_queued);
             let body_bytes = body.len();
-            let block = self.step(now, Input::Propose { body, wall }).proposed.expect("consensus can propose");
+            let Reading { time: wall, is_confirmed, .. } = self.clock.read(now);
+            let block =
+                self.step(now, Input::Propose { body, wall, is_confirmed }).proposed.expect("consensus can propose");
             self.space.on_proposed(now, block.height, body_bytes, &plan);
             self.requests.on_proposed(proposal, block, &mut self.outbox);
         }
@@ -88,6 +91,8 @@ impl<D: Disk> Engine<D> {
         let current = state.level;
         let common = || self.features.common_level(current, &self.consensus).min(highest);
         let needed = self.requests.level_to_raise(current, common);
+        // A restored service is new, so it has no earlier release to go back to.
+        let needed = if needed > current && needed == FeatureLevel::IMPORTS { common() } else { needed };
         let level = if plan.capacity.is_some() { needed.max(FeatureLevel::QUOTAS) } else { needed };
         let mut commands = Vec::new();
         let mut add = |command: Command| commands.push(command.encode());

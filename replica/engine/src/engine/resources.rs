@@ -22,12 +22,7 @@ impl<D: Disk> Engine<D> {
             }
             return;
         }
-        // An older release closes the stream on a message that it does not know.
-        for peer in self.consensus.peers() {
-            if self.features.supports(peer, FeatureLevel::QUOTAS) {
-                self.outbox.send(peer, PeerMessage::Space(report));
-            }
-        }
+        self.send_to_supporters(FeatureLevel::QUOTAS, &PeerMessage::Space(report));
     }
 
     pub(super) fn usage(&self) -> Usage {

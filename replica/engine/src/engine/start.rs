@@ -17,6 +17,7 @@ use thiserror::Error;
 use super::byzantine::SignedState;
 use super::step::HeldMessages;
 use super::{Engine, EngineOptions};
+use crate::clock::Clock;
 use crate::consensus::{ByzantineConsensus, Consensus, ConsensusView, CrashConsensus, Protocol};
 use crate::damage::Damage;
 use crate::divergence::Divergence;
@@ -165,6 +166,7 @@ impl<D: Disk> Engine<D> {
             log,
             space: Space::new(options.wal.segment_bytes, execution.summary()),
             execution,
+            clock: Clock::default(),
             ticker: Ticker::default(),
             features: Features::default(),
             outbox,
@@ -173,6 +175,7 @@ impl<D: Disk> Engine<D> {
             apply_deferred: false,
             snapshots_unchecked: false,
             is_fenced: false,
+            refuses_reads: false,
             announced: options.announces_commits.then_some(head),
             signed_state: SignedState::default(),
             limits: options.batch_limits,

@@ -11,6 +11,7 @@ use lockstep_machine::Executor;
 use lockstep_wal::Disk;
 
 use super::Engine;
+use crate::client::Refusal;
 use crate::consensus::ConsensusView;
 use crate::divergence::{Action, LoadPurpose};
 use crate::snapshot_files::SnapshotError;
@@ -116,7 +117,7 @@ impl<D: Disk> Engine<D> {
         match action {
             Action::Fence { discard } => {
                 self.update_fence(now);
-                self.requests.refuse_reads(&mut self.outbox);
+                self.requests.refuse_reads(Refusal::Fenced, &mut self.outbox);
                 self.perform(now, discard.map(Action::DiscardSnapshots));
             }
             Action::Unfence => self.update_fence(now),

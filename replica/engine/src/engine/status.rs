@@ -43,6 +43,8 @@ impl<D: Disk> Engine<D> {
             usage: self.usage(),
             feature_level: self.execution.summary().level,
             stall: self.execution.stall().map(ToString::to_string),
+            is_rebuilding: self.is_rebuilding(),
+            clock: self.clock.status(now, self.consensus.chain().log_time()),
             snapshots: self.snapshot_status(),
             divergence: self.divergence.status(),
             divergences,
@@ -79,10 +81,15 @@ impl<D: Disk> Engine<D> {
         self.divergence.status()
     }
 
-    /// Returns the applied state for reads that need not be linearizable. Returns `None` while a task has the state or
-    /// the state is suspect. Call it after a poll, which compares the digests of the new blocks.
+    /// Returns whether the state may be older than one that clients have seen at this replica's address.
+    pub fn is_rebuilding(&self) -> bool {
+        self.execution.is_rebuilding()
+    }
+
+    /// Returns the applied state for reads that need not be linearizable. Returns `None` while a task has the state, or
+    /// it is suspect or being rebuilt. Call it after a poll, which compares the digests of the new blocks.
     pub fn state(&self) -> Option<&lockstep_machine::Executor> {
-        self.execution.executor().filter(|_| !self.divergence.is_halted())
+        self.execution.executor().filter(|_| !self.divergence.is_halted() && !self.is_rebuilding())
     }
 
     /// Looks up a session in the applied state.
@@ -203,15 +210,19 @@ impl<D: Disk> Engine<D> {
             let text = format!("its disk has not finished a write for {} s", stall / 1_000_000);
             return Some((NotReadyCode::DiskStalled, text));
         }
+        let rebuilding = || self.is_rebuilding().then(|| (NotReadyCode::Lagging, "is rebuilding its state".to_owned()));
         if self.consensus.is_leader() {
             let text = || format!("leads view {view}, whose first block is not committed yet");
-            return (self.consensus.committed().view != view).then(|| (NotReadyCode::ViewStarting, text()));
+            let is_starting = self.consensus.committed().view != view;
+            return is_starting.then(|| (NotReadyCode::ViewStarting, text())).or_else(rebuilding);
         }
         if self.leader(now).is_none() {
             return reason(NotReadyCode::NoLeader, "has not heard from a leader recently");
         }
         let leader_head = diagnostics.leader_contact.map_or(Height::ZERO, |(_, head)| head.height);
         let lag = leader_head.above(self.execution.applied());
-        (lag > self.ready_lag_max).then(|| (NotReadyCode::Lagging, format!("lags {lag} blocks behind the leader")))
+        (lag > self.ready_lag_max)
+            .then(|| (NotReadyCode::Lagging, format!("lags {lag} blocks behind the leader")))
+            .or_else(rebuilding)
     }
 }

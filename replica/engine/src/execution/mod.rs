@@ -7,6 +7,11 @@
 //!
 //! Execution *stalls* if the machine is unavailable on this replica, usually because it is compiling code. The engine
 //! then avoids leadership and tries again shortly.
+//!
+//! The state goes back to a snapshot at every restart, and after a divergence. It is *rebuilding* until it has reached
+//! every height that clients may have seen at this replica's address. The log cannot tell that height, because a
+//! follower applies blocks before its own disk has them, and a replacement has no log at all. The replica therefore
+//! learns a *floor* from the service after each start.
 
 mod task;
 
@@ -14,7 +19,7 @@ use std::collections::VecDeque;
 
 use lockstep_consensus::Moment;
 use lockstep_machine::{Executor, MachineView, Stats, Unavailable};
-use lockstep_types::{Digest, FeatureLevel, Height, ImportState, MachineStatus, Quota};
+use lockstep_types::{Digest, FeatureLevel, Height, ImportState, MachineStatus, Quota, planted};
 
 pub(crate) use task::{ExecutedBlock, ReadyRead, Results, Work};
 pub use task::{Task, TaskDone};
@@ -33,6 +38,10 @@ pub(crate) struct Execution {
     summary: Summary,
     runs_inline: bool,
     stall: Option<Stall>,
+    /// A height that includes everything that was committed before this process started.
+    floor: Option<Height>,
+    /// The highest height of any state that has been replaced.
+    replaced: Height,
     /// Whether the last task applied blocks. Reads then go first.
     reads_next: bool,
     /// The status in the last [`MachineView`] that the host received.
@@ -85,6 +94,8 @@ impl Execution {
             runs_inline: executor.machine().runs_inline(),
             stall: check_code(now, &executor),
             executor: Some(Box::new(executor)),
+            floor: None,
+            replaced: Height::ZERO,
             reads_next: false,
             published: None,
             is_dirty: true,
@@ -120,6 +131,23 @@ impl Execution {
     /// Returns the reason why execution is stalled, if it is.
     pub fn stall(&self) -> Option<&Unavailable> {
         self.stall.as_ref().map(|stall| &stall.reason)
+    }
+
+    pub fn lacks_floor(&self) -> bool {
+        self.floor.is_none()
+    }
+
+    pub fn set_floor(&mut self, height: Height) {
+        self.floor = Some(height);
+    }
+
+    /// Returns the number of blocks until the state is rebuilt, if the floor is known.
+    pub fn blocks_to_rebuild(&self) -> Option<u64> {
+        Some(self.floor?.max(self.replaced).above(self.applied()))
+    }
+
+    pub fn is_rebuilding(&self) -> bool {
+        self.blocks_to_rebuild() != Some(0) && !planted!("old-state-served")
     }
 
     /// Returns whether a task may start.
@@ -168,6 +196,7 @@ impl Execution {
     /// Replaces the state with that of a snapshot or of the genesis.
     pub fn replace(&mut self, now: Moment, executor: Executor) {
         assert!(!self.is_busy(), "the state was replaced while a task was running");
+        self.replaced = self.replaced.max(self.applied());
         (self.summary, self.is_dirty, self.stall) = (Summary::of(&executor), true, check_code(now, &executor));
         self.executor = Some(Box::new(executor));
         // A state that has diverged can have the right status and the wrong events.

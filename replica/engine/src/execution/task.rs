@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use lockstep_machine::{Applied, Executor, Frozen, Store, Unavailable};
 use lockstep_proof::{Body, Replies};
-use lockstep_types::{Block, Digest, Outcome, block};
+use lockstep_types::{Block, Digest, LogTime, Outcome, block};
 
 use crate::client::{Answer, Token};
 use crate::divergence::KEPT_WRITE_BYTES;
@@ -28,7 +28,8 @@ pub struct Task {
 pub(crate) enum Work {
     /// Consecutive committed blocks.
     Blocks(Vec<Block>),
-    Reads(Vec<ReadyRead>),
+    /// Reads, and the time that they see.
+    Reads(Vec<ReadyRead>, LogTime),
 }
 
 /// The result of a [`Task`], which returns the executor to the engine.
@@ -74,9 +75,9 @@ impl Task {
                 let unavailable = apply(&mut executor, blocks, &mut executed).err();
                 (Results::Blocks(executed), unavailable)
             }
-            Work::Reads(reads) => {
+            Work::Reads(reads, time) => {
                 let (mut answers, mut reads) = (Vec::with_capacity(reads.len()), reads.into_iter());
-                let unavailable = answer(&executor, &mut reads, &mut answers).err();
+                let unavailable = answer(&executor, time, &mut reads, &mut answers).err();
                 (Results::Reads { answers, unanswered: reads.map(|(token, _)| token).collect() }, unavailable)
             }
         };
@@ -111,10 +112,11 @@ fn apply(executor: &mut Executor, blocks: Vec<Block>, executed: &mut Vec<Execute
 
 fn answer(
     executor: &Executor,
+    time: LogTime,
     reads: &mut std::vec::IntoIter<ReadyRead>,
     answers: &mut Vec<(Token, Answer)>,
 ) -> Result<(), Unavailable> {
-    let (mut reader, mut bytes) = (executor.reader()?, 0);
+    let (mut reader, mut bytes) = (executor.reader()?.at(time), 0);
     while bytes <= REPLY_BYTES && reader.steps() < TASK_STEPS {
         if reads.len() > 1 && answers.len().is_multiple_of(Store::PREFETCH_BATCH) {
             let upcoming = reads.as_slice().iter().take(Store::PREFETCH_BATCH);

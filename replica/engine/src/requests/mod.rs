@@ -134,6 +134,7 @@ impl Requests {
         for token in self.pending.take_undispatched() {
             self.dispatch(now, token, leader, is_leader, out);
         }
+        self.reads.probe(now);
         if is_leader {
             return self.reads.confirm_batch();
         }
@@ -338,8 +339,13 @@ impl Requests {
         self.reads.put_back(applied, unanswered);
     }
 
-    /// Refuses all pending reads because the replica has been fenced. The clients can then try another replica.
-    pub fn refuse_reads(&mut self, out: &mut Outbox) {
-        self.pending.refuse_reads(out);
+    /// Refuses all pending reads so that their clients try another replica.
+    pub fn refuse_reads(&mut self, refusal: Refusal, out: &mut Outbox) {
+        self.pending.refuse_reads(refusal, out);
+    }
+
+    /// Returns the lowest read index that this process has obtained.
+    pub fn lowest_read_index(&self) -> Option<Height> {
+        self.reads.lowest_index()
     }
 }

@@ -234,10 +234,10 @@ impl Pending {
         }
     }
 
-    /// Refuses all reads with [`Refusal::Fenced`].
-    pub fn refuse_reads(&mut self, out: &mut Outbox) {
+    /// Refuses all reads.
+    pub fn refuse_reads(&mut self, refusal: Refusal, out: &mut Outbox) {
         for token in self.select(|request| !matches!(request.operation, Operation::Command(_))) {
-            self.answer(token, Answer::Refused(Refusal::Fenced), out);
+            self.answer(token, Answer::Refused(refusal), out);
         }
     }
 

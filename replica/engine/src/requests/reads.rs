@@ -6,6 +6,8 @@
 //! Reads share read indexes in batches. The leader gives consensus one batch per poll. A follower keeps one request to
 //! the leader in flight, and reads that arrive meanwhile form the next batch. They must not join the request in flight,
 //! because its index may predate them. See `docs/protocol.md#reads`.
+//!
+//! A replica that has just started obtains one read index even without a read. It is the floor of its state.
 
 use std::collections::BTreeMap;
 
@@ -22,6 +24,8 @@ use crate::output::Outbox;
 const TASK_READS: usize = 2048;
 /// The maximum number of read batches that wait for consensus.
 const CONFIRMING_MAX: usize = 4096;
+/// The microseconds between two attempts to obtain the first read index.
+const PROBE_INTERVAL: u64 = 100_000;
 
 /// The reads in progress on this replica.
 #[derive(Debug, Default)]
@@ -39,6 +43,12 @@ pub(super) struct Reads {
     refused: Vec<Token>,
     /// Reads that wait for their read index to be applied.
     by_height: BTreeMap<Height, Vec<Token>>,
+    /// The lowest read index that this process has obtained.
+    lowest_index: Option<Height>,
+    /// Whether the next batch needs a read index even if it is empty.
+    wants_index: bool,
+    /// The earliest time for the next such batch.
+    probe_at: Moment,
 }
 
 /// The party that waits for a read index from consensus.
@@ -68,7 +78,32 @@ impl Reads {
         self.batch.push(token);
     }
 
+    pub fn lowest_index(&self) -> Option<Height> {
+        self.lowest_index
+    }
+
+    /// Asks for a read index at intervals, until this process has one.
+    pub fn probe(&mut self, now: Moment) {
+        if self.lowest_index.is_none() && now >= self.probe_at {
+            (self.wants_index, self.probe_at) = (true, now.plus(PROBE_INTERVAL));
+            // An earlier probe may have been lost.
+            self.in_flight.take_if(|request| request.tokens.is_empty());
+        }
+    }
+
+    fn has_batch(&self) -> bool {
+        !self.batch.is_empty() || self.wants_index
+    }
+
+    fn on_index(&mut self, height: Height, tokens: Vec<Token>) {
+        self.lowest_index = Some(self.lowest_index.map_or(height, |lowest| lowest.min(height)));
+        if !tokens.is_empty() {
+            self.by_height.entry(height).or_default().extend(tokens);
+        }
+    }
+
     pub fn take_batch(&mut self) -> Vec<Token> {
+        self.wants_index = false;
         std::mem::take(&mut self.batch)
     }
 
@@ -76,7 +111,7 @@ impl Reads {
     pub fn confirm_batch(&mut self) -> Option<ReadId> {
         // Consensus confirms nothing before the view's first block commits, so batches pile up while disks are stalled.
         // Half of the capacity is reserved for peers.
-        if self.batch.is_empty() || self.confirming.len() >= CONFIRMING_MAX / 2 {
+        if !self.has_batch() || self.confirming.len() >= CONFIRMING_MAX / 2 {
             return None;
         }
         let tokens = self.take_batch();
@@ -109,7 +144,7 @@ impl Reads {
             ReadOutcome::NotLeader => None,
         };
         match (reader, height) {
-            (Reader::Clients(tokens), Some(height)) => self.by_height.entry(height).or_default().extend(tokens),
+            (Reader::Clients(tokens), Some(height)) => self.on_index(height, tokens),
             (Reader::Clients(tokens), None) => tokens.into_iter().for_each(|token| pending.retry(token)),
             (Reader::Peer(to, id), height) => out.send(to, PeerMessage::ReadIndexReply { id, height }),
         }
@@ -117,7 +152,7 @@ impl Reads {
 
     /// Requests a read index for the current batch, unless a request is already in flight.
     pub fn request_index(&mut self, now: Moment, leader: Slot, out: &mut Outbox) {
-        if self.in_flight.is_some() || self.batch.is_empty() {
+        if self.in_flight.is_some() || !self.has_batch() {
             return;
         }
         self.last_id += 1;
@@ -129,10 +164,13 @@ impl Reads {
     /// Handles a read index reply. Returns whether it answered the request in flight.
     pub fn on_index_reply(&mut self, from: Slot, id: u64, height: Option<Height>) -> bool {
         let Some(request) = self.in_flight.take_if(|request| request.id == id && request.to == from) else {
+            // On a slow link, each probe is replaced before its reply arrives.
+            let is_own = (wire_id(self.boot, 1)..=wire_id(self.boot, self.last_id)).contains(&id);
+            height.filter(|_| is_own).into_iter().for_each(|height| self.on_index(height, Vec::new()));
             return false;
         };
         match height {
-            Some(height) => self.by_height.entry(height).or_default().extend(request.tokens),
+            Some(height) => self.on_index(height, request.tokens),
             // The sender may be a fenced leader, which would refuse an immediate retry as well.
             None => self.refused.extend(request.tokens),
         }
@@ -173,6 +211,7 @@ impl Reads {
 
     /// After a leader change, retries the reads that depend on the previous leader.
     pub fn retry_all(&mut self, pending: &mut Pending) {
+        self.probe_at = Moment::default();
         let in_flight = self.in_flight.take().into_iter().flat_map(|request| request.tokens);
         in_flight.chain(self.batch.drain(..)).chain(self.refused.drain(..)).for_each(|token| pending.retry(token));
     }

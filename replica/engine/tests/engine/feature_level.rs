@@ -47,7 +47,7 @@ fn level_is_raised_only_when_a_command_needs_it() {
 
 #[test]
 fn import_raises_the_level_only_of_an_unused_service() {
-    for (writes, level) in [(0, FeatureLevel::IMPORTS), (1, FeatureLevel::BASE)] {
+    for (writes, level) in [(0, FeatureLevel::LATEST), (1, FeatureLevel::BASE)] {
         let (mut group, leader, follower) = group_with_unknown_follower();
         group.deliver(leader, Event::PeerConnected(slot(follower), FeatureLevel::LATEST));
         group.write(writes);

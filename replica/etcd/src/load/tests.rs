@@ -124,3 +124,17 @@ fn oversized_and_impossible_keys_are_refused() {
     }
     assert!([0, -1, i64::MAX].into_iter().all(|revision| Loader::new(revision).is_err()));
 }
+
+#[test]
+fn restore_keeps_the_keys_and_compacts_the_revisions_that_were_lost() {
+    let mut restored = Sandbox::new(Arc::new(Etcd));
+    restored.block(&[Command::SetFeatureLevel { level: FeatureLevel::CLOCKS }]);
+    for step in Export::renumbered(imported(keys()).executor()).steps() {
+        restored.block(&[Command::Import(step)]);
+    }
+    restored.restart().unwrap();
+    restored.advance(1_000);
+    assert!(!view(&restored).head().is_compacting());
+    assert_eq!(read(&restored, 0), Ok(keys()));
+    assert_eq!(read(&restored, REVISION + 1_000_000_000), Err(Error::Compacted));
+}

@@ -73,7 +73,7 @@ fn other_message(context: &mut Context) -> PeerMessage {
     let (digest, count) =
         (context.pick(&[Digest::ZERO, Digest::from_bytes([0xff; 32])]), context.pick(&[0, 1, 3, 1025]));
     let bytes = context.percent(80).then(|| Bytes::from(vec![0xff; count]));
-    match context.below(8) {
+    match context.below(9) {
         0 | 1 => {
             let view = View::new(number(context, 1), Slot::new(small(context)));
             let block = BlockRef { view, height: height(context), hash: digest };
@@ -84,6 +84,7 @@ fn other_message(context: &mut Context) -> PeerMessage {
         3 => PeerMessage::Chunk { digest, bytes },
         4 => PeerMessage::FetchWrites { height: height(context) },
         5 => PeerMessage::Writes { height: height(context), writes: bytes },
+        6 => PeerMessage::Clock(LogTime::from_millis(number(context, 1 << 41))),
         _ => PeerMessage::Digests {
             generation: number(context, 1 << 20),
             first: height(context),

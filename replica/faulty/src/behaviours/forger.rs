@@ -2,7 +2,7 @@
 
 use lockstep_proof::{Ballot, Body, Request};
 use lockstep_types::kv::KvRequest;
-use lockstep_types::{Block, BlockHeader, Change, Command, ReplicaId, SessionId};
+use lockstep_types::{Block, Change, Command, ReplicaId, SessionId};
 
 use super::*;
 
@@ -34,7 +34,8 @@ fn impersonate(context: &mut Context, model: Option<&Frame>) -> Frame {
     context.sign_frame(u64::MAX, &requests)
 }
 
-fn forge_block(context: &mut Context, mut header: BlockHeader, mut body: Body) -> Option<Block> {
+fn forge_block(context: &mut Context, block: &Block, mut body: Body) -> Option<Block> {
+    let mut header = *block.header();
     match context.below(5) {
         0 => body.frames.push(alter(context, body.frames.first()?)?),
         1 | 2 => body.frames.insert(0, impersonate(context, body.frames.first())),
@@ -46,7 +47,8 @@ fn forge_block(context: &mut Context, mut header: BlockHeader, mut body: Body) -
         }
         _ => return None,
     }
-    Some(Block::new(header, body.to_bytes()))
+    let tick = Body::tick_of(block.body()).filter(|_| header.change.is_none());
+    Some(Block::new(header, body.to_bytes_with_tick(tick)))
 }
 
 impl Behaviour for Forger {
@@ -60,7 +62,7 @@ impl Behaviour for Forger {
         let Some(proposal) = context.own_proposal(message) else { return true };
         let ballot = proposal.signed.ballot;
         if self.replaced.as_ref().is_none_or(|(last, _)| *last != ballot) {
-            self.replaced = Some((ballot, forge_block(context, *proposal.block.header(), proposal.body.clone())));
+            self.replaced = Some((ballot, forge_block(context, &proposal.block, proposal.body.clone())));
         }
         let Some((_, Some(block))) = &self.replaced else { return true };
         context.propose(to, ballot.round, block.clone());

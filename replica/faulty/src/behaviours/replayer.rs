@@ -36,7 +36,8 @@ impl Behaviour for Replayer {
         let Some((proposal, extra)) = context.own_proposal(message).zip(self.extra.clone()) else { return true };
         let mut body = proposal.body.clone();
         body.frames.insert(0, extra);
-        context.propose(to, proposal.signed.ballot.round, Block::new(*proposal.block.header(), body.to_bytes()));
+        let body = body.to_bytes_with_tick(Body::tick_of(proposal.block.body()));
+        context.propose(to, proposal.signed.ballot.round, Block::new(*proposal.block.header(), body));
         false
     }
 

@@ -6,14 +6,16 @@ use bytes::Bytes;
 use lockstep_types::codec::Reader;
 use lockstep_types::{
     DecodeError, Deployment, Digest, FeatureLevel, ImportProgress, ImportRefusal, ImportReply, ImportState, ImportStep,
-    Outcome,
+    LogTime, Outcome,
 };
 
 use super::Executor;
 use super::run::Run;
 use crate::export::{ExportedRegisters, RECORD_BYTES_MAX, STORE, SYSTEM, first_digest, next_digest};
+use crate::snapshot::COUNT_MAX;
 use crate::store::{FrozenStore, Store};
 use crate::system::{ImportField, Registers, System};
+use crate::transaction::Transaction;
 
 /// A record of the stream: the first byte, the key and the value.
 type Record = (u8, Bytes, Bytes);
@@ -34,9 +36,10 @@ impl Executor {
     }
 
     /// Returns what an export needs beside the store: the machine's name, the registers and the system store.
-    pub(crate) fn exported(&self) -> (Arc<str>, ExportedRegisters, FrozenStore) {
+    pub(crate) fn exported(&self, renumbers: bool) -> (Arc<str>, ExportedRegisters, FrozenStore) {
         let Registers { clock, last_event, last_key, deployment, .. } = self.system.registers.clone();
-        let registers = ExportedRegisters { executed: self.counters.executed, clock, last_event, last_key, deployment };
+        let registers =
+            ExportedRegisters { executed: self.counters.executed, clock, last_event, last_key, deployment, renumbers };
         (Arc::clone(&self.origin.machine), registers, self.system.store.freeze())
     }
 }
@@ -82,7 +85,8 @@ impl Run<'_> {
             return Err(ImportRefusal::OtherMachine { machine: self.machine_name.to_owned() });
         }
         let decoded = ExportedRegisters::decode(registers).map_err(|_| ImportRefusal::Malformed)?;
-        if !self.runs_code && decoded.deployment != Deployment::default() {
+        let is_too_new = decoded.renumbers && self.system.level() < FeatureLevel::CLOCKS;
+        if is_too_new || (!self.runs_code && decoded.deployment != Deployment::default()) {
             return Err(ImportRefusal::Malformed);
         }
         self.check_space(state_bytes)?;
@@ -156,14 +160,37 @@ impl Run<'_> {
         let is_whole =
             self.system.import_field(ImportField::Partial).is_empty() && self.state_bytes() == self.declared_bytes();
         let registers = ExportedRegisters::decode(&self.system.import_field(ImportField::Registers)).ok();
-        let ExportedRegisters { executed, clock, last_key, deployment, last_event: _ } = registers
+        let ExportedRegisters { executed, clock, last_key, deployment, renumbers, last_event: _ } = registers
             .filter(|registers| is_whole && self.system.has_code_of(&registers.deployment))
             .ok_or(ImportRefusal::Malformed)?;
 
+        if renumbers {
+            self.skip_numbers(clock)?;
+        }
         self.context.sequence = executed;
         let registers = &mut self.system.registers;
         (registers.clock, registers.last_key, registers.deployment) = (clock, last_key, deployment);
         self.system.set_import(ImportProgress { finished: true, ..progress });
+        Ok(())
+    }
+
+    /// Moves the event numbers and those of the machine past all that an earlier service may have assigned.
+    fn skip_numbers(&mut self, clock: u64) -> Result<(), ImportRefusal> {
+        let time = self.context.log_time;
+        let skip = |newest| number_after_restore(newest, time);
+        // A timer that the machine sets counts from the imported clock.
+        let own_clock = std::mem::replace(&mut self.system.registers.clock, clock);
+        self.transaction.begin(Transaction::WRITE_BYTES_MAX);
+        let skipped = self.machine.skip_numbers(&skip, &mut self.transaction);
+        if skipped.and_then(|()| self.system.commit(self.transaction.effects())).is_err() {
+            self.transaction.roll_back();
+            self.system.registers.clock = own_clock;
+            return Err(ImportRefusal::Malformed);
+        }
+        self.transaction.commit();
+        if self.runs_code {
+            self.system.registers.last_event = skip(self.system.registers.last_event);
+        }
         Ok(())
     }
 
@@ -185,6 +212,20 @@ impl Run<'_> {
     fn digest_so_far(&self) -> Digest {
         Reader::new(self.system.import_field(ImportField::Digest)).digest("digest").unwrap_or(Digest::ZERO)
     }
+}
+
+/// Returns the number at which a service continues if it is restored at `time` from a state whose newest is `newest`.
+///
+/// A fixed distance would not do, because two restores of one backup would then assign the same numbers. The result
+/// grows by 100,000 a second, which is more than a service sustains. It has at most 14 digits until the year 2057, so
+/// clients that hold it in a floating-point number print it exactly.
+fn number_after_restore(newest: u64, time: LogTime) -> u64 {
+    const START_OF_2026_MS: u64 = 1_767_225_600_000;
+    const DISTANCE_MIN: u64 = 1_000_000_000;
+    let by_time = time.as_millis().saturating_sub(START_OF_2026_MS).saturating_mul(100).saturating_add(DISTANCE_MIN);
+    // The state is ahead if a clock was wrong, or if its numbers come from another system.
+    let number = if by_time > newest { by_time } else { newest.saturating_add(by_time) };
+    number.min(COUNT_MAX / 2).max(newest)
 }
 
 /// Returns the complete records at the start of `stream`, and the rest.

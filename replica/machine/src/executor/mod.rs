@@ -3,6 +3,7 @@
 mod digest;
 mod filter;
 mod import;
+mod ordered_reads;
 mod reader;
 mod run;
 mod signed;

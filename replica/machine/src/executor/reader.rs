@@ -1,7 +1,7 @@
 //! Serves queries from the state at one height.
 
 use bytes::Bytes;
-use lockstep_types::{Failure, FailureCode};
+use lockstep_types::{Failure, FailureCode, LogTime};
 
 use super::{Executor, bounded};
 use crate::machine::{Context, Instance, Unavailable};
@@ -41,6 +41,13 @@ impl Executor {
 }
 
 impl StateReader<'_> {
+    /// Sets the time that queries see, unless that of the last block is later.
+    #[must_use]
+    pub fn at(mut self, time: LogTime) -> Self {
+        self.context.log_time = self.context.log_time.max(time);
+        self
+    }
+
     /// Serves a query.
     ///
     /// # Errors

@@ -3,12 +3,12 @@
 use std::num::NonZeroU64;
 
 use bytes::Bytes;
-use lockstep_proof::{Encoding, encode_machine_status};
 use lockstep_types::{
-    Capacity, CodeId, CodeLimits, CodeUpload, Digest, Failure, FailureCode, ImportStep, Outcome, planted,
+    Capacity, CodeId, CodeLimits, CodeUpload, Digest, Failure, FailureCode, Height, ImportStep, Outcome, planted,
 };
 use smallvec::SmallVec;
 
+use super::ordered_reads::{Read, Reads};
 use super::{BLOCK_OUTPUT_BYTES_MAX, BLOCK_STEPS_MAX, FailedTimer, TIMERS_PER_BLOCK, bounded};
 use crate::machine::{Context, Instance, StateMachine};
 use crate::store::Store;
@@ -46,12 +46,8 @@ pub(super) enum Work<'a> {
         key: &'a [u8],
         request: Box<Digest>,
     },
-    /// A read that is ordered through the log.
-    Query(&'a [u8]),
-    /// A read of the events above a sequence number.
-    Events(u64),
-    MachineStatus,
-    ClientKeys,
+    /// A read that is ordered through the log, and the freshness of its frame.
+    Read(Box<Read<'a>>, Height),
 }
 
 impl<'a> Work<'a> {
@@ -64,7 +60,11 @@ impl<'a> Work<'a> {
 
     /// Returns whether the work reads or changes what an import replaces.
     fn uses_machine(&self) -> bool {
-        !matches!(self, Work::SetQuota(_) | Work::SetCapacity(_) | Work::MachineStatus | Work::ClientKeys)
+        match self {
+            Work::SetQuota(_) | Work::SetCapacity(_) => false,
+            Work::Read(read, _) => read.uses_machine(),
+            _ => true,
+        }
     }
 }
 
@@ -116,13 +116,13 @@ pub(super) struct Tally {
 impl Run<'_> {
     /// Executes the work in order and returns one outcome for each item.
     pub fn execute(&mut self, work: &[Work<'_>]) -> Vec<Outcome> {
-        let mut outcomes = Vec::with_capacity(work.len());
+        let (mut outcomes, mut reads) = (Vec::with_capacity(work.len()), Reads::default());
         for work in work.chunks(Store::PREFETCH_BATCH) {
             if let Some(instance) = &self.instances.active {
                 let requests: SmallVec<[_; Store::PREFETCH_BATCH]> = work.iter().filter_map(Work::request).collect();
                 instance.prefetch(&requests, self.transaction.store());
             }
-            outcomes.extend(work.iter().map(|work| match work {
+            outcomes.extend((outcomes.len()..).zip(work).map(|(index, work)| match work {
                 Work::Import(step) => self.import(step),
                 Work::Tick { .. } if self.is_importing => done(Ok(())),
                 work if self.is_importing && work.uses_machine() => done(Err(FailureCode::Busy.into())),
@@ -139,10 +139,7 @@ impl Run<'_> {
                     done(Ok(()))
                 }
                 Work::Tick { elapsed } => self.tick(*elapsed),
-                Work::Query(request) => self.read(|run| run.query(request)),
-                Work::Events(after) => self.read(|run| Ok(run.system.event_page(*after).encode())),
-                Work::MachineStatus => self.read(|run| Ok(encode_machine_status(&run.system.status()))),
-                Work::ClientKeys => self.read(|run| Ok(run.system.client_keys().flat_map(|key| key.0).collect())),
+                Work::Read(read, freshness) => self.read(**read, *freshness, index, &mut reads),
                 Work::Upload { .. } | Work::Activate(_) if !self.runs_code => {
                     done(Err(FailureCode::Unsupported.into()))
                 }
@@ -150,6 +147,7 @@ impl Run<'_> {
                 Work::Activate(activation) => done(self.activate(**activation)),
             }));
         }
+        self.finish_reads(reads, &mut outcomes);
         outcomes
     }
 
@@ -157,21 +155,6 @@ impl Run<'_> {
         self.call(Transaction::WRITE_BYTES_MAX, self.state_bytes(), |instance, context, transaction| {
             instance.apply(context, request, transaction)
         })
-    }
-
-    /// Serves a read within the block's budget.
-    fn read(&mut self, read: impl FnOnce(&mut Self) -> Result<Bytes, Failure>) -> Outcome {
-        let outcome = if self.is_full() { Err(FailureCode::Busy.into()) } else { bounded(read(self)) }.into();
-        self.tally.bytes += outcome_bytes(&outcome);
-        outcome
-    }
-
-    fn query(&mut self, request: &[u8]) -> Result<Bytes, Failure> {
-        let instance = self.instances.active.as_deref_mut().ok_or(FailureCode::NoCode)?;
-        let steps = instance.steps();
-        let result = instance.query(&self.context, request, self.transaction.store());
-        self.tally.steps = self.tally.steps.saturating_add(instance.steps().saturating_sub(steps));
-        result
     }
 
     /// Executes a request at most once for its key. `request` is `None` if the leader has refused it.
@@ -328,7 +311,7 @@ impl Run<'_> {
     }
 
     /// Returns whether the block has used up its budget, so that no further call may start.
-    fn is_full(&self) -> bool {
+    pub(super) fn is_full(&self) -> bool {
         self.tally.steps >= BLOCK_STEPS_MAX || self.tally.bytes >= BLOCK_OUTPUT_BYTES_MAX
     }
 }

@@ -1,18 +1,25 @@
 //! Applies the blocks of the Byzantine model, whose requests come in signed frames.
 //!
 //! Consensus has verified the signatures. Whether a key may make a request depends on the replicated state, so it is
-//! decided here. A proposer may be faulty, so nothing in a block but its timestamp and its snapshot marker has an
-//! effect without an authorized signature.
+//! decided here. A proposer may be faulty, so nothing in a block but its timestamp, its tick and its snapshot
+//! marker has an effect without an authorized signature.
+//!
+//! Frames never expire, so a faulty replica can fill a block with old reads and retries. From feature level 5 on, those
+//! have budgets apart from that of new writes. If one runs out, the *fresher* frames are served: those whose client had
+//! seen a later block. A client that is turned away has seen this block, so its next frame outranks every replay.
+
+use std::cmp::Reverse;
 
 use bytes::Bytes;
-use lockstep_proof::{AdminPin, FrameParts, PublicKey, Request};
+use lockstep_proof::{AdminPin, Frame, FrameParts, PublicKey, Request};
 use lockstep_types::limits::SESSION_WINDOW;
 use lockstep_types::{
-    BlockHeader, Capacity, Command, Configuration, Digest, Failure, FailureCode, LogTime, Outcome, ReplicaId,
-    SessionId, planted,
+    BlockHeader, Capacity, Command, Configuration, Digest, Failure, FailureCode, FeatureLevel, Height, Outcome,
+    ReplicaId, SessionId, planted,
 };
 
 use super::filter::{Batch, MALFORMED};
+use super::ordered_reads::Read;
 use super::run::{Work, outcome_bytes};
 use super::{Applied, Executor};
 use crate::machine::Unavailable;
@@ -63,7 +70,9 @@ impl Executor {
         hash: Digest,
         entries: &[impl AsRef<[u8]>],
     ) -> Result<Applied, Unavailable> {
-        let frames: Vec<_> = entries.iter().filter_map(|entry| FrameParts::parse(entry.as_ref()).ok()).collect();
+        let (frames, freshness): (Vec<_>, Vec<_>) = (entries.iter().map(AsRef::as_ref))
+            .filter_map(|entry| Some((FrameParts::parse(entry).ok()?, freshness(entry, header))))
+            .unzip();
         // Only the admin can make the replicas wait for code.
         let of_admin = frames.iter().filter(|frame| admin.matches(&frame.signature.signer));
         let requests = of_admin.flat_map(|frame| frame.requests.iter().copied());
@@ -73,12 +82,14 @@ impl Executor {
         self.system.store.begin();
 
         let mut batch = Batch::new(self.first_index(), 0);
-        let mut verdicts = vec![batch.push(Work::Tick { elapsed: self.elapsed_until(header.log_time) }, None)];
+        let elapsed = self.start_signed_block(header, entries.first().map(AsRef::as_ref));
+        let mut verdicts = vec![batch.push(Work::Tick { elapsed }, None)];
         if let Some(change) = &header.change {
             self.system.change_members(first, change);
         }
-        let mut recalled_bytes = 0;
-        for frame in &frames {
+        let prefers_fresh = self.system.level() >= FeatureLevel::CLOCKS;
+        let (mut recalled_bytes, mut retries) = (0, Vec::new());
+        for (frame, freshness) in frames.iter().zip(freshness) {
             let authority = self.authorize(admin, frame);
             for request in &frame.requests {
                 let at = Position { height: header.height, index: batch.first_index + verdicts.len() as u32 };
@@ -91,14 +102,25 @@ impl Executor {
                         let is_member = self.system.report_capacity(first, replica, sequence, report);
                         decided(is_member.then_some(()).ok_or(FailureCode::NotAuthorized))
                     }
-                    Ok(request) => self.filter_signed(at, request, &authority, header, &mut batch),
+                    Ok(request) => self.filter_signed(at, request, &authority, freshness, header, &mut batch),
                     Err(_) => MALFORMED,
                 };
-                if let Verdict::Cached(outcome) = &verdict {
-                    recalled_bytes += outcome_bytes(outcome);
+                match &verdict {
+                    Verdict::Cached(outcome) if prefers_fresh => {
+                        retries.push((Reverse(freshness), verdicts.len(), outcome_bytes(outcome)));
+                    }
+                    Verdict::Cached(outcome) => recalled_bytes += outcome_bytes(outcome),
+                    _ => {}
                 }
                 verdicts.push(verdict);
             }
+        }
+        retries.sort_unstable();
+        for (_, index, bytes) in retries {
+            if recalled_bytes > REPEATED_BYTES_MAX {
+                verdicts[index] = Verdict::Decided(RETRY);
+            }
+            recalled_bytes += bytes;
         }
         if entries.last().is_some_and(|last| Command::decode(last.as_ref()) == Ok(Command::Snapshot)) {
             verdicts.push(Verdict::Decided(Outcome::SnapshotPoint { height: header.height }));
@@ -109,12 +131,17 @@ impl Executor {
         Ok(applied)
     }
 
-    /// Returns the microseconds by which a block advances the service clock. They come from its timestamp, which the
-    /// voters have compared with their own clocks.
-    fn elapsed_until(&self, log_time: LogTime) -> u64 {
+    /// Returns the microseconds by which a block advances the service clock. The first block with a tick raises the
+    /// feature level. Before it, the clock follows the timestamps.
+    fn start_signed_block(&mut self, header: &BlockHeader, first_entry: Option<&[u8]>) -> u64 {
+        if let Some(Ok(Command::Tick { elapsed })) = first_entry.map(Command::decode) {
+            self.system.registers.level = self.system.level().max(FeatureLevel::CLOCKS);
+            return elapsed;
+        }
         match self.system.registers.log_time.as_millis() {
+            _ if self.system.level() >= FeatureLevel::CLOCKS => 0,
             0 => 0,
-            previous => log_time.as_millis().saturating_sub(previous).saturating_mul(1000),
+            previous => header.log_time.as_millis().saturating_sub(previous).saturating_mul(1000),
         }
     }
 
@@ -140,11 +167,12 @@ impl Executor {
         at: Position,
         request: Request<&'a [u8]>,
         authority: &Authority,
+        freshness: Height,
         header: &BlockHeader,
         batch: &mut Batch<'a>,
     ) -> Verdict {
         let Some(client) = authority.client else { return decided(Err(FailureCode::NotAuthorized)) };
-        // Consensus has already made the change, whatever its sequence number.
+        // Consensus has already made the change, whatever its sequence number. Such a block has no other request.
         if matches!(request, Request::ChangeMembers { .. }) && header.change.is_some() {
             return decided(Ok(()));
         }
@@ -173,10 +201,10 @@ impl Executor {
                     verdict => verdict,
                 }
             }
-            Request::Query(body) => batch.push(Work::Query(body), None),
-            Request::Events(after) => batch.push(Work::Events(after), None),
-            Request::MachineStatus => batch.push(Work::MachineStatus, None),
-            Request::ClientKeys => batch.push(Work::ClientKeys, None),
+            Request::Query(body) => batch.push(Work::Read(Box::new(Read::Query(body)), freshness), None),
+            Request::Events(after) => batch.push(Work::Read(Box::new(Read::Events(after)), freshness), None),
+            Request::MachineStatus => batch.push(Work::Read(Box::new(Read::MachineStatus), freshness), None),
+            Request::ClientKeys => batch.push(Work::Read(Box::new(Read::ClientKeys), freshness), None),
             Request::AddClientKey(key) => decided(self.system.add_client_key(&key)),
             Request::RevokeClientKey(key) => {
                 self.system.revoke_client_key(&key);
@@ -185,6 +213,11 @@ impl Executor {
             Request::ChangeMembers { .. } => decided(Err(FailureCode::ChangeRefused)),
         }
     }
+}
+
+/// Returns the last block that the signer of a frame had seen. An impossible height stems from a random nonce.
+fn freshness(frame: &[u8], header: &BlockHeader) -> Height {
+    Frame::seen_height(frame).filter(|seen| *seen < header.height).unwrap_or_default()
 }
 
 /// Replaces the verdicts of the duplicates within a block whose replies exceed [`REPEATED_BYTES_MAX`].

@@ -1,10 +1,13 @@
 //! The history of events. It is replicated state, so a client can resume a watch on any replica.
+//!
+//! Event numbers are consecutive, except where a restore has skipped some. The events before such a gap stay readable,
+//! and a watch that reaches the gap ends as if the history were compacted there.
 
 use std::ops::Bound;
 
 use bytes::Bytes;
 use lockstep_proof::EventPage;
-use lockstep_types::{MachineEvent, planted};
+use lockstep_types::{FeatureLevel, MachineEvent, planted};
 
 use super::{System, key, split_number};
 use crate::store::FrozenStore;
@@ -22,7 +25,7 @@ impl System {
         let topic_bytes = u8::try_from(topic.len()).expect("the transaction limits the topic");
         let value = [&[topic_bytes], topic.as_bytes(), payload].concat();
         self.registers.last_event += 1;
-        self.count_event(&value);
+        self.count_event(self.registers.last_event, &value);
         self.store.put(&key(EVENTS, &[&self.registers.last_event.to_be_bytes()]), &value);
     }
 
@@ -38,10 +41,22 @@ impl System {
         }
     }
 
+    /// Returns the lowest number after which the history is complete.
+    pub(super) fn compacted_event(&self) -> u64 {
+        let (newest, (before, last)) = (self.registers.last_event, self.totals.event_run);
+        let by_count = newest.saturating_sub(self.totals.events);
+        match last == newest {
+            _ if self.level() < FeatureLevel::CLOCKS => by_count,
+            true => by_count.max(before),
+            false => newest,
+        }
+    }
+
     /// Returns the next events above `after`, up to a page.
     pub fn event_page(&self, after: u64) -> EventPage {
         let (status, store, mut bytes) = (self.status(), self.store.freeze(), 0);
-        let events = (after >= status.compacted_event).then(|| self::after(&store, after));
+        let may_read = after >= status.compacted_event || self.level() >= FeatureLevel::CLOCKS;
+        let events = self::after(&store, after, status.compacted_event).filter(|_| may_read);
         let fits = |event: &MachineEvent| {
             let fits = bytes < PAGE_BYTES;
             bytes += event_bytes(&event.payload);
@@ -56,13 +71,17 @@ impl System {
 
     pub(super) fn restore_event(&mut self, sequence: &[u8], value: &Bytes) -> Result<(), &'static str> {
         match decode(sequence, value) {
-            Some(event) if (1..=self.registers.last_event).contains(&event.sequence) => self.count_event(value),
+            Some(event) if (1..=self.registers.last_event).contains(&event.sequence) => {
+                self.count_event(event.sequence, value)
+            }
             _ => return Err("malformed event"),
         }
         Ok(())
     }
 
-    fn count_event(&mut self, value: &[u8]) {
+    fn count_event(&mut self, sequence: u64, value: &[u8]) {
+        let (before, last) = self.totals.event_run;
+        self.totals.event_run = (if sequence == last + 1 { before } else { sequence - 1 }, sequence);
         self.totals.events += 1;
         self.totals.event_bytes += event_bytes(value);
     }
@@ -72,12 +91,16 @@ fn event_bytes(value: &[u8]) -> u64 {
     EVENT_OVERHEAD + value.len() as u64
 }
 
-/// Iterates over the stored events with sequence numbers above `after`.
-pub(super) fn after(store: &FrozenStore, after: u64) -> impl Iterator<Item = MachineEvent> {
+/// Iterates over the events that follow `after` without a gap. Returns `None` if a gap comes first.
+pub(super) fn after(store: &FrozenStore, after: u64, compacted: u64) -> Option<impl Iterator<Item = MachineEvent>> {
+    let is_complete = after >= compacted;
     let after = if planted!("event-repeated") { after.saturating_sub(1) } else { after };
     let start = key(EVENTS, &[&after.to_be_bytes()]);
     let entries = store.range(Bound::Excluded(&start), Bound::Excluded(&[EVENTS + 1]));
-    entries.filter_map(|(key, value)| decode(&key[1..], &value.to_bytes()))
+    let stored = entries.filter_map(|(key, value)| decode(&key[1..], &value.to_bytes())).zip(1..);
+    let consecutive = stored.take_while(move |(event, count)| is_complete || event.sequence - after == *count);
+    let mut events = consecutive.map(|(event, _)| event).peekable();
+    (is_complete || events.peek().is_some()).then_some(events)
 }
 
 fn decode(sequence: &[u8], value: &Bytes) -> Option<MachineEvent> {

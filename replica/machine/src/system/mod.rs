@@ -82,6 +82,8 @@ pub(crate) struct System {
 struct Totals {
     events: u64,
     event_bytes: u64,
+    /// The numbers before the first and of the last event in the newest run of consecutive events.
+    event_run: (u64, u64),
     keys: u64,
     key_bytes: u64,
     timers: u64,
@@ -149,7 +151,7 @@ impl System {
             feature_level: *level,
             deployment: deployment.clone(),
             last_event,
-            compacted_event: last_event.saturating_sub(self.totals.events),
+            compacted_event: if self.is_importing() { 0 } else { self.compacted_event() },
             timers: self.totals.timers,
             idempotency_keys: self.totals.keys,
         }
@@ -201,9 +203,9 @@ impl MachineView {
     }
 
     /// Returns the events with sequence numbers above `after`, in order. Returns `None` if the first of them has been
-    /// dropped from the history.
+    /// dropped from the history or skipped by a restore. The events end before any such gap.
     pub fn events_after(&self, after: u64) -> Option<impl Iterator<Item = MachineEvent>> {
-        (after >= self.status.compacted_event).then(|| events::after(&self.store, after))
+        events::after(&self.store, after, self.status.compacted_event)
     }
 
     /// Returns the code with this id and the active limits, if the service holds all of it.

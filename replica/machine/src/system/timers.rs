@@ -1,6 +1,6 @@
 //! The service clock and the timers that it drives (`docs/protocol.md#timers`).
 //!
-//! Timers do not use the blocks' timestamps. After an outage those catch up much faster than real time, so every lease
+//! Timers do not use the blocks' timestamps. Those include outages, and after a long outage every lease
 //! would expire before its holder could reconnect. The service clock instead adds up intervals that leaders measured
 //! with their monotonic clocks. The intervals do not overlap, so a timer never fires early.
 

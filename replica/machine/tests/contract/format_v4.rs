@@ -16,15 +16,15 @@ use crate::format_v2::chunks;
 use crate::quota::set_quota;
 
 // The seeds of the keys. Replica `n` has the seed `n`.
-const ADMIN: u8 = 100;
+pub const ADMIN: u8 = 100;
 const CLIENT: u8 = 101;
 const REVOKED: u8 = 102;
 
-fn key(seed: u8) -> SecretKey {
+pub fn key(seed: u8) -> SecretKey {
     SecretKey::from_seed([seed; 32])
 }
 
-fn genesis() -> Genesis {
+pub fn genesis() -> Genesis {
     let genesis = Genesis {
         service: ServiceId::from_bytes([0; 16]),
         fault_model: FaultModel::Byzantine,

@@ -7,6 +7,8 @@ use crate::world::written_segment;
 
 /// The maximum jump of a wall clock, in milliseconds. It exceeds what the voters tolerate in the first two rounds.
 const JUMP_MS_MAX: u64 = 5_000;
+/// The size of a step that outlasts an idempotency key and exceeds what the voters tolerate in any round.
+const STEP_MS: i64 = 25 * 3_600_000;
 
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Fault {
@@ -73,6 +75,19 @@ impl World {
             Fault::Hang => {
                 self.counters.add(Kind::DiskHang);
                 self.hosts[victim].hangs_until = self.now + self.random.between(1, 4) * self.plan.second;
+            }
+            Fault::WallJump if self.checkers.has_ticks && self.random.percent(50) => {
+                self.counters.add(Kind::WallJump);
+                let (step, share) = (self.random.pick(&[-STEP_MS, STEP_MS]), self.random.pick(&[25, 50, 100]));
+                for host in 0..self.hosts.len() {
+                    if self.random.percent(share) {
+                        self.hosts[host].jump_ms = step;
+                        // A running process ignores a step for longer than the faults last.
+                        if self.random.percent(75) {
+                            self.crash(host, false);
+                        }
+                    }
+                }
             }
             Fault::WallJump => {
                 self.counters.add(Kind::WallJump);

@@ -11,7 +11,7 @@ use super::*;
 use crate::disk::SimDisk;
 
 /// The wall clock at simulated time 0, in milliseconds.
-pub(super) const EPOCH_MS: u64 = 1_800_000_000_000;
+const EPOCH_MS: u64 = 1_800_000_000_000;
 
 pub(super) struct Host {
     pub name: Name,

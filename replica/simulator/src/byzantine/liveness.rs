@@ -2,7 +2,6 @@
 
 use lockstep_bft::Message;
 
-use super::host::EPOCH_MS;
 use super::*;
 
 /// The time within which each phase must end. Timeouts grow with every round that a fault or a faulty proposer spoils.
@@ -59,15 +58,16 @@ impl World {
     pub(super) fn check_progress(&mut self) -> Result<(), Violation> {
         self.after(INTERVAL, Event::CheckProgress);
         let (now, newest) = (self.now, self.checkers.height());
+        // The bound allows for fast monotonic clocks, for a new leader in every block, and for the blocks before ticks.
+        let (clock, latest) = (self.timers.clock(), 2 * now + (60 + 2 * newest.get()) * SECOND);
+        require!(clock <= latest, "the service clock follows real time", "it shows {clock} µs at height {newest}");
         match self.phase {
             Phase::Administering { .. } if self.admin.is_done() => {
                 self.check_buffers()?;
                 self.phase = Phase::Probing { until: now + PHASE_TIMEOUT };
             }
             Phase::Probing { .. } if self.clients.iter().all(SigningClient::is_served) => {
-                // Timers wait while the last block's timestamp is ahead of the clocks.
-                let standstill = 1_000 * self.checkers.log_time_above(EPOCH_MS + now / 1_000);
-                self.phase = Phase::Converging { until: now + PHASE_TIMEOUT + standstill, height: newest };
+                self.phase = Phase::Converging { until: now + PHASE_TIMEOUT, height: newest };
             }
             Phase::Probing { .. } => self.probe()?,
             Phase::Converging { height, .. } if self.timers.count(false) == 0 && self.have_all_reached(height) => {

@@ -1,6 +1,7 @@
 //! The key-value machine with timers. A write to [`TIMER_KEY`] also sets a timer whose name is the written value.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use bytes::Bytes;
@@ -11,13 +12,17 @@ use lockstep_types::{Failure, FeatureLevel};
 pub(super) const TIMER_KEY: &[u8] = b"timer";
 const DELAY_MS: u64 = 200;
 
-/// Whether each timer that any replica has set has fired on any replica.
+/// Whether each timer that any replica has set has fired on any replica, and the service clock of the last call.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Timers(Arc<Mutex<BTreeMap<Vec<u8>, bool>>>);
+pub(super) struct Timers(Arc<Mutex<BTreeMap<Vec<u8>, bool>>>, Arc<AtomicU64>);
 
 impl Timers {
     fn lock(&self) -> MutexGuard<'_, BTreeMap<Vec<u8>, bool>> {
         self.0.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
+    }
+
+    pub fn clock(&self) -> u64 {
+        self.1.load(Ordering::Relaxed)
     }
 
     /// Returns the number of timers that have fired, or of those that have not.
@@ -54,6 +59,7 @@ struct TimerInstance {
 
 impl Instance for TimerInstance {
     fn apply(&mut self, context: &Context, request: &[u8], transaction: &mut Transaction) -> Result<Bytes, Failure> {
+        self.timers.1.fetch_max(context.clock, Ordering::Relaxed);
         if let Ok(KvRequest::Put { key, value }) = KvRequest::decode(Bytes::copy_from_slice(request))
             && key == TIMER_KEY
         {

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use lockstep_bft::{Fault as Refusal, Message, verify_messages};
 use lockstep_engine::{Outgoing, PeerMessage};
 use lockstep_proof::{Ballot, Certificate, SignedBallot, Verified, verify};
-use lockstep_types::Epoch;
+use lockstep_types::{Epoch, FeatureLevel};
 
 use super::*;
 use crate::world::travel;
@@ -25,6 +25,8 @@ pub(super) struct Network {
     arrivals: BTreeMap<(usize, usize), Micros>,
     /// The time until which each round is partitioned, by height and round.
     rounds: BTreeMap<(Height, u32), Micros>,
+    /// The processes that last connected on each link.
+    connected: BTreeMap<(usize, usize), (u64, u64)>,
     /// Selects the sides of those partitions, and the twin that each host talks to.
     salt: u64,
     /// The last consensus message that was checked, with its sender.
@@ -33,8 +35,8 @@ pub(super) struct Network {
 
 impl Network {
     pub fn new(salt: u64) -> Self {
-        let (cut, arrivals, rounds) = Default::default();
-        Network { cut, cut_until: 0, arrivals, rounds, salt, last: None }
+        let (cut, arrivals, rounds, connected) = Default::default();
+        Network { cut, cut_until: 0, arrivals, rounds, connected, salt, last: None }
     }
 
     /// Returns a number below 100 that depends only on the run and on `parts`.
@@ -190,6 +192,7 @@ impl World {
                 self.trace.line(self.now, format_args!("{sender}→{receiver} {}", *message));
                 if matches!(*message, Message::Status(_)) {
                     self.introduce(from, to);
+                    self.announce_level(from, to);
                 }
                 self.handle(to, EngineEvent::Verified { from: sender.slot, message })
             }
@@ -198,6 +201,15 @@ impl World {
                 self.trace.line(self.now, format_args!("{sender}→{receiver} {message}"));
                 self.handle(to, EngineEvent::Peer { from: sender.slot, epoch, message })
             }
+        }
+    }
+
+    /// Tells a process the feature level of a sender, once for each of the sender's processes.
+    fn announce_level(&mut self, from: usize, to: usize) {
+        let (processes, now) = ((self.hosts[from].process, self.hosts[to].process), self.hosts[to].local(self.now));
+        if self.network.connected.insert((from, to), processes) != Some(processes) {
+            let connected = EngineEvent::PeerConnected(self.hosts[from].name.slot, FeatureLevel::LATEST);
+            self.process(to).engine.handle(now, connected);
         }
     }
 

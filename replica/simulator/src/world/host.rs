@@ -54,6 +54,8 @@ pub(super) struct Host {
     /// The end of a pause, and the clock reading from before the pause. The process still uses that stale reading for
     /// the first events after it resumes.
     pub(super) stale_clock: (Micros, Moment),
+    /// The highest height at which any of its processes has offered its state to the front ends.
+    pub(super) served: Height,
     pub(super) role: RoleName,
     pub(super) view: View,
     /// The boot report of the current process.
@@ -107,6 +109,7 @@ impl Host {
             wrote: 0,
             written_at: 0,
             paused_until: [0; SOURCES],
+            served: Height::ZERO,
             stale_clock: (0, Moment::default()),
             role: RoleName::Follower,
             view: View::ZERO,

@@ -56,6 +56,10 @@ impl World {
             Ok(output) => output,
             Err(error) => return self.stop(replica, &error),
         };
+        if let Some(applied) = engine.state().map(|state| state.applied()) {
+            let (me, before) = (slot(replica), std::mem::replace(&mut host.served, applied));
+            require!(applied >= before, "a replica never goes back", "{me} serves height {applied} after {before}");
+        }
         let (progress, divergence, epochs) = (engine.progress(), engine.divergence(), engine.epochs());
         let changes = output.installed.is_some() || !output.applied.is_empty() || epochs != host.epochs;
         let membership = changes.then(|| engine.membership());

@@ -104,6 +104,7 @@ impl World {
                             detail: format!("{} abandons a request that is safe to retry", slot(replica)),
                         });
                     }
+                    Refusal::Rebuilding => refused(RefusalKind::Unavailable, true),
                     Refusal::Fenced => {
                         self.counters.add(Kind::RefusedFenced);
                         refused(RefusalKind::Unavailable, true)

@@ -59,6 +59,10 @@ impl Probe {
                 complete(StatusCode::OK, JSON, versions.to_string().into())
             }
             Probe::Health => health(call, parameters.contains(&"serializable=true")).await,
+            // A failed liveness probe would restart the replica, and with it the rebuild.
+            Probe::Checks(_) if request.uri.path().starts_with("/livez") && is_rebuilding(call) => {
+                run_checks(call, &[], &parameters).await
+            }
             Probe::Checks(names) => run_checks(call, names, &parameters).await,
         }
     }
@@ -107,6 +111,10 @@ async fn check(call: &Call, name: &str) -> Result<(), Status> {
         NON_LEARNER if is_learner(call)? => Err(Status::unavailable("this replica is not a voter")),
         _ => Ok(()),
     }
+}
+
+fn is_rebuilding(call: &Call) -> bool {
+    call.api.running().is_ok_and(|running| running.core.status.borrow().is_rebuilding)
 }
 
 fn is_learner(call: &Call) -> Result<bool, Status> {

@@ -185,3 +185,10 @@ fn version_3_messages_decode() {
     }
     frozen.finish();
 }
+
+#[test]
+fn version_7_messages_decode() {
+    let frozen = Fixtures::of("v7", "peer");
+    frozen.check("clock", &(EPOCH, PeerMessage::Clock(LogTime::from_millis(1_700_000_000_000))), to_wire, from_wire);
+    frozen.finish();
+}

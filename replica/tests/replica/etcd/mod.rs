@@ -6,6 +6,7 @@ mod json;
 mod kv;
 mod many_watchers;
 mod range_stream;
+mod restart;
 mod roles;
 mod services;
 mod watch;

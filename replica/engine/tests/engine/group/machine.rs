@@ -15,8 +15,10 @@ pub const EMIT: &[u8] = b"emit";
 /// A request that sets a timer, which emits the event `fired` after [`TIMER_MS`].
 pub const SET_TIMER: &[u8] = b"set timer";
 pub const TIMER_MS: u64 = 1_200;
+/// A request or a query whose reply is the time that it sees.
+pub const TIME: &[u8] = b"time";
 
-/// The key-value machine with faults, and with the two requests above.
+/// The key-value machine with faults, and with the requests above.
 #[derive(Clone, Debug)]
 pub struct Background {
     key_value: KeyValueWithFaults,
@@ -57,12 +59,16 @@ impl Instance for BackgroundInstance {
                 transaction.emit(if is_wrong { "wrong" } else { "right" }.to_owned(), Vec::new())?;
             }
             SET_TIMER => transaction.set_timer(b"timer".to_vec(), TIMER_MS)?,
+            TIME => return self.query(context, request, transaction.store()),
             _ => return self.key_value.apply(context, request, transaction),
         }
         Ok(Bytes::new())
     }
 
     fn query(&mut self, context: &Context, request: &[u8], store: &Store) -> Result<Bytes, Failure> {
+        if request == TIME {
+            return Ok(context.log_time.as_millis().to_string().into());
+        }
         self.key_value.query(context, request, store)
     }
 
@@ -74,13 +80,7 @@ impl Instance for BackgroundInstance {
 /// Starts a group of three that runs [`Background`]. The machine of replica `n` is at index `n - 1`.
 pub fn start() -> (Group, [Background; 3]) {
     let mut group = Group::stopped_in(tempfile::tempdir().unwrap(), 3, EngineOptions::default());
-    let machines = [1, 2, 3].map(|number| {
-        let key_value = KeyValueWithFaults::named(format!("r{number}"));
-        let machine = Background { key_value, is_unavailable: Arc::default(), miswrites_event: Arc::default() };
-        group.hosts.get_mut(&slot(number)).unwrap().machine = Arc::new(machine.clone());
-        group.up(number);
-        machine
-    });
+    let machines = [1, 2, 3].map(|number| group.up_with_background(number));
     group.until("there is a leader", |group| group.leader().is_some());
     group.until_equal();
     (group, machines)
@@ -91,6 +91,14 @@ pub fn plain(request: &'static [u8]) -> Operation {
 }
 
 impl Group {
+    pub fn up_with_background(&mut self, number: u32) -> Background {
+        let key_value = KeyValueWithFaults::named(format!("r{number}"));
+        let machine = Background { key_value, is_unavailable: Arc::default(), miswrites_event: Arc::default() };
+        self.hosts.get_mut(&slot(number)).unwrap().machine = Arc::new(machine.clone());
+        self.up(number);
+        machine
+    }
+
     pub fn running(&self, number: u32) -> &Running {
         self.hosts[&slot(number)].up.as_ref().expect("the replica is running")
     }

@@ -20,7 +20,7 @@ use lockstep_engine::{
 use lockstep_machine::{KeyValueWithFaults, MachineView, StateMachine};
 use lockstep_types::kv::{KvReply, KvRequest};
 use lockstep_types::{
-    Change, Command, Epoch, FaultModel, Genesis, Height, LogTime, Outcome, ReplicaId, ServiceId, Slot,
+    Change, Command, Epoch, FaultModel, FeatureLevel, Genesis, Height, LogTime, Outcome, ReplicaId, ServiceId, Slot,
 };
 use lockstep_wal::{FileDisk, Prepared, Writer};
 use tempfile::TempDir;
@@ -48,6 +48,8 @@ pub struct Host {
     pub job_interval: u64,
     /// Holds back log writes, as a hung disk would.
     pub stalled: bool,
+    /// The milliseconds by which the wall clock is ahead.
+    pub wall_offset_ms: i64,
     /// The rollback that made the replica retire, if any.
     pub retired: Option<Rollback>,
 }
@@ -142,6 +144,7 @@ impl Group {
                         task_paused: false,
                         job_interval: 1,
                         stalled: false,
+                        wall_offset_ms: 0,
                         retired: None,
                     }
                 })
@@ -196,6 +199,20 @@ impl Group {
         Ok(())
     }
 
+    /// Tells all running replicas that these peers support the newest feature level.
+    pub fn announce_latest_level(&mut self, peers: impl IntoIterator<Item = u32>) {
+        for peer in peers.into_iter().map(slot) {
+            let others = self.hosts.iter_mut().filter(|(other, _)| **other != peer);
+            for up in others.filter_map(|(_, host)| host.up.as_mut()) {
+                up.engine.handle(self.now, Event::PeerConnected(peer, FeatureLevel::LATEST));
+            }
+        }
+    }
+
+    pub fn true_time_ms(&self) -> u64 {
+        1_700_000_000_000 + self.now.as_micros() / 1_000
+    }
+
     pub fn down(&mut self, number: u32) {
         self.hosts.get_mut(&slot(number)).unwrap().up = None;
     }
@@ -240,10 +257,11 @@ impl Group {
     /// delivers all messages.
     pub fn turn(&mut self) {
         self.now = self.now.plus(1_000);
-        let wall = LogTime::from_millis(1_700_000_000_000 + self.now.as_micros() / 1_000);
+        let true_ms = self.true_time_ms();
         let mut sent: Vec<(Slot, Slot, Epoch, PeerMessage)> = Vec::new();
         for (from, host) in &mut self.hosts {
             let Some(up) = &mut host.up else { continue };
+            let wall = LogTime::from_millis(true_ms.saturating_add_signed(host.wall_offset_ms));
             let output = up.engine.poll(self.now, wall).unwrap();
             sent.extend(output.send.into_iter().map(|outgoing| (*from, outgoing.to, outgoing.epoch, outgoing.message)));
             self.answers.extend(output.replies);

@@ -34,6 +34,8 @@ pub(crate) struct SignedCheckers {
     pub untrusted: BTreeSet<Slot>,
     /// The highest reading of a correct wall clock so far, in milliseconds.
     pub latest_clock: u64,
+    /// Whether a block with a tick has raised the feature level.
+    pub has_ticks: bool,
     /// The applied blocks with their execution digests. The block at height h is at index h − 1.
     log: Vec<(BlockRef, Digest)>,
     /// The header of every block that any replica has sent, by hash.
@@ -50,6 +52,7 @@ impl SignedCheckers {
             clients: Checkers::new(Vec::new(), None, None),
             untrusted: BTreeSet::new(),
             latest_clock: 0,
+            has_ticks: false,
             log: Vec::new(),
             headers: BTreeMap::new(),
             configurations: vec![(Height::ZERO, genesis.configuration())],
@@ -101,7 +104,9 @@ impl SignedCheckers {
         let header = self.headers[&block.hash];
         let parent = self.last_block().map_or(Digest::ZERO, |parent| parent.hash);
         require!(header.parent == parent, AGREEMENT, "{me} applies {block}, which does not extend the applied blocks");
-        self.check_timestamp(&header, round)?;
+        let tick = lockstep_proof::Body::tick_of(&applied.body);
+        self.has_ticks |= tick.is_some();
+        self.check_timestamp(&header, tick.unwrap_or(0), round)?;
         self.check_frames(&header, applied, counters)?;
         if let Some(change) = header.change {
             let next = self.configuration().apply(&change).expect("the admin signs only valid changes");
@@ -114,10 +119,10 @@ impl SignedCheckers {
         Ok(())
     }
 
-    /// Checks that a faulty proposer has not moved the service clock further than the voters may allow.
-    fn check_timestamp(&self, header: &BlockHeader, round: u32) -> Result<(), Violation> {
+    /// Checks that a faulty proposer has not moved log time further than the voters may allow.
+    fn check_timestamp(&self, header: &BlockHeader, tick: u64, round: u32) -> Result<(), Violation> {
         let parent = self.headers.get(&header.parent).map_or(0, |parent| parent.log_time.as_millis());
-        let latest = parent.max(self.latest_clock + (CLOCK_TOLERANCE_MS << round.min(20)));
+        let latest = (parent + tick / 1_000).max(self.latest_clock + (CLOCK_TOLERANCE_MS << round.min(20)));
         let (time, height) = (header.log_time.as_millis(), header.height);
         require!(
             (parent..=latest).contains(&time),
@@ -125,11 +130,6 @@ impl SignedCheckers {
             "block {height} of round {round} has time {time}, outside of {parent} to {latest}"
         );
         Ok(())
-    }
-
-    /// Returns the milliseconds by which the last block is ahead of a clock.
-    pub fn log_time_above(&self, clock: u64) -> u64 {
-        self.last_block().map_or(0, |block| self.headers[&block.hash].log_time.as_millis().saturating_sub(clock))
     }
 
     /// Checks a snapshot that a correct replica has installed.

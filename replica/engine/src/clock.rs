@@ -1,0 +1,144 @@
+//! The time of day that this replica gives to blocks and queries (`docs/protocol.md#time`).
+//!
+//! Log time never decreases, so one reading of a clock that is far ahead would freeze it. Two filters keep such a
+//! reading out:
+//!
+//! 1. A step of the local wall clock counts only once it has lasted. Until then, the monotonic clock carries the time
+//!    on. This covers a brief fault of a time source that all replicas share.
+//! 2. Replicas tell each other their time, and one that a quorum contradicts adopts the quorum's. A quorum includes a
+//!    correct replica in either fault model.
+//!
+//! Each clock is stored as an *offset*: its time minus the local monotonic time, in milliseconds. Timers and
+//! idempotency keys do not depend on any of this. They use the service clock.
+
+use std::collections::BTreeMap;
+
+use lockstep_consensus::Moment;
+use lockstep_types::{Configuration, LogTime, Slot};
+
+/// The difference up to which two clocks agree. It includes the delay of a message.
+const AGREEMENT_MS: i64 = 750;
+/// The microseconds for which a step must last.
+const STEP_DELAY: u64 = 30_000_000;
+/// The microseconds between two reports to the peers.
+const REPORT_INTERVAL: u64 = 1_000_000;
+/// The microseconds after which a peer that has not reported takes no part in a dispute.
+const REPORT_LIFETIME: u64 = 5 * REPORT_INTERVAL;
+
+/// The time, and what the other voters say about it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Reading {
+    pub time: LogTime,
+    /// The clocks of a quorum have reached this time.
+    pub is_confirmed: bool,
+    /// A quorum is reporting, but no quorum agrees with this time.
+    pub is_disputed: bool,
+}
+
+/// How this replica's wall clock compares with the time of the service.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct ClockStatus {
+    /// The milliseconds by which the wall clock is ahead of the time that this replica uses in its place.
+    pub offset_ms: i64,
+    /// A quorum of the voters is reporting its clocks, but no quorum agrees with this replica's time.
+    pub is_disputed: bool,
+    /// The milliseconds by which the last block is ahead of this replica's time. Log time stands still for that long.
+    pub log_ahead_ms: u64,
+}
+
+/// The local wall clock and those of the peers.
+#[derive(Debug, Default)]
+pub(crate) struct Clock {
+    /// The offset of the local clock without a pending step. It is unknown before the first poll.
+    own: Option<i64>,
+    /// The offset to which the local clock has stepped, and when.
+    step: Option<(i64, Moment)>,
+    /// The last offset of each peer, and when it arrived.
+    peers: BTreeMap<Slot, (i64, Moment)>,
+    report_at: Moment,
+    // The result of the last comparison with the peers.
+    /// The offset that replaces `own`.
+    adopted: Option<i64>,
+    is_confirmed: bool,
+    is_disputed: bool,
+}
+
+fn offset(now: Moment, time: LogTime) -> i64 {
+    // The bound keeps a peer's absurd time from overflowing any difference.
+    time.as_millis().min(1 << 60).cast_signed() - (now.as_micros() / 1_000).cast_signed()
+}
+
+fn time(now: Moment, offset: i64) -> LogTime {
+    LogTime::from_millis((now.as_micros() / 1_000).saturating_add_signed(offset))
+}
+
+fn agree(a: i64, b: i64) -> bool {
+    (a - b).abs() <= AGREEMENT_MS
+}
+
+impl Clock {
+    /// Takes a reading of the local wall clock. Returns the time to report to the peers, if a report is due.
+    pub fn poll(&mut self, now: Moment, wall: LogTime, me: Slot, configuration: &Configuration) -> Option<LogTime> {
+        let read = offset(now, wall);
+        match self.step {
+            _ if self.own.is_none_or(|own| agree(own, read)) => (self.own, self.step) = (Some(read), None),
+            Some((step, since)) if agree(step, read) => {
+                if now.since(since) >= STEP_DELAY {
+                    (self.own, self.step, self.report_at) = (Some(read), None, now);
+                }
+            }
+            _ => self.step = Some((read, now)),
+        }
+        if now < self.report_at {
+            return None;
+        }
+        self.report_at = now.plus(REPORT_INTERVAL);
+        self.compare(now, me, configuration);
+        self.own.map(|own| time(now, own))
+    }
+
+    /// Makes the next poll report, because a peer has connected.
+    pub fn report_now(&mut self) {
+        self.report_at = Moment::default();
+    }
+
+    pub fn on_report(&mut self, now: Moment, from: Slot, time: LogTime, me: Slot, configuration: &Configuration) {
+        self.peers.insert(from, (offset(now, time), now));
+        self.compare(now, me, configuration);
+    }
+
+    fn compare(&mut self, now: Moment, me: Slot, configuration: &Configuration) {
+        let (Some(own), quorum) = (self.own, configuration.quorum()) else { return };
+        self.peers.retain(|peer, _| configuration.member(*peer).is_some());
+        let clock = |voter: &Slot| if *voter == me { Some((own, now)) } else { self.peers.get(voter).copied() };
+        let mut clocks: Vec<(i64, Moment)> = configuration.voters().keys().filter_map(clock).collect();
+        clocks.sort_unstable();
+        let Some(spare) = clocks.len().checked_sub(quorum) else {
+            (self.adopted, self.is_confirmed, self.is_disputed) = (None, false, false);
+            return;
+        };
+        // A quorum is at or after `earliest`, and a quorum is at or before `latest`.
+        let (earliest, latest) = (clocks[spare].0, clocks[quorum - 1].0);
+        self.adopted = Some(own.max(earliest).min(latest)).filter(|bound| !agree(*bound, own));
+        let used = self.adopted.unwrap_or(own);
+        self.is_confirmed = used <= earliest + AGREEMENT_MS;
+        clocks.retain(|(_, at)| now.since(*at) <= REPORT_LIFETIME);
+        // Two clocks that agree with a third can differ by twice the margin.
+        let supporters = clocks.iter().filter(|(clock, _)| (clock - used).abs() <= 2 * AGREEMENT_MS).count();
+        self.is_disputed = clocks.len() >= quorum && supporters < quorum;
+    }
+
+    pub fn read(&self, now: Moment) -> Reading {
+        let time = time(now, self.adopted.or(self.own).unwrap_or(0));
+        Reading { time, is_confirmed: self.is_confirmed, is_disputed: self.is_disputed }
+    }
+
+    pub fn status(&self, now: Moment, log_time: LogTime) -> ClockStatus {
+        let Some(own) = self.own else { return ClockStatus::default() };
+        ClockStatus {
+            offset_ms: self.step.map_or(own, |(step, _)| step) - self.adopted.unwrap_or(own),
+            is_disputed: self.is_disputed,
+            log_ahead_ms: log_time.as_millis().saturating_sub(self.read(now).time.as_millis()),
+        }
+    }
+}

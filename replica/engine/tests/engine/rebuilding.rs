@@ -1,0 +1,72 @@
+//! A replica serves nothing from a state that is older than one that it has served before.
+
+use lockstep_engine::{Answer, Operation, Refusal};
+use lockstep_types::Height;
+
+use crate::group::machine::{TIME, start};
+use crate::group::{Group, slot, with_laggard};
+
+const REFUSED: Answer = Answer::Refused(Refusal::Rebuilding);
+
+fn served(group: &Group, number: u32) -> Option<Height> {
+    group.running(number).engine.state().map(|state| state.applied())
+}
+
+/// Returns the first height that a replica serves. It must not be ready before that.
+fn first_served(group: &mut Group, number: u32) -> Height {
+    group.until("the replica serves", |it| served(it, number).is_some() || it.status(number).not_ready.is_none());
+    served(group, number).expect("a ready replica serves its state")
+}
+
+#[test]
+fn replica_that_returns_alone_serves_nothing() {
+    let mut group = Group::start(3);
+    group.write(3);
+    group.until_equal();
+    let before = served(&group, 1).unwrap();
+    (1..=3).for_each(|number| group.down(number));
+    group.up(1);
+    group.run_for_ms(3_000);
+    assert_eq!((served(&group, 1), group.status(1).is_rebuilding), (None, true));
+    group.up(2);
+    assert!(first_served(&mut group, 1) >= before);
+}
+
+#[test]
+fn follower_does_not_go_back_to_what_its_own_disk_had() {
+    let mut group = Group::start(3);
+    let follower = group.follower();
+    group.hosts.get_mut(&slot(follower)).unwrap().stalled = true;
+    group.write(3);
+    group.until_equal();
+    let before = served(&group, follower).unwrap();
+    group.down(follower);
+    group.hosts.get_mut(&slot(follower)).unwrap().stalled = false;
+    group.up(follower);
+    assert!(group.status(follower).head < before);
+    assert!(first_served(&mut group, follower) >= before);
+}
+
+#[test]
+fn replica_refuses_reads_at_once_while_it_compiles() {
+    let (mut group, machines) = start();
+    let follower = group.follower();
+    machines[follower as usize - 1].set_unavailable(true);
+    group.down(follower);
+    group.up(follower);
+    let read = group.send(follower, Operation::Read(TIME.into()));
+    group.turn();
+    assert_eq!(group.answers.get(&read), Some(&REFUSED));
+
+    machines[follower as usize - 1].set_unavailable(false);
+    group.until_ready(&[follower]);
+    assert!(matches!(group.ask(follower, Operation::Read(TIME.into())), Answer::Read(_)));
+}
+
+#[test]
+fn waiting_read_is_refused_once_the_replica_turns_out_to_be_far_behind() {
+    let (mut group, laggard) = with_laggard();
+    group.hosts.get_mut(&slot(laggard)).unwrap().jobs_paused = true;
+    group.up(laggard);
+    assert_eq!(group.ask(laggard, Operation::Barrier), REFUSED);
+}

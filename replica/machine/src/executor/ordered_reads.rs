@@ -1,0 +1,108 @@
+//! Serves the reads that the Byzantine model orders through the log.
+//!
+//! From feature level 5 on, they have a budget of their own, so they never turn a write away. The first half goes to
+//! the reads in the order of the block. The second half goes to the remaining ones at the end of the block, the
+//! [freshest](super::signed) first. Those see the block's later writes, as a retry would.
+
+use std::cmp::Reverse;
+
+use bytes::Bytes;
+use lockstep_proof::{Encoding, encode_machine_status};
+use lockstep_types::{Failure, FailureCode, FeatureLevel, Height, Outcome};
+
+use super::run::{Run, outcome_bytes};
+use super::{BLOCK_OUTPUT_BYTES_MAX, BLOCK_STEPS_MAX, bounded};
+
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Read<'a> {
+    Query(&'a [u8]),
+    /// The events above a sequence number.
+    Events(u64),
+    MachineStatus,
+    ClientKeys,
+}
+
+impl Read<'_> {
+    /// Returns whether an import replaces what this reads.
+    pub fn uses_machine(self) -> bool {
+        matches!(self, Read::Query(_) | Read::Events(_))
+    }
+}
+
+/// The reads of one block.
+#[derive(Debug, Default)]
+pub(super) struct Reads<'a> {
+    used: Cost,
+    /// The reads that wait for the end of the block, each with its freshness and the index of its outcome.
+    postponed: Vec<(Height, usize, Read<'a>)>,
+}
+
+#[derive(Debug, Default)]
+struct Cost {
+    steps: u64,
+    bytes: usize,
+}
+
+impl Cost {
+    fn is_half_of_a_block(&self) -> bool {
+        self.steps >= BLOCK_STEPS_MAX / 2 || self.bytes >= BLOCK_OUTPUT_BYTES_MAX / 2
+    }
+}
+
+impl Run<'_> {
+    /// Serves a read at its place in the block, or returns `busy`.
+    pub(super) fn read<'a>(
+        &mut self,
+        read: Read<'a>,
+        freshness: Height,
+        index: usize,
+        reads: &mut Reads<'a>,
+    ) -> Outcome {
+        if self.system.level() >= FeatureLevel::CLOCKS {
+            if !reads.used.is_half_of_a_block() {
+                return self.serve(read, &mut reads.used);
+            }
+            reads.postponed.push((freshness, index, read));
+        } else if !self.is_full() {
+            let mut shared = Cost { steps: self.tally.steps, bytes: self.tally.bytes };
+            let outcome = self.serve(read, &mut shared);
+            (self.tally.steps, self.tally.bytes) = (shared.steps, shared.bytes);
+            return outcome;
+        }
+        Outcome::Failed { failure: FailureCode::Busy.into() }
+    }
+
+    /// Serves postponed reads, and adds the steps of all reads to those of the block.
+    pub(super) fn finish_reads(&mut self, Reads { used, mut postponed }: Reads<'_>, outcomes: &mut [Outcome]) {
+        postponed.retain(|(_, _, read)| !(self.is_importing && read.uses_machine()));
+        postponed.sort_by_key(|(freshness, ..)| Reverse(*freshness));
+        let mut cost = Cost::default();
+        for (_, index, read) in postponed {
+            if cost.is_half_of_a_block() {
+                break;
+            }
+            outcomes[index] = self.serve(read, &mut cost);
+        }
+        self.tally.steps = self.tally.steps.saturating_add(used.steps).saturating_add(cost.steps);
+    }
+
+    fn serve(&mut self, read: Read<'_>, cost: &mut Cost) -> Outcome {
+        let result = match read {
+            Read::Query(request) => self.query(request, cost),
+            Read::Events(after) => Ok(self.system.event_page(after).encode()),
+            Read::MachineStatus => Ok(encode_machine_status(&self.system.status())),
+            Read::ClientKeys => Ok(self.system.client_keys().flat_map(|key| key.0).collect()),
+        };
+        let outcome = bounded(result).into();
+        cost.bytes += outcome_bytes(&outcome);
+        outcome
+    }
+
+    fn query(&mut self, request: &[u8], cost: &mut Cost) -> Result<Bytes, Failure> {
+        let instance = self.instances.active.as_deref_mut().ok_or(FailureCode::NoCode)?;
+        let steps = instance.steps();
+        let result = instance.query(&self.context, request, self.transaction.store());
+        cost.steps = cost.steps.saturating_add(instance.steps().saturating_sub(steps));
+        result
+    }
+}
