@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"iter"
 	"math/rand/v2"
+	"sync/atomic"
 	"time"
 )
 
@@ -32,30 +33,32 @@ type Host interface {
 type Context struct {
 	// Sequence increases with every request, timer and migration. A query gets the number of the last such call.
 	Sequence uint64
-	// Time is the leader's wall clock in UTC. It never goes back, but lags after an outage.
+	// Time is the current time in UTC. It never goes back from one call to the next.
 	Time time.Time
 	// Version counts the activations of code, from 1.
 	Version uint64
 	// Rand yields numbers that differ for each Sequence. They are not secret.
 	Rand *rand.Rand
 
-	host Host
+	host  Host
+	ended *atomic.Pointer[func(string)]
 }
 
 // NewContext returns the context of a call. Only implementations of [Host] need it.
 func NewContext(host Host, sequence, timeMillis, seed, version uint64) *Context {
 	source := splitMix(seed)
-	return &Context{sequence, time.UnixMilli(int64(timeMillis)).UTC(), version, rand.New(&source), host}
+	ended := new(atomic.Pointer[func(string)])
+	return &Context{sequence, time.UnixMilli(int64(timeMillis)).UTC(), version, rand.New(&source), host, ended}
 }
 
 // Get returns the value of a key, and whether the key exists.
-func (c *Context) Get(key string) ([]byte, bool) { return c.host.Get(key) }
+func (c *Context) Get(key string) ([]byte, bool) { return c.live().Get(key) }
 
 // Put sets a key to a value.
-func (c *Context) Put(key string, value []byte) { c.host.Put(key, value) }
+func (c *Context) Put(key string, value []byte) { c.live().Put(key, value) }
 
 // Delete removes a key, if it exists.
-func (c *Context) Delete(key string) { c.host.Delete(key) }
+func (c *Context) Delete(key string) { c.live().Delete(key) }
 
 // GetJSON decodes the value of a key into target, and returns whether the key exists. It panics if the value does not
 // fit the target.
@@ -67,8 +70,8 @@ func (c *Context) GetJSON(key string, target any) bool {
 	return ok
 }
 
-// PutJSON sets a key to the JSON form of a value.
-func (c *Context) PutJSON(key string, value any) { c.Put(key, encode(value)) }
+// PutJSON sets a key to the JSON form of a value. It panics if [Context.GetJSON] would not return an equal value.
+func (c *Context) PutJSON(key string, value any) { c.Put(key, encode(value, forStore)) }
 
 // Range iterates in byte order from start up to but excluding end. It reads ahead, so the loop may miss its own changes
 // to later keys.
@@ -98,10 +101,10 @@ func PrefixJSON[T any](c *Context, prefix string) iter.Seq2[string, T] {
 }
 
 // Emit appends an event to the service's history. The topic consists of 1 to 128 visible ASCII characters.
-func (c *Context) Emit(topic string, payload []byte) { c.host.Emit(topic, payload) }
+func (c *Context) Emit(topic string, payload []byte) { c.live().Emit(topic, payload) }
 
 // EmitJSON emits the JSON form of a value.
-func (c *Context) EmitJSON(topic string, payload any) { c.Emit(topic, encode(payload)) }
+func (c *Context) EmitJSON(topic string, payload any) { c.Emit(topic, encode(payload, forEvent)) }
 
 // SetTimer makes Lockstep call [Machine.OnTimer] no sooner than after the delay. It replaces a timer of the same name.
 func (c *Context) SetTimer(name string, delay time.Duration) {
@@ -109,20 +112,20 @@ func (c *Context) SetTimer(name string, delay time.Duration) {
 	if delay%time.Millisecond > 0 {
 		millis++
 	}
-	c.host.SetTimer(name, uint64(millis))
+	c.live().SetTimer(name, uint64(millis))
 }
 
 // CancelTimer cancels a timer, if it is set.
-func (c *Context) CancelTimer(name string) { c.host.CancelTimer(name) }
+func (c *Context) CancelTimer(name string) { c.live().CancelTimer(name) }
 
 // Logf writes a line to the replica's log.
-func (c *Context) Logf(format string, args ...any) { c.host.Log(fmt.Sprintf(format, args...)) }
+func (c *Context) Logf(format string, args ...any) { c.live().Log(fmt.Sprintf(format, args...)) }
 
 // scan starts with small pages, because many loops need only the first entry.
 func (c *Context) scan(start string, end *string) iter.Seq2[string, []byte] {
 	return func(yield func(string, []byte) bool) {
 		for next, limit := start, uint32(4); ; limit = min(4*limit, 256) {
-			page := c.host.Scan(next, end, limit)
+			page := c.live().Scan(next, end, limit)
 			if len(page) == 0 {
 				return
 			}

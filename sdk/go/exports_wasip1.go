@@ -23,6 +23,8 @@ var (
 	resultBytes []byte
 )
 
+var current *Context
+
 //go:wasmexport apply
 func exportApply(sequence, timeMillis, seed, version uint64, address, length uint32) unsafe.Pointer {
 	defer abortOnPanic()
@@ -67,7 +69,9 @@ func begin(sequence, timeMillis, seed, version uint64, argument list) (*Context,
 	data := elements[byte](argument)
 	releaseAllocations()
 	beginCall(timeMillis, seed)
-	return NewContext(wasmHost{}, sequence, timeMillis, seed, version), data
+	residents = runGoroutines()
+	current = NewContext(wasmHost{}, sequence, timeMillis, seed, version)
+	return current, data
 }
 
 func finish(reply []byte, err error) unsafe.Pointer {
@@ -75,6 +79,7 @@ func finish(reply []byte, err error) unsafe.Pointer {
 	if err != nil {
 		tag, reply = 1, []byte(err.Error())
 	}
+	settle(current)
 	resultBytes = reply
 	result = variant{tag, list{uint32(uintptr(unsafe.Pointer(unsafe.SliceData(reply)))), uint32(len(reply))}}
 	return unsafe.Pointer(&result)

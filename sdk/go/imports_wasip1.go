@@ -2,7 +2,10 @@ package lockstep
 
 // This file lowers the host interface of machine.wit to the canonical ABI of the component model.
 
-import "unsafe"
+import (
+	"runtime"
+	"unsafe"
+)
 
 //go:wasmimport lockstep:machine/host@0.1.0 get
 func hostGet(key string, result unsafe.Pointer)
@@ -67,29 +70,59 @@ func releaseAllocations() {
 	allocations = allocations[:0]
 }
 
-type wasmHost struct{}
+//go:linkname procPin runtime.procPin
+func procPin() int
 
-func (wasmHost) Get(key string) ([]byte, bool) {
-	hostGet(key, unsafe.Pointer(&getResult))
-	if getResult.tag == 0 {
-		return nil, false
+//go:linkname procUnpin runtime.procUnpin
+func procUnpin()
+
+// garbage makes an allocation reach the heap.
+var garbage []uint64
+
+// exclusively keeps other goroutines from running during a read. The garbage collector would switch to them inside
+// realloc, where the component model forbids calls to the host.
+func exclusively(read func()) {
+	if runtime.NumGoroutine() == 1 {
+		read()
+		releaseAllocations()
+		return
 	}
-	value := elements[byte](getResult.value)
+	procPin()
+	read()
+	words := 0
+	for _, allocation := range allocations {
+		words += len(allocation)
+	}
 	releaseAllocations()
-	return value, true
+	procUnpin()
+	// A pinned allocation cannot start a collection, so a loop of reads needs this one.
+	garbage = make([]uint64, words)
 }
 
-func (wasmHost) Scan(start string, end *string, limit uint32) []Entry {
-	if end == nil {
-		hostScan(start, false, "", limit, unsafe.Pointer(&scanResult))
-	} else {
-		hostScan(start, true, *end, limit, unsafe.Pointer(&scanResult))
-	}
-	entries := make([]Entry, scanResult.length)
-	for index, pair := range elements[[2]list](scanResult) {
-		entries[index] = Entry{view(elements[byte](pair[0])), elements[byte](pair[1])}
-	}
-	releaseAllocations()
+type wasmHost struct{}
+
+func (wasmHost) Get(key string) (value []byte, exists bool) {
+	exclusively(func() {
+		hostGet(key, unsafe.Pointer(&getResult))
+		if exists = getResult.tag != 0; exists {
+			value = elements[byte](getResult.value)
+		}
+	})
+	return value, exists
+}
+
+func (wasmHost) Scan(start string, end *string, limit uint32) (entries []Entry) {
+	exclusively(func() {
+		if end == nil {
+			hostScan(start, false, "", limit, unsafe.Pointer(&scanResult))
+		} else {
+			hostScan(start, true, *end, limit, unsafe.Pointer(&scanResult))
+		}
+		entries = make([]Entry, scanResult.length)
+		for index, pair := range elements[[2]list](scanResult) {
+			entries[index] = Entry{view(elements[byte](pair[0])), elements[byte](pair[1])}
+		}
+	})
 	return entries
 }
 

@@ -9,8 +9,8 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"io"
 	"maps"
+	"reflect"
 	"slices"
 	"strings"
 )
@@ -19,7 +19,7 @@ import (
 type Handler func(ctx *Context, request []byte) ([]byte, error)
 
 // A Machine is a set of handlers, each of which is optional. An error or a panic discards the writes, events and timers
-// of the call.
+// of the call. Goroutines that a handler starts finish inside the call, and one that cannot finish fails it.
 type Machine struct {
 	// Apply executes a request that may change the state.
 	Apply Handler
@@ -74,45 +74,16 @@ func Dispatch(routes Routes) Handler {
 // JSON returns a handler that decodes the request and encodes the reply. It rejects unknown fields. A missing field
 // keeps its zero value.
 func JSON[Request, Reply any](handler func(*Context, Request) (Reply, error)) Handler {
+	hasArrays := containsArray(reflect.TypeFor[Request](), map[reflect.Type]bool{})
 	return func(ctx *Context, body []byte) ([]byte, error) {
 		var request Request
-		decoder := newDecoder(bytes.TrimPrefix(body, byteOrderMark))
-		decoder.DisallowUnknownFields()
-		if err := decodeAll(decoder, &request); err != nil {
+		if err := decodeRequest(bytes.TrimPrefix(body, byteOrderMark), &request, hasArrays); err != nil {
 			return nil, fmt.Errorf("invalid request: %w", err)
 		}
 		reply, err := handler(ctx, request)
 		if err != nil {
 			return nil, err
 		}
-		return encode(reply), nil
+		return encode(reply, forReply), nil
 	}
-}
-
-// newDecoder returns a decoder that does not round the integers in an interface value.
-func newDecoder(data []byte) *json.Decoder {
-	decoder := json.NewDecoder(bytes.NewReader(data))
-	decoder.UseNumber()
-	return decoder
-}
-
-func decodeAll(decoder *json.Decoder, value any) error {
-	if err := decoder.Decode(value); err != nil {
-		return err
-	}
-	if _, err := decoder.Token(); err != io.EOF {
-		return errors.New("unexpected data after the JSON value")
-	}
-	return nil
-}
-
-// encode panics on a value without a JSON form, which is a bug in the machine.
-func encode(value any) []byte {
-	var out bytes.Buffer
-	encoder := json.NewEncoder(&out)
-	encoder.SetEscapeHTML(false)
-	if err := encoder.Encode(value); err != nil {
-		panic(err)
-	}
-	return bytes.TrimSuffix(out.Bytes(), []byte("\n"))
 }

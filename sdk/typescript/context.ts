@@ -1,6 +1,7 @@
 /** The information about a call, and its access to the replicated state. */
 
-import { type Data, fromJson, toBytes, toJson, toText } from "./encoding.ts";
+import { type Data, keyToText, toBytes, toText } from "./encoding.ts";
+import { decode, encode, toJson } from "./json.ts";
 
 /** A key and its value. */
 export type Entry = [key: Uint8Array, value: Uint8Array];
@@ -33,11 +34,11 @@ export interface Call {
 export class Context {
   /** Increases with every request, timer and migration. A query gets the number of the last such call. */
   readonly sequence: number;
-  /** The leader's wall clock, in milliseconds since 1970. It never goes back, but lags after an outage. */
+  /** The current time, in milliseconds since 1970. It never goes back from one call to the next. */
   readonly timeMs: number;
   /** Counts the activations of code, from 1. */
   readonly version: number;
-  readonly #host: Host;
+  #host: Host | undefined;
   #random: bigint;
 
   constructor(host: Host, call: Call) {
@@ -48,6 +49,16 @@ export class Context {
     this.#random = call.seed;
   }
 
+  /** Makes every further use of a context throw. Only hosts need this method. */
+  static end(context: Context): void {
+    context.#host = undefined;
+  }
+
+  #live(): Host {
+    if (!this.#host) throw new Error("the context belongs to a call that has ended");
+    return this.#host;
+  }
+
   /** Returns a random number from 0 up to but excluding 1. The series differs for each `sequence`, and is not secret. */
   random(): number {
     return Number(this.randomBits() >> 11n) / 2 ** 53;
@@ -55,6 +66,7 @@ export class Context {
 
   /** Returns 64 random bits. */
   randomBits(): bigint {
+    this.#live();
     // SplitMix64, which all SDKs use.
     const mask = 0xffffffffffffffffn;
     this.#random = (this.#random + 0x9e3779b97f4a7c15n) & mask;
@@ -66,7 +78,7 @@ export class Context {
 
   /** Returns the value of a key. */
   get(key: Data): Uint8Array | undefined {
-    return this.#host.get(toBytes(key)) ?? undefined;
+    return this.#live().get(toBytes(key)) ?? undefined;
   }
 
   /** Returns the decoded value of a key. The type is not checked. */
@@ -77,17 +89,17 @@ export class Context {
 
   /** Sets a key to a value. */
   put(key: Data, value: Data): void {
-    this.#host.put(toBytes(key), toBytes(value));
+    this.#live().put(toBytes(key), toBytes(value));
   }
 
-  /** Sets a key to the JSON form of a value. */
+  /** Sets a key to the JSON form of a value. It throws unless {@link getJson} would return an equal value. */
   putJson(key: Data, value: unknown): void {
-    this.put(key, toJson(value));
+    this.put(key, encode(value, "store", "value"));
   }
 
   /** Removes a key, if it exists. */
   delete(key: Data): void {
-    this.#host.delete(toBytes(key));
+    this.#live().delete(toBytes(key));
   }
 
   /**
@@ -98,12 +110,15 @@ export class Context {
     const bound = end === undefined ? null : toBytes(end);
     // The first page is small, because many loops need only one entry.
     for (let next = toBytes(start), limit = 4; ; limit = Math.min(4 * limit, 256)) {
-      const page = this.#host.scan(next, bound, limit);
+      const page = this.#live().scan(next, bound, limit);
       const last = page.at(-1)?.[0];
       if (!last) return;
       next = new Uint8Array(last.length + 1);
       next.set(last);
-      yield* page;
+      for (const entry of page) {
+        yield entry;
+        this.#live();
+      }
     }
   }
 
@@ -119,38 +134,41 @@ export class Context {
 
   /** Is {@link prefix} with the keys as text and the values decoded. */
   *prefixJson<T>(prefix: Data): Generator<[key: string, value: T], void> {
-    for (const [key, value] of this.prefix(prefix)) yield [toText(key), decodeStored<T>(key, value)];
+    for (const [key, value] of this.prefix(prefix)) yield [keyToText(key), decodeStored<T>(key, value)];
   }
 
   /** Appends an event to the service's history. The topic consists of 1 to 128 visible ASCII characters. */
   emit(topic: string, payload: Data): void {
-    this.#host.emit(String(topic).toWellFormed(), toBytes(payload));
+    this.#live().emit(String(topic).toWellFormed(), toBytes(payload));
   }
 
   /** Emits the JSON form of a value. */
   emitJson(topic: string, payload: unknown): void {
-    this.emit(topic, toJson(payload));
+    this.emit(topic, encode(payload, "message", "payload"));
   }
 
   /** Makes Lockstep call `onTimer` no sooner than after the delay. This replaces a timer of the same name. */
   setTimer(name: string, delayMs: number): void {
-    this.#host.setTimer(toBytes(name), BigInt(Math.ceil(Math.min(Math.max(delayMs, 0), Number.MAX_SAFE_INTEGER))));
+    if (typeof delayMs === "object" || Number.isNaN(Number(delayMs))) {
+      throw new TypeError(`the delay of timer ${name} is ${delayMs}, not a number of milliseconds`);
+    }
+    this.#live().setTimer(toBytes(name), BigInt(Math.ceil(Math.min(Math.max(delayMs, 0), Number.MAX_SAFE_INTEGER))));
   }
 
   /** Cancels a timer, if it is set. */
   cancelTimer(name: string): void {
-    this.#host.cancelTimer(toBytes(name));
+    this.#live().cancelTimer(toBytes(name));
   }
 
   /** Writes a line to the replica's log. */
   log(text: string): void {
-    this.#host.log(toBytes(String(text)));
+    this.#live().log(toBytes(String(text).toWellFormed()));
   }
 }
 
 function decodeStored<T>(key: Data, value: Uint8Array): T {
   try {
-    return fromJson(value) as T;
+    return decode(value, "store") as T;
   } catch (error) {
     throw new Error(`cannot decode the value of key ${toJson(toText(toBytes(key)))}: ${error}`);
   }

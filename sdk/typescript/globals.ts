@@ -1,32 +1,43 @@
-/** Makes the clock, random numbers and the console follow the current call. The originals would trap without a message. */
+/** Makes the clock and random numbers follow the current call. The originals would trap without a message. */
 
 import type { Context } from "./context.ts";
-import { toJson } from "./encoding.ts";
+import { encode } from "./json.ts";
 
-/** Installs the globals. `current` returns nothing while the build runs the machine's top-level code. */
-export function installGlobals(current: () => Context | undefined): void {
+/**
+ * Installs these globals and `others`, and returns a function that restores the originals. `current` returns
+ * nothing while the build runs the machine's top-level code.
+ */
+export function installGlobals(current: () => Context | undefined, others: Record<string, unknown>): () => void {
   const context = (feature: string): Context => current() ?? unavailable(`${feature} outside a handler`);
   const now = () => context("the clock").timeMs;
-  const log = (...values: unknown[]) => current()?.log(values.map(show).join(" "));
   const timer = () => unavailable("a JavaScript timer; call context.setTimer instead");
 
-  Math.random = () => context("Math.random").random();
-  Date.now = now;
   const RealDate = Date;
   const replacements = {
     Date: new Proxy(RealDate, {
       apply: () => new RealDate(now()).toString(),
       construct: (target, values, type) => Reflect.construct(target, values.length > 0 ? values : [now()], type),
     }),
-    console: { debug: log, error: log, info: log, log, trace: log, warn: log },
     fetch: () => unavailable("the network"),
     performance: { now, timeOrigin: 0 },
     setInterval: timer,
     setTimeout: timer,
+    ...others,
   };
-  for (const [name, value] of Object.entries(replacements)) {
-    Object.defineProperty(globalThis, name, { value, configurable: true, writable: true });
-  }
+  const restorers = [
+    replace(Math, "random", () => context("Math.random").random()),
+    replace(RealDate, "now", now),
+    ...Object.entries(replacements).map(([name, value]) => replace(globalThis, name, value)),
+  ];
+  return () => {
+    for (const restore of restorers) restore();
+  };
+}
+
+function replace(owner: object, name: string, value: unknown): () => void {
+  const original = Object.getOwnPropertyDescriptor(owner, name) ?? { value: undefined };
+  Object.defineProperty(owner, name, { value, configurable: true, writable: true });
+  return () => Object.defineProperty(owner, name, original);
 }
 
 function unavailable(feature: string): never {
@@ -35,9 +46,13 @@ function unavailable(feature: string): never {
 
 /** Returns text for any value, including one with a cycle. */
 export function show(value: unknown): string {
-  try {
-    return typeof value === "object" && !(value instanceof Error) ? toJson(value) : String(value);
-  } catch {
-    return Object.prototype.toString.call(value);
+  if (typeof value !== "object" || value instanceof Error) return String(value);
+  for (const format of [() => encode(value, "message", "value"), () => JSON.stringify(value)]) {
+    try {
+      return format();
+    } catch {
+      // The next format loses more.
+    }
   }
+  return Object.prototype.toString.call(value);
 }

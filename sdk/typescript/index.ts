@@ -6,7 +6,8 @@
  */
 
 export { Context } from "./context.ts";
-export { type Data, fromJson, toBytes, toJson, toText } from "./encoding.ts";
-export { type Handler, type Machine, Rejection } from "./machine.ts";
+export { type Data, toBytes, toText } from "./encoding.ts";
+export { fromJson, toJson } from "./json.ts";
+export { type AsyncHandler, type Handler, type Machine, Rejection } from "./machine.ts";
 export { dispatch, type Route, route } from "./routes.ts";
 export * as t from "./types.ts";

@@ -6,12 +6,18 @@ import { type Data, toBytes, toText } from "./encoding.ts";
 /** Answers a request. */
 export type Handler = (context: Context, request: Uint8Array) => Data;
 
-/** A set of synchronous handlers. An exception discards the writes, events and timers of the call. */
+/** Answers a request, possibly with a promise. */
+export type AsyncHandler = (context: Context, request: Uint8Array) => Data | PromiseLike<Data>;
+
+/**
+ * A set of handlers, which may be `async`. A call ends when all its promises have run. An exception or an unhandled
+ * rejection discards the writes, events and timers of the call.
+ */
 export interface Machine {
   /** Executes a request that may change the state. */
-  apply?: Handler;
+  apply?: AsyncHandler;
   /** Answers a read-only request. */
-  query?: Handler;
+  query?: AsyncHandler;
   /** Handles a timer. After an exception, the timer fires again five seconds later. */
   onTimer?: (context: Context, name: string) => void;
   /**
@@ -28,24 +34,50 @@ export class Rejection extends Error {
 
   constructor(detail: Data) {
     super(typeof detail === "string" ? detail : toText(detail));
-    this.detail = toBytes(detail);
+    this.detail = toBytes(typeof detail === "string" ? detail.toWellFormed() : detail);
   }
 }
 
 /** Calls the handler for a timer. Only hosts need this function. */
-export function fire(machine: Machine, context: Context, name: string): void {
+export function fire(machine: Machine, context: Context, name: string): void | Promise<void> {
   if (!machine.onTimer) throw new Rejection("the machine has no onTimer handler");
-  synchronous(machine.onTimer(context, name));
+  return andThen(machine.onTimer(context, name), refuseGenerator);
+}
+
+/** Calls the handler for a migration. Only hosts need this function. */
+export function activate(machine: Machine, context: Context): void | Promise<void> {
+  return andThen(machine.migrate?.(context), refuseGenerator);
 }
 
 /** Calls the handler for a request or a query. Only hosts need this function. */
-export function answer(machine: Machine, kind: "apply" | "query", context: Context, request: Uint8Array): Uint8Array {
+export function answer(
+  machine: Machine,
+  kind: "apply" | "query",
+  context: Context,
+  request: Uint8Array,
+): Uint8Array | Promise<Uint8Array> {
   if (!machine[kind]) throw new Rejection(`the machine has no ${kind === "apply" ? "request" : kind} handler`);
-  return toBytes(synchronous(machine[kind](context, request)));
+  return andThen(machine[kind](context, request), toBytes);
 }
 
-/** Returns a handler's result, unless it is a promise, which nothing could wait for. */
-export function synchronous<T>(result: T): T {
-  if (result instanceof Promise) throw new TypeError("a handler must not be async");
-  return result;
+/** Returns whether `await` would wait for a value. */
+export function isThenable<T>(value: T | PromiseLike<T>): value is PromiseLike<T> {
+  return typeof (value as PromiseLike<T> | undefined)?.then === "function";
+}
+
+/** Passes a result on once it is there. A synchronous call thus needs no promise. */
+export function andThen<T, U>(result: T | PromiseLike<T>, next: (value: T) => U): U | Promise<U> {
+  return isThenable(result) ? Promise.resolve(result).then(next) : next(result);
+}
+
+/** Returns the error of a call whose work cannot finish. `cause` is what its handler threw, if anything. */
+export function unfinished(cause?: unknown): Error {
+  const after = cause instanceof Error ? `, after ${cause}` : "";
+  return new Error(`the call left unfinished work: it waits for a promise that never settles${after}`);
+}
+
+function refuseGenerator(result: unknown): void {
+  if (typeof (result as Generator | undefined)?.throw === "function") {
+    throw new TypeError("a handler must not be a generator, because its body would never run");
+  }
 }

@@ -6,11 +6,15 @@
  */
 
 import { Context, type Entry, type Host } from "./context.ts";
-import { type Data, fromJson, toBytes, toJson, toText } from "./encoding.ts";
-import { answer, fire, type Machine, Rejection, synchronous } from "./machine.ts";
+import { type Data, toBytes, toText } from "./encoding.ts";
+import { encode, fromJson } from "./json.ts";
+import { activate, andThen, answer, fire, type Machine, Rejection } from "./machine.ts";
+import { completeInNode } from "./node.ts";
 
 const START_MS = Date.UTC(2030, 0);
 const TIMER_RETRY_MS = 5_000;
+/** A timer without a delay is due as soon as any time has passed. */
+const DELAY_MIN_MS = 0.001;
 const TIMERS_MAX = 1 << 18;
 const TIMER_NAME_BYTES_MAX = 1 << 10;
 const KEY_BYTES_MAX = 4 << 10;
@@ -52,7 +56,12 @@ interface State {
 const toHex = (bytes: Uint8Array): string => Buffer.from(bytes).toString("hex");
 const fromHex = (hex: string): Uint8Array => new Uint8Array(Buffer.from(hex, "hex"));
 
-/** A machine with its state and a simulated clock. Its methods throw a {@link Failure}. */
+/**
+ * A machine with its state and a simulated clock. Its methods throw a {@link Failure}.
+ *
+ * If a handler creates a promise, the method returns a promise too, whatever its declared type. Tests of such a machine
+ * must `await` every method.
+ */
 export class Service {
   /** The events of all successful calls. */
   readonly events: Event[] = [];
@@ -62,27 +71,30 @@ export class Service {
   #state: State = { store: new Map(), deadlines: new Map() };
   #sequence = 0;
   #clock = 0;
+  /** The sum of all advances, with the fractions that the clock does not show. */
+  #elapsedNs = 0n;
   #version = 0;
+  /** The last operation, while it is running. */
+  #pending: Promise<unknown> | undefined;
 
   /** Starts an empty service and runs the machine's migration. */
   constructor(machine: Machine) {
-    this.upgrade(machine);
+    void this.upgrade(machine);
   }
 
   /** Executes a JSON request, and returns the decoded reply. */
   call(request: unknown): unknown {
-    return fromJson(this.callBytes(toJson(request)));
+    return andThen(this.callBytes(encode(request, "message", "request")), fromJson);
   }
 
   /** Executes a request. */
   callBytes(request: Data): Uint8Array {
-    this.#sequence++;
     return this.#request("apply", request, WRITE_BYTES_MAX);
   }
 
   /** Answers a read-only JSON request, and returns the decoded reply. */
   query(request: unknown): unknown {
-    return fromJson(this.queryBytes(toJson(request)));
+    return andThen(this.queryBytes(encode(request, "message", "request")), fromJson);
   }
 
   /** Answers a read-only request. */
@@ -92,35 +104,61 @@ export class Service {
 
   /** Returns the stored value of a key. */
   get(key: Data): Uint8Array | undefined {
-    return this.#state.store.get(toHex(toBytes(key)))?.slice();
+    return this.#inOrder(() => this.#state.store.get(toHex(toBytes(key)))?.slice());
   }
 
   /** Activates other code. If its migration fails, the previous code stays active. */
-  upgrade(machine: Machine): void {
-    this.#sequence++;
-    this.#run(MIGRATION_BYTES_MAX, this.#version + 1, (context) => machine.migrate?.(context));
-    this.#machine = machine;
-    this.#version++;
+  upgrade(machine: Machine): void | Promise<void> {
+    return this.#inOrder(() => {
+      this.#sequence++;
+      const migrated = this.#run(MIGRATION_BYTES_MAX, this.#version + 1, (context) => activate(machine, context));
+      return andThen(migrated, () => {
+        this.#machine = machine;
+        this.#version++;
+      });
+    });
   }
 
   /** Lets time pass and fires the timers that become due. Afterwards, it throws the first failure of their handlers. */
-  advance(milliseconds: number): void {
-    const end = this.#clock + Math.floor(milliseconds);
-    let failure: unknown;
+  advance(milliseconds: number): void | Promise<void> {
+    if (!Number.isFinite(milliseconds) || milliseconds < 0)
+      throw new RangeError(`cannot advance by ${milliseconds} ms`);
+    return this.#inOrder(() => {
+      this.#elapsedNs += BigInt(Math.floor(milliseconds)) * 1_000_000n + BigInt(Math.round((milliseconds % 1) * 1e6));
+      return this.#fireUntil(Number(this.#elapsedNs / 1_000_000n), []);
+    });
+  }
+
+  #fireUntil(end: number, failures: unknown[]): void | Promise<void> {
     for (let timer = this.#nextTimer(); timer && timer[1] <= end; timer = this.#nextTimer()) {
       const [name, deadline] = timer;
-      this.#clock = deadline;
+      this.#clock = Math.ceil(deadline);
       this.#sequence++;
       this.#state.deadlines.delete(name);
+      const retry = (failure: unknown) => {
+        this.#state.deadlines.set(name, this.#clock + TIMER_RETRY_MS);
+        failures.push(failure);
+      };
       try {
-        this.#run(WRITE_BYTES_MAX, this.#version, (context) => fire(this.#machine, context, toText(fromHex(name))));
-      } catch (error) {
-        this.#state.deadlines.set(name, deadline + TIMER_RETRY_MS);
-        failure ??= error;
+        const handler = (context: Context) => fire(this.#machine, context, toText(fromHex(name)));
+        const fired = this.#run(WRITE_BYTES_MAX, this.#version, handler);
+        if (fired instanceof Promise) return fired.catch(retry).then(() => this.#fireUntil(end, failures));
+      } catch (failure) {
+        retry(failure);
       }
     }
     this.#clock = end;
-    if (failure) throw failure;
+    if (failures.length > 0) throw failures[0];
+  }
+
+  /** Starts an operation when the earlier ones have ended. The result may be a promise, as the class describes. */
+  #inOrder<T>(operation: () => T | Promise<T>): T {
+    const result = this.#pending ? this.#pending.then(operation, operation) : operation();
+    if (!(result instanceof Promise)) return result;
+    this.#pending = result;
+    return result.finally(() => {
+      if (this.#pending === result) this.#pending = undefined;
+    }) as T;
   }
 
   #nextTimer(): [name: string, deadline: number] | undefined {
@@ -128,20 +166,33 @@ export class Service {
   }
 
   #request(kind: "apply" | "query", request: Data, bytesMax: number): Uint8Array {
-    return this.#run(bytesMax, this.#version, (context) => {
-      const reply = answer(this.#machine, kind, context, toBytes(request));
+    const bounded = (reply: Uint8Array) => {
       if (reply.length > REPLY_BYTES_MAX) throw new Failure("reply_too_large");
       return reply;
+    };
+    return this.#inOrder(() => {
+      if (kind === "apply") this.#sequence++;
+      const handler = (context: Context) => andThen(answer(this.#machine, kind, context, toBytes(request)), bounded);
+      return this.#run(bytesMax, this.#version, handler);
     });
   }
 
-  /** Commits the effects of a call only if it succeeds. */
-  #run<T>(bytesMax: number, version: number, handler: (context: Context) => T): T {
+  #run<T>(bytesMax: number, version: number, handler: (context: Context) => T | Promise<T>): T | Promise<T> {
     const transaction = new Transaction(this.#state, this.#clock, bytesMax, this.logs);
     const sequence = BigInt(this.#sequence);
     const call = { sequence, timeMs: BigInt(START_MS + this.#clock), seed: sequence, version: BigInt(version) };
+    const context = new Context(transaction, call);
+    const finish = (outcome: () => T) => {
+      Context.end(context);
+      return this.#commit(transaction, outcome);
+    };
+    return completeInNode(context, () => handler(context), finish);
+  }
+
+  /** Commits the effects of a call only if it has succeeded. */
+  #commit<T>(transaction: Transaction, outcome: () => T): T {
     try {
-      const result = synchronous(handler(new Context(transaction, call)));
+      const result = outcome();
       transaction.require(transaction.deadlines.size <= TIMERS_MAX, "too_many_timers");
       this.#state = transaction;
       for (const event of transaction.events) this.events.push(event);
@@ -212,7 +263,7 @@ class Transaction implements Host, State {
 
   setTimer(name: Uint8Array, delayMs: bigint): void {
     this.cancelTimer(name);
-    this.deadlines.set(toHex(name), this.#clock + Math.max(Number(delayMs), 1));
+    this.deadlines.set(toHex(name), this.#clock + Math.max(Number(delayMs), DELAY_MIN_MS));
   }
 
   cancelTimer(name: Uint8Array): void {

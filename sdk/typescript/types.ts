@@ -30,9 +30,14 @@ export const string: Type<string> = (value, path) =>
 export const boolean: Type<boolean> = (value, path) =>
   typeof value === "boolean" ? value : mismatch(value, path, "true or false");
 
-/** A floating-point number. */
-export const number: Type<number> = (value, path) =>
-  Number.isFinite(value) || typeof value === "bigint" ? Number(value) : mismatch(value, path, "a number");
+/** A floating-point number. An integer that it would round is rejected. */
+export const number: Type<number> = (value, path) => {
+  if (typeof value !== "bigint") return Number.isFinite(value) ? Number(value) : mismatch(value, path, "a number");
+  const rounded = Number(value);
+  // JavaScript clients write a large number with its shortest digits, followed by zeros.
+  const isKept = Number.isFinite(rounded) && (BigInt(rounded) === value || String(rounded) === String(value));
+  return isKept ? rounded : invalid(path, "has more digits than a number can hold");
+};
 
 /** An integer that a `number` holds exactly. */
 export const integer: Type<number> = (value, path) =>

@@ -24,8 +24,9 @@ struct Template {
 const GO: Template = Template {
     project: embed!("examples/machines/bank-go": "go.mod", "machine.go", "machine_test.go"),
     sdk: embed!("sdk/go":
-        "go.mod", "context.go", "exports_wasip1.go", "imports_wasip1.go", "machine.go", "machinetest/service.go",
-        "machinetest/transaction.go",
+        "go.mod", "context.go", "decode.go", "encode.go", "ended.go", "exports_wasip1.go", "fields.go",
+        "goroutines_wasip1.go", "imports_wasip1.go", "machine.go", "machinetest/goroutines.go",
+        "machinetest/service.go", "machinetest/transaction.go",
     ),
     ignored: "",
 };
@@ -33,7 +34,8 @@ const GO: Template = Template {
 const RUST: Template = Template {
     project: embed!("examples/machines/bank-rust": "Cargo.lock", "Cargo.toml", "src/lib.rs"),
     sdk: embed!("sdk/rust":
-        "Cargo.toml", "src/abi.rs", "src/context.rs", "src/lib.rs", "src/testing/host.rs", "src/testing/mod.rs",
+        "Cargo.toml", "src/abi.rs", "src/context.rs", "src/encoding/check.rs", "src/encoding/literal.rs",
+        "src/encoding/mod.rs", "src/lib.rs", "src/testing/host.rs", "src/testing/mod.rs",
     ),
     ignored: "/target/\n",
 };
@@ -41,8 +43,8 @@ const RUST: Template = Template {
 const TYPESCRIPT: Template = Template {
     project: embed!("examples/machines/bank-typescript": "machine.test.ts", "machine.ts", "package.json", "tsconfig.json"),
     sdk: embed!("sdk/typescript":
-        "component.ts", "context.ts", "encoding.ts", "globals.ts", "host.d.ts", "index.ts", "machine.ts", "routes.ts",
-        "testing.ts", "types.ts", "utf8.ts",
+        "component.ts", "context.ts", "encoding.ts", "globals.ts", "host.d.ts", "index.ts", "json.ts", "machine.ts",
+        "node.ts", "promises.ts", "routes.ts", "testing.ts", "types.ts", "utf8.ts",
     ),
     ignored: "/node_modules/\n",
 };
@@ -50,8 +52,8 @@ const TYPESCRIPT: Template = Template {
 const PYTHON: Template = Template {
     project: embed!("examples/machines/bank-python": "machine.py", "test_machine.py"),
     sdk: embed!("sdk/python/lockstep":
-        "__init__.py", "_component.py", "_context.py", "_encoding.py", "_imports.py", "_machine.py", "_random.py",
-        "_routes.py", "_stdlib.py", "py.typed", "testing.py",
+        "__init__.py", "_component.py", "_context.py", "_encoding.py", "_imports.py", "_loop.py", "_machine.py",
+        "_random.py", "_routes.py", "_stdlib.py", "_work.py", "py.typed", "testing.py",
     ),
     ignored: "/.venv/\n__pycache__/\n",
 };

@@ -7,7 +7,9 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"runtime"
 	"slices"
+	"sync/atomic"
 	"time"
 
 	"lockstep.dev/lockstep"
@@ -15,7 +17,7 @@ import (
 
 const (
 	startMillis      = 1_893_456_000_000 // The start of the year 2030.
-	timerRetryMillis = 5_000
+	timerRetryMicros = 5_000_000
 )
 
 // A Failure is the error of a call that changed nothing.
@@ -40,9 +42,14 @@ type Service struct {
 	// Logs holds the lines that [lockstep.Context.Logf] wrote.
 	Logs []string
 
-	machine                  lockstep.Machine
-	deadlines                map[string]uint64
-	sequence, clock, version uint64
+	machine           lockstep.Machine
+	sequence, version uint64
+	// The deadlines and the clock are in microseconds. The clock moves in whole milliseconds, and fraction is the rest.
+	deadlines map[string]uint64
+	clock     uint64
+	fraction  time.Duration
+	// running is the transaction of the current call.
+	running atomic.Pointer[transaction]
 }
 
 // New starts an empty service and runs the machine's migration. It panics if the migration fails.
@@ -80,15 +87,17 @@ func (s *Service) Upgrade(machine lockstep.Machine) error {
 
 // Advance lets time pass and fires the timers that become due. It returns the failures of their handlers.
 func (s *Service) Advance(duration time.Duration) error {
-	end := s.clock + uint64(max(duration.Milliseconds(), 0))
+	nanoseconds := uint64(max(duration, 0)) + uint64(s.fraction)
+	s.fraction = time.Duration(nanoseconds % 1e6)
+	end := s.clock + nanoseconds/1e6*1000
 	var failures []error
 	for name, ok := s.nextTimer(end); ok; name, ok = s.nextTimer(end) {
-		s.clock = s.deadlines[name]
+		s.clock = (s.deadlines[name] + 999) / 1000 * 1000
 		s.sequence++
 		delete(s.deadlines, name)
 		handler := func(ctx *lockstep.Context) error { return s.machine.Fire(ctx, name) }
 		if err := s.run(writeBytesMax, s.version, handler); err != nil {
-			s.deadlines[name] = s.clock + timerRetryMillis
+			s.deadlines[name] = s.clock + timerRetryMicros
 			failures = append(failures, err)
 		}
 	}
@@ -105,44 +114,56 @@ func (s *Service) nextTimer(end uint64) (next string, found bool) {
 	return next, found
 }
 
-func (s *Service) request(handler lockstep.Handler, kind, request string, bytesMax int) (reply string, err error) {
+func (s *Service) request(handler lockstep.Handler, kind, request string, bytesMax int) (string, error) {
 	if handler == nil {
 		return "", &Failure{"rejected", "the machine has no " + kind + " handler"}
 	}
-	err = s.run(bytesMax, s.version, func(ctx *lockstep.Context) error {
-		data, err := handler(ctx, []byte(request))
-		if err == nil && len(data) > replyBytesMax {
-			panic(&Failure{Code: "reply_too_large"})
-		} else if err == nil {
-			reply = string(data)
-		}
-		return err
-	})
-	if err != nil {
-		return "", err
-	}
-	return reply, nil
+	return s.answer(bytesMax, s.version, handler, []byte(request))
 }
 
-// run commits the effects of a call only if it succeeds.
-func (s *Service) run(bytesMax int, version uint64, call func(*lockstep.Context) error) (err error) {
-	t := &transaction{service: s, store: maps.Clone(s.Store), deadlines: maps.Clone(s.deadlines), bytesMax: bytesMax}
-	defer func() {
-		value := recover()
-		if t.failure != nil {
-			// A machine cannot recover from an exceeded limit.
-			err = t.failure
-		} else if failure, ok := value.(*Failure); ok {
-			err = failure
-		} else if value != nil {
-			err = &Failure{"trapped", fmt.Sprint("panic: ", value)}
-		} else if err == nil {
-			s.Store, s.deadlines, s.Events = t.store, t.deadlines, append(s.Events, t.events...)
-		}
-	}()
-	if err := call(lockstep.NewContext(t, s.sequence, startMillis+s.clock, s.sequence, version)); err != nil {
-		return &Failure{"rejected", err.Error()}
+func (s *Service) run(bytesMax int, version uint64, call func(*lockstep.Context) error) error {
+	handler := func(ctx *lockstep.Context, _ []byte) ([]byte, error) { return nil, call(ctx) }
+	_, err := s.answer(bytesMax, version, handler, nil)
+	return err
+}
+
+// answer commits the effects of a call only if it succeeds.
+func (s *Service) answer(bytesMax int, version uint64, handler lockstep.Handler, request []byte) (string, error) {
+	t := &transaction{clock: s.clock, store: maps.Clone(s.Store), deadlines: maps.Clone(s.deadlines), bytesMax: bytesMax}
+	t.failed = make(chan struct{})
+	ctx := lockstep.NewContext(t, s.sequence, startMillis+s.clock/1000, s.sequence, version)
+	s.running.Store(t)
+	defer s.running.Store(nil)
+	var reply []byte
+	var err error
+	t.complete(func() { reply, err = handler(ctx, request) })
+	ctx.End(func(message string) { s.usedLate(t, message) })
+
+	defer t.lock()()
+	s.Logs = append(s.Logs, t.logs...)
+	switch {
+	case t.failure.Load() != nil:
+		return "", t.failure.Load()
+	case err != nil:
+		return "", &Failure{"rejected", err.Error()}
+	case len(reply) > replyBytesMax:
+		return "", &Failure{Code: "reply_too_large"}
+	case len(t.deadlines) > timersMax:
+		return "", &Failure{Code: "too_many_timers"}
 	}
-	t.require(len(t.deadlines) <= timersMax, "too_many_timers")
-	return nil
+	s.Store, s.deadlines, s.Events = t.store, t.deadlines, append(s.Events, t.events...)
+	return string(reply), nil
+}
+
+// usedLate stops a goroutine that uses the context of an earlier transaction.
+func (s *Service) usedLate(earlier *transaction, message string) {
+	// After a trap, Lockstep would have discarded the goroutine with its instance.
+	if earlier.failure.Load() == nil {
+		running := s.running.Load()
+		if running == nil {
+			panic(message + "; to act later, call ctx.SetTimer")
+		}
+		running.fail("trapped", message)
+	}
+	runtime.Goexit()
 }

@@ -2,8 +2,11 @@ package machinetest
 
 import (
 	"maps"
+	"runtime"
 	"slices"
 	"strings"
+	"sync"
+	"sync/atomic"
 
 	"lockstep.dev/lockstep"
 )
@@ -24,16 +27,22 @@ const (
 
 // A transaction is the host of one call. It works on a copy of the state.
 type transaction struct {
-	service   *Service
+	// Goroutines take turns in a component, but run in parallel here.
+	mutex     sync.Mutex
+	clock     uint64
+	logs      []string
 	store     map[string]string
 	deadlines map[string]uint64
 	events    []Event
 	bytes     int
 	bytesMax  int // 0 in a query.
-	failure   *Failure
+	// failure is a trap or an exceeded limit. Setting it closes failed.
+	failure atomic.Pointer[Failure]
+	failed  chan struct{}
 }
 
 func (t *transaction) Get(key string) ([]byte, bool) {
+	defer t.lock()()
 	if value, ok := t.store[key]; ok {
 		return []byte(value), true
 	}
@@ -41,6 +50,7 @@ func (t *transaction) Get(key string) ([]byte, bool) {
 }
 
 func (t *transaction) Put(key string, value []byte) {
+	defer t.lock()()
 	t.change(len(key) + len(value))
 	t.require(len(key) <= keyBytesMax, "key_too_large")
 	t.require(len(value) <= valueBytesMax, "value_too_large")
@@ -48,11 +58,13 @@ func (t *transaction) Put(key string, value []byte) {
 }
 
 func (t *transaction) Delete(key string) {
+	defer t.lock()()
 	t.change(len(key))
 	delete(t.store, key)
 }
 
 func (t *transaction) Scan(start string, end *string, limit uint32) (page []lockstep.Entry) {
+	defer t.lock()()
 	size := 0
 	for _, key := range slices.Sorted(maps.Keys(t.store)) {
 		if key >= start && (end == nil || key < *end) && len(page) < int(limit) && size <= scanBytesMax {
@@ -64,6 +76,7 @@ func (t *transaction) Scan(start string, end *string, limit uint32) (page []lock
 }
 
 func (t *transaction) Emit(topic string, payload []byte) {
+	defer t.lock()()
 	t.change(len(topic) + len(payload))
 	visible := !strings.ContainsFunc(topic, func(r rune) bool { return r < '!' || r > '~' })
 	t.require(visible && topic != "" && len(topic) <= topicBytesMax && len(payload) <= payloadBytesMax, "invalid_event")
@@ -72,16 +85,26 @@ func (t *transaction) Emit(topic string, payload []byte) {
 
 func (t *transaction) SetTimer(name string, delayMillis uint64) {
 	t.CancelTimer(name)
-	t.deadlines[name] = t.service.clock + max(delayMillis, 1)
+	defer t.lock()()
+	t.deadlines[name] = t.clock + max(1000*delayMillis, 1)
 }
 
 func (t *transaction) CancelTimer(name string) {
+	defer t.lock()()
 	t.change(len(name))
 	t.require(len(name) <= timerNameBytesMax, "key_too_large")
 	delete(t.deadlines, name)
 }
 
-func (t *transaction) Log(text string) { t.service.Logs = append(t.service.Logs, text) }
+func (t *transaction) Log(text string) {
+	defer t.lock()()
+	t.logs = append(t.logs, text)
+}
+
+func (t *transaction) lock() (unlock func()) {
+	t.mutex.Lock()
+	return t.mutex.Unlock
+}
 
 func (t *transaction) change(size int) {
 	t.require(t.bytesMax > 0, "read_only")
@@ -91,7 +114,14 @@ func (t *transaction) change(size int) {
 
 func (t *transaction) require(condition bool, code string) {
 	if !condition {
-		t.failure = &Failure{Code: code}
-		panic(t.failure)
+		t.fail(code, "")
+		// The machine could recover from a panic, and one in a goroutine of its own would end all tests.
+		runtime.Goexit()
+	}
+}
+
+func (t *transaction) fail(code, detail string) {
+	if t.failure.CompareAndSwap(nil, &Failure{code, detail}) {
+		close(t.failed)
 	}
 }

@@ -6,7 +6,7 @@ so all state must be in the store, which `Context` gives access to.
 
 from ._context import Context
 from ._encoding import Data, from_json, to_json
-from ._machine import Handler, Machine, Rejection
+from ._machine import AsyncHandler, Handler, Machine, Rejection
 from ._routes import dispatch
 
-__all__ = ["Context", "Data", "Handler", "Machine", "Rejection", "dispatch", "from_json", "to_json"]
+__all__ = ["AsyncHandler", "Context", "Data", "Handler", "Machine", "Rejection", "dispatch", "from_json", "to_json"]

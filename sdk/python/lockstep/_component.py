@@ -1,11 +1,12 @@
 """The exports of `machine.wit`. `lockstep machine build` imports this module, and saves the resulting memory."""
 
+import gc
 import importlib
 import traceback
 from collections.abc import Callable
-from typing import Protocol, TypeVar
+from typing import Any, Protocol
 
-from . import _imports, _stdlib
+from . import _imports, _stdlib, _work
 from ._context import Context
 from ._encoding import printable, to_bytes
 from ._machine import Machine, Rejection
@@ -15,14 +16,16 @@ _host = importlib.import_module("wit_world.imports.host")
 _Err = importlib.import_module("componentize_py_types").Err
 
 _stdlib.install()
+_work.install()
 _module = importlib.import_module("machine")
 if not isinstance(getattr(_module, "machine", None), Machine):
     raise TypeError("machine.py must define `machine = lockstep.Machine(...)`")
 _machine: Machine = _module.machine
 _imports.preload(_module)
 _PROJECT = (_module.__file__ or "").removesuffix("machine.py")
-
-_T = TypeVar("_T")
+# The first call of each instance would otherwise pay for this.
+gc.collect()
+gc.freeze()
 
 
 class _Call(Protocol):
@@ -36,10 +39,10 @@ class WitWorld:
     """The class that componentize-py looks for."""
 
     def apply(self, call: _Call, request: bytes) -> bytes:
-        return _run(call, lambda context: to_bytes(_machine.apply(context, request)))
+        return _run(call, lambda context: _machine.apply(context, request), to_bytes)
 
     def query(self, call: _Call, request: bytes) -> bytes:
-        return _run(call, lambda context: to_bytes(_machine.query(context, request)))
+        return _run(call, lambda context: _machine.query(context, request), to_bytes)
 
     def on_timer(self, call: _Call, name: bytes) -> None:
         _run(call, lambda context: _machine.on_timer(context, name.decode(errors="replace")))
@@ -48,13 +51,9 @@ class WitWorld:
         _run(call, _machine.migrate)
 
 
-def _run(call: _Call, handler: Callable[[Context], _T]) -> _T:
-    context = _stdlib.current = Context(_host, call.sequence, call.time_ms, call.seed, call.version)
+def _run(call: _Call, handler: Callable[[Context], object], encode: Callable[[Any], bytes] = lambda _: b"") -> bytes:
     try:
-        try:
-            return handler(context)
-        finally:
-            _stdlib.OUTPUT.end_line()
+        return encode(_work.complete(Context(_host, call.sequence, call.time_ms, call.seed, call.version), handler))
     except Rejection as rejection:
         raise _Err(rejection.detail) from None
     except BaseException as error:

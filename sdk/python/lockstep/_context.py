@@ -4,9 +4,9 @@ import math
 import random
 from collections.abc import Iterator
 from functools import cached_property
-from typing import Any, Protocol
+from typing import Any, NoReturn, Protocol
 
-from ._encoding import Data, from_json, printable, to_bytes, to_json
+from ._encoding import Data, from_stored, printable, to_bytes, to_json, to_message
 from ._random import SplitMix
 
 
@@ -23,6 +23,22 @@ class Host(Protocol):
     def log(self, text: bytes) -> None: ...
 
 
+class Ended(RuntimeError):
+    """A context or an iterator was used after its call."""
+
+    def __init__(self) -> None:
+        super().__init__("the context belongs to a call that has ended")
+
+
+class EndedHost:
+    """Replaces the host when a call ends."""
+
+    def _refuse(self, *_arguments: Any, **_keywords: Any) -> NoReturn:
+        raise Ended
+
+    get = put = delete = scan = emit = set_timer = cancel_timer = log = _refuse
+
+
 class Context:
     """Describes one call and gives it access to the replicated state. It is the same on every replica.
 
@@ -32,7 +48,7 @@ class Context:
     sequence: int
     """Increases with every request, timer and migration. A query gets the number of the last such call."""
     time_ms: int
-    """The leader's wall clock, in milliseconds since 1970. It never goes back, but lags after an outage."""
+    """The current time, in milliseconds since 1970. It never goes back from one call to the next."""
     version: int
     """Counts the activations of code, from 1."""
 
@@ -62,7 +78,7 @@ class Context:
         self._host.put(to_bytes(key), to_bytes(value))
 
     def put_json(self, key: Data, value: object) -> None:
-        """Sets a key to the JSON form of a value."""
+        """Sets a key to the JSON form of a value. It accepts the same values as `to_json`."""
         self.put(key, to_json(value))
 
     def delete(self, key: Data) -> None:
@@ -78,7 +94,10 @@ class Context:
         # The first page is small, because many loops need only one entry.
         limit = 4
         while page := self._host.scan(low, high, limit):
-            yield from page
+            for entry in page:
+                yield entry
+                if type(self._host) is EndedHost:
+                    raise Ended
             low, limit = page[-1][0] + b"\0", min(4 * limit, 256)
 
     def prefix(self, prefix: Data) -> Iterator[tuple[bytes, bytes]]:
@@ -87,8 +106,13 @@ class Context:
         return self.range(prefix, stem[:-1] + bytes([stem[-1] + 1]) if stem else None)
 
     def prefix_json(self, prefix: Data) -> Iterator[tuple[str, Any]]:
-        """Is `prefix` with the keys as text and the values decoded."""
-        return ((key.decode(errors="replace"), _decode_stored(key, value)) for key, value in self.prefix(prefix))
+        """Is `prefix` with the keys as text and the values decoded.
+
+        Invalid UTF-8 in a key becomes surrogates. Such keys stay distinct, and the other methods refuse them as text.
+        """
+        return (
+            (key.decode(errors="surrogateescape"), _decode_stored(key, value)) for key, value in self.prefix(prefix)
+        )
 
     def emit(self, topic: str, payload: Data) -> None:
         """Appends an event to the service's history. The topic consists of 1 to 128 visible ASCII characters."""
@@ -96,11 +120,14 @@ class Context:
 
     def emit_json(self, topic: str, payload: object) -> None:
         """Emits the JSON form of a value."""
-        self.emit(topic, to_json(payload))
+        self.emit(topic, to_message(payload, "payload"))
 
     def set_timer(self, name: str, delay_ms: float) -> None:
         """Makes Lockstep call `on_timer` no sooner than after the delay. This replaces a timer of the same name."""
-        self._host.set_timer(to_bytes(name), math.ceil(min(max(delay_ms, 0), 1 << 63)))
+        if delay_ms != delay_ms:
+            raise ValueError(f"the delay of timer {name} is NaN, not a number of milliseconds")
+        # The handler gets the name as text, so it must be valid UTF-8.
+        self._host.set_timer(to_bytes(name).decode().encode(), math.ceil(min(max(delay_ms, 0), 1 << 63)))
 
     def cancel_timer(self, name: str) -> None:
         """Cancels a timer, if it is set."""
@@ -113,6 +140,6 @@ class Context:
 
 def _decode_stored(key: Data, value: bytes) -> Any:
     try:
-        return from_json(value)
+        return from_stored(value)
     except ValueError as error:
         raise ValueError(f"cannot decode the value of key {key!r}: {error}") from None

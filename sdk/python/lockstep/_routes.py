@@ -4,26 +4,27 @@ import codecs
 import inspect
 import types
 import typing
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from typing import Any
 
 from ._context import Context
-from ._encoding import from_json, to_json
-from ._machine import Handler, Rejection, require_synchronous
+from ._encoding import from_json, to_message
+from ._machine import Rejection
 
 _Check = Callable[[Any], bool]
 
 
-def dispatch(**functions: Callable[..., object]) -> Handler:
+def dispatch(**functions: Callable[..., object]) -> Callable[[Context, bytes], Any]:
     """Returns a handler that calls the function of the request's name, and replies with the JSON form of its result.
 
     The function gets the context, and the fields of the request as keyword arguments. The request is rejected unless
-    they fit the parameters and their annotations. A parameter named `from_` gets the field `from`.
+    they fit the parameters and their annotations. A parameter named `from_` gets the field `from`. The handler
+    returns bytes, or an awaitable of them if the function is `async`.
     """
     routes = {name.removesuffix("_"): _Route(function) for name, function in functions.items()}
     names = ", ".join(sorted(routes))
 
-    def handle(context: Context, request: bytes) -> bytes:
+    def handle(context: Context, request: bytes) -> bytes | Awaitable[bytes]:
         try:
             envelope = from_json(request.removeprefix(codecs.BOM_UTF8))
         except (ValueError, RecursionError) as error:
@@ -33,14 +34,18 @@ def dispatch(**functions: Callable[..., object]) -> Handler:
         [(name, body)] = envelope.items()
         if name not in routes:
             raise _invalid(f'unknown name "{name}"; expected one of: {names}')
-        return to_json(routes[name].call(context, name, body))
+        reply = routes[name].call(context, name, body)
+        return _encode_later(reply) if hasattr(reply, "__await__") else to_message(reply, "reply")
 
     return handle
 
 
+async def _encode_later(reply: Any) -> bytes:
+    return to_message(await reply, "reply")
+
+
 class _Route:
     def __init__(self, function: Callable[..., object]) -> None:
-        require_synchronous(function)
         self._function = function
         self._fields: dict[str, tuple[str, _Check, str]] = {}
         self._required: list[str] = []

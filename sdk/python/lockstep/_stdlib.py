@@ -12,6 +12,7 @@ import os
 import random
 import sys
 import time
+import types
 from collections.abc import Callable
 from typing import Any, NoReturn, TextIO
 
@@ -19,7 +20,7 @@ from ._context import Context
 from ._random import SplitMix
 
 current: Context | None = None
-"""The context of the current call. It is `None` while the build runs the machine's top-level code."""
+"""The context of the current call. It is `None` in top-level code and in the code of a test."""
 
 
 class Output(io.TextIOBase):
@@ -51,25 +52,27 @@ OUTPUT = Output(sys.stderr)
 def install() -> None:
     """Installs the replacements. They must be in place before the machine imports the names."""
     sys.stdout = sys.stderr = OUTPUT
-    _install_clock()
+    install_clock()
+    # An event loop asks for this.
+    replace(time, "get_clock_info", lambda *_: types.SimpleNamespace(resolution=0.001))
     _install_random()
-    _replace(time, "sleep", _unavailable(RuntimeError, "sleep; call context.set_timer instead"))
     no_files = _unavailable(OSError, "use files in a handler; read them at the top level of a module")
     for module, name in [(builtins, "open"), (io, "open"), (os, "open"), (os, "stat"), (os, "listdir")]:
-        _replace(module, name, no_files)
+        replace(module, name, no_files)
     # The traceback and warnings modules would read source files.
-    _replace(linecache, "updatecache", lambda *_: [])
-    _replace(linecache, "checkcache", lambda *_: None)
+    replace(linecache, "updatecache", lambda *_: [])
+    replace(linecache, "checkcache", lambda *_: None)
 
 
-def _replace(owner: object, name: str, replacement: Callable[..., object]) -> None:
-    """Calls `replacement` with the context during a call, and the original function during the build."""
+def replace(owner: object, name: str, replacement: Callable[..., object]) -> None:
+    """Calls `replacement` with the context during a call, and the original function at all other times."""
     original = getattr(owner, name)
 
     def function(*arguments: object, **keywords: object) -> object:
         return original(*arguments, **keywords) if current is None else replacement(current, *arguments, **keywords)
 
-    setattr(owner, name, function)
+    # Like a built-in function, it must not become a method when a class stores it, as `logging.Formatter` does.
+    setattr(owner, name, function if isinstance(owner, type) else staticmethod(function))
 
 
 def _unavailable(kind: type[Exception], action: str) -> Callable[..., NoReturn]:
@@ -79,23 +82,37 @@ def _unavailable(kind: type[Exception], action: str) -> Callable[..., NoReturn]:
     return fail
 
 
-def _install_clock() -> None:
+def install_clock() -> None:
+    """Makes `time` and `datetime` follow the context."""
+    replace(time, "sleep", _unavailable(RuntimeError, "sleep; call context.set_timer instead"))
     for name in ["time", "monotonic", "perf_counter", "process_time"]:
-        _replace(time, name, lambda context: context.time_ms / 1000)
-        _replace(time, f"{name}_ns", lambda context: context.time_ms * 1_000_000)
+        replace(time, name, lambda context: context.time_ms / 1000)
+        replace(time, f"{name}_ns", lambda context: context.time_ms * 1_000_000)
     gmtime, strftime = time.gmtime, time.strftime
     for name in ["gmtime", "localtime"]:
-        _replace(time, name, lambda _, seconds=None: gmtime(time.time() if seconds is None else seconds))
-    _replace(time, "strftime", lambda _, pattern, moment=None: strftime(pattern, moment or time.gmtime()))
-    _set_class_method(datetime.datetime, "now", lambda cls, tz=None: cls.fromtimestamp(time.time(), tz))
+        replace(time, name, lambda _, seconds=None: gmtime(time.time() if seconds is None else seconds))
+    replace(time, "strftime", lambda _, pattern, moment=None: strftime(pattern, moment or time.gmtime()))
+    _set_class_method(datetime.datetime, "now", _now)
     _set_class_method(datetime.datetime, "utcnow", lambda cls: cls.now(datetime.timezone.utc).replace(tzinfo=None))
-    _set_class_method(datetime.date, "today", lambda cls: cls.fromtimestamp(time.time()))
+    _set_class_method(datetime.date, "today", _today)
+
+
+def _now(cls: type[datetime.datetime], tz: datetime.tzinfo | None = None) -> datetime.datetime:
+    if tz is None and current is not None:
+        # A machine's local time is UTC, whatever computer runs its tests.
+        return cls.fromtimestamp(time.time(), datetime.timezone.utc).replace(tzinfo=None)
+    return cls.fromtimestamp(time.time(), tz)
+
+
+def _today(cls: type[datetime.date]) -> datetime.date:
+    return cls.now() if issubclass(cls, datetime.datetime) else cls.fromordinal(datetime.datetime.now().toordinal())
 
 
 def _set_class_method(builtin: type, name: str, function: Callable[..., object]) -> None:
     """Changes an immutable type through its dictionary. A subclass in its place would break `isinstance`."""
     gc.get_referents(builtin.__dict__)[0][name] = classmethod(function)
-    sys._clear_internal_caches()
+    # Python 3.13 renamed this function.
+    getattr(sys, "_clear_internal_caches" if sys.version_info >= (3, 13) else "_clear_type_cache")()
 
 
 def _install_random() -> None:
@@ -104,12 +121,12 @@ def _install_random() -> None:
 
     for name in random.__all__:
         if hasattr(SplitMix, name):
-            _replace(random, name, delegate(name))
-    _replace(os, "urandom", lambda context, size: context.random.randbytes(size))
-    _replace(random, "_urandom", _unavailable(RuntimeError, "generate secrets; pass them in a request"))
+            replace(random, name, delegate(name))
+    replace(os, "urandom", lambda context, size: context.random.randbytes(size))
+    replace(random, "_urandom", _unavailable(RuntimeError, "generate secrets; pass them in a request"))
     seed = random.Random.seed
 
     def seed_from_context(_: Context, generator: random.Random, a: Any = None, version: int = 2) -> None:
         seed(generator, random.getrandbits(64) if a is None else a, version)
 
-    _replace(random.Random, "seed", seed_from_context)
+    replace(random.Random, "seed", seed_from_context)

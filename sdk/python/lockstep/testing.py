@@ -1,20 +1,25 @@
 """Runs a machine against an in-memory store, for unit tests.
 
 A `Service` rolls back failed calls and enforces the same size limits as Lockstep. It does not limit steps or memory.
+During a call, `time` and `datetime` follow its clock.
 """
 
+import gc
+import math
 import re
 from collections.abc import Callable
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
+from . import _stdlib, _work
 from ._context import Context
-from ._encoding import Data, from_json, to_bytes, to_json
-from ._machine import Handler, Machine, Rejection
+from ._encoding import Data, from_json, to_bytes, to_message
+from ._machine import AsyncHandler, Machine, Rejection
 
 __all__ = ["Event", "Failure", "Service"]
 
 _START_MS = 1_893_456_000_000  # The start of the year 2030.
 _TIMER_RETRY_MS = 5_000
+_DELAY_MIN_MS = 0.001  # A timer without a delay is due as soon as any time has passed.
 _TIMERS_MAX = 1 << 18
 _TIMER_NAME_BYTES_MAX = 1 << 10
 _KEY_BYTES_MAX = 4 << 10
@@ -26,7 +31,8 @@ _WRITE_BYTES_MAX = 4 << 20
 _MIGRATION_BYTES_MAX = 64 << 20
 _CHANGE_OVERHEAD = 64
 
-_T = TypeVar("_T")
+_stdlib.install_clock()
+_work.install()
 
 
 class Failure(Exception):
@@ -58,13 +64,13 @@ class Service:
         """The events of all successful calls."""
         self.logs: list[str] = []
         """The lines that `Context.log` wrote."""
-        self._deadlines: dict[bytes, int] = {}
-        self._sequence = self._clock = self._version = 0
+        self._deadlines: dict[bytes, float] = {}
+        self._sequence = self._clock = self._elapsed_ns = self._version = 0
         self.upgrade(machine)
 
     def call(self, request: object) -> Any:
         """Executes a JSON request, and returns the decoded reply."""
-        return from_json(self.call_bytes(to_json(request)))
+        return from_json(self.call_bytes(to_message(request, "request")))
 
     def call_bytes(self, request: Data) -> bytes:
         """Executes a request."""
@@ -73,7 +79,7 @@ class Service:
 
     def query(self, request: object) -> Any:
         """Answers a read-only JSON request, and returns the decoded reply."""
-        return from_json(self.query_bytes(to_json(request)))
+        return from_json(self.query_bytes(to_message(request, "request")))
 
     def query_bytes(self, request: Data) -> bytes:
         """Answers a read-only request."""
@@ -86,12 +92,16 @@ class Service:
         self._machine = machine
         self._version += 1
 
-    def advance(self, milliseconds: int) -> None:
+    def advance(self, milliseconds: float) -> None:
         """Lets time pass and fires the timers that become due. Afterwards, it raises their handlers' first failure."""
-        end = self._clock + milliseconds
+        if not 0 <= milliseconds < math.inf:
+            raise ValueError(f"cannot advance by {milliseconds} ms")
+        self._elapsed_ns += round(milliseconds * 1_000_000)
+        end = self._elapsed_ns // 1_000_000
         failures = []
         while due := [(deadline, name) for name, deadline in self._deadlines.items() if deadline <= end]:
-            self._clock, name = min(due)
+            deadline, name = min(due)
+            self._clock = math.ceil(deadline)
             try:
                 self._fire(name)
             except Failure as failure:
@@ -106,39 +116,35 @@ class Service:
         del self._deadlines[name]
         self._run(_WRITE_BYTES_MAX, self._version, lambda context: self._machine.on_timer(context, name.decode()))
 
-    def _request(self, handler: Handler, request: Data, bytes_max: int) -> bytes:
-        def answer(context: Context) -> bytes:
-            reply = to_bytes(handler(context, to_bytes(request)))
-            if len(reply) > _REPLY_BYTES_MAX:
-                raise _LimitExceeded("reply_too_large")
-            return reply
+    def _request(self, handler: AsyncHandler, request: Data, bytes_max: int) -> bytes:
+        return self._run(bytes_max, self._version, lambda context: handler(context, to_bytes(request)), replies=True)
 
-        return self._run(bytes_max, self._version, answer)
-
-    def _run(self, bytes_max: int, version: int, handler: Callable[[Context], _T]) -> _T:
+    def _run(self, bytes_max: int, version: int, handler: Callable[[Context], object], replies: bool = False) -> bytes:
         """Commits the effects of a call only if it succeeds."""
         transaction = _Transaction(self, bytes_max)
+        context = Context(transaction, self._sequence, _START_MS + self._clock, self._sequence, version)
         try:
-            result = handler(Context(transaction, self._sequence, _START_MS + self._clock, self._sequence, version))
-            _require(len(transaction.deadlines) <= _TIMERS_MAX, "too_many_timers")
-        except _LimitExceeded as limit:
-            raise Failure(str(limit)) from limit
-        except Rejection as rejection:
-            raise Failure("rejected", rejection.detail.decode(errors="replace")) from rejection
-        except Exception as error:
+            result = _work.complete(context, handler)
+            reply = to_bytes(result) if replies else b""
+            transaction.require(len(reply) <= _REPLY_BYTES_MAX, "reply_too_large")
+            transaction.require(len(transaction.deadlines) <= _TIMERS_MAX, "too_many_timers")
+        except KeyboardInterrupt:
+            raise
+        except BaseException as error:
+            if transaction.exceeded:
+                raise Failure(transaction.exceeded) from error
+            if isinstance(error, Rejection):
+                raise Failure("rejected", error.detail.decode(errors="replace")) from error
             raise Failure("trapped", f"{type(error).__name__}: {error}") from error
+        finally:
+            gc.unfreeze()
         self.store, self._deadlines = transaction.store, transaction.deadlines
         self.events += transaction.events
-        return result
+        return reply
 
 
 class _LimitExceeded(BaseException):
     """Passes a machine's `except Exception`, because the real host does not return either."""
-
-
-def _require(condition: object, code: str) -> None:
-    if not condition:
-        raise _LimitExceeded(code)
 
 
 class _Transaction:
@@ -148,6 +154,8 @@ class _Transaction:
         self.store = dict(service.store)
         self.deadlines = dict(service._deadlines)
         self.events: list[Event] = []
+        self.exceeded = ""
+        """The code of an exceeded limit. It fails the call even if a task swallows the exception."""
         self._service = service
         self._bytes = 0
         self._bytes_max = bytes_max
@@ -157,8 +165,8 @@ class _Transaction:
 
     def put(self, key: bytes, value: bytes) -> None:
         self._change(len(key) + len(value))
-        _require(len(key) <= _KEY_BYTES_MAX, "key_too_large")
-        _require(len(value) <= _VALUE_BYTES_MAX, "value_too_large")
+        self.require(len(key) <= _KEY_BYTES_MAX, "key_too_large")
+        self.require(len(value) <= _VALUE_BYTES_MAX, "value_too_large")
         self.store[key] = value
 
     def delete(self, key: bytes) -> None:
@@ -176,22 +184,27 @@ class _Transaction:
 
     def emit(self, topic: str, payload: bytes) -> None:
         self._change(len(topic) + len(payload))
-        _require(re.fullmatch("[!-~]{1,128}", topic) and len(payload) <= _PAYLOAD_BYTES_MAX, "invalid_event")
+        self.require(re.fullmatch("[!-~]{1,128}", topic) and len(payload) <= _PAYLOAD_BYTES_MAX, "invalid_event")
         self.events.append(Event(topic, payload))
 
     def set_timer(self, name: bytes, delay_ms: int) -> None:
         self.cancel_timer(name)
-        self.deadlines[name] = self._service._clock + max(delay_ms, 1)
+        self.deadlines[name] = self._service._clock + max(delay_ms, _DELAY_MIN_MS)
 
     def cancel_timer(self, name: bytes) -> None:
         self._change(len(name))
-        _require(len(name) <= _TIMER_NAME_BYTES_MAX, "key_too_large")
+        self.require(len(name) <= _TIMER_NAME_BYTES_MAX, "key_too_large")
         self.deadlines.pop(name, None)
 
     def log(self, text: bytes) -> None:
         self._service.logs.append(text.decode())
 
+    def require(self, condition: object, code: str) -> None:
+        if self.exceeded or not condition:
+            self.exceeded = self.exceeded or code
+            raise _LimitExceeded(self.exceeded)
+
     def _change(self, size: int) -> None:
-        _require(self._bytes_max > 0, "read_only")
+        self.require(self._bytes_max > 0, "read_only")
         self._bytes += _CHANGE_OVERHEAD + size
-        _require(self._bytes <= self._bytes_max, "writes_too_large")
+        self.require(self._bytes <= self._bytes_max, "writes_too_large")

@@ -1,7 +1,9 @@
 //! The information about a call, and its access to the replicated state.
 
 use std::cell::Cell;
+use std::collections::BTreeSet;
 use std::fmt::Display;
+use std::sync::{Arc, Mutex, OnceLock, Weak};
 use std::time::Duration;
 
 use serde::Serialize;
@@ -9,11 +11,14 @@ use serde::de::DeserializeOwned;
 
 #[cfg(target_family = "wasm")]
 use crate::abi::Host;
+use crate::encoding::{encode, to_json};
 #[cfg(not(target_family = "wasm"))]
 use crate::testing::Host;
-use crate::to_json;
 
 pub(crate) type Entry = (Vec<u8>, Vec<u8>);
+
+/// The text that [`Entries::json`] has returned in one call for keys that are not UTF-8.
+type LossyKeys = Mutex<BTreeSet<Vec<u8>>>;
 
 /// Describes one call and gives it access to the replicated state. It is the same on every replica.
 ///
@@ -21,17 +26,26 @@ pub(crate) type Entry = (Vec<u8>, Vec<u8>);
 pub struct Context {
     /// Increases with every request, timer and migration. A query gets the number of the last such call.
     pub sequence: u64,
-    /// The leader's wall clock, in milliseconds since 1970. It never goes back, but lags after an outage.
+    /// The current time, in milliseconds since 1970. It never goes back from one call to the next.
     pub time_ms: u64,
     /// Counts the activations of code, from 1.
     pub version: u64,
     random: Cell<u64>,
     host: Host,
+    /// Iterators refer to this weakly, and so notice the end of the call.
+    lossy_keys: OnceLock<Arc<LossyKeys>>,
 }
 
 impl Context {
     pub(crate) fn new(host: Host, sequence: u64, time_ms: u64, seed: u64, version: u64) -> Self {
-        Context { sequence, time_ms, version, random: Cell::new(seed), host }
+        Context { sequence, time_ms, version, random: Cell::new(seed), host, lossy_keys: OnceLock::new() }
+    }
+
+    /// Refuses text that stands for a binary key, because it would name another entry.
+    fn exact<'a>(&self, key: &'a [u8]) -> &'a [u8] {
+        let is_lossy = self.lossy_keys.get().is_some_and(|keys| keys.lock().is_ok_and(|keys| keys.contains(key)));
+        assert!(!is_lossy, "key \"{}\" was decoded from invalid UTF-8; iterate without json()", key.escape_ascii());
+        key
     }
 
     /// Returns the next of a series of random numbers that differs for each `sequence`. They are not secret.
@@ -46,7 +60,7 @@ impl Context {
 
     /// Returns the value of a key.
     pub fn get(&self, key: impl AsRef<[u8]>) -> Option<Vec<u8>> {
-        self.host.get(key.as_ref())
+        self.host.get(self.exact(key.as_ref()))
     }
 
     /// Returns the decoded value of a key.
@@ -60,18 +74,21 @@ impl Context {
 
     /// Sets a key to a value.
     pub fn put(&mut self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) {
-        self.host.put(key.as_ref(), value.as_ref());
+        self.host.put(self.exact(key.as_ref()), value.as_ref());
     }
 
     /// Sets a key to the JSON form of a value.
+    ///
+    /// # Panics
+    /// If a part would not be read as an equal value, such as NaN or `Some(None)`. The message has its path.
     #[track_caller]
     pub fn put_json(&mut self, key: impl AsRef<[u8]>, value: &(impl Serialize + ?Sized)) {
-        self.put(key, to_json(value));
+        self.put(key, encode(value, true));
     }
 
     /// Removes a key, if it exists.
     pub fn delete(&mut self, key: impl AsRef<[u8]>) {
-        self.host.delete(key.as_ref());
+        self.host.delete(self.exact(key.as_ref()));
     }
 
     /// Iterates from `start` up to but excluding `end`.
@@ -118,6 +135,7 @@ impl Context {
 #[must_use]
 pub struct Entries {
     host: Host,
+    call: Weak<LossyKeys>,
     page: std::vec::IntoIter<Entry>,
     start: Vec<u8>,
     end: Option<Vec<u8>>,
@@ -127,12 +145,25 @@ pub struct Entries {
 
 impl Entries {
     fn new(context: &Context, start: &[u8], end: Option<Vec<u8>>) -> Self {
-        Entries { host: context.host.clone(), page: Vec::new().into_iter(), start: start.to_vec(), end, limit: 4 }
+        let call = Arc::downgrade(context.lossy_keys.get_or_init(Arc::default));
+        Entries { host: context.host.clone(), call, page: Vec::new().into_iter(), start: start.to_vec(), end, limit: 4 }
     }
 
     /// Decodes the keys as text and the values as JSON. The iterator panics if a value does not fit the type.
+    ///
+    /// Invalid UTF-8 in a key becomes U+FFFD, and the context refuses that text as a key.
     pub fn json<T: DeserializeOwned>(self) -> impl Iterator<Item = (String, T)> {
-        self.map(|(key, value)| (String::from_utf8_lossy(&key).into_owned(), decode_stored(&key, &value)))
+        let call = self.call.clone();
+        self.map(move |(key, value)| {
+            let value = decode_stored(&key, &value);
+            let text = String::from_utf8(key).unwrap_or_else(|error| {
+                let text = String::from_utf8_lossy(error.as_bytes()).into_owned();
+                let keys = call.upgrade().expect("the call is running");
+                keys.lock().expect("nothing panics with the lock").insert(text.clone().into_bytes());
+                text
+            });
+            (text, value)
+        })
     }
 }
 
@@ -140,6 +171,7 @@ impl Iterator for Entries {
     type Item = Entry;
 
     fn next(&mut self) -> Option<Entry> {
+        assert!(self.call.strong_count() > 0, "the iterator belongs to a call that has ended");
         self.page.next().or_else(|| {
             let page = self.host.scan(&self.start, self.end.as_deref(), self.limit);
             self.start = [&page.last()?.0[..], &[0]].concat();

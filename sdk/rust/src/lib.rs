@@ -28,6 +28,8 @@
 #[doc(hidden)]
 pub mod abi;
 mod context;
+#[doc(hidden)]
+pub mod encoding;
 #[cfg(not(target_family = "wasm"))]
 pub mod testing;
 
@@ -35,9 +37,7 @@ use std::any::Any;
 use std::fmt::Display;
 
 pub use context::{Context, Entries};
-use serde::Serialize;
-use serde::de::DeserializeOwned;
-pub use serde_json::json;
+pub use encoding::{from_json, to_json};
 
 /// The handlers of a state machine. An error or a panic discards the writes, events and timers of the call.
 pub trait Machine {
@@ -80,22 +80,6 @@ macro_rules! reject {
     ($($format:tt)+) => {
         return ::std::result::Result::Err($crate::Rejection(::std::format!($($format)+).into_bytes()))
     };
-}
-
-/// Decodes a request. An enum with `#[serde(rename_all = "snake_case")]` accepts the form `{"variant": {…}}`.
-pub fn from_json<T: DeserializeOwned>(request: &[u8]) -> Result<T> {
-    // Some editors start a JSON file with a byte order mark.
-    let request = request.strip_prefix("\u{feff}".as_bytes()).unwrap_or(request);
-    serde_json::from_slice(request).map_err(|error| format!("invalid request: {error}").into())
-}
-
-/// Encodes a reply.
-///
-/// # Panics
-/// If the value has no JSON form, such as a map whose keys are not strings.
-#[track_caller]
-pub fn to_json(value: &(impl Serialize + ?Sized)) -> Vec<u8> {
-    serde_json::to_vec(value).expect("the value has no JSON form")
 }
 
 fn panic_message(payload: &(dyn Any + Send)) -> &str {

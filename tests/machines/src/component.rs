@@ -52,30 +52,42 @@ impl Component {
     /// Returns the transcript of a scenario.
     pub fn run(&self, scenario: &[Step]) -> Result<Vec<Step>> {
         let mut service = self.service.clone();
-        scenario.iter().map(|step| self.execute(&mut service, &step.command)).collect()
+        let mut transcript = Vec::new();
+        for block in scenario.chunk_by(|_, next| next.joins_block) {
+            transcript.extend(self.execute(&mut service, block)?);
+        }
+        Ok(transcript)
     }
 
-    fn execute(&self, service: &mut Sandbox, command: &str) -> Result<Step> {
+    fn execute(&self, service: &mut Sandbox, block: &[Step]) -> Result<Vec<Step>> {
         let last_event = service.executor().machine_status().last_event;
-        let result = match command.split_once(' ') {
-            Some(("call", request)) => Some(service.call(request.to_owned())),
-            Some(("query", request)) => Some(service.query(request)),
-            Some(("advance", delay)) => {
-                let mut failed = service.advance(delay.parse()?).into_iter().flat_map(|block| block.failed_timers);
-                failed.next().map(|timer| Err(timer.failure))
+        let results = match (block.len(), block[0].command.split_once(' ')) {
+            (1, Some(("query", request))) => vec![service.query(request).into()],
+            (1, Some(("advance", delay))) => {
+                let failed = service.advance(delay.parse()?).into_iter().flat_map(|block| block.failed_timers);
+                failed.map(|timer| Outcome::Failed { failure: timer.failure }).collect()
             }
-            _ => return Err(format!("unknown command: {command}").into()),
+            _ => service.block(&block.iter().map(call).collect::<Result<Vec<_>>>()?).outcomes,
         };
-        let mut output = Vec::from_iter(result.map(|result| match result {
-            Ok(reply) => format!("reply {}", text(&reply)),
-            Err(Failure { code, detail }) => format!("{} {}", code.name(), text(&detail)),
-        }));
+        let mut lines = results.into_iter().map(|outcome| match outcome {
+            Outcome::Replied { reply } => format!("reply {}", text(&reply)),
+            Outcome::Failed { failure: Failure { code, detail } } => format!("{} {}", code.name(), text(&detail)),
+            other => format!("{other:?}"),
+        });
+        let mut steps = block.to_vec();
+        steps.iter_mut().for_each(|step| step.output = Vec::from_iter(lines.next()));
+        let output = &mut steps[block.len() - 1].output;
         let view = service.executor().view();
         let events = view.events_after(last_event).ok_or("the events were compacted")?;
         output.extend(events.map(|event| format!("event {} {}", event.topic, text(&event.payload))));
         output.extend(self.logs.try_iter());
-        Ok(Step { command: command.to_owned(), output })
+        Ok(steps)
     }
+}
+
+fn call(step: &Step) -> Result<Command> {
+    let request = step.command.strip_prefix("call ").ok_or_else(|| format!("unexpected command: {}", step.command))?;
+    Ok(Command::Plain { body: request.to_owned().into() })
 }
 
 /// Shows binary replies with escapes.

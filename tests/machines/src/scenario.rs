@@ -3,11 +3,15 @@
 //! A line that starts with `>` is a command: `call REQUEST`, `query REQUEST` or `advance MILLISECONDS`. The lines after
 //! it are what it does: `reply TEXT` or `FAILURE_CODE DETAIL`, then each `event TOPIC PAYLOAD`, then each `log TEXT`.
 //! In a scenario, `…` matches any text, and `reply <new>` matches a reply that no earlier command had.
+//!
+//! A call after `>>` joins the block of the previous call, and so runs in the same instance. The events and logs of a
+//! block follow its last call.
 
 /// A command and what it does.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Step {
     pub command: String,
+    pub joins_block: bool,
     pub output: Vec<String>,
 }
 
@@ -15,8 +19,8 @@ pub struct Step {
 pub fn parse(text: &str) -> Vec<Step> {
     let mut steps = Vec::new();
     for line in text.lines().map(str::trim_end).filter(|line| !line.is_empty() && !line.starts_with('#')) {
-        if let Some(command) = line.strip_prefix("> ") {
-            steps.push(Step { command: command.to_owned(), output: Vec::new() });
+        if let Some(command) = line.strip_prefix("> ").or(line.strip_prefix(">> ")) {
+            steps.push(Step { command: command.to_owned(), joins_block: line.starts_with(">>"), output: Vec::new() });
         } else if let Some(step) = steps.last_mut() {
             step.output.push(line.to_owned());
         }

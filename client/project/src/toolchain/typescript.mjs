@@ -1,17 +1,24 @@
 // Builds the TypeScript project in the current directory. Usage: node build.mjs TOOLS WIT OUTPUT
-import { writeFileSync } from "node:fs";
+import { existsSync, writeFileSync } from "node:fs";
 import { createRequire, SourceMap } from "node:module";
 import { join } from "node:path";
 
 const [tools, witPath, output] = process.argv.slice(2);
 const require = createRequire(join(tools, "package.json"));
 
-// The SDK comes first, so that the machine's top-level code finds `console` and `TextEncoder`.
+// A project keeps the copy of the SDK that it was created with.
+const runsPromises = existsSync("lockstep/promises.ts");
+if (!runsPromises) {
+  console.error("warning: the SDK in lockstep/ is older than 0.1.2 and never runs the code after an `await`.");
+  console.error("Replace that directory with the one of a new project.");
+}
+
+// The SDK comes first, so that the machine's top-level code finds `console` and `TextEncoder`. The dynamic import makes
+// esbuild move that code into a function, where it can compile a top-level `await`.
 const ENTRY = `
 import { register } from "./lockstep/component.ts";
-import machine from "./machine.ts";
 export { apply, migrate, onTimer, query } from "./lockstep/component.ts";
-register(machine);
+${runsPromises ? 'register(() => import("./machine.ts"));' : 'import machine from "./machine.ts"; register(machine);'}
 `;
 
 async function bundle() {
@@ -24,12 +31,19 @@ async function bundle() {
     outfile: "bundle.js",
     platform: "browser",
     preserveSymlinks: true,
-    sourcemap: "external",
+    sourcemap: "inline",
     target: "es2022",
     write: false,
   });
-  const text = (suffix) => outputFiles.find((file) => file.path.endsWith(suffix)).text;
-  return { code: text(".js"), map: new SourceMap(JSON.parse(text(".map"))) };
+  // The SDK's promises.ts explains why async functions must become generators.
+  const { code, map } = await require("esbuild").transform(outputFiles[0].text, {
+    format: "esm",
+    logLevel: "error",
+    sourcemap: "external",
+    supported: { "async-await": !runsPromises },
+    target: "es2022",
+  });
+  return { code, map: new SourceMap(JSON.parse(map)) };
 }
 
 // Lists the origin of each line of the bundle, from which the SDK reports where an exception was thrown.

@@ -3,6 +3,7 @@
 use std::cell::{RefCell, RefMut};
 use std::collections::BTreeMap;
 use std::rc::Rc;
+use std::time::Duration;
 
 use super::{Event, Service, require};
 use crate::context::Entry;
@@ -18,10 +19,10 @@ const TIMER_NAME_BYTES_MAX: usize = 1 << 10;
 #[derive(Default)]
 pub(super) struct Transaction {
     pub store: BTreeMap<Vec<u8>, Vec<u8>>,
-    pub deadlines: BTreeMap<String, u64>,
+    pub deadlines: BTreeMap<String, Duration>,
     pub events: Vec<Event>,
     pub logs: Vec<String>,
-    clock: u64,
+    clock: Duration,
     bytes_left: usize,
 }
 
@@ -73,7 +74,9 @@ impl Host {
     pub fn set_timer(&self, name: &str, delay_ms: u64) {
         self.cancel_timer(name);
         let transaction = &mut *self.0.borrow_mut();
-        transaction.deadlines.insert(name.to_owned(), transaction.clock.saturating_add(delay_ms.max(1)));
+        // A timer without a delay is due as soon as any time has passed.
+        let delay = Duration::from_millis(delay_ms).max(Duration::from_micros(1));
+        transaction.deadlines.insert(name.to_owned(), transaction.clock.saturating_add(delay));
     }
 
     pub fn cancel_timer(&self, name: &str) {

@@ -15,7 +15,7 @@ use crate::{Context, Machine, Rejection};
 
 /// The start of the year 2030.
 const START_MS: u64 = 1_893_456_000_000;
-const TIMER_RETRY_MS: u64 = 5_000;
+const TIMER_RETRY: Duration = Duration::from_secs(5);
 const TIMERS_MAX: usize = 1 << 18;
 const REPLY_BYTES_MAX: usize = 1056 << 10;
 const WRITE_BYTES_MAX: usize = 4 << 20;
@@ -48,9 +48,11 @@ pub struct Service {
     /// The lines that [`Context::log`] wrote.
     pub logs: Vec<String>,
     handlers: Handlers,
-    deadlines: BTreeMap<String, u64>,
+    deadlines: BTreeMap<String, Duration>,
     sequence: u64,
-    clock: u64,
+    /// The clock moves in whole milliseconds, and `elapsed` also has the fractions.
+    clock: Duration,
+    elapsed: Duration,
     version: u64,
 }
 
@@ -73,9 +75,9 @@ impl Service {
     /// # Panics
     /// If the migration fails.
     pub fn new<M: Machine>() -> Self {
-        let (store, events, logs, deadlines) = Default::default();
+        let (store, events, logs, deadlines, clock, elapsed) = Default::default();
         let handlers = Handlers::of::<M>();
-        let mut service = Service { store, events, logs, handlers, deadlines, sequence: 0, clock: 0, version: 0 };
+        let mut service = Service { store, events, logs, handlers, deadlines, sequence: 0, clock, elapsed, version: 0 };
         service.upgrade::<M>().expect("the migration failed");
         service
     }
@@ -114,15 +116,16 @@ impl Service {
 
     /// Lets time pass and fires the timers that become due. Returns the first failure of their handlers.
     pub fn advance(&mut self, duration: Duration) -> Result<(), Failure> {
-        let end = self.clock + duration.as_millis() as u64;
+        self.elapsed = self.elapsed.saturating_add(duration).min(Duration::from_millis(u64::MAX - START_MS));
+        let end = Duration::from_millis(self.elapsed.as_millis() as u64);
         let on_timer = self.handlers.on_timer;
         let mut result = Ok(());
         while let Some((deadline, name)) = self.next_timer().filter(|(deadline, _)| *deadline <= end) {
-            self.clock = deadline;
+            self.clock = Duration::from_millis(deadline.as_micros().div_ceil(1000) as u64);
             self.sequence += 1;
             self.deadlines.remove(&name);
             if let Err(failure) = self.run(WRITE_BYTES_MAX, self.version, |context| on_timer(context, &name)) {
-                self.deadlines.insert(name, deadline + TIMER_RETRY_MS);
+                self.deadlines.insert(name, self.clock + TIMER_RETRY);
                 result = result.and(Err(failure));
             }
         }
@@ -130,7 +133,7 @@ impl Service {
         result
     }
 
-    fn next_timer(&self) -> Option<(u64, String)> {
+    fn next_timer(&self) -> Option<(Duration, String)> {
         self.deadlines.iter().map(|(name, deadline)| (*deadline, name.clone())).min()
     }
 
@@ -142,7 +145,8 @@ impl Service {
         call: impl FnOnce(&mut Context) -> crate::Result<T>,
     ) -> Result<T, Failure> {
         let host = Host::begin(self, bytes_max);
-        let mut context = Context::new(host.clone(), self.sequence, START_MS + self.clock, self.sequence, version);
+        let time_ms = START_MS + self.clock.as_millis() as u64;
+        let mut context = Context::new(host.clone(), self.sequence, time_ms, self.sequence, version);
         let result = panic::catch_unwind(AssertUnwindSafe(|| call(&mut context)));
         let transaction = host.end();
         self.logs.extend(transaction.logs);

@@ -17,7 +17,8 @@ import (
 )
 
 var routes = lockstep.Dispatch(lockstep.Routes{
-	"run": lockstep.JSON(run),
+	"run":  lockstep.JSON(run),
+	"case": lockstep.JSON(runCase),
 	"echo": lockstep.JSON(func(ctx *lockstep.Context, request struct{ Value any }) (value any, _ error) {
 		ctx.PutJSON("echo", request.Value)
 		ctx.GetJSON("echo", &value)
@@ -33,6 +34,9 @@ var machine = lockstep.Machine{
 	Query: routes,
 	OnTimer: func(ctx *lockstep.Context, name string) error {
 		ctx.Emit("fired", []byte(name))
+		if name == "clock" {
+			ctx.Emit("context", []byte(read(ctx, "context", "", "")))
+		}
 		if _, broken := ctx.Get("broken"); broken {
 			return errors.New("broken")
 		}

@@ -18,3 +18,15 @@ func TestTimerFailsWithoutHandler(t *testing.T) {
 		t.Fatalf("got %v", err)
 	}
 }
+
+func TestClockKeepsFractions(t *testing.T) {
+	service := machinetest.New(machine)
+	for range 10 {
+		if err := service.Advance(100 * time.Microsecond); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if reply, err := service.Query(`{"run":{"ops":["context"]}}`); reply != `["1 1893456000001 1"]` {
+		t.Fatal(reply, err)
+	}
+}

@@ -12,6 +12,7 @@ from pathlib import Path
 from random import Random, random
 from typing import Literal
 
+from cases import CASES
 from lockstep import Context, Machine, Rejection, dispatch
 
 
@@ -112,13 +113,17 @@ def types(_: Context, i: int, n: float | None = None, o: dict[str, Literal[True]
     return [i, n, o]
 
 
-def on_timer(context: Context, name: str) -> None:
+async def migrate(context: Context) -> None:
+    context.put_json("version", context.version)
+
+
+async def on_timer(context: Context, name: str) -> None:
     context.emit("fired", name)
+    if name == "clock":
+        context.emit("context", str(OPERATIONS["context"](context)))
     if context.get("broken") is not None:
         raise Rejection("broken")
 
 
-routes = dispatch(run=run, echo=echo, increment=increment, types=types)
-machine = Machine(
-    apply=routes, query=routes, on_timer=on_timer, migrate=lambda context: context.put_json("version", context.version)
-)
+routes = dispatch(run=run, echo=echo, increment=increment, types=types, case=lambda context, name: CASES[name](context))
+machine = Machine(apply=routes, query=routes, on_timer=on_timer, migrate=migrate)

@@ -10,9 +10,9 @@ for (const line of readFileSync(0, "utf8").trimEnd().split("\n")) {
   console.log(">", line);
   const argument = line.slice(line.indexOf(" ") + 1);
   try {
-    if (line.startsWith("call")) console.log("reply", toText(service.callBytes(argument)));
-    else if (line.startsWith("query")) console.log("reply", toText(service.queryBytes(argument)));
-    else service.advance(Number(argument));
+    if (line.startsWith("call")) console.log("reply", toText(await service.callBytes(argument)));
+    else if (line.startsWith("query")) console.log("reply", toText(await service.queryBytes(argument)));
+    else await service.advance(Number(argument));
   } catch (error) {
     if (!(error instanceof Failure)) throw error;
     console.log(error.code, error.detail);

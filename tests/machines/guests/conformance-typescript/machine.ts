@@ -1,5 +1,6 @@
 /** The machine for `scenarios/conformance.txt`, which describes its operations. */
 
+import { CASES } from "./cases.ts";
 import { type Context, dispatch, type Machine, Rejection, route, t, toText } from "./lockstep/index.ts";
 
 console.log("top-level code may log", new TextEncoder().encode("and encode"));
@@ -71,16 +72,17 @@ const routes = dispatch({
     return context.getJson("echo");
   }),
   increment: route({ number: t.bigint }, (_, { number }) => number + 1n),
-  async: route({}, async () => {}),
+  case: route({ name: t.string }, (context, { name }) => CASES[name]?.(context)),
   types: route({ i: t.integer, n: t.optional(t.number), o: t.optional(t.object({ b: t.boolean })) }, (_, all) => all),
 });
 
 export default {
   apply: routes,
   query: routes,
-  onTimer(context, name) {
-    context.emit("fired", name);
+  async onTimer(context, name) {
+    context.emit("fired", await name);
+    if (name === "clock") context.emit("context", String(OPERATIONS.context?.(context, "", "")));
     if (context.get("broken")) throw new Rejection("broken");
   },
-  migrate: (context) => context.putJson("version", context.version),
+  migrate: async (context) => context.putJson("version", await context.version),
 } satisfies Machine;

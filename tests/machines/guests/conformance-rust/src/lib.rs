@@ -1,14 +1,17 @@
 //! The machine for `scenarios/conformance.txt`, which describes its operations.
 
+use std::cell::Cell;
+use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime};
 
-use lockstep::{Context, Entries, Machine, Result, from_json, reject, to_json};
+use lockstep::{Context, Entries, Machine, Result, from_json, json, reject, to_json};
 use serde::Deserialize;
 
 #[derive(Deserialize)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 enum Request {
     Run { ops: Vec<String> },
+    Case { name: String },
     Echo { value: serde_json::Value },
     Increment { number: i64 },
 }
@@ -20,6 +23,7 @@ impl Machine for Conformance {
     fn apply(context: &mut Context, request: &[u8]) -> Result<Vec<u8>> {
         match from_json(request)? {
             Request::Run { ops } => run(&ops, |op| write(context, op)),
+            Request::Case { name } => case(context, &name),
             Request::Echo { value } => {
                 context.put_json("echo", &value);
                 Ok(to_json(&context.get_json::<serde_json::Value>("echo")))
@@ -35,6 +39,9 @@ impl Machine for Conformance {
 
     fn on_timer(context: &mut Context, name: &str) -> Result<()> {
         context.emit("fired", name);
+        if name == "clock" {
+            context.emit("context", read(context, ["context", "", ""])?.unwrap());
+        }
         if context.get("broken").is_some() { reject!("broken") } else { Ok(()) }
     }
 
@@ -42,6 +49,23 @@ impl Machine for Conformance {
         context.put_json("version", &{ context.version });
         Ok(())
     }
+}
+
+fn case(context: &mut Context, name: &str) -> Result<Vec<u8>> {
+    thread_local!(static KEPT: Cell<Option<Entries>> = const { Cell::new(None) });
+    let nan = BTreeMap::from([("prices", [1.0, f64::NAN])]);
+    match name {
+        "nan" => context.put_json("k", &nan),
+        "nan event" => context.emit_json("t", &nan),
+        "nan reply" => return Ok(to_json(&json!({ "prices": [1, f64::NAN] }))),
+        "keep" => {
+            KEPT.set(Some(context.prefix("")));
+            reject!("kept")
+        }
+        "resume" => _ = KEPT.take().unwrap().next(),
+        _ => panic!("{name}"),
+    }
+    Ok(Vec::new())
 }
 
 fn run(ops: &[String], mut execute: impl FnMut([&str; 3]) -> Result<Option<String>>) -> Result<Vec<u8>> {

@@ -1,0 +1,178 @@
+package lockstep
+
+// This file encodes JSON, and refuses the values that encoding/json would change.
+
+import (
+	"bytes"
+	"encoding/json"
+	"fmt"
+	"math"
+	"reflect"
+	"slices"
+	"time"
+	"unicode/utf8"
+)
+
+// A purpose says where JSON goes, and starts the path in an error. A stored value must decode to an equal one. A reply
+// or an event may hide fields.
+type purpose string
+
+const forStore, forReply, forEvent purpose = "value", "reply", "payload"
+
+// depthMax ends a cycle.
+const depthMax, tooDeep = 1000, "is circular or nested too deeply"
+
+// A loss is a part of a value that JSON would change.
+type loss struct{ path, problem string }
+
+func lose(format string, args ...any) *loss { return &loss{problem: fmt.Sprintf(format, args...)} }
+
+func (l *loss) within(format string, key any) *loss {
+	l.path = fmt.Sprintf(format, key) + l.path[:min(len(l.path), 256)]
+	return l
+}
+
+// encode panics on a value that JSON cannot keep, which is a bug in the machine.
+func encode(value any, p purpose) []byte {
+	if lost := p.check(reflect.ValueOf(value), 0); lost != nil {
+		panic(fmt.Errorf("%s%s %s, so JSON cannot keep it", p, lost.path, lost.problem))
+	}
+	var out bytes.Buffer
+	encoder := json.NewEncoder(&out)
+	encoder.SetEscapeHTML(false)
+	if err := encoder.Encode(value); err != nil {
+		panic(err)
+	}
+	return bytes.TrimSuffix(out.Bytes(), []byte("\n"))
+}
+
+func (p purpose) check(v reflect.Value, depth int) *loss {
+	kind := v.Kind()
+	switch {
+	case kind <= reflect.Uintptr: // nil, a boolean or an integer
+		return nil
+	case kind == reflect.String && utf8.ValidString(v.String()):
+		return nil
+	case depth > depthMax:
+		return lose(tooDeep)
+	case kind == reflect.Pointer && p == forStore && v.Elem().Kind() == reflect.Pointer && v.Elem().IsNil() && depth > 0:
+		return lose("points to a nil pointer")
+	case kind == reflect.Pointer || kind == reflect.Interface:
+		return p.check(v.Elem(), depth+1)
+	}
+	layout := layoutOf(v.Type())
+	if layout.marshals || layout.pointerMarshals && v.CanAddr() {
+		return checkMarshaler(v)
+	}
+	switch kind {
+	case reflect.String:
+		return lose("is not valid UTF-8")
+	case reflect.Float32, reflect.Float64:
+		if number := v.Float(); math.IsNaN(number) || math.IsInf(number, 0) {
+			return lose("is %v", number)
+		}
+	case reflect.Slice, reflect.Array:
+		if v.Type().Elem().Kind() <= reflect.Uintptr {
+			return nil
+		}
+		for index := range v.Len() {
+			if lost := p.check(v.Index(index), depth+1); lost != nil {
+				return lost.within("[%d]", index)
+			}
+		}
+	case reflect.Map:
+		return p.checkMap(v, depth)
+	case reflect.Struct:
+		return p.checkStruct(v, layout, depth)
+	default:
+		return lose("has the type %s", v.Type())
+	}
+	return nil
+}
+
+// checkMap reports the loss with the smallest path, because the order of a map depends on earlier calls.
+func (p purpose) checkMap(v reflect.Value, depth int) (first *loss) {
+	key := reflect.New(v.Type().Key()).Elem()
+	kind := key.Kind()
+	if kind != reflect.String && !key.CanInt() && !key.CanUint() && !layoutOf(key.Type()).marshals {
+		return lose("has keys of the type %s", key.Type())
+	}
+	hasIntegers := v.Type().Elem().Kind() <= reflect.Uintptr
+	for entries := v.MapRange(); entries.Next(); {
+		key.SetIterKey(entries)
+		lost := p.check(key, depth+1)
+		if lost == nil && !hasIntegers {
+			lost = p.check(entries.Value(), depth+1)
+		}
+		// In a cycle, visiting the other entries too would take exponential time.
+		if lost != nil && lost.problem == tooDeep {
+			return lose(tooDeep)
+		} else if lost != nil {
+			if lost.within("[%q]", fmt.Sprint(key)); first == nil || lost.path < first.path {
+				first = lost
+			}
+		}
+	}
+	return first
+}
+
+func (p purpose) checkStruct(v reflect.Value, layout *layout, depth int) *loss {
+	for _, f := range layout.fields {
+		value, err := v.FieldByIndexErr(f.index)
+		var lost *loss
+		switch {
+		case err != nil: // An embedded pointer is nil.
+		case f.dropped == "":
+			lost = p.check(value, depth+1)
+		case value.IsZero():
+		case p != forStore && f.dropped != ambiguous && slices.ContainsFunc(layout.fields, isKept):
+		case layout.pointerMarshals:
+			return lose("is a %s and not a pointer to one", v.Type())
+		default:
+			lost = lose(`%s and lacks the tag json:"-"`, f.dropped)
+		}
+		if lost != nil {
+			return lost.within(".%s", f.name)
+		}
+	}
+	return nil
+}
+
+func isKept(f field) bool { return f.dropped == "" }
+
+// checkMarshaler trusts a type that defines its own JSON form, except for two known cases.
+func checkMarshaler(v reflect.Value) *loss {
+	if v.Kind() != reflect.Struct || !v.CanInterface() {
+		return nil
+	}
+	if moment, ok := v.Interface().(time.Time); ok {
+		if _, offset := moment.Zone(); offset%60 != 0 || moment.Year() < 0 || moment.Year() > 9999 {
+			return lose("has a year or a zone offset that RFC 3339 lacks")
+		}
+		return nil
+	}
+	// A struct inherits the method of an embedded type, which knows nothing of the other fields. Reflection cannot tell
+	// such a method from the struct's own, so the value makes a round trip.
+	for index := range v.NumField() {
+		embedded := v.Type().Field(index)
+		if !embedded.Anonymous || !embedded.IsExported() || !layoutOf(embedded.Type).marshals {
+			continue
+		}
+		whole, _ := json.Marshal(v.Interface())
+		part, _ := json.Marshal(v.Field(index).Interface())
+		decoded := reflect.New(v.Type())
+		if embedded.Type.Kind() == reflect.Pointer {
+			decoded.Elem().Field(index).Set(reflect.New(embedded.Type.Elem()))
+		}
+		isInherited := embedded.Type.Kind() != reflect.Interface && bytes.Equal(whole, part)
+		if !isInherited || json.Unmarshal(whole, decoded.Interface()) != nil {
+			continue
+		}
+		for _, f := range layoutOf(v.Type()).fields {
+			if other := f.index[0]; isKept(f) && !v.Field(other).IsZero() && decoded.Elem().Field(other).IsZero() {
+				return lose("is hidden by the JSON form of the embedded %s", embedded.Type).within(".%s", f.name)
+			}
+		}
+	}
+	return nil
+}

@@ -1,0 +1,99 @@
+package lockstep
+
+// This file works out how encoding/json treats a type, which that package does not tell.
+
+import (
+	"cmp"
+	"encoding"
+	"encoding/json"
+	"reflect"
+	"slices"
+	"strings"
+	"sync"
+)
+
+// A field belongs to a struct, or to one that it embeds.
+type field struct {
+	name     string
+	index    []int
+	isTagged bool
+	// dropped is the reason why encoding/json leaves the field out, if it does.
+	dropped string
+}
+
+// A layout describes a type.
+type layout struct {
+	// marshals and pointerMarshals tell whether the type, or a pointer to it, has a method for its JSON form.
+	marshals, pointerMarshals bool
+	fields                    []field
+}
+
+const (
+	unexported = "is not exported"
+	shadowed   = "is hidden by another field of that name"
+	ambiguous  = "has the same name as another field"
+)
+
+var layouts sync.Map
+
+func layoutOf(t reflect.Type) *layout {
+	if known, ok := layouts.Load(t); ok {
+		return known.(*layout)
+	}
+	found := &layout{marshals: marshals(t), pointerMarshals: marshals(reflect.PointerTo(t))}
+	if t.Kind() == reflect.Struct {
+		found.fields = listFields([]reflect.Type{t}, nil)
+		markConflicts(found.fields)
+	}
+	layouts.Store(t, found)
+	return found
+}
+
+func marshals(t reflect.Type) bool {
+	return t.Implements(reflect.TypeFor[json.Marshaler]()) || t.Implements(reflect.TypeFor[encoding.TextMarshaler]())
+}
+
+// listFields lists the fields of the last type, which the others embed.
+func listFields(types []reflect.Type, index []int) (fields []field) {
+	t := types[len(types)-1]
+	for position := range t.NumField() {
+		declared := t.Field(position)
+		tag := declared.Tag.Get("json")
+		name, _, _ := strings.Cut(tag, ",")
+		next := field{cmp.Or(name, declared.Name), append(slices.Clip(index), position), name != "", ""}
+		inner := declared.Type
+		if inner.Kind() == reflect.Pointer {
+			inner = inner.Elem()
+		}
+		embeds := declared.Anonymous && inner.Kind() == reflect.Struct
+		switch {
+		case tag == "-" || inner == reflect.TypeFor[sync.Mutex]() || inner == reflect.TypeFor[sync.RWMutex]():
+			continue
+		case embeds && name == "" && slices.Contains(types, inner):
+			next.dropped = shadowed
+		case embeds && name == "":
+			fields = append(fields, listFields(append(types, inner), next.index)...)
+			continue
+		case !embeds && !declared.IsExported():
+			next.dropped = unexported
+		}
+		fields = append(fields, next)
+	}
+	return fields
+}
+
+// markConflicts applies the rule that the least nested field of a name wins, and then the only one with a tag.
+func markConflicts(fields []field) {
+	for i := range fields {
+		for j := range fields {
+			a, b := &fields[i], &fields[j]
+			switch {
+			case i == j || a.name != b.name || a.dropped == unexported || b.dropped == unexported:
+			case len(b.index) < len(a.index):
+				a.dropped = shadowed
+			case len(b.index) == len(a.index) && (b.isTagged || !a.isTagged):
+				a.dropped = cmp.Or(a.dropped, ambiguous)
+			}
+		}
+	}
+}

@@ -1,0 +1,131 @@
+"""Makes all work that a handler starts finish inside its call, or fail that call. Both hosts use this module."""
+
+import asyncio
+import gc
+import sys
+import threading
+import traceback
+import warnings
+from collections.abc import Awaitable, Callable
+from types import AsyncGeneratorType, CoroutineType, GeneratorType
+from typing import Any
+
+from . import _stdlib
+from ._context import Context, Ended, EndedHost
+from ._loop import Loop, Unfinished, refuse_thread
+from ._machine import Rejection
+
+_FRAMES: dict[type, str] = {CoroutineType: "cr_frame", GeneratorType: "gi_frame", AsyncGeneratorType: "ag_frame"}
+
+# These belong to the current call.
+_errors: list[BaseException] = []
+_loops: list[Loop] = []
+
+# All async handlers share one object, because a global lock or semaphore binds itself to the first loop that it sees.
+_MAIN_LOOP = Loop(_errors.append)
+_MAIN_LOOP.close()
+
+
+def install() -> None:
+    """Gives calls their own event loops, and turns the problems that Python only prints into failures."""
+    for module in (asyncio, asyncio.events):
+        _stdlib.replace(module, "new_event_loop", _new_loop)
+    _stdlib.replace(threading.Thread, "start", refuse_thread)
+    # Unlike the warning itself, this hook does not depend on the machine's filters.
+    _stdlib.replace(warnings, "_warn_unawaited_coroutine", _never_awaited)
+
+
+def complete(context: Context, handler: Callable[[Context], object]) -> Any:
+    """Runs a handler and the work that it starts, and ends the context. Returns the result or raises the failure."""
+    global _errors
+    errors = _errors = []
+    outer_loop = asyncio._get_running_loop()
+    asyncio._set_running_loop(None)
+    # Test runners install their own hook at any time.
+    outer_hook, sys.unraisablehook = sys.unraisablehook, _unraisable
+    _stdlib.current = context
+    # The collector then sees only the objects of this call, which makes a collection cheap.
+    gc.freeze()
+    try:
+        result = _run(context, handler)
+        for error in errors:
+            _clear_frames(error)
+        # Finalizers run now, and not during a later call.
+        gc.collect()
+        if not _FRAMES.keys().isdisjoint(map(type, gc.get_objects())):
+            _find_suspended(context)
+    finally:
+        _stdlib.OUTPUT.end_line()
+        _stdlib.current = None
+        context._host = EndedHost()
+        asyncio._set_running_loop(outer_loop)
+        sys.unraisablehook = outer_hook
+    if errors:
+        # Unfinished work must trap even after a rejection, because only a trap discards the instance.
+        raise next((error for error in errors if isinstance(error, Unfinished)), _ungroup(errors[0]))
+    return result
+
+
+def _run(context: Context, handler: Callable[[Context], object]) -> object:
+    result = None
+    try:
+        result = handler(context)
+        if type(result) is not bytes and isinstance(result, Awaitable):
+            result = _reset_main_loop().run_until_complete(result)
+        if type(result) in _FRAMES:
+            raise TypeError(f"the handler returned a {type(result).__name__}, whose body would never run")
+    except BaseException as error:
+        result = None
+        _errors.insert(0, error)
+    while _loops:
+        try:
+            _loops.pop().finish()
+        except BaseException as error:
+            _errors.append(error)
+    return result
+
+
+def _clear_frames(error: BaseException | None) -> None:
+    """Releases the local variables that an exception keeps alive."""
+    while error is not None:
+        traceback.clear_frames(error.__traceback__)
+        error = error.__context__
+
+
+def _find_suspended(context: Context) -> None:
+    """Looks for coroutines that outlive the call, and for the machine's generators that hold its context."""
+    for item in gc.get_objects():
+        frame = getattr(item, _FRAMES[type(item)]) if type(item) in _FRAMES else None
+        if frame is None or frame.f_globals.get("__package__") == __package__:
+            continue
+        if type(item) is CoroutineType or any(value is context for value in frame.f_locals.values()):
+            _errors.append(Unfinished(f"{type(item).__name__} {item.__qualname__} is still suspended"))
+
+
+def _new_loop(_context: Context) -> Loop:
+    _loops.append(Loop(_errors.append))
+    return _loops[-1]
+
+
+def _reset_main_loop() -> Loop:
+    Loop.__init__(_MAIN_LOOP, _errors.append)
+    _loops.append(_MAIN_LOOP)
+    return _MAIN_LOOP
+
+
+def _ungroup(error: BaseException) -> BaseException:
+    """Returns the first rejection of a `TaskGroup` in which nothing else went wrong."""
+    if type(error).__name__ != "ExceptionGroup":
+        return error
+    parts = [_ungroup(part) for part in getattr(error, "exceptions", ())]
+    return parts[0] if parts and all(isinstance(part, Rejection) for part in parts) else error
+
+
+def _never_awaited(_context: Context, coroutine: Any) -> None:
+    _errors.append(RuntimeError(f"coroutine {coroutine.__qualname__} was never awaited"))
+
+
+def _unraisable(details: Any) -> None:
+    # The finalizer of an earlier call's object must not fail this call.
+    if not isinstance(details.exc_value, Ended):
+        _errors.append(details.exc_value)

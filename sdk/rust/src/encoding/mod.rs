@@ -1,0 +1,85 @@
+//! Converts between values and JSON, and refuses what `serde_json` would change.
+
+mod check;
+mod literal;
+
+pub use check::Path;
+pub use literal::leaf;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+pub use serde_json::{Map, Value};
+
+use crate::Result;
+
+/// Decodes a request. An enum with `#[serde(rename_all = "snake_case")]` accepts the form `{"variant": {…}}`.
+pub fn from_json<T: DeserializeOwned>(request: &[u8]) -> Result<T> {
+    // Some editors start a JSON file with a byte order mark.
+    let request = request.strip_prefix("\u{feff}".as_bytes()).unwrap_or(request);
+    let value = serde_json::from_slice(request).map_err(|error| format!("invalid request: {error}"))?;
+    match rounded_integer(request, |text| serde_json::from_slice::<T>(text).is_ok()) {
+        Some(path) => Err(format!("invalid request: {path} has more digits than its type can hold").into()),
+        None => Ok(value),
+    }
+}
+
+/// Encodes a reply.
+///
+/// # Panics
+/// If JSON cannot keep a part of the value, such as NaN or a map whose keys are tuples. The message has its path.
+#[track_caller]
+pub fn to_json(value: &(impl Serialize + ?Sized)) -> Vec<u8> {
+    encode(value, false)
+}
+
+/// Encodes a value. One that `is_stored` must also decode to an equal value.
+#[track_caller]
+pub(crate) fn encode(value: &(impl Serialize + ?Sized), is_stored: bool) -> Vec<u8> {
+    let mut json = Vec::with_capacity(128);
+    check::serialize(value, &mut serde_json::Serializer::new(&mut json), &Path::Root, is_stored);
+    json
+}
+
+/// Returns the path of an integer beyond 64 bits that was rounded to a float, as in a [`Value`]. A field that still
+/// `parses` with a fraction has read a float.
+fn rounded_integer(json: &[u8], parses: impl Fn(&[u8]) -> bool) -> Option<String> {
+    // Such an integer covers a whole chunk.
+    if !json.chunks_exact(10).any(|chunk| chunk.iter().all(u8::is_ascii_digit)) {
+        return None;
+    }
+    let (mut path, mut exact_paths) = (vec![&b"request"[..]], Vec::new());
+    let (mut end, mut string) = (0, &json[..0]);
+    while let Some(first) = json.get(end) {
+        let start = end;
+        end += 1;
+        match first {
+            b'"' => {
+                while *json.get(end)? != b'"' {
+                    end += if json[end] == b'\\' { 2 } else { 1 };
+                }
+                string = &json[start + 1..end];
+                end += 1;
+            }
+            b'{' => path.push(b""),
+            b':' => *path.last_mut()? = string,
+            b'}' => _ = path.pop(),
+            b'-' | b'0'..=b'9' => {
+                end += json[end..].iter().take_while(|byte| byte.is_ascii_digit() || b".eE+-".contains(byte)).count();
+                if end - start >= 20 && !exact_paths.contains(&path) && needs_more_bits(&json[start..end]) {
+                    if parses(&[&json[..end], b".0", &json[end..]].concat()) {
+                        return Some(String::from_utf8_lossy(&path.join(&b'.')).into_owned());
+                    }
+                    exact_paths.push(path.clone());
+                }
+            }
+            _ => {}
+        }
+    }
+    None
+}
+
+/// Returns whether a number is an integer that no 64-bit type holds.
+fn needs_more_bits(number: &[u8]) -> bool {
+    let text = String::from_utf8_lossy(number);
+    let fits = text.contains(['.', 'e', 'E']) || text.parse::<u64>().is_ok() || text.parse::<i64>().is_ok();
+    !fits && !text.parse::<f64>().is_ok_and(|float| float.to_string() == text)
+}

@@ -1,0 +1,184 @@
+/** Converts between values and JSON, and refuses a value that the conversion would change. */
+
+import type { Data } from "./encoding.ts";
+
+/**
+ * Where JSON goes. The machine reads `store` and `text` again, so they must decode to an equal value. A `message` is a
+ * reply or an event, and must only keep all information: a `Date` may become a string.
+ */
+type Purpose = "store" | "text" | "message";
+
+/** Follows a small `bigint` in the store, so that it does not return as a `number`. Other parsers see white space. */
+const BIGINT_MARK = "\t \t";
+
+/** Matches each string and each number of a valid JSON text. */
+const TOKEN = /"[^"\\]*(?:\\.[^"\\]*)*"|-?\d[\d.eE+-]*(?:\t \t)?/g;
+
+const decoder = new TextDecoder("utf-8", { fatal: true });
+const { getOwnPropertySymbols, getPrototypeOf, prototype: OBJECT, values } = Object;
+const ARRAY = Array.prototype;
+const SAFE = Number.MAX_SAFE_INTEGER;
+
+/** Decodes JSON. An integer that a `number` cannot hold exactly becomes a `bigint`. */
+export function fromJson(data: Data): unknown {
+  return decode(data, "text");
+}
+
+/**
+ * Encodes a value as JSON, or throws a `TypeError` with the path of a part that would not decode to an equal value. A
+ * `bigint` becomes an integer, and `undefined` by itself becomes `null`.
+ */
+export function toJson(value: unknown): string {
+  return encode(value ?? null, "text", "value");
+}
+
+/** Is {@link fromJson} for any purpose. */
+export function decode(data: Data, purpose: Purpose): unknown {
+  const text = typeof data === "string" ? data : decoder.decode(data);
+  const value: unknown = JSON.parse(text);
+  const hasMarks = purpose === "store" && text.includes(BIGINT_MARK);
+  if (!hasMarks && !hasUnsafeInteger(value)) return value;
+  // The parser sees only the indexes of the numbers, so it cannot round them.
+  const tokens: string[] = [];
+  const indexed = text.replace(TOKEN, (token) => (token[0] === '"' ? token : String(tokens.push(token) - 1)));
+  let overflows = false;
+  const exact: unknown = JSON.parse(indexed, (_, item: unknown) => {
+    if (typeof item !== "number") return item;
+    const token = tokens[item] ?? "";
+    const number = Number(token);
+    const isBig = !Number.isSafeInteger(number) || (hasMarks && token.endsWith(BIGINT_MARK));
+    if (isBig && !/[.eE]/.test(token)) return BigInt(token);
+    overflows ||= !Number.isFinite(number);
+    return number;
+  });
+  // The encoder throws with the path of the number.
+  if (overflows && purpose !== "store") encode(exact, purpose, "value");
+  return exact;
+}
+
+/** Is {@link toJson} for any purpose. `name` starts the path in an error. */
+export function encode(value: unknown, purpose: Purpose, name: string): string {
+  return arePlain([value], 0) ? JSON.stringify(value) : new Writer(purpose, name).write(value, "");
+}
+
+function hasUnsafeInteger(value: unknown): boolean {
+  if (typeof value === "number") return Math.abs(value) > SAFE;
+  return typeof value === "object" && value !== null && values(value).some(hasUnsafeInteger);
+}
+
+/** Recognizes the common values that `JSON.stringify` keeps, in far fewer steps than a {@link Writer} takes. */
+function arePlain(items: unknown[], depth: number, areProperties = false): boolean {
+  for (let index = items.length; index--; ) {
+    const item = items[index];
+    const type = typeof item;
+    if (type === "string") continue;
+    if (type === "number") {
+      if (item === 0 ? 1 / item < 0 : !((item as number) <= SAFE && (item as number) >= -SAFE)) return false;
+    } else if (type === "object") {
+      if (item === null) continue;
+      const prototype = getPrototypeOf(item);
+      // The depth ends a cycle.
+      if ((prototype !== OBJECT && prototype !== ARRAY) || depth > 32) return false;
+      const parts = values(item as object);
+      if (prototype === ARRAY ? parts.length !== (item as []).length : getOwnPropertySymbols(item).length) return false;
+      if (!arePlain(prototype === ARRAY ? (item as []) : parts, depth + 1, prototype === OBJECT)) return false;
+    } else if (type !== "boolean" && !(item === undefined && areProperties)) return false;
+  }
+  return true;
+}
+
+class Writer {
+  readonly #purpose: Purpose;
+  readonly #name: string;
+  readonly #ancestors: object[] = [];
+  readonly #path: (string | number)[] = [];
+  /** The prototypes that have passed the check. */
+  readonly #classes: unknown[] = [OBJECT, null];
+
+  constructor(purpose: Purpose, name: string) {
+    this.#purpose = purpose;
+    this.#name = name;
+  }
+
+  write(original: unknown, key: string | number): string {
+    const isExact = this.#purpose !== "message";
+    let value = original;
+    // A class that defines `toJSON` has chosen its form. Nobody chose that of the built-in ones.
+    const convert = (value as { toJSON?: unknown } | null)?.toJSON;
+    if (typeof convert === "function" && !ArrayBuffer.isView(value)) {
+      if (value instanceof Date && Number.isNaN(value.getTime())) this.#refuse("an invalid Date");
+      if (value instanceof Date && isExact) this.#refuse("a Date", "use getTime() or toISOString()");
+      value = convert.call(value, String(key));
+    }
+    switch (typeof value) {
+      case "string":
+      case "boolean":
+        return JSON.stringify(value);
+      case "number":
+        if (!Number.isFinite(value)) this.#refuse(String(value));
+        // Without an exponent, it would return as a bigint.
+        if (isExact && Math.abs(value) > SAFE) return value.toExponential();
+        return isExact && Object.is(value, -0) ? "-0" : String(value);
+      case "bigint":
+        return this.#purpose === "store" && Number.isSafeInteger(Number(value)) ? value + BIGINT_MARK : String(value);
+      case "undefined":
+        return isExact ? this.#refuse("undefined", "use null") : "null";
+      case "object": {
+        if (value === null) return "null";
+        if (this.#ancestors.includes(value)) this.#refuse("a circular reference");
+        this.#ancestors.push(value);
+        const text = Array.isArray(value) ? this.#array(value) : this.#object(value);
+        this.#ancestors.pop();
+        return text;
+      }
+      default:
+        return this.#refuse(`a ${typeof value}`);
+    }
+  }
+
+  #part(value: unknown, key: string | number): string {
+    if (typeof value === "string") return JSON.stringify(value);
+    this.#path.push(key);
+    const text = this.write(value, key);
+    this.#path.pop();
+    return text;
+  }
+
+  #array(array: unknown[]): string {
+    const items = Array.from(array, (item, index) => this.#part(item, index));
+    if (values(array).length > array.length) this.#refuse("an array with named properties");
+    return `[${items.join()}]`;
+  }
+
+  #object(object: object): string {
+    const keys = Object.keys(object);
+    if (!this.#classes.includes(getPrototypeOf(object))) this.#checkClass(object, keys.length > 0);
+    const symbols = getOwnPropertySymbols(object);
+    if (symbols.some(OBJECT.propertyIsEnumerable, object)) this.#refuse("an object with a symbol as a key");
+    let text = "";
+    for (const key of keys) {
+      const value = (object as Record<string, unknown>)[key];
+      // A missing property reads as undefined.
+      if (value !== undefined) text += `${text && ","}${JSON.stringify(key)}:${this.#part(value, key)}`;
+    }
+    return `{${text}}`;
+  }
+
+  /** Accepts an instance that consists of its public fields. A message does not need its methods. */
+  #checkClass(object: object, hasFields: boolean): void {
+    let isData = OBJECT.toString.call(object) === "[object Object]";
+    for (let parent = getPrototypeOf(object); isData && getPrototypeOf(parent); parent = getPrototypeOf(parent)) {
+      isData = (this.#purpose === "message" && hasFields) || Reflect.ownKeys(parent).every((k) => k === "constructor");
+    }
+    const remedy = object instanceof Promise ? "await it" : "convert it to a plain object, an array or a string";
+    if (!isData) this.#refuse(`an instance of ${object.constructor?.name || "a class"}`, remedy);
+    this.#classes.push(getPrototypeOf(object));
+  }
+
+  #refuse(what: string, remedy?: string): never {
+    const path = this.#path.map((key) => (/^[a-z_]\w*$/i.test(String(key)) ? `.${key}` : `[${JSON.stringify(key)}]`));
+    throw new TypeError(
+      `${this.#name}${path.join("")} is ${what}, which JSON cannot keep${remedy ? `; ${remedy}` : ""}`,
+    );
+  }
+}

@@ -1,0 +1,119 @@
+//! Properties of the JSON helpers, and what the scenarios cannot show of the test host.
+
+use std::cell::Cell;
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Debug;
+use std::time::Duration;
+
+use lockstep::testing::Service;
+use lockstep::{Context, Machine, from_json, json};
+use proptest::prelude::*;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+type Body = Box<dyn FnOnce(&mut Context)>;
+thread_local!(static BODY: Cell<Option<Body>> = const { Cell::new(None) });
+
+struct Runner;
+
+impl Machine for Runner {
+    fn apply(context: &mut Context, _: &[u8]) -> lockstep::Result<Vec<u8>> {
+        BODY.take().unwrap()(context);
+        Ok(Vec::new())
+    }
+}
+
+/// Returns the detail of the call's failure, or nothing.
+fn failure(body: impl FnOnce(&mut Context) + 'static) -> String {
+    BODY.set(Some(Box::new(body)));
+    Service::new::<Runner>().call("").unwrap_or_else(|failure| failure.detail)
+}
+
+#[derive(Debug, Deserialize, Serialize)]
+enum Holder<T> {
+    Full { items: Vec<T> },
+}
+
+fn check<T: Debug + DeserializeOwned + Serialize + 'static>(item: T, is_supported: bool) {
+    let value = Holder::Full { items: vec![item] };
+    let detail = failure(move |context| {
+        context.put_json("k", &value);
+        // The text also tells -0.0 from 0.0.
+        assert_eq!(format!("{:?}", context.get_json::<Holder<T>>("k").unwrap()), format!("{value:?}"));
+    });
+    assert!(if is_supported { detail.is_empty() } else { detail.contains("keep value.items[0]") }, "{detail}");
+}
+
+proptest! {
+    #[test]
+    fn standard_types_come_back_equal(
+        scalars: (bool, char, String, i64, u64, i128, u128, Duration),
+        containers: (BTreeMap<i8, Option<u8>>, BTreeSet<char>, [u8; 3], Result<(), String>),
+    ) {
+        check((scalars, containers), true);
+    }
+
+    #[test]
+    fn float_comes_back_equal_or_fails_with_its_path(wide in prop::num::f64::ANY, narrow in prop::num::f32::ANY) {
+        check(wide, wide.is_finite());
+        check(BTreeMap::from([(1, narrow)]), narrow.is_finite());
+    }
+
+    #[test]
+    fn option_comes_back_equal_or_fails_with_its_path(nested: Option<Option<u8>>, unit: Option<()>) {
+        check(nested, nested != Some(None));
+        check(unit, unit.is_none());
+    }
+
+    #[test]
+    fn large_integer_in_a_request_is_exact_or_rejected(number in 1u128 << 70..) {
+        let request = format!(r#"{{"a\"":{{}},"b":{{"c":[{}]}}}}"#, number | 1);
+        let exact: BTreeMap<String, BTreeMap<String, [u128; 1]>> = from_json(request.as_bytes()).unwrap();
+        assert_eq!(exact["b"]["c"], [number | 1]);
+        assert!(from_json::<Value>(request.as_bytes()).unwrap_err().0.starts_with(b"invalid request: request.b.c "));
+    }
+}
+
+#[test]
+fn value_that_could_not_be_read_is_not_stored() {
+    #[derive(Debug, Deserialize, Serialize)]
+    struct Flat {
+        id: u8,
+        #[serde(flatten)]
+        more: BTreeMap<String, u8>,
+    }
+    for key in ["id", "other"] {
+        check(Flat { id: 1, more: [(key.to_owned(), 2)].into() }, key != "id");
+    }
+    for depth in [124, 125] {
+        check((0..depth).fold(json!(0), |inner, _| json!([inner])), depth == 124);
+    }
+    check(BTreeMap::from([((1, 2), 3)]), false);
+}
+
+#[test]
+fn literal_has_the_syntax_of_serde_json() {
+    macro_rules! same {
+        ($($literal:tt)+) => { assert_eq!(json!($($literal)+), serde_json::json!($($literal)+)) };
+    }
+    let (key, value) = ("k", vec![Some(1), None]);
+    same!({ key: value, format!("{key}2"): [null, -1, 1 + 1, [], {}, { "a": true, },], ("z"): value[0], });
+    same!([{ "a": { "b": [null] }, String::from("c"): BTreeMap::<u8, u8>::new() }, if key.len() > 1 { 1 } else { 2 }]);
+}
+
+#[test]
+fn binary_key_does_not_become_another_key() {
+    let detail = failure(|context| {
+        context.put(b"\xff", "1");
+        context.prefix("").json::<u8>().for_each(|(key, _)| context.delete(key));
+    });
+    assert!(detail.contains("invalid UTF-8"), "{detail}");
+}
+
+#[test]
+fn clock_keeps_fractions() {
+    let mut service = Service::new::<conformance_machine::Conformance>();
+    (0..10).for_each(|_| service.advance(Duration::from_micros(100)).unwrap());
+    assert_eq!(service.query(r#"{"run":{"ops":["context"]}}"#).unwrap(), r#"["1 1893456000001 1"]"#);
+}
