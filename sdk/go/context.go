@@ -33,7 +33,7 @@ type Host interface {
 type Context struct {
 	// Sequence increases with every request, timer and migration. A query gets the number of the last such call.
 	Sequence uint64
-	// Time is the current time in UTC. It never goes back from one call to the next.
+	// Time is the current time in UTC, also in a query. It never goes back between calls.
 	Time time.Time
 	// Version counts the activations of code, from 1.
 	Version uint64

@@ -34,7 +34,7 @@ export interface Call {
 export class Context {
   /** Increases with every request, timer and migration. A query gets the number of the last such call. */
   readonly sequence: number;
-  /** The current time, in milliseconds since 1970. It never goes back from one call to the next. */
+  /** The current time, in milliseconds since 1970, also in a query. It never goes back between calls. */
   readonly timeMs: number;
   /** Counts the activations of code, from 1. */
   readonly version: number;

@@ -48,7 +48,7 @@ class Context:
     sequence: int
     """Increases with every request, timer and migration. A query gets the number of the last such call."""
     time_ms: int
-    """The current time, in milliseconds since 1970. It never goes back from one call to the next."""
+    """The current time, in milliseconds since 1970, also in a query. It never goes back between calls."""
     version: int
     """Counts the activations of code, from 1."""
 

@@ -26,7 +26,7 @@ type LossyKeys = Mutex<BTreeSet<Vec<u8>>>;
 pub struct Context {
     /// Increases with every request, timer and migration. A query gets the number of the last such call.
     pub sequence: u64,
-    /// The current time, in milliseconds since 1970. It never goes back from one call to the next.
+    /// The current time, in milliseconds since 1970, also in a query. It never goes back between calls.
     pub time_ms: u64,
     /// Counts the activations of code, from 1.
     pub version: u64,
