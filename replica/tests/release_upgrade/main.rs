@@ -1,11 +1,12 @@
-//! Rolls a service from the previous release to this one under load.
+//! Rolls services from the earlier releases to this one under load.
 //!
-//! The test needs the previous release's executable, so `cargo test` does not include it. The script `run` beside this
-//! file builds that executable and runs the test.
+//! The tests need those releases' executables, so `cargo test` does not include them. The script `run` beside this file
+//! builds the executables and runs the tests.
 
 #[allow(dead_code, reason = "the other test binary uses the rest of the helpers")]
 #[path = "../replica/certificates.rs"]
 mod certificates;
+mod from_0_1_1;
 #[allow(dead_code, reason = "the other test binary uses the rest of the harness")]
 #[path = "../replica/service.rs"]
 mod service;
@@ -23,6 +24,46 @@ use service::{Replica, Service, TIMEOUT, TOKEN, eventually, with_key, with_token
 
 /// The number of writes that must succeed after each step.
 const WRITES_PER_STEP: u64 = 50;
+
+fn released(version: &str) -> PathBuf {
+    std::env::var_os(format!("REPLICA_{version}")).expect("run replica/tests/release_upgrade/run").into()
+}
+
+/// Writes keys while `upgrade` runs, and then reads them all. `upgrade` gets the number of writes so far.
+async fn under_load(client: &Client, upgrade: impl AsyncFnOnce(&Cell<u64>)) {
+    let (written, done) = (Cell::new(0), Cell::new(false));
+    let load = async {
+        while !done.get() {
+            let number = written.get().to_string();
+            client.kv().put(number.clone(), number).await.expect("the upgrade fails no write");
+            written.set(written.get() + 1);
+        }
+    };
+    let upgrade = async {
+        upgrade(&written).await;
+        done.set(true);
+    };
+    tokio::join!(load, upgrade);
+    for number in (0..written.get()).map(|number| number.to_string()) {
+        let found = client.kv().get(number.clone()).await.expect("a quorum is up");
+        assert_eq!(found.map(|found| found.value), Some(number.into()));
+    }
+}
+
+/// Checks that an earlier release refuses a replica's data with this message, and leaves it intact.
+async fn check_refusal(service: &mut Service, index: usize, old: PathBuf, message: &str) {
+    let replica = &mut service.replicas[index];
+    replica.kill();
+    let (logged, new) = (replica.log().len(), std::mem::replace(&mut replica.program, old));
+    replica.start();
+    assert_eq!(replica.exited().await.code(), Some(1));
+    let log = replica.log().split_off(logged);
+    assert!(log.lines().last().is_some_and(|line| line.contains(message)), "{log}");
+    replica.program = new;
+    replica.start();
+    service.leader().await;
+    service.digests_agree().await;
+}
 
 async fn keyed_put(replica: &Replica) -> Result<u64, Status> {
     let put = v1::PutRequest { key: "keyed".into(), value: "value".into() };
@@ -80,7 +121,7 @@ async fn roll_forward(service: &mut Service, (old, new): (&Path, &Path), written
 
 #[tokio::test]
 async fn replicas_with_optional_tls_work_with_the_previous_release() {
-    let old = PathBuf::from(std::env::var_os("PREVIOUS_REPLICA").expect("run replica/tests/release_upgrade/run"));
+    let old = released("0_1_0");
     let mut service = Service::stopped(3);
     certificates::Ca::new().equip(&mut service.replicas[0]);
     service.replicas[0].option("--tls-peers=optional");
@@ -98,7 +139,7 @@ async fn replicas_with_optional_tls_work_with_the_previous_release() {
 
 #[tokio::test]
 async fn service_rolls_forward_under_load() {
-    let old = PathBuf::from(std::env::var_os("PREVIOUS_REPLICA").expect("run replica/tests/release_upgrade/run"));
+    let old = released("0_1_0");
     let mut service = Service::stopped(3);
     let new = service.replicas[0].program.clone();
     for replica in &mut service.replicas {
@@ -111,24 +152,7 @@ async fn service_rolls_forward_under_load() {
 
     let options = ClientOptions::new(service.replicas.iter().map(Replica::client_address)).with_timeout(TIMEOUT);
     let client = Client::connect(options).expect("valid addresses");
-    let (written, done) = (Cell::new(0), Cell::new(false));
-    let load = async {
-        while !done.get() {
-            let number = written.get().to_string();
-            client.kv().put(number.clone(), number).await.expect("the upgrade fails no write");
-            written.set(written.get() + 1);
-        }
-    };
-    let upgrade = async {
-        roll_forward(&mut service, (&old, &new), &written).await;
-        done.set(true);
-    };
-    tokio::join!(load, upgrade);
-
-    for number in (0..written.get()).map(|number| number.to_string()) {
-        let found = client.kv().get(number.clone()).await.expect("a quorum is up");
-        assert_eq!(found.map(|found| found.value), Some(number.into()));
-    }
+    under_load(&client, async |written| roll_forward(&mut service, (&old, &new), written).await).await;
     service.digests_agree().await;
     let replica = &mut service.replicas[2];
     let report = eventually("the new level is in a snapshot", || async {
@@ -137,16 +161,5 @@ async fn service_rolls_forward_under_load() {
     .await;
     assert_eq!(report.machine.map(|machine| machine.feature_level), Some(FeatureLevel::MACHINES));
 
-    // The previous release must refuse this data and leave it intact.
-    replica.kill();
-    let logged = replica.log().len();
-    replica.program = old;
-    replica.start();
-    assert_eq!(replica.exited().await.code(), Some(1));
-    let log = replica.log().split_off(logged);
-    assert!(log.lines().last().is_some_and(|line| line.contains("has format version 2")), "{log}");
-    replica.program = new;
-    replica.start();
-    service.leader().await;
-    service.digests_agree().await;
+    check_refusal(&mut service, 2, old, "has format version 2").await;
 }

@@ -1,0 +1,66 @@
+//! Upgrades from release 0.1.1, in both fault models.
+
+use lockstep_client::Credentials;
+use lockstep_proof::{AdminPin, SecretKey, Signer};
+
+use super::*;
+
+/// Starts replicas of the release. Also returns this release's executable.
+fn start(count: usize, fault_model: &str) -> (Service, PathBuf) {
+    let mut service = Service::stopped(count);
+    let new = service.replicas[0].program.clone();
+    for replica in &mut service.replicas {
+        replica.program = released("0_1_1");
+        replica.option(&format!("--fault-model={fault_model}"));
+        replica.start();
+    }
+    (service, new)
+}
+
+fn options(service: &Service) -> ClientOptions {
+    ClientOptions::new(service.replicas.iter().map(Replica::client_address)).with_timeout(TIMEOUT)
+}
+
+async fn level(service: &Service) -> Option<FeatureLevel> {
+    Some(service.replicas[0].status_report().await?.machine?.feature_level)
+}
+
+#[tokio::test]
+async fn crash_service_rolls_forward_and_back_under_load() {
+    let (mut service, new) = start(3, "crash");
+    service.bootstrap().await;
+    let client = Client::connect(options(&service)).expect("valid addresses");
+    under_load(&client, async |written| {
+        for program in [new, released("0_1_1")] {
+            for index in 0..3 {
+                restart(&mut service, index, &program).await;
+                lead(&mut service, index).await;
+                makes_progress(written).await;
+            }
+        }
+    })
+    .await;
+    service.digests_agree().await;
+}
+
+#[tokio::test]
+async fn byzantine_service_raises_its_level_after_the_last_replica() {
+    let ((mut service, new), old) = (start(4, "byzantine"), released("0_1_1"));
+    let key = SecretKey::from_seed([1; 32]);
+    service.bootstrap_with(|genesis| *genesis = AdminPin::seal(genesis.clone(), &key.public_key())).await;
+    let credentials = Credentials::new(service.genesis.clone().expect("a genesis"), key);
+    let client = Client::connect_signed(options(&service), credentials).expect("valid addresses");
+    under_load(&client, async |written| {
+        for (index, program) in [(0, &new), (1, &new), (2, &new), (2, &old), (2, &new), (3, &new)] {
+            makes_progress(written).await;
+            assert_eq!(level(&service).await, Some(FeatureLevel::QUOTAS));
+            restart(&mut service, index, program).await;
+        }
+        eventually("the level rises", || async { level(&service).await.filter(|it| *it == FeatureLevel::CLOCKS) })
+            .await;
+        makes_progress(written).await;
+    })
+    .await;
+    service.digests_agree().await;
+    check_refusal(&mut service, 3, old, "note").await;
+}
