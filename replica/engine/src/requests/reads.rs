@@ -84,11 +84,18 @@ impl Reads {
 
     /// Asks for a read index at intervals, until this process has one.
     pub fn probe(&mut self, now: Moment) {
-        if self.lowest_index.is_none() && now >= self.probe_at {
+        if self.lowest_index.is_none() && now >= self.probe_at && !self.awaits_index() {
             (self.wants_index, self.probe_at) = (true, now.plus(PROBE_INTERVAL));
             // An earlier probe may have been lost.
             self.in_flight.take_if(|request| request.tokens.is_empty());
         }
+    }
+
+    /// Returns whether a read index is on its way, or will be requested again, without another probe.
+    fn awaits_index(&self) -> bool {
+        !self.refused.is_empty()
+            || self.in_flight.as_ref().is_some_and(|request| !request.tokens.is_empty())
+            || self.confirming.values().any(|reader| matches!(reader, Reader::Clients(_)))
     }
 
     fn has_batch(&self) -> bool {

@@ -23,7 +23,8 @@ fn pending_peer_read_index_requests_are_bounded() {
     let folder = tempfile::tempdir().unwrap();
     let mut host = Host::leading(folder.path());
     (0..READ_INDEX_REQUESTS_MAX + 100).for_each(|id| host.deliver(from_peer(PeerMessage::ReadIndex { id })));
-    assert_eq!(held_read_index_requests(host), READ_INDEX_REQUESTS_MAX);
+    // The leader's own first read index takes one place.
+    assert_eq!(held_read_index_requests(host), READ_INDEX_REQUESTS_MAX - 1);
 }
 
 #[test]

@@ -18,10 +18,24 @@ fn forwards(host: &Host) -> Vec<u64> {
     host.sent.iter().filter_map(id).collect()
 }
 
+/// Returns a follower that has the read index for which it asks at startup.
+fn rebuilt_follower(folder: &std::path::Path) -> Host {
+    let mut host = Host::following(folder);
+    host.turn();
+    for message in std::mem::take(&mut host.sent) {
+        if let PeerMessage::ReadIndex { id } = message {
+            host.deliver(from_peer(PeerMessage::ReadIndexReply { id, height: Some(lockstep_types::Height::ZERO) }));
+        }
+    }
+    host.turn();
+    assert!(!host.engine.is_rebuilding());
+    host
+}
+
 #[test]
 fn read_queued_behind_lost_request_is_still_sent() {
     let folder = tempfile::tempdir().unwrap();
-    let mut host = Host::following(folder.path());
+    let mut host = rebuilt_follower(folder.path());
     host.get_within(1, 500);
     // The first read index request is lost. The second read queues behind it.
     host.get_within(2, 60_000);
@@ -213,7 +227,7 @@ fn sessionless_write_fails_if_outcome_is_unknown() {
 #[test]
 fn declined_read_is_retried_at_most_ten_times_a_second() {
     let folder = tempfile::tempdir().unwrap();
-    let mut host = Host::following(folder.path());
+    let mut host = rebuilt_follower(folder.path());
     host.get_within(1, 60_000);
     for _ in 0..40 {
         host.follow_for(50);

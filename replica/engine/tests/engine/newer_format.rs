@@ -189,10 +189,10 @@ fn state_of_a_newer_format_is_refused() {
     let mut manifest = Manifest::from_file(fs::read(folder.path().join(&file)).unwrap()).unwrap();
     let mut head = fs::read(folder.path().join(chunk_file(manifest.chunks[0].digest))).unwrap();
     assert_eq!(head[..3], [1, 1, 0], "the kind of the chunk, then the version");
-    head[1] = 5;
+    head[1] = 6;
     manifest.chunks[0] = Chunk::of(&head);
     fs::write(folder.path().join(chunk_file(manifest.chunks[0].digest)), head).unwrap();
     fs::write(folder.path().join(&file), manifest.encode()).unwrap();
     let refusal = refusal(folder.path());
-    assert!(refusal.contains("has format version 5, and this release reads up to 4; the replica stops"), "{refusal}");
+    assert!(refusal.contains("has format version 6, and this release reads up to 5; the replica stops"), "{refusal}");
 }

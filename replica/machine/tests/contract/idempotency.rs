@@ -109,7 +109,7 @@ fn built_in_machine_needs_a_feature_level_for_keys() {
 }
 
 #[test]
-#[should_panic(expected = "the service uses feature level 5, but this release supports only 4")]
+#[should_panic(expected = "the service uses feature level 6, but this release supports only 5")]
 fn level_of_a_later_release_makes_the_block_unavailable() {
-    service().block(&[Command::SetFeatureLevel { level: FeatureLevel::new(5) }]);
+    service().block(&[Command::SetFeatureLevel { level: FeatureLevel::new(6) }]);
 }
