@@ -57,7 +57,7 @@ pub use progress::Progress;
 pub use prune::{Pruned, Removal, Retention, preview, prune};
 pub use rebuild::{Rebuilt, rebuild};
 pub use record::{Backup, Name};
-pub use restore::{RestoreError, Restored, Target, restore};
+pub use restore::{Numbering, RestoreError, Restored, Target, restore};
 pub use s3::Environment;
 pub use service::{Service, Survey};
 pub use store::Store;

@@ -12,7 +12,7 @@ use lockstep_client::{
 };
 use lockstep_machine::{Executor, Export};
 use lockstep_types::import::STEPS_PER_CALL_MAX;
-use lockstep_types::{Digest, ImportRefusal, ImportReply, ImportStep, ServiceId};
+use lockstep_types::{Digest, FeatureLevel, ImportRefusal, ImportReply, ImportStep, ServiceId};
 use thiserror::Error;
 
 /// The pause after a failed call.
@@ -58,6 +58,15 @@ impl fmt::Debug for Target {
     }
 }
 
+/// What happens to the revisions and event numbers of a state.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Numbering {
+    /// They continue. Only a state that no client has seen a successor of is safe to restore in this way.
+    Keep,
+    /// They jump ahead, so a client that resumes from the original service gets an error.
+    Skip,
+}
+
 /// A finished restore.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
@@ -88,6 +97,12 @@ pub enum RestoreError {
     /// The state is that of a service whose own restore had not finished.
     #[error("failed to restore: the state is incomplete, because its service was still being restored itself")]
     Incomplete,
+    /// The service is below feature level 5.
+    #[error(
+        "failed to restore: the service cannot make old watches fail, because a replica runs a release before 0.1.2; \
+         upgrade it, or pass --keep-revisions and restart all clients"
+    )]
+    CannotSkip,
     /// A call failed, and repeating it would not help.
     #[error("failed to restore: {0}")]
     Call(String),
@@ -109,17 +124,22 @@ pub enum RestoreError {
 pub async fn restore(
     state: &Executor,
     target: &Target,
+    numbering: Numbering,
     mut progress: impl FnMut(u64, u64),
 ) -> Result<Restored, RestoreError> {
     if state.import_state().is_running() {
         return Err(RestoreError::Incomplete);
     }
-    let (export, timeout) = (Export::new(state), target.options.timeout);
+    // A machine of the base level has no watches, so it can also be restored into an older release.
+    let skips = numbering == Numbering::Skip && state.machine().initial_level() > FeatureLevel::BASE;
+    let (export, timeout) =
+        (if skips { Export::renumbered(state) } else { Export::new(state) }, target.options.timeout);
     let (mut importer, parts) = (Importer::new(target, export.part_count())?, export.part_count());
     let mut done = match importer.commit(&[export.begin()], timeout).await {
         Err(RestoreError::Refused(ImportRefusal::OtherMachine { machine })) => {
             return Err(RestoreError::OtherMachine { service: machine, state: export.machine().to_owned() });
         }
+        Err(RestoreError::Refused(ImportRefusal::Malformed)) if skips => return Err(RestoreError::CannotSkip),
         begun => begun?,
     };
     progress(done, parts);

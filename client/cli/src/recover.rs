@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use lockstep_backup::recover::{Inspection, RecoverError, Survivor, VolumeReport, plan};
-use lockstep_backup::{Target, restore};
+use lockstep_backup::{Numbering, Target, restore};
 use lockstep_client::{ClientOptions, Credentials};
 use lockstep_types::Digest;
 use serde_json::{Value, json};
@@ -33,6 +33,8 @@ pub struct RecoverArgs {
     #[arg(long, value_name = "HASH", value_parser = block_hash)]
     expect_block: Option<Digest>,
     #[command(flatten)]
+    numbering: NumberingOptions,
+    #[command(flatten)]
     pub(crate) report: ReportOptions,
     #[command(flatten)]
     pub(crate) service: ServiceOptions,
@@ -40,6 +42,21 @@ pub struct RecoverArgs {
     pub(crate) token: TokenOptions,
     #[command(flatten)]
     output: OutputOptions,
+}
+
+/// The option of the commands that start a service from an earlier state.
+#[derive(Debug, Args)]
+pub(crate) struct NumberingOptions {
+    /// Continue etcd's revisions and the event numbers without a jump. A client that has seen later ones then misses
+    /// changes without an error.
+    #[arg(long)]
+    keep_revisions: bool,
+}
+
+impl NumberingOptions {
+    pub fn get(&self) -> Numbering {
+        if self.keep_revisions { Numbering::Keep } else { Numbering::Skip }
+    }
 }
 
 /// Inspects the directories, and restores the most advanced state unless `--inspect` is given.
@@ -94,7 +111,8 @@ async fn recover(args: &RecoverArgs) -> Result<(String, Value), CliError> {
         bar.set_length(parts);
         bar.set_position(done);
     };
-    let service = restore(&state, &target, show).await.map_err(CliError::failed)?.service.to_string();
+    let service =
+        restore(&state, &target, args.numbering.get(), show).await.map_err(CliError::failed)?.service.to_string();
     let text = format!("recovered service {source} at height {height} ({time}) as service {service}");
     let value = json!({"service": service, "sourceService": source, "height": height, "time": time});
     let missing = (!plan.is_complete).then(|| format!("writes after height {height} ({time}) may be lost"));

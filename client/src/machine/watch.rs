@@ -52,7 +52,10 @@ impl WatchOptions {
 #[non_exhaustive]
 pub enum WatchError {
     /// The service has dropped the next event from its history. Read the current state with a query, and watch again.
-    #[error("the event history was compacted: the watch is at {position}, but events up to {compacted} were dropped")]
+    #[error(
+        "the event history was compacted: the watch is at {position}, but events up to {compacted} were dropped, or \
+             skipped by a restore"
+    )]
     #[non_exhaustive]
     Compacted {
         /// The position of the watch.

@@ -22,7 +22,7 @@ use thiserror::Error;
 use self::connection::Connection;
 use self::pages::Pages;
 pub use self::source::Source;
-use crate::{Progress, RestoreError, Target, restore};
+use crate::{Numbering, Progress, RestoreError, Target, restore};
 
 /// The number of leases that are looked up at a time.
 const LEASE_CALLS_MAX: usize = 32;
@@ -101,7 +101,9 @@ pub async fn import(
         }
     }
 
-    let service = restore(&state, target, |done, parts| progress.report("importing", done, parts)).await?.service;
+    let service = restore(&state, target, Numbering::Keep, |done, parts| progress.report("importing", done, parts))
+        .await?
+        .service;
     drop(state);
     let copy = Connection::to_service(target.options()).map_err(ImportError::Unverified)?;
     verify(&copy, revision, &fingerprints, progress).await?;

@@ -10,6 +10,7 @@ use crate::CliError;
 use crate::completeness::LossOptions;
 use crate::options::{ServiceOptions, TokenOptions, duration, positive, service_id};
 use crate::output::OutputOptions;
+use crate::recover::NumberingOptions;
 use crate::report::ReportOptions;
 
 /// The range of `--interval`.
@@ -225,6 +226,8 @@ pub(super) struct RestoreArgs {
     /// Restore the state at this time, such as 2026-03-01T09:30:00Z.
     #[arg(long, value_name = "TIME", value_parser = time)]
     pub to_time: Option<LogTime>,
+    #[command(flatten)]
+    pub numbering: NumberingOptions,
     #[command(flatten)]
     pub loss: LossOptions,
     #[command(flatten)]

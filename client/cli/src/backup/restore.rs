@@ -55,7 +55,7 @@ pub(super) async fn run(args: RestoreArgs) -> Result<Printed, CliError> {
         eprintln!("lockstep: warning: {error}; pass --to-height {height} if you have to repeat this restore");
     }
     let report = |done, total| progress.report("importing parts", done, total);
-    lockstep_backup::restore(&state, &target, report)
+    lockstep_backup::restore(&state, &target, args.numbering.get(), report)
         .await
         .map_err(|error| CliError::Failed(one_line(error.to_string())))?;
     let mut text = format!("restored service {source} at height {height} ({time}) as service {new}");

@@ -394,6 +394,7 @@ fn long_backup_includes_code_and_replays_its_calls() {
     let source = Service::of(&resource, dir, &[]);
     let store = Store::directory(&source.dir);
     source.run(&["call", "increment"]);
+    source.run(&["call", "emit topic saved"]);
     let _archiver = source.archive(&store);
     source.run(&["call", "increment", "--idempotency-key", "once"]);
     wait_until_current(&store);
@@ -405,4 +406,11 @@ fn long_backup_includes_code_and_replays_its_calls() {
     target.dev.wait_for("ready after");
     assert_eq!(target.run(&["call", "increment", "--idempotency-key", "once"])["reply"], "2");
     assert_eq!(target.run(&["call", "increment"])["reply"], "3");
+
+    // A watcher of the original may have seen events that the archive lacks.
+    (0..3).for_each(|_| drop(target.run(&["call", "emit topic new"])));
+    assert_eq!(target.run(&["watch", "--after", "0", "--count", "1"])["payload"], "saved");
+    let mut resume = crate::program();
+    resume.args(["watch", "--after", "2", "--count", "1"]);
+    fails(target.at(resume), 1, "compacted");
 }

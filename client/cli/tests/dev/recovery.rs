@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::process::Output;
 
 use lockstep_backup::recover::Survivor;
-use lockstep_backup::{Target, restore};
+use lockstep_backup::{Numbering, Target, restore};
 use lockstep_client::ClientOptions;
 use lockstep_fixtures::Fixtures;
 use lockstep_guests::probe;
@@ -155,7 +155,8 @@ fn service_is_recovered_after_two_of_three_directories_are_destroyed() {
             victims.drain(..).for_each(|pid| kill_process(pid, Signal::KILL).unwrap());
         }
     };
-    let restored = tokio::runtime::Runtime::new().unwrap().block_on(restore(&state, &target, kill)).unwrap();
+    let restored =
+        tokio::runtime::Runtime::new().unwrap().block_on(restore(&state, &target, Numbering::Skip, kill)).unwrap();
     assert!(victims.is_empty(), "the restore had only {} parts", restored.parts);
     new.wait_for("ready after");
     assert!(site.json("kv scan") == before);
