@@ -115,7 +115,7 @@ impl Replica {
 
     fn on_block(&mut self, decided: CertifiedBlock) -> Result<(), Fault> {
         let CertifiedBlock { block, certificate } = &decided;
-        if block.height() != self.voting.height || self.writes.is_backlogged() {
+        if block.height() != self.voting.height || !self.takes_decided_blocks() {
             return Ok(());
         }
         certificate.check_decides(block.header(), self.chain.newest()).map_err(|_| Fault::BadCertificate)?;
@@ -124,6 +124,10 @@ impl Replica {
         certificate.votes().for_each(|signed| self.compare(self.me, signed));
         self.commit(decided);
         Ok(())
+    }
+
+    fn takes_decided_blocks(&self) -> bool {
+        !self.writes.is_backlogged() && self.space.follows_quorum()
     }
 
     /// Returns the fastest peer that claims to have the next block and has not just failed to deliver.
@@ -144,7 +148,7 @@ impl Replica {
         {
             peer.avoid(now, timeout);
         }
-        match self.best_source().filter(|_| self.catch_up.request.is_none() && !self.writes.is_backlogged()) {
+        match self.best_source().filter(|_| self.catch_up.request.is_none() && self.takes_decided_blocks()) {
             Some(source) if now >= *self.catch_up.due_at.get_or_insert(now.plus(self.options.heartbeat / 4)) => {
                 let after = self.chain.head().height;
                 self.catch_up = CatchUp { request: Some(Request { peer: source, sent_at: now, after }), due_at: None };

@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 use lockstep_consensus::{Moment, RecordSeq};
-use lockstep_proof::{Ballot, Body, Certificate, Encoding, EpochChange, Evidence, SignedBallot, Step};
+use lockstep_proof::{Ballot, Body, Certificate, CertifiedBlock, Encoding, EpochChange, Evidence, SignedBallot, Step};
 use lockstep_types::codec::{Reader, Writer};
 use lockstep_types::{Block, DecodeError, Epoch, FeatureLevel, Height, planted};
 
@@ -23,6 +23,8 @@ use crate::{Record, Replica};
 const BACKLOG_BYTES_MAX: usize = 64 << 20;
 /// The approximate memory of a queued record, apart from its block.
 const RECORD_BYTES: usize = 512;
+/// The first byte of a [`Note::Entry`].
+const ENTRY_TAG: u8 = 1;
 
 /// One entry of the journal.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -52,7 +54,7 @@ impl Encoding for Note {
     fn write<'a>(&self, out: &'a mut Writer) -> &'a mut Writer {
         match self {
             Note::Entry(height, index, entry) => {
-                out.u8(1).height(*height).u32(*index);
+                out.u8(ENTRY_TAG).height(*height).u32(*index);
                 match entry {
                     Entry::Counted(signed) => signed.write(out.u8(1)),
                     Entry::Polka(polka) => polka.write(out.u8(2)),
@@ -68,7 +70,7 @@ impl Encoding for Note {
 
     fn read(reader: &mut Reader) -> Result<Self, DecodeError> {
         Ok(match reader.u8("note")? {
-            1 => {
+            ENTRY_TAG => {
                 let (height, index) = (reader.height("journal height")?, reader.u32("journal index")?);
                 let entry = match reader.u8("journal entry")? {
                     1 => Entry::Counted(SignedBallot::read(reader)?),
@@ -102,12 +104,29 @@ pub struct Recovered {
     pub candidates: Vec<Block>,
     /// Set if the log lost records: the last block that it had held, or `None` if that is lost too.
     pub damage: Option<Option<Height>>,
+    /// Set if the damage spared every record above this height, the last decided one, and they are included here.
+    pub intact_above: Option<Height>,
+    /// The block at that height, if it was spared too.
+    pub last_block: Option<CertifiedBlock>,
 }
 
 impl Recovered {
+    /// Returns the highest height at which ballots may be missing, or `None` if it is unknown.
+    pub(crate) fn incomplete_through(&self) -> Option<Height> {
+        match self.damage.filter(|_| !planted!("signs-after-damage")) {
+            Some(head) => self.intact_above.or(head.map(Height::next)),
+            None => Some(Height::ZERO),
+        }
+    }
+
     /// Returns the certified membership changes, oldest first. They have not been verified.
     pub fn epoch_changes(&self) -> impl Iterator<Item = &EpochChange> {
         self.epochs.values()
+    }
+
+    /// Returns true if a note outlasts its height.
+    pub fn is_history(note: &[u8]) -> bool {
+        note.first() != Some(&ENTRY_TAG)
     }
 
     /// Replays a [`Record::Note`].
@@ -220,6 +239,7 @@ impl Replica {
         let (seq, bytes) = (self.writes.last.next(), RECORD_BYTES + body);
         self.writes.pending.push_back(PendingRecord { seq, queued_at: self.now, bytes, decides });
         (self.writes.last, self.writes.bytes) = (seq, self.writes.bytes + bytes);
+        self.space.on_queued(bytes, decides.is_some());
         self.out.persist.push((seq, record));
         seq
     }
@@ -260,17 +280,43 @@ impl Replica {
 
     /// Writes everything again that a restart needs from records that are about to be compacted.
     pub(crate) fn checkpoint(&mut self) {
+        self.repeat_history();
+        self.repeat_journal();
+    }
+
+    /// Writes the membership changes and the evidence again.
+    pub fn repeat_history(&mut self) {
         let epochs = self.history.changes_from(Epoch::FIRST).iter().cloned().map(Note::Epoch);
         let notes: Vec<Note> = epochs.chain(self.evidence.values().copied().map(Note::Evidence)).collect();
         notes.into_iter().for_each(|note| self.persist_note(note));
+    }
+
+    fn repeat_journal(&mut self) {
         self.voting.candidates.values_mut().for_each(|candidate| candidate.is_written = false);
         if std::mem::take(&mut self.voting.journal.written) > 0 && !planted!("journal-compacted") {
             self.write_journal();
         }
     }
 
+    /// Replays the journal. One that was saved from a damaged log waits until the chain has reached its height again.
+    pub(crate) fn resume(&mut self, recovered: Recovered) {
+        match recovered.intact_above {
+            Some(head) if self.voting.height <= head => self.saved = Some(recovered),
+            Some(_) => {
+                self.replay(recovered);
+                self.repeat_journal();
+            }
+            None => self.replay(recovered),
+        }
+    }
+
+    /// Returns the last block of a damaged log once it extends the chain.
+    pub(crate) fn take_saved_block(&mut self) -> Option<CertifiedBlock> {
+        self.saved.as_mut()?.last_block.take_if(|last| last.block.header().parent == self.chain.head().hash)
+    }
+
     /// Brings the driver back into the state in which it last signed a ballot.
-    pub(crate) fn replay(&mut self, recovered: Recovered) {
+    fn replay(&mut self, recovered: Recovered) {
         let Recovered { journal: (height, entries), candidates, .. } = recovered;
         for block in candidates {
             if block.height() == self.voting.height

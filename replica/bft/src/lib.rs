@@ -22,6 +22,7 @@
 //! | `time`, `level` | State and check a block's timestamp and tick, and decide when blocks start to have ticks |
 //! | `pacemaker` | Runs timeouts only while there is work, and retransmits |
 //! | `mempool` | Holds signed frames until a block includes them, and notices censorship |
+//! | `space` | Holds blocks back while the local disk has no space for them |
 //! | `catch_up`, `peers` | Fetch decided blocks and membership changes by their certificates |
 //!
 //! # Driving a replica
@@ -46,6 +47,7 @@ mod pacemaker;
 mod peers;
 mod proposer;
 mod replica;
+mod space;
 mod status;
 mod time;
 mod voting;
@@ -55,3 +57,4 @@ pub use journal::Recovered;
 pub use mempool::NotAdmitted;
 pub use message::{BLOCKS_MAX, EPOCHS_MAX, Message, Proposal, Status, verify_messages};
 pub use replica::{Options, Replica};
+pub use space::{Classifier, FrameClass, LogSpace};

@@ -41,6 +41,8 @@ pub enum NotAdmitted {
     Unauthorized,
     /// The replica has too many pending frames, or the frame does not fit into a block.
     Overloaded,
+    /// The replica's disk has no space for the frame.
+    DiskFull,
 }
 
 #[derive(Debug)]
@@ -134,6 +136,12 @@ impl Mempool {
         }
     }
 
+    pub fn discard(&mut self, is_unwanted: impl Fn(&Frame) -> bool) {
+        let frames = self.queue.values().map(|pending| &pending.frame);
+        let unwanted: Vec<Digest> = frames.filter(|frame| is_unwanted(frame)).map(Frame::id).collect();
+        unwanted.into_iter().for_each(|id| self.remove(id));
+    }
+
     pub fn on_decided(&mut self, height: Height, body: &Body) {
         for id in body.frames.iter().map(Frame::id) {
             self.remove(id);
@@ -152,12 +160,12 @@ impl Mempool {
         let (mut frames, mut bytes, mut requests) = (Vec::new(), BODY_OVERHEAD, 0);
         for Pending { frame, .. } in self.queue.values() {
             (bytes, requests) = (bytes + 4 + frame.as_bytes().len(), requests + frame.requests().len());
-            if stands_alone(frame) {
-                return if frames.is_empty() { vec![frame.clone()] } else { frames };
-            }
             // Two entries are left for the tick and the snapshot marker.
             if bytes > block_bytes || requests > BLOCK_COMMANDS_MAX || frames.len() + 2 == BLOCK_COMMANDS_MAX {
                 break;
+            }
+            if stands_alone(frame) {
+                return if frames.is_empty() { vec![frame.clone()] } else { frames };
             }
             frames.push(frame.clone());
         }
@@ -253,6 +261,9 @@ impl Replica {
         if BODY_OVERHEAD + 4 + frame.as_bytes().len() > self.options.block_bytes {
             return Err(NotAdmitted::Overloaded);
         }
+        if self.space.refuses(&frame) {
+            return Err(NotAdmitted::DiskFull);
+        }
         let share_max = if source == self.me { SHARE_BYTES } else { 2 * SHARE_BYTES };
         self.mempool.insert(self.now, source, frame, share_max)
     }
@@ -282,7 +293,8 @@ impl Replica {
             let (relay, repeat) =
                 self.mempool.scan(self.now, if is_voting { self.now } else { self.demand.decided_at });
             self.send_frames(self.chain.newest().voters().keys().copied().collect(), relay);
-            for_proposer.splice(..0, repeat);
+            // A leader that waits for space has not lost the frames.
+            for_proposer.splice(..0, repeat.into_iter().filter(|_| !self.space.is_exhausted()));
         }
         self.send_frames(vec![proposer], for_proposer);
     }

@@ -82,10 +82,10 @@ impl Replica {
 
     /// Returns true if this replica expects a block in round 0.
     fn has_work(&self) -> bool {
-        let has_requests = self.mempool.has_relayed() || self.is_block_due();
+        let has_requests = self.mempool.has_relayed() || self.is_block_due() || self.expects_snapshot();
         let others_have_work = self.voting.ballots.turnout(0) > self.chain.newest().liars_max();
         let is_leaderless = !self.is_willing(self.proposer(0)) && self.could_replace_leader();
-        (has_requests && !self.is_busy()) || others_have_work || is_leaderless
+        (has_requests && !self.is_busy()) || others_have_work || is_leaderless || self.voting.has_waiting_proposal()
     }
 
     fn could_replace_leader(&self) -> bool {

@@ -14,7 +14,7 @@ use lockstep_types::{Block, BlockHeader, Change, Digest, Height, Slot, View, pla
 use crate::{Fault, Replica};
 
 /// The microseconds that a leader leaves between two snapshot markers. Voters insist on half of that.
-const SNAPSHOT_PAUSE: u64 = 10_000_000;
+pub(crate) const SNAPSHOT_PAUSE: u64 = 10_000_000;
 /// The number of decided blocks that may wait for execution before the leader stops proposing.
 const BACKLOG_MAX: u64 = 2;
 /// The number at which a replica stops voting, so that a faulty leader cannot outrun execution either.
@@ -48,7 +48,7 @@ impl Demand {
         self.tick_after.map(|pause| self.decided_at.plus(pause))
     }
 
-    fn allows_snapshot(&self, now: Moment, pause: u64) -> bool {
+    pub fn allows_snapshot(&self, now: Moment, pause: u64) -> bool {
         self.snapshot_at.is_none_or(|last| now.since(last) >= pause)
     }
 }
@@ -72,9 +72,9 @@ impl Replica {
         proposer(&self.chain, round)
     }
 
-    /// Returns true if execution lags. The leader then waits, and the others do not hold that against it.
+    /// Returns true if execution lags or the disk is full. The leader then waits, and the others accept that.
     pub(crate) fn is_busy(&self) -> bool {
-        self.chain.head().height.above(self.applied) >= BACKLOG_MAX
+        self.chain.head().height.above(self.applied) >= BACKLOG_MAX || self.awaits_space()
     }
 
     /// Returns true if this replica postpones voting until its disk or its execution has caught up. A fenced replica
@@ -97,7 +97,7 @@ impl Replica {
             return;
         }
         let Some(wall) = self.wall() else { return };
-        let snapshot = self.demand.snapshot && self.demand.allows_snapshot(self.now, SNAPSHOT_PAUSE);
+        let snapshot = self.is_snapshot_due();
         let is_requested =
             self.peers.wants_block(self.now) && self.now.since(self.demand.decided_at) >= self.options.timeout;
         let has_reason = !self.mempool.is_empty() || self.is_block_due() || snapshot || is_requested;
@@ -105,7 +105,7 @@ impl Replica {
         if round == 0 && (self.is_busy() || !has_reason) {
             return;
         }
-        let frames = self.mempool.select(self.options.block_bytes, |frame| self.change_in(frame).is_some());
+        let frames = self.mempool.select(self.frame_budget(), |frame| self.change_in(frame).is_some());
         let change = frames.first().and_then(|frame| self.change_in(frame));
         let body = Body { frames, snapshot: snapshot && change.is_none() };
         let (parent, (log_time, tick)) = (self.chain.head(), self.next_times(wall, round, change.is_some()));
@@ -163,7 +163,7 @@ impl Replica {
         body: &Body,
     ) -> Result<(), Fault> {
         let header = block.header();
-        let is_hasty = body.snapshot && !self.demand.allows_snapshot(self.now, SNAPSHOT_PAUSE / 2);
+        let is_hasty = body.snapshot && !self.allows_snapshot(SNAPSHOT_PAUSE / 2);
         if header.view.leader != proposer || is_hasty || !self.judge_times(proposer, round, block) {
             return Err(Fault::UnacceptableBlock);
         }

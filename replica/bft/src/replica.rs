@@ -6,7 +6,7 @@ use std::sync::Arc;
 use lockstep_consensus::{Chain, Moment, RecordSeq};
 use lockstep_proof::{AdminPin, Evidence, Frame, History, PublicKey, Signer, Verified};
 use lockstep_types::limits::BLOCK_BYTES_MAX;
-use lockstep_types::{FeatureLevel, Genesis, Height, LogTime, ReplicaId, ServiceId, Slot, planted};
+use lockstep_types::{FeatureLevel, Genesis, Height, LogTime, ReplicaId, ServiceId, Slot};
 
 use crate::ballots::Ballots;
 use crate::catch_up::CatchUp;
@@ -15,6 +15,7 @@ use crate::level::Level;
 use crate::mempool::Mempool;
 use crate::peers::Peers;
 use crate::proposer::{self, Demand};
+use crate::space::Space;
 use crate::time::Ticks;
 use crate::voting::Voting;
 use crate::{Effects, Fault, Message, NotAdmitted, Recovered, Status};
@@ -70,6 +71,9 @@ pub struct Replica {
     pub(crate) peers: Peers,
     pub(crate) catch_up: CatchUp,
     pub(crate) writes: WriteQueue,
+    pub(crate) space: Space,
+    /// What was saved from a damaged log, until the chain has reached it.
+    pub(crate) saved: Option<Recovered>,
 
     /// The highest height at which this replica may have signed ballots that it no longer has.
     pub(crate) silent_through: Height,
@@ -102,7 +106,7 @@ impl Replica {
         // After damage to the log, the changes may have a gap. Peers supply the rest.
         let _ = recovered.epochs.values().try_for_each(|change| history.extend(change).map(drop));
         let head = chain.head().height;
-        let damage = recovered.damage.filter(|_| !planted!("signs-after-damage"));
+        let incomplete = recovered.incomplete_through();
         let is_founder = head == Height::ZERO && recovered.damage.is_none() && chain.newest().voter(me).is_some();
         let mut replica = Replica {
             service: genesis.service,
@@ -129,8 +133,10 @@ impl Replica {
             peers: Peers::new(options.timeout),
             catch_up: CatchUp::default(),
             writes: WriteQueue::new(head),
-            silent_through: damage.flatten().map_or(Height::ZERO, Height::next),
-            lost_through: if damage == Some(None) { Height::new(u64::MAX) } else { Height::ZERO },
+            space: Space::default(),
+            saved: None,
+            silent_through: incomplete.unwrap_or_default(),
+            lost_through: if incomplete.is_none() { Height::new(u64::MAX) } else { Height::ZERO },
             client_keys: BTreeSet::new(),
             applied: Height::ZERO,
             is_fenced: false,
@@ -138,7 +144,7 @@ impl Replica {
             out: Effects::default(),
         };
         replica.update_peers();
-        replica.replay(recovered);
+        replica.resume(recovered);
         replica.settle();
         replica
     }
@@ -154,6 +160,7 @@ impl Replica {
         (self.now, self.clock) = (now, Some((now, wall)));
         self.estimate_lost_height();
         loop {
+            self.poll_space();
             self.build_block();
             self.settle();
             if !self.expire_timer() {

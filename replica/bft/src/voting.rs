@@ -33,7 +33,7 @@ pub(crate) struct Voting {
     outputs: VecDeque<Output>,
     /// The proposals that the driver has received, by round.
     proposals: BTreeMap<u32, Vec<SignedBallot>>,
-    /// Each peer's last proposal for a round that has not started here.
+    /// Each peer's last proposal for a round that has not started here, or that waits for disk space.
     early_proposals: BTreeMap<Slot, Box<Proposal>>,
     /// Each voter's votes in its highest round, if that is beyond the next one.
     early_votes: BTreeMap<(Slot, Step), SignedBallot>,
@@ -76,6 +76,11 @@ impl Voting {
 
     pub fn round(&self) -> u32 {
         self.driver.round()
+    }
+
+    /// Returns true if a proposal of the current round waits for disk space.
+    pub fn has_waiting_proposal(&self) -> bool {
+        self.early_proposals.values().any(|proposal| proposal.signed.ballot.round == self.round())
     }
 
     /// Iterates over the proposals of a round that the driver has received.
@@ -123,8 +128,13 @@ impl Replica {
         if is_repeat || !is_wanted {
             return Ok(());
         }
-        let Proposal { block, body, polka, .. } = *proposal;
-        polka.map_or(Ok(()), |polka| self.on_polka(polka))?;
+        proposal.polka.clone().map_or(Ok(()), |polka| self.on_polka(polka))?;
+        let has_polka = || proposal.polka.is_some() || self.polka(round, signed.ballot.block).is_some();
+        if !(self.space.takes_block(&proposal.body, round) || (self.space.follows_quorum() && has_polka())) {
+            self.voting.early_proposals.insert(from, proposal);
+            return Ok(());
+        }
+        let Proposal { block, body, .. } = *proposal;
         let validity = self.check_block(&block, &body);
         let is_new = round == self.voting.round() && self.voting.driver.awaits_proposal();
         if is_new && validity.is_err() {
@@ -278,7 +288,7 @@ impl Replica {
         loop {
             if let Some(output) = self.voting.outputs.pop_front() {
                 self.on_output(output);
-            } else if let Some(decided) = self.decided_by_history() {
+            } else if let Some(decided) = self.decided_by_history().or_else(|| self.take_saved_block()) {
                 self.commit(decided);
             } else if !self.is_overloaded()
                 && let Some((from, height, message)) = self.peers.take_deferred(self.voting.height)
@@ -322,13 +332,18 @@ impl Replica {
         let needed: BTreeSet<Digest> = proposed.filter_map(|ballot| ballot.block).chain(valid).collect();
         voting.candidates.retain(|hash, _| needed.contains(hash));
         let votes: Vec<_> = voting.early_votes.extract_if(.., |_, signed| signed.ballot.round <= round + 1).collect();
+        self.retry_proposals(round);
+        votes.into_iter().for_each(|((voter, _), signed)| self.count(voter, signed));
+    }
+
+    /// Handles the waiting proposals of the rounds up to `round`.
+    pub(crate) fn retry_proposals(&mut self, round: u32) {
         let proposals: Vec<_> =
-            voting.early_proposals.extract_if(.., |_, it| it.signed.ballot.round <= round).collect();
+            self.voting.early_proposals.extract_if(.., |_, it| it.signed.ballot.round <= round).collect();
         for (from, proposal) in proposals {
             let handled = self.on_proposal(from, proposal);
             self.report(from, handled);
         }
-        votes.into_iter().for_each(|((voter, _), signed)| self.count(voter, signed));
     }
 
     /// Signs a proposal. The driver gets it at once, so that the proposer's prevote shares its sync.
@@ -399,6 +414,7 @@ impl Replica {
             self.on_leader_changed();
         }
         self.chain.put(&header, hash);
+        self.space.on_decided(&body);
         self.mempool.on_decided(header.height, &body);
         self.demand.on_decided(self.now, &body);
         self.start_height();
@@ -411,5 +427,8 @@ impl Replica {
         self.previous = std::mem::replace(&mut self.voting, next).ballots;
         self.catch_up.on_progress();
         self.update_peers();
+        if let Some(saved) = self.saved.take() {
+            self.resume(saved);
+        }
     }
 }

@@ -97,7 +97,7 @@ pub enum Refusal {
 pub enum FrameRefusal {
     /// The frame's key is not authorized, as far as this replica knows.
     Unauthorized,
-    /// Too many frames are pending.
+    /// Too many frames are pending, or the disk has no space for this one.
     Overloaded,
     /// This replica is not executing blocks, or the service has the crash model.
     Unavailable,

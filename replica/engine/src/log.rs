@@ -43,6 +43,7 @@ mod records;
 pub mod recovery;
 pub mod reservation;
 mod segments;
+mod tail;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -151,6 +152,7 @@ impl<D: Disk> Log<D> {
         let mut count = 0;
         let mut record_error = None;
         let mut certified = Certified::default();
+        let tail = target.and_then(|target| target.tail(&*disk));
         let (wal, recovery) = Wal::open(disk, id, options, &mut |record: RecoveredRecord| {
             count += 1;
             if record_error.is_none()
@@ -208,7 +210,7 @@ impl<D: Disk> Log<D> {
                 BaseKind::Unreferenced
             }
         };
-        certified.finish_replay(commits, target);
+        certified.finish_replay(commits, target, tail).map_err(undecodable)?;
         let target = target.filter(|_| !lockstep_types::planted!("votes-across-damage"));
         if let Some(target) = target {
             recovered.set_recovery_target(target.rank);
@@ -453,8 +455,8 @@ impl<D: Disk> Log<D> {
     /// replica or on a quorum must cover it.
     pub fn compact_through(&mut self, height: Height) {
         let gone = usize::try_from(height.above(self.base)).expect("a log fits in memory").min(self.locations.len());
-        self.locations.drain(..gone);
-        self.certified.compact(gone);
+        let last = self.locations.drain(..gone).next_back().flatten();
+        self.certified.compact(gone, last);
         self.base = self.base.max(height);
         self.bodies = self.bodies.split_off(&height.next());
         self.schedule_compaction();
@@ -462,7 +464,7 @@ impl<D: Disk> Log<D> {
 
     /// Replaces the whole log with an installed snapshot at `height`. The next block is at `height + 1`.
     pub fn start_above(&mut self, height: Height) {
-        self.certified.compact(self.locations.len());
+        self.certified.compact(self.locations.len(), None);
         self.locations.clear();
         self.bodies.clear();
         self.base = height;
@@ -473,7 +475,7 @@ impl<D: Disk> Log<D> {
     /// that were prepared before this call, except for the part below the segment that the writer is using.
     pub fn next_compaction(&mut self) -> Option<Compaction> {
         let allowed = self.is_base_durable() || lockstep_types::planted!("log-cut-early");
-        if allowed { self.compaction.take() } else { None }
+        if allowed { self.certified.release(&mut self.compaction, self.durable) } else { None }
     }
 
     /// Returns true unless a base record is still waiting to become durable.

@@ -158,7 +158,7 @@ pub use file::FileDisk;
 pub use metadata_corruption::MetadataCorruption;
 pub use reader::Reader;
 pub use recover::read;
-pub use salvage::{last_metadata, log_exists, remove_quarantined, truncate_at};
+pub use salvage::{intact_tail, last_metadata, log_exists, remove_quarantined, truncate_at};
 pub use scrub::SegmentCheck;
 pub use spares::Allocator;
 pub use wal::{Compaction, Prepared, Wal};

@@ -348,7 +348,7 @@ impl<D: Disk> Scan<'_, D> {
         let (end, expected) = (seal_at(header.segment_bytes), Some((next, &previous)));
         let read = read_batch(self.disk, self.id, header.segment, offset, end, expected, &mut self.found)?;
         let Some(read) = read else { return Ok(false) };
-        self.visit(&read, visit);
+        self.found.iter().for_each(|span| visit(read.record(span)));
         self.mismatches.extend(Mismatch::padding(&read));
         let offset = offset + format::padded(read.bytes.len() as u64);
         *position = ScanPosition { next: BatchSeq(next.0.saturating_add(1)), previous: read.digest, offset };
@@ -414,18 +414,6 @@ impl<D: Disk> Scan<'_, D> {
         Ok(seal_unreadable || (slot_unreadable && at < end && read(at)?.1))
     }
 
-    fn visit(&self, read: &VerifiedBatch, visit: &mut dyn FnMut(RecoveredRecord)) {
-        let BatchHeader { seq, segment, offset, .. } = read.header;
-        for RecordSpan { kind, start, len } in &self.found {
-            visit(RecoveredRecord {
-                seq,
-                kind: *kind,
-                location: Location { segment, offset: offset + *start as u64, len: *len },
-                payload: read.bytes.slice(*start..*start + *len as usize),
-            });
-        }
-    }
-
     fn keep(&mut self, read: VerifiedBatch) {
         let VerifiedBatch { header, bytes, padding: _, digest } = read;
         // Copy the metadata, or it would keep the whole batch in memory.
@@ -454,6 +442,14 @@ pub(crate) struct VerifiedBatch {
     /// The rest of the batch's last block.
     pub padding: BytesMut,
     pub digest: Digest,
+}
+
+impl VerifiedBatch {
+    pub fn record(&self, &RecordSpan { kind, start, len }: &RecordSpan) -> RecoveredRecord {
+        let BatchHeader { seq, segment, offset, .. } = self.header;
+        let location = Location { segment, offset: offset + start as u64, len };
+        RecoveredRecord { seq, kind, location, payload: self.bytes.slice(start..start + len as usize) }
+    }
 }
 
 /// Reads the batch at `offset`. Returns `None` unless it is valid, ends by offset `end`, and has the `expected`

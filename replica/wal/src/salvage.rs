@@ -1,4 +1,4 @@
-//! Salvaging a corrupt log: reading its latest batch metadata and truncating it at the damage.
+//! Salvaging a corrupt log: reading its latest batch metadata and its intact end, and truncating it at the damage.
 //!
 //! Truncation discards durable records. It is safe only for a caller that can fetch them from elsewhere and that has
 //! saved the latest metadata first. The affected segments are *quarantined* as `damaged-wal-…` files until the caller
@@ -14,7 +14,7 @@ use crate::format::{
     TRAILER, ZEROS, seal_at, segment_name, segment_number, slot_at,
 };
 use crate::recover::{Segment, Trailer, inspect_segment, inspect_segments, read_batch, read_trailer};
-use crate::{BatchSeq, Disk, WalId};
+use crate::{BatchSeq, Disk, RecoveredRecord, WalId};
 
 /// Returns true if the disk holds a log, even a corrupt one. [`Wal::open`](crate::Wal::open) creates a missing log, and
 /// after that a lost log cannot be told from one that was always empty.
@@ -38,6 +38,47 @@ pub fn log_exists<D: Disk>(disk: &D, id: &WalId) -> Result<bool, OpenError> {
 /// # Errors
 /// Fails on an I/O error.
 pub fn last_metadata<D: Disk>(disk: &D, id: &WalId) -> Result<Option<Bytes>, IoFailure> {
+    Ok(log_end(disk, id)?.and_then(|end| end.metadata))
+}
+
+/// Folds the records that follow the last damage, up to the last batch that was ever synced. Returns `None` if that
+/// batch is damaged or unknown.
+///
+/// The search for the next batch passes over users' data, which could imitate one. Such a batch never counts, because
+/// each batch of the result is named by its successor's digest.
+///
+/// # Errors
+/// Fails on an I/O error.
+pub fn intact_tail<D: Disk, T: Default>(
+    disk: &D,
+    id: &WalId,
+    add: impl Fn(&mut T, RecoveredRecord),
+) -> Result<Option<T>, IoFailure> {
+    let Some((_, last)) = log_end(disk, id)?.and_then(|end| end.next) else { return Ok(None) };
+    let (mut tail, mut previous, mut found) = (T::default(), None, Vec::new());
+    for number in segments(&list(disk)?) {
+        let name = segment_name(number);
+        let (mut offset, len) = (DATA_AT, disk.len(&name).map_err(IoFailure::of("read the size of", &name))?);
+        while offset < len {
+            let Some(read) = read_batch(disk, id, number, offset, len, None, &mut found)? else {
+                offset += BLOCK;
+                continue;
+            };
+            if previous.replace(read.digest) != Some(read.header.previous) {
+                tail = T::default();
+            }
+            found.iter().for_each(|span| add(&mut tail, read.record(span)));
+            if read.digest == last {
+                return Ok(Some(tail));
+            }
+            offset += format::padded(read.bytes.len() as u64);
+        }
+    }
+    Ok(None)
+}
+
+/// Finds the last batch that was ever synced.
+fn log_end<D: Disk>(disk: &D, id: &WalId) -> Result<Option<ChainEnd>, IoFailure> {
     // Set if the next higher segment is in use but empty: the sequence number that its first batch would have.
     let mut above: Option<BatchSeq> = None;
     for number in segments(&list(disk)?).into_iter().rev() {
@@ -72,11 +113,11 @@ pub fn last_metadata<D: Disk>(disk: &D, id: &WalId) -> Result<Option<Bytes>, IoF
                     return Ok(None);
                 }
                 if end.metadata.is_some() {
-                    return Ok(end.metadata);
+                    return Ok(Some(end));
                 }
                 above = Some(next);
             }
-            (next, Some(first)) => return Ok(end.metadata.filter(|_| next == Some(first))),
+            (next, Some(first)) => return Ok((next == Some(first)).then_some(end)),
             (None, None) => return Ok(None),
         }
     }

@@ -87,6 +87,7 @@ impl<D: Disk> Engine<D> {
         self.step(now, Input::Compact(height));
         self.protect_checkpoint();
         self.log.compact_through(height);
+        self.snapshots.on_log_compacted(height);
         self.scrubber.on_log_compacted(height);
     }
 }

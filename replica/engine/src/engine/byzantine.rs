@@ -98,7 +98,7 @@ impl<D: Disk> Engine<D> {
                     // A replica that lags may not have seen the key yet.
                     NotAdmitted::Unauthorized if lag > NORMAL_LAG => FrameRefusal::Unavailable,
                     NotAdmitted::Unauthorized => FrameRefusal::Unauthorized,
-                    NotAdmitted::Overloaded => FrameRefusal::Overloaded,
+                    NotAdmitted::Overloaded | NotAdmitted::DiskFull => FrameRefusal::Overloaded,
                 };
                 self.outbox.answer_frame(token, Err(refusal));
             }

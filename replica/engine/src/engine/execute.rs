@@ -128,7 +128,7 @@ impl<D: Disk> Engine<D> {
         match self.execution.finish(now, done) {
             Results::Blocks(blocks) if blocks.is_empty() => {}
             Results::Blocks(blocks) => {
-                blocks.into_iter().for_each(|block| self.on_block_executed(block));
+                blocks.into_iter().for_each(|block| self.on_block_executed(now, block));
                 self.step_applied(now);
             }
             Results::Reads { mut answers, mut unanswered } => {
@@ -153,7 +153,11 @@ impl<D: Disk> Engine<D> {
         }
     }
 
-    fn on_block_executed(&mut self, ExecutedBlock { block, applied, digest, writes, frozen, replies }: ExecutedBlock) {
+    fn on_block_executed(
+        &mut self,
+        now: Moment,
+        ExecutedBlock { block, applied, digest, writes, frozen, replies }: ExecutedBlock,
+    ) {
         let reference = block.reference();
         self.outbox.report_applied(AppliedBlock {
             block: reference,
@@ -173,6 +177,7 @@ impl<D: Disk> Engine<D> {
         let has_older_member = self.features.is_known_to_lack(FeatureLevel::QUOTAS, &self.consensus);
         self.snapshots.on_block_applied(block.body().len(), applied.steps, has_older_member);
         if let Some(state) = frozen {
+            self.before_snapshot_point(now, &block, &applied.outcomes);
             let requested = applied.outcomes.iter().any(|outcome| matches!(outcome, Outcome::SnapshotPoint { .. }));
             self.snapshots.on_snapshot_point(block.header(), reference, requested, self.consensus.chain(), &state);
         }

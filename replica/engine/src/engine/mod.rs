@@ -19,6 +19,7 @@
 //! | `events` | The routing of peer messages and job results |
 //! | `propose` | Packing commands into blocks, with ticks and feature levels |
 //! | `byzantine` | Frames, signed messages and the effects of Byzantine consensus, in place of `requests` and `propose` |
+//! | `markers` | The snapshots that a Byzantine leader asks for |
 //! | `resources` | Measurements of the memory and the disk |
 //! | `execute` | Applying blocks and answering reads |
 //! | `blocks` | Serving and compacting blocks |
@@ -31,6 +32,7 @@ mod blocks;
 mod byzantine;
 mod events;
 mod execute;
+mod markers;
 mod options;
 mod propose;
 mod resources;

@@ -1,5 +1,7 @@
 //! Passes the host's measurements to the space component, and its reports to the peers.
 
+use std::sync::Arc;
+
 use lockstep_consensus::Moment;
 use lockstep_types::{FeatureLevel, Height};
 use lockstep_wal::Disk;
@@ -7,18 +9,25 @@ use lockstep_wal::Disk;
 use super::Engine;
 use crate::consensus::ConsensusView;
 use crate::message::PeerMessage;
-use crate::space::{Resources, Storage, Usage};
+use crate::snapshots::Audience;
+use crate::space::{FrameScreen, Resources, Storage, Usage};
 
 impl<D: Disk> Engine<D> {
     pub(super) fn on_measured(&mut self, now: Moment, resources: Resources) {
         let (storage, state, is_halted) = (self.storage(), self.execution.summary(), self.divergence.is_halted());
-        let (report, is_tight) = self.space.on_measured(now, resources, &storage, state, is_halted, &self.consensus);
+        let wanted_snapshot = self.space.wants_snapshot();
+        let (report, is_tight, for_frames) =
+            self.space.on_measured(now, resources, &storage, state, is_halted, &self.consensus);
         self.snapshots.set_disk_tight(is_tight);
         self.snapshots.set_disk_bytes(self.space.unreserved_disk_bytes(&resources));
         if let Some(bft) = self.consensus.bft_mut() {
+            bft.set_log_space(for_frames, Arc::new(FrameScreen(Arc::clone(&self.snapshots.spec().machine))));
             let capacity = report.to_signed(self.signed_state.capacity);
             if Some(capacity) != self.signed_state.capacity {
                 bft.report_capacity(now, capacity);
+            }
+            if for_frames.wants_snapshot && !wanted_snapshot {
+                self.announce_snapshots(now, Audience::All);
             }
             return;
         }
@@ -34,10 +43,12 @@ impl<D: Disk> Engine<D> {
         let (first, active, space) = self.log.extent();
         let agreed = self.snapshots.newest_agreed().unwrap_or(Height::ZERO);
         let first_uncovered = self.log.segment_of(agreed.max(self.consensus.log_base()).next());
+        // Failed Byzantine rounds fill segments with blocks that are never decided, and only a compaction drops those.
+        let has_leftovers = self.is_byzantine() && first < active && self.consensus.log_base() >= agreed;
         Storage {
             active_segment: (active, space),
             full_segments: active - first,
-            has_uncovered_segment: first_uncovered.is_some_and(|segment| segment < active),
+            has_uncovered_segment: has_leftovers || first_uncovered.is_some_and(|segment| segment < active),
             queued_bytes: self.log.queued_bytes() as u64,
             agreed,
             snapshot_bytes: self.execution.summary().stats.snapshot_bytes,

@@ -181,6 +181,7 @@ impl<D: Disk> Engine<D> {
             limits: options.batch_limits,
             ready_lag_max: 2 * window,
         };
+        engine.find_extra_snapshots();
         engine.step_applied(now);
         engine.step(now, Input::Offer(offer));
         let action = match fence {
@@ -237,7 +238,7 @@ fn open_log<D: Disk>(
     let mut damage = small_file_damage(dir, identity, is_fenced, target.is_some());
     let mut repair = |error: LogError, target| {
         damage.extend(error.damage());
-        recovery::begin_recovery(dir, &id, error, target)
+        recovery::begin_recovery(dir, &id, genesis.fault_model, error, target)
     };
 
     if target.is_none() {

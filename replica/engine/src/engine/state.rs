@@ -57,7 +57,7 @@ impl<D: Disk> Engine<D> {
 
     /// Returns whether new snapshots are overdue, or needed to replace damaged files or to free space. A halted replica
     /// takes no snapshots and does not compact its log, so they would not help it.
-    fn wants_snapshots(&self, now: Moment) -> bool {
+    pub(super) fn wants_snapshots(&self, now: Moment) -> bool {
         // In the crash model, the space report carries this wish.
         let needs_space = self.is_byzantine() && self.space.wants_snapshot();
         let is_overdue = self.snapshots.is_overdue(self.execution.summary().stats.snapshot_bytes);
@@ -74,7 +74,8 @@ impl<D: Disk> Engine<D> {
     /// On the leader, queues a command that makes all replicas take a snapshot. An idle service would otherwise never
     /// reach the next snapshot point.
     pub(super) fn propose_snapshot(&mut self, now: Moment) {
-        if self.consensus.is_leader() && !self.divergence.is_halted() && self.snapshots.admit_proposal(now) {
+        let may_propose = self.consensus.is_leader() && !self.divergence.is_halted();
+        if may_propose && (self.has_log_outgrown_snapshot() || self.snapshots.admit_proposal(now)) {
             match self.consensus.bft_mut() {
                 Some(bft) => bft.request_snapshot(),
                 None => self.requests.queue_snapshot_command(),

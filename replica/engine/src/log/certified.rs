@@ -3,6 +3,10 @@
 //! A voter writes a proposed block as a *candidate* before it votes. A later *commit* record holds the certificate and
 //! puts that candidate on the chain, so each body is written once. *Notes* hold the state that only consensus reads.
 //! Consensus repeats the notes and the undecided candidates before each compaction.
+//!
+//! On a full disk, that repetition waits for the very space that the compaction would free. Most segments therefore go
+//! without it. The journal follows the last compacted block, and the *history*, which is the membership changes and the
+//! evidence, is also repeated at each snapshot point.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -11,10 +15,11 @@ use lockstep_consensus::{Record, RecordSeq};
 use lockstep_proof::{Certificate, CertifiedBlock, Encoding};
 use lockstep_types::codec::Reader;
 use lockstep_types::{Block, BlockRef, DecodeError, Digest, FaultModel, Genesis, Height};
-use lockstep_wal::{Disk, Location, RecoveredRecord};
+use lockstep_wal::{Compaction, Disk, Location, RecoveredRecord};
 
 use super::base::{Candidate, replay_record};
 use super::records::{CANDIDATE, COMMIT, NOTE, Queued, read_reference};
+use super::tail::Tail;
 use super::{Log, ReadError};
 use crate::rollback::Watermark;
 
@@ -29,6 +34,16 @@ pub(super) struct Certified {
     unsynced: VecDeque<(RecordSeq, Height, Certificate)>,
     /// What startup has read for consensus.
     recovered: lockstep_bft::Recovered,
+    /// The last segment in which startup has read each note of the history.
+    replayed_history: BTreeMap<Digest, u64>,
+    /// The last record of the notes that were repeated for the pending compaction.
+    checkpoint: RecordSeq,
+    /// The segment of the last compacted block, until the segments below it are released.
+    compacted_in: Option<u64>,
+    /// The segment from which the durable log holds the whole history.
+    history_from: u64,
+    /// A higher such segment, and the record that must become durable first.
+    next_history_from: Option<(RecordSeq, u64)>,
 }
 
 impl Certified {
@@ -48,7 +63,12 @@ impl Certified {
             COMMIT => {
                 read_commit(record.payload.clone()).map(|(block, _)| self.replay_commit(block, record.location, bases))
             }
-            NOTE => self.recovered.note(record.payload.clone()),
+            NOTE => {
+                if lockstep_bft::Recovered::is_history(&record.payload) {
+                    self.replayed_history.insert(Digest::of(&record.payload), record.location.segment());
+                }
+                self.recovered.note(record.payload.clone())
+            }
             _ => return replay_record(record, genesis, bases),
         };
         replayed.map_err(|error| error.to_string())
@@ -67,24 +87,40 @@ impl Certified {
     }
 
     /// Adopts the commit records of the chosen base. `target` is what a damaged log had held.
-    pub fn finish_replay(&mut self, commits: VecDeque<Option<Location>>, target: Option<Watermark>) {
+    pub fn finish_replay(
+        &mut self,
+        commits: VecDeque<Option<Location>>,
+        target: Option<Watermark>,
+        tail: Option<Tail>,
+    ) -> Result<(), DecodeError> {
         self.commits = commits;
         // A view without a leader stands in for metadata that was lost.
         self.recovered.damage =
             target.map(|Watermark { rank: (view, height), .. }| (!view.is_nobodys()).then_some(height));
+        tail.map_or(Ok(()), |tail| tail.restore(&mut self.recovered))
     }
 
     pub fn on_durable(&mut self, durable: RecordSeq) {
         while self.unsynced.pop_front_if(|(seq, ..)| *seq <= durable).is_some() {}
+        if let Some((_, segment)) = self.next_history_from.take_if(|(seq, _)| *seq <= durable) {
+            self.history_from = segment;
+        }
     }
 
-    /// Drops the entries of the lowest `blocks` blocks.
-    pub fn compact(&mut self, blocks: usize) {
+    /// Takes as much of a pending compaction as a restart can do without.
+    pub fn release(&mut self, pending: &mut Option<Compaction>, durable: RecordSeq) -> Option<Compaction> {
+        let unneeded_below = self.compacted_in.take().map(|segment| segment.min(self.history_from));
+        if self.checkpoint <= durable { pending.take() } else { Some(pending.as_ref()?.keeping(unneeded_below?)) }
+    }
+
+    /// Drops the entries of the lowest `blocks` blocks, of which the highest is at `last`.
+    pub fn compact(&mut self, blocks: usize, last: Option<Location>) {
+        self.compacted_in = last.map(|location| location.segment());
         self.commits.drain(..blocks.min(self.commits.len()));
     }
 }
 
-fn read_commit(payload: Bytes) -> Result<(BlockRef, Certificate), DecodeError> {
+pub(super) fn read_commit(payload: Bytes) -> Result<(BlockRef, Certificate), DecodeError> {
     let mut reader = Reader::new(payload);
     let commit = (read_reference(&mut reader)?, Certificate::read(&mut reader)?);
     reader.finish("commit record").map(|()| commit)
@@ -93,6 +129,8 @@ fn read_commit(payload: Bytes) -> Result<(BlockRef, Certificate), DecodeError> {
 impl<D: Disk> Log<D> {
     /// Takes what the log held for Byzantine consensus when it was opened.
     pub(crate) fn take_notes(&mut self) -> lockstep_bft::Recovered {
+        let segments = std::mem::take(&mut self.certified.replayed_history).into_values();
+        self.certified.history_from = segments.fold(self.wal.active_segment(), u64::min);
         std::mem::take(&mut self.certified.recovered)
     }
 
@@ -131,7 +169,14 @@ impl<D: Disk> Log<D> {
 
     /// Makes the next compaction wait until all records that are queued now are durable.
     pub(crate) fn hold_compaction(&mut self) {
-        self.base_record = self.queued;
+        self.certified.checkpoint = self.queued;
+    }
+
+    /// Notes that the records queued after `before` repeat the whole history. There are none if it is empty.
+    pub(crate) fn on_history_repeated(&mut self, before: RecordSeq) {
+        let last = if self.queued == before { RecordSeq::ZERO } else { self.queued };
+        self.certified.next_history_from = Some((last, self.wal.active_segment()));
+        self.certified.on_durable(self.durable);
     }
 
     /// Returns the certificate of the block at `height`.

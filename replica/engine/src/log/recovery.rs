@@ -22,15 +22,16 @@
 use std::io;
 
 use bytes::Bytes;
-use lockstep_types::DecodeError;
 use lockstep_types::codec::{Reader, Writer};
 use lockstep_types::limits::FORMAT_VERSION;
+use lockstep_types::{DecodeError, FaultModel};
 use lockstep_wal::{Disk, OpenError, WalId, last_metadata, remove_quarantined, truncate_at};
 use thiserror::Error;
 
 use super::LogError;
 use super::metadata::BatchMetadata;
 use super::reservation::{self, Rounds};
+use super::tail::{self, Tail};
 use crate::rollback::PeerRecords;
 use crate::sealed::{self, Sealed};
 
@@ -47,7 +48,7 @@ pub enum RecoveryError {
     Disk {
         /// The operation that failed.
         action: &'static str,
-        /// The file: [`FILE`] or [`reservation::FILE`].
+        /// The name of the file.
         file: &'static str,
         /// The I/O error.
         source: io::Error,
@@ -120,6 +121,11 @@ impl RecoveryTarget {
         BatchMetadata::decode(self.metadata.clone())
     }
 
+    /// Loads the ballots that were saved before the truncation, in the Byzantine model.
+    pub(super) fn tail(&self, disk: &impl Disk) -> Option<Tail> {
+        Tail::load(disk, &self.metadata)
+    }
+
     /// Carries out the recorded truncation, if any. An earlier start may have been interrupted in it.
     ///
     /// # Errors
@@ -149,7 +155,7 @@ impl RecoveryTarget {
     /// # Errors
     /// Fails on an I/O error.
     pub fn clear_quarantine(disk: &impl Disk) -> Result<(), RecoveryError> {
-        let done = remove_quarantined(disk).map(drop);
+        let done = remove_quarantined(disk).and_then(|_| sealed::remove(disk, tail::FILE));
         done.map_err(|source| RecoveryError::Disk {
             action: "remove the quarantined segments that belong to",
             file: FILE,
@@ -157,11 +163,13 @@ impl RecoveryTarget {
         })
     }
 
-    /// Ends recovery by removing the quarantined segments and then the file. The file goes last, so that an interrupted
-    /// cleanup is resumed.
+    /// Ends recovery by removing the quarantined segments and then the file. The next start resumes an interrupted
+    /// cleanup.
     pub fn finish(disk: &impl Disk) -> io::Result<()> {
         remove_quarantined(disk)?;
-        sealed::remove(disk, FILE)
+        sealed::remove(disk, FILE)?;
+        // A target that outlived the saved ballots would silence the voter.
+        sealed::remove(disk, tail::FILE)
     }
 }
 
@@ -174,6 +182,7 @@ impl RecoveryTarget {
 pub fn begin_recovery(
     disk: &impl Disk,
     id: &WalId,
+    model: FaultModel,
     error: LogError,
     existing: Option<RecoveryTarget>,
 ) -> Result<RecoveryTarget, LogError> {
@@ -183,6 +192,7 @@ pub fn begin_recovery(
         LogError::Gone { .. } | LogError::MissingPrefix { .. } | LogError::Gap { .. } => (1, 0),
         _ => return Err(error),
     };
+    let was_truncating = existing.as_ref().map(RecoveryTarget::is_truncating);
     let metadata = match existing {
         // The log has more damage below the last truncation point. The saved target still applies.
         Some(RecoveryTarget { metadata, truncation: Some(before) }) if at < before => metadata,
@@ -201,6 +211,12 @@ pub fn begin_recovery(
     };
     if !BatchMetadata::decode(metadata.clone()).is_ok_and(|(metadata, _)| metadata.dispensable) {
         return Err(error);
+    }
+    if model == FaultModel::Byzantine && was_truncating != Some(true) {
+        // A log that is still being recovered may never have held the latest ballots.
+        let save = |()| if was_truncating.is_none() { Tail::save(disk, id, &metadata) } else { Ok(()) };
+        let saved = sealed::remove(disk, tail::FILE).and_then(save);
+        saved.map_err(|source| RecoveryError::Disk { action: "write", file: tail::FILE, source })?;
     }
     let target = RecoveryTarget { metadata, truncation: Some(at) };
     target.store(disk)?;

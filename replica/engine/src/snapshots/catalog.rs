@@ -30,6 +30,8 @@ pub(crate) struct Catalog {
     lost_manifest: Option<Height>,
     /// Whether only one agreed snapshot is retained, for lack of disk space.
     is_disk_tight: bool,
+    /// The heights of the snapshots that only other members wanted. They do not count toward [`AGREED_KEPT`].
+    extra: BTreeSet<Height>,
 }
 
 #[derive(Debug)]
@@ -150,7 +152,12 @@ impl Catalog {
     /// The height of the oldest agreed snapshot that is retained, or zero. Nothing below it is needed.
     pub(super) fn retention_floor(&self) -> Height {
         let kept = if self.is_disk_tight { 1 } else { AGREED_KEPT };
-        self.agreed().nth_back(kept - 1).map_or(Height::ZERO, Snapshot::height)
+        let counts = |height: &Height| self.is_disk_tight || !self.is_extra(*height);
+        self.agreed().map(Snapshot::height).filter(counts).nth_back(kept - 1).unwrap_or_default()
+    }
+
+    pub(super) fn is_extra(&self, height: Height) -> bool {
+        self.extra.contains(&height)
     }
 
     pub(super) fn is_disk_tight(&self) -> bool {
@@ -222,6 +229,17 @@ impl Catalog {
 impl Catalog {
     pub(super) fn set_disk_tight(&mut self, is_tight: bool) {
         self.is_disk_tight = is_tight;
+    }
+
+    /// Marks a snapshot as extra. The one at `writing` may not be in the catalog yet.
+    pub(super) fn set_extra(&mut self, height: Height, writing: Height) {
+        self.extra.retain(|extra| *extra == writing || self.entries.iter().any(|entry| entry.height() == *extra));
+        self.extra.insert(height);
+    }
+
+    /// The snapshot at the log's base is needed, whoever wanted it.
+    pub(super) fn on_log_compacted(&mut self, base: Height) {
+        self.extra.remove(&base);
     }
 
     /// Adds a snapshot that startup found on the disk.
@@ -296,17 +314,22 @@ impl Catalog {
         self.lost_manifest = Some(self.lost_manifest.map_or(height, |lost| lost.min(height)));
     }
 
-    /// Drops the snapshots below the retention floor that are not `in_use`, and then the excess over `max`.
+    /// Drops the snapshots below the retention floor and the outdated extra ones, unless they are `in_use`. Then drops
+    /// the excess over `max`.
     pub(super) fn prune(&mut self, max: usize, in_use: impl Fn(Height) -> bool) -> Pruned {
         let (before, floor) = (self.entries.len(), self.retention_floor());
-        self.entries.retain(|entry| entry.height() >= floor || in_use(entry.height()));
+        let newest = self.agreed().next_back().map_or(Height::ZERO, Snapshot::height);
+        let is_outdated =
+            |entry: &Entry| entry.height() < floor || (entry.height() < newest && self.extra.contains(&entry.height()));
+        self.entries.retain(|entry| !is_outdated(entry) || in_use(entry.height()));
         let mut unagreed = 0;
         while self.entries.len() > max {
             // Agreed snapshots support the log and the offer, and the newest snapshot may be agreed next. Any other one
             // is dropped first.
             let spare = self.entries[..self.entries.len() - 1].iter().rposition(|entry| !entry.agreed);
             unagreed += usize::from(spare.is_some());
-            self.entries.remove(spare.unwrap_or(0));
+            let outdated = self.entries.iter().position(is_outdated);
+            self.entries.remove(spare.or(outdated).unwrap_or(0));
         }
         Pruned { total: before - self.entries.len(), unagreed }
     }

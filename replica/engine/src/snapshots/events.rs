@@ -33,6 +33,25 @@ impl Snapshots {
         self.schedule.is_overdue(snapshot_bytes)
     }
 
+    /// Returns whether a snapshot would be due by now if extra ones had not restarted the interval.
+    pub fn has_interval_passed(&self) -> bool {
+        self.schedule.since_regular >= self.schedule.stretch(self.spec.genesis.snapshot_bytes)
+    }
+
+    /// Returns whether the last snapshot is agreed, and this many bytes of log have followed it.
+    pub fn has_log_grown_by(&self, bytes: u64) -> bool {
+        !self.writer.is_busy() && !self.catalog.awaits_agreement() && self.schedule.log_bytes() >= bytes
+    }
+
+    /// Keeps the snapshot at `height` from causing a compaction, unless the disk is tight.
+    pub fn set_extra(&mut self, height: Height) {
+        self.catalog.set_extra(height, self.last_attempt.0);
+    }
+
+    pub fn on_log_compacted(&mut self, base: Height) {
+        self.catalog.on_log_compacted(base);
+    }
+
     /// Prepares a snapshot of `state`, which follows `block`, unless the point is skipped. `requested` says that a
     /// command in the block asked for the snapshot.
     pub fn on_snapshot_point(
@@ -45,6 +64,9 @@ impl Snapshots {
     ) {
         if !self.schedule.on_point(requested, state.encoded_bytes()) || !self.writer.admit(block.height, requested) {
             return;
+        }
+        if !self.catalog.is_extra(block.height) {
+            self.schedule.since_regular = 0;
         }
         self.last_attempt = (block.height, state.encoded_bytes());
         let height = if planted!("snapshot-old-members") { Height::ZERO } else { block.height };

@@ -35,6 +35,8 @@ pub(super) struct Schedule {
     /// The size of the state at the last snapshot point.
     snapshot_bytes: u64,
     progress: Progress,
+    /// The bytes of blocks since the last snapshot that was not extra.
+    pub since_regular: u64,
 }
 
 /// What has happened since the last point that was not ignored.
@@ -54,6 +56,7 @@ impl Schedule {
             disk_bytes: u64::MAX,
             snapshot_bytes: 0,
             progress: Progress::default(),
+            since_regular: 0,
         }
     }
 
@@ -63,6 +66,7 @@ impl Schedule {
 
     pub fn on_block(&mut self, body_bytes: usize, steps: u64, has_older_member: bool) {
         self.has_older_member = has_older_member;
+        self.since_regular += body_bytes as u64;
         self.progress.log_bytes += body_bytes as u64 + BLOCK_OVERHEAD;
         self.progress.steps = self.progress.steps.saturating_add(steps);
     }
@@ -86,6 +90,11 @@ impl Schedule {
         let Some(base) = self.base.filter(|_| !self.has_older_member) else { return log_bytes };
         let interval = scaled_interval(self.snapshot_bytes, self.disk_bytes).max(base);
         u64::try_from(u128::from(log_bytes) * u128::from(interval) / u128::from(base.max(1))).unwrap_or(u64::MAX)
+    }
+
+    /// Returns the length of the log since the last point that counted.
+    pub fn log_bytes(&self) -> u64 {
+        self.progress.log_bytes
     }
 
     /// Starts the next interval.

@@ -1,5 +1,6 @@
 //! Divides this replica's free disk space between the log, the next snapshot and the reserve for deletes.
 
+use lockstep_bft::LogSpace;
 use lockstep_consensus::Moment;
 use lockstep_types::Height;
 
@@ -59,6 +60,8 @@ pub(super) struct Assessment {
     pub is_tight: bool,
     /// Whether a new snapshot would free space.
     pub wants_snapshot: bool,
+    /// The space for signed frames, in the Byzantine model.
+    pub for_frames: LogSpace,
 }
 
 /// The history that an assessment needs.
@@ -106,8 +109,18 @@ impl DiskBudget {
 
         let is_tight = usable < 2 * segment + storage.snapshot_bytes + storage.snapshot_bytes / 2;
         let wants_snapshot = self.snapshot_would_help(now, storage) && is_tight;
-        self.update_level(now, writable_bytes, unused, wants_snapshot || storage.is_writing_snapshot);
-        Assessment { writable_bytes, level: self.level, is_tight, wants_snapshot }
+        let is_writing_snapshot = storage.is_writing_snapshot;
+        let awaits_snapshot = wants_snapshot || is_writing_snapshot;
+        self.update_level(now, writable_bytes, unused, awaits_snapshot);
+
+        // Reads and refused writes go through a Byzantine log, so they get a part of the reserve too. Small frames may
+        // start the last segment, because a snapshot frees only full ones.
+        let is_low = self.level > DiskLevel::Normal;
+        let kept = (resources.disk_free_bytes % segment).max(if awaits_snapshot { for_snapshot } else { 0 });
+        let floors = [for_snapshot + RESERVE_SEGMENTS * segment / 2, kept + segment / 2, kept + segment / 4];
+        let bytes = floors.map(|floor| if is_low { unused.saturating_sub(floor) } else { writable_bytes });
+        let for_frames = LogSpace { bytes, is_low, wants_snapshot, is_writing_snapshot };
+        Assessment { writable_bytes, level: self.level, is_tight, wants_snapshot, for_frames }
     }
 
     fn update_level(&mut self, now: Moment, writable_bytes: u64, unused: u64, awaits_snapshot: bool) {

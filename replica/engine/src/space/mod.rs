@@ -10,7 +10,7 @@
 //! - It continues without a voter whose disk stays full while a quorum has ample space.
 //!
 //! Without measurements the component does nothing. In the Byzantine model nobody may act on a peer's report, so each
-//! member signs its own capacity into the log instead.
+//! member signs its own capacity into the log instead, and votes only for blocks that fit on its own disk.
 //!
 //! | Module | Contents |
 //! |---|---|
@@ -28,6 +28,7 @@ mod unlogged;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use lockstep_bft::LogSpace;
 use lockstep_consensus::Moment;
 use lockstep_types::{Capacity, FeatureLevel, Height, Slot};
 
@@ -36,7 +37,7 @@ pub use disk::DiskLevel;
 pub(crate) use disk::Storage;
 use disk::{Assessment, DiskBudget};
 use recent::RecentBlocks;
-pub(crate) use screen::{Screened, screen};
+pub(crate) use screen::{FrameScreen, Screened, screen};
 use unlogged::UnloggedQuota;
 
 use crate::consensus::ConsensusView;
@@ -173,7 +174,7 @@ impl Space {
         }
     }
 
-    /// Handles a measurement. Returns the report for the peers, and whether the disk is tight.
+    /// Handles a measurement. Returns the report for the peers, whether the disk is tight, and the space for frames.
     pub fn on_measured(
         &mut self,
         now: Moment,
@@ -182,8 +183,8 @@ impl Space {
         state: &Summary,
         is_halted: bool,
         consensus: &impl ConsensusView,
-    ) -> (SpaceReport, bool) {
-        let Assessment { writable_bytes, level, is_tight, wants_snapshot } =
+    ) -> (SpaceReport, bool, LogSpace) {
+        let Assessment { writable_bytes, level, is_tight, wants_snapshot, for_frames } =
             self.budget.assess(now, &resources, storage);
         let report = SpaceReport {
             capacity: ReplicaCapacity::of(&resources, self.segment_bytes, state.instance_memory_bytes),
@@ -198,7 +199,7 @@ impl Space {
         self.reports.retain(|slot, _| consensus.is_voter(*slot));
         self.left_behind.retain(|slot| consensus.is_voter(*slot));
         self.on_report(now, consensus.me(), report, consensus);
-        (report, is_tight)
+        (report, is_tight, LogSpace { wants_snapshot: report.wants_snapshot.is_some(), ..for_frames })
     }
 
     pub fn on_report(&mut self, now: Moment, from: Slot, report: SpaceReport, consensus: &impl ConsensusView) {
@@ -229,6 +230,10 @@ impl Space {
     fn others_are_a_quorum(&self, now: Moment, consensus: &impl ConsensusView) -> bool {
         let others = self.fresh_reports(now).map(|(slot, _)| slot).filter(|slot| !self.left_behind.contains(slot));
         consensus.is_quorum(&others.collect())
+    }
+
+    pub fn segment_bytes(&self) -> u64 {
+        self.segment_bytes
     }
 
     /// Returns the size of the volume without the segments that the log always needs.

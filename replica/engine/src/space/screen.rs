@@ -1,10 +1,17 @@
 //! Decides which commands may use the reserve of a disk that is nearly full.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
+use lockstep_bft::{Classifier, FrameClass};
 use lockstep_machine::StateMachine;
+use lockstep_proof::{Frame, Request};
 use lockstep_types::{Command, Digest};
 
 use super::Refusals;
+
+/// The size up to which a frame costs about as much space as the votes on its block.
+const SMALL_FRAME_BYTES: usize = 16 << 10;
 
 /// What the leader does with a queued command while a disk is nearly full.
 #[derive(Debug)]
@@ -39,4 +46,28 @@ pub(crate) fn screen(command: &Bytes, machine: &dyn StateMachine, refusals: Refu
         _ => return Screened::Admit,
     };
     if refusals == Refusals::Logged { Screened::Replace(refusal.encode()) } else { Screened::Decline }
+}
+
+/// The counterpart of [`screen`] for signed frames, which a replica can only take or refuse as a whole.
+#[derive(Debug)]
+pub(crate) struct FrameScreen(pub Arc<dyn StateMachine>);
+
+impl Classifier for FrameScreen {
+    fn classify(&self, frame: &Frame) -> FrameClass {
+        let may_help = |request: &Bytes| match Request::decode(&**request) {
+            Ok(Request::Command(Command::Execute { body, .. }) | Request::Keyed { body, .. }) => {
+                self.0.may_free_space(body)
+            }
+            Ok(Request::Command(Command::UploadCode { .. } | Command::Import(_))) | Err(_) => false,
+            Ok(Request::Command(Command::OpenSession { .. }) | Request::ReportCapacity(_)) => true,
+            Ok(request) => request.needs_admin(),
+        };
+        if frame.requests().iter().all(may_help) {
+            FrameClass::Freeing
+        } else if frame.as_bytes().len() <= SMALL_FRAME_BYTES {
+            FrameClass::Small
+        } else {
+            FrameClass::Large
+        }
+    }
 }

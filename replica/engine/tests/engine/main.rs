@@ -4,6 +4,8 @@ mod background;
 mod backlog;
 mod backup;
 mod byzantine;
+mod byzantine_damage;
+mod byzantine_space;
 mod catch_up;
 mod clocks;
 mod corruption;

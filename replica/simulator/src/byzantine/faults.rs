@@ -1,6 +1,7 @@
-//! The faults of the environment: crashes, partitions, clock jumps and damaged disks.
+//! The faults of the environment: crashes, partitions, clock jumps and full or damaged disks.
 
 use lockstep_consensus::RoleName;
+use lockstep_engine::Resources;
 
 use super::*;
 use crate::world::written_segment;
@@ -22,6 +23,7 @@ pub(super) enum Fault {
     DiskLoss,
     Restore,
     Corruption,
+    SpaceFreed,
 }
 
 impl World {
@@ -44,6 +46,7 @@ impl World {
             Fault::DiskLoss => faults.disk_loss,
             Fault::Restore => faults.restore,
             Fault::Corruption => faults.corruption,
+            Fault::SpaceFreed => None,
         };
         if let Some(mean) = mean {
             let delay = self.random.around(mean);
@@ -52,7 +55,7 @@ impl World {
     }
 
     pub(super) fn inject(&mut self, fault: Fault) -> Result<(), Violation> {
-        if self.phase != Phase::Chaos {
+        if self.phase != Phase::Chaos && !matches!(fault, Fault::SpaceFreed) {
             return Ok(());
         }
         self.schedule(fault);
@@ -72,6 +75,12 @@ impl World {
                 self.counters.add(Kind::HandOver);
                 self.handle(victim, EngineEvent::HandOver(None))?;
             }
+            Fault::Hang if self.random.percent(30) => {
+                let (share, duration) = (self.random.pick(&[30, 100]), self.random.around(self.plan.second));
+                self.after(duration, Event::Fault(Fault::SpaceFreed));
+                self.measure_disks(share)?;
+            }
+            Fault::SpaceFreed => self.measure_disks(0)?,
             Fault::Hang => {
                 self.counters.add(Kind::DiskHang);
                 self.hosts[victim].hangs_until = self.now + self.random.between(1, 4) * self.plan.second;
@@ -103,6 +112,16 @@ impl World {
             Fault::Corruption => self.corrupt(victim),
         }
         Ok(())
+    }
+
+    /// Tells this percentage of the replicas that their disks have only the reserve left, and the rest that they are empty.
+    fn measure_disks(&mut self, percent_full: u64) -> Result<(), Violation> {
+        (0..self.hosts.len()).try_for_each(|host| {
+            let disk_free_bytes =
+                if self.random.percent(percent_full) { 2 * self.plan.segment_bytes } else { u64::MAX };
+            let resources = Resources { disk_free_bytes, active_segment: u64::MAX, ..Resources::default() };
+            self.handle(host, EngineEvent::Measured(resources))
+        })
     }
 
     /// Chooses a host, with the plan's preference for the leader.

@@ -1,0 +1,53 @@
+//! The snapshots that a Byzantine leader asks for with a *marker* in its block.
+//!
+//! One member's request must be enough for a marker, because one correct member may need a snapshot to repair its files
+//! or its state. Faulty members can therefore cause snapshots, but that must not erase the certified blocks. Unless a
+//! replica has a reason of its own for such a snapshot, it treats it as *extra*: it writes and serves the snapshot, and
+//! does not compact its log for it.
+
+use lockstep_consensus::Moment;
+use lockstep_proof::Body;
+use lockstep_types::{Block, Outcome};
+use lockstep_wal::Disk;
+
+use super::Engine;
+use crate::consensus::ConsensusView;
+
+fn has_marker(block: &Block) -> bool {
+    Body::from_bytes(block.body()).is_ok_and(|body| body.snapshot)
+}
+
+impl<D: Disk> Engine<D> {
+    /// Prepares for the compaction that may follow the snapshot of `block`. It does nothing in the crash model.
+    pub(super) fn before_snapshot_point(&mut self, now: Moment, block: &Block, outcomes: &[Outcome]) {
+        let Some(bft) = self.consensus.bft_mut() else { return };
+        let before = self.log.queued();
+        bft.repeat_history();
+        self.apply_byzantine_effects();
+        self.log.on_history_repeated(before);
+
+        // Any further request in the block is the admin's.
+        let requests = outcomes.iter().filter(|outcome| matches!(outcome, Outcome::SnapshotPoint { .. })).count();
+        if requests == 1 && has_marker(block) && !self.wants_snapshots(now) && !self.snapshots.has_interval_passed() {
+            self.snapshots.set_extra(block.height());
+        }
+    }
+
+    /// Finds the snapshots that may have been extra before a restart.
+    pub(super) fn find_extra_snapshots(&mut self) {
+        let (mut height, head) = (self.consensus.log_base(), self.consensus.chain().head().height);
+        while let Some((_, manifest)) = self.snapshots.catalog().manifest_above(height) {
+            height = manifest.block.height;
+            if self.is_byzantine() && height <= head && self.log.block(height).is_ok_and(|block| has_marker(&block)) {
+                self.snapshots.set_extra(height);
+            }
+        }
+    }
+
+    /// Returns whether a member's request needs no pause. Its disk may be filling up, and if it lies, the snapshot costs
+    /// no more than the log since the last one did.
+    pub(super) fn has_log_outgrown_snapshot(&self) -> bool {
+        let cost = self.execution.summary().stats.snapshot_bytes.max(self.space.segment_bytes());
+        self.is_byzantine() && self.snapshots.has_log_grown_by(cost)
+    }
+}

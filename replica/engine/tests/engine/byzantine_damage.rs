@@ -1,0 +1,116 @@
+//! Byzantine voters whose logs are damaged. The group fails a test in which a voter signs two ballots for one step.
+
+use std::fs;
+
+use lockstep_bft::Message;
+use lockstep_engine::EngineOptions;
+use lockstep_types::NotReadyCode;
+use lockstep_types::kv::KvRequest;
+
+use crate::byzantine::has_precommit;
+use crate::group::byzantine::{ADMIN, Session, put};
+use crate::group::{Group, slot};
+
+const OLD: &str = "the value in an old block";
+const NEW: &str = "the value in the last proposal";
+
+fn marked(value: &'static str) -> KvRequest {
+    KvRequest::Put { key: "k".into(), value: value.into() }
+}
+
+/// Returns an idle group that has written `k` three times.
+fn start() -> (Group, Session) {
+    let wal = lockstep_wal::Options { segment_bytes: 256 << 10 };
+    let mut group = Group::byzantine(EngineOptions { wal, block_bytes: 32 << 10, ..EngineOptions::default() });
+    let mut session = group.open_session(1, ADMIN);
+    group.signed(1, ADMIN, session.next(marked(OLD))).unwrap();
+    group.signed_puts(1, &mut session, 2);
+    group.run_for_ms(50);
+    (group, session)
+}
+
+/// Lets every voter lock on a fourth write without deciding it.
+fn lock(group: &mut Group, session: &mut Session) {
+    group.byzantine.drops = Some(has_precommit);
+    let frame = group.frame(ADMIN, &[session.next(marked(NEW))]);
+    group.submit(1, &frame);
+    group.run_for_ms(50);
+}
+
+/// Restarts all replicas, with one bit of `value` flipped in the logs of r1 and r2.
+fn restart_with_damage(group: &mut Group, value: &str) {
+    (1..=4).for_each(|number| group.down(number));
+    for number in 1..=2 {
+        let file = group.folder(number).join(lockstep_wal::segment_file(1));
+        let mut bytes = fs::read(&file).unwrap();
+        let at = bytes.windows(value.len()).position(|window| window == value.as_bytes()).unwrap();
+        bytes[at] ^= 1;
+        fs::write(file, bytes).unwrap();
+    }
+    group.byzantine.drops = None;
+    (1..=4).for_each(|number| group.up(number));
+    assert!(is_silent(group));
+}
+
+fn is_silent(group: &Group) -> bool {
+    (1..=2).all(|number| group.status(number).not_ready_code == Some(NotReadyCode::RecoveringLog))
+}
+
+fn has_saved_ballots(group: &Group) -> bool {
+    (1..=2).any(|number| group.folder(number).join("ballots").exists())
+}
+
+#[test]
+fn damage_to_an_old_block_in_two_logs_does_not_stop_the_service() {
+    let (mut group, _) = start();
+    for _ in 0..2 {
+        restart_with_damage(&mut group, OLD);
+        assert_eq!(group.version(3), 3);
+        assert_eq!(group.version(1), 3);
+        group.until("the recovery has ended", |group| !has_saved_ballots(group));
+    }
+}
+
+#[test]
+fn ballots_behind_the_damage_still_bind_after_further_restarts() {
+    let (mut group, mut session) = start();
+    lock(&mut group, &mut session);
+    restart_with_damage(&mut group, OLD);
+    // The voters get the decided blocks back, and nothing that would remind them of their ballots.
+    group.byzantine.drops = Some(|it| matches!(it, Message::Proposal(_) | Message::Ballots(_) | Message::Polka(_)));
+    for _ in 0..2 {
+        (1..=2).for_each(|number| group.down(number));
+        (1..=2).for_each(|number| group.up(number));
+        group.until("the recovery has ended", |group| !has_saved_ballots(group));
+        let frame = group.frame(ADMIN, &[lockstep_proof::Request::MachineStatus]);
+        group.submit(1, &frame);
+        group.run_for_ms(1_000);
+    }
+    group.byzantine.drops = None;
+    assert_eq!(group.version(3), 4);
+}
+
+#[test]
+fn block_that_only_the_damaged_logs_have_decided_is_kept() {
+    let (mut group, mut session) = start();
+    let head = group.status(1).head;
+    let frame = group.frame(ADMIN, &[session.next(put())]);
+    group.submit(1, &frame);
+    group.until("r3 has decided", |group| group.status(3).head > head);
+    (3..=4).for_each(|number| group.hosts.get_mut(&slot(number)).unwrap().stalled = true);
+    group.run_for_ms(20);
+    (3..=4).for_each(|number| group.hosts.get_mut(&slot(number)).unwrap().stalled = false);
+    restart_with_damage(&mut group, OLD);
+    assert_eq!([group.status(3).head, group.status(4).head], [head; 2]);
+    assert_eq!(group.version(3), 4);
+}
+
+#[test]
+fn voters_whose_latest_ballots_are_damaged_stay_silent() {
+    let (mut group, mut session) = start();
+    lock(&mut group, &mut session);
+    restart_with_damage(&mut group, NEW);
+    assert!(!has_saved_ballots(&group));
+    group.run_for_ms(2_000);
+    assert!(is_silent(&group));
+}
